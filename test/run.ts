@@ -4,7 +4,10 @@
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { existsSync, readdirSync, writeFileSync } from 'node:fs'
+import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
+import { type Command, isolated } from './runner/isolation.ts'
+import { runSideBySide } from './runner/side-by-side.ts'
 import { ensurePackages } from './system/lab/packages.ts'
 
 interface Count {
@@ -43,16 +46,19 @@ interface Outcome extends Count {
 }
 
 /** Runs ava on files and counts its TAP lines; shows what took part, and keeps what failed. */
-async function ava(files: readonly string[], options: readonly string[]): Promise<Outcome> {
-  const child = spawn(
-    process.execPath,
-    ['node_modules/ava/entrypoints/cli.mjs', '--tap', ...options, ...files],
-    {
-      cwd: root,
-      env: { ...process.env, BUILD: built.slice(root.length).split('/')[0] },
-      stdio: ['ignore', 'pipe', 'inherit'],
-    },
-  )
+async function ava(
+  files: readonly string[],
+  options: readonly string[],
+  wrap = (command: Command) => command,
+): Promise<Outcome> {
+  const words = ['node_modules/ava/entrypoints/cli.mjs', '--tap', ...options, ...files]
+  const child = spawn(...wrap([process.execPath, words]), {
+    cwd: root,
+    env: { ...process.env, BUILD: built.slice(root.length).split('/')[0] },
+    stdio: ['ignore', 'pipe', 'inherit'],
+  })
+  // Lines of files that run side by side are mixed.
+  const label = files.length === 1 ? `[${nameOf(files[0] ?? '')}] ` : ''
   const ended = new Promise<number | null>((resolve) => child.once('close', resolve))
   const failures: string[][] = []
   let failing = false
@@ -69,9 +75,8 @@ async function ava(files: readonly string[], options: readonly string[]): Promis
     }
     // What passed in a guest is no news of what failed there.
     if (failing && !/^# +ok \d+ - /.test(line)) failures.at(-1)?.push(line)
-    if (failing) {
-      if (result !== null) console.log(`# failed: ${line.slice(result[0].length)}`)
-    } else if (result === null ? line.startsWith('# ') : mode !== 'unit') console.log(line)
+    if (failing || (result === null ? line.startsWith('# ') : mode !== 'unit'))
+      console.log(`${label}${line}`)
   }
   const status = await ended
   // A run that died without a failed test (or without any test) has failed all the same.
@@ -86,27 +91,59 @@ function count({ passed, failed, failures }: Outcome): void {
   for (const lines of failures) reports.push(lines)
 }
 
-/**
- * A file of real systems. On a machine that stalls, one of a thousand waits ends too early: what
- * fails is run once more, which the report tells. Long runs look for just that and repeat nothing.
- */
-async function runSystem(file: string): Promise<void> {
-  const startMs = performance.now()
-  const first = await ava([file], ['--serial', '--timeout=15m'])
-  const tookS = Math.round((performance.now() - startMs) / 1000)
-  console.log(`# took ${tookS} s`)
-  if (first.failed === 0 || mode === 'long' || tookS > repeatableS) return count(first)
-  repeatableS -= tookS
-  console.log(`# ${file} once more`)
-  const second = await ava([file], ['--serial', '--timeout=15m'])
-  if (second.failed === 0)
-    for (const lines of first.failures)
-      reports.push(lines.map((line) => `# the first run of ${file}: ${line}`))
-  count(second)
+function nameOf(file: string): string {
+  return basename(file, '.test.js')
 }
 
+/** Begun first, so that the run does not end with one of them alone. */
+const longest = ['ovs', 'swarm-churn', 'complaints', 'engines', 'hosts-fault', 'etcd-releases']
+/** They ask registries all along, and make no namespace with a name. */
+const downloaders = ['ovs', 'package']
 /** How long files may have taken that are run again, together: the time of it all is bounded. */
-let repeatableS = 300
+const repeatableS = 600
+
+interface FileOutcome extends Outcome {
+  readonly file: string
+  readonly tookS: number
+}
+
+async function runFile(file: string): Promise<FileOutcome> {
+  const startMs = performance.now()
+  const wrap = downloaders.includes(nameOf(file)) ? undefined : isolated
+  const outcome = await ava([file], ['--serial', '--timeout=15m'], wrap)
+  const tookS = Math.round((performance.now() - startMs) / 1000)
+  console.log(`# ${file} took ${tookS} s`)
+  return { ...outcome, file, tookS }
+}
+
+/**
+ * The files of real systems. On a machine that stalls, one of a thousand waits ends too early: what
+ * fails is run once more, alone, which the report tells. Long runs look for just that and repeat nothing.
+ */
+async function runSystems(files: readonly string[]): Promise<void> {
+  const rank = (file: string) => longest.toReversed().indexOf(nameOf(file))
+  const outcomes: FileOutcome[] = []
+  const jobs = files
+    .toSorted((a, b) => rank(b) - rank(a))
+    .map((file) => async () => void outcomes.push(await runFile(file)))
+  await runSideBySide(jobs, Number(process.env.JOBS) || undefined)
+  let leftS = mode === 'long' ? 0 : repeatableS
+  for (const first of outcomes) {
+    const isRepeated = first.failed > 0 && first.tookS < leftS
+    if (isRepeated) leftS -= first.tookS
+    count(isRepeated ? await runAgain(first) : first)
+  }
+}
+
+async function runAgain({ file, failures }: FileOutcome): Promise<Outcome> {
+  console.log(`# ${file} once more`)
+  const second = await runFile(file)
+  if (second.failed === 0)
+    for (const lines of failures)
+      reports.push(lines.map((line) => `# the first run of ${file}: ${line}`))
+  return second
+}
+
 /** What failed, to be read at the end. */
 const reports: (readonly string[])[] = []
 const folders = [
@@ -123,10 +160,7 @@ count(await ava([...folders.flatMap(testFiles), ...testFiles('tidy')], []))
 if (mode !== 'unit') {
   if (mode === 'long') process.env.MIDONET_LONG = '1'
   ensurePackages()
-  for (const file of testFiles('system')) {
-    console.log(`# ${file}`)
-    await runSystem(file)
-  }
+  await runSystems(testFiles('system'))
 }
 for (const lines of reports) console.log(excerpt(lines).join('\n'))
 const line = `${total.passed} passed, ${total.failed} failed`

@@ -12,6 +12,7 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
+import { downloading } from '../../runner/isolation.ts'
 
 const kept = new URL('../../../../build-engines/', import.meta.url).pathname
 const tools = ['bash', 'busybox-static', 'coreutils', 'kmod', 'procps']
@@ -73,9 +74,9 @@ function fetch(suite: string, work: string, packages: readonly string[]): void {
   const lines = Object.entries(settings).map(([name, value]) => `${name} "${value}";\n`)
   writeFileSync(`${work}/apt.conf`, lines.join(''))
   const env = { APT_CONFIG: `${work}/apt.conf` }
-  run('apt-get', ['update'], env)
+  run(...downloading(['apt-get', ['update']]), env)
   const install = ['install', '-y', '--download-only', '--no-install-recommends']
-  run('apt-get', [...install, ...packages, ...tools], env)
+  run(...downloading(['apt-get', [...install, ...packages, ...tools]]), env)
 }
 
 /** Where this machine has its own packages from. */
@@ -94,6 +95,6 @@ function run(command: string, args: readonly string[], env = {}): string {
     encoding: 'utf8',
     maxBuffer: 64 * 1024 * 1024,
   })
-  if (status !== 0) throw new RootError(`${command} ${args.slice(0, 2).join(' ')}: ${stderr}`)
+  if (status !== 0) throw new RootError(`${command} ${args.join(' ')}: ${stderr}`)
   return stdout
 }

@@ -1,5 +1,6 @@
 /** The Debian packages the system tests and the benchmark need. */
 import { spawnSync } from 'node:child_process'
+import { downloading } from '../../runner/isolation.ts'
 
 const packages = [
   'busybox-static',
@@ -37,7 +38,7 @@ export function ensurePackages(more: readonly string[] = []): void {
   const environment = { ...process.env, DEBIAN_FRONTEND: 'noninteractive' }
   const install = ['install', '-y', '--no-install-recommends', ...missing]
   for (const args of [['update'], install]) {
-    const { status } = spawnSync('apt-get', args, {
+    const { status } = spawnSync(...downloading(['apt-get', args]), {
       env: environment,
       stdio: ['ignore', 'ignore', 'inherit'],
     })

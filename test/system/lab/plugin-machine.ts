@@ -1,9 +1,12 @@
 /** What tests of the managed plugin do on a machine: a registry on its loopback, pings counted. */
-import { cpSync, readFileSync, writeFileSync } from 'node:fs'
+
+import { execFileSync } from 'node:child_process'
+import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { buildPlugin } from '../../../packaging/build.ts'
-import { nativeTarget } from '../../../packaging/target.ts'
+import type { BuiltPlugin } from '../../../packaging/build.ts'
+import { downloading } from '../../runner/isolation.ts'
 import { type Engine, EngineError, limits } from './engine.ts'
 
 /** The registry that a machine runs for itself; Docker trusts the loopback without TLS. */
@@ -16,8 +19,13 @@ export const pluginPackages = ['docker-registry'] as const
  * The plugin as `npm run plugin` builds it. Where this machine is a container without CAP_SYS_RESOURCE, no
  * plugin could start that asks for it; only Linux before 5.11 needs it.
  */
-export function builtPlugin(): ReturnType<typeof buildPlugin> {
-  const built = buildPlugin(nativeTarget())
+export function builtPlugin(): BuiltPlugin {
+  // A folder of its own: other files of tests build and read theirs meanwhile.
+  const to = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
+  process.once('exit', () => rmSync(to, { recursive: true, force: true }))
+  const child = new URL('plugin-child.js', import.meta.url).pathname
+  const said = execFileSync(...downloading([process.execPath, [child, to]]), { encoding: 'utf8' })
+  const built: BuiltPlugin = JSON.parse(said)
   if (mayRaiseLimits()) return built
   const path = join(built.folder, 'config.json')
   const text = readFileSync(path, 'utf8')
