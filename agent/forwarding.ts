@@ -82,6 +82,7 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'portActive',
   'learnedMac',
   'learnedNeighbor',
+  'vtepPort',
 ])
 
 type Answer = Extract<WorkerAnswer, { request: number }>

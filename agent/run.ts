@@ -16,6 +16,7 @@ import { startDriver } from '../driver/driver.ts'
 import { namesIn } from '../driver/names.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
+import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { StoreError } from '../topology/error.ts'
 import { HeldRemovals } from '../topology/held-removals.ts'
 import type { Store } from '../topology/store.ts'
@@ -155,6 +156,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     await driver.close()
     const opened = await opening.catch(() => undefined)
     opened?.stopFollowing()
+    await opened?.vteps.close()
     await opened?.speakers.close()
     await opened?.gateway.close()
     await opened?.forwarding.close()
@@ -193,6 +195,7 @@ interface Opened {
   readonly forwarding: Forwarding
   readonly gateway: Gateway
   readonly speakers: Speakers
+  readonly vteps: VtepControllers
   readonly stopFollowing: () => void
 }
 
@@ -229,7 +232,9 @@ async function openParts(
     (refusals) => refused.hear(refusals),
   )
   const gateway = startGateway({ store, links, hostId, held, connections: openConnections() })
-  return { hostId, store, forwarding, gateway, speakers, stopFollowing }
+  const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
+  const vteps = new VtepControllers(store, hostId, { ca, cert, key })
+  return { hostId, store, forwarding, gateway, speakers, vteps, stopFollowing }
 }
 
 function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {

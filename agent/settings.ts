@@ -100,6 +100,13 @@ const schema = z.strictObject({
   frrDir: path
     .optional()
     .describe("MIDONET_FRR_DIR: where FRR's zebra, bgpd and bfdd are, if in no usual place"),
+  vtepCa: path
+    .optional()
+    .describe('MIDONET_VTEP_CA: PEM file of the authority that hardware switches are trusted by'),
+  vtepCert: path
+    .optional()
+    .describe('MIDONET_VTEP_CERT: PEM file of our certificate for hardware switches'),
+  vtepKey: path.optional().describe('MIDONET_VTEP_KEY: PEM file of its key'),
   flowLog: z
     .string()
     .refine((text) => /^(\/.+|journal)$/.test(text), 'must be an absolute path, or journal')

@@ -7,13 +7,14 @@ import {
   duration,
   type EndpointStatus,
   formatSessions,
+  formatVteps,
   type NetworkStatus,
   networkRows,
   type Status,
   table,
 } from './status.ts'
 
-const limits = { lines: 22, networks: 5, cell: 24, line: 80 } as const
+const limits = { lines: 22, networks: 5, switches: 3, cell: 24, line: 80 } as const
 
 /** For people; `isAll` for all hosts, and however long it gets. */
 export function formatBrief(status: Status, isAll = false): string {
@@ -46,7 +47,12 @@ export function formatBrief(status: Status, isAll = false): string {
           `  ${isAll ? last.what : cut(last.what, limits.line - 2)}`,
         ]
   const shown = isAll ? networkTable : shorten(networkTable, limits.networks + 1, 'networks')
-  const others = shown.length + foot.length + formatSessions(status.sessions).length
+  const switches = formatVteps(status.vteps)
+  const gateways = [
+    ...formatSessions(status.sessions),
+    ...(isAll ? switches : shorten(switches, limits.switches + 2, 'switches')),
+  ]
+  const others = shown.length + foot.length + gateways.length
   const left = limits.lines - head.length - others - 2
   const endpointTable = tableOf(endpoints, isAll)
   return [
@@ -55,7 +61,7 @@ export function formatBrief(status: Status, isAll = false): string {
     ...(endpoints.length === 0
       ? []
       : ['', ...(isAll ? endpointTable : shorten(endpointTable, Math.max(left, 4), 'containers'))]),
-    ...formatSessions(status.sessions),
+    ...gateways,
     ...foot,
   ].join('\n')
 }

@@ -11,6 +11,7 @@ import { namesIn } from '../driver/names.ts'
 import { takenByHost } from '../driver/subnet.ts'
 import type { Speakers } from '../gateway/bgp/speakers.ts'
 import type { Gateway } from '../gateway/gateway.ts'
+import type { VtepControllers } from '../gateway/vtep/controllers.ts'
 import type { HeldRemovals } from '../topology/held-removals.ts'
 import { kinds } from '../topology/model.ts'
 import type { Store } from '../topology/store.ts'
@@ -31,6 +32,7 @@ export interface Parts {
   readonly forwarding?: Forwarding
   readonly gateway?: Gateway
   readonly speakers?: Speakers
+  readonly vteps?: VtepControllers
   readonly driver?: Driver
 }
 
@@ -77,6 +79,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     endpoints: endpointsOf(store, seen, parts.driver?.containers.names),
     uplinks: uplinksOf(store),
     sessions: parts.speakers?.sessions() ?? [],
+    vteps: parts.vteps?.status() ?? [],
     forwarding,
     repairs: repairsOf(parts),
   }
@@ -117,6 +120,7 @@ function problemsOf(
   if (store !== undefined) problems.push(...findPathProblems(store, paths))
   problems.push(...(parts.gateway?.status().problems ?? []))
   problems.push(...(parts.speakers?.problems ?? []))
+  problems.push(...(parts.vteps?.problems ?? []))
   const unseen = driver?.reconciler.problem
   if (expectsDocker(parts) && unseen !== undefined) problems.push(unseen)
   problems.push(...(driver?.reconciler.aside ?? []))

@@ -1,5 +1,6 @@
 /** What `midonet status` tells: put together from store, worker, gateway and driver; `--verbose` prints it all. */
 import type { SessionStatus } from '../gateway/bgp/speakers.ts'
+import type { VtepStatus } from '../gateway/vtep/controllers.ts'
 import type { DatapathStatus, ForwardingStatus } from './forwarding.ts'
 
 export interface NetworkStatus {
@@ -57,6 +58,8 @@ export interface Status {
   }[]
   /** Of BGP. */
   readonly sessions: readonly SessionStatus[]
+  /** Hardware switches; an agent of an earlier version tells none. */
+  readonly vteps?: readonly VtepStatus[]
   readonly forwarding: ForwardingStatus | undefined
   readonly repairs: readonly { readonly time: string; readonly what: string }[]
 }
@@ -97,6 +100,7 @@ export function formatStatus(status: Status): string {
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
     ...formatSessions(status.sessions),
+    ...formatVteps(status.vteps),
     ...(forwarder?.tunnels ?? []).map(
       ({ interface: name, problem }) => `tunnel ${name}: ${problem ?? 'up'}`,
     ),
@@ -159,6 +163,18 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
       ]),
     ),
   ]
+}
+
+/** A table of hardware switches, after an empty line; nothing without any. */
+export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[] {
+  if (vteps.length === 0) return []
+  const rows = vteps.map((one) => [
+    one.name,
+    one.controller === undefined ? 'disconnected' : `connected to ${one.controller}`,
+    String(one.bindings),
+    `${one.localMacs} learned, ${one.remoteMacs} told`,
+  ])
+  return ['', ...table(['SWITCH', 'STATE', 'BINDINGS', 'MACS'], rows)]
 }
 
 function groupsText({ groups, groupsLabel }: EndpointStatus): string {

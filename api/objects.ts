@@ -23,7 +23,7 @@ import { DriverError, within } from './error.ts'
 import { etagOf, names, type Precondition } from './etag.ts'
 import { describeApi } from './openapi.ts'
 import {
-  applyOperation,
+  applyOperations,
   type Done,
   type Operation,
   readKind,
@@ -118,7 +118,7 @@ function applyFor(caller: Response, store: Store, operations: readonly Operation
     // Nobody would expect it any more, and what they have done instead must stand.
     if (caller.destroyed || caller.headersSent)
       throw new DriverError('BUSY', 'its caller has gone before the change was made')
-    return operations.map((operation) => applyOperation(draft, operation))
+    return applyOperations(draft, operations)
   })
 }
 

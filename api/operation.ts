@@ -9,6 +9,7 @@ import { parseObject } from '../topology/parse.ts'
 import { ephemeralKinds } from '../topology/schema/host.ts'
 import type { Draft } from '../topology/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
+import { plugVtep, unplugVteps } from '../topology/vtep.ts'
 import { DriverError } from './error.ts'
 import { checkPrecondition, type Precondition } from './etag.ts'
 import { mergePatch } from './merge-patch.ts'
@@ -66,6 +67,7 @@ const kept: ReadonlySet<string> = new Set<Kind>([
   'dockerName',
   'uplink',
   'groupedAddress',
+  'vtepPort',
   ...ephemeralKinds,
 ])
 
@@ -105,7 +107,15 @@ export function readOperations({
 }
 
 /** @throws DriverError, InvalidObjectError; the rules of the topology are checked at the commit. */
-export function applyOperation(draft: Draft, operation: Operation): Done {
+export function applyOperations(draft: Draft, operations: readonly Operation[]): readonly Done[] {
+  const done = operations.map((operation) => applyOperation(draft, operation))
+  // At the end: a switch keeps its port when one binding replaces another.
+  if (done.some(({ kind }) => kind === 'vtepBinding' || kind === 'vtep' || kind === 'bridge'))
+    unplugVteps(draft)
+  return done
+}
+
+function applyOperation(draft: Draft, operation: Operation): Done {
   const { op, kind, id: name, value, precondition, cascade } = operation
   if (!isWritable(kind))
     throw new DriverError('FORBIDDEN', `${kind} objects are kept by the agents; they can be read`)
@@ -134,6 +144,7 @@ function put(draft: Draft, kind: Kind, id: string, value: unknown, created: bool
   else draft.put(kind, parseObject(kind, whole))
   // A port gets its tunnel key when it is bound, by whomever.
   if (kind === 'binding') completeBinding(draft, id)
+  if (kind === 'vtepBinding') plugVtep(draft, parseObject(kind, whole))
   const written = getWhole(draft, kind, id)
   return { kind, id, value: written && tellable(kind, written), created }
 }

@@ -9,6 +9,7 @@ import { mirrors } from './mirror.ts'
 import { policy } from './policy.ts'
 import { routes } from './route.ts'
 import { services } from './service.ts'
+import { vteps } from './vtep.ts'
 
 export const catalog: readonly Collection[] = [
   ...devices,
@@ -19,6 +20,7 @@ export const catalog: readonly Collection[] = [
   ...balancing,
   ...mirrors,
   ...hosts,
+  ...vteps,
   ...dockers,
 ]
 

@@ -114,7 +114,13 @@ const tunnelZone = stored({
   kind: 'tunnelZone',
   fields: [
     field('name', 'name'),
-    choice('type', 'encapsulation', { vxlan: 'vxlan', gre: 'gre', geneve: 'geneve' }),
+    choice('type', 'encapsulation', {
+      vxlan: 'vxlan',
+      gre: 'gre',
+      geneve: 'geneve',
+      // The original has zones of this type for switches.
+      vtep: 'vxlan',
+    }),
     number('port', 'udpPort'),
   ],
 })

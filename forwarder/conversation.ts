@@ -102,6 +102,8 @@ function deliveryOf(topology: VirtualTopology, sim: Simulation) {
     const receiver = topology.portOf(port)?.id
     return receiver === undefined ? undefined : { receiver, frame, key, isAway: false }
   }
+  const ofSwitch = topology.vteps.portAt(tunnel.dst, tunnel.id)
+  if (ofSwitch !== undefined) return { receiver: ofSwitch, frame, key, isAway: false }
   for (const { id, remote } of topology.ports.values())
     if (remote?.key === tunnel.id) return { receiver: id, frame, key, isAway: true }
   return undefined

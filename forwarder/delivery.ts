@@ -106,7 +106,7 @@ export class Delivery {
       this.#executor.execute(packet, offload, word(key, 0), ready)
       return
     }
-    const start = topology.portOf(word(key, 0))?.id
+    const start = topology.ingressOf(key)?.id
     const outcome = this.#simulate(packet, key, asReceived)
     const [generated, installable, endsMs] = [false, keyComplete, undefined]
     this.#settle(outcome, { packet, offload, key, start, generated, installable, endsMs })
@@ -192,7 +192,7 @@ export class Delivery {
       outcome = this.#run(key, from)
     }
     if (!sim.looped && (sim.effects.length > 0 || sim.sources.length > 0)) {
-      const entrance = (from.port ?? this.#world.topology.portOf(word(key, 0)))?.id ?? ''
+      const entrance = (from.port ?? this.#world.topology.ingressOf(key))?.id ?? ''
       const tags = learning.commit(sim, now(), entrance)
       if (tags.length > 0) {
         this.#follow(tags)
@@ -406,10 +406,10 @@ export class Delivery {
       if (answer.kind === 'refused') isRefused = true
       if (answer.kind !== 'frame') continue
       const { frame } = answer
-      const { output } = effect.port
+      const { output, vtep } = effect.port
+      const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
       // Past the port's chains, as the client's message came.
-      if (effect.kind === 'dhcp')
-        this.#executor.execute(frame, undefined, 0, output ? [output] : [])
+      if (effect.kind === 'dhcp') this.#executor.execute(frame, undefined, 0, back)
       else this.send(effect.port.id, frame)
     }
     // A storm of packets that get no answer is the kernel's to drop for a while.
@@ -454,7 +454,7 @@ export class Delivery {
     const from = { port, generated, unreachable, isPatient }
     const outcome = this.#simulate(parked.packet, key, from)
     // Its port may have lost the vport meanwhile: then the key says nothing about the port.
-    const isCurrent = topology.portOf(word(key, 0)) === port
+    const isCurrent = topology.ingressOf(key) === port
     const installable = !generated && unreachable === undefined && isCurrent
     this.#settle(outcome, { ...parked, installable })
   }

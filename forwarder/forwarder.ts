@@ -135,7 +135,7 @@ export class Forwarder {
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
     const flows = new FlowInstaller(datapath, now, flowLimit)
-    const sharing = new Sharing(host, () => topology.peers.ways.size > 0)
+    const sharing = new Sharing(host, () => topology.peers.ways.size + topology.vteps.size > 0)
     const learning = new Learning({
       sharing,
       flows: flows.table,
@@ -363,7 +363,7 @@ export class Forwarder {
   /** How long nothing is due here; Infinity when only packets and changes can bring work. */
   nextTimeoutMs(): number {
     const kept = this.#learning.size + this.topology.state.size + this.#health.size
-    const ports = this.#vports.size + this.#unknown.size
+    const ports = this.#vports.size + this.#unknown.size + this.topology.vteps.size
     const isIdle = this.#flows.table.size + kept + ports === 0
     const tickMs = isIdle ? Number.POSITIVE_INFINITY : this.#nextTickMs
     const waiting = [this.#delivery, this.#states, this.#probes].map((one) => one.nextMs())

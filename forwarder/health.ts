@@ -147,6 +147,7 @@ function isOurs(port: VirtualRouterPort, address: number, isFirstHost: boolean):
   const mac = bridge?.addresses.get(address | 0)?.mac
   const station = mac === undefined ? undefined : bridge?.macs.find(macHigh(mac), macLow(mac))
   const place = bridge === undefined ? port : station?.port
+  if (place?.vtep !== undefined) return place.vtep.isProxy
   if (place !== undefined && (place.vport !== 0 || place.bound)) return place.vport !== 0
   if (port.learned.has(address | 0)) return true
   return isFirstHost && !port.remoteNeighbors.has(address | 0)

@@ -195,7 +195,7 @@ export class Refusals {
       isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
     const known: Known = {
       place,
-      from: this.#topology.portOf(word(key, 0))?.id ?? '',
+      from: this.#topology.ingressOf(key)?.id ?? '',
       to: word(key, 1) === 0 ? '' : this.#receiverOf(word(key, 1)),
       src: isAlone ? address(10) : '',
       dst: isAlone ? address(14) : '',

@@ -68,7 +68,7 @@ function describe(
       ? (word(key, 18) >>> shift) & 0xffff
       : 0
   return {
-    from: topology.portOf(word(key, 0))?.id ?? '',
+    from: topology.ingressOf(key)?.id ?? '',
     to: receiverOf(actions),
     src: addressOf(key, mask, 10),
     dst: addressOf(key, mask, 14),
@@ -98,7 +98,10 @@ function receivers(topology: VirtualTopology) {
     for (const action of actions) {
       for (const inner of innerActions(action)) find(inner, found)
       if (action.kind === 'setTunnel')
-        receiver = readKey(action.id, (key) => far.get(key))?.port ?? ''
+        receiver =
+          topology.vteps.portAt(action.dst, action.id) ??
+          readKey(action.id, (key) => far.get(key))?.port ??
+          ''
       if (action.kind === 'output') found.add(topology.portOf(action.port)?.id ?? receiver)
     }
     return found

@@ -256,6 +256,10 @@ class HostGateway implements Gateway {
       case 'mirror':
       case 'bgpPeer':
       case 'bgpNetwork':
+      case 'vtep':
+      case 'vtepBinding':
+      case 'vtepPort':
+      case 'vtepState':
         return false
     }
   }

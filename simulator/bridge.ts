@@ -19,6 +19,7 @@ import { noteOwnMac } from './own-mac.ts'
 import { readdressStale } from './stale.ts'
 import { addressTag, macTag } from './table/tag.ts'
 import { floodScope, isCarried, isLinkLocal, isReached, vlanOf } from './vlan.ts'
+import { isForStationsOnly, isServedHere } from './vtep.ts'
 import { flood } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -38,9 +39,14 @@ export function simulateBridge(
   // Before the source is learned: a port that spanning trees block sends these, and nothing else.
   if (isLinkLocal(sim)) return simulateLinkLocal(sim, ingress)
   const vlan = vlanOf(sim, bridge)
-  noteSource(sim, ingress, vlan)
+  if (ingress.vtep === undefined) noteSource(sim, ingress, vlan)
+  else if (isElsewhere(sim, ingress, vlan)) return sim.drop('source is not behind the switch')
 
   if (isGroup(word(work, 3))) {
+    if (isForStationsOnly(sim, ingress)) {
+      noteFlood(sim, ingress)
+      return flood
+    }
     if (isBroadcast(sim)) return simulateBroadcast(sim, bridge, ingress)
     if (work[3] === 0x3333 && word(work, 4) >>> 24 === 0xff)
       return simulateSolicitation(sim, ingress)
@@ -79,9 +85,16 @@ export function floodExterior(
   sim.tag(bridge.floodTag)
   const scope = floodScope(sim, bridge)
   for (const port of bridge.ports) {
-    if (port === ingress || port.output === undefined || !isActive(port)) continue
-    if (!isReached(port, scope)) continue
-    if (port.outbound !== undefined || port.vlan !== 0 || port.mirrors !== undefined) {
+    const { output } = port
+    const isHere = output !== undefined || port.vtep?.isProxy === true
+    if (port === ingress || !isHere || !isActive(port)) continue
+    if (!isReached(port, scope) || !isServedHere(sim, ingress, port)) continue
+    if (
+      output === undefined ||
+      port.outbound !== undefined ||
+      port.vlan !== 0 ||
+      port.mirrors !== undefined
+    ) {
       const { devices } = sim
       sim.save()
       depart(sim, port)
@@ -90,7 +103,7 @@ export function floodExterior(
       continue
     }
     sim.story?.push(`port ${port.id}: sent out of vport ${port.vport}`)
-    sim.output(port.output)
+    sim.output(output)
   }
 }
 
@@ -122,6 +135,18 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
   if (!entry.learned) return
   if (entry.port === ingress) sim.sources.push(entry)
   else sim.effects.push({ kind: 'learnMac', port: ingress, mac: entry.mac, vlan })
+}
+
+/**
+ * Whether the source of a switch's frame is known behind another port. Switches tell their stations
+ * themselves, and some send back what they have no destination for: that must not go round.
+ */
+function isElsewhere(sim: Simulation, ingress: VirtualBridgePort, vlan: number): boolean {
+  const { bridge } = ingress
+  const [high, low] = [word(sim.work, 5), word(sim.work, 6)]
+  const entry = bridge.macs.find(vlan * 0x1_0000 + high, low)
+  sim.tag(entry === undefined ? macTag(bridge.id, joinMac(high, low), vlan) : placeTag(entry))
+  return entry !== undefined && entry.port !== ingress
 }
 
 function simulateBroadcast(

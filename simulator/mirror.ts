@@ -58,6 +58,9 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   } else if (port.remote?.way !== undefined && port.remote.tunnel !== undefined) {
     sim.outputCopy(withErrand(port.remote.tunnel, errands.copy))
     sim.outputCopy(port.remote.way.output)
+  } else if (port.vtep !== undefined) {
+    sim.outputCopy(port.vtep.tunnel)
+    sim.outputCopy(port.vtep.output)
   } else if (port.peer?.kind === 'bridge') copyIn(sim, port.peer, depth + 1)
   if (sim.work[7] !== tag) sim.setVlan(tag)
 }

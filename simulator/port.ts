@@ -9,6 +9,7 @@ import { passOut } from './filter.ts'
 import { fitsWay } from './link-mtu.ts'
 import { mirrorAt } from './mirror.ts'
 import { leaveVlan } from './vlan.ts'
+import { goesDirectly, sendToVtep } from './vtep.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Lets the packet out by a port. Returns the port where it enters the next device, if it does. */
@@ -18,7 +19,8 @@ export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | und
   sim.context.frame.outPort = port
   if (port.kind === 'bridge') leaveVlan(sim, port)
   // Its chain and its mirrors are the other host's.
-  if (port.remote !== undefined) return sendAway(sim, port, port.remote, errands.deliver)
+  if (port.remote !== undefined && !goesDirectly(sim, port))
+    return sendAway(sim, port, port.remote, errands.deliver)
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preOut')
   if (port.outbound !== undefined && !passOut(sim, port, port.outbound)) return undefined
   return exitPort(sim, port)
@@ -26,12 +28,14 @@ export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | und
 
 /** The same past its filters. */
 export function exitPort(sim: Simulation, port: VirtualPort): VirtualPort | undefined {
-  if (port.remote !== undefined) return sendAway(sim, port, port.remote, errands.past)
+  if (port.remote !== undefined && !goesDirectly(sim, port))
+    return sendAway(sim, port, port.remote, errands.past)
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'postOut')
   if (port.peer !== undefined) {
     sim.story?.push(`port ${port.id}: linked to port ${port.peer.id}`)
     return port.peer
   }
+  if (port.vtep !== undefined) return sendToVtep(sim, port, port.vtep)
   if (port.output === undefined)
     return sim.drop(port.bound ? 'port has no interface on this host' : 'port is not plugged in')
   sim.story?.push(`port ${port.id}: sent out of vport ${port.vport}`)

@@ -17,13 +17,14 @@ import { vportTag } from './table/tag.ts'
 import { noteTraces } from './trace.ts'
 import { floodPeers, receiveFromTunnel, type TunnelFinder } from './tunnel.ts'
 import { enterVlan, floodScope, isReached } from './vlan.ts'
+import { isForStationsOnly, isServedHere, receiveFromVtep } from './vtep.ts'
 import { limits } from './walk/frame.ts'
 import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Finds the port that a vport stands for. */
+/** Finds the port that a packet has come in by. */
 export interface PortFinder extends TunnelFinder {
-  portOf(vport: number): VirtualPort | undefined
+  ingressOf(key: FlowKey): VirtualPort | undefined
   /** The port that the routing daemon behind a vport speaks for. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
 }
@@ -31,8 +32,8 @@ export interface PortFinder extends TunnelFinder {
 /** Simulates the packet of `key`, as received; all it leads to is in `sim`. */
 export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): OutcomeKind {
   start(sim, key)
-  const port = topology.portOf(word(key, 0))
-  if (port !== undefined) walk(sim, port)
+  const port = topology.ingressOf(key)
+  if (port !== undefined) arrive(sim, port)
   else if (!receiveFromTunnel(sim, topology, depart))
     enterUnbound(sim, topology.portOfDaemon(word(key, 0)))
   return finish(sim)
@@ -70,7 +71,7 @@ export function simulateAgain(
   sim.unreachable = unreachable
   sim.context.generated = generated
   if (generated) depart(sim, from)
-  else walk(sim, from)
+  else arrive(sim, from)
   return finish(sim)
 }
 
@@ -94,6 +95,12 @@ function finish(sim: Simulation): OutcomeKind {
   if (sim.actionCount === 0 && sim.reason === '' && sim.missing === undefined)
     sim.drop('no port to send it to')
   return sim.outcome
+}
+
+/** Walks from the port that received the packet. One that is only traced has come by no tunnel. */
+function arrive(sim: Simulation, port: VirtualPort): void {
+  if (port.vtep !== undefined && sim.key[2] !== 0) receiveFromVtep(sim, port)
+  walk(sim, port)
 }
 
 /** Walks on from where a packet leaves by a port. */
@@ -161,7 +168,7 @@ function serve(sim: Simulation, port: VirtualPort): boolean {
     return port.speaker === undefined || !isForDaemon(sim, port, port.speaker)
   if (port.peer !== undefined) return true
   const { dhcp } = port.bridge
-  return dhcp === undefined || !takesDhcp(sim, port, dhcp)
+  return dhcp === undefined || isForStationsOnly(sim, port) || !takesDhcp(sim, port, dhcp)
 }
 
 function enterBridge(sim: Simulation, port: VirtualBridgePort) {
@@ -173,7 +180,8 @@ function enterBridge(sim: Simulation, port: VirtualBridgePort) {
   const egress = simulateBridge(sim, port)
   if (egress === undefined) return undefined
   if (egress.kind === 'flood') return leaveDevice(sim, bridge, undefined) ? egress : undefined
-  if (leaveDevice(sim, bridge, egress)) return egress
+  if (!isServedHere(sim, port, egress)) sim.drop('another host forwards this for the switch')
+  else if (leaveDevice(sim, bridge, egress)) return egress
   sim.tag(egress.tag)
   return undefined
 }
@@ -181,6 +189,7 @@ function enterBridge(sim: Simulation, port: VirtualBridgePort) {
 /** Copies to all ports: first the exterior ones, then one walk for each interior one. */
 function floodFrom(sim: Simulation, ingress: VirtualBridgePort): void {
   floodExterior(sim, ingress.bridge, ingress, depart)
+  if (isForStationsOnly(sim, ingress)) return
   floodPeers(sim, ingress)
   if (sim.looped || sim.missing !== undefined) return
   const { devices } = sim

@@ -24,6 +24,7 @@ import { isIp } from './walk/walk.ts'
 /** Whether the datapath remembers the connections that a port's chains ask about. */
 export function isTracked(port: VirtualPort): boolean {
   if (port.kind !== 'bridge' || !port.zone.zones.tracksPorts) return false
+  if (port.vtep !== undefined) return false
   if (port.peer !== undefined || port.remote !== undefined || isVlanAware(port.bridge)) return false
   return [port.inbound, port.outbound].every((chain) => chain === undefined || isPlain(chain))
 }

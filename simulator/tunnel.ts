@@ -14,9 +14,10 @@ import { type Errand, errands, floodBit, keysOf, readKey } from './device/tunnel
 import { fitsWay } from './link-mtu.ts'
 import { exitPort } from './port.ts'
 import { toDaemon } from './speaker.ts'
-import { tunnelKeyTag, tunnelSourceTag, vportTag } from './table/tag.ts'
+import { tunnelKeyTag, tunnelSourceTag, vniTag, vportTag } from './table/tag.ts'
 import { noteTraces } from './trace.ts'
 import { floodScope, isReached, isVlanAware } from './vlan.ts'
+import { isReplicated, isServedHere, sendToVtep } from './vtep.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Finds what tunnels and their keys lead to. */
@@ -30,7 +31,8 @@ type Depart = (sim: Simulation, port: VirtualPort) => void
 
 /**
  * Sends one copy of a flood to each other host with ports that it reaches. The host of the port
- * that it came in by, which a rule may have redirected it to, gets one for each of the others.
+ * that it came in by, which a rule may have redirected it to, gets one for each of the others; so do
+ * the proxies of other switches when a switch has sent its flood to all hosts itself.
  */
 export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
   const { bridge } = ingress
@@ -42,8 +44,9 @@ export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
       continue
     if (!port.adminUp || port.peer !== undefined || !isReached(port, scope)) continue
     const { host, flood, tunnel, way } = remote
-    if (host === ingress.remote?.host) {
-      if (port === ingress || !fitsWay(sim, port, way)) continue
+    if (host === ingress.remote?.host || isReplicated(sim, ingress)) {
+      if (port === ingress || !isServedHere(sim, ingress, port) || !fitsWay(sim, port, way))
+        continue
       sim.story?.push(`bridge ${bridge.name}: out to host ${host}, for port ${port.id}`)
       sim.send(host, tunnel, way.output, errands.deliver)
       continue
@@ -77,6 +80,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   const host = tunnel.hosts.get(source)
   sim.tag(tunnelSourceTag(tunnel.name, source))
   if (host === undefined) {
+    sim.tag(vniTag(id))
     sim.drop('the tunnel comes from no member of the zone')
     return true
   }
@@ -118,7 +122,9 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
 
 /** A mirror's copy: no chain and no mirror takes it. */
 function exitCopy(sim: Simulation, port: VirtualPort): void {
-  if (!port.adminUp || port.output === undefined) sim.drop('the port of a mirror leads nowhere')
+  if (port.adminUp && port.vtep !== undefined) sendToVtep(sim, port, port.vtep)
+  else if (!port.adminUp || port.output === undefined)
+    sim.drop('the port of a mirror leads nowhere')
   else sim.output(port.output)
 }
 

@@ -25,6 +25,8 @@ const parts: readonly { readonly kind: Kind; readonly field: string; readonly of
   { kind: 'poolMember', field: 'pool', of: 'balancerPool' },
   { kind: 'bgpPeer', field: 'router', of: 'router' },
   { kind: 'bgpNetwork', field: 'router', of: 'router' },
+  { kind: 'vtepBinding', field: 'vtep', of: 'vtep' },
+  { kind: 'vtepBinding', field: 'bridge', of: 'bridge' },
 ]
 
 /** Objects that one deletion may take along; more are refused. */

@@ -6,11 +6,12 @@ import type { Draft, Reader } from './store.ts'
 
 /**
  * What this version reads: 2 is `groupedAddress`; 3 chains that observe, and probes of the way between
- * hosts, which it answers. The first version says nothing.
+ * hosts, which it answers; 4 ports that lead to hardware switches. The first version says nothing.
  */
-export const formatRead = 3
+export const formatRead = 4
 export const observingFormat = 3
 export const probedFormat = 3
+export const vtepFormat = 4
 
 /** Says that a host's agent runs, since when, and what it reads. */
 export function announceAgent(draft: Draft, id: string, since: string): void {
@@ -33,4 +34,11 @@ export function readersOf(reader: Reader, format: number): readonly string[] {
 /** Whether all agents that run read a format. */
 export function isReadByAll(reader: Reader, format: number): boolean {
   return readersOf(reader, format).length === reader.list('hostAlive').length
+}
+
+/** The names of the hosts whose agents run and do not read a format. */
+export function hostsBefore(reader: Reader, format: number): readonly string[] {
+  const readers = new Set(readersOf(reader, format))
+  const late = reader.list('hostAlive').filter(({ id }) => !readers.has(id))
+  return late.map(({ id }) => reader.get('host', id)?.name ?? id)
 }

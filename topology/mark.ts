@@ -10,6 +10,8 @@ import type {
   RouterPort,
   Rule,
   Vip,
+  Vtep,
+  VtepBinding,
 } from './model.ts'
 import type { Entry } from './store.ts'
 
@@ -93,6 +95,14 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
       ]
     case 'zoneMember':
       return [named('zone', 'tunnelZone', value.zone), named('host', 'host', value.host)]
+    case 'vtep':
+      return [named('zone', 'tunnelZone', value.zone)]
+    case 'vtepBinding':
+      return [named('vtep', 'vtep', value.vtep), named('bridge', 'bridge', value.bridge)]
+    case 'vtepPort':
+      return [named('id', 'port', id), named('vtep', 'vtep', value.vtep)]
+    case 'vtepState':
+      return [named('id', 'vtep', id), named('host', 'host', value.host)]
     case 'groupedAddress':
       return [named('group', 'addressGroup', value.group)]
     case 'hostAlive':
@@ -200,6 +210,12 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return nameClaims(kind, value.name)
     case 'binding':
       return [...interfaceClaims(value), ...keyClaims(value)]
+    case 'vtep':
+      return [...nameClaims(kind, value.name), managementClaim(value)]
+    case 'vtepBinding':
+      return [vlanClaim(value)]
+    case 'vtepPort':
+      return keyClaims(value)
     case 'uplink':
       return interfaceClaims(value)
     case 'zoneMember':
@@ -235,6 +251,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'endpoint':
     case 'dockerName':
     case 'dhcpSubnet':
+    case 'vtepState':
       return []
   }
 }
@@ -249,6 +266,16 @@ function interfaceClaims(bound: { host: string; interface: string }): readonly C
   const mark = `interface ${bound.host} ${bound.interface}`
   const problem = `interface ${bound.interface} of host ${bound.host} is taken; remove that first`
   return [{ mark, problem }]
+}
+
+function managementClaim({ managementIp }: Vtep): Claim {
+  const problem = `the switch at ${managementIp} is there already; use that one`
+  return { mark: `vtep ${managementIp}`, problem }
+}
+
+function vlanClaim({ vtep, physicalPort, vlan }: VtepBinding): Claim {
+  const problem = `VLAN ${vlan} of port ${physicalPort} is bound already; delete that binding first`
+  return { mark: `vtep vlan ${vtep} ${vlan} ${physicalPort}`, problem }
 }
 
 function keyClaims({ tunnelKey }: { tunnelKey?: number | undefined }): readonly Claim[] {

@@ -70,6 +70,7 @@ import {
   ruleSchema,
 } from './schema/policy.ts'
 import { qosPolicySchema, traceRequestSchema } from './schema/qos.ts'
+import { vtepBindingSchema, vtepPortSchema, vtepSchema, vtepStateSchema } from './schema/vtep.ts'
 
 export const bridgeSchema = z.strictObject({
   id: idSchema,
@@ -227,6 +228,10 @@ export const schemas = {
   mirror: mirrorSchema,
   bgpPeer: bgpPeerSchema,
   bgpNetwork: bgpNetworkSchema,
+  vtep: vtepSchema,
+  vtepBinding: vtepBindingSchema,
+  vtepPort: vtepPortSchema,
+  vtepState: vtepStateSchema,
 } as const
 
 export type Kind = keyof typeof schemas
@@ -269,6 +274,10 @@ export type Mirror = ObjectOf<'mirror'>
 export type BgpPeer = ObjectOf<'bgpPeer'>
 export type BgpNetwork = ObjectOf<'bgpNetwork'>
 export type LearnedRoute = ObjectOf<'learnedRoute'>
+export type Vtep = ObjectOf<'vtep'>
+export type VtepBinding = ObjectOf<'vtepBinding'>
+export type VtepPort = ObjectOf<'vtepPort'>
+export type VtepState = ObjectOf<'vtepState'>
 
 export type TunnelZone = ObjectOf<'tunnelZone'>
 export type HostFormat = ObjectOf<'hostFormat'>

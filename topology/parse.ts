@@ -43,6 +43,10 @@ const parsers: Parsers = {
   mirror: parser('mirror', schemas.mirror),
   bgpPeer: parser('bgpPeer', schemas.bgpPeer),
   bgpNetwork: parser('bgpNetwork', schemas.bgpNetwork),
+  vtep: parser('vtep', schemas.vtep),
+  vtepBinding: parser('vtepBinding', schemas.vtepBinding),
+  vtepPort: parser('vtepPort', schemas.vtepPort),
+  vtepState: parser('vtepState', schemas.vtepState),
 }
 
 /**

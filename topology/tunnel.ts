@@ -27,14 +27,17 @@ const overheads = {
 export function bindPort(draft: Draft, binding: Binding): Binding {
   const standing = draft.get('binding', binding.id)?.tunnelKey
   const kept = standing !== undefined && isTunnelKey(standing) ? standing : undefined
-  const tunnelKey = binding.tunnelKey ?? kept ?? freeKey(draft, binding.id)
+  const tunnelKey = binding.tunnelKey ?? kept ?? freeTunnelKey(draft, binding.id)
   const bound = { ...binding, tunnelKey }
   draft.put('binding', bound)
   return bound
 }
 
-/** The port's id says where the search begins, so hosts that allocate at once rarely collide. */
-function freeKey(draft: Draft, port: string): number {
+/**
+ * A key for a port. Its id says where the search begins, so hosts that allocate at once rarely collide.
+ * @throws TopologyError when no key is free
+ */
+export function freeTunnelKey(draft: Draft, port: string): number {
   for (let step = 0; step < triesMax; step++) {
     const hash = createHash('sha256').update(`${port}/${step}`).digest()
     const key = (hash.readUInt32BE(0) % tunnelKeyMax) + 1
@@ -55,7 +58,7 @@ export function overlayMtu(reader: Reader, hostId: string): number | undefined {
     .filter(({ host }) => host === hostId)
     .flatMap(({ zone: zoneId, address }) => {
       const zone = reader.get('tunnelZone', zoneId)
-      const underlay = mtuOf(reader.get('host', hostId), address)
+      const underlay = underlayMtu(reader.get('host', hostId), address)
       return zone === undefined || underlay === undefined
         ? []
         : [underlay - overheadOf(zone, address)]
@@ -75,7 +78,8 @@ export function overheadOf({ encapsulation }: TunnelZone, address: string): numb
   return overheads[encapsulation] + (address.includes(':') ? 40 : 20)
 }
 
-function mtuOf(host: Host | undefined, address: string): number | undefined {
+/** The MTU of the host's interface that has an address. */
+export function underlayMtu(host: Host | undefined, address: string): number | undefined {
   return host?.interfaces?.find(({ addresses }) =>
     addresses.some((cidr) => cidr.slice(0, cidr.indexOf('/')) === address),
   )?.mtu

@@ -3,6 +3,7 @@
  * of the ports that share a stateful group with the port it comes in by or leaves by.
  */
 
+import { placeOf } from '../../simulator/device/remote.ts'
 import { floodBit, readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Change } from '../../topology/store.ts'
 
@@ -38,9 +39,9 @@ export class StatePeers {
     const moved: [string, string][] = []
     for (const change of changes) {
       const { id } = change
-      if (change.kind === 'binding') {
+      if (change.kind === 'binding' || change.kind === 'vtepPort') {
         const before = this.#places.get(id) ?? this.#former.get(id)
-        const now = change.value?.host
+        const now = placeOf(change.value)?.host
         this.#former.delete(id)
         this.#keys.delete(change.before?.tunnelKey ?? 0)
         if (change.value?.tunnelKey !== undefined) this.#keys.set(change.value.tunnelKey, id)

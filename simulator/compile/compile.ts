@@ -181,6 +181,7 @@ function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Z
     peer: undefined,
     bound: false,
     remote: undefined,
+    vtep: undefined,
     vport: 0,
     output: undefined,
     qos: undefined,

@@ -3,6 +3,7 @@ import { macLow, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import type { ObjectOf } from '../../topology/model.ts'
 import type { Change } from '../../topology/store.ts'
+import { isVtepPortId } from '../../topology/vtep.ts'
 import type {
   MacEntry,
   VirtualBridgePort,
@@ -52,7 +53,9 @@ export class Foreign {
       if (change.value === undefined) continue
       // Kind and value are of one change; the type system loses that.
       const fact = { kind: change.kind, value: change.value } as Fact
-      if (fact.value.host === this.#host) this.#own.set(name, fact)
+      // What a switch has learned comes by the store to its controller's host, too.
+      if (fact.value.host === this.#host && !isVtepPortId(fact.value.port))
+        this.#own.set(name, fact)
       else this.#add(name, fact, ports, tags)
     }
     if (this.#known.size === 0) return

@@ -8,9 +8,16 @@ import type { Action } from '../../packet/action.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { probedFormat } from '../../topology/host-format.ts'
-import type { Binding, HostFormat, TunnelZone } from '../../topology/model.ts'
+import type { HostFormat, TunnelZone } from '../../topology/model.ts'
 import type { Change } from '../../topology/store.ts'
-import type { RemotePort, TunnelEnd, TunnelNeed, Way } from '../device/remote.ts'
+import {
+  type Place,
+  placeOf,
+  type RemotePort,
+  type TunnelEnd,
+  type TunnelNeed,
+  type Way,
+} from '../device/remote.ts'
 import { floodBit } from '../device/tunnel-key.ts'
 import { type Tag, tunnelKeyTag, tunnelSourceTag, vportTag } from '../table/tag.ts'
 
@@ -89,6 +96,16 @@ export class Peers {
     return this.#ends.get(vport)
   }
 
+  /** This host's address in a zone, and the vport of the zone's tunnel, if it has both. */
+  ownEnd(id: string): { readonly src: UnderlayAddress; readonly vport: number } | undefined {
+    const zone = this.#zones.get(id)
+    const [src, tunnel] = [
+      zone?.members.get(this.#host),
+      zone && this.#tunnels.get(nameOf(zone.need)),
+    ]
+    return src === undefined || !tunnel?.vport ? undefined : { src, vport: tunnel.vport }
+  }
+
   /** The port of this host that a tunnel key names. */
   portOfKey(key: number): string | undefined {
     return this.#keys.get(key)
@@ -129,7 +146,8 @@ export class Peers {
     for (const change of changes) {
       switch (change.kind) {
         case 'binding':
-          if (this.#bind(change.id, change.value, tags)) moved.add(change.id)
+        case 'vtepPort':
+          if (this.#bind(change.id, placeOf(change.value), tags)) moved.add(change.id)
           break
         case 'hostAlive':
           if (change.value === undefined) this.#alive.delete(change.id)
@@ -231,7 +249,7 @@ export class Peers {
   }
 
   /** Whether another host has the port now, or by another key, or nobody. */
-  #bind(port: string, binding: Binding | undefined, tags: Tag[]): boolean {
+  #bind(port: string, binding: Place | undefined, tags: Tag[]): boolean {
     const old = this.#bound.get(port)
     const { host = '', tunnelKey = 0 } = binding ?? {}
     const key = tunnelKey < floodBit ? tunnelKey : 0

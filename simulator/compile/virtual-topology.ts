@@ -6,6 +6,7 @@
  * comes is put in afterwards, so that an address can move from one port to another in one batch.
  */
 import { parseIp, parseMac } from '../../packet/address.ts'
+import { type FlowKey, word } from '../../packet/flow-key.ts'
 import type { Binding, BridgePort, LearnedRoute, Port, Route } from '../../topology/model.ts'
 import type { Change, ChangeBatch } from '../../topology/store.ts'
 import type {
@@ -43,6 +44,7 @@ import { QosPolicies } from './qos.ts'
 import { addLocalRoutes, ConfiguredRoutes, removeRoutes } from './route.ts'
 import { isSpeakerName, nameSpeakers, portNamed, Speakers } from './speaker.ts'
 import { Traces } from './trace.ts'
+import { Vteps } from './vtep.ts'
 
 type ChangeOf<K extends Change['kind']> = Extract<Change, { kind: K }>
 
@@ -75,6 +77,7 @@ export class VirtualTopology {
   readonly #mirrors = new Mirrors()
   readonly balancers = new Balancers()
   readonly #speakers = new Speakers()
+  readonly vteps = new Vteps()
   readonly peers: Peers
   readonly foreign: Foreign
   readonly #configs = new Map<string, Port>()
@@ -97,6 +100,15 @@ export class VirtualTopology {
 
   portOf(vport: number): VirtualPort | undefined {
     return this.#byVport.get(vport | 0)
+  }
+
+  /** The port that a packet has come in by: that of its vport, or of the switch that sent it. */
+  ingressOf(key: FlowKey): VirtualPort | undefined {
+    const vport = word(key, 0)
+    const bound = this.#byVport.get(vport | 0)
+    if (bound !== undefined) return bound
+    const port = this.ports.get(this.vteps.portAt(word(key, 2), word(key, 1)) ?? '')
+    return port?.vtep?.output.port === vport ? port : undefined
   }
 
   /** The port that the routing daemon behind a vport speaks for. */
@@ -142,6 +154,7 @@ export class VirtualTopology {
       else if (change.kind === 'learnedRoute' && change.value !== undefined)
         this.#addRoute(learnedRoute(change.value))
     this.#speakers.apply(changes, this, this.#tags, bindings)
+    this.vteps.apply(changes, this, this.#tags)
     this.qos.apply(changes, this, this.#tags)
     const resized = this.#mtus.apply(changes, this.bridges, this.#tags)
     this.#dhcp.apply(changes, this.bridges, resized, this.#tags)
@@ -180,6 +193,7 @@ export class VirtualTopology {
   /** Says which vport, 0 for none, a tunnel of this host has. */
   setTunnel(name: string, vport: number): readonly Tag[] {
     this.#reach(this.peers.setVport(name, vport, this.#tags))
+    this.vteps.renewAll(this, this.#tags)
     return this.#takeTags()
   }
 

@@ -22,7 +22,7 @@ import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
-import type { RemotePort } from './remote.ts'
+import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
 
 /** What has chains: a port, a bridge, a router. */
@@ -46,6 +46,8 @@ export interface PortState extends Filtered {
   bound: boolean
   /** Of a port that another host has. */
   remote: RemotePort | undefined
+  /** Of a port that leads to a hardware switch in a zone of this host. */
+  vtep: VtepEnd | undefined
   /** Of an exterior port: its vport; 0 while it has none on this host. */
   vport: number
   /** Ids of the port groups it is in. */
@@ -400,7 +402,10 @@ export interface VirtualTrace {
 export function isActive(port: VirtualPort): boolean {
   return (
     port.adminUp &&
-    (port.peer !== undefined || port.output !== undefined || isReachedRemotely(port))
+    (port.peer !== undefined ||
+      port.output !== undefined ||
+      port.vtep !== undefined ||
+      isReachedRemotely(port))
   )
 }
 

@@ -1,7 +1,7 @@
 /** Other hosts and their ports, as packets get there. */
 import type { Action } from '../../packet/action.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
-import type { TunnelZone } from '../../topology/model.ts'
+import type { Binding, TunnelZone, VtepPort } from '../../topology/model.ts'
 
 /** A tunnel interface that zones need: one serves all zones of its kind and port. */
 export interface TunnelNeed {
@@ -41,4 +41,27 @@ export interface TunnelEnd {
   readonly name: string
   /** Hosts by what `tunnelSrc` says. */
   readonly hosts: ReadonlyMap<number, string>
+}
+
+/** The tunnel from this host to the hardware switch behind a port (simulator/vtep.ts). */
+export interface VtepEnd {
+  /** The switch's, for stories. */
+  readonly address: string
+  readonly vni: number
+  /** Whether this host floods to the switch, and routes for it. */
+  readonly isProxy: boolean
+  /** Whether the switch sends its floods to each host. */
+  readonly replicates: boolean
+  readonly tunnel: Action
+  /** Out of the tunnel's vport. */
+  readonly output: Extract<Action, { kind: 'output' }>
+}
+
+/** Which host has a port, and by which key tunnels name it. */
+export type Place = Pick<Binding, 'host' | 'tunnelKey'>
+
+/** To other hosts the port of a switch is one that is bound at its proxy. */
+export function placeOf(port: Binding | VtepPort | undefined): Place | undefined {
+  if (port === undefined || 'host' in port) return port
+  return port.tunnel && { host: port.tunnel.proxy, tunnelKey: port.tunnelKey }
 }

@@ -136,6 +136,11 @@ export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
 }
 
+/** Which hardware switches may send with a VNI. */
+export function vniTag(vni: number): Tag {
+  return named(`vni:${vni}`)
+}
+
 function formatAny(address: AnyAddress): string {
   return typeof address === 'number' ? formatIp(address) : formatWords6(address)
 }

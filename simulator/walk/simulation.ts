@@ -42,6 +42,8 @@ export class Simulation extends Walk {
   readonly hosts: string[] = []
   /** Tunnels that the packet has come through. */
   tunnels = 0
+  /** The port of the hardware switch that sent the packet to this host. */
+  vtepPort: VirtualPort | undefined
   /** Devices on the path so far, and on all paths. */
   devices = 0
   steps = 0
@@ -106,6 +108,7 @@ export class Simulation extends Walk {
     empty(this.hosts)
     if (this.story !== undefined) empty(this.story)
     this.tunnels = 0
+    this.vtepPort = undefined
     this.devices = 0
     this.steps = 0
     this.copies = 0

@@ -248,6 +248,7 @@ const tables: ReadonlySet<string> = new Set([
   'agent/run.ts runAgent',
   'driver/driver.ts startDriver',
   'topology/mark.ts referencesOf',
+  'topology/mark.ts claimsOf',
   'topology/rule/object.ts checkObject',
   'datapath/ovs/key.ts readAttribute',
   'datapath/ovs/plain-key.ts readPlainKey',

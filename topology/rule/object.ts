@@ -14,6 +14,7 @@ import { checkChain, checkCondition, checkRule } from './policy.ts'
 import { checkAddress, checkPool } from './pool.ts'
 import { checkPort, speaksFrom } from './port.ts'
 import { checkRoute, routerPortOf } from './route.ts'
+import { checkVtep, checkVtepPort } from './vtep.ts'
 
 /** @throws TopologyError for the first rule that `entry` breaks. */
 export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
@@ -36,7 +37,15 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'loadBalancer':
     case 'balancerPool':
     case 'healthMonitor':
+    case 'vtepBinding':
+    case 'vtepState':
       return
+    case 'vtep':
+      checkVtep(value, outcome)
+      break
+    case 'vtepPort':
+      checkVtepPort(value, outcome)
+      break
     case 'vip':
       checkVip(value, outcome)
       break
@@ -102,6 +111,8 @@ export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> 
   const { kind, id } = change
   if (kind === 'port' || kind === 'dhcpSubnet' || kind === 'balancerPool')
     return outcome.holders(referenceMark(kind, id))
+  if (kind === 'tunnelZone')
+    return [...outcome.holders(referenceMark(kind, id))].filter((one) => one.kind === 'vtep')
   if (kind === 'pool' && change.before?.subnet !== change.value?.subnet) {
     return outcome.holders(referenceMark(kind, id))
   }
@@ -120,6 +131,8 @@ function checkTraceRequest({ id, condition = {} }: TraceRequest): void {
 
 function checkBinding(binding: Binding, outcome: Indexed): void {
   const { id } = binding
+  const vtepPort = outcome.get('vtepPort', id)
+  if (vtepPort !== undefined) checkVtepPort(vtepPort, outcome)
   const port = outcome.get('port', id)
   if (port?.peer === undefined || speaksFrom(port, binding)) return
   const speech = port.kind === 'router' ? ', or leave the interface out to say who speaks BGP' : ''

@@ -2,16 +2,14 @@
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { TopologyError } from '../error.ts'
-import { isReadByAll, observingFormat, readersOf } from '../host-format.ts'
+import { hostsBefore, observingFormat } from '../host-format.ts'
 import type { Chain, Condition, Rule, RuleAction } from '../model.ts'
 import type { Reader } from '../store.ts'
 
 /** @throws TopologyError while an agent runs that would refuse what the chain only observes. */
 export function checkChain({ id, name, observes }: Chain, outcome: Reader): void {
-  if (observes !== true || isReadByAll(outcome, observingFormat)) return
-  const readers = readersOf(outcome, observingFormat)
-  const late = outcome.list('hostAlive').filter((one) => !readers.includes(one.id))
-  const hosts = late.map((one) => outcome.get('host', one.id)?.name ?? one.id).join(', ')
+  const hosts = observes === true ? hostsBefore(outcome, observingFormat).join(', ') : ''
+  if (hosts === '') return
   throw refusal(
     `chain ${name ?? id}`,
     `${hosts} would refuse what it is to observe: run this version there first`,

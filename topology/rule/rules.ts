@@ -64,14 +64,17 @@ function checkClaims(entry: Entry, outcome: Indexed): void {
   }
 }
 
+/** For what is in use by an object that the agents keep. */
+const remedies: Partial<Record<Kind, string>> = {
+  endpoint: 'stop its container, or take it off the network',
+  vtepPort: 'delete the bindings of the switch first',
+}
+
 function checkUnused(kind: Kind, id: string, outcome: Indexed): void {
   for (const { kind: user, id: userId } of outcome.holders(referenceMark(kind, id))) {
     // They go with their host, or when it sees that what they name is gone.
     if (isEphemeral(user)) continue
-    const remedy =
-      user === 'endpoint'
-        ? 'stop its container, or take it off the network'
-        : 'delete or change that first'
+    const remedy = remedies[user] ?? 'delete or change that first'
     const message = `${kind} ${id} is in use by ${user} ${userId}; ${remedy}`
     throw new TopologyError('IN_USE', message)
   }

@@ -153,6 +153,7 @@ export const ephemeralKinds = [
   'learnedMac',
   'learnedNeighbor',
   'learnedRoute',
+  'vtepState',
 ] as const
 
 /** Whether objects of this kind are tied to the writing host's lease. */

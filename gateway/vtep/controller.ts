@@ -1,0 +1,129 @@
+/** This host's part in one switch: connects, does a round after each change, and connects again. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import createDebug from 'debug'
+import type { Vtep } from '../../topology/model.ts'
+import type { Store } from '../../topology/store.ts'
+import { ovsdbPort, vtepName } from '../../topology/vtep.ts'
+import { reasonOf } from './error.ts'
+import { Session } from './session.ts'
+import { printable } from './state.ts'
+import type { Transport } from './transport.ts'
+
+const log = createDebug('midonet:vtep')
+
+const limits = {
+  /** Before the next connection; doubles after each failure. */
+  retryMs: 250,
+  retryMaxMs: 4_000,
+  /** Between rounds without a change, for what the switch has refused. */
+  roundMs: 10_000,
+  /** After a round: so many times as long as it took, within a bound. */
+  restTimes: 4,
+  restMaxMs: 500,
+} as const
+
+export interface ControllerSettings {
+  readonly store: Store
+  readonly host: string
+  readonly transport: Transport
+}
+
+export class Controller {
+  /** As it was when the controller began. */
+  readonly vtep: Vtep
+  /** Resolves when it has stopped. */
+  readonly ended: Promise<void>
+  readonly #settings: ControllerSettings
+  readonly #stop = new AbortController()
+  #session: Session | undefined
+  #problem: string
+  #failures = 0
+  #wake: () => void = () => {}
+
+  constructor(vtep: Vtep, settings: ControllerSettings) {
+    this.vtep = vtep
+    this.#settings = settings
+    const target = `${vtep.tls === true ? 'ssl' : 'tcp'}:HOST:${vtep.managementPort ?? ovsdbPort}`
+    this.#problem =
+      vtep.connect === 'from'
+        ? `it has not connected from ${vtep.managementIp}; give it the manager ${target}`
+        : 'it has not answered yet'
+    this.ended = this.#run()
+  }
+
+  get isOwner(): boolean {
+    return this.#session?.isOwner === true
+  }
+
+  /** Why this host is not the owner, with what to do. */
+  get problem(): string {
+    return this.#problem
+  }
+
+  /** The topology has changed. */
+  wake(): void {
+    this.#wake()
+  }
+
+  /** Ends the connection; the switch keeps its tables. */
+  stop(): void {
+    this.#stop.abort()
+    this.#session?.ovsdb.close()
+  }
+
+  async #run(): Promise<void> {
+    const { signal } = this.#stop
+    while (!signal.aborted && this.#settings.store.get('vtep', this.vtep.id) !== undefined) {
+      try {
+        await this.#connect()
+      } catch (error) {
+        const advice = 'check its address and port, and that its OVSDB server runs'
+        this.#problem = `no connection (${printable(reasonOf(error))}); ${advice}`
+        log('%s: %s', vtepName(this.vtep), this.#problem)
+      }
+      await this.#rest(Math.min(limits.retryMaxMs, limits.retryMs * 2 ** this.#failures++))
+    }
+  }
+
+  async #connect(): Promise<void> {
+    const { store, host, transport } = this.#settings
+    // A host that may be behind leaves the switch to the others.
+    if (store.problem !== undefined) {
+      this.#problem = 'its tables are left as they are until the store is well'
+      return
+    }
+    const socket = await transport.open(this.vtep, this.#stop.signal)
+    const session = new Session(socket, { store, host, wake: () => this.wake() })
+    this.#session = session
+    try {
+      while (!this.#stop.signal.aborted && store.problem === undefined) {
+        if (!session.ovsdb.isOpen) throw await session.ovsdb.ended
+        const vtep = store.get('vtep', this.vtep.id)
+        if (vtep === undefined) return await session.clear(this.vtep)
+        await this.#round(session, vtep)
+      }
+    } finally {
+      session.ovsdb.close()
+    }
+  }
+
+  /** Resolves when the next one is due. */
+  async #round(session: Session, vtep: Vtep): Promise<void> {
+    const woken = new Promise<void>((resolve) => {
+      this.#wake = resolve
+    })
+    const startMs = performance.now()
+    await session.round(vtep)
+    this.#failures = 0
+    if (!session.isOwner) this.#problem = 'another controller holds its lock; stop that one'
+    await this.#rest(Math.min(limits.restMaxMs, (performance.now() - startMs) * limits.restTimes))
+    const timer = setTimeout(this.#wake, limits.roundMs)
+    await woken
+    clearTimeout(timer)
+  }
+
+  /** Ends early when the controller is stopped. */
+  #rest(ms: number): Promise<void> {
+    return sleep(ms, undefined, { signal: this.#stop.signal }).catch(() => {})
+  }
+}

@@ -1,0 +1,143 @@
+/** Runs a controller for each switch in this host's tunnel zones, and tells how all switches are. */
+import createDebug from 'debug'
+import type { Kind, Vtep } from '../../topology/model.ts'
+import { zoneMemberId } from '../../topology/schema/host.ts'
+import type { Store } from '../../topology/store.ts'
+import { isVtepPortId, vtepName } from '../../topology/vtep.ts'
+import { Controller, type ControllerSettings } from './controller.ts'
+import { reasonOf } from './error.ts'
+import { withdrawMacs } from './local-macs.ts'
+import { Transport, type VtepKeys } from './transport.ts'
+
+const log = createDebug('midonet:vtep')
+
+const limits = {
+  sweepMs: 1_000,
+  /** What a switch has learned stands so long for its next owner; then frames for it are flooded. */
+  handoverMs: 10_000,
+} as const
+
+/** What the tables and the state of switches are made of. */
+const kindsRead: ReadonlySet<Kind> = new Set([
+  ...(['vtep', 'vtepBinding', 'vtepPort', 'vtepState', 'bridge', 'port', 'binding'] as const),
+  ...(['learnedMac', 'host', 'hostAlive', 'zoneMember'] as const),
+])
+
+/** A switch as `midonet status` tells it. */
+export interface VtepStatus {
+  readonly name: string
+  /** The name of the host that controls it; undefined while none is connected. */
+  readonly controller: string | undefined
+  readonly tunnelIp: string | undefined
+  readonly bindings: number
+  readonly localMacs: number
+  readonly remoteMacs: number
+  readonly problems: readonly string[]
+}
+
+export class VtepControllers {
+  readonly #settings: ControllerSettings
+  readonly #controllers = new Map<string, Controller>()
+  /** When this host was last seen to own a switch, or began to ask for it. */
+  readonly #ownedMs = new WeakMap<Controller, number>()
+  readonly #stopWatching: () => void
+  readonly #timer: NodeJS.Timeout
+  #sweeping: Promise<void> | undefined
+  /** Whether the store may have facts of this host about switches. */
+  #hasFacts = true
+
+  constructor(store: Store, host: string, keys?: VtepKeys) {
+    this.#settings = { store, host, transport: new Transport(keys) }
+    this.#stopWatching = store.watch(({ changes }) => {
+      if (changes.some(({ kind }) => kindsRead.has(kind))) this.#follow()
+    })
+    this.#timer = setInterval(() => {
+      this.#sweeping ??= this.#sweep()
+        .catch((error) => log('facts are not taken back yet: %s', reasonOf(error)))
+        .finally(() => {
+          this.#sweeping = undefined
+        })
+    }, limits.sweepMs).unref()
+    this.#follow()
+  }
+
+  /** Of all switches, whichever hosts control them. */
+  status(): readonly VtepStatus[] {
+    const { store } = this.#settings
+    const elsewhere = 'no host controls it; see midonet status on a host of its tunnel zone'
+    return store.list('vtep').map((vtep) => {
+      const state = store.get('vtepState', vtep.id)
+      return {
+        name: vtepName(vtep),
+        controller: state && (store.get('host', state.host)?.name ?? state.host),
+        tunnelIp: state?.tunnelIp,
+        bindings: store.list('vtepBinding').filter((one) => one.vtep === vtep.id).length,
+        localMacs: state?.localMacs ?? 0,
+        remoteMacs: state?.remoteMacs ?? 0,
+        problems: state?.problems ?? [this.#controllers.get(vtep.id)?.problem ?? elsewhere],
+      }
+    })
+  }
+
+  /** A sentence for each, with what to do. */
+  get problems(): readonly string[] {
+    return this.status().flatMap(({ name, problems }) =>
+      problems.map((one) => `switch ${name}: ${one}`),
+    )
+  }
+
+  /** Switches keep their tables, and go on forwarding. */
+  async close(): Promise<void> {
+    this.#stopWatching()
+    clearInterval(this.#timer)
+    const all = [...this.#controllers.values()]
+    for (const controller of all) controller.stop()
+    await Promise.all([this.#sweeping, ...all.map(({ ended }) => ended)])
+  }
+
+  #follow(): void {
+    const { store, host } = this.#settings
+    const isOurs = ({ zone }: Vtep) =>
+      store.get('zoneMember', zoneMemberId(zone, host)) !== undefined
+    for (const [id, controller] of this.#controllers) {
+      const vtep = store.get('vtep', id)
+      controller.wake()
+      if (vtep !== undefined && isOurs(vtep) && accessOf(vtep) === accessOf(controller.vtep))
+        continue
+      this.#controllers.delete(id)
+      // The owner of a switch that was deleted clears its tables, and ends by itself.
+      if (vtep !== undefined || !controller.isOwner) controller.stop()
+    }
+    for (const vtep of store.list('vtep')) {
+      if (this.#controllers.has(vtep.id) || !isOurs(vtep)) continue
+      this.#controllers.set(vtep.id, new Controller(vtep, this.#settings))
+      this.#hasFacts = true
+    }
+  }
+
+  /** Takes back what this host has said of switches that it no longer owns. */
+  async #sweep(): Promise<void> {
+    if (!this.#hasFacts) return
+    const { store, host } = this.#settings
+    const [nowMs, kept] = [performance.now(), new Set<string>()]
+    const wasIdle = this.#controllers.size === 0
+    for (const [id, controller] of this.#controllers) {
+      const ownedMs = controller.isOwner ? nowMs : (this.#ownedMs.get(controller) ?? nowMs)
+      this.#ownedMs.set(controller, ownedMs)
+      if (nowMs - ownedMs < limits.handoverMs) kept.add(id)
+    }
+    for (const state of store.list('vtepState'))
+      if (state.host === host && this.#controllers.get(state.id)?.isOwner !== true)
+        await store.transact((draft) => {
+          if (draft.get('vtepState', state.id)?.host === host) draft.delete('vtepState', state.id)
+        })
+    const isKept = (port: string) => kept.has(store.get('vtepPort', port)?.vtep ?? '')
+    await withdrawMacs(store, host, ({ port }) => isVtepPortId(port) && !isKept(port))
+    this.#hasFacts = !wasIdle || this.#controllers.size > 0
+  }
+}
+
+/** What takes a new connection when it changes. */
+function accessOf({ managementIp, managementPort, connect, tls }: Vtep): string {
+  return [managementIp, managementPort, connect, tls].join()
+}

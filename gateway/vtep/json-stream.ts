@@ -1,0 +1,72 @@
+/** JSON objects that stand back to back in a stream, with nothing to say where one ends (RFC 7047, 4). */
+import { VtepError } from './error.ts'
+
+const [quote, backslash, open, close, space] = [0x22, 0x5c, 0x7b, 0x7d, 0x20]
+
+export type JsonObject = Readonly<Record<string, unknown>>
+
+/** The value if it is an object, else an empty one. */
+export function objectOf(value: unknown): JsonObject {
+  return typeof value === 'object' && value !== null ? Object(value) : {}
+}
+
+export class JsonStream {
+  readonly #sizeMax: number
+  /** Of the object that has begun. */
+  #parts: Uint8Array[] = []
+  #size = 0
+  #depth = 0
+  #isInString = false
+  #isEscaped = false
+
+  /** `sizeMax` is the size of the largest object, in bytes. */
+  constructor(sizeMax: number) {
+    this.#sizeMax = sizeMax
+  }
+
+  /** The objects that end in this chunk. @throws VtepError code `PROTOCOL`; the stream is lost then */
+  take(chunk: Uint8Array): JsonObject[] {
+    const objects: JsonObject[] = []
+    let start = 0
+    for (let at = 0; at < chunk.length; at++) {
+      if (!this.#ends(chunk[at] ?? 0)) continue
+      this.#keep(chunk.subarray(start, at + 1))
+      objects.push(this.#parse())
+      start = at + 1
+    }
+    if (this.#depth > 0) this.#keep(chunk.subarray(start))
+    return objects
+  }
+
+  /** Whether a byte ends an object. No byte of a longer UTF-8 character looks like ASCII. */
+  #ends(byte: number): boolean {
+    if (this.#isEscaped) this.#isEscaped = false
+    else if (this.#isInString) {
+      this.#isEscaped = byte === backslash
+      this.#isInString = byte !== quote
+    } else if (byte === open) this.#depth++
+    else if (this.#depth === 0 && byte > space)
+      throw new VtepError('PROTOCOL', 'what it sends is not OVSDB; does it speak TLS?')
+    else if (byte === quote) this.#isInString = true
+    else if (byte === close) return --this.#depth === 0
+    return false
+  }
+
+  #keep(part: Uint8Array): void {
+    this.#parts.push(part)
+    this.#size += part.length
+    if (this.#size > this.#sizeMax)
+      throw new VtepError('PROTOCOL', `it sends a message of more than ${this.#sizeMax} bytes`)
+  }
+
+  #parse(): JsonObject {
+    const text = Buffer.concat(this.#parts).toString()
+    this.#parts = []
+    this.#size = 0
+    try {
+      return JSON.parse(text)
+    } catch (cause) {
+      throw new VtepError('PROTOCOL', 'it sends a message that is not JSON', { cause })
+    }
+  }
+}

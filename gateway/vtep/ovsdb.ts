@@ -1,0 +1,137 @@
+/** A client of the OVSDB management protocol, RFC 7047, over a connection that either side has opened. */
+import type { Duplex } from 'node:stream'
+import { reasonOf, VtepError } from './error.ts'
+import { type JsonObject, JsonStream, objectOf } from './json-stream.ts'
+
+export interface OvsdbLimits {
+  /** After so much silence the server is asked whether it is there. */
+  readonly idleMs: number
+  /** An answer that takes longer ends the connection. */
+  readonly answerMs: number
+  /** Of one message, and of all that waits to be sent; in bytes. */
+  readonly sizeMax: number
+}
+
+const usualLimits: OvsdbLimits = { idleMs: 5_000, answerMs: 20_000, sizeMax: 64 << 20 }
+
+/** One step of a transaction, section 5.2. */
+export interface Operation extends JsonObject {
+  readonly op: 'insert' | 'update' | 'mutate' | 'delete' | 'assert'
+}
+
+/** Hears what the server says unasked: `update`, `locked`, `stolen`. */
+export type Notify = (method: string, params: readonly unknown[]) => void
+
+interface Call {
+  readonly take: (result: unknown) => void
+  readonly reject: (error: VtepError) => void
+  readonly timer: NodeJS.Timeout
+}
+
+export class Ovsdb {
+  /** Resolves with the reason when the connection has ended. */
+  readonly ended: Promise<VtepError>
+  readonly #socket: Duplex
+  readonly #notify: Notify
+  readonly #limits: OvsdbLimits
+  readonly #calls = new Map<unknown, Call>()
+  readonly #idle: NodeJS.Timeout
+  #nextId = 0
+  #reason: VtepError | undefined
+  #tellEnd: (reason: VtepError) => void = () => {}
+
+  constructor(socket: Duplex, notify: Notify, limits = usualLimits) {
+    this.#socket = socket
+    this.#notify = notify
+    this.#limits = limits
+    this.ended = new Promise((resolve) => {
+      this.#tellEnd = resolve
+    })
+    // Its failure is the end of the connection, which `ended` tells.
+    this.#idle = setTimeout(() => this.call('echo', []).catch(() => {}), limits.idleMs)
+    const stream = new JsonStream(limits.sizeMax)
+    socket.on('data', (chunk: Buffer) => {
+      this.#idle.refresh()
+      try {
+        for (const message of stream.take(chunk)) this.#receive(message)
+      } catch (error) {
+        this.close(reasonOf(error))
+      }
+    })
+    socket.on('error', (error) => this.close(error.message))
+    socket.on('close', () => this.close('it has closed the connection'))
+    socket.resume()
+  }
+
+  get isOpen(): boolean {
+    return this.#reason === undefined
+  }
+
+  /**
+   * Asks the server. `hear` gets the result before any later message is read, which a promise does not.
+   * @throws VtepError code `REFUSED` with the server's words, or `CONNECTION`
+   */
+  call(
+    method: string,
+    params: readonly unknown[],
+    hear?: (result: unknown) => void,
+  ): Promise<unknown> {
+    if (this.#reason !== undefined) return Promise.reject(this.#reason)
+    return new Promise((resolve, reject) => {
+      const [id, { answerMs }] = [this.#nextId++, this.#limits]
+      const timer = setTimeout(() => this.close(`no answer in ${answerMs / 1000} s`), answerMs)
+      const take = (result: unknown) => {
+        resolve(result)
+        hear?.(result)
+      }
+      this.#calls.set(id, { take, reject, timer })
+      this.#send({ method, params, id })
+    })
+  }
+
+  /** All operations or none. @throws VtepError; after `CONNECTION` nobody knows which */
+  async transact(database: string, operations: readonly Operation[]): Promise<void> {
+    const results = await this.call('transact', [database, ...operations])
+    if (!Array.isArray(results)) throw new VtepError('PROTOCOL', 'a transaction has no results')
+    // That of the commit stands behind those of the operations (4.1.3).
+    const failure = results.find((result) => objectOf(result).error !== undefined)
+    if (failure !== undefined) throw refusalOf(failure)
+  }
+
+  /** Ends the connection, and with it all calls and the lock. */
+  close(why = 'the connection is no longer needed'): void {
+    if (this.#reason !== undefined) return
+    this.#reason = new VtepError('CONNECTION', why)
+    clearTimeout(this.#idle)
+    this.#socket.destroy()
+    for (const { reject, timer } of this.#calls.values()) {
+      clearTimeout(timer)
+      reject(this.#reason)
+    }
+    this.#calls.clear()
+    this.#tellEnd(this.#reason)
+  }
+
+  #send(message: JsonObject): void {
+    this.#socket.write(JSON.stringify(message))
+    if (this.#socket.writableLength > this.#limits.sizeMax) this.close('it reads nothing')
+  }
+
+  #receive({ id, method, params, result, error }: JsonObject): void {
+    if (method === 'echo') this.#send({ result: params, error: null, id })
+    else if (typeof method === 'string') this.#notify(method, Array.isArray(params) ? params : [])
+    else {
+      const call = this.#calls.get(id)
+      this.#calls.delete(id)
+      clearTimeout(call?.timer)
+      if (error === null || error === undefined) call?.take(result)
+      else call?.reject(refusalOf(error))
+    }
+  }
+}
+
+function refusalOf(failure: unknown): VtepError {
+  const { error = failure, details } = objectOf(failure)
+  const words = [error, details].filter((part) => typeof part === 'string')
+  return new VtepError('REFUSED', words.join(': ') || 'an error without a name')
+}

@@ -1,0 +1,175 @@
+/**
+ * One connection to a switch. All hosts of its zone have one; the host that holds the database's lock
+ * is the owner, which alone reads and writes the tables, and tells the store what the switch says.
+ */
+import type { Duplex } from 'node:stream'
+import { isDeepStrictEqual } from 'node:util'
+import type { Vtep, VtepState } from '../../topology/model.ts'
+import type { Store } from '../../topology/store.ts'
+import { type Difference, differenceOf } from './difference.ts'
+import { VtepError } from './error.ts'
+import { objectOf } from './json-stream.ts'
+import { LocalMacs } from './local-macs.ts'
+import { type Operation, Ovsdb } from './ovsdb.ts'
+import { describeSwitch, findTunnelIp } from './state.ts'
+import { database, SwitchTables } from './tables.ts'
+import { type LogicalSwitch, wantedSwitches } from './wanted.ts'
+
+const lock = 'midonet'
+const limits = {
+  /** In one round: enough for the largest table, and an end for a switch that keeps nothing. */
+  transactions: 600,
+  /** A row may go between our look and our transaction. */
+  refusals: 3,
+} as const
+
+export interface SessionSettings {
+  readonly store: Store
+  readonly host: string
+  /** Something has happened that asks for a round. */
+  readonly wake: () => void
+}
+
+export class Session {
+  readonly ovsdb: Ovsdb
+  readonly #settings: SessionSettings
+  readonly #localMacs: LocalMacs
+  #lock: 'unasked' | 'waiting' | 'held' | 'unsupported' = 'unasked'
+  /** Of the owner. */
+  #tables: SwitchTables | undefined
+
+  constructor(socket: Duplex, settings: SessionSettings) {
+    this.#settings = settings
+    this.#localMacs = new LocalMacs(settings.store, settings.host)
+    this.ovsdb = new Ovsdb(socket, (method, params) => {
+      if (method === 'update') this.#tables?.update(params[1])
+      if (method === 'locked') this.#lock = 'held'
+      if (method === 'stolen') this.ovsdb.close('another controller has taken its lock')
+      settings.wake()
+    })
+    void this.ovsdb.ended.then(settings.wake)
+  }
+
+  get isOwner(): boolean {
+    return this.#tables !== undefined && this.ovsdb.isOpen
+  }
+
+  /** Makes switch and store agree, if this host is the owner. @throws VtepError, StoreError */
+  async round(vtep: Vtep): Promise<void> {
+    const { store, host } = this.#settings
+    if (!(await this.#mayOwn(vtep))) return
+    const tables = this.#tables ?? (await this.#monitor())
+    const end = findTunnelIp(store, vtep, tables)
+    const found =
+      'problem' in end
+        ? { problems: [end.problem], localMacs: 0, remoteMacs: 0 }
+        : await this.#serve(vtep, tables, end.tunnelIp)
+    await this.#writeState(describeSwitch(store, vtep, tables, { host, ...found }))
+  }
+
+  /** Takes all that is ours out of the switch, if this host is the owner. @throws VtepError */
+  async clear(vtep: Vtep): Promise<void> {
+    if (this.#tables !== undefined) await this.#converge(vtep, this.#tables, [])
+  }
+
+  async #mayOwn({ id }: Vtep): Promise<boolean> {
+    if (this.#lock === 'unasked') await this.#askForLock()
+    if (this.#lock !== 'unsupported') return this.#lock === 'held'
+    // Without locks the owner is the host whose state the store has.
+    const { store, host } = this.#settings
+    const nothing = { name: '', description: '', ports: [], localMacs: 0, remoteMacs: 0 }
+    if (store.get('vtepState', id) === undefined)
+      await this.#writeState({ id, host, ...nothing, problems: [] })
+    const isOurs = store.get('vtepState', id)?.host === host
+    if (!isOurs && this.isOwner) this.ovsdb.close('another host controls it now')
+    return isOurs
+  }
+
+  async #askForLock(): Promise<void> {
+    try {
+      await this.ovsdb.call('lock', [lock], (result) => {
+        this.#lock = objectOf(result).locked === true ? 'held' : 'waiting'
+      })
+    } catch (error) {
+      if (!isRefusal(error)) throw error
+      this.#lock = 'unsupported'
+    }
+  }
+
+  async #monitor(): Promise<SwitchTables> {
+    const tables = new SwitchTables(await this.ovsdb.call('get_schema', [database]))
+    await this.ovsdb.call('monitor', [database, null, tables.monitorRequests], (rows) => {
+      tables.update(rows)
+      this.#tables = tables
+    })
+    if (!this.ovsdb.isOpen) throw await this.ovsdb.ended
+    return tables
+  }
+
+  async #serve(vtep: Vtep, tables: SwitchTables, tunnelIp: string) {
+    const { store } = this.#settings
+    const faults = tables.physicalSwitch(vtep.managementIp)?.switch_fault_status
+    if (vtep.replication === undefined && faults?.includes('unsupported_source_node_replication'))
+      await this.#stopReplicating(vtep.id)
+    const { hasReplicationMode } = tables
+    const wanted = wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode })
+    const { standing, problems } = await this.#converge(vtep, tables, wanted)
+    // Only now: a VNI that is somebody else's at the switch must not lead onto our bridge.
+    for (const { port } of standing.values()) await this.#writeTunnel(port)
+    const localMacs = await this.#localMacs.share(tables, standing)
+    const remoteMacs = [...standing.values()].reduce((sum, { macs }) => sum + macs.size, 0)
+    return { tunnelIp, problems: [...problems], localMacs, remoteMacs }
+  }
+
+  /** A server tells of a transaction's changes before it answers, so `tables` is current each time. */
+  async #converge(
+    vtep: Vtep,
+    tables: SwitchTables,
+    wanted: readonly LogicalSwitch[],
+  ): Promise<Omit<Difference, 'operations'>> {
+    const guard: readonly Operation[] = this.#lock === 'held' ? [{ op: 'assert', lock }] : []
+    for (let [count, refusals] = [0, 0]; count < limits.transactions; count++) {
+      const { operations, standing, problems } = differenceOf(tables, vtep, wanted)
+      if (operations.length === 0) return { standing, problems }
+      try {
+        await this.ovsdb.transact(database, [...guard, ...operations])
+      } catch (error) {
+        if (!isRefusal(error)) throw error
+        if (++refusals === limits.refusals)
+          return { standing, problems: [`it refuses a change: ${error.message}`] }
+      }
+    }
+    throw new VtepError('PROTOCOL', 'it does not keep what it is told')
+  }
+
+  /** Written down, since the fault goes away as soon as the switch is no longer asked to. */
+  async #stopReplicating(id: string): Promise<void> {
+    await this.#settings.store.transact((draft) => {
+      const vtep = draft.get('vtep', id)
+      if (vtep !== undefined) draft.put('vtep', { replication: 'service_node', ...vtep })
+    })
+  }
+
+  async #writeTunnel({ id, vni, tunnel }: LogicalSwitch['port']): Promise<void> {
+    const { store } = this.#settings
+    if (isDeepStrictEqual(store.get('vtepPort', id)?.tunnel, tunnel)) return
+    await store.transact((draft) => {
+      const port = draft.get('vtepPort', id)
+      if (port?.vni === vni) draft.put('vtepPort', { ...port, tunnel })
+    })
+  }
+
+  async #writeState(state: VtepState): Promise<void> {
+    const { store, host } = this.#settings
+    if (isDeepStrictEqual(store.get('vtepState', state.id), state)) return
+    await store.transact((draft) => {
+      const owner = this.#lock === 'held' ? host : (draft.get('vtepState', state.id)?.host ?? host)
+      if (owner === host && this.ovsdb.isOpen && draft.get('vtep', state.id) !== undefined)
+        draft.put('vtepState', state)
+    })
+  }
+}
+
+function isRefusal(error: unknown): error is VtepError {
+  return error instanceof VtepError && error.code === 'REFUSED'
+}

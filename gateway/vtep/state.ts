@@ -1,0 +1,69 @@
+/** What a switch says of itself, and what is wrong with it, as the store keeps that. */
+import { parseIp } from '../../packet/address.ts'
+import type { Vtep, VtepState } from '../../topology/model.ts'
+import { vtepLimits } from '../../topology/schema/vtep.ts'
+import type { Reader } from '../../topology/store.ts'
+import { findMtuProblem } from '../../topology/vtep.ts'
+import type { SwitchTables } from './tables.ts'
+
+/** The switch's end of tunnels, or why it has none that hosts can use. */
+export function findTunnelIp(
+  reader: Reader,
+  { id, managementIp }: Vtep,
+  tables: SwitchTables,
+): { readonly tunnelIp: string } | { readonly problem: string } {
+  const physical = tables.physicalSwitch(managementIp)
+  if (physical === undefined)
+    return { problem: `its database has no physical switch at ${managementIp}; set one up there` }
+  const tunnelIp = physical.tunnel_ips.find((address) => parseIp(address) !== undefined)
+  if (tunnelIp === undefined)
+    return { problem: 'it has no IPv4 address for tunnels; set tunnel_ips at the switch' }
+  const isTaken =
+    reader.list('zoneMember').some(({ address }) => address === tunnelIp) ||
+    reader.list('vtepPort').some(({ vtep, tunnel }) => vtep !== id && tunnel?.address === tunnelIp)
+  if (!isTaken) return { tunnelIp }
+  return { problem: `a host or another switch has its tunnel address ${tunnelIp}; change one` }
+}
+
+/** Adds the switch's own words and faults to what its controller has found. */
+export function describeSwitch(
+  reader: Reader,
+  { id, managementIp }: Vtep,
+  tables: SwitchTables,
+  found: Omit<VtepState, 'id' | 'name' | 'description' | 'ports'>,
+): VtepState {
+  const physical = tables.physicalSwitch(managementIp)
+  const ports = [...tables.physicalPorts(managementIp).values()]
+  const bindings = reader.list('vtepBinding').filter(({ vtep }) => vtep === id)
+  const bound = new Set(bindings.map(({ physicalPort }) => physicalPort))
+  const faults = [
+    ...(physical?.switch_fault_status ?? []),
+    ...ports
+      .filter(({ name }) => bound.has(name))
+      .flatMap(({ name, port_fault_status }) =>
+        port_fault_status.map((one) => `${one} of port ${name}`),
+      ),
+  ]
+  const bridges = new Set(bindings.map(({ bridge }) => bridge))
+  const problems = [
+    ...found.problems,
+    ...faults.map((fault) => `it reports the fault ${fault}; see the switch's own log`),
+    ...[...bridges].flatMap((bridge) => findMtuProblem(reader, id, bridge) ?? []),
+  ]
+  return {
+    ...found,
+    id,
+    name: printable(physical?.name ?? ''),
+    description: printable(physical?.description ?? ''),
+    ports: ports
+      .map(({ name }) => printable(name))
+      .sort()
+      .slice(0, vtepLimits.ports),
+    problems: problems.slice(0, vtepLimits.problems).map(printable),
+  }
+}
+
+/** A switch's words end up on terminals and in logs. */
+export function printable(text: string): string {
+  return text.slice(0, vtepLimits.text).replaceAll(/\p{C}/gu, ' ').trim()
+}

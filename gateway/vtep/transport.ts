@@ -1,0 +1,119 @@
+/** The connection to a switch: TCP or TLS, opened by us or by the switch. */
+import { once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { connect, createServer, type Server, type Socket } from 'node:net'
+import { connect as connectTls, createServer as createTlsServer } from 'node:tls'
+import type { Vtep } from '../../topology/model.ts'
+import { ovsdbPort } from '../../topology/vtep.ts'
+import { VtepError } from './error.ts'
+
+/** For a connection to be made, and for its handshake. */
+const patienceMs = 10_000
+
+/** Paths of PEM files. They are read for each connection, so new ones need no restart. */
+export interface VtepKeys {
+  readonly ca?: string | undefined
+  readonly cert?: string | undefined
+  readonly key?: string | undefined
+}
+
+interface Listener {
+  readonly server: Server
+  /** By the address of the switch. */
+  readonly waiting: Map<string, (outcome: Socket | Error) => void>
+}
+
+export class Transport {
+  readonly #keys: VtepKeys
+  /** By TCP port; open while a switch is waited for. */
+  readonly #listeners = new Map<number, Listener>()
+
+  constructor(keys: VtepKeys = {}) {
+    this.#keys = keys
+  }
+
+  /** Connects, or waits for the switch to, until `signal`. Rejects with the reason why not. */
+  async open(vtep: Vtep, signal: AbortSignal): Promise<Socket> {
+    const { managementIp: host, managementPort: port = ovsdbPort } = vtep
+    const keys = vtep.tls === true ? readKeys(this.#keys) : undefined
+    if (vtep.connect === 'from') {
+      const socket = await this.#accept(host, port, signal)
+      return keys === undefined ? socket : answerHandshake(socket, keys)
+    }
+    // Certificates of switches seldom name an address: the authority alone says who is one.
+    const socket = keys
+      ? connectTls({ host, port, ...keys, checkServerIdentity: () => undefined })
+      : connect({ host, port })
+    const late = new VtepError('CONNECTION', `no answer in ${patienceMs / 1000} s`)
+    const timer = setTimeout(() => socket.destroy(late), patienceMs)
+    try {
+      await once(socket, keys ? 'secureConnect' : 'connect', { signal })
+      return socket.setNoDelay()
+    } catch (error) {
+      socket.destroy()
+      throw error
+    } finally {
+      clearTimeout(timer)
+    }
+  }
+
+  #accept(address: string, port: number, signal: AbortSignal): Promise<Socket> {
+    signal.throwIfAborted()
+    const { server, waiting } = this.#listeners.get(port) ?? this.#listen(port)
+    return new Promise((resolve, reject) => {
+      const abort = () => settle(new VtepError('CONNECTION', 'it is no longer waited for'))
+      const settle = (outcome: Socket | Error) => {
+        signal.removeEventListener('abort', abort)
+        waiting.delete(address)
+        if (waiting.size === 0) {
+          this.#listeners.delete(port)
+          server.close()
+        }
+        if (outcome instanceof Error) reject(outcome)
+        else resolve(outcome)
+      }
+      waiting.set(address, settle)
+      signal.addEventListener('abort', abort)
+    })
+  }
+
+  #listen(port: number): Listener {
+    const waiting: Listener['waiting'] = new Map()
+    const server = createServer({ noDelay: true, pauseOnConnect: true }, (socket) => {
+      const settle = waiting.get(socket.remoteAddress ?? '')
+      if (settle === undefined) socket.destroy()
+      else settle(socket)
+    })
+    server.on('error', (error) => {
+      for (const settle of [...waiting.values()]) settle(error)
+    })
+    const listener = { server: server.listen(port, '0.0.0.0'), waiting }
+    this.#listeners.set(port, listener)
+    return listener
+  }
+}
+
+function readKeys({ ca, cert, key }: VtepKeys): Record<keyof VtepKeys, Buffer> {
+  if (ca === undefined || cert === undefined || key === undefined)
+    throw new VtepError(
+      'CONNECTION',
+      'TLS needs the settings MIDONET_VTEP_CA, MIDONET_VTEP_CERT and MIDONET_VTEP_KEY',
+    )
+  return { ca: readFileSync(ca), cert: readFileSync(cert), key: readFileSync(key) }
+}
+
+async function answerHandshake(socket: Socket, keys: ReturnType<typeof readKeys>): Promise<Socket> {
+  try {
+    const server = createTlsServer({ ...keys, requestCert: true, handshakeTimeout: patienceMs })
+    return await new Promise((resolve, reject) => {
+      server.once('secureConnection', resolve)
+      server.once('tlsClientError', (error, { authorizationError }) =>
+        reject(new VtepError('CONNECTION', `TLS: ${authorizationError ?? error.message}`)),
+      )
+      server.emit('connection', socket)
+    })
+  } catch (error) {
+    socket.destroy()
+    throw error
+  }
+}

@@ -1,0 +1,84 @@
+/** Ports that lead to hardware switches: the tunnel to each, and which port a switch's packet is for. */
+import { parseIp } from '../../packet/address.ts'
+import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
+import type { VtepPort } from '../../topology/model.ts'
+import type { Change } from '../../topology/store.ts'
+import type { VirtualPort } from '../device/device.ts'
+import type { VtepEnd } from '../device/remote.ts'
+import { type Tag, vniTag } from '../table/tag.ts'
+import { invalidatePort } from './facts.ts'
+import type { Peers } from './peer.ts'
+
+/** What the ports' tunnels are made of. */
+interface World {
+  readonly host: string
+  readonly ports: ReadonlyMap<string, VirtualPort>
+  readonly peers: Peers
+}
+
+export class Vteps {
+  readonly #configs = new Map<string, VtepPort>()
+  /** Ids of ports by VNI, then by their switches' addresses. */
+  readonly #ids = new Map<number, Map<UnderlayAddress, string>>()
+
+  /** How many ports lead to switches. */
+  get size(): number {
+    return this.#configs.size
+  }
+
+  /** The id of the port that a VNI names at a switch. */
+  portAt(address: UnderlayAddress, vni: number): string | undefined {
+    return this.#ids.get(vni)?.get(address)
+  }
+
+  /** Follows a batch, after ports and peers have. */
+  apply(changes: readonly Change[], world: World, tags: Tag[]): void {
+    const own = changes.filter((change) => change.kind === 'vtepPort')
+    for (const { id, value } of own)
+      if (value === undefined) this.#configs.delete(id)
+      else this.#configs.set(id, value)
+    if (own.length > 0) this.#index()
+    if (changes.some(({ kind }) => kind === 'zoneMember' || kind === 'tunnelZone'))
+      this.renewAll(world, tags)
+    for (const { kind, id } of changes)
+      if (kind === 'vtepPort' || (kind === 'port' && this.#configs.has(id)))
+        this.#renew(id, world, tags)
+  }
+
+  /** This host's own ends of tunnels have changed. */
+  renewAll(world: World, tags: Tag[]): void {
+    for (const id of this.#configs.keys()) this.#renew(id, world, tags)
+  }
+
+  #index(): void {
+    this.#ids.clear()
+    for (const { id, vni, tunnel } of this.#configs.values()) {
+      const address = parseIp(tunnel?.address ?? '')
+      if (address !== undefined)
+        this.#ids.set(vni, (this.#ids.get(vni) ?? new Map()).set(address, id))
+    }
+  }
+
+  #renew(id: string, world: World, tags: Tag[]): void {
+    const [port, config] = [world.ports.get(id), this.#configs.get(id)]
+    const end = config && compileEnd(config, world)
+    if (port === undefined || JSON.stringify(end) === JSON.stringify(port.vtep)) return
+    port.vtep = end
+    invalidatePort(port, tags)
+    if (end !== undefined) tags.push(vniTag(end.vni))
+  }
+}
+
+function compileEnd({ vni, tunnel }: VtepPort, { host, peers }: World): VtepEnd | undefined {
+  if (tunnel === undefined) return undefined
+  const [own, dst] = [peers.ownEnd(tunnel.zone), parseIp(tunnel.address)]
+  if (typeof own?.src !== 'number' || dst === undefined) return undefined
+  return {
+    address: tunnel.address,
+    vni,
+    isProxy: tunnel.proxy === host,
+    replicates: tunnel.replication === 'source_node',
+    tunnel: Object.freeze({ kind: 'setTunnel', id: vni, dst, src: own.src }),
+    output: Object.freeze({ kind: 'output', port: own.vport }),
+  }
+}
