@@ -99,6 +99,8 @@ function nameOf(file: string): string {
 const longest = ['ovs', 'swarm-churn', 'complaints', 'engines', 'hosts-fault', 'etcd-releases']
 /** They ask registries all along, and make no namespace with a name. */
 const downloaders = ['ovs', 'package']
+/** One measures how soon hosts settle; a whole guest is two threads among the hundreds of the others. */
+const niceness: Readonly<Record<string, number>> = { 'hosts-fault': -18, ovs: -10 }
 /** How long files may have taken that are run again, together: the time of it all is bounded. */
 const repeatableS = 600
 
@@ -109,7 +111,10 @@ interface FileOutcome extends Outcome {
 
 async function runFile(file: string): Promise<FileOutcome> {
   const startMs = performance.now()
-  const wrap = downloaders.includes(nameOf(file)) ? undefined : isolated
+  const wrap = ([program, args]: Command): Command => {
+    const command: Command = ['nice', ['-n', String(niceness[nameOf(file)] ?? 0), program, ...args]]
+    return downloaders.includes(nameOf(file)) ? command : isolated(command)
+  }
   const outcome = await ava([file], ['--serial', '--timeout=15m'], wrap)
   const tookS = Math.round((performance.now() - startMs) / 1000)
   console.log(`# ${file} took ${tookS} s`)

@@ -131,7 +131,8 @@ function machine(
       : ['-accel', 'tcg,thread=multi', '-smp', String(processors ?? 2)]),
     ...['-cpu', 'max', '-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
-    ...['-append', 'console=ttyS0 panic=-1 quiet mitigations=off nokaslr'],
+    // The emulator translates a program anew for each address that it is loaded at.
+    ...['-append', 'console=ttyS0 panic=-1 quiet mitigations=off nokaslr norandmaps'],
     ...['-serial', `file:${join(share, 'console.log')}`, '-serial', 'stdio'],
     ...mount('root', '/', ',readonly=on'),
     ...mount('share', share, ''),
