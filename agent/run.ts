@@ -9,13 +9,15 @@ import { openContainer } from '../datapath/container-link.ts'
 import { holdFile } from '../datapath/file-lease.ts'
 import { giveAllBack } from '../datapath/lending.ts'
 import type { Link } from '../datapath/link.ts'
+import { inNamespace } from '../datapath/namespace.ts'
 import { removeDatapath } from '../datapath/ovs/module.ts'
 import { openLinks } from '../datapath/rtnetlink.ts'
 import { openDocker } from '../driver/docker.ts'
-import { startDriver } from '../driver/driver.ts'
+import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { namesIn } from '../driver/names.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
+import { runCommand } from '../gateway/host.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { StoreError } from '../topology/error.ts'
 import { HeldRemovals } from '../topology/held-removals.ts'
@@ -91,8 +93,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     docker,
     engineFile: join(settings.stateDir, 'docker-engine'),
     openContainer,
-    // Docker gives a managed plugin the host's folders there.
-    hostsFiles: { root: settings.managedSocket === undefined ? '' : '/host', hold: holdFile },
+    ...containerAccessOf(settings),
     wayTo: async (hostPort) => (await opening).gateway.wayTo(hostPort),
     settled: async (revision) => {
       const { store, forwarding, gateway } = await opening
@@ -177,6 +178,20 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
 
 function managedOf({ managedSocket: socketPath, scope }: Settings, waiting?: WaitingSocket) {
   return socketPath === undefined ? undefined : { socketPath, scope, waiting }
+}
+
+function containerAccessOf({
+  managedSocket,
+}: Settings): Pick<DriverSettings, 'hostsFiles' | 'sandboxes'> {
+  // Docker gives a managed plugin the host's /run and /var/lib there.
+  const root = managedSocket === undefined ? '' : '/host'
+  return {
+    hostsFiles: { root, hold: holdFile },
+    sandboxes: {
+      enter: (path, work) => inNamespace(path.replace(/^(\/var)?\/run\//, `${root}/run/`), work),
+      nft: (script) => runCommand('nft', ['-f', '-'], script),
+    },
+  }
 }
 
 function apiTlsOf(settings: Settings) {

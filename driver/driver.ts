@@ -22,6 +22,7 @@ import { followPorts } from './external.ts'
 import { HostPorts, type WayTo } from './host-ports.ts'
 import { ipamCalls, plainIpamCalls } from './ipam-driver.ts'
 import { KnownEngine } from './known-engine.ts'
+import type { Sandboxes } from './name-server.ts'
 import { namesIn, namesInStore } from './names.ts'
 import { lenientNetworkCalls, networkCalls } from './network-driver.ts'
 import { type HostsFiles, OtherHosts } from './other-hosts.ts'
@@ -77,6 +78,8 @@ export interface DriverSettings {
   readonly engineFile?: string | undefined
   /** Where names of containers on other hosts are written, for those of this one. */
   readonly hostsFiles?: HostsFiles | undefined
+  /** Where a name server answers for them. */
+  readonly sandboxes?: Sandboxes | undefined
   /** `openDocker(path)` of docker.ts. Without it nothing is compared with Docker. */
   readonly docker?: DockerView | undefined
   readonly limits?: PluginLimits
@@ -117,10 +120,10 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     },
     () => undefined,
   )
-  const { links, openContainer, docker } = settings
+  const { links, openContainer, docker, hostsFiles: files, sandboxes } = settings
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
-  const otherHosts = new OtherHosts({ ready, docker, driver, files: settings.hostsFiles })
+  const otherHosts = new OtherHosts({ ready, docker, driver, files, sandboxes })
   const reconciler = new Reconciler({
     ready,
     docker,

@@ -1,5 +1,6 @@
 /**
  * Names of containers on other hosts, in the hosts files of this host's: there they are found without an agent.
+ * Programs that read no such file get them from a name server in their container (name-server.ts).
  * They follow Docker's containers and the store; a file that somebody has written anew is put right in the next
  * pass. What this engine answers for itself is left to it.
  */
@@ -14,7 +15,8 @@ import type { DriverContext } from './context.ts'
 import type { DockerContainer, DockerView } from './docker.ts'
 import { linkNames } from './endpoint.ts'
 import { farContainers, sharedNetworks, writeNames } from './far-names.ts'
-import { type HoldFile, type HostEntry, renewFile, withEntries } from './hosts-file.ts'
+import { type HoldFile, type HostEntry, hasEntries, renewFile, withEntries } from './hosts-file.ts'
+import { NameServer, type NameTable, type Sandboxes } from './name-server.ts'
 import { Passes } from './passes.ts'
 
 const log = createDebug('midonet:driver')
@@ -46,6 +48,8 @@ export interface OtherHostsSettings {
   readonly driver: string
   /** Without it other hosts are told of ours, and nothing is written here. */
   readonly files: HostsFiles | undefined
+  /** Without it the names are in hosts files only. */
+  readonly sandboxes?: Sandboxes | undefined
 }
 
 /** A container with what its description was read for: a new name, or another network, needs a new one. */
@@ -67,6 +71,10 @@ export class OtherHosts {
   /** Containers whose files may have lines of ours; undefined before the first look. */
   #written: ReadonlySet<string> | undefined
   readonly #started: Seen = new Map()
+  /** By container. */
+  readonly #servers = new Map<string, NameServer>()
+  /** Containers whose files had lines of an agent before this one, and so may have its filter. */
+  readonly #inherited = new Set<string>()
   #problem: string | undefined
   #failures = 0
   readonly #passes = new Passes(() => this.#pass())
@@ -96,6 +104,7 @@ export class OtherHosts {
 
   stop(): void {
     this.#passes.stop()
+    for (const server of this.#servers.values()) server.close()
     for (const stop of this.#stops.splice(0)) stop()
   }
 
@@ -142,7 +151,8 @@ export class OtherHosts {
       const containers = [...this.#known.values()].map(({ container }) => container)
       await writeNames(context, this.#networkNames, containers)
       const isWritten = await this.#renewAll(context)
-      if (isWhole && isWritten) {
+      const isServed = await this.#serveAll(context)
+      if (isWhole && isWritten && isServed) {
         this.#failures = 0
         return limits.passMs
       }
@@ -234,13 +244,17 @@ export class OtherHosts {
     keepsOthers: boolean,
   ): boolean {
     const entries = entriesFor(context, container, far)
-    const networks = new Set(container.networks.map(({ id }) => id))
-    const isTaken = this.#answeredOn(networks, container)
+    const isTaken = this.#answeredFor(container)
     const folder = `${root}${this.#folder}`
     try {
-      return renewFile(join(folder, container.id, 'hosts'), hold, (text) =>
-        withEntries(text, { entries: entries.slice(0, limits.entries), isTaken, keepsOthers }),
-      )
+      return renewFile(join(folder, container.id, 'hosts'), hold, (text) => {
+        if (this.#written === undefined && hasEntries(text)) this.#inherited.add(container.id)
+        return withEntries(text, {
+          entries: entries.slice(0, limits.entries),
+          isTaken,
+          keepsOthers,
+        })
+      })
     } catch (error) {
       const isGone = error instanceof Error && 'code' in error && error.code === 'ENOENT'
       if (entries.length === 0 || (isGone && existsSync(folder))) return true
@@ -251,12 +265,65 @@ export class OtherHosts {
     }
   }
 
-  /** Whether this engine's name server answers for a name, in lower case, on one of some networks. */
-  #answeredOn(networks: ReadonlySet<string>, self: NamedContainer): (name: string) => boolean {
+  /** Has a name server in each container that has names to find, and in no other. False when one failed. */
+  async #serveAll(context: DriverContext): Promise<boolean> {
+    const { sandboxes } = this.#settings
+    if (sandboxes === undefined) return true
+    const far = farContainers(context)
+    const unused = new Set(this.#servers.keys())
+    let isWhole = true
+    for (const listed of this.#listed ?? []) {
+      const container = this.#known.get(listed.id)?.container
+      const names = container
+        ? nameTableOf(context, container, far, this.#answeredFor(container))
+        : new Map()
+      const isNeeded = this.#inherited.delete(listed.id) || names.size > 0
+      const server = isNeeded
+        ? this.#serverOf(context, sandboxes, listed)
+        : this.#servers.get(listed.id)
+      if (names.size > 0) unused.delete(listed.id)
+      else unused.add(listed.id)
+      await server?.serve(names).catch((error) => {
+        isWhole = false
+        unused.delete(listed.id)
+        // The first time its container has most likely just ended.
+        if (this.#failures > 0)
+          this.#problem ??=
+            `container ${listed.name} finds those of other hosts in /etc/hosts only ` +
+            `(${error.message}); the agent needs nft, and to see ${server.sandbox}`
+      })
+    }
+    for (const id of unused) {
+      this.#servers.get(id)?.close()
+      this.#servers.delete(id)
+    }
+    return isWhole
+  }
+
+  /** A container that was started again has another namespace. */
+  #serverOf(
+    { store }: DriverContext,
+    sandboxes: Sandboxes,
+    { id, endpoints }: DockerContainer,
+  ): NameServer | undefined {
+    const [sandbox] = endpoints.flatMap((one) => store.get('endpoint', one.id)?.sandbox ?? [])
+    const known = this.#servers.get(id)
+    if (sandbox === undefined || sandbox === known?.sandbox) return known
+    known?.close()
+    const server = new NameServer(sandboxes, sandbox)
+    this.#servers.set(id, server)
+    return server
+  }
+
+  /** Whether this engine's name server answers for a name, in lower case, when a container asks. */
+  #answeredFor(self: NamedContainer): (name: string) => boolean {
+    const networks = new Set(self.networks.map(({ id }) => id))
     const names = new Set<string>()
     for (const container of [self, ...[...this.#known.values()].map((one) => one.container)])
       for (const one of container.networks)
-        if (networks.has(one.id)) for (const name of one.names) names.add(name.toLowerCase())
+        if (networks.has(one.id))
+          for (const name of one.names)
+            names.add(name.toLowerCase()).add(`${name}.${one.name}`.toLowerCase())
     return (name) => names.has(name)
   }
 }
@@ -274,6 +341,26 @@ function entriesFor(
       ? entries.filter(({ address }) => !address.includes(':'))
       : entries
   })
+}
+
+/** The same by name, and by `NAME.NETWORK` as Docker has it. Of several networks the first with a name counts. */
+function nameTableOf(
+  context: DriverContext,
+  container: NamedContainer,
+  far: ReturnType<typeof farContainers>,
+  isTaken: (name: string) => boolean,
+): NameTable {
+  const table = new Map<string, readonly string[]>()
+  for (const network of container.networks) {
+    const own = new Map<string, string[]>()
+    const entries = entriesFor(context, { ...container, networks: [network] }, far)
+    for (const { address, names } of entries.slice(0, limits.entries))
+      for (const name of names.flatMap((one) => [one, `${one}.${network.name}`]))
+        own.set(name.toLowerCase(), [...(own.get(name.toLowerCase()) ?? []), address])
+    for (const [name, addresses] of own)
+      if (!table.has(name) && !isTaken(name)) table.set(name, addresses)
+  }
+  return table
 }
 
 function matters({ kind, value }: Change): boolean {

@@ -42,8 +42,8 @@ test.afterEach.always('what the agents said', (t) => {
   if (!t.passed) for (const one of engines) t.log(one.log('node'))
 })
 
-function network(on: Engine, name: string, subnet: string): Promise<string> {
-  const ipam = ['--ipam-driver', 'midonet', '--subnet', subnet]
+function network(on: Engine, name: string, subnet: string, ...more: string[]): Promise<string> {
+  const ipam = ['--ipam-driver', 'midonet', '--subnet', subnet, ...more]
   const options = ['-o', `org.midonet.bridge=${name}`, '-o', 'org.midonet.router=shared']
   return on.mustDocker('network', 'create', '--driver', 'midonet', ...ipam, ...options, name)
 }
@@ -91,6 +91,72 @@ test.serial('and by their names, from their first process on', async (t) => {
   t.true(await lists(0, 'back0', 'db', false), 'it is on another network')
 })
 
+/** The addresses that a container's name server tells, whatever its hosts file has. */
+async function lookUp(from: string, name: string, type = 'a'): Promise<string> {
+  const { stdout } = await engine(0).docker(
+    'exec',
+    from,
+    'timeout',
+    '2',
+    'nslookup',
+    `-type=${type}`,
+    `${name}.`,
+  )
+  return [...stdout.matchAll(/^Name:.*\nAddress: (\S+)/gm)]
+    .map(([, address]) => address)
+    .sort()
+    .join()
+}
+
+const resolves = (from: string, name: string, addresses: string, type = 'a') =>
+  eventually(async () => (await lookUp(from, name, type)) === addresses)
+
+test.serial('who asks the name server finds them, too: by name, alias and network', async (t) => {
+  t.timeout(180_000)
+  const long = 'a-project-with-a-long-name-database'
+  await engine(1).sleeper(`${long}-1`, 'shop', '--network-alias', 'db')
+  await engine(0).sleeper(`${long}-2`, 'shop')
+  const [one, two] = [
+    await engine(1).address('db1', 'shop'),
+    await engine(1).address(`${long}-1`, 'shop'),
+  ]
+  for (const name of ['db1', 'DB1', 'db1.shop']) t.true(await resolves('shop0', name, one), name)
+  t.true(await resolves('shop0', `${long}-1`, two))
+  t.true(await resolves('shop0', 'db', [one, two].sort().join()))
+  t.is(await lookUp('shop0', `${long}-2`), await engine(0).address(`${long}-2`, 'shop'))
+  t.is(await lookUp('back0', 'db1'), '', 'it is on another network')
+  await engine(1).mustDocker('rm', '-f', `${long}-1`)
+  await engine(0).mustDocker('rm', '-f', `${long}-2`)
+  t.true(await resolves('shop0', 'db', one))
+  t.is(await lookUp('shop0', `${long}-1`), '')
+})
+
+test.serial('in both families; with the last name the server goes', async (t) => {
+  t.timeout(180_000)
+  for (const [index, one] of engines.entries()) {
+    await network(one, 'dual', '10.9.0.0/24', '--ipv6', '--subnet', 'fd00:9::/64')
+    await one.sleeper(`dual${index}`, 'dual', '--ip6', `fd00:9::1${index}`)
+  }
+  t.true(await resolves('dual0', 'dual1', 'fd00:9::11', 'aaaa'))
+  t.true(await resolves('dual0', 'dual1', await addressOn(1, 'dual')))
+  const pid = await engine(0).mustDocker('inspect', '-f', '{{.State.Pid}}', 'dual0')
+  const traces = async () => {
+    const { stdout } = await engine(0).run(
+      'nsenter',
+      '-t',
+      pid,
+      '-n',
+      'sh',
+      '-c',
+      'nft list tables; ss -Hlunp',
+    )
+    return stdout.match(/midonet|"node"/g)?.length ?? 0
+  }
+  t.is(await traces(), 2)
+  await engine(1).mustDocker('rm', '-f', 'dual1')
+  t.true(await eventually(async () => (await traces()) === 0))
+})
+
 test.serial('names stay right whatever Docker writes beside them', async (t) => {
   t.timeout(180_000)
   const one = engine(0)
@@ -101,6 +167,7 @@ test.serial('names stay right whatever Docker writes beside them', async (t) => 
   t.true(await finds(0, 'shop0', 'db'))
   await one.mustDocker('restart', '-t', '0', 'shop0')
   t.true(await finds(0, 'shop0', 'db'))
+  t.true(await resolves('shop0', 'db', await engine(1).address('db1', 'shop')))
   // What this engine has itself goes before what others have.
   await one.sleeper('own', 'shop', '--network-alias', 'db')
   t.true(await lists(0, 'shop0', 'db', false))
@@ -112,10 +179,12 @@ test.serial('names need no agent, and go with their containers', async (t) => {
   t.timeout(180_000)
   await engine(0).stopAgent('KILL')
   t.true(await finds(0, 'shop0', 'db1'))
+  t.is(await lookUp('shop0', 'own'), await engine(0).address('own', 'shop'))
   await engine(1).mustDocker('rm', '-f', 'db1')
   await engine(0).startAgent()
   t.true(await lists(0, 'shop0', 'db1', false))
   t.true(await lists(0, 'shop0', 'shop1'))
+  t.true(await resolves('shop0', 'shop1', await addressOn(1, 'shop')))
   await engine(0).mustDocker('rm', '-f', 'own')
 })
 

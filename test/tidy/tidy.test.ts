@@ -59,6 +59,7 @@ const packages: Record<string, readonly string[]> = {
   ],
   express: ['api/', 'driver/server.ts'],
   dockerode: ['driver/docker.ts', 'driver/docker-swarm.ts'],
+  'dns-packet': ['driver/name-server.ts'],
   commander: ['agent/command.ts'],
   debug: [
     'topology/',

@@ -1,0 +1,57 @@
+import test from 'ava'
+import dns from 'dns-packet'
+import fc from 'fast-check'
+import { nameFilter } from '../../driver/name-filter.ts'
+import { answerQuestion } from '../../driver/name-server.ts'
+
+const names = new Map([
+  ['db', ['10.3.0.2', 'fd00:3::2']],
+  ['web', Array.from({ length: 200 }, (_, at) => `10.3.1.${at}`)],
+])
+
+function ask(name: string, type: dns.RecordType, id = 7) {
+  const question = dns.encode({ id, type: 'query', questions: [{ name, type }] })
+  const bytes = answerQuestion(question, names) ?? Buffer.alloc(0)
+  const { answers = [], flags = 0, flag_tc } = dns.decode(bytes)
+  const addresses = answers.map((one) => ('data' in one ? one.data : ''))
+  return { addresses, code: flags & 0xf, isCut: flag_tc, size: bytes.length }
+}
+
+test('a name has addresses of both families, in whatever case it is asked for', (t) => {
+  t.deepEqual(ask('DB', 'A').addresses, ['10.3.0.2'])
+  t.deepEqual(ask('db', 'AAAA').addresses, ['fd00:3::2'])
+})
+
+test('a name without such records is no error, and one that has gone is not said to be nobody’s', (t) => {
+  const { addresses, code } = ask('web', 'AAAA')
+  t.deepEqual([addresses, code], [[], 0])
+  t.is(ask('gone', 'A').code, 2)
+})
+
+test('of many addresses those that fit are told, each time from another one on', (t) => {
+  const [one, other] = [ask('web', 'A', 1), ask('web', 'A', 150)]
+  t.deepEqual([one.addresses[0], other.addresses[0]], ['10.3.1.1', '10.3.1.150'])
+  t.true(one.size <= 512 && one.addresses.length > 20 && !one.isCut)
+})
+
+test('answers are not answered, and no damaged question throws', (t) => {
+  const questions = [{ name: 'db', type: 'A' as const }]
+  t.is(answerQuestion(dns.encode({ type: 'response', questions }), names), undefined)
+  const damage = fc.array(fc.tuple(fc.nat(19), fc.nat(255)), { maxLength: 4 })
+  fc.assert(
+    fc.property(damage, fc.nat(24), (changes, size) => {
+      const message = dns.encode({ type: 'query', questions })
+      for (const [at, byte] of changes) message[at] = byte
+      return (answerQuestion(message.subarray(0, size), names)?.length ?? 0) <= 512
+    }),
+    { numRuns: 2_000 },
+  )
+})
+
+test('names of one length share a rule, and no name is text in the filter', (t) => {
+  const filter = nameFilter(['db', 'mq', 'a"; flush ruleset', 'no..label'], 4000)
+  t.true(filter.includes('@th,160,32 & 0xdfdfdfdf == { 0x02444200, 0x024d5100 }'))
+  t.is(filter.match(/dport set/g)?.length, 2)
+  t.notRegex(filter, /flush/)
+  t.notRegex(nameFilter([], 0), /chain/)
+})
