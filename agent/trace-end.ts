@@ -7,7 +7,7 @@ import { closest } from '../text/typing.ts'
 import { canonicalAddress, formatAddress, parseAddress } from '../topology/block.ts'
 import type { BridgePort, Endpoint, Port } from '../topology/model.ts'
 import type { Reader } from '../topology/store.ts'
-import { findTracePort, TracePacketError } from './trace-packet.ts'
+import { findLearned, findTracePort, TracePacketError } from './trace-packet.ts'
 
 export type TraceProtocol = 'tcp' | 'udp'
 
@@ -88,7 +88,13 @@ function endsOfAddress(reader: Reader, address: string): readonly TraceEnd[] {
   const port = reader
     .list('port')
     .find((one) => one.kind === 'bridge' && addressesBehind(one).includes(address))
-  return [{ port: port?.id, network: undefined, addresses: [address] }]
+  return [
+    {
+      port: port?.id ?? findLearned(reader, address)[0]?.port,
+      network: undefined,
+      addresses: [address],
+    },
+  ]
 }
 
 function endOf({ id, network, address, address6 }: Endpoint): TraceEnd {

@@ -7,7 +7,8 @@
 import { parseIp, parseIpv6 } from '../packet/address.ts'
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../packet/extract.ts'
 import { canonicalAddress, parseAddress, parseBlock } from '../topology/block.ts'
-import type { BridgePort, Port, RouterPort } from '../topology/model.ts'
+import type { BridgePort, ObjectOf, Port, RouterPort } from '../topology/model.ts'
+import { learnedMacId } from '../topology/schema/host.ts'
 import type { Reader } from '../topology/store.ts'
 
 /** The packet or port to trace cannot be understood; the message says what can. */
@@ -113,7 +114,10 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
     return { srcMac: neighbor?.mac ?? '02:00:00:00:00:01', dstMac: port.mac }
   }
   const onBridge = reader.list('port').filter((other) => isOn(other, port.bridge))
-  const srcMac = stationMac([port], src) ?? stationMac(onBridge, src) ?? port.stations?.[0]?.mac
+  const learned = (address: string) =>
+    findLearned(reader, address).find(({ bridge }) => bridge === port.bridge)?.mac
+  const srcMac =
+    stationMac([port], src) ?? stationMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
   const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
   const sharesLink = gateways.some((one) => networksOf(one).some((network) => isIn(network, dst)))
   const gateway = gateways[0]
@@ -122,7 +126,7 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   const dstMac =
     stationMac(onBridge, dst) ??
     gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
-    (sharesLink && !isVip ? undefined : gateway?.mac)
+    (sharesLink && !isVip ? learned(dst) : gateway?.mac)
   if (srcMac === undefined || dstMac === undefined) {
     const address = srcMac === undefined ? src : dst
     throw new TracePacketError(
@@ -130,6 +134,16 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
     )
   }
   return { srcMac, dstMac }
+}
+
+/** Where routers have found a machine that the topology does not declare, such as a switch's server. */
+export function findLearned(reader: Reader, address: string): readonly ObjectOf<'learnedMac'>[] {
+  return reader.list('learnedNeighbor').flatMap((neighbor) => {
+    if (neighbor.address !== address) return []
+    const link = reader.get('port', reader.get('port', neighbor.port)?.peer ?? '')
+    if (link?.kind !== 'bridge') return []
+    return reader.get('learnedMac', learnedMacId(link.bridge, link.vlan ?? 0, neighbor.mac)) ?? []
+  })
 }
 
 function networksOf({ addresses, addresses6 }: RouterPort): readonly string[] {

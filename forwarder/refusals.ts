@@ -83,6 +83,7 @@ export interface Noted {
 /** What says nothing about who may reach whom. */
 const silent: ReadonlySet<string> = new Set([
   'destination is behind the ingress port',
+  'another host forwards this for the switch',
   'frame is for another MAC address',
   'TTL is used up',
   'ICMP message needs no answer',

@@ -65,7 +65,9 @@ function vniOf(reader: Reader, bridge: string): number {
 
 /** Why a bridge's packets do not fit into tunnels to a switch, which reassembles no fragments. */
 export function findMtuProblem(reader: Reader, vtep: string, bridge: string): string | undefined {
-  const { name = bridge, mtu = ethernetMtu } = reader.get('bridge', bridge) ?? {}
+  const device = reader.get('bridge', bridge)
+  if (device === undefined) return undefined
+  const { name = bridge, mtu = ethernetMtu } = device
   const zone = reader.get('vtep', vtep)?.zone
   for (const member of reader.list('zoneMember')) {
     const host = member.zone === zone ? reader.get('host', member.host) : undefined

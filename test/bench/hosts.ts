@@ -103,7 +103,7 @@ const client = ({ client: name }: Pair, ...command: readonly string[]): Promise<
   run(['netns', 'exec', `hs-${name}`, ...command])
 
 /** Medians of both; they take turns, and another goes first in each round. */
-async function row(
+export async function row(
   name: string,
   unit: string,
   goal: number,
@@ -127,7 +127,7 @@ async function row(
   }
 }
 
-async function tcpStream(pair: Pair): Promise<number> {
+export async function tcpStream(pair: Pair): Promise<number> {
   const words = ['iperf3', '-c', pair.address, '-J', '-t', String(seconds), '-O', '0.3']
   return JSON.parse(await client(pair, ...words)).end.sum_received.bits_per_second / 1e9
 }

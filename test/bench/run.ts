@@ -1,9 +1,10 @@
 /**
  * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
- * scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is measured only
+ * vtep|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is measured only
  * when it is named.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
+import { vtepPackages } from '../system/lab/ovsdb-server.ts'
 import { ensurePackages } from '../system/lab/packages.ts'
 import { pluginPackages } from '../system/lab/plugin-machine.ts'
 import { benchBgp } from './bgp.ts'
@@ -22,6 +23,7 @@ import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTrace } from './trace.ts'
+import { benchVtep } from './vtep.ts'
 
 interface Bench {
   /** Those it is run by, besides by none. */
@@ -47,6 +49,7 @@ const benches: readonly Bench[] = [
   { names: ['hosts'], packages: [], run: benchHosts },
   { names: ['swarm', 'plugin'], run: benchPlugin },
   { names: ['swarm'], packages: pluginPackages, run: benchSwarm },
+  { names: ['vtep'], packages: vtepPackages, run: benchVtep },
   { names: ['commit'], packages: [], run: benchCommit },
 ]
 

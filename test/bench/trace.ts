@@ -3,6 +3,7 @@
  * new connections that somebody watches the traffic.
  */
 import { spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -87,7 +88,13 @@ async function fill(store: Store): Promise<void> {
       const first = (parseIp('10.0.0.0') ?? 0) + net * 256
       const [gateway, subnet] = [`${formatIp(first + 1)}/24`, `${formatIp(first)}/24`]
       draft.put('bridge', { id: bridge, adminUp: true })
-      draft.put('port', { id: `${bridge}-r`, kind: 'bridge', bridge, adminUp: true })
+      draft.put('port', {
+        id: `${bridge}-r`,
+        kind: 'bridge',
+        bridge,
+        adminUp: true,
+        peer: `r-${bridge}`,
+      })
       draft.put('port', {
         ...{ id: `r-${bridge}`, kind: 'router', router: 'r', adminUp: true, peer: `${bridge}-r` },
         ...{ mac: mac(0xff0000 + net), addresses: [gateway] },
@@ -133,9 +140,12 @@ async function watchedConnections(): Promise<Row> {
     const watched: Pair = { ...pair, name: 'watched' }
     const medians = await compare(
       async (one) => {
+        const env = { ...process.env, MIDONET_RUN_DIR: `/proc/${engine.pid}/root/run/midonet` }
         const watch =
-          one === watched ? engine.spawn(process.execPath, cli, 'flows', '-f') : undefined
+          one === watched ? spawn(process.execPath, [cli, 'flows', '-f'], { env }) : undefined
         try {
+          // What watching costs, not what starting Node does.
+          if (watch) await once(watch.stdout, 'data', { signal: AbortSignal.timeout(30_000) })
           return await newConnections(engine)(one)
         } finally {
           watch?.kill()

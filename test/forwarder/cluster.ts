@@ -15,6 +15,7 @@ import { type Item, put, Topology } from './world.ts'
 /** A frame that left the overlay. */
 export interface Delivered {
   readonly host: string
+  /** Or the address of a tunnel's end that is no host. */
   readonly interface: string
   readonly frame: Uint8Array
 }
@@ -178,6 +179,8 @@ export class Cluster {
     const to = this.hosts.find(({ address }) => address === dst)
     if (id === stateKey) this.stateFrames++
     else this.tunneled++
+    if (to === undefined && typeof dst === 'number')
+      this.delivered.push({ host: host.name, interface: formatIp(dst), frame })
     if (to === undefined || src !== host.address) return
     if (this.isCut(host.name, to.name, id === stateKey)) return
     const bytes = new Uint8Array(8 + frame.length)

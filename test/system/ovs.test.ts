@@ -5,6 +5,8 @@
 import test from 'ava'
 import { type Series, series } from '../vm/kernel.ts'
 import { runInVm } from '../vm/vm.ts'
+import { vtepPackages } from './lab/ovsdb-server.ts'
+import { ensurePackages } from './lab/packages.ts'
 
 const root = new URL('../../..', import.meta.url).pathname
 const built = new URL('..', import.meta.url).pathname.slice(root.length)
@@ -43,6 +45,7 @@ const files: readonly GuestFile[] = [
         { names: ['balance-ovs'], tests: 6 },
         { names: ['six-ovs'], tests: 5 },
         { names: ['l2-ovs'], tests: 7 },
+        { names: ['vtep-ovs'], tests: 2, kernels: ['6.1'] as const },
         severalHosts('hosts', 11),
         severalHosts('hosts-state', 4),
         severalHosts('hosts-underlay', 3),
@@ -62,6 +65,8 @@ function severalHosts(name: string, tests: number): GuestFile {
     timeoutS: 1_100,
   }
 }
+
+test.before(() => ensurePackages(vtepPackages))
 
 for (const kernel of series)
   for (const { names, tests, folder = 'guest', memoryMb, settings, timeoutS = 840 } of files.filter(

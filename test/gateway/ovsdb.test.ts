@@ -1,0 +1,87 @@
+import { Duplex } from 'node:stream'
+import { setImmediate } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import { JsonStream } from '../../gateway/vtep/json-stream.ts'
+import { Ovsdb } from '../../gateway/vtep/ovsdb.ts'
+
+test('messages are found wherever the stream is cut, whatever their strings hold', (t) => {
+  const messages = [{ a: '}{"\\', b: { c: ['ü€'] } }, {}, { d: '\\"}' }]
+  const bytes = Buffer.from(messages.map((one) => JSON.stringify(one)).join(' \n'))
+  for (let at = 0; at <= bytes.length; at++) {
+    const stream = new JsonStream(100)
+    t.deepEqual(
+      [...stream.take(bytes.subarray(0, at)), ...stream.take(bytes.subarray(at))],
+      messages,
+    )
+  }
+})
+
+test('what is no JSON, or has no end, is refused', (t) => {
+  for (const text of ['SSH-2.0', '{nothing}', `{"a":"${'a'.repeat(100)}`])
+    t.throws(() => new JsonStream(100).take(Buffer.from(text)), { code: 'PROTOCOL' })
+})
+
+function open(t: ExecutionContext, ms = 60_000) {
+  const [sent, heard]: [unknown[], unknown[]] = [[], []]
+  const socket = new Duplex({
+    read() {},
+    write(chunk, _, done) {
+      sent.push(JSON.parse(chunk))
+      done()
+    },
+  })
+  const client = new Ovsdb(socket, (method) => heard.push(method), {
+    idleMs: ms,
+    answerMs: ms,
+    sizeMax: 1000,
+  })
+  t.teardown(() => client.close())
+  const say = (...all: readonly object[]) =>
+    socket.push(all.map((one) => JSON.stringify(one)).join(''))
+  return { client, socket, sent, heard, say }
+}
+
+test('an echo is answered', async (t) => {
+  const { sent, say } = open(t)
+  say({ id: 'echo', method: 'echo', params: [1] })
+  await setImmediate()
+  t.deepEqual(sent, [{ id: 'echo', result: [1], error: null }])
+})
+
+test('a result is heard before the update behind it', async (t) => {
+  const { client, heard, say } = open(t)
+  const asking = client.call('monitor', [], (result) => heard.push(result))
+  say({ id: 0, result: 'rows', error: null }, { id: null, method: 'update', params: [] })
+  await asking
+  t.deepEqual(heard, ['rows', 'update'])
+})
+
+test('errors of a call, of an operation and of the commit are told in the server’s words', async (t) => {
+  const { client, say } = open(t)
+  const answers = Object.entries({
+    'unknown method': { result: null, error: 'unknown method' },
+    'not owner': { result: [{ error: 'not owner' }, null], error: null },
+    'constraint violation: twice': {
+      result: [{}, {}, { error: 'constraint violation', details: 'twice' }],
+    },
+  })
+  for (const [id, [message, answer]] of answers.entries()) {
+    const asking = client.transact('db', [{ op: 'assert' }, { op: 'insert' }])
+    say({ id, ...answer })
+    await t.throwsAsync(asking, { code: 'REFUSED', message })
+  }
+})
+
+test('a connection that is lost ends its transaction, and takes no other', async (t) => {
+  const { client, socket } = open(t)
+  const asking = client.transact('db', [])
+  socket.destroy()
+  await t.throwsAsync(asking, { code: 'CONNECTION' })
+  await t.throwsAsync(client.transact('db', []), { code: 'CONNECTION' })
+})
+
+test('a silent server is asked, and then given up', async (t) => {
+  const { client, sent } = open(t, 10)
+  t.regex((await client.ended).message, /no answer/)
+  t.deepEqual(sent, [{ id: 0, method: 'echo', params: [] }])
+})

@@ -1,0 +1,94 @@
+/** What may be asked of a switch, and what its tables are to hold then. */
+import test from 'ava'
+import { wantedSwitches } from '../../gateway/vtep/wanted.ts'
+import type { Store } from '../../topology/store.ts'
+import { vtepPortId } from '../../topology/vtep.ts'
+import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from './vtep-world.ts'
+
+function wanted(store: Store, hasReplicationMode = true) {
+  const vtep = store.get('vtep', 'sw')
+  const [red] = vtep ? wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode }) : []
+  if (red === undefined) throw new RangeError('the switch is on no bridge')
+  return red
+}
+
+test('a switch is told where stations are, and floods to their hosts', async (t) => {
+  const store = await vtepWorld()
+  await addStations(store, 'h1', 1)
+  await addStations(store, 'h2', 2)
+  await addStations(store, 'h3', 3, 1, 'blue')
+  const { name, port, macs, floodTo } = wanted(store)
+  t.deepEqual([name, port.vni, port.tunnel.replication], ['mn-red', 10_000, 'source_node'])
+  t.deepEqual(Object.fromEntries(macs), { [macOf(1)]: '192.0.2.1', [macOf(2)]: '192.0.2.2' })
+  t.deepEqual(floodTo, ['192.0.2.1', '192.0.2.2'])
+  t.deepEqual(wanted(store, false).floodTo, [`192.0.2.${port.tunnel.proxy.slice(1)}`])
+})
+
+test('a host outside the zone is served by the proxy', async (t) => {
+  const store = await vtepWorld()
+  await addStations(store, 'h1', 1)
+  await addStations(store, 'h3', 3)
+  await change(store, 'zoneMember', 'z_h3')
+  t.is(wanted(store).port.tunnel.replication, 'service_node')
+  t.is(wanted(store).macs.get(macOf(3)), '192.0.2.1')
+})
+
+test('the proxy stays while its agent runs; a host without one keeps its floods', async (t) => {
+  const store = await vtepWorld()
+  await addStations(store, 'h1', 1)
+  await store.transact((draft) => draft.put('vtepPort', wanted(store).port))
+  await addStations(store, 'h2', 1)
+  t.is(wanted(store).port.tunnel.proxy, 'h1')
+  await addStations(store, 'h1', 2)
+  await store.transact((draft) => draft.delete('hostAlive', 'h1'))
+  t.is(wanted(store).port.tunnel.proxy, 'h2')
+  t.deepEqual(wanted(store).floodTo, ['192.0.2.1', '192.0.2.2'])
+})
+
+test('a bridge has one VNI on all switches, and a port for each while it is bound', async (t) => {
+  const store = await vtepWorld()
+  const ports = () =>
+    store
+      .list('vtepPort')
+      .map(({ vtep, bridge, vni }) => `${vtep} ${bridge} ${vni}`)
+      .sort()
+  await bind(store, 'swp2', 7, 'blue')
+  await bind(store, 'swp2', 8, 'red')
+  await change(store, 'vtep', 'two', { managementIp: '127.0.0.2', zone: 'z' })
+  await change(store, 'vtepBinding', 'b', {
+    vtep: 'two',
+    physicalPort: 'swp1',
+    vlan: 0,
+    bridge: 'red',
+  })
+  await change(store, 'vtepBinding', 'swp1.0')
+  t.deepEqual(ports(), ['sw blue 10001', 'sw red 10000', 'two red 10000'])
+  await change(store, 'vtep', 'sw')
+  t.deepEqual(ports(), ['two red 10000'])
+  await change(store, 'bridge', 'red')
+  t.deepEqual([ports(), store.list('port'), store.list('vtepBinding')], [[], [], []])
+})
+
+test('what cannot work is refused with what to do', async (t) => {
+  const store = await vtepWorld()
+  const refuses = (message: RegExp, work: Promise<void>) => t.throwsAsync(work, { message })
+  const port = vtepPortId('sw', 'red')
+  const again = { vtep: 'sw', physicalPort: 'swp1', vlan: 0, bridge: 'blue' }
+  await refuses(/VLAN 0 of port swp1 is bound already/, change(store, 'vtepBinding', 'b', again))
+  await refuses(/there is no bridge green/, bind(store, 'swp2', 0, 'green'))
+  await refuses(
+    /is there already/,
+    change(store, 'vtep', 'two', { managementIp: '127.0.0.1', zone: 'z' }),
+  )
+  await refuses(/VXLAN over IPv4/, change(store, 'tunnelZone', 'z', { encapsulation: 'gre' }))
+  await refuses(/delete the bindings of the switch first/, change(store, 'port', port))
+  await refuses(
+    /leads to a switch/,
+    change(store, 'binding', port, { host: 'h1', interface: 'eth1' }),
+  )
+  await change(store, 'bridge', 'blue', { adminUp: true })
+  await refuses(/takes 1550 .* h1 carries 1500; .* MTU of 1450/, bind(store, 'swp2', 0, 'blue'))
+  await store.transact((draft) => draft.delete('hostFormat', 'h2'))
+  await refuses(/^h2 would not forward/, bind(store, 'swp2', 0, 'red'))
+  t.is(store.list('port').length, 1)
+})
