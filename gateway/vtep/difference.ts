@@ -1,5 +1,5 @@
 /**
- * The next transaction that brings a switch's tables closer to what they are to hold. Ours are the
+ * The next transactions that bring a switch's tables closer to what they are to hold. Ours are the
  * logical switches with our description, their remote MAC addresses, and VLANs bound to them.
  */
 import type { Vtep } from '../../topology/model.ts'
@@ -19,14 +19,14 @@ type Reference = readonly ['uuid' | 'named-uuid', string]
 
 export interface Difference {
   /** None when all is as it can be. */
-  readonly operations: readonly Operation[]
-  /** What cannot be as it is wanted, with what to do; complete when there are no operations. */
+  readonly transactions: readonly (readonly Operation[])[]
+  /** What cannot be as it is wanted, with what to do; complete when there are no transactions. */
   readonly problems: readonly string[]
   /** Those that the switch has, by their UUIDs. */
   readonly standing: ReadonlyMap<string, LogicalSwitch>
 }
 
-/** To be asked again after each transaction, until there is nothing to do. */
+/** To be asked again after its transactions, until there is nothing to do. */
 export function differenceOf(
   tables: SwitchTables,
   vtep: Pick<Vtep, 'id' | 'managementIp'>,
@@ -41,14 +41,17 @@ export function differenceOf(
     () => plan.putMacs(),
     () => plan.bindVlans(),
   ]
-  for (const step of steps) if (plan.operations.length === 0) step()
+  for (const step of steps) if (plan.transactions.length === 0) step()
   return plan
 }
 
 class Plan implements Difference {
-  readonly operations: Operation[] = []
   readonly problems: string[] = []
   readonly standing = new Map<string, LogicalSwitch>()
+  /** Transactions that are full, and the one that is being made. */
+  readonly #closed: Operation[][] = []
+  #operations: Operation[] = []
+  #hasNamedRows = false
   readonly #tables: SwitchTables
   readonly #managementIp: string
   readonly #description: string
@@ -63,16 +66,20 @@ class Plan implements Difference {
       if (tunnel_key === undefined) this.#locators.set(dst_ip, ['uuid', uuid])
   }
 
+  get transactions(): readonly Operation[][] {
+    return this.#operations.length === 0 ? this.#closed : [...this.#closed, this.#operations]
+  }
+
   removeSwitches(wanted: readonly LogicalSwitch[]): void {
     const names = new Set(wanted.map(({ name }) => name))
     for (const [uuid, { name, description }] of this.#tables.rows('Logical_Switch')) {
-      if (description !== this.#description || names.has(name) || this.#isFull) continue
+      if (description !== this.#description || names.has(name) || !this.#makeRoom()) continue
       for (const [port, { vlan_bindings }] of this.#tables.rows('Physical_Port'))
         for (const [vlan, bound] of vlan_bindings)
           if (bound === uuid) this.#mutateVlan(port, 'delete', vlan, uuid)
       // What the switch has learned would keep it from going.
       const where = [['logical_switch', '==', ['uuid', uuid]]]
-      for (const table of macTables) this.operations.push({ op: 'delete', table, where })
+      for (const table of macTables) this.#operations.push({ op: 'delete', table, where })
       this.#delete('Logical_Switch', uuid)
     }
   }
@@ -94,7 +101,7 @@ class Plan implements Difference {
       const [found, description] = [byName.get(one.name), this.#description]
       const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
       if (isSame && found.description === description) this.standing.set(found.uuid, one)
-      else if (!this.#isFull) {
+      else if (this.#makeRoom()) {
         const row = { name: one.name, description, tunnel_key: vni, replication_mode: mode }
         this.#put('Logical_Switch', found?.uuid, row)
       }
@@ -109,7 +116,7 @@ class Plan implements Difference {
       const row = found.get(uuid)
       const set = this.#tables.rows('Physical_Locator_Set').get(row?.locator_set ?? '')
       const flooded = set?.locators.map((locator) => this.#addressOf(locator)).sort()
-      if (String(flooded) === String(floodTo) || this.#isFull) continue
+      if (String(flooded) === String(floodTo) || !this.#makeRoom()) continue
       const locators = ['set', floodTo.map((address) => this.#locator(address))]
       this.#put('Mcast_Macs_Remote', row?.uuid, {
         MAC: unknownDst,
@@ -123,7 +130,7 @@ class Plan implements Difference {
     const table = 'Ucast_Macs_Remote'
     const told = new Map([...this.standing.keys()].map((uuid) => [uuid, new Set<string>()]))
     for (const [uuid, { MAC, logical_switch, locator }] of this.#tables.rows(table)) {
-      if (this.#isFull) return
+      if (!this.#makeRoom()) return
       const macs = told.get(logical_switch)
       if (macs === undefined) continue
       const address = this.standing.get(logical_switch)?.macs.get(MAC)
@@ -134,7 +141,7 @@ class Plan implements Difference {
     }
     for (const [uuid, { macs }] of this.standing)
       for (const [MAC, address] of macs) {
-        if (this.#isFull) return
+        if (!this.#makeRoom()) return
         if (told.get(uuid)?.has(MAC)) continue
         const row = { MAC, logical_switch: ['uuid', uuid], locator: this.#locator(address) }
         this.#put(table, undefined, row)
@@ -147,7 +154,7 @@ class Plan implements Difference {
       for (const { physicalPort, vlan } of bindings)
         wanted.set(physicalPort, (wanted.get(physicalPort) ?? new Map()).set(vlan, uuid))
     for (const [port, { name, vlan_bindings }] of this.#tables.physicalPorts(this.#managementIp)) {
-      if (this.#isFull) return
+      if (!this.#makeRoom()) return
       const vlans = wanted.get(name)
       wanted.delete(name)
       for (const [vlan, bound] of vlan_bindings)
@@ -166,8 +173,13 @@ class Plan implements Difference {
       this.problems.push(`it has no port ${name}; put that under OVSDB's control, or bind another`)
   }
 
-  get #isFull(): boolean {
-    return this.operations.length >= operationsMax
+  /** Begins the next transaction when one is full. False if that must wait for the UUIDs of new rows. */
+  #makeRoom(): boolean {
+    if (this.#operations.length < operationsMax) return true
+    if (this.#hasNamedRows) return false
+    this.#closed.push(this.#operations)
+    this.#operations = []
+    return true
   }
 
   #addressOf(locator: string): string | undefined {
@@ -183,24 +195,25 @@ class Plan implements Difference {
   }
 
   #insertNamed(table: string, row: JsonObject): Reference {
-    const name = `row${this.operations.length}`
-    this.operations.push({ op: 'insert', table, row, 'uuid-name': name })
+    this.#hasNamedRows = true
+    const name = `row${this.#operations.length}`
+    this.#operations.push({ op: 'insert', table, row, 'uuid-name': name })
     return ['named-uuid', name]
   }
 
   #put(table: string, uuid: string | undefined, row: JsonObject): void {
-    if (uuid === undefined) this.operations.push({ op: 'insert', table, row })
-    else this.operations.push({ op: 'update', table, where: whereIs(uuid), row })
+    if (uuid === undefined) this.#operations.push({ op: 'insert', table, row })
+    else this.#operations.push({ op: 'update', table, where: whereIs(uuid), row })
   }
 
   #delete(table: string, uuid: string): void {
-    this.operations.push({ op: 'delete', table, where: whereIs(uuid) })
+    this.#operations.push({ op: 'delete', table, where: whereIs(uuid) })
   }
 
   /** Neither mutation touches a VLAN that somebody has bound elsewhere meanwhile (RFC 7047, 5.1). */
   #mutateVlan(port: string, mutator: 'insert' | 'delete', vlan: number, uuid: string): void {
     const mutations = [['vlan_bindings', mutator, ['map', [[vlan, ['uuid', uuid]]]]]]
-    this.operations.push({ op: 'mutate', table: 'Physical_Port', where: whereIs(port), mutations })
+    this.#operations.push({ op: 'mutate', table: 'Physical_Port', where: whereIs(port), mutations })
   }
 }
 

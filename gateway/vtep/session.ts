@@ -17,8 +17,8 @@ import { type LogicalSwitch, wantedSwitches } from './wanted.ts'
 
 const lock = 'midonet'
 const limits = {
-  /** In one round: enough for the largest table, and an end for a switch that keeps nothing. */
-  transactions: 600,
+  /** In one round: an end for a switch that keeps nothing. */
+  differences: 100,
   /** A row may go between our look and our transaction. */
   refusals: 3,
 } as const
@@ -126,13 +126,12 @@ export class Session {
     vtep: Vtep,
     tables: SwitchTables,
     wanted: readonly LogicalSwitch[],
-  ): Promise<Omit<Difference, 'operations'>> {
-    const guard: readonly Operation[] = this.#lock === 'held' ? [{ op: 'assert', lock }] : []
-    for (let [count, refusals] = [0, 0]; count < limits.transactions; count++) {
-      const { operations, standing, problems } = differenceOf(tables, vtep, wanted)
-      if (operations.length === 0) return { standing, problems }
+  ): Promise<Omit<Difference, 'transactions'>> {
+    for (let [count, refusals] = [0, 0]; count < limits.differences; count++) {
+      const { transactions, standing, problems } = differenceOf(tables, vtep, wanted)
+      if (transactions.length === 0) return { standing, problems }
       try {
-        await this.ovsdb.transact(database, [...guard, ...operations])
+        await this.#commit(transactions)
       } catch (error) {
         if (!isRefusal(error)) throw error
         if (++refusals === limits.refusals)
@@ -140,6 +139,18 @@ export class Session {
       }
     }
     throw new VtepError('PROTOCOL', 'it does not keep what it is told')
+  }
+
+  /** Two are under way at a time, so that the switch works while its answer is read. */
+  async #commit(transactions: Difference['transactions']): Promise<void> {
+    const guard: readonly Operation[] = this.#lock === 'held' ? [{ op: 'assert', lock }] : []
+    const waiting = transactions.values()
+    const send = async () => {
+      for (const operations of waiting)
+        await this.ovsdb.transact(database, [...guard, ...operations])
+    }
+    for (const outcome of await Promise.allSettled([send(), send()]))
+      if (outcome.status === 'rejected') throw outcome.reason
   }
 
   /** Written down, since the fault goes away as soon as the switch is no longer asked to. */
