@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../topology/model.ts'
 import type { Reader, Store } from '../topology/store.ts'
 import type { NamedContainer } from './container-names.ts'
+import type { DockerContainer } from './docker.ts'
 import type { HostEntry } from './hosts-file.ts'
 
 const limits = {
@@ -58,6 +59,7 @@ export async function writeNames(
   { store, host }: Here & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
   containers: Iterable<NamedContainer>,
+  listed: readonly DockerContainer[],
 ): Promise<void> {
   const shared = new Set(sharedNetworks({ store, host }).map(({ id }) => id))
   const wanted: DockerName[] = []
@@ -72,6 +74,10 @@ export async function writeNames(
     for (const one of networks)
       if (shared.has(one.id) && store.get('endpoint', one.endpoint) !== undefined)
         want(one.endpoint, one.names)
+  // Those of a Swarm, and of networks that only a router joins: traces and flows tell them by name, too.
+  for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
+    for (const { id, network } of endpoints)
+      if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])
   // An earlier version has removed what they name.
   const left = store
     .list('dockerName')

@@ -149,7 +149,7 @@ export class OtherHosts {
       const context = await this.#settings.ready
       const isWhole = await this.#learn(context)
       const containers = [...this.#known.values()].map(({ container }) => container)
-      await writeNames(context, this.#networkNames, containers)
+      await writeNames(context, this.#networkNames, containers, this.#listed ?? [])
       const isWritten = await this.#renewAll(context)
       const isServed = await this.#serveAll(context)
       if (isWhole && isWritten && isServed) {

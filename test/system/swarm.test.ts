@@ -168,13 +168,18 @@ onlyLong('a group that refuses a service is named, whichever host is asked', asy
   const { engines, leader } = swarm
   await leader.midonet('cli', '-e', 'chain create name store')
   const label = ['--container-label', 'org.midonet.security-groups=store']
-  await createWeb(swarm, 'shut', '--replicas', '3', '--endpoint-mode', 'dnsrr', ...label)
+  await createWeb(swarm, 'shut', '--mode', 'global', '--endpoint-mode', 'dnsrr', ...label)
   const told = 'client cannot reach shut:80: security group store accepts nothing'
   for (const engine of engines)
     await until('the reason', async () => {
       const { stdout } = await engine.midonet('trace', 'client', 'shut:80')
       return stdout.startsWith(told)
     })
+  await until('the refusal, at another host', async () => {
+    await Promise.all((await lookUp('shut')).map(ask))
+    const { stdout } = await swarm.machine(1).midonet('flows', '--dropped')
+    return /client +shut\.\S+ +tcp 80 .*security group store/.test(stdout)
+  })
   await leader.mustDocker('service', 'rm', 'shut')
   await until('no group', async () => {
     const { code } = await leader.midonet('cli', '-e', 'delete chain store')
@@ -182,6 +187,35 @@ onlyLong('a group that refuses a service is named, whichever host is asked', asy
   })
   t.pass()
 })
+
+onlyLong(
+  'the plugin answers for names on a network that engines share without Swarm',
+  async (t) => {
+    const engines = swarm.engines.slice(0, 2)
+    const options = [
+      '--ipam-driver',
+      'midonet',
+      '--subnet',
+      '10.111.0.0/24',
+      '-o',
+      'org.midonet.bridge=plain',
+    ]
+    for (const [index, engine] of engines.entries()) {
+      await engine.mustDocker('network', 'create', '-d', 'midonet', ...options, 'plain')
+      await engine.sleeper(`plain${index}`, 'plain', '--ip', `10.111.0.1${index}`)
+    }
+    const answer = async () =>
+      (await swarm.leader.docker('exec', 'plain0', 'nslookup', 'plain1.')).stdout
+    await until('the name', async () => (await answer()).includes('10.111.0.11'), 20_000).catch(
+      () => {},
+    )
+    t.regex(await answer(), /10\.111\.0\.11/, (await swarm.leader.midonet('status')).stdout)
+    for (const [index, engine] of engines.entries()) {
+      await engine.mustDocker('rm', '-f', `plain${index}`)
+      await engine.mustDocker('network', 'rm', 'plain')
+    }
+  },
+)
 
 onlyLong('nothing is left of services and networks that are removed', async (t) => {
   await swarm.leader.mustDocker('service', 'rm', 'vip')

@@ -200,6 +200,8 @@ ip -n ${namespace} link set ${link} master under0 up`)
 ip link set ${link} name under0
 ip address add ${underlayOf(index)}/24 dev under0
 ip link set under0 up
+# As under systemd: the plugin sees the namespaces of containers that start after it.
+mount --make-shared /run
 echo nameserver ${center} >/run/resolv.conf
 mount --bind /run/resolv.conf /etc/resolv.conf`
   const { code, stderr } = await engine.run('sh', '-ec', script)
