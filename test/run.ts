@@ -96,11 +96,19 @@ function nameOf(file: string): string {
 }
 
 /** Begun first, so that the run does not end with one of them alone. */
-const longest = ['ovs', 'swarm-churn', 'complaints', 'engines', 'hosts-fault', 'etcd-releases']
+const longest = [
+  'ovs',
+  'swarm-churn',
+  'complaints',
+  'engines',
+  'hosts-fault',
+  'etcd-releases',
+  'swarm-fault',
+]
 /** They ask registries all along, and make no namespace with a name. */
 const downloaders = ['ovs', 'package']
 /** One measures how soon hosts settle; a whole guest is two threads among the hundreds of the others. */
-const niceness: Readonly<Record<string, number>> = { 'hosts-fault': -18, ovs: -10 }
+const niceness: Readonly<Record<string, number>> = { 'hosts-fault': -18, ovs: -5 }
 /** How long files may have taken that are run again, together: the time of it all is bounded. */
 const repeatableS = 600
 

@@ -3,10 +3,10 @@
  * new connections that somebody watches the traffic.
  */
 import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { traceBetween } from '../../agent/trace-between.ts'
 import { createApi } from '../../api/api.ts'
 import { listenOnSocket } from '../../api/socket.ts'
@@ -145,7 +145,8 @@ async function watchedConnections(): Promise<Row> {
           one === watched ? spawn(process.execPath, [cli, 'flows', '-f'], { env }) : undefined
         try {
           // What watching costs, not what starting Node does.
-          if (watch) await once(watch.stdout, 'data', { signal: AbortSignal.timeout(30_000) })
+          await sleep(1_000)
+          if (watch && watch.exitCode !== null) throw new RangeError('midonet flows has ended')
           return await newConnections(engine)(one)
         } finally {
           watch?.kill()

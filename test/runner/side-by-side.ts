@@ -6,7 +6,7 @@ const limits = {
   /** A job shows within this time what it needs. */
   lookMs: 8_000,
   /** Processors that must have been idle for that long before one more job begins. */
-  spareMin: 0.6,
+  spareMin: 0.4,
 } as const
 
 /** Begins the jobs in their order, `countMax` at a time at most; resolves when all have ended. */

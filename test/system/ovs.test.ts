@@ -23,11 +23,12 @@ interface GuestFile {
   /** Several agents and etcd want more of the machine than one. */
   readonly memoryMb?: number
   readonly settings?: Readonly<Record<string, string>>
-  readonly timeoutS?: number
 }
 
 /** What does not change with the kernel's release runs on the older one alone, but in long runs. */
 const oneKernel: readonly Series[] = process.env.MIDONET_LONG === undefined ? ['6.1'] : series
+
+const timeoutS = 1_200
 
 const files: readonly GuestFile[] = [
   {
@@ -39,13 +40,14 @@ const files: readonly GuestFile[] = [
   ...(process.env.MIDONET_LONG === undefined
     ? []
     : [
-        { names: ['docker-ovs'], tests: 3, kernels: ['6.1'] as const },
         { names: ['policy-ovs'], tests: 7 },
         { names: ['service-ovs'], tests: 4 },
         { names: ['balance-ovs'], tests: 6 },
         { names: ['six-ovs'], tests: 5 },
         { names: ['l2-ovs'], tests: 7 },
         { names: ['vtep-ovs'], tests: 2, kernels: ['6.1'] as const },
+        // These keep two processors busy: last, when other files have ended.
+        { names: ['docker-ovs'], tests: 3, kernels: ['6.1'] as const },
         severalHosts('hosts', 11),
         severalHosts('hosts-state', 4),
         severalHosts('hosts-underlay', 3),
@@ -62,18 +64,17 @@ function severalHosts(name: string, tests: number): GuestFile {
     folder: 'system',
     memoryMb: 3_072,
     settings: { MIDONET_TEST_DATAPATH: 'ovs' },
-    timeoutS: 1_100,
   }
 }
 
 test.before(() => ensurePackages(vtepPackages))
 
-for (const kernel of series)
-  for (const { names, tests, folder = 'guest', memoryMb, settings, timeoutS = 840 } of files.filter(
-    ({ kernels = series }) => kernels.includes(kernel),
-  ))
+for (const { names, tests, kernels = series, ...guest } of files)
+  for (const kernel of kernels)
     test.serial(`${names.join(', ')} on Linux ${kernel}`, async (t) => {
-      t.timeout(timeoutS * 1000)
+      const { folder = 'guest', memoryMb, settings } = guest
+      // The guest's own limit comes first, and tells what it had printed.
+      t.timeout((timeoutS + 120) * 1000)
       const paths = names.map((name) => `${built}${folder}/${name}.test.js`).join(' ')
       const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${paths}`
       const env = { BUILD: built.split('/')[0] ?? 'build', ...settings }

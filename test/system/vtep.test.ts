@@ -224,7 +224,6 @@ test.serial(
       a.sh(`vtep-ctl --columns=_uuid,tunnel_key list Logical_Switch
 vtep-ctl list Mcast_Macs_Remote; vtep-ctl find Ucast_Macs_Remote 'MAC="02:6d:0a:07:00:0a"'`)
     t.true(await reaches('a1', onBridge.shop0))
-    // Known neighbours are asked now and then: that is not what this is about.
     const ping = namespace('hs-a1').spawn(
       'busybox',
       'ping',
@@ -239,6 +238,7 @@ vtep-ctl list Mcast_Macs_Remote; vtep-ctl find Ucast_Macs_Remote 'MAC="02:6d:0a:
     ping.stdout?.on('data', (text) => {
       said += text
     })
+    // Until both ends have probed their neighbour once, so that there are flows for that, too.
     await sleep(8_000)
     const before = await rows()
     for (const engine of engines) {
