@@ -1,5 +1,6 @@
 /** The `midonet` command but for `midonet cli`: starts the agent, or asks a running one. */
 import assert from 'node:assert/strict'
+import { spawn } from 'node:child_process'
 import { Command } from 'commander'
 import { dpctlCommands } from '../api/dpctl-command.ts'
 import { agentSocket } from '../cli/agent-socket.ts'
@@ -185,6 +186,26 @@ asking('flows')
         else console.log(formatFlows(answer))
       }
     })
+  })
+
+asking('console')
+  .description('prints and opens the address of the console, for a browser')
+  .option('--port <port>', 'of the loopback; a free one without')
+  .option('--no-open', 'start no browser')
+  .action(async (options: Where & { port?: string; open: boolean; json?: boolean }) => {
+    const ask = (client: Client) => client.call('POST', '/console', { port: options.port })
+    const url = options.server ?? String(Object(await withAgent(options, ask)).url)
+    if (options.json === true) return printJson({ url })
+    console.log(url)
+    const { port } = new URL(url)
+    if (options.open && (process.env.DISPLAY ?? process.env.WAYLAND_DISPLAY))
+      spawn('xdg-open', [url], { stdio: 'ignore', detached: true })
+        .on('error', () =>
+          console.error('midonet: there is no xdg-open; open the address yourself'),
+        )
+        .unref()
+    else if (options.server === undefined)
+      console.error(`From another machine, first: ssh -L ${port}:127.0.0.1:${port} HOST`)
   })
 
 asking('doctor')

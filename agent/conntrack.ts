@@ -10,6 +10,7 @@ import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet
 import { word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
+import { reportLimits, type Talk } from '../topology/schema/report.ts'
 
 interface Way {
   readonly src: string
@@ -17,6 +18,9 @@ interface Way {
   /** Source port, and destination port in the high 16 bits. */
   readonly ports: number
 }
+
+/** Reading connections keeps new packets waiting. */
+const talksReadMax = 5_000
 
 const protocols: Readonly<Record<number, string>> = {
   [protoIcmp]: 'icmp',
@@ -45,7 +49,25 @@ export function listConnections(
   return lines.sort().join('\n')
 }
 
-function tellTracked({ key, flags, leftMs }: TrackedConnection): string {
+/** Who has connections of TCP or UDP to which port, each once and in order; of many only the first. */
+export function listTalks({ connections }: Datapath, { state }: VirtualTopology): readonly Talk[] {
+  const talks = new Map<string, Talk>()
+  const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Way]) => {
+    let left = talksReadMax
+    for (const one of all) {
+      if (left-- === 0 || talks.size >= reportLimits.talks) return
+      const [number, { src, dst, ports }] = read(one)
+      const talk = { src, dst, protocol: protocols[number] ?? '', port: ports >>> 16 }
+      if (number === protoTcp || number === protoUdp) talks.set(Object.values(talk).join(), talk)
+    }
+  }
+  take(connections?.list() ?? [], (one) => [word(one.key, 0) & 0xff, wayOfTracked(one)])
+  take(state.entries(), (entry) => [entry.protocol, wayOf(entry, entry.forward)])
+  return [...talks.keys()].sort().flatMap((name) => talks.get(name) ?? [])
+}
+
+/** The way of who began it. */
+function wayOfTracked({ key, flags }: TrackedConnection): Way {
   const isIpv6 = ((word(key, 0) >>> 8) & 0xff) === 6
   const ends = [2, 6].map((at) =>
     isIpv6
@@ -55,29 +77,39 @@ function tellTracked({ key, flags, leftMs }: TrackedConnection): string {
   const [low = '', high = ''] = ends
   const ports = word(key, 1)
   const up = { src: low, dst: high, ports }
-  const down = turned(up)
-  const [there, back] = (flags & connectionFlags.lowBegan) !== 0 ? [up, down] : [down, up]
+  return (flags & connectionFlags.lowBegan) !== 0 ? up : turned(up)
+}
+
+function tellTracked(connection: TrackedConnection): string {
+  const { key, flags, leftMs } = connection
+  const there = wayOfTracked(connection)
   const state = isOver(flags)
     ? 'closing'
     : (flags & connectionFlags.replied) !== 0
       ? 'established'
       : 'new'
-  return tell(word(key, 0) & 0xff, there, back, state, leftMs)
+  return tell(word(key, 0) & 0xff, there, turned(there), state, leftMs)
+}
+
+function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
+  const name = (address: number) => {
+    const words = book?.wordsOf(address)
+    return words === undefined ? formatIp(address >>> 0) : formatWords6(words)
+  }
+  return { src: name(src), dst: name(dst), ports: ports >>> 0 }
 }
 
 function tellEntry(entry: StateEntry, nowMs: number): string {
-  const wayOf = ({ src, dst, ports }: StateKey): Way => {
-    const { book } = entry
-    const name = (address: number) => {
-      const words = book?.wordsOf(address)
-      return words === undefined ? formatIp(address >>> 0) : formatWords6(words)
-    }
-    return { src: name(src), dst: name(dst), ports: ports >>> 0 }
-  }
   const state = isClosing(entry) ? 'closing' : entry.replied ? 'established' : 'new'
   const flags = entry.replied ? connectionFlags.replied : 0
   const leftMs = lifetimeOf(entry.protocol, flags) - (nowMs - entry.lastSeenMs)
-  return tell(entry.protocol, wayOf(entry.forward), wayOf(entry.backward), state, leftMs)
+  return tell(
+    entry.protocol,
+    wayOf(entry, entry.forward),
+    wayOf(entry, entry.backward),
+    state,
+    leftMs,
+  )
 }
 
 function turned({ src, dst, ports }: Way): Way {

@@ -13,6 +13,7 @@ import type { Refusal } from '../forwarder/refusals.ts'
 import type { TraceResult } from '../forwarder/trace.ts'
 import type { Traffic } from '../forwarder/traffic.ts'
 import type { Kind } from '../topology/model.ts'
+import type { Talk } from '../topology/schema/report.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { writeMemberHealth } from './member-health.ts'
@@ -85,6 +86,13 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'vtepPort',
 ])
 
+/** Hears what the worker tells unasked. */
+export interface ForwardingListener {
+  refused(refusals: readonly Refusal[]): void
+  /** How long some rounds of upcalls took. */
+  timed(seconds: readonly number[]): void
+}
+
 type Answer = Extract<WorkerAnswer, { request: number }>
 
 interface Waiting {
@@ -124,7 +132,7 @@ export class Forwarding {
   readonly #settings: WorkerSettings
   readonly #stopWatch: () => void
   readonly #facts: FactWriter
-  readonly #refused: (refusals: readonly Refusal[]) => void
+  readonly #listener: ForwardingListener | undefined
   readonly #waiting = new Map<number, Waiting>()
   /** In the order they came. */
   #settling: Settling[] = []
@@ -144,12 +152,8 @@ export class Forwarding {
   #datapath: ForwardingStatus['datapath']
 
   /** `refused` is told what was refused, as it comes. */
-  constructor(
-    store: Store,
-    settings: WorkerSettings,
-    refused: (refusals: readonly Refusal[]) => void = () => undefined,
-  ) {
-    this.#refused = refused
+  constructor(store: Store, settings: WorkerSettings, listener?: ForwardingListener) {
+    this.#listener = listener
     this.#store = store
     this.#settings = settings
     this.#facts = new FactWriter(store, settings.hostId)
@@ -224,6 +228,13 @@ export class Forwarding {
   async traffic(): Promise<Traffic> {
     const answer = await this.#ask({ kind: 'traffic', request: this.#nextRequest++ })
     if (answer?.kind === 'traffic') return answer.value
+    throw new ForwardingError('REFUSED', 'no answer')
+  }
+
+  /** Who has connections to which port, as far as this host remembers them. */
+  async talks(): Promise<readonly Talk[]> {
+    const answer = await this.#ask({ kind: 'talks', request: this.#nextRequest++ })
+    if (answer?.kind === 'talks') return answer.value
     throw new ForwardingError('REFUSED', 'no answer')
   }
 
@@ -319,13 +330,17 @@ export class Forwarding {
         this.#facts.add(answer.facts)
         return
       case 'refusals':
-        this.#refused(answer.refusals)
+        this.#listener?.refused(answer.refusals)
+        return
+      case 'timed':
+        this.#listener?.timed(answer.seconds)
         return
       case 'applied':
         this.#settle()
         return
       case 'status':
       case 'traffic':
+      case 'talks':
       case 'trace':
       case 'conversation':
       case 'stories':

@@ -1,6 +1,6 @@
 /** What refuses traffic, in words: a security group and what it accepts, a rule, a route. */
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet/extract.ts'
-import type { Condition, Rule } from '../topology/model.ts'
+import type { Condition, Endpoint, Rule } from '../topology/model.ts'
 import type { Reader } from '../topology/store.ts'
 
 /** What is named of the rules that let pass; more are counted. */
@@ -31,19 +31,23 @@ export function causeOf(reader: Reader, reason: string, by: string): string {
   return `${reason} to ${route.dst} of router ${router?.name ?? route.router}`
 }
 
+/** The member of security groups that a chain was made for, if it was. */
+export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
+  return reader.get('endpoint', /^(.+)-(?:to|from|source6)$/.exec(chain)?.[1] ?? '')
+}
+
 function ruleCause(reader: Reader, rule: Rule): string {
-  const member = /^(.+)-(to|from|source6)$/.exec(rule.chain)
-  const endpoint = member?.[1] === undefined ? undefined : reader.get('endpoint', member[1])
+  const endpoint = memberOfChain(reader, rule.chain)
   if (endpoint === undefined) {
     const chain = reader.get('chain', rule.chain)
     const what = describeCondition(reader, rule.condition)
     return `rule ${rule.position} of chain ${chain?.name ?? rule.chain} refuses ${what || 'all the rest'}`
   }
   const groups = endpoint.securityGroups ?? []
-  const isLast = rule.condition === undefined && member?.[2] !== 'source6'
+  const isLast = rule.condition === undefined && !rule.chain.endsWith('-source6')
   if (!isLast) return `a member of a security group sends under its own addresses only`
   if (groups.length === 0) return 'the security group that its label names is not there'
-  const isTo = member?.[2] === 'to'
+  const isTo = rule.chain.endsWith('-to')
   const chains = groups.map((name) => (isTo ? name : `${name}-out`))
   const accepts = chains.flatMap((name) => acceptsOf(reader, name))
   const shown = accepts.slice(0, acceptsMax)

@@ -23,12 +23,14 @@ import { StoreError } from '../topology/error.ts'
 import { HeldRemovals } from '../topology/held-removals.ts'
 import type { Store } from '../topology/store.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
+import { Console } from './console/console.ts'
 import { describeReady, EventLog } from './event-log.ts'
 import { chooseFlows, passedFlows } from './flow-list.ts'
 import { FlowLog } from './flow-log.ts'
-import { Forwarding } from './forwarding.ts'
+import { Forwarding, type ForwardingListener } from './forwarding.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host.ts'
 import { knownHostId, loadHostId } from './host-id.ts'
+import { Metrics } from './metrics.ts'
 import { nameIds } from './name-ids.ts'
 import { removePidFile, runningAgent, writePidFile } from './pid-file.ts'
 import { RefusedTraffic } from './refused-traffic.ts'
@@ -75,7 +77,15 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     names: () => parts.driver?.names() ?? new Map(),
     told: (flow, packets) => flowLog?.add(flow, packets),
   })
-  const opening = openParts(settings, links, held, refused)
+  const metrics = new Metrics(() => parts)
+  let pages: Console | undefined
+  const opening = openParts(settings, links, held, {
+    refused(refusals) {
+      refused.hear(refusals)
+      metrics.countRefused(refusals)
+    },
+    timed: (seconds) => metrics.timeUpcalls(seconds),
+  })
   // Told to whoever needs it; here it must only not be unhandled before somebody asks.
   opening.catch(() => {})
   let parts: Parts = { settings, docker, held, links }
@@ -102,6 +112,9 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
       await forwarding.settled(Math.max(revision, store.revision))
     },
     status: () => collectStatus(parts),
+    console: () => pages,
+    metrics: () => metrics.text(),
+    timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
     trace: async (port, packet) => {
       const { store, forwarding } = await opening
       const seen = await namesFromDocker(parts)
@@ -154,6 +167,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   })
   const stop = stopper(async () => {
     events.close()
+    pages?.close()
     await driver.close()
     const opened = await opening.catch(() => undefined)
     opened?.stopFollowing()
@@ -166,7 +180,9 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     removePidFile(settings.runDir)
   })
   try {
-    parts = { ...parts, ...(await opening), driver }
+    const all = { ...parts, ...(await opening), driver }
+    parts = all
+    pages = new Console(all, refused)
     driver.reconciler.start()
     log('ready')
     events.start(async () => describeReady(await collectStatus(parts)))
@@ -218,7 +234,7 @@ async function openParts(
   settings: Settings,
   links: ReturnType<typeof openLinks>,
   held: HeldRemovals,
-  refused: RefusedTraffic,
+  listener: ForwardingListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
   const store = await openHostStore(settings, hostId, held)
@@ -244,7 +260,7 @@ async function openParts(
       ...{ hostId, flowLimit, connectionLimit, portConnectionLimit, datapath },
       stateFile: stateFileOf(settings),
     },
-    (refusals) => refused.hear(refusals),
+    listener,
   )
   const gateway = startGateway({ store, links, hostId, held, connections: openConnections() })
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings

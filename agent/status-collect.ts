@@ -103,7 +103,8 @@ export function repairsOf({ driver, forwarding, gateway, speakers }: Parts): Sta
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
 
-function problemsOf(
+/** The same for who has asked the forwarding side already; one may stand twice. */
+export function problemsOf(
   parts: Parts,
   forwarding: ForwardingStatus | undefined,
   seen: readonly DockerNetwork[] | undefined,

@@ -1,8 +1,11 @@
 /** `midonet trace A B`: the path between two names, both ways, with its verdict first. */
+
+import type { PathView } from '../api/console-view.ts'
 import { tellNames } from '../api/names.ts'
 import type { Conversation } from '../forwarder/conversation.ts'
 import type { TraceResult } from '../forwarder/trace.ts'
 import type { Reader } from '../topology/store.ts'
+import { causeOf } from './refusal-cause.ts'
 import {
   type ContainerNames,
   findTraceTarget,
@@ -11,9 +14,9 @@ import {
 } from './trace-end.ts'
 import { type PacketEnd, TracePacketError, tracePacketOf } from './trace-packet.ts'
 import { adviceFor, findPublished, outside, type PublishedEnd } from './trace-published.ts'
-import { verdictOf } from './trace-verdict.ts'
+import { isRefused, verdictOf } from './trace-verdict.ts'
 
-export interface PathAnswer extends Conversation {
+export interface PathAnswer extends Conversation, PathView {
   /** One sentence. */
   readonly verdict: string
   /** All of it, for people. */
@@ -49,7 +52,27 @@ export async function traceBetween(
   ].join('\n')
   const hosts = reader.list('host').map(({ id, name }) => [id, name] as const)
   const known = new Map([...hosts, ...names])
-  return { ...conversation, verdict: tellNames(verdict, known), text: tellNames(text, known) }
+  const ways = waysOf(reader, ends, conversation).map((way) => ({
+    ...way,
+    steps: way.steps.map((step) => tellNames(step, known)),
+    refusal: way.refusal && tellNames(way.refusal, known),
+  }))
+  return { ...conversation, ways, verdict: tellNames(verdict, known), text: tellNames(text, known) }
+}
+
+function waysOf(
+  reader: Reader,
+  { from, to }: { readonly from: string; readonly to: string },
+  { there, arrival, back, path }: Conversation,
+): PathView['ways'] {
+  const wayOf = (...parts: readonly TraceResult[]) => {
+    const refused = parts.find(isRefused)
+    const lost = path?.isSilent === true ? 'nothing arrives through the tunnel' : undefined
+    const refusal = refused ? causeOf(reader, refused.reason, refused.refusedBy) : lost
+    return { steps: parts.flatMap(({ steps }) => steps), refusal }
+  }
+  const first = { from, to, ...wayOf(there, ...(arrival ? [arrival] : [])) }
+  return back && !first.refusal ? [first, { from: to, to: from, ...wayOf(back) }] : [first]
 }
 
 /** A packet that asks whether one end reaches the other, and where it comes in. */

@@ -35,7 +35,7 @@ function tellNarrow({ host, mtu, promised }: PathStatus): string {
 }
 
 /** Whether a packet ends on its way, be it that its sender is told so. */
-function isRefused({ outcome, steps }: TraceResult): boolean {
+export function isRefused({ outcome, steps }: TraceResult): boolean {
   if (outcome !== 'consumed') return outcome === 'drop'
   return steps.some((step) => /^would send: (?:a refusal|ICMP)/.test(step))
 }

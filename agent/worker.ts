@@ -21,13 +21,16 @@ import type { SharedFact } from '../forwarder/sharing.ts'
 import type { TraceResult } from '../forwarder/trace.ts'
 import { listTraffic, type Traffic } from '../forwarder/traffic.ts'
 import type { TunnelDevices } from '../forwarder/tunnels.ts'
+import type { Talk } from '../topology/schema/report.ts'
 import type { ChangeBatch } from '../topology/store.ts'
 import { AppliedMark } from './applied-mark.ts'
+import { listTalks } from './conntrack.ts'
 import { runDpctl } from './dpctl.ts'
 import { type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import type { Settings } from './settings.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { tunnelDevices } from './tunnel.ts'
+import { UpcallTimer } from './upcall-timer.ts'
 
 export interface WorkerSettings {
   readonly hostId: string
@@ -48,7 +51,7 @@ export interface WorkerData extends WorkerSettings {
 /** From the main thread. `snapshot` comes first, once. */
 export type WorkerRequest =
   | { readonly kind: 'snapshot' | 'batch'; readonly batch: ChangeBatch }
-  | { readonly kind: 'status' | 'traffic'; readonly request: number }
+  | { readonly kind: 'status' | 'traffic' | 'talks'; readonly request: number }
   | {
       readonly kind: 'trace' | 'conversation'
       readonly request: number
@@ -89,6 +92,8 @@ export type WorkerAnswer =
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Refusal[] }
+  | { readonly kind: 'timed'; readonly seconds: readonly number[] }
+  | { readonly kind: 'talks'; readonly request: number; readonly value: readonly Talk[] }
   | { readonly kind: 'traffic'; readonly request: number; readonly value: Traffic }
   | { readonly kind: 'status'; readonly request: number; readonly value: ForwarderStatus }
   | { readonly kind: 'trace'; readonly request: number; readonly value: TraceResult }
@@ -141,6 +146,8 @@ function work(
   answer({ kind: 'ready', wakeFd, datapath: kind, why, features })
   const mark = new AppliedMark(settings.mark)
   const file = new StateFile(settings.stateFile, forwarder)
+  const timer = new UpcallTimer((seconds) => answer({ kind: 'timed', seconds }))
+  const round = () => forwarder.round(limits.upcallsPerRound)
   let known = false
   for (;;) {
     for (let next = receiveMessageOnPort(port); next; next = receiveMessageOnPort(port)) {
@@ -153,10 +160,12 @@ function work(
       known ||= request.kind === 'snapshot'
     }
     // Before the topology is known every packet would look like one for nobody.
-    const handled = known ? forwarder.round(limits.upcallsPerRound) : 0
+    const handled = known ? timer.time(round) : 0
     if (known) {
       forwarder.tick()
-      file.tick(performance.now())
+      const nowMs = performance.now()
+      file.tick(nowMs)
+      timer.tick(nowMs)
     }
     for (const value of forwarder.takeHealth()) answer({ kind: 'health', value })
     const facts = forwarder.takeFacts()
@@ -215,6 +224,9 @@ function hear(
         request: request.request,
         value: listTraffic(datapath, forwarder.topology),
       })
+      return
+    case 'talks':
+      answer({ ...request, kind: 'talks', value: listTalks(datapath, forwarder.topology) })
       return
     case 'trace':
       orRefuse(request.request, answer, () => {

@@ -5,10 +5,13 @@ import express from 'express'
 import { InvalidObjectError, StoreError, TopologyError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store.ts'
 import { exportText } from '../topology/transfer.ts'
+import { LoopbackConsole } from './console-loopback.ts'
+import type { ConsoleView, Preview } from './console-view.ts'
 import { DriverError, within } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { tellNames } from './names.ts'
 import { createObjectsRouter } from './objects.ts'
+import { type Operation, readOperations, transactionSchema } from './operation.ts'
 import { readRequest, requests } from './request.ts'
 
 const log = createDebug('midonet:driver')
@@ -37,7 +40,18 @@ export interface ApiSettings {
   readonly names?: (() => ReadonlyMap<string, string>) | undefined
   /** Answers a call of CNI, in bounded time, refusals included. */
   readonly cni?: ((body: unknown) => Promise<unknown>) | undefined
+  /** What answers the console's page; undefined while the agent starts. */
+  readonly console?: (() => ConsoleSource | undefined) | undefined
+  /** In Prometheus's text format. */
+  readonly metrics?: (() => Promise<string>) | undefined
 }
+
+interface ConsoleSource {
+  view(known: string): Promise<ConsoleView>
+  preview(operations: readonly Operation[]): Promise<Preview>
+}
+
+const late = 'the agent did not answer in time; see its log'
 
 type Dpctl = ReturnType<typeof requests.dpctl.parse>
 /** What of the traffic is asked for: names, addresses, a port. */
@@ -50,7 +64,6 @@ export function createApi(settings: ApiSettings): Express {
   app.disable('x-powered-by')
   app.disable('etag')
   app.use(...readJsonBodies(limits.bodySizeMax))
-  const late = 'the agent did not answer in time; see its log'
   const answer = async (response: Response, work: Promise<unknown>) => {
     response.json(await within(limits.answerMs, late, work))
   }
@@ -65,6 +78,7 @@ export function createApi(settings: ApiSettings): Express {
     )
   })
   serveForwarding(app, settings, answer)
+  serveScreens(app, settings, answer)
   app.post('/repair', (request, response) => {
     const { source } = readRequest('repair', requests.repair, request.body)
     const sources = confirm?.(source) ?? []
@@ -125,6 +139,38 @@ function serveForwarding(
     const { command, words } = readRequest('dpctl', requests.dpctl, request.body)
     if (dpctl === undefined) throw new DriverError('NOT_FOUND', 'no datapath runs here')
     return answer(response, refusing(dpctl(command, words)))
+  })
+}
+
+/** What the console and Prometheus ask. */
+function serveScreens(
+  app: Express,
+  settings: ApiSettings,
+  answer: (response: Response, work: Promise<unknown>) => Promise<void>,
+): void {
+  const loopback = new LoopbackConsole(app)
+  const source = () => {
+    const found = settings.console?.()
+    if (found === undefined) throw new DriverError('BUSY', 'the agent is starting; try again')
+    return found
+  }
+  app.post('/console', async (request, response) => {
+    if (request.secure) throw new DriverError('FORBIDDEN', 'the console is at this address already')
+    const { port } = readRequest('console', requests.console, request.body)
+    response.json({ url: await loopback.open(port) })
+  })
+  app.get('/console/view', (request, response) =>
+    answer(response, source().view(String(request.query.known))),
+  )
+  app.post('/console/preview', (request, response) => {
+    const body = readRequest('preview', transactionSchema, request.body)
+    return answer(response, source().preview(readOperations(body)))
+  })
+  app.get('/metrics', async (_, response) => {
+    if (settings.metrics === undefined)
+      throw new DriverError('NOT_FOUND', 'nothing is measured here')
+    const text = await within(limits.answerMs, late, settings.metrics())
+    response.type('text/plain; version=0.0.4').send(text)
   })
 }
 

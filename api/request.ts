@@ -20,6 +20,7 @@ export const requests = {
     command: z.enum(dpctlCommands),
     words: z.array(z.string().max(8192)).max(2),
   }),
+  console: z.object({ port: z.coerce.number().int().min(0).max(65_535).default(0) }),
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 

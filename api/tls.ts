@@ -4,9 +4,10 @@ import { createServer, type Server } from 'node:https'
 import type { AddressInfo } from 'node:net'
 import createDebug from 'debug'
 import express, { type Express } from 'express'
+import { servePage } from './console-page.ts'
 import { DriverError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
-import { readTokens, requireToken } from './token.ts'
+import { answerRefusal, readTokens, requireToken } from './token.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -32,10 +33,11 @@ export async function listenOnTls(settings: TlsSettings, api: Express): Promise<
   let tokens = readTokens(settings.tokens)
   const app = express()
   app.disable('x-powered-by')
+  app.use(servePage())
   // The api's own handler of errors comes after: a refusal looks like any other.
   app.use(requireToken(() => tokens))
   app.use(api)
-  app.use(refusal)
+  app.use(answerRefusal)
   const server = createServer({ ...readPair(settings), ...bounds }, app)
   server.maxConnections = socketLimits.connectionsMax
   server.on('tlsClientError', (error) => log('tls: %s', error.message))
@@ -59,12 +61,6 @@ const bounds = {
   headersTimeout: socketLimits.headersMs,
   requestTimeout: socketLimits.requestMs,
 } as const
-
-const refusal: express.ErrorRequestHandler = (error, _, response, next) => {
-  if (response.headersSent || !(error instanceof DriverError)) return next(error)
-  const status = error.code === 'UNAUTHORIZED' ? 401 : 403
-  response.status(status).json({ code: error.code, message: error.message })
-}
 
 function readListen(text: string): { readonly host: string; readonly port: number } {
   const found = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]]+)):(\d{1,5})$/.exec(text)

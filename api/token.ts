@@ -1,7 +1,7 @@
 /** Who may do what over TCP: tokens out of a file that only root reads. */
 import { createHash, timingSafeEqual } from 'node:crypto'
 import { readFileSync, statSync } from 'node:fs'
-import type { RequestHandler } from 'express'
+import type { ErrorRequestHandler, RequestHandler } from 'express'
 import { decodeText } from '../text/decode.ts'
 import { unquote } from '../text/typing.ts'
 import { DriverError } from './error.ts'
@@ -88,13 +88,23 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
       throw new DriverError('UNAUTHORIZED', `${what}: Authorization: Bearer TOKEN`)
     }
     // To trace is to look: nothing is sent.
-    const isLook = ['GET', 'HEAD'].includes(request.method) || /^\/(trace|path)$/.test(request.path)
+    const isLook =
+      ['GET', 'HEAD'].includes(request.method) ||
+      /^\/(trace|path|console\/preview)$/.test(request.path)
     if (right === 'read' && !isLook) throw new DriverError('FORBIDDEN', 'this token may only read')
     next()
   }
 }
 
-function digestOf(token: string): Buffer {
+/** Answers what `requireToken` throws. */
+export const answerRefusal: ErrorRequestHandler = (error, _, response, next) => {
+  if (response.headersSent || !(error instanceof DriverError)) return next(error)
+  const status = error.code === 'UNAUTHORIZED' ? 401 : 403
+  response.status(status).json({ code: error.code, message: error.message })
+}
+
+/** What is kept of a token. */
+export function digestOf(token: string): Buffer {
   return createHash('sha256').update(token).digest()
 }
 

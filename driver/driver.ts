@@ -68,6 +68,10 @@ export interface DriverSettings {
   readonly flows?: ApiSettings['flows']
   /** Answers `POST /dpctl` of the API. */
   readonly dpctl?: ApiSettings['dpctl']
+  /** Answer the console and `GET /metrics`. */
+  readonly console?: ApiSettings['console']
+  readonly metrics?: ApiSettings['metrics']
+  readonly timed?: PluginCalls['timed']
   /** How containers' network namespaces are entered; without it CNI is not served. */
   readonly openContainer?: OpenContainer | undefined
   /** By which address and port this host reaches a TCP port that it publishes. */
@@ -120,7 +124,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     },
     () => undefined,
   )
-  const { links, openContainer, docker, hostsFiles: files, sandboxes } = settings
+  const { links, openContainer, docker, hostsFiles: files, sandboxes, timed } = settings
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
   const otherHosts = new OtherHosts({ ready, docker, driver, files, sandboxes })
@@ -152,7 +156,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     const { managed } = settings
     if (managed !== undefined) {
       const managedApp = createPluginApp(
-        { ...callsFor(managed.scope, links, ready), names },
+        { ...callsFor(managed.scope, links, ready), names, timed },
         ready,
         settings.limits,
       )
@@ -161,7 +165,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       opened.push(waiting ?? (await listenOnSocket(managed.socketPath, managedApp, report)))
     }
     const pluginApp = createPluginApp(
-      { ...callsFor('local', links, ready), names },
+      { ...callsFor('local', links, ready), names, timed },
       ready,
       settings.limits,
     )

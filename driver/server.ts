@@ -34,6 +34,8 @@ export interface PluginCalls {
   readonly lenient: Readonly<Record<string, Call>>
   /** Of networks and containers, by network's and endpoint's id, for refusals. */
   readonly names?: () => ReadonlyMap<string, string>
+  /** Hears how long each call took that needed the store. */
+  readonly timed?: ((call: string, outcome: 'ok' | 'error', seconds: number) => void) | undefined
 }
 
 /** Other bounds than `limits`, for tests. */
@@ -43,7 +45,7 @@ const contentType = 'application/vnd.docker.plugins.v1.1+json'
 
 /** The express application for the plugin's socket. */
 export function createPluginApp(
-  { plain, calls, lenient, names = () => new Map() }: PluginCalls,
+  { plain, calls, lenient, names = () => new Map(), timed }: PluginCalls,
   ready: Promise<DriverContext>,
   bounds: PluginLimits = {},
 ): Express {
@@ -68,6 +70,8 @@ export function createPluginApp(
     const work = Object.hasOwn(table, name) ? table[name] : undefined
     if (work === undefined) return refuse(response, 404, `midonet: no method ${name.slice(0, 80)}`)
     running++
+    const startMs = performance.now()
+    let outcome: 'ok' | 'error' = 'ok'
     try {
       if (running > callsMax)
         throw new DriverError('BUSY', 'midonet: too many calls at once; try again')
@@ -77,10 +81,12 @@ export function createPluginApp(
       send(response, 200, await within(answerMs, late, started))
     } catch (error) {
       log('%s: %s', name, error)
+      outcome = 'error'
       if (isLenient) send(response, 200, {})
       else refuse(response, statusOf(error), tellNames(messageOf(error), names()))
     } finally {
       running--
+      timed?.(name, outcome, (performance.now() - startMs) / 1000)
     }
   })
   app.use((request, response) => {

@@ -222,3 +222,8 @@ function sorted(value: object | undefined): readonly unknown[] {
 export function removeServices(draft: Draft, router: string): void {
   deleteWhole(draft, 'loadBalancer', `${prefix}${router}`)
 }
+
+/** Whether an object of load balancing is kept for a service of Swarm's. */
+export function isOfService(id: string): boolean {
+  return id.startsWith(prefix)
+}

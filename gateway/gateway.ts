@@ -260,6 +260,8 @@ class HostGateway implements Gateway {
       case 'vtepBinding':
       case 'vtepPort':
       case 'vtepState':
+      case 'reportRequest':
+      case 'hostReport':
         return false
     }
   }

@@ -79,6 +79,7 @@ function putAgent(to: string, { project, built, modules, target }: RootfsSetting
   copyFile(join(project, 'LICENSE'), join(agent, 'LICENSE'))
   for (const folder of sourceFolders(project))
     copyTree(join(built, folder), join(agent, 'build', folder), (path) => path.endsWith('.js'))
+  copyTree(join(built, 'console'), join(agent, 'build/console'), () => true)
   copyFile(join(built, 'main.js'), join(agent, 'build/main.js'))
   const cli = readFileSync(join(built, 'cli.js'), 'utf8')
   writeFileSync(join(agent, 'build/cli.js'), cli.replace(/^#!.*/, '#!/usr/bin/node'))

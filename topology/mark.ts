@@ -107,6 +107,8 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
       return [named('group', 'addressGroup', value.group)]
     case 'hostAlive':
     case 'hostFormat':
+    case 'reportRequest':
+    case 'hostReport':
       return [named('id', 'host', id)]
     case 'portActive':
       return [named('id', 'port', id), named('host', 'host', value.host)]
@@ -252,6 +254,8 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'dockerName':
     case 'dhcpSubnet':
     case 'vtepState':
+    case 'reportRequest':
+    case 'hostReport':
       return []
   }
 }

@@ -70,6 +70,7 @@ import {
   ruleSchema,
 } from './schema/policy.ts'
 import { qosPolicySchema, traceRequestSchema } from './schema/qos.ts'
+import { hostReportSchema, reportRequestSchema } from './schema/report.ts'
 import { vtepBindingSchema, vtepPortSchema, vtepSchema, vtepStateSchema } from './schema/vtep.ts'
 
 export const bridgeSchema = z.strictObject({
@@ -232,6 +233,8 @@ export const schemas = {
   vtepBinding: vtepBindingSchema,
   vtepPort: vtepPortSchema,
   vtepState: vtepStateSchema,
+  reportRequest: reportRequestSchema,
+  hostReport: hostReportSchema,
 } as const
 
 export type Kind = keyof typeof schemas

@@ -47,6 +47,8 @@ const parsers: Parsers = {
   vtepBinding: parser('vtepBinding', schemas.vtepBinding),
   vtepPort: parser('vtepPort', schemas.vtepPort),
   vtepState: parser('vtepState', schemas.vtepState),
+  reportRequest: parser('reportRequest', schemas.reportRequest),
+  hostReport: parser('hostReport', schemas.hostReport),
 }
 
 /**

@@ -100,9 +100,10 @@ export async function makeContainer(engine: Engine, name: string, network: strin
 export async function compare(
   measure: Measure,
   pairs: readonly Pair[],
+  times = rounds,
 ): Promise<Map<Pair, number>> {
   const figures = new Map<Pair, number[]>(pairs.map((pair) => [pair, []]))
-  for (let round = -1; round < rounds; round++)
+  for (let round = -1; round < times; round++)
     for (const [at] of pairs.entries()) {
       const pair = pairs[(at + round + pairs.length) % pairs.length]
       if (pair === undefined) continue

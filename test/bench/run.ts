@@ -1,9 +1,10 @@
 /**
  * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
- * vtep|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is measured only
+ * vtep|console|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is measured only
  * when it is named.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
+import { browserPackages } from '../system/lab/browser.ts'
 import { vtepPackages } from '../system/lab/ovsdb-server.ts'
 import { ensurePackages } from '../system/lab/packages.ts'
 import { pluginPackages } from '../system/lab/plugin-machine.ts'
@@ -12,6 +13,7 @@ import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchCli } from './cli.ts'
 import { benchCommit } from './commit.ts'
 import { benchConnections } from './connections.ts'
+import { benchConsole } from './console.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
 import { benchFlows } from './flows.ts'
@@ -50,6 +52,7 @@ const benches: readonly Bench[] = [
   { names: ['swarm', 'plugin'], run: benchPlugin },
   { names: ['swarm'], packages: pluginPackages, run: benchSwarm },
   { names: ['vtep'], packages: vtepPackages, run: benchVtep },
+  { names: ['console'], packages: browserPackages, run: benchConsole },
   { names: ['commit'], packages: [], run: benchCommit },
 ]
 

@@ -21,18 +21,27 @@ import { newConnections, pairTo, start } from './connections.ts'
 import { compare, median, type Pair } from './docker.ts'
 import type { Row } from './row.ts'
 
-const [ports, rounds, host] = [10_000, 15, 'host-1']
+const [ports, rounds] = [10_000, 15]
+export const host = 'host-1'
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
 export async function benchTrace(): Promise<Row[]> {
-  return [await traceByName(), await watchedConnections()]
+  return [await traceByName(), await watchedConnections('flow-view-cost', followFlows)]
+}
+
+function followFlows(runDir: string): () => void {
+  const env = { ...process.env, MIDONET_RUN_DIR: runDir }
+  const child = spawn(process.execPath, [cli, 'flows', '--follow'], { env })
+  return () => {
+    if (!child.kill()) throw new RangeError('midonet flows has ended early')
+  }
 }
 
 /** From the command to its first sentence. */
 async function traceByName(): Promise<Row> {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-bench-'))
   const store = await openMemoryStore()
-  await fill(store)
+  await fill(store, ports)
   const forwarder = forwarderOf(store)
   const names = new Map(store.list('endpoint').map(({ id }, at) => [id, `c${at}`]))
   const api = createApi({
@@ -74,7 +83,7 @@ function firstSentence(folder: string): Promise<number> {
 }
 
 /** Containers on networks of a hundred each, behind one router. */
-async function fill(store: Store): Promise<void> {
+export async function fill(store: Store, count: number): Promise<void> {
   const mac = (n: number) =>
     `02:00:${n
       .toString(16)
@@ -83,7 +92,7 @@ async function fill(store: Store): Promise<void> {
   await store.transact((draft) => {
     draft.put('host', { id: host, name: host })
     draft.put('router', { id: 'r', adminUp: true })
-    for (let net = 0; net < ports / 100; net++) {
+    for (let net = 0; net < count / 100; net++) {
       const bridge = `n${net}`
       const first = (parseIp('10.0.0.0') ?? 0) + net * 256
       const [gateway, subnet] = [`${formatIp(first + 1)}/24`, `${formatIp(first)}/24`]
@@ -130,8 +139,11 @@ function forwarderOf(store: Store): Forwarder {
   return forwarder
 }
 
-/** New connections while `midonet flows --follow` runs, and while it does not, in turn. */
-async function watchedConnections(): Promise<Row> {
+/** New connections while somebody watches the agent, and while nobody does, in turn. */
+export async function watchedConnections(
+  name: string,
+  watch: (runDir: string) => () => void,
+): Promise<Row> {
   const engine = await Engine.start()
   try {
     const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.1.0.0/24']
@@ -140,23 +152,22 @@ async function watchedConnections(): Promise<Row> {
     const watched: Pair = { ...pair, name: 'watched' }
     const medians = await compare(
       async (one) => {
-        const env = { ...process.env, MIDONET_RUN_DIR: `/proc/${engine.pid}/root/run/midonet` }
-        const watch =
-          one === watched ? spawn(process.execPath, [cli, 'flows', '-f'], { env }) : undefined
+        const stop = one === watched ? watch(`/proc/${engine.pid}/root/run/midonet`) : undefined
         try {
           // What watching costs, not what starting Node does.
           await sleep(1_000)
-          if (watch && watch.exitCode !== null) throw new RangeError('midonet flows has ended')
           return await newConnections(engine)(one)
         } finally {
-          watch?.kill()
+          stop?.()
         }
       },
       [watched, pair],
+      // A hundredth is less than what one round differs from the next.
+      31,
     )
     const figure = (one: Pair) => medians.get(one) ?? Number.NaN
     const [ours, peer] = [figure(watched), figure(pair)]
-    return { name: 'flow-view-cost', unit: '1/s', ours, peer, goal: 0.99, better: 'higher' }
+    return { name, unit: '1/s', ours, peer, goal: 0.99, better: 'higher' }
   } finally {
     await engine.close()
   }

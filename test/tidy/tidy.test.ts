@@ -33,6 +33,7 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver', 'packet', 'text', 'topology', 'datapath/link.ts', 'api'],
   ['gateway', 'packet', 'topology', 'datapath/link.ts', 'datapath/sysctl.ts'],
   ['cli', 'text'],
+  ['console', 'api/console-view.ts'],
   // Wires, as the files at the root do.
   ['packaging'],
   [
@@ -60,6 +61,10 @@ const packages: Record<string, readonly string[]> = {
   express: ['api/', 'driver/server.ts'],
   dockerode: ['driver/docker.ts', 'driver/docker-swarm.ts'],
   'dns-packet': ['driver/name-server.ts'],
+  'prom-client': ['agent/metrics.ts'],
+  preact: ['console/'],
+  'preact/hooks': ['console/'],
+  '@dagrejs/dagre': ['console/page/map.tsx'],
   commander: ['agent/command.ts'],
   debug: [
     'topology/',
@@ -82,7 +87,7 @@ interface Source {
 const topFolders = new Set(folders.map((folder) => folder.split('/')[0] ?? ''))
 const sources: readonly Source[] = ['', ...topFolders].flatMap((folder) =>
   readdirSync(join(root, folder), { recursive: folder !== '', encoding: 'utf8' })
-    .filter((name) => name.endsWith('.ts') && !name.endsWith('.d.ts'))
+    .filter((name) => /\.tsx?$/.test(name) && !name.endsWith('.d.ts'))
     .map((name) => read(join(folder, name))),
 )
 

@@ -39,6 +39,8 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'healthMonitor':
     case 'vtepBinding':
     case 'vtepState':
+    case 'reportRequest':
+    case 'hostReport':
       return
     case 'vtep':
       checkVtep(value, outcome)

@@ -154,6 +154,8 @@ export const ephemeralKinds = [
   'learnedNeighbor',
   'learnedRoute',
   'vtepState',
+  'reportRequest',
+  'hostReport',
 ] as const
 
 /** Whether objects of this kind are tied to the writing host's lease. */

@@ -1,0 +1,156 @@
+/** The topology as the console shows it: by names, and a network of several hosts once. */
+import type {
+  ContainerView,
+  GroupView,
+  NetworkView,
+  PoolView,
+  TopologyView,
+} from '../../api/console-view.ts'
+import { etagOf } from '../../api/etag.ts'
+import { isOfService } from '../../driver/service.ts'
+import type { Rule } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store.ts'
+import { vtepName } from '../../topology/vtep.ts'
+import { describeCondition } from '../refusal-cause.ts'
+
+/** Docker's names, by the ids of networks and endpoints. */
+export type Names = ReadonlyMap<string, string>
+
+const collator = new Intl.Collator('en', { numeric: true })
+const byName = (a: { name: string }, b: { name: string }) => collator.compare(a.name, b.name)
+
+export function viewTopology(reader: Reader, names: Names): TopologyView {
+  const networks = viewNetworks(reader, names)
+  const balancers = new Map(reader.list('loadBalancer').map(({ router, id }) => [router, id]))
+  return {
+    networks,
+    containers: viewContainers(reader, names, networks),
+    groups: viewGroups(reader),
+    pools: viewPools(reader),
+    routers: reader.list('router').map(({ id, name = names.get(id) ?? id.slice(0, 12) }) => ({
+      id,
+      name,
+      balancer: balancers.get(id),
+    })),
+    addressGroups: reader.list('addressGroup').map(({ id, name = id }) => ({ id, name })),
+  }
+}
+
+function groupBy<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) => readonly T[] {
+  const groups = new Map<string, T[]>()
+  for (const one of all) {
+    const group = groups.get(keyOf(one))
+    if (group === undefined) groups.set(keyOf(one), [one])
+    else group.push(one)
+  }
+  return (key) => groups.get(key) ?? []
+}
+
+/** One for each bridge, ordered by name. */
+export function viewNetworks(reader: Reader, names: Names): readonly NetworkView[] {
+  const networksOn = groupBy(reader.list('network'), ({ bridge }) => bridge)
+  const switchesOn = groupBy(reader.list('vtepPort'), ({ bridge }) => bridge)
+  const gatewaysOn = groupBy(
+    reader.list('port').filter((port) => port.kind === 'router'),
+    ({ peer = '' }) => {
+      const link = reader.get('port', peer)
+      return link?.kind === 'bridge' ? link.bridge : ''
+    },
+  )
+  const views = reader.list('bridge').map(({ id, name }) => {
+    const networks = networksOn(id)
+    const subnets = networks.flatMap((one) => [...one.subnets, ...one.subnets6])
+    return {
+      id,
+      name: networks.flatMap((one) => names.get(one.id) ?? [])[0] ?? name ?? id.slice(0, 12),
+      subnets: [...new Set(subnets.map(({ subnet }) => subnet))],
+      routers: [...new Set(gatewaysOn(id).map(({ router }) => router))],
+      hasWayOut: networks.some(({ internal }) => !internal),
+      switches: switchesOn(id)
+        .flatMap(({ vtep }) => reader.get('vtep', vtep) ?? [])
+        .map(vtepName),
+    }
+  })
+  return views.sort(byName)
+}
+
+function viewContainers(
+  reader: Reader,
+  names: Names,
+  networks: readonly NetworkView[],
+): readonly ContainerView[] {
+  const places = new Map(networks.map(({ id }, at) => [id, at]))
+  const views = reader.list('binding').flatMap(({ id, host, interface: link }) => {
+    const [port, endpoint] = [reader.get('port', id), reader.get('endpoint', id)]
+    if (port?.kind !== 'bridge') return []
+    return {
+      name: names.get(id) ?? link,
+      network: places.get(port.bridge) ?? 0,
+      host: reader.get('host', host)?.name ?? host,
+      addresses: (port.stations ?? []).flatMap((one) => [
+        ...one.addresses,
+        ...(one.addresses6 ?? []),
+      ]),
+      published: (endpoint?.publications ?? []).map(
+        (one) => `${one.hostPort} → ${one.port}/${one.protocol}`,
+      ),
+      groups: endpoint?.securityGroups ?? [],
+    }
+  })
+  return views.sort((a, b) => a.network - b.network || byName(a, b))
+}
+
+/** Any chain with a name can be a group, unless it is the filter of a device. */
+function viewGroups(reader: Reader): readonly GroupView[] {
+  const devices = [...reader.list('port'), ...reader.list('router'), ...reader.list('bridge')]
+  const filters = new Set(devices.flatMap((one) => [one.inboundChain, one.outboundChain]))
+  const rulesOf = groupBy(reader.list('rule'), ({ chain }) => chain)
+  const memberships = reader.list('endpoint').flatMap(({ securityGroups = [] }) => securityGroups)
+  const membersOf = groupBy(
+    memberships.flatMap((name) => [name, `${name}-out`]),
+    (name) => name,
+  )
+  const views = reader.list('chain').flatMap(({ id, name, observes = false }) => {
+    if (name === undefined || filters.has(id)) return []
+    const rules = rulesOf(id)
+      .map((rule) => ({ id: rule.id, position: rule.position, text: describeRule(reader, rule) }))
+      .sort((a, b) => a.position - b.position)
+    return { id, name, observes, members: membersOf(name).length, rules }
+  })
+  return views.sort(byName)
+}
+
+function describeRule(reader: Reader, { action, condition = {} }: Rule): string {
+  const worded = ['protocol', 'dstPorts', 'src', 'dst', 'srcGroup', 'dstGroup', 'invert']
+  const others = Object.keys(condition).filter((field) => !worded.includes(field))
+  const parts = [
+    describeCondition(reader, condition),
+    others.length > 0 ? `by ${others.join(', ')}` : '',
+  ]
+  return `${action.kind} ${parts.join(' ').trim() || 'everything'}`
+}
+
+function viewPools(reader: Reader): readonly PoolView[] {
+  const membersOf = groupBy(reader.list('poolMember'), ({ pool }) => pool)
+  const vipsOf = groupBy(reader.list('vip'), ({ pool }) => pool)
+  const place = ({ address, port }: { address: string; port: number }) =>
+    port === 0 ? address : `${address}:${port}`
+  const views = reader.list('balancerPool').map(({ id, name }) => ({
+    id,
+    name: name ?? vipsOf(id).map(place)[0] ?? id.slice(0, 12),
+    isOfSwarm: isOfService(id),
+    members: membersOf(id).map((one) => ({
+      id: one.id,
+      text: place(one),
+      state: one.adminUp ? (one.status ?? 'active') : 'down',
+    })),
+    vips: vipsOf(id).map((vip) => ({
+      id: vip.id,
+      etag: etagOf(vip),
+      text: `${vip.protocol} ${place(vip)}`,
+      port: vip.port,
+      published: vip.published ?? [],
+    })),
+  }))
+  return views.sort(byName)
+}

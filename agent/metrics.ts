@@ -1,0 +1,130 @@
+/** Metrics for Prometheus. Events are counted as they come; all else is read when it is asked for. */
+import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
+import type { Refusal } from '../forwarder/refusals.ts'
+import type { Reader } from '../topology/store.ts'
+import { measure, networkNameOf, type Sample } from './metric-samples.ts'
+import { memberOfChain } from './refusal-cause.ts'
+import { type Parts, repairsOf } from './status-collect.ts'
+
+/** Of one metric; further ones are left out. */
+const seriesMax = 2_000
+
+/** Refused packets of one series; ids become names when they are told. */
+interface Tally {
+  readonly network: string
+  readonly endpoint: string
+  readonly labels: Readonly<Record<string, string>>
+  packets: number
+}
+
+export class Metrics {
+  readonly #parts: () => Parts
+  readonly #byGroup = new Map<string, Tally>()
+  readonly #byContainer = new Map<string, Tally>()
+  #lastRepair = ''
+  readonly #repairs = new Counter({
+    name: 'midonet_repairs_total',
+    help: 'Repairs that the agent has made.',
+    registers: [],
+  })
+  readonly #upcalls = new Histogram({
+    name: 'midonet_upcall_duration_seconds',
+    help: 'Time that the agent takes for the packets that came up together; 100 samples a second at most.',
+    buckets: exponentialBuckets(0.000_025, 4, 8),
+    registers: [],
+  })
+  readonly #calls = new Histogram({
+    name: 'midonet_docker_call_duration_seconds',
+    help: "Time to answer Docker's calls of the driver.",
+    labelNames: ['call', 'outcome'],
+    buckets: exponentialBuckets(0.001, 5, 7),
+    registers: [],
+  })
+
+  constructor(parts: () => Parts) {
+    this.#parts = parts
+  }
+
+  timeUpcalls(seconds: readonly number[]): void {
+    for (const one of seconds) this.#upcalls.observe(one)
+  }
+
+  timeCall(call: string, outcome: 'ok' | 'error', seconds: number): void {
+    this.#calls.observe({ call, outcome }, seconds)
+  }
+
+  countRefused(refusals: readonly Refusal[]): void {
+    const { store } = this.#parts()
+    if (store === undefined) return
+    this.#forgetGone(store)
+    for (const { by, from, to, isObserved, packets } of refusals) {
+      const chain = store.get('rule', by)?.chain ?? ''
+      const member = memberOfChain(store, chain)
+      const { id = '', network = '' } =
+        member ?? store.get('endpoint', to) ?? store.get('endpoint', from) ?? {}
+      const group = member?.securityGroups?.join() ?? store.get('chain', chain)?.name ?? ''
+      const verdict = isObserved ? 'observed' : 'refused'
+      add(this.#byGroup, { network, endpoint: '', labels: { group, verdict }, packets })
+      if (id !== '') add(this.#byContainer, { network, endpoint: id, labels: { verdict }, packets })
+    }
+  }
+
+  /** In Prometheus's text format, version 0.0.4. */
+  async text(): Promise<string> {
+    const parts = this.#parts()
+    const repairs = repairsOf(parts).filter(({ time }) => time > this.#lastRepair)
+    this.#repairs.inc(repairs.length)
+    this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
+    const registry = new Registry()
+    for (const metric of [this.#repairs, this.#upcalls, this.#calls])
+      registry.registerMetric(metric)
+    const all = [
+      ...(await measure(parts)),
+      [
+        'refused_packets_total',
+        'Packets refused on this host, by group and network.',
+        this.#samplesOf(this.#byGroup),
+      ],
+      [
+        'container_refused_packets_total',
+        'The same by the container whose port refused them.',
+        this.#samplesOf(this.#byContainer),
+      ],
+    ] as const
+    for (const [name, help, value] of all) {
+      const samples: readonly Sample[] = typeof value === 'number' ? [[{}, value]] : (value ?? [])
+      if (samples[0] === undefined) continue
+      const labelNames = Object.keys(samples[0][0])
+      const options = { name: `midonet_${name}`, help, labelNames, registers: [registry] }
+      const metric = name.endsWith('_total') ? new Counter(options) : new Gauge(options)
+      for (const [labels, figure] of samples.slice(0, seriesMax)) metric.inc(labels, figure)
+    }
+    return registry.metrics()
+  }
+
+  #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {
+    const { store, driver } = this.#parts()
+    if (store === undefined || tallies.size === 0) return []
+    this.#forgetGone(store)
+    const names = driver?.names() ?? new Map()
+    return [...tallies.values()].map(({ network, endpoint, labels, packets }) => {
+      const container =
+        endpoint === '' ? {} : { container: names.get(endpoint) ?? endpoint.slice(0, 12) }
+      return [{ ...container, network: networkNameOf(store, names, network), ...labels }, packets]
+    })
+  }
+
+  #forgetGone(reader: Reader): void {
+    for (const [key, { network }] of this.#byGroup)
+      if (network !== '' && reader.get('network', network) === undefined) this.#byGroup.delete(key)
+    for (const [key, { endpoint }] of this.#byContainer)
+      if (reader.get('endpoint', endpoint) === undefined) this.#byContainer.delete(key)
+  }
+}
+
+function add(tallies: Map<string, Tally>, tally: Tally): void {
+  const key = [tally.network, tally.endpoint, ...Object.values(tally.labels)].join('\n')
+  const known = tallies.get(key)
+  if (known !== undefined) known.packets += tally.packets
+  else if (tallies.size < seriesMax) tallies.set(key, tally)
+}

@@ -1,0 +1,59 @@
+/** The console on the loopback. Every user of the host can connect there, so it takes a token that root gets. */
+import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
+import { createServer, type Server } from 'node:http'
+import express, { type Express } from 'express'
+import { servePage } from './console-page.ts'
+import { DriverError } from './error.ts'
+import { limits as socketLimits } from './socket.ts'
+import { answerRefusal, digestOf, requireToken } from './token.ts'
+
+/** Without a request for so long the port is closed, and its token is void. */
+const idleMs = 12 * 3_600_000
+/** All that the page asks for. */
+const asked = ['/console/view', '/console/preview', '/path', '/v1/transaction']
+
+export class LoopbackConsole {
+  readonly #api: Express
+  #open: { readonly server: Server; readonly url: URL } | undefined
+
+  constructor(api: Express) {
+    this.#api = api
+  }
+
+  /** The page's address with its token; port 0 takes a free one. @throws DriverError code `CONFLICT` */
+  async open(port: number): Promise<string> {
+    if (this.#open?.server.listening && [0, Number(this.#open.url.port)].includes(port))
+      return this.#open.url.href
+    const token = randomBytes(24).toString('base64url')
+    const server = this.#serve(token).listen(port, '127.0.0.1').unref()
+    await once(server, 'listening').catch((cause) => {
+      throw new DriverError('CONFLICT', `${cause.message}; choose another --port`, { cause })
+    })
+    this.#open?.server.close().closeAllConnections()
+    const url = new URL(`http://127.0.0.1:${Object(server.address()).port}/#token=${token}`)
+    this.#open = { server, url }
+    return url.href
+  }
+
+  #serve(token: string): Server {
+    const app = express().disable('x-powered-by')
+    const { headersMs: headersTimeout, requestMs: requestTimeout } = socketLimits
+    const server = createServer({ headersTimeout, requestTimeout }, app)
+    server.maxConnections = socketLimits.connectionsMax
+    const idle = setTimeout(() => server.close(), idleMs).unref()
+    const tokens = [{ digest: digestOf(token), right: 'write' as const }]
+    app.use(
+      servePage(),
+      requireToken(() => tokens),
+    )
+    app.use((request, _, next) => {
+      if (!asked.includes(request.path))
+        throw new DriverError('FORBIDDEN', 'this port serves the console only')
+      idle.refresh()
+      next()
+    })
+    app.use(this.#api, answerRefusal)
+    return server
+  }
+}

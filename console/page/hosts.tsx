@@ -1,0 +1,88 @@
+/** Agents and their stores, tunnels, BGP, hardware switches. */
+import type { PageProps } from '../agent.ts'
+import { Badge, Table } from '../parts.tsx'
+import { Unheard } from './refused.tsx'
+
+export function Hosts({ view }: PageProps) {
+  const tunnels = view.hosts.flatMap(({ name, report }) =>
+    (report?.tunnels ?? []).map((one) => ({ ...one, from: name })),
+  )
+  return (
+    <>
+      <h1>Hosts</h1>
+      <Unheard view={view} />
+      <Table
+        name="Hosts"
+        rows={view.hosts}
+        empty="No host is in the store yet."
+        columns={{
+          Host: ({ name }) => name,
+          Agent: ({ isAlive }) => (
+            <Badge tone={isAlive ? 'good' : 'bad'}>{isAlive ? 'running' : 'away'}</Badge>
+          ),
+          Underlay: ({ addresses }) => addresses.join(', '),
+          Version: ({ report }) => report?.version,
+          Datapath: ({ report }) => report?.datapath,
+          Store: ({ report }) => report?.store,
+        }}
+      />
+      <h2>Tunnels</h2>
+      <Table
+        name="Tunnels"
+        rows={tunnels.sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu)}
+        empty="No two running hosts share a tunnel zone. MIDONET_UNDERLAY joins them."
+        columns={{
+          From: ({ from }) => from,
+          To: ({ to }) => to,
+          State: ({ isUp, mtu }) => (
+            <Badge tone={isUp && mtu === 0 ? 'good' : 'bad'}>
+              {!isUp ? 'nothing arrives' : mtu === 0 ? 'up' : `carries only ${mtu} bytes`}
+            </Badge>
+          ),
+        }}
+      />
+      <Gateways view={view} />
+    </>
+  )
+}
+
+function Gateways({ view: { hosts, switches } }: Pick<PageProps, 'view'>) {
+  return (
+    <>
+      <h2>BGP</h2>
+      <Table
+        name="BGP"
+        rows={hosts.flatMap(({ name, report }) =>
+          (report?.sessions ?? []).map((one) => ({ ...one, host: name })),
+        )}
+        empty="No router has a BGP peer."
+        columns={{
+          Router: ({ router }) => router,
+          Host: ({ host }) => host,
+          Peer: ({ peer }) => peer,
+          State: ({ state }) => (
+            <Badge tone={/^established$/i.test(state) ? 'good' : 'bad'}>{state}</Badge>
+          ),
+          Routes: ({ received, advertised }) => `${received} received, ${advertised} advertised`,
+        }}
+      />
+      <h2>Hardware switches</h2>
+      <Table
+        name="Hardware switches"
+        rows={switches}
+        empty="No switch has been added."
+        columns={{
+          Switch: ({ name }) => name,
+          State: ({ controller }) => (
+            <Badge tone={controller ? 'good' : 'bad'}>
+              {controller ? `connected to ${controller}` : 'disconnected'}
+            </Badge>
+          ),
+          Bindings: ({ bindings }) => bindings,
+          MACs: ({ localMacs, remoteMacs }) => `${localMacs} learned, ${remoteMacs} told`,
+          Faults: ({ problems }) => problems.join('. ') || 'none',
+        }}
+      />
+    </>
+  )
+}

@@ -1,0 +1,85 @@
+/** No change is made before its maker has seen whom it would cut off. */
+import { useLayoutEffect, useRef, useState } from 'preact/hooks'
+import type { Preview } from '../api/console-view.ts'
+import { ask } from './agent.ts'
+import { counted, Table } from './parts.tsx'
+
+/** Asks for a change: what it is in words, and the operations of its transaction. */
+export type Propose = (title: string, ...operations: readonly object[]) => void
+
+interface Proposal {
+  readonly title: string
+  readonly operations: readonly object[]
+}
+
+/** The way to propose changes, and the dialog that a page shows for them. */
+export function useReview() {
+  const [proposal, setProposal] = useState<Proposal>()
+  const propose: Propose = (title, ...operations) => setProposal({ title, operations })
+  return [
+    propose,
+    proposal && <Review key="review" {...proposal} done={() => setProposal(undefined)} />,
+  ] as const
+}
+
+function Review({ title, operations, done }: Proposal & { done: () => void }) {
+  const dialog = useRef<HTMLDialogElement>(null)
+  const [preview, setPreview] = useState<Preview>()
+  const [error, setError] = useState<Error>()
+  const [isSent, setSent] = useState(false)
+  useLayoutEffect(() => {
+    dialog.current?.showModal()
+    ask<Preview>('console/preview', { operations }).then(setPreview, setError)
+  }, [operations])
+  const close = () => dialog.current?.close()
+  const apply = () => {
+    setSent(true)
+    ask('v1/transaction', { operations }).then(close, setError)
+  }
+  return (
+    <dialog ref={dialog} onClose={done} aria-labelledby="review">
+      <h2 id="review">{title}</h2>
+      {error ? (
+        <p class="notice bad" role="alert">
+          {error.message}
+        </p>
+      ) : preview ? (
+        <Effect {...preview} />
+      ) : (
+        <p>Looking at who talks now…</p>
+      )}
+      <div class="fields end">
+        <button type="button" onClick={close}>
+          Cancel
+        </button>
+        <button type="button" class="primary" disabled={!preview || isSent} onClick={apply}>
+          Apply
+        </button>
+      </div>
+    </dialog>
+  )
+}
+
+function Effect({ lost, checked, isPartial }: Preview) {
+  return (
+    <>
+      <p class={`notice ${lost.length > 0 ? 'bad' : 'good'}`} role="status">
+        This cuts off {lost.length || 'none'} of {counted(checked, 'conversation')} seen lately.
+        {isPartial && ' There may be more: a host has too many to list, or has not answered.'}
+      </p>
+      {lost.length > 0 && (
+        <Table
+          name="Cut off"
+          rows={lost}
+          empty=""
+          columns={{
+            From: (one) => one.from,
+            To: (one) => one.to,
+            Port: (one) => `${one.protocol} ${one.port}`,
+            Because: (one) => one.cause,
+          }}
+        />
+      )}
+    </>
+  )
+}

@@ -1,0 +1,70 @@
+# Alert rules for Prometheus; docs/metrics.md has the scrape job that they expect.
+groups:
+  - name: midonet
+    rules:
+      - alert: MidonetAgentDown
+        expr: up{job="midonet"} == 0 or midonet_ready == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: 'The agent on {{ $labels.instance }} does not forward; new kinds of traffic wait for it.'
+      - alert: MidonetProblem
+        expr: midonet_problems > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Run midonet status on {{ $labels.instance }}.'
+      - alert: MidonetStoreDown
+        expr: midonet_store_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: '{{ $labels.instance }} has trouble with its store; see midonet status there.'
+      - alert: MidonetTunnelDown
+        expr: midonet_tunnel_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Nothing from {{ $labels.from }} arrives at {{ $labels.to }}; check firewalls between them.'
+      - alert: MidonetFlowsNearLimit
+        expr: midonet_flows / midonet_flows_limit > 0.9
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} runs out of flows; midonet flows shows who talks.'
+      - alert: MidonetConnectionsNearLimit
+        expr: midonet_connections / midonet_connections_limit > 0.9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Raise MIDONET_CONNECTION_LIMIT on {{ $labels.instance }}.'
+      - alert: MidonetUpcallsLost
+        expr: rate(midonet_upcalls_lost_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The agent on {{ $labels.instance }} gets more new packets than it can decide.'
+      - alert: MidonetSubnetFull
+        expr: min by (network, subnet) (midonet_free_addresses) < 3
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Network {{ $labels.network }} has {{ $value }} addresses left.'
+      - alert: MidonetBgpSessionDown
+        expr: midonet_bgp_session_up == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: 'Router {{ $labels.router }} has no session with {{ $labels.peer }}.'
+      - alert: MidonetPoolMemberUnhealthy
+        expr: max by (pool) (midonet_pool_members{state="inactive"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'Pool {{ $labels.pool }} has members that do not answer.'
+      - alert: MidonetSwitchDisconnected
+        expr: max by (switch) (midonet_switch_connected) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: 'No host controls switch {{ $labels.switch }}; it hears of no new containers.'

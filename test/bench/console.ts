@@ -1,0 +1,75 @@
+/** How soon the console shows five thousand containers and answers a key; what a scrape costs traffic. */
+import { get } from 'node:http'
+import { Console } from '../../agent/console/console.ts'
+import { readSettings } from '../../agent/settings.ts'
+import { createApi } from '../../api/api.ts'
+import { LoopbackConsole } from '../../api/console-loopback.ts'
+import { openDocker } from '../../driver/docker.ts'
+import { openMemoryStore } from '../../topology/memory.ts'
+import { openBrowser } from '../system/lab/browser.ts'
+import { median } from './docker.ts'
+import type { Row } from './row.ts'
+import { fill, host, watchedConnections } from './trace.ts'
+
+const [ports, rounds] = [5_000, 7]
+/** Prometheus's usual is 15 s or more; this is so that each measured second has a scrape. */
+const scrapeMs = 1_000
+
+export async function benchConsole(): Promise<Row[]> {
+  const pages = await pictures()
+  const scraped = await watchedConnections('metrics-cost', (runDir) => {
+    const request = { socketPath: `${runDir}/agent.sock`, path: '/metrics' }
+    const timer = setInterval(() => get(request, (answer) => answer.resume()), scrapeMs)
+    return () => clearInterval(timer)
+  })
+  return [...pages, scraped]
+}
+
+/** From a key in the filter until the frame after it is drawn, in the page's own time. */
+const typing = (text: string) => `new Promise((resolve) => {
+  const [field, startMs] = [document.querySelector('input'), performance.now()]
+  field.value = '${text}'
+  field.dispatchEvent(new Event('input'))
+  requestAnimationFrame(() => setTimeout(() => resolve(performance.now() - startMs)))
+})`
+
+async function pictures(): Promise<Row[]> {
+  const store = await openMemoryStore()
+  await fill(store, ports)
+  const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock' })
+  const parts = { settings, docker: openDocker(settings.dockerSocket), store, hostId: host }
+  let source: Console | undefined
+  const nothing = async () => ({})
+  const api = createApi({
+    store: Promise.resolve(store),
+    status: nothing,
+    trace: nothing,
+    console: () => source,
+  })
+  const [url, browser] = [await new LoopbackConsole(api).open(0), await openBrowser()]
+  const [first, keys]: [number[], number[]] = [[], []]
+  try {
+    for (let round = 0; round < rounds; round++) {
+      // Nothing is kept from the round before, by the agent or by the browser.
+      source = new Console(parts, { list: () => [] })
+      const page = await browser.newPage()
+      const startMs = performance.now()
+      await page.goto(url)
+      await page.getByText('5,000').waitFor()
+      first.push(performance.now() - startMs)
+      await page.getByText('5,000').click()
+      await page.getByText('5,000 containers').waitFor()
+      for (const text of ['i', 'i4', 'i42', '10.0.3', ''])
+        keys.push(Number(await page.evaluate(typing(text))))
+      await page.close()
+      source.close()
+    }
+  } finally {
+    await browser.close()
+  }
+  const timed = { unit: 'ms', peer: null, better: 'lower' } as const
+  return [
+    { name: 'console-first-picture', ours: median(first), goal: 2_000, ...timed },
+    { name: 'console-interaction', ours: median(keys), goal: 100, ...timed },
+  ]
+}

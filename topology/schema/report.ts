@@ -1,0 +1,52 @@
+/**
+ * What only a host itself knows, for the consoles of others. Both kinds are ephemeral, and there are
+ * reports only while some host has a `reportRequest`.
+ */
+import { z } from 'zod'
+import { idSchema } from './field.ts'
+
+/** Of one report; the rest is left out. */
+export const reportLimits = {
+  problems: 50,
+  tunnels: 100,
+  sessions: 100,
+  refused: 100,
+  talks: 200,
+} as const
+
+const [text, count] = [z.string(), z.number()]
+
+/** Somebody looks at this host's console. */
+export const reportRequestSchema = z.strictObject({ id: idSchema, host: idSchema })
+
+export const hostReportSchema = z.strictObject({
+  /** The host's id, as `host`. */
+  id: idSchema,
+  host: idSchema,
+  version: text,
+  datapath: text,
+  store: text,
+  problems: z.array(text).max(reportLimits.problems),
+  /** To other hosts, by name; `mtu` is 0 while all that is promised arrives. */
+  tunnels: z.array(z.object({ to: text, isUp: z.boolean(), mtu: count })).max(reportLimits.tunnels),
+  /** Of BGP. */
+  sessions: z
+    .array(z.object({ router: text, peer: text, state: text, received: count, advertised: count }))
+    .max(reportLimits.sessions),
+  /** As `midonet flows --dropped` tells it, the latest first. */
+  refused: z
+    .array(
+      z.object({
+        ...{ from: text, to: text, src: text, dst: text, protocol: text, port: count },
+        ...{ verdict: text, cause: text, packets: count, first: text, last: text },
+      }),
+    )
+    .max(reportLimits.refused),
+  /** Who has connections to which port. */
+  talks: z
+    .array(z.object({ src: text, dst: text, protocol: text, port: count }))
+    .max(reportLimits.talks),
+})
+
+export type HostReport = z.infer<typeof hostReportSchema>
+export type Talk = HostReport['talks'][number]
