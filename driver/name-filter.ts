@@ -3,6 +3,7 @@
  * the name in each question, and rewrites ports without connection tracking: one socket may ask for
  * names of both servers.
  */
+import { groupBy } from '../topology/group-by.ts'
 
 /** Where containers ask for names. */
 export const dockerResolver = '127.0.0.11'
@@ -18,19 +19,8 @@ const caseless = 0xdf
 export function nameFilter(names: readonly string[], port: number): string {
   const removal = 'table ip midonet\ndelete table ip midonet\n'
   if (names.length === 0) return removal
-  // Names that differ only in their last chunk share a rule, and a set.
-  const rules = new Map<string, string[]>()
-  for (const name of names.toSorted()) {
-    const words = matchesOf(name)
-    const last = words.pop()
-    if (last === undefined) continue
-    const values = rules.get(words.join(' ')) ?? []
-    values.push(last)
-    rules.set(words.join(' '), values)
-  }
-  const questions = [...rules].map(
-    ([match, values]) =>
-      `    ${match} { ${values.join(', ')} } notrack udp dport set ${port} accept\n`,
+  const questions = matchesOf(names).map(
+    (match) => `    ${match} notrack udp dport set ${port} accept\n`,
   )
   return `${removal}table ip midonet {
   chain questions {
@@ -44,21 +34,34 @@ ${questions.join('')}  }
 `
 }
 
-/** What is read and its value, in turn, for each chunk of a name; none for what no question can hold. */
-function matchesOf(name: string): string[] {
+/** One for each rule. Names of a size share one, and a set, when they differ in one chunk only. */
+function matchesOf(names: readonly string[]): readonly string[] {
+  const sizes = groupBy(names.flatMap(chunksOf), (chunks) => String(chunks.join('').length))
+  return [...sizes.values()].flatMap((alike) => {
+    const variety = (alike[0] ?? []).map((_, at) => new Set(alike.map((chunks) => chunks[at])).size)
+    const varying = variety.indexOf(Math.max(...variety))
+    const rules = groupBy(alike, (chunks) => chunks.with(varying, '').join())
+    return [...rules.values()].map((members) => {
+      const set = `{ ${members.map((chunks) => `0x${chunks[varying]}`).join(', ')} }`
+      const compare = (chunk: string, at: number) => {
+        const read = `@th,${8 * (nameOffset + at * chunkSize)},${4 * chunk.length}`
+        const mask = caseless.toString(16).repeat(chunk.length / 2)
+        return `${read} & 0x${mask} == ${at === varying ? set : `0x${chunk}`}`
+      }
+      return (members[0] ?? []).map(compare).join(' ')
+    })
+  })
+}
+
+/** A name as questions have it, in chunks of hex digits; nothing for what no question can hold. */
+function chunksOf(name: string): readonly (readonly string[])[] {
   const labels = name.split('.').map((label) => Buffer.from(label))
-  const bytes = Buffer.from([...labels.flatMap((label) => [label.length, ...label]), 0])
+  const bytes = [...labels.flatMap((label) => [label.length, ...label]), 0]
   const isName = labels.every(({ length }) => length > 0 && length < 64)
   if (!isName || nameOffset + bytes.length > offsetMax) return []
-  const hex = (chunk: Uint8Array) => `0x${Buffer.from(chunk).toString('hex')}`
-  const words: string[] = []
-  for (let at = 0; at < bytes.length; at += chunkSize) {
-    const chunk = bytes.subarray(at, at + chunkSize)
-    const read = `@th,${8 * (nameOffset + at)},${8 * chunk.length}`
-    words.push(
-      `${read} & ${hex(chunk.map(() => caseless))} ==`,
-      hex(chunk.map((byte) => byte & caseless)),
-    )
-  }
-  return words
+  const folded = Buffer.from(bytes.map((byte) => byte & caseless))
+  const length = Math.ceil(bytes.length / chunkSize)
+  return [
+    Array.from({ length }, (_, at) => folded.toString('hex', at * chunkSize, (at + 1) * chunkSize)),
+  ]
 }

@@ -47,7 +47,8 @@ export class NameServer {
   readonly #sandboxes: Sandboxes
   #socket: Socket | undefined
   #names: NameTable = new Map()
-  #filter = ''
+  /** The names that the kernel leads here; undefined until it was told. */
+  #filtered: string | undefined
   #asked = { second: 0, count: 0 }
 
   constructor(sandboxes: Sandboxes, sandbox: string) {
@@ -59,13 +60,14 @@ export class NameServer {
   async serve(names: NameTable): Promise<void> {
     if (names.size > 0) this.#socket ??= await this.#listen()
     this.#names = names
+    const filtered = [...names.keys()].join()
+    if (filtered === this.#filtered) return
     const filter = nameFilter([...names.keys()], this.#socket?.address().port ?? 0)
-    if (filter === this.#filter) return
     const { code, stderr } = await this.#sandboxes.enter(this.sandbox, () =>
       this.#sandboxes.nft(filter),
     )
     if (code !== 0) throw new NameServerError(`nft: ${stderr.split('\n')[0] || 'not installed'}`)
-    this.#filter = filter
+    this.#filtered = filtered
   }
 
   /** The socket would keep the namespace of a container that has gone. */

@@ -292,6 +292,7 @@ export class OtherHosts {
             `container ${listed.name} finds those of other hosts in /etc/hosts only ` +
             `(${error.message}); the agent needs nft, and to see ${server.sandbox}`
       })
+      if (container !== undefined) await setImmediate()
     }
     for (const id of unused) {
       this.#servers.get(id)?.close()

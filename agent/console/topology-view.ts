@@ -8,6 +8,7 @@ import type {
 } from '../../api/console-view.ts'
 import { etagOf } from '../../api/etag.ts'
 import { isOfService } from '../../driver/service.ts'
+import { groupBy } from '../../topology/group-by.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
@@ -36,21 +37,16 @@ export function viewTopology(reader: Reader, names: Names): TopologyView {
   }
 }
 
-function groupBy<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) => readonly T[] {
-  const groups = new Map<string, T[]>()
-  for (const one of all) {
-    const group = groups.get(keyOf(one))
-    if (group === undefined) groups.set(keyOf(one), [one])
-    else group.push(one)
-  }
+function finder<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) => readonly T[] {
+  const groups = groupBy(all, keyOf)
   return (key) => groups.get(key) ?? []
 }
 
 /** One for each bridge, ordered by name. */
 export function viewNetworks(reader: Reader, names: Names): readonly NetworkView[] {
-  const networksOn = groupBy(reader.list('network'), ({ bridge }) => bridge)
-  const switchesOn = groupBy(reader.list('vtepPort'), ({ bridge }) => bridge)
-  const gatewaysOn = groupBy(
+  const networksOn = finder(reader.list('network'), ({ bridge }) => bridge)
+  const switchesOn = finder(reader.list('vtepPort'), ({ bridge }) => bridge)
+  const gatewaysOn = finder(
     reader.list('port').filter((port) => port.kind === 'router'),
     ({ peer = '' }) => {
       const link = reader.get('port', peer)
@@ -104,9 +100,9 @@ function viewContainers(
 function viewGroups(reader: Reader): readonly GroupView[] {
   const devices = [...reader.list('port'), ...reader.list('router'), ...reader.list('bridge')]
   const filters = new Set(devices.flatMap((one) => [one.inboundChain, one.outboundChain]))
-  const rulesOf = groupBy(reader.list('rule'), ({ chain }) => chain)
+  const rulesOf = finder(reader.list('rule'), ({ chain }) => chain)
   const memberships = reader.list('endpoint').flatMap(({ securityGroups = [] }) => securityGroups)
-  const membersOf = groupBy(
+  const membersOf = finder(
     memberships.flatMap((name) => [name, `${name}-out`]),
     (name) => name,
   )
@@ -131,8 +127,8 @@ function describeRule(reader: Reader, { action, condition = {} }: Rule): string 
 }
 
 function viewPools(reader: Reader): readonly PoolView[] {
-  const membersOf = groupBy(reader.list('poolMember'), ({ pool }) => pool)
-  const vipsOf = groupBy(reader.list('vip'), ({ pool }) => pool)
+  const membersOf = finder(reader.list('poolMember'), ({ pool }) => pool)
+  const vipsOf = finder(reader.list('vip'), ({ pool }) => pool)
   const place = ({ address, port }: { address: string; port: number }) =>
     port === 0 ? address : `${address}:${port}`
   const views = reader.list('balancerPool').map(({ id, name }) => ({

@@ -55,3 +55,11 @@ test('names of one length share a rule, and no name is text in the filter', (t) 
   t.notRegex(filter, /flush/)
   t.notRegex(nameFilter([], 0), /chain/)
 })
+
+test('thousands of names take a few rules, wherever they differ', (t) => {
+  const all = Array.from({ length: 2_000 }, (_, n) => [
+    `${1000 + n}.a-long-network-name`,
+    `a-long-project-web-${1000 + n}`,
+  ])
+  t.is(nameFilter(all.flat(), 4000).match(/dport set/g)?.length, 2)
+})
