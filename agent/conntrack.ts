@@ -10,7 +10,7 @@ import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet
 import { word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
-import { reportLimits, type Talk } from '../topology/schema/report.ts'
+import { reportLimits, type Talk, type Talks } from '../topology/schema/report.ts'
 
 interface Way {
   readonly src: string
@@ -50,12 +50,16 @@ export function listConnections(
 }
 
 /** Who has connections of TCP or UDP to which port, each once and in order; of many only the first. */
-export function listTalks({ connections }: Datapath, { state }: VirtualTopology): readonly Talk[] {
+export function listTalks({ connections }: Datapath, { state }: VirtualTopology): Talks {
+  let hasMoreTalks = false
   const talks = new Map<string, Talk>()
   const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Way]) => {
     let left = talksReadMax
     for (const one of all) {
-      if (left-- === 0 || talks.size >= reportLimits.talks) return
+      if (left-- === 0 || talks.size >= reportLimits.talks) {
+        hasMoreTalks = true
+        return
+      }
       const [number, { src, dst, ports }] = read(one)
       const talk = { src, dst, protocol: protocols[number] ?? '', port: ports >>> 16 }
       if (number === protoTcp || number === protoUdp) talks.set(Object.values(talk).join(), talk)
@@ -63,7 +67,7 @@ export function listTalks({ connections }: Datapath, { state }: VirtualTopology)
   }
   take(connections?.list() ?? [], (one) => [word(one.key, 0) & 0xff, wayOfTracked(one)])
   take(state.entries(), (entry) => [entry.protocol, wayOf(entry, entry.forward)])
-  return [...talks.keys()].sort().flatMap((name) => talks.get(name) ?? [])
+  return { talks: [...talks.keys()].sort().flatMap((name) => talks.get(name) ?? []), hasMoreTalks }
 }
 
 /** The way of who began it. */

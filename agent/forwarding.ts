@@ -13,7 +13,7 @@ import type { Refusal } from '../forwarder/refusals.ts'
 import type { TraceResult } from '../forwarder/trace.ts'
 import type { Traffic } from '../forwarder/traffic.ts'
 import type { Kind } from '../topology/model.ts'
-import type { Talk } from '../topology/schema/report.ts'
+import type { Talks } from '../topology/schema/report.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { writeMemberHealth } from './member-health.ts'
@@ -232,7 +232,7 @@ export class Forwarding {
   }
 
   /** Who has connections to which port, as far as this host remembers them. */
-  async talks(): Promise<readonly Talk[]> {
+  async talks(): Promise<Talks> {
     const answer = await this.#ask({ kind: 'talks', request: this.#nextRequest++ })
     if (answer?.kind === 'talks') return answer.value
     throw new ForwardingError('REFUSED', 'no answer')

@@ -21,7 +21,7 @@ import type { SharedFact } from '../forwarder/sharing.ts'
 import type { TraceResult } from '../forwarder/trace.ts'
 import { listTraffic, type Traffic } from '../forwarder/traffic.ts'
 import type { TunnelDevices } from '../forwarder/tunnels.ts'
-import type { Talk } from '../topology/schema/report.ts'
+import type { Talks } from '../topology/schema/report.ts'
 import type { ChangeBatch } from '../topology/store.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { listTalks } from './conntrack.ts'
@@ -93,7 +93,7 @@ export type WorkerAnswer =
   | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Refusal[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
-  | { readonly kind: 'talks'; readonly request: number; readonly value: readonly Talk[] }
+  | { readonly kind: 'talks'; readonly request: number; readonly value: Talks }
   | { readonly kind: 'traffic'; readonly request: number; readonly value: Traffic }
   | { readonly kind: 'status'; readonly request: number; readonly value: ForwarderStatus }
   | { readonly kind: 'trace'; readonly request: number; readonly value: TraceResult }

@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
 import type { Operation } from '../../api/operation.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
-import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
+import type { HostReport } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store.ts'
 import type { RefusedTraffic } from '../refused-traffic.ts'
 import { type Parts, problemsOf } from '../status-collect.ts'
@@ -67,8 +67,7 @@ export class Console {
     )
     const preview = await previewChange(store, this.#names(), [...talks.values()], operations)
     const isWhole =
-      reports.length === store.list('host').length &&
-      reports.every((one) => one.talks.length < reportLimits.talks)
+      reports.length === store.list('host').length && reports.every((one) => !one.hasMoreTalks)
     return { ...preview, isPartial: preview.isPartial || !isWhole }
   }
 
@@ -98,9 +97,9 @@ async function collectReport(
 ): Promise<HostReport> {
   const { store, hostId: id, forwarding, speakers, settings, driver } = parts
   // Forwarding that does not run is among the problems.
-  const [status, talks = []] = await Promise.all([
+  const [status, talks] = await Promise.all([
     forwarding?.status(),
-    forwarding?.talks().catch(() => []),
+    forwarding?.talks().catch(() => undefined),
   ])
   const { paths = [], tunnels = [] } = status?.forwarder ?? {}
   return {
@@ -126,6 +125,6 @@ async function collectReport(
       ...{ router, peer, state, received, advertised },
     })),
     refused: [...refused.list()],
-    talks: [...talks],
+    ...(talks ?? { talks: [], hasMoreTalks: true }),
   }
 }

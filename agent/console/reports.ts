@@ -86,6 +86,5 @@ function cut(report: HostReport): HostReport {
     tunnels: report.tunnels.slice(0, reportLimits.tunnels),
     sessions: report.sessions.slice(0, reportLimits.sessions),
     refused: report.refused.slice(0, reportLimits.refused),
-    talks: report.talks.slice(0, reportLimits.talks),
   }
 }

@@ -48,10 +48,11 @@ async function runsWhenInstalled(
   try {
     const script = `midonet agent >agent.log 2>&1 &
       for n in $(seq 100); do midonet status --ready && break; sleep 0.2; done
-      midonet cli -e 'bridge create name b0' && midonet cli -e 'list bridge'`
+      midonet cli -e 'bridge create name b0' && midonet cli -e 'list bridge'
+      busybox wget -qO- $(midonet console --no-open | cut -d# -f1)`
     const path = `PATH=${programs}:${process.env.PATH}`
     const { stdout, stderr } = await machine.run('env', path, 'sh', '-c', `cd ${home}; ${script}`)
-    t.regex(stdout, /name b0/, stderr)
+    t.regex(stdout, /name b0.*<title>MidoNet/s, stderr)
   } finally {
     await machine.close()
   }

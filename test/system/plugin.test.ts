@@ -94,6 +94,8 @@ test.serial('containers talk on networks of its own name and of the plain one', 
   }
   t.true(await reachesBoth())
   t.true(await engine.reaches('plain1', outsideAddress))
+  const { origin } = new URL((await engine.midonet('console', '--no-open')).stdout)
+  t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)
   const cleaned = await engine.midonet('agent', '--clean')
   t.regex(cleaned.stderr, /an agent runs .* docker plugin disable/)
   await engine.mustDocker(

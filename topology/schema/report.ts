@@ -46,7 +46,10 @@ export const hostReportSchema = z.strictObject({
   talks: z
     .array(z.object({ src: text, dst: text, protocol: text, port: count }))
     .max(reportLimits.talks),
+  /** The host has more connections than were looked at. */
+  hasMoreTalks: z.boolean(),
 })
 
 export type HostReport = z.infer<typeof hostReportSchema>
 export type Talk = HostReport['talks'][number]
+export type Talks = Pick<HostReport, 'talks' | 'hasMoreTalks'>
