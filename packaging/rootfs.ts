@@ -46,7 +46,7 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   writeFileSync(join(to, 'etc/nsswitch.conf'), 'hosts: files dns\n')
   writeFileSync(join(to, 'etc/passwd'), 'root:x:0:0:root:/:/usr/sbin/nologin\n')
   putPrograms(to, settings)
-  putAgent(to, settings)
+  putAgent(join(to, home), settings)
   putLibraries(to, settings)
   normalize(to, (path) => isProgram(path))
 }
@@ -70,8 +70,11 @@ function require(root: string, path: string): string {
   throw new PackagingError('MISSING', `/${path} is not there; install nftables and iptables`)
 }
 
-function putAgent(to: string, { project, built, modules, target }: RootfsSettings): void {
-  const agent = join(to, home)
+/** Copies the agent, its console and its packages into the folder `agent`. */
+export function putAgent(
+  agent: string,
+  { project, built, modules, target }: Omit<RootfsSettings, 'source'>,
+): void {
   const { name, version, license } = JSON.parse(readFileSync(join(project, 'package.json'), 'utf8'))
   const about = { name, version, license, type: 'module' }
   mkdirSync(agent, { recursive: true })

@@ -25,5 +25,5 @@ export function findTarget(name: string): Target {
   const target = targets.find((one) => one.name === name || one.node === name)
   if (target !== undefined) return target
   const known = targets.map((one) => one.name).join(', ')
-  throw new PackagingError('INVALID', `no plugin is built for ${name}; known are ${known}`)
+  throw new PackagingError('INVALID', `nothing is built for ${name}; known are ${known}`)
 }

@@ -80,7 +80,7 @@ function fetch(suite: string, work: string, packages: readonly string[]): void {
 }
 
 /** Where this machine has its own packages from. */
-function archive(): string {
+export function archive(): string {
   const lines = run('apt-get', ['indextargets', '--format', '$(REPO_URI)', 'Component: main'])
   const found = lines.split('\n').find((line) => /\/debian\/?$/.test(line))
   if (found === undefined)
