@@ -62,7 +62,7 @@ onlyLong('it is the same each time, installs, and starts its agent before Docker
   const alone = ['--register=no', '--keep-unit', '--private-network', '--console=passive']
   const rights = ['--capability=all', '--system-call-filter=bpf']
   machine = spawn('systemd-nspawn', ['--boot', '--quiet', '-D', root, ...alone, ...rights], {
-    stdio: ['ignore', 2, 2],
+    stdio: 'ignore',
   })
   t.true(
     await eventually(
