@@ -270,7 +270,11 @@ export class OtherHosts {
     const { sandboxes } = this.#settings
     if (sandboxes === undefined) return true
     const far = farContainers(context)
-    const unused = new Set(this.#servers.keys())
+    // A list that lacks a container is no proof that it is gone.
+    const attached = new Set(context.store.list('endpoint').map(({ sandbox }) => sandbox))
+    const unused = new Set(
+      [...this.#servers].flatMap(([id, { sandbox }]) => (attached.has(sandbox) ? [] : id)),
+    )
     let isWhole = true
     for (const listed of this.#listed ?? []) {
       const container = this.#known.get(listed.id)?.container

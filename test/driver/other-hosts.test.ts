@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import type { DriverContext } from '../../driver/context.ts'
 import type { DockerContainer } from '../../driver/docker.ts'
-import { createEndpoint, deleteEndpoint } from '../../driver/endpoint.ts'
+import { bindEndpoint, createEndpoint, deleteEndpoint } from '../../driver/endpoint.ts'
 import { createNetwork } from '../../driver/network.ts'
 import { readNetworkOptions } from '../../driver/options.ts'
 import { OtherHosts } from '../../driver/other-hosts.ts'
@@ -21,6 +21,8 @@ const networks = { h1: dockerId(1), h2: dockerId(2) }
 class FakeEngine {
   readonly root = mkdtempSync(join(tmpdir(), 'midonet-other-'))
   readonly containers: DockerContainer[] = []
+  /** What was given to nft in its containers. */
+  readonly filters: string[] = []
   readonly #aliases = new Map<string, readonly string[]>()
 
   /** What `docker create` leaves, and, with an endpoint, `docker start`. */
@@ -91,6 +93,13 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
       ready: Promise.resolve(context),
       driver: 'midonet',
       files: { root: engine.root, hold: () => false },
+      sandboxes: {
+        enter: (_, work) => work(),
+        async nft(script) {
+          engine.filters.push(script)
+          return { code: 0, stderr: '' }
+        },
+      },
       docker: {
         networks: async () => [
           {
@@ -220,4 +229,23 @@ test('files out of reach are a problem that says what to do', async (t) => {
   for (const host of [h2, h1]) await host.look()
   t.regex(h1.names.problem ?? '', /by name: .*ENOENT.* --add-host/)
   t.is(h2.names.problem, undefined)
+})
+
+test('a name server ends with its container’s endpoint, not when a list lacks the container', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  await h1.run(10, 'here')
+  await h2.run(20, 'db')
+  const endpoint = store.get('endpoint', dockerId(110))
+  await store.transact((draft) => endpoint && bindEndpoint(draft, endpoint, 'mn0', '/sandbox'))
+  for (const host of [h2, h1]) await host.look()
+  const port = Number(/dport set (\d+)/.exec(h1.engine.filters.join())?.[1])
+  const socket = `0B00007F:${port.toString(16).toUpperCase().padStart(4, '0')}`
+  const listens = () => readFileSync('/proc/net/udp', 'utf8').includes(socket)
+  t.true(listens())
+  h1.engine.containers.length = 0
+  await h1.look()
+  t.true(listens(), 'while the list lacks it')
+  await store.transact((draft) => deleteEndpoint(draft, dockerId(110)))
+  await h1.look()
+  t.false(listens())
 })

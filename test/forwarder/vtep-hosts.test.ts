@@ -129,3 +129,12 @@ test('a switch is heard only with its VNI, while it is bound, and for its own st
   cluster.remove('vtepPort', vtepPortId('s4', 'red'))
   t.deepEqual(send(4, hello), [])
 })
+
+test('a MAC address that moves from a switch to a host is followed by all', (t) => {
+  const { cluster, assign, send } = world()
+  assign(4, { proxy: 'h1', replication: 'source_node' })
+  t.deepEqual(send(3, datagram(3, mac(4))), [placeOf(4)])
+  send(2, datagram(4, everyone))
+  for (const from of [1, 3]) t.deepEqual(send(from, datagram(from, mac(4))), ['m2'])
+  t.is(cluster.topology.get('learnedMac', `red_0_${mac(4)}`)?.port, 'm2')
+})
