@@ -71,7 +71,7 @@ test.serial('a container of another host is found by name, both ways', async (t)
 test.serial(
   'a switch that drops full-size packets: found within a minute, told, lived with',
   async (t) => {
-    t.timeout(150_000)
+    t.timeout(180_000)
     setSwitchMtu(1, 1400)
     const isTold = async () =>
       /packets of up to 135\d bytes arrive at host m2, not of 1450/.test(await midonet(0, 'status'))
@@ -81,7 +81,8 @@ test.serial(
     const address = await engine(1).address('c2', 'shop')
     // Longer than what arrives: it is cut, or its sender hears how long it may be.
     const ping = ['exec', 'c1', 'ping', '-c', '1', '-W', '2', '-s', '1420', address]
-    t.true(await eventually(async () => (await engine(0).docker(...ping)).code === 0, 10_000))
+    // The answer's way is the other host's to find, whose turn may come 25 s later.
+    t.true(await eventually(async () => (await engine(0).docker(...ping)).code === 0, 40_000))
     setSwitchMtu(1, 1500)
     t.true(await eventually(async () => !(await isTold()), 60_000), await midonet(0, 'status'))
   },
