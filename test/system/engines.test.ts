@@ -32,6 +32,10 @@ for (const suite of ['trixie', 'sid']) {
     passes(t, 'docker-alike.test.js'),
   )
 
+  onlyLong(`two engines of Debian ${suite} share networks and names`, (t) =>
+    passes(t, 'docker-hosts.test.js'),
+  )
+
   onlyLong(`the engine of Debian ${suite} with the plugin, in no Swarm`, (t) =>
     passes(t, 'plugin-alone.test.js'),
   )

@@ -30,6 +30,9 @@ mkdir -p /run/netns /run/lock /var/lib/docker /var/lib/midonet
 mount --bind $dir/docker /var/lib/docker
 mount --bind $dir/midonet /var/lib/midonet
 if [ -n "$2" ]; then
+  # The engine has mounts of its own; as on a host, the agent is to see its containers' namespaces.
+  mkdir -p /run/docker/netns
+  mount -t tmpfs --make-shared tmpfs /run/docker/netns
   mount --bind $2 $2
   [ -L $2/var/run ] || { rm -rf $2/var/run; ln -s /run $2/var/run; }
   for folder in /proc /sys /dev /run /tmp /var/lib/docker /var/lib/midonet $3; do
@@ -43,7 +46,8 @@ if [ -n "$2" ]; then
   # What runs containers must not be in a chroot: they would find their way out of it.
   cat >$dir/run-dockerd <<END
 #!/bin/sh
-exec unshare --mount --propagation private sh -c 'cd $2 && pivot_root . before && cd / &&
+exec unshare --mount --propagation unchanged sh -c 'cd $2 && pivot_root . before && cd / &&
+/usr/bin/busybox mount --make-rprivate /before &&
 exec /usr/bin/busybox sh -c "/usr/bin/busybox umount -l /before && exec /usr/sbin/dockerd \\"\\\$@\\"" \
 dockerd "\$@"' dockerd "\$@"
 END
