@@ -102,7 +102,9 @@ onlyLong("published in mode ingress: the client's own address, on all hosts", as
     const isOurs = (answer: string) => answer.endsWith(` ${outsideAddress}`)
     await until(`an answer on m${index + 1}`, async () => isOurs(await ask()))
     const seen = new Set<string>()
-    for (let tries = 0; tries < 24; tries++) {
+    // The second task may join the VIP a moment after the first one answers.
+    const endMs = Date.now() + 15_000
+    for (let tries = 0; tries < 24 || (seen.size < 2 && Date.now() < endMs); tries++) {
       const answer = await ask()
       t.true(isOurs(answer), `m${index + 1}: ${answer}`)
       seen.add(answer)

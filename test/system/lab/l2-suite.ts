@@ -78,6 +78,9 @@ class L2Stage extends Stage {
       const said = await this.sh(script)
       if (said !== '') throw new WorldError(`${script}: ${said}`)
     }
+    // The service joins two ports of one bridge: what no rule redirects would go round for ever.
+    for (const chain of ['from-in', 'from-out'])
+      await this.rule(chain, 9, { action: { kind: 'drop' } })
     const links = [...this.#link('red', 7), ...this.#link('blue', 8)]
     const outer: (readonly [string, Named])[] = []
     for (const [index, [id, fields]] of Object.entries(outerPorts).entries()) {
