@@ -64,7 +64,8 @@ export class VtepControllers {
   /** Of all switches, whichever hosts control them. */
   status(): readonly VtepStatus[] {
     const { store } = this.#settings
-    const elsewhere = 'no host controls it; see midonet status on a host of its tunnel zone'
+    const elsewhere =
+      'no host controls it; add a host to its tunnel zone, or see midonet status on one that is in it'
     return store.list('vtep').map((vtep) => {
       const state = store.get('vtepState', vtep.id)
       return {

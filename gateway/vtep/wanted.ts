@@ -1,5 +1,6 @@
 /** What a switch's tables are to hold: a pure function of the topology. */
 import { createHash } from 'node:crypto'
+import { groupBy } from '../../topology/group-by.ts'
 import type { BridgePort, Vtep, VtepBinding, VtepPort } from '../../topology/model.ts'
 import type { Replication } from '../../topology/schema/vtep.ts'
 import type { Reader } from '../../topology/store.ts'
@@ -34,15 +35,9 @@ export function wantedSwitches(
       .flatMap((one) => (one.zone === vtep.zone ? [[one.host, one.address]] : [])),
   )
   const own = reader.list('vtepPort').filter((port) => port.vtep === vtep.id)
-  const ports = byBridge(
-    own,
-    reader.list('port').filter((port) => port.kind === 'bridge'),
-  )
-  const learned = byBridge(own, reader.list('learnedMac'))
-  const bindings = byBridge(
-    own,
-    reader.list('vtepBinding').filter((one) => one.vtep === vtep.id),
-  )
+  const ports = byBridge(reader.list('port').filter((port) => port.kind === 'bridge'))
+  const learned = byBridge(reader.list('learnedMac'))
+  const bindings = byBridge(reader.list('vtepBinding').filter((one) => one.vtep === vtep.id))
   return own.map((port) => {
     const onBridge = ports.get(port.bridge) ?? []
     // Also hosts whose agents are dead: their kernels go on forwarding.
@@ -72,14 +67,8 @@ export function wantedSwitches(
   })
 }
 
-/** The objects of the bridges that the ports are on. */
-function byBridge<T extends { readonly bridge: string }>(
-  ports: readonly VtepPort[],
-  objects: readonly T[],
-): ReadonlyMap<string, readonly T[]> {
-  const found = new Map<string, T[]>(ports.map(({ bridge }) => [bridge, []]))
-  for (const one of objects) found.get(one.bridge)?.push(one)
-  return found
+function byBridge<T extends { readonly bridge: string }>(objects: readonly T[]) {
+  return groupBy(objects, ({ bridge }) => bridge)
 }
 
 /** Ids of ports by MAC address, in the VLAN of the switch's port. The topology knows better than packets. */
