@@ -32,6 +32,7 @@ import { followHost, openHostStore, registerHost, thisHost } from './host.ts'
 import { knownHostId, loadHostId } from './host-id.ts'
 import { Metrics } from './metrics.ts'
 import { nameIds } from './name-ids.ts'
+import { OpenStack } from './openstack/openstack.ts'
 import { removePidFile, runningAgent, writePidFile } from './pid-file.ts'
 import { RefusedTraffic } from './refused-traffic.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
@@ -112,6 +113,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
       await forwarding.settled(Math.max(revision, store.revision))
     },
     status: () => collectStatus(parts),
+    neutron: async (call, body) => (await opening).openStack.answer(call, body),
     console: () => pages,
     metrics: () => metrics.text(),
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
@@ -168,6 +170,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   const stop = stopper(async () => {
     events.close()
     pages?.close()
+    parts.openStack?.close()
     await driver.close()
     const opened = await opening.catch(() => undefined)
     opened?.stopFollowing()
@@ -227,6 +230,7 @@ interface Opened {
   readonly gateway: Gateway
   readonly speakers: Speakers
   readonly vteps: VtepControllers
+  readonly openStack: OpenStack
   readonly stopFollowing: () => void
 }
 
@@ -265,7 +269,9 @@ async function openParts(
   const gateway = startGateway({ store, links, hostId, held, connections: openConnections() })
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
-  return { hostId, store, forwarding, gateway, speakers, vteps, stopFollowing }
+  const settled = (revision: number) => forwarding.settled(revision)
+  const openStack = new OpenStack(settings, { store, hostId, links, held, settled })
+  return { hostId, store, forwarding, gateway, speakers, vteps, openStack, stopFollowing }
 }
 
 function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {

@@ -107,6 +107,28 @@ const schema = z.strictObject({
     .optional()
     .describe('MIDONET_VTEP_CERT: PEM file of our certificate for hardware switches'),
   vtepKey: path.optional().describe('MIDONET_VTEP_KEY: PEM file of its key'),
+  physicalNetworks: z
+    .string()
+    .regex(
+      /^([^\s:,]+:[^\s:,/]{1,15}(, *(?!$)|$))+$/,
+      'must be NAME:INTERFACE, several with commas',
+    )
+    .optional()
+    .describe(
+      "MIDONET_PHYSICAL_NETWORKS: interfaces for OpenStack's flat and VLAN networks: physnet1:eth1,…",
+    ),
+  metadataServer: z
+    .string()
+    .refine(
+      (text) => /^https?:\/\/[^/]+\/?$/.test(text) && URL.canParse(text),
+      'must be such as http://controller:8775',
+    )
+    .optional()
+    .describe("MIDONET_METADATA_SERVER: nova's metadata service, for the machines of this host"),
+  metadataSecret: z
+    .string()
+    .optional()
+    .describe("MIDONET_METADATA_SECRET: nova's metadata_proxy_shared_secret"),
   flowLog: z
     .string()
     .refine((text) => /^(\/.+|journal)$/.test(text), 'must be an absolute path, or journal')
@@ -142,7 +164,7 @@ type Environment = Readonly<Record<string, string | undefined>>
 const settingsFile = '/etc/midonet/midonet.json'
 const keys: readonly string[] = Object.keys(schema.shape)
 /** Values that nobody may see, and that are taken to the letter. */
-const secrets: readonly string[] = ['storePassword', 'storeUser']
+const secrets: readonly string[] = ['storePassword', 'storeUser', 'metadataSecret']
 
 /** Reads all settings. @throws SettingsError */
 export function readSettings(env: Environment, file = settingsFile): Settings {

@@ -17,6 +17,7 @@ import { kinds } from '../topology/model.ts'
 import type { Store } from '../topology/store.ts'
 import type { Forwarding, ForwardingStatus } from './forwarding.ts'
 import { findHostProblems, findPathProblems } from './host-problems.ts'
+import type { OpenStack } from './openstack/openstack.ts'
 import type { Settings } from './settings.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 import { version } from './version.ts'
@@ -33,6 +34,7 @@ export interface Parts {
   readonly gateway?: Gateway
   readonly speakers?: Speakers
   readonly vteps?: VtepControllers
+  readonly openStack?: OpenStack
   readonly driver?: Driver
 }
 
@@ -92,13 +94,20 @@ export async function findProblems(parts: Parts): Promise<readonly string[]> {
 }
 
 /** Oldest first. */
-export function repairsOf({ driver, forwarding, gateway, speakers }: Parts): Status['repairs'] {
+export function repairsOf({
+  driver,
+  forwarding,
+  gateway,
+  speakers,
+  openStack,
+}: Parts): Status['repairs'] {
   const others = [...(gateway?.repairs ?? []), ...(speakers?.repairs ?? [])].map(
     ({ time, what }) => ({ time: new Date(time).toISOString(), what }),
   )
   return [
     ...(driver?.reconciler.repairs ?? []),
     ...(forwarding?.repairs ?? []),
+    ...(openStack?.repairs ?? []),
     ...others,
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
@@ -122,6 +131,7 @@ export function problemsOf(
   problems.push(...(parts.gateway?.status().problems ?? []))
   problems.push(...(parts.speakers?.problems ?? []))
   problems.push(...(parts.vteps?.problems ?? []))
+  problems.push(...(parts.openStack?.problems ?? []))
   const unseen = driver?.reconciler.problem
   if (expectsDocker(parts) && unseen !== undefined) problems.push(unseen)
   problems.push(...(driver?.reconciler.aside ?? []))

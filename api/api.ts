@@ -16,7 +16,12 @@ import { readRequest, requests } from './request.ts'
 
 const log = createDebug('midonet:driver')
 
-export const limits = { bodySizeMax: 1024 * 1024, answerMs: 14_000 } as const
+export const limits = {
+  bodySizeMax: 1024 * 1024,
+  /** Neutron tells the ids of all its objects at once. */
+  neutronSizeMax: 32 * 1024 * 1024,
+  answerMs: 14_000,
+} as const
 
 export interface ApiSettings {
   readonly store: Promise<Store>
@@ -40,6 +45,8 @@ export interface ApiSettings {
   readonly names?: (() => ReadonlyMap<string, string>) | undefined
   /** Answers a call of CNI, in bounded time, refusals included. */
   readonly cni?: ((body: unknown) => Promise<unknown>) | undefined
+  /** Answers a call of Neutron's plugin, or of `mm-ctl`. */
+  readonly neutron?: ((call: string, body: unknown) => Promise<unknown>) | undefined
   /** What answers the console's page; undefined while the agent starts. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
   /** In Prometheus's text format. */
@@ -59,14 +66,18 @@ export type FlowFilter = ReturnType<typeof requests.flows.parse>
 
 /** The express application for the agent's socket. */
 export function createApi(settings: ApiSettings): Express {
-  const { store, settled, status, confirm, cni, names } = settings
+  const { store, settled, status, confirm, cni, neutron, names } = settings
   const app = express()
   app.disable('x-powered-by')
   app.disable('etag')
-  app.use(...readJsonBodies(limits.bodySizeMax))
   const answer = async (response: Response, work: Promise<unknown>) => {
     response.json(await within(limits.answerMs, late, work))
   }
+  app.post('/neutron/:call', ...readJsonBodies(limits.neutronSizeMax), (request, response) => {
+    if (neutron === undefined) throw new DriverError('NOT_FOUND', 'no cloud is served here')
+    return answer(response, neutron(String(request.params.call), request.body))
+  })
+  app.use(...readJsonBodies(limits.bodySizeMax))
   app.get('/status', (_, response) => answer(response, status()))
   // All of one revision, secrets too, for `midonet store export` beside a running agent.
   app.get('/topology', (request, response) => {

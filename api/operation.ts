@@ -57,7 +57,7 @@ export const transactionSchema = z.strictObject({
     .max(limits.operationsMax),
 })
 
-/** Kept by the agents themselves, or by Docker: to be read only. */
+/** Kept by the agents themselves, by Docker or by Neutron: to be read only. */
 const kept: ReadonlySet<string> = new Set<Kind>([
   'host',
   'pool',
@@ -68,6 +68,7 @@ const kept: ReadonlySet<string> = new Set<Kind>([
   'uplink',
   'groupedAddress',
   'vtepPort',
+  'neutron',
   ...ephemeralKinds,
 ])
 

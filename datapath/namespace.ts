@@ -1,8 +1,8 @@
 /**
- * Network namespaces that have a name (a file below /run/netns). What is opened in one stays in it
+ * Network namespaces, by their files (such as below /run/netns). What is opened in one stays in it
  * for its life; the thread is back where it was before anything else runs.
  */
-import { check, close, open, setNamespace } from './syscall.ts'
+import { check, close, open, setNamespace, unshare } from './syscall.ts'
 
 const cloneNewNet = 0x4000_0000 // CLONE_NEWNET
 const readOnlyCloexec = 0x80000
@@ -26,4 +26,12 @@ export function inNamespace<T>(path: string, work: () => T): T {
   } finally {
     close(own)
   }
+}
+
+/** The same in a new one, which lives as long as what `work` opens there. @throws SystemCallError */
+export function inNewNamespace<T>(work: () => T): T {
+  return inNamespace('/proc/thread-self/ns/net', () => {
+    check('unshare', unshare(cloneNewNet))
+    return work()
+  })
 }

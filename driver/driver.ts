@@ -68,6 +68,8 @@ export interface DriverSettings {
   readonly flows?: ApiSettings['flows']
   /** Answers `POST /dpctl` of the API. */
   readonly dpctl?: ApiSettings['dpctl']
+  /** Answers `POST /neutron/…` of the API. */
+  readonly neutron?: ApiSettings['neutron']
   /** Answer the console and `GET /metrics`. */
   readonly console?: ApiSettings['console']
   readonly metrics?: ApiSettings['metrics']

@@ -11,6 +11,7 @@ import { meets } from '../topology/published.ts'
 import type { Draft, Reader } from '../topology/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
 import { macOfEndpoint } from './mac.ts'
+import { refuseNeutronAddress } from './neutron/containers.ts'
 import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
 import { subnetOf } from './subnet.ts'
 
@@ -69,6 +70,8 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     throw new DriverError('CONFLICT', `${what}; start the container again`)
   }
   refuseAddress(network, plan.address)
+  for (const cidr of [plan.address, plan.address6])
+    refuseNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
     id: plan.id,
     kind: 'bridge',

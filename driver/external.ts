@@ -6,6 +6,7 @@ import type { Endpoint, Publication } from '../topology/model.ts'
 import { type DriverContext, settle } from './context.ts'
 import { bindingOf } from './docker-option.ts'
 import { publish, requireEndpoint } from './endpoint.ts'
+import { isNeutronBridge } from './neutron/containers.ts'
 import { clearPorts } from './new-use.ts'
 import { choosePublications, placeRequests } from './publication.ts'
 import { type PortRequest, readHasOtherGateway6, readPortMap, requests } from './request.ts'
@@ -36,6 +37,11 @@ export async function publishPorts(
 ): Promise<void> {
   const { store, ports } = context
   if (wanted.length === 0 && endpoint.publications.length === 0) return
+  if (isNeutronBridge(store, store.get('network', endpoint.network)?.bridge ?? ''))
+    throw new DriverError(
+      'INVALID_OPTION',
+      "midonet: a network of Neutron's has no published ports; give the container's port a floating IP",
+    )
   // One at a time chooses, so that two do not choose the same port.
   const { revision } = await context.turns.take(publishing, async () => {
     try {

@@ -5,7 +5,8 @@
  *
  * With a provider, the router gets a link to the provider's (gateway/tenant.ts) and no uplink of its
  * own. Bridge and router have the network's id unless an option names them. Made ones are deleted with
- * the last network that uses them; ones that were there before stay.
+ * the last network that uses them; ones that were there before stay. On a network of Neutron's there
+ * is no router of ours.
  */
 
 import { DriverError } from '../api/error.ts'
@@ -18,6 +19,7 @@ import { removeTenantLink, removeUplink } from '../topology/uplink.ts'
 import { keepApart } from './apart.ts'
 import { deleteEndpoint } from './endpoint.ts'
 import { macOfGateway } from './mac.ts'
+import { checkNeutronNetwork, isNeutronBridge } from './neutron/containers.ts'
 import { limits, type NetworkOptions } from './options.ts'
 import { findProvider, putProvider } from './provider.ts'
 import { removeServices } from './service.ts'
@@ -50,7 +52,8 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   }
   const bridge = findBridge(draft, plan)
   const twin = findTwin(draft, plan, bridge.device.id)
-  const router = twin?.router ?? findRouter(draft, plan)
+  const isNeutron = isNeutronBridge(draft, bridge.device.id)
+  const router = isNeutron ? undefined : (twin?.router ?? findRouter(draft, plan))
   const network: Network = {
     id: plan.id,
     ...(plan.hostId !== undefined && { host: plan.hostId }),
@@ -67,9 +70,10 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     subnets6: [...plan.subnets6],
     internal: plan.options.internal,
     gatewayMode: plan.options.gatewayMode,
-    mtu: mtuOf(draft, plan),
+    mtu: Math.min(mtuOf(draft, plan), (isNeutron && bridge.device.mtu) || limits.mtuMax),
     options: { ...plan.options.given },
   }
+  if (isNeutron) checkNeutronNetwork(draft, network)
   refuseOverlap(network, draft.list('network'), plan.host)
   // Routers tell senders of larger networks the MTU of this one.
   if (draft.get('bridge', bridge.device.id) === undefined)
@@ -333,7 +337,9 @@ export interface Gateways {
 
 /** The gateways of the subnets that an endpoint's addresses are in. */
 export function gatewaysFor(network: Network, endpoint: Endpoint): Gateways {
-  if (network.routerPort === undefined) return { ipv4: undefined, ipv6: undefined }
+  // One that is not internal and has no router has Neutron's, or no gateway.
+  if (network.routerPort === undefined && network.internal)
+    return { ipv4: undefined, ipv6: undefined }
   const ipv4 = parseCidr(endpoint.address ?? '')
   const ipv6 = parseCidr6(endpoint.address6 ?? '')
   const subnet6 = network.subnets6.find(({ subnet }) => {

@@ -19,6 +19,7 @@ import { adoptFlows } from './adoption.ts'
 import { type Conversation, traceConversation } from './conversation.ts'
 import { Delivery } from './delivery.ts'
 import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
+import { GratuitousArp } from './gratuitous-arp.ts'
 import { Handover } from './handover.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
@@ -118,6 +119,7 @@ export class Forwarder {
   readonly #handover: Handover | undefined
   readonly #delivery: Delivery
   readonly #sharing: Sharing
+  readonly #gratuitousArp: GratuitousArp
   #wasSharing = false
   readonly #healthWorld: HealthWorld
   readonly #sim = new Simulation()
@@ -135,7 +137,10 @@ export class Forwarder {
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
     const flows = new FlowInstaller(datapath, now, flowLimit)
-    const sharing = new Sharing(host, () => topology.peers.ways.size + topology.vteps.size > 0)
+    // OpenStack waits for the word that a machine's port is active, also of a host alone.
+    const listeners = () =>
+      topology.peers.ways.size + topology.vteps.size + Number(topology.servesMachines)
+    const sharing = new Sharing(host, () => listeners() > 0)
     const learning = new Learning({
       sharing,
       flows: flows.table,
@@ -153,6 +158,7 @@ export class Forwarder {
     this.#tunnels = new Tunnels(datapath, topology, tunnels)
     this.#meters = new Meters(datapath, topology)
     this.#learning = learning
+    this.#gratuitousArp = new GratuitousArp(topology)
     const { connections } = datapath
     const handover =
       connections && new Handover(connections, topology, now, options.portConnectionLimit)
@@ -200,6 +206,7 @@ export class Forwarder {
     this.#flows.invalidate(this.#meters.sync())
     if (changes.some(isAboutPorts)) this.#handover?.follow()
     this.#states.apply(changes)
+    if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
     this.#delivery.retryParked()
   }
@@ -331,6 +338,7 @@ export class Forwarder {
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
     this.#delivery.tick(nowMs)
+    this.#gratuitousArp.tick((port, frame) => this.#delivery.send(port, frame))
     this.#delivery.announce(nowMs)
   }
 
@@ -364,7 +372,7 @@ export class Forwarder {
   nextTimeoutMs(): number {
     const kept = this.#learning.size + this.topology.state.size + this.#health.size
     const ports = this.#vports.size + this.#unknown.size + this.topology.vteps.size
-    const isIdle = this.#flows.table.size + kept + ports === 0
+    const isIdle = this.#flows.table.size + kept + ports + this.#gratuitousArp.size === 0
     const tickMs = isIdle ? Number.POSITIVE_INFINITY : this.#nextTickMs
     const waiting = [this.#delivery, this.#states, this.#probes].map((one) => one.nextMs())
     const nextMs = Math.min(tickMs, ...waiting)

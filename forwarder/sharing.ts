@@ -3,8 +3,8 @@
  * neighbours are, which ports have their interface. It goes to the store, and from there to the
  * other hosts (simulator/compile/foreign.ts).
  *
- * Only hosts that can reach others share. What no longer holds is taken back by the host that said
- * it.
+ * Only hosts that can reach others, or that serve OpenStack, share. What no longer holds is taken back
+ * by the host that said it.
  */
 import { formatIp, formatMac } from '../packet/address.ts'
 import { formatWords6 } from '../packet/address6.ts'

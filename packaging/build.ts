@@ -8,15 +8,11 @@
 import { createHash } from 'node:crypto'
 import { copyFileSync, mkdirSync, readFileSync, rmSync, utimesSync } from 'node:fs'
 import { join } from 'node:path'
-import { pathToFileURL } from 'node:url'
-import { run } from './command.ts'
-import { PackagingError } from './error.ts'
+import { run, runAsProgram } from './command.ts'
+import { built, project, sourceDate } from './project.ts'
 import { installModules, makeRootfs } from './rootfs.ts'
 import { openSource } from './source.ts'
 import { findTarget, nativeTarget, type Target, targets } from './target.ts'
-
-const project = new URL('../..', import.meta.url).pathname
-const built = new URL('..', import.meta.url).pathname
 
 /** What was built for one architecture. */
 export interface BuiltPlugin {
@@ -38,7 +34,7 @@ export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
   const source = openSource(target, work)
   makeRootfs(join(folder, 'rootfs'), { target, source, project, built, modules })
   copyFileSync(join(project, 'plugin.json'), join(folder, 'config.json'))
-  const seconds = Number(process.env.SOURCE_DATE_EPOCH ?? 0)
+  const seconds = sourceDate()
   for (const path of ['config.json', '.']) utimesSync(join(folder, path), seconds, seconds)
   const archive = join(to, `plugin-${target.name}.tar`)
   const owners = ['--owner=0', '--group=0', '--numeric-owner', '--format=gnu', '--sort=name']
@@ -56,12 +52,4 @@ function main(names: readonly string[]): void {
   }
 }
 
-if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href) {
-  try {
-    main(process.argv.slice(2))
-  } catch (error) {
-    if (!(error instanceof PackagingError)) throw error
-    console.error(`plugin: ${error.message}`)
-    process.exitCode = 1
-  }
-}
+await runAsProgram(import.meta.url, main)

@@ -14,6 +14,7 @@ import {
 import { dirname, join, resolve } from 'node:path'
 import { isElf, stripElf } from './elf.ts'
 import { PackagingError } from './error.ts'
+import { sourceDate } from './project.ts'
 
 const linksMax = 40
 
@@ -63,7 +64,7 @@ export function filesBelow(folder: string): readonly string[] {
 
 /** Gives everything in a folder, and it, the modes and times that it has every time. */
 export function normalize(folder: string, isProgram: (path: string) => boolean): void {
-  const seconds = Number(process.env.SOURCE_DATE_EPOCH ?? 0)
+  const seconds = sourceDate()
   const visit = (path: string) => {
     const at = join(folder, path)
     const stats = lstatSync(at)

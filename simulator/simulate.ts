@@ -8,8 +8,10 @@ import { floodExterior, simulateBridge } from './bridge.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from './device/device.ts'
 import { takesDhcp } from './dhcp.ts'
 import { enterDevice, leaveDevice, passIn, passOut, vlanZone } from './filter.ts'
+import { type MetadataFinder, takesMetadata } from './metadata.ts'
 import { mirrorAt } from './mirror.ts'
 import { exitPort, leavePort } from './port.ts'
+import { findSpoofing } from './port-security.ts'
 import { markIn, meterIn } from './qos.ts'
 import { simulateRouter } from './router.ts'
 import { fromDaemon, isForDaemon } from './speaker.ts'
@@ -23,7 +25,7 @@ import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Finds the port that a packet has come in by. */
-export interface PortFinder extends TunnelFinder {
+export interface PortFinder extends TunnelFinder, MetadataFinder {
   ingressOf(key: FlowKey): VirtualPort | undefined
   /** The port that the routing daemon behind a vport speaks for. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
@@ -33,8 +35,9 @@ export interface PortFinder extends TunnelFinder {
 export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): OutcomeKind {
   start(sim, key)
   const port = topology.ingressOf(key)
-  if (port !== undefined) arrive(sim, port)
-  else if (!receiveFromTunnel(sim, topology, depart))
+  if (port !== undefined) {
+    if (!takesMetadata(sim, topology, port)) arrive(sim, port)
+  } else if (!receiveFromTunnel(sim, topology, depart))
     enterUnbound(sim, topology.portOfDaemon(word(key, 0)))
   return finish(sim)
 }
@@ -151,10 +154,19 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
   if (sim.redirection.port !== undefined) divert(sim)
 }
 
-/** The chain of the port that a packet comes in by. */
+/** Port security and the chain of the port that a packet comes in by. */
 function filterIn(sim: Simulation, port: VirtualPort): boolean {
   if (!port.adminUp) return true
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preIn')
+  const sources = port.machine?.sources
+  if (sources !== undefined) {
+    sim.seeVlan()
+    const isTagged = sim.work[7] !== 0
+    // A trunk's chain hands tagged frames to other ports, which check them themselves.
+    if (isTagged && port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
+    const refusal = isTagged ? 'port security: the frame is tagged' : findSpoofing(sim, sources)
+    if (refusal !== undefined) return sim.drop(refusal) ?? false
+  }
   return port.inbound === undefined || passIn(sim, port, port.inbound)
 }
 
@@ -166,7 +178,7 @@ function serve(sim: Simulation, port: VirtualPort): boolean {
   if (port.meter !== undefined) meterIn(sim, port.meter)
   if (port.kind === 'router')
     return port.speaker === undefined || !isForDaemon(sim, port, port.speaker)
-  if (port.peer !== undefined) return true
+  if (port.peer !== undefined && port.machine === undefined) return true
   const { dhcp } = port.bridge
   return dhcp === undefined || isForStationsOnly(sim, port) || !takesDhcp(sim, port, dhcp)
 }

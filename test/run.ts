@@ -16,6 +16,7 @@ interface Count {
 }
 
 const mode = process.argv[2] ?? 'all'
+if (mode === 'long') process.env.MIDONET_LONG = '1'
 const root = new URL('../..', import.meta.url).pathname
 const built = new URL('./', import.meta.url).pathname
 const total: Count = { passed: 0, failed: 0 }
@@ -99,6 +100,8 @@ function nameOf(file: string): string {
 const longest = [
   'ovs',
   'swarm-churn',
+  'openstack-api',
+  'openstack',
   'complaints',
   'engines',
   'hosts-fault',
@@ -109,6 +112,8 @@ const longest = [
 const downloaders = ['ovs', 'package']
 /** One measures how soon hosts settle; a whole guest is two threads among the hundreds of the others. */
 const niceness: Readonly<Record<string, number>> = { 'hosts-fault': -18, ovs: -5 }
+/** In a long run it allows them a second only, and would starve the others for a quarter of an hour. */
+const runsAlone = (file: string) => mode === 'long' && nameOf(file) === 'hosts-fault'
 /** How long files may have taken that are run again, together: the time of it all is bounded. */
 const repeatableS = 600
 
@@ -137,9 +142,11 @@ async function runSystems(files: readonly string[]): Promise<void> {
   const rank = (file: string) => longest.toReversed().indexOf(nameOf(file))
   const outcomes: FileOutcome[] = []
   const jobs = files
+    .filter((file) => !runsAlone(file))
     .toSorted((a, b) => rank(b) - rank(a))
     .map((file) => async () => void outcomes.push(await runFile(file)))
   await runSideBySide(jobs, Number(process.env.JOBS) || undefined)
+  for (const file of files.filter(runsAlone)) outcomes.push(await runFile(file))
   let leftS = mode === 'long' ? 0 : repeatableS
   for (const first of outcomes) {
     const isRepeated = first.failed > 0 && first.tookS < leftS
@@ -169,9 +176,13 @@ check('format and lint', 'node_modules/.bin/biome', [
   '--error-on-warnings',
   '.',
 ])
-count(await ava([...folders.flatMap(testFiles), ...testFiles('tidy')], []))
+count(
+  await ava(
+    [...folders.flatMap(testFiles), ...testFiles('tidy')],
+    mode === 'long' ? ['--timeout=30m'] : [],
+  ),
+)
 if (mode !== 'unit') {
-  if (mode === 'long') process.env.MIDONET_LONG = '1'
   ensurePackages()
   await runSystems(testFiles('system'))
 }

@@ -53,6 +53,13 @@ export function spaceMark(space: string): string {
   return `space ${space}`
 }
 
+const neutronLists = ['keys', 'reads', 'made'] as const
+
+/** The mark of Neutron's objects that have a word in one of their lists. */
+export function neutronMark(list: (typeof neutronLists)[number], word: string): string {
+  return `neutron ${list} ${word}`
+}
+
 /** Everything an object is indexed by, each once. */
 export function marksOf(entry: Entry): ReadonlySet<string> {
   return new Set([
@@ -75,6 +82,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'healthMonitor':
     // An earlier version, which does not know them, may delete what they name.
     case 'dockerName':
+    case 'neutron':
       return []
     case 'loadBalancer':
       return optional('router', 'router', value.router)
@@ -256,6 +264,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'neutron':
       return []
   }
 }
@@ -305,6 +314,8 @@ export function ownAddressesOf({ addresses, addresses6 }: RouterPort): readonly 
 
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return [spaceMark(value.space)]
+  if (kind === 'neutron')
+    return neutronLists.flatMap((list) => value[list].map((word) => neutronMark(list, word)))
   // It can be without them, after a mishap; but nobody takes them away from it.
   if (kind === 'endpoint')
     return [

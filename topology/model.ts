@@ -60,6 +60,7 @@ import {
   zoneMemberSchema,
 } from './schema/host.ts'
 import { mirrorSchema } from './schema/mirror.ts'
+import { machineSchema, neutronSchema } from './schema/neutron.ts'
 import {
   addressGroupSchema,
   chainSchema,
@@ -125,6 +126,7 @@ export const bridgePortSchema = z.strictObject({
     )
     .max(64)
     .optional(),
+  machine: machineSchema.optional(),
 })
 
 export const routerPortSchema = z.strictObject({
@@ -142,7 +144,9 @@ export const routerPortSchema = z.strictObject({
   mtu: mtuSchema.optional(),
   mac: macSchema,
   /** The router's own on this link. Each gives a LOCAL /32 route and a connected route. */
-  addresses: z.array(cidrSchema).max(64),
+  addresses: z.array(cidrSchema).max(1024),
+  /** Neighbours are told of addresses that it gets. */
+  gratuitousArp: z.boolean().optional(),
   /**
    * Likewise. With such, be it an empty list, the port speaks IPv6 and has besides a link-local
    * address made of its MAC address.
@@ -235,6 +239,7 @@ export const schemas = {
   vtepState: vtepStateSchema,
   reportRequest: reportRequestSchema,
   hostReport: hostReportSchema,
+  neutron: neutronSchema,
 } as const
 
 export type Kind = keyof typeof schemas
@@ -280,6 +285,7 @@ export type LearnedRoute = ObjectOf<'learnedRoute'>
 export type Vtep = ObjectOf<'vtep'>
 export type VtepBinding = ObjectOf<'vtepBinding'>
 export type VtepPort = ObjectOf<'vtepPort'>
+export type NeutronRecord = ObjectOf<'neutron'>
 export type VtepState = ObjectOf<'vtepState'>
 
 export type TunnelZone = ObjectOf<'tunnelZone'>

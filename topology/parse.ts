@@ -49,6 +49,7 @@ const parsers: Parsers = {
   vtepState: parser('vtepState', schemas.vtepState),
   reportRequest: parser('reportRequest', schemas.reportRequest),
   hostReport: parser('hostReport', schemas.hostReport),
+  neutron: parser('neutron', schemas.neutron),
 }
 
 /**

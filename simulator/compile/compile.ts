@@ -130,6 +130,7 @@ export function compileRouterPort(
     macHigh: macHigh(mac),
     macLow: macLow(mac),
     addresses,
+    gratuitousArp: port.gratuitousArp === true,
     mtu: port.mtu ?? 0,
     neighbors,
     learned: new Map(),
@@ -182,6 +183,7 @@ function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Z
     bound: false,
     remote: undefined,
     vtep: undefined,
+    machine: undefined,
     vport: 0,
     output: undefined,
     qos: undefined,
@@ -222,11 +224,11 @@ export function isSameDevice(a: Port, b: Port): boolean {
   return JSON.stringify(deviceOf(a)) === JSON.stringify(deviceOf(b))
 }
 
-/** A port without its stations, chains, groups and policy. */
+/** A port without its stations, machine, chains, groups and policy. */
 function deviceOf(port: Port) {
   const { inboundChain: _in, outboundChain: _out, portGroups: _groups, ...other } = port
   const { qosPolicy: _policy, ...rest } = other
   if (rest.kind === 'router') return rest
-  const { stations: _stations, ...device } = rest
+  const { stations: _stations, machine: _machine, ...device } = rest
   return device
 }

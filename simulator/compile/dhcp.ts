@@ -27,9 +27,9 @@ export class DhcpServices {
     resized: readonly VirtualBridge[],
     tags: Tag[],
   ): void {
-    /** Bridges whose subnets changed, and MAC addresses whose hosts did. */
+    /** Bridges whose subnets changed, and hosts as they were and are. */
     const renewed = new Set(resized.map(({ id }) => id))
-    const macs = new Set<string>()
+    const hosts: DhcpHost[] = []
     for (const change of changes) {
       if (change.kind === 'bridge') renewed.add(change.id)
       if (change.kind === 'dhcpSubnet') {
@@ -38,35 +38,29 @@ export class DhcpServices {
         if (change.value === undefined) this.#subnets.delete(change.id)
         else this.#subnets.set(change.id, change.value)
       }
-      if (change.kind === 'dhcpHost') this.#changeHost(change.id, change.value, macs)
+      if (change.kind === 'dhcpHost') this.#changeHost(change.id, change.value, hosts)
     }
     if (this.#subnets.size === 0 && renewed.size === 0) return
     for (const id of renewed) this.#renew(bridges.get(id), tags)
-    for (const mac of macs)
-      for (const bridge of this.#bridgesWith(bridges)) this.#lease(bridge, mac, tags)
+    for (const { subnet, mac } of hosts) {
+      const bridge = bridges.get(this.#subnets.get(subnet)?.bridge ?? '')
+      if (bridge !== undefined && !renewed.has(bridge.id)) this.#lease(bridge, mac, tags)
+    }
   }
 
-  #changeHost(id: string, value: DhcpHost | undefined, macs: Set<string>): void {
+  #changeHost(id: string, value: DhcpHost | undefined, changed: DhcpHost[]): void {
     const old = this.#hosts.get(id)
     if (old !== undefined) {
       this.#bySubnet.get(old.subnet)?.delete(id)
       this.#byMac.get(old.mac)?.delete(id)
-      macs.add(old.mac)
+      changed.push(old)
       this.#hosts.delete(id)
     }
     if (value === undefined) return
     this.#hosts.set(id, value)
     enlist(this.#bySubnet, value.subnet, id)
     enlist(this.#byMac, value.mac, id)
-    macs.add(value.mac)
-  }
-
-  *#bridgesWith(bridges: ReadonlyMap<string, VirtualBridge>): IterableIterator<VirtualBridge> {
-    const ids = new Set([...this.#subnets.values()].map(({ bridge }) => bridge))
-    for (const id of ids) {
-      const bridge = bridges.get(id)
-      if (bridge !== undefined) yield bridge
-    }
+    changed.push(value)
   }
 
   /** Compiles a bridge again: its servers, and its hosts. */
@@ -89,7 +83,7 @@ export class DhcpServices {
       }
   }
 
-  /** Those that answer, in the order of their ids: of two that know a client the first does. */
+  /** Those that answer, in the order of their ids. */
   #subnetsOf(bridge: string): readonly DhcpSubnet[] {
     return [...this.#subnets.values()]
       .filter((subnet) => subnet.enabled && subnet.bridge === bridge)
@@ -102,9 +96,12 @@ export class DhcpServices {
     if (mac === undefined || dhcp === undefined) return
     const hosts = [...(this.#byMac.get(text) ?? [])].flatMap((id) => this.#hosts.get(id) ?? [])
     let lease: DhcpLease | undefined
-    for (const subnet of this.#subnetsOf(bridge.id)) {
-      const host = hosts.find((one) => one.subnet === subnet.id)
-      if (host === undefined) continue
+    // Of two subnets that know a client the first by id answers.
+    for (const host of hosts.sort(
+      (a, b) => Number(a.subnet > b.subnet) - Number(a.subnet < b.subnet),
+    )) {
+      const subnet = this.#subnets.get(host.subnet)
+      if (subnet?.enabled !== true || subnet.bridge !== bridge.id) continue
       lease = compileLease(subnet, host, bridge.clientMtu)
       break
     }

@@ -7,6 +7,7 @@
  */
 import { parseIp, parseMac } from '../../packet/address.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
+import { metadataPortId } from '../../topology/metadata.ts'
 import type { Binding, BridgePort, LearnedRoute, Port, Route } from '../../topology/model.ts'
 import type { Change, ChangeBatch } from '../../topology/store.ts'
 import type {
@@ -37,6 +38,7 @@ import { DhcpServices } from './dhcp.ts'
 import * as facts from './facts.ts'
 import { addAddress6, removeAddress6 } from './facts.ts'
 import { Foreign } from './foreign.ts'
+import { compileMachine } from './machine.ts'
 import { Mirrors } from './mirror.ts'
 import { Mtus } from './mtu.ts'
 import { Peers } from './peer.ts'
@@ -80,6 +82,10 @@ export class VirtualTopology {
   readonly vteps = new Vteps()
   readonly peers: Peers
   readonly foreign: Foreign
+  /** The port that this host's metadata proxy is behind. */
+  metadataProxy: VirtualPort | undefined
+  /** Whether any port is, or has been, that of a cloud's machine. */
+  servesMachines = false
   readonly #configs = new Map<string, Port>()
   readonly #hosts = new Set<string>()
   readonly #routes = new ConfiguredRoutes()
@@ -147,6 +153,7 @@ export class VirtualTopology {
     }
     for (const { value } of renewed) if (value !== undefined) this.#addPort(value)
     for (const { id } of renewed) this.#linkPort(id)
+    if (renewed.length > 0) this.#findMetadataProxy()
     const ids = renewed.map(({ id }) => id)
     this.foreign.apply(changes, ids, this.ports, this.#tags)
     for (const change of changes)
@@ -241,6 +248,14 @@ export class VirtualTopology {
       this.#tags.push(vportTag(vport))
     } else if (port.kind === 'bridge') forgetLearned(port, this.#tags)
     facts.invalidatePort(port, this.#tags)
+  }
+
+  #findMetadataProxy(): void {
+    const proxy = this.ports.get(metadataPortId(this.host))
+    if (proxy === this.metadataProxy) return
+    this.metadataProxy = proxy
+    for (const { machine, tag } of this.#byVport.values())
+      if (machine !== undefined) this.#tags.push(tag)
   }
 
   #takeTags(): Tag[] {
@@ -360,6 +375,9 @@ export class VirtualTopology {
   }
 
   #addStations(port: VirtualBridgePort, config: BridgePort): void {
+    if (port.machine !== undefined || config.machine !== undefined) this.#tags.push(port.tag)
+    port.machine = compileMachine(config)
+    this.servesMachines ||= port.machine !== undefined
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {
       const number = parseMac(mac)
       if (number === undefined) continue

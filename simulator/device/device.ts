@@ -22,6 +22,7 @@ import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
+import type { VirtualMachine } from './machine.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
 
@@ -48,6 +49,8 @@ export interface PortState extends Filtered {
   remote: RemotePort | undefined
   /** Of a port that leads to a hardware switch in a zone of this host. */
   vtep: VtepEnd | undefined
+  /** Of a bridge port that a cloud's machine is behind. */
+  machine: VirtualMachine | undefined
   /** Of an exterior port: its vport; 0 while it has none on this host. */
   vport: number
   /** Ids of the port groups it is in. */
@@ -139,6 +142,8 @@ export interface VirtualRouterPort extends PortState {
   readonly macHigh: number
   readonly macLow: number
   readonly addresses: readonly Cidr[]
+  /** Neighbours are told of them unasked. */
+  readonly gratuitousArp: boolean
   /** The largest IP packet that leaves by it; 0 for what the link says. */
   readonly mtu: number
   /** MAC addresses by IPv4 address as a signed number: configured ones, and ones learned by ARP. */

@@ -56,6 +56,7 @@ const packages: Record<string, readonly string[]> = {
     'api/request.ts',
     'driver/request.ts',
     'driver/cni/request.ts',
+    'driver/neutron/resource.ts',
     'agent/settings.ts',
   ],
   express: ['api/', 'driver/server.ts'],
@@ -214,7 +215,10 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
 
 /** What takes time and dice as values: the same input has the same outcome. */
 function isPure(path: string): boolean {
-  return /^(packet|simulator|forwarder)\//.test(path) || path === 'topology/rule/rules.ts'
+  return (
+    /^(packet|simulator|forwarder|driver\/neutron\/translate)\//.test(path) ||
+    path === 'topology/rule/rules.ts'
+  )
 }
 
 test('no file holds what is banned', (t) => {

@@ -11,10 +11,11 @@ import {
 import { MalformedError } from '../../packet/bytes.ts'
 import { encodeNamedOption } from '../../packet/dhcp-named-option.ts'
 import { TopologyError } from '../error.ts'
+import { metadataAddress } from '../metadata.ts'
 import type { DhcpHost, DhcpSubnet } from '../model.ts'
 import type { Indexed } from '../objects.ts'
 
-const limits = {
+export const limits = {
   /** Bytes of a host's extra options: with the subnet's own they fit into one message. */
   optionBytes: 600,
 } as const
@@ -30,7 +31,8 @@ export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSub
     throw invalid(`${name}: clients need a server's address; give a gateway or a server`)
   for (const [field, text] of [
     ['gateway', gateway],
-    ['server', server],
+    // That one takes no address of the subnet.
+    ['server', server === metadataAddress ? undefined : server],
   ] as const)
     if (text !== undefined && !isHostOf(cidr, text))
       throw invalid(`${name}: ${field}: ${text} is no host of ${subnet}; choose one that is`)
@@ -78,7 +80,7 @@ function checkOptions({ id, options = [] }: DhcpHost): void {
 }
 
 /** Of small subnets all addresses are hosts' (RFC 3021). */
-function isHostOf(cidr: Cidr, text: string): boolean {
+export function isHostOf(cidr: Cidr, text: string): boolean {
   const address = parseIp(text)
   if (address === undefined || !contains(cidr, address)) return false
   if (cidr.prefixLength >= 31) return true

@@ -10,6 +10,7 @@ import {
 } from '../../packet/address.ts'
 import { isSpeakerBinding } from '../bgp.ts'
 import { TopologyError } from '../error.ts'
+import { hostsBefore, neutronFormat } from '../host-format.ts'
 import {
   ownAddressesOf,
   referenceMark,
@@ -24,6 +25,7 @@ import { checkAddresses6, checkNoOverlap6 } from './port6.ts'
 /** @throws TopologyError for the first rule that the port breaks. */
 export function checkPort(port: Port, outcome: Indexed): void {
   checkPeer(port, outcome)
+  checkReaders(port, outcome)
   switch (port.kind) {
     case 'bridge':
       checkStations(port)
@@ -37,6 +39,17 @@ export function checkPort(port: Port, outcome: Indexed): void {
       checkRouterIsNoStation(port, outcome)
       break
   }
+}
+
+/** An agent of an earlier version would leave the port out. */
+function checkReaders(port: Port, outcome: Indexed): void {
+  const isLater =
+    port.kind === 'bridge'
+      ? port.machine !== undefined
+      : port.gratuitousArp !== undefined || port.addresses.length > 64
+  const hosts = isLater ? hostsBefore(outcome, neutronFormat).join(', ') : ''
+  if (hosts !== '')
+    throw invalid(`port ${port.id}: ${hosts} cannot read it: run this version there first`)
 }
 
 function checkPeer(port: Port, outcome: Indexed): void {

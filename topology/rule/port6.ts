@@ -4,7 +4,6 @@ import {
   type Cidr6,
   formatCidr6,
   isLinkLocal6,
-  networkOf6,
   overlaps6,
   parseCidr6,
   wordsOf6,
@@ -30,12 +29,10 @@ export function checkAddresses6(port: RouterPort): void {
       throw invalid(`port ${port.id}: ${field}: the port has no IPv6; give it addresses6`)
 }
 
-function oddness({ address, prefixLength }: Cidr6): string | undefined {
+/** A subnet's first address is not odd: it is any of its routers' (RFC 4291 section 2.6.1). */
+function oddness({ address }: Cidr6): string | undefined {
   if (isGroup(address)) return 'a group'
-  if (address <= 1n) return 'the loopback address or none'
-  // RFC 4291 section 2.6.1: the first address of a subnet is any of its routers.
-  const isNetwork = prefixLength < 127 && address === networkOf6({ address, prefixLength })
-  return isNetwork ? 'the network itself' : undefined
+  return address <= 1n ? 'the loopback address or none' : undefined
 }
 
 function isGroup(address: bigint): boolean {

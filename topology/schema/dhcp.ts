@@ -20,7 +20,7 @@ export const dhcpSubnetSchema = z.strictObject({
   enabled: z.boolean(),
   subnet: cidrSchema,
   gateway: ipSchema.optional(),
-  /** Whom clients know as the server; the gateway by default. */
+  /** Whom clients know as the server; the gateway by default. A host of the subnet, or 169.254.169.254. */
   server: ipSchema.optional(),
   dnsServers: z.array(ipSchema).max(16).optional(),
   /** The lesser of this and the bridge's is told. */

@@ -1,4 +1,4 @@
-/** Random DHCP subnets and hosts, policies, MTUs and trace requests. */
+/** Random DHCP subnets and hosts, policies, MTUs, port security and trace requests. */
 import fc from 'fast-check'
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import { schemas } from '../../../topology/model.ts'
@@ -66,6 +66,20 @@ const ofPort = happening(
   },
 )
 
+const source = fc.record({
+  mac: clientMac.map(formatMac),
+  cidr: fc.constantFrom('10.1.0.2/32', '10.2.0.0/24', '0.0.0.0/0', 'fd00::2/128', 'fd00::/16'),
+})
+
+const portSecurity = happening(
+  'port security',
+  fc.record({ port, sources: fc.option(fc.array(source, { maxLength: 6 }), { nil: undefined }) }),
+  (world, { port: id, sources }) => {
+    const value = world.topology.get('port', id)
+    if (value?.kind === 'bridge') world.put(put('port', { ...value, machine: { sources } }))
+  },
+)
+
 const ofBridge = happening(
   'policy of bridge',
   fc.record({ bridge, qosPolicy: named, mtu }),
@@ -114,6 +128,7 @@ export const serviceChange: fc.Arbitrary<Happening> = fc.oneof(
   { weight: 2, arbitrary: policy },
   { weight: 3, arbitrary: ofPort },
   { weight: 3, arbitrary: ofBridge },
+  { weight: 3, arbitrary: portSecurity },
   { weight: 3, arbitrary: traceRequest },
   { weight: 8, arbitrary: client },
 )

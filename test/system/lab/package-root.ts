@@ -13,6 +13,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { downloading } from '../../runner/isolation.ts'
+import { ensurePackages } from './packages.ts'
 
 const kept = new URL('../../../../build-engines/', import.meta.url).pathname
 const tools = ['bash', 'busybox-static', 'coreutils', 'kmod', 'procps']
@@ -54,6 +55,26 @@ export function packageRoot(name: string, suite: string, packages: readonly stri
     }
   if (!existsSync(root)) renameSync(fresh, root)
   rmSync(work, { recursive: true, force: true })
+  return root
+}
+
+/**
+ * The same with the packages installed, which takes minutes.
+ * @throws RootError
+ */
+export function installedRoot(name: string, suite: string, packages: readonly string[]): string {
+  const root = `${kept}${name}`
+  if (existsSync(root)) return root
+  ensurePackages(['mmdebstrap'])
+  mkdirSync(kept, { recursive: true })
+  const options = [
+    ...['--quiet', '--variant=minbase', '--format=directory', '--dpkgopt=force-unsafe-io'],
+    `--include=${packages.join()}`,
+  ]
+  // Another file of tests may have made it while this one waited for its turn.
+  const script =
+    '[ -e "$0" ] || { rm -rf --one-file-system "$0.new"; mmdebstrap "$@" && mv "$0.new" "$0"; }'
+  run(...downloading(['sh', ['-c', script, root, ...options, suite, `${root}.new`, archive()]]))
   return root
 }
 

@@ -1,0 +1,152 @@
+/** OpenStack's side of the agent: answers Neutron's plugin and `mm-ctl`, keeps cables and metadata. */
+import { createHash } from 'node:crypto'
+import { readFileSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import createDebug from 'debug'
+import { DriverError } from '../../api/error.ts'
+import { readRequest } from '../../api/request.ts'
+import type { Links } from '../../datapath/link.ts'
+import { collectNews, type News } from '../../driver/neutron/news.ts'
+import { findLooseCables, tendCables } from '../../driver/neutron/physical.ts'
+import { Plugging } from '../../driver/neutron/plugging.ts'
+import { requests } from '../../driver/neutron/resource.ts'
+import { NeutronSync } from '../../driver/neutron/sync.ts'
+import type { HeldRemovals } from '../../topology/held-removals.ts'
+import type { Revision, Store } from '../../topology/store.ts'
+import type { Settings } from '../settings.ts'
+import { openMetadataProxy, tendMetadataPort } from './metadata.ts'
+
+const log = createDebug('midonet:neutron')
+
+const limits = {
+  tendMs: 1_000,
+  /** How long the plugin is kept waiting for news, and how often they are looked for. */
+  newsMs: 10_000,
+  lookMs: 25,
+  /** At most this part of the time is spent on looking. */
+  lookPart: 1 / 20,
+} as const
+
+interface Host {
+  readonly store: Store
+  readonly hostId: string
+  readonly links: Links
+  readonly held: HeldRemovals
+  readonly settled: (revision: Revision) => Promise<void>
+}
+
+/** Costs nothing where no cloud uses it. */
+export class OpenStack {
+  readonly #host: Host
+  readonly #sync: NeutronSync
+  readonly #plugging: Plugging
+  #closeProxy: (() => void) | undefined
+  #problem: string | undefined
+  #isClosed = false
+
+  constructor(settings: Settings, host: Host) {
+    this.#host = host
+    this.#sync = new NeutronSync(host.store, host.held)
+    this.#plugging = new Plugging({ ...host, received: countReceived })
+    void this.#tend(settings)
+  }
+
+  get problems(): readonly string[] {
+    const own = this.#problem === undefined ? [] : [this.#problem]
+    return [...own, ...this.#sync.problems, ...findLooseCables(this.#host.store)]
+  }
+
+  get repairs(): NeutronSync['repairs'] {
+    return this.#sync.repairs
+  }
+
+  /** Answers `POST /neutron/CALL`. @throws DriverError, TopologyError, StoreError */
+  async answer(call: string, body: unknown): Promise<object> {
+    switch (call) {
+      case 'changes': {
+        const { changes, repair } = readRequest(call, requests.changes, body)
+        return { refused: await this.#sync.apply(changes, repair) }
+      }
+      case 'compare': {
+        const { revisions } = readRequest(call, requests.compare, body)
+        this.#requireStore()
+        this.#sync.verify().catch((error) => log('not verified: %s', error))
+        return { differences: this.#sync.compare(revisions) }
+      }
+      case 'news':
+        return this.#awaitNews(readRequest(call, requests.news, body).known)
+      case 'plug': {
+        const request = readRequest(call, requests.plug, body)
+        await this.#plugging.plug(request.port, request.interface)
+        return {}
+      }
+      case 'unplug':
+        await this.#plugging.unplug(readRequest(call, requests.unplug, body).port)
+        return {}
+      default:
+        throw new DriverError(
+          'NOT_FOUND',
+          `no such call; there are ${Object.keys(requests).join(', ')}`,
+        )
+    }
+  }
+
+  close(): void {
+    this.#isClosed = true
+    this.#sync.close()
+    this.#plugging.close()
+    this.#closeProxy?.()
+  }
+
+  /** What a host that is cut off knows is old: the plugin is to ask another. */
+  #requireStore(): void {
+    const { problem } = this.#host.store
+    if (problem !== undefined) throw new DriverError('BUSY', problem)
+  }
+
+  /** Answers when the news are others than those of the digest `known`, or after a while. */
+  async #awaitNews(known: string | undefined): Promise<News & { readonly digest: string }> {
+    const { store } = this.#host
+    const deadline = performance.now() + limits.newsMs
+    const isOver = () => this.#isClosed || performance.now() > deadline
+    for (;;) {
+      this.#requireStore()
+      const [revision, begunMs] = [store.revision, performance.now()]
+      const news = collectNews(store)
+      const digest = createHash('sha256').update(JSON.stringify(news)).digest('hex')
+      if (digest !== known || isOver()) return { ...news, digest }
+      await sleep(Math.min((performance.now() - begunMs) / limits.lookPart, limits.tendMs))
+      while (store.revision === revision && !isOver()) await sleep(limits.lookMs)
+    }
+  }
+
+  async #tend({
+    physicalNetworks,
+    metadataServer: url,
+    metadataSecret: secret = '',
+  }: Settings): Promise<void> {
+    const { store, links, hostId } = this.#host
+    const pairs = (physicalNetworks?.split(',') ?? []).map((pair) => pair.trim().split(':'))
+    const interfaces = new Map(pairs.map(([network = '', name = '']) => [network, name]))
+    while (!this.#isClosed) {
+      try {
+        await tendCables({ ...this.#host, interfaces })
+        if (url !== undefined)
+          this.#closeProxy ??= await openMetadataProxy(store, links, { url, secret })
+        await tendMetadataPort(store, hostId, url !== undefined)
+        this.#problem = undefined
+        if (url === undefined && interfaces.size === 0) return
+      } catch (error) {
+        const why = error instanceof Error ? error.message : error
+        this.#problem = `physical networks or metadata of OpenStack are not served: ${why}`
+      }
+      await sleep(limits.tendMs, undefined, { ref: false })
+    }
+  }
+}
+
+/** Of this process's own network, which /sys may not be; proc_pid_net(5). */
+function countReceived(): ReadonlyMap<string, number> {
+  const lines = readFileSync('/proc/self/net/dev', 'utf8').matchAll(/^ *(\S+): *\d+ +(\d+)/gm)
+  return new Map([...lines].map(([, name = '', frames]) => [name, Number(frames)]))
+}

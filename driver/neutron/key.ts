@@ -1,0 +1,69 @@
+/** The keys by which a translation finds objects that name, or share something with, its own. */
+import { hostCidr, type Neutron, type Resource } from './resource.ts'
+
+export const keys = {
+  /** Ports and floating IPs with a MAC or IP address. */
+  address: (network: string, address: string) => `address ${network} ${address}`,
+  /** Ports and floating IPs of a router. */
+  router: (router: string) => `router ${router}`,
+  /** Routers' interfaces on a subnet. */
+  routed: (subnet: string) => `routed ${subnet}`,
+  /** Subnets of a network. */
+  network: (network: string) => `network ${network}`,
+  /** Members of a security group that may use a whole network. */
+  wide: (group: string) => `wide ${group}`,
+  /** Floating IPs, trunks and load balancers that name a port. */
+  port: (port: string) => `port ${port}`,
+  /** Networks on the same VLAN of the same physical network. */
+  segment: (network: Neutron['networks']) =>
+    `segment ${network['provider:segmentation_id'] ?? 0} ${network['provider:physical_network']}`,
+} as const
+
+/** The device owner of ports that keep a container's address from machines. */
+export const containerOwner = 'network:midonet_container'
+
+/** What a port is for. A `reservation` holds an address and forwards nothing. */
+export function roleOf({
+  device_owner: owner,
+}: Neutron['ports']): 'interface' | 'gateway' | 'reservation' | 'machine' {
+  if (owner === 'network:router_interface') return 'interface'
+  if (owner === 'network:router_gateway') return 'gateway'
+  return owner === 'network:floatingip' || owner === containerOwner ? 'reservation' : 'machine'
+}
+
+/** The networks, rather than single addresses, among a port's allowed address pairs. */
+export function widePairsOf(port: Neutron['ports']): readonly string[] {
+  const cidrs = port.allowed_address_pairs.map((pair) => pair.ip_address)
+  return cidrs.filter((cidr) => cidr !== hostCidr(cidr.replace(/\/.*/, '')))
+}
+
+const finders: { readonly [R in Resource]?: (object: Neutron[R]) => readonly string[] } = {
+  networks: (network) =>
+    network['provider:physical_network'] === '' ? [] : [keys.segment(network)],
+  subnets: (subnet) => [keys.network(subnet.network_id)],
+  ports: keysOfPort,
+  trunks: (trunk) => [trunk, ...trunk.sub_ports].map((one) => keys.port(one.port_id)),
+  floatingips: (one) => [
+    keys.address(one.floating_network_id, one.floating_ip_address),
+    ...(one.router_id === undefined ? [] : [keys.router(one.router_id)]),
+    ...(one.port_id === undefined ? [] : [keys.port(one.port_id)]),
+  ],
+  loadbalancers: ({ vip }) => [keys.port(vip.port_id)],
+}
+
+/** All keys that find an object. */
+export function keysOf<R extends Resource>(resource: R, object: Neutron[R]): string[] {
+  return [...new Set(finders[resource]?.(object))]
+}
+
+function keysOfPort(port: Neutron['ports']): readonly string[] {
+  const role = roleOf(port)
+  if (role === 'reservation') return []
+  const addresses = [port.mac_address, ...port.fixed_ips.map((one) => one.ip_address)]
+  return [
+    ...addresses.map((address) => keys.address(port.network_id, address)),
+    ...(role === 'machine' ? [] : [keys.router(port.device_id)]),
+    ...(role === 'interface' ? port.fixed_ips.map((one) => keys.routed(one.subnet_id)) : []),
+    ...(widePairsOf(port).length > 0 ? port.security_groups.map(keys.wide) : []),
+  ]
+}

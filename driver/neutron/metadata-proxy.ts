@@ -1,0 +1,119 @@
+/**
+ * Hands machines' requests for 169.254.169.254 to nova's metadata service, and tells it whose they are.
+ * That is known from the alias that a request comes from (topology/metadata.ts), never from what it says.
+ */
+import { createHmac } from 'node:crypto'
+import http, { type IncomingMessage, type Server, type ServerResponse } from 'node:http'
+import https from 'node:https'
+import type { Socket } from 'node:net'
+import { pipeline } from 'node:stream'
+import createDebug from 'debug'
+import { parseIp } from '../../packet/address.ts'
+import { readAlias } from '../../topology/metadata.ts'
+import type { Reader } from '../../topology/store.ts'
+import { recordId } from './cloud.ts'
+
+const log = createDebug('midonet:neutron')
+
+const limits = {
+  connections: 1_024,
+  /** Of one machine. */
+  ownConnections: 16,
+  /** Machines post nothing but a password. */
+  bodySize: 16 * 1024,
+  requestMs: 10_000,
+  answerMs: 30_000,
+} as const
+
+/** Nova's metadata service. */
+export interface Nova {
+  readonly url: string
+  /** Its `metadata_proxy_shared_secret`. */
+  readonly secret: string
+}
+
+/** A server that is yet to listen. */
+export function createMetadataProxy(reader: Reader, nova: Nova): Server {
+  const bounds = { requestTimeout: limits.requestMs, headersTimeout: limits.requestMs }
+  const server = http.createServer(bounds, (request, response) => {
+    const { method = '', url = '', headers, socket } = request
+    const identity = identify(reader, socket, nova.secret)
+    if (identity === undefined) response.writeHead(404).end('the port belongs to no instance\n')
+    else if (!/^(GET|HEAD|POST)$/.test(method)) response.writeHead(405).end()
+    else if (!/^\/[!-~]*$/.test(url) || 'transfer-encoding' in headers)
+      response.writeHead(400).end()
+    else if (Number(headers['content-length']) > limits.bodySize) response.writeHead(413).end()
+    else forward(request, response, new URL(nova.url), identity)
+  })
+  server.maxConnections = limits.connections
+  server.maxRequestsPerSocket = 100
+  server.timeout = 2 * limits.answerMs
+  const counts = new Map<number, number>()
+  server.on('connection', (socket) => {
+    const { tunnelKey } = aliasOf(socket)
+    const count = (by: number) => {
+      const sum = (counts.get(tunnelKey) ?? 0) + by
+      if (sum === 0) counts.delete(tunnelKey)
+      else counts.set(tunnelKey, sum)
+      return sum
+    }
+    socket.once('close', () => count(-1))
+    if (count(1) > limits.ownConnections) socket.destroy()
+  })
+  return server
+}
+
+function aliasOf({ remoteAddress = '' }: Socket): ReturnType<typeof readAlias> {
+  return readAlias(parseIp(remoteAddress.replace('::ffff:', '')) ?? 0)
+}
+
+/** The headers by which nova knows an instance. */
+function identify(
+  reader: Reader,
+  socket: Socket,
+  secret: string,
+): Record<string, string> | undefined {
+  const { tunnelKey, index } = aliasOf(socket)
+  const id = reader.list('binding').find((one) => one.tunnelKey === tunnelKey)?.id ?? ''
+  const port = reader.get('port', id)
+  const address = port?.kind === 'bridge' ? port.stations?.[0]?.addresses[index] : undefined
+  const given = reader.get('neutron', recordId('ports', id))?.given
+  const [instance, project] = [`${given?.device_id ?? ''}`, `${given?.project_id ?? ''}`]
+  // A port's owner may write anything as its device.
+  if (address === undefined || ![instance, project].every((one) => /^[\w-]+$/.test(one)))
+    return undefined
+  return {
+    'X-Instance-ID': instance,
+    'X-Instance-ID-Signature': createHmac('sha256', secret).update(instance).digest('hex'),
+    'X-Tenant-ID': project,
+    'X-Forwarded-For': address,
+  }
+}
+
+function forward(
+  request: IncomingMessage,
+  response: ServerResponse,
+  base: URL,
+  identity: Readonly<Record<string, string>>,
+): void {
+  const asked = (base.protocol === 'https:' ? https : http).request(base, {
+    method: request.method ?? 'GET',
+    path: request.url ?? '/',
+    headers: { ...identity, 'Content-Length': request.headers['content-length'] ?? 0 },
+    signal: AbortSignal.timeout(limits.answerMs),
+    agent: false,
+  })
+  asked.on('response', (answer) => {
+    for (const name of ['content-type', 'content-length'] as const)
+      if (answer.headers[name] !== undefined) response.setHeader(name, answer.headers[name])
+    response.statusCode = answer.statusCode ?? 502
+    pipeline(answer, response, (error) => error && log('metadata: %s', error.message))
+  })
+  asked.on('error', (error) => {
+    log('metadata: %s', error.message)
+    if (response.headersSent) response.destroy()
+    else response.writeHead(502).end("nova's metadata service does not answer\n")
+  })
+  response.once('close', () => asked.destroy())
+  request.pipe(asked)
+}

@@ -1,0 +1,53 @@
+/**
+ * The cables of physical networks. Several hosts may have one to the same network, and two at a time
+ * would be a loop: the first binds it, and another takes it when that one's agent or link is gone.
+ */
+import type { Links } from '../../datapath/link.ts'
+import type { Reader, Store } from '../../topology/store.ts'
+import { bindPort } from '../../topology/tunnel.ts'
+import { objectOf } from './cloud.ts'
+import { cableId } from './translate/network.ts'
+
+/** What a host has of physical networks. */
+export interface Cabling {
+  readonly store: Store
+  readonly hostId: string
+  readonly links: Pick<Links, 'find'>
+  /** Interfaces by the names of physical networks. */
+  readonly interfaces: ReadonlyMap<string, string>
+}
+
+/** Takes the cables that nobody serves, and gives up those without a link. @throws StoreError */
+export async function tendCables({ store, hostId, links, interfaces }: Cabling): Promise<void> {
+  for (const [network, name] of interfaces) {
+    const id = cableId(network)
+    const link = links.find(name)
+    const isUsable = link?.up === true && link.carrier !== false
+    const isDue = (reader: Reader) => {
+      const binding = reader.get('binding', id)
+      if (binding?.host === hostId) return !isUsable || binding.interface !== name
+      const isServed = binding !== undefined && reader.get('hostAlive', binding.host) !== undefined
+      return isUsable && !isServed && reader.get('port', id) !== undefined
+    }
+    if (!isDue(store)) continue
+    await store.transact((draft) => {
+      if (!isDue(draft)) return
+      if (isUsable) bindPort(draft, { id, host: hostId, interface: name })
+      else draft.delete('binding', id)
+    })
+  }
+}
+
+/** A sentence for each physical network that is used and that no host has. */
+export function findLooseCables(reader: Reader): readonly string[] {
+  const names = reader
+    .list('neutron')
+    .flatMap((record) => objectOf('networks', record)?.['provider:physical_network'] || [])
+  return [...new Set(names)]
+    .filter((name) => reader.get('binding', cableId(name)) === undefined)
+    .map(
+      (name) =>
+        `no host has a link to physical network ${name}: ` +
+        `set MIDONET_PHYSICAL_NETWORKS=${name}:INTERFACE on one, or check its cable`,
+    )
+}

@@ -1,0 +1,209 @@
+/**
+ * Keeps the topology as Neutron has it. Its plugin sends each object that has changed; twice a minute it
+ * tells all ids and revisions, and sends what differs.
+ */
+import { setImmediate } from 'node:timers/promises'
+import { StoreError } from '../../topology/error.ts'
+import type { HeldRemovals } from '../../topology/held-removals.ts'
+import type { NeutronRecord } from '../../topology/model.ts'
+import { isEphemeral } from '../../topology/schema/host.ts'
+import { neutronResources } from '../../topology/schema/neutron.ts'
+import type { Store } from '../../topology/store.ts'
+import { neutronIdOf, recordId } from './cloud.ts'
+import type { NeutronChange, Resource } from './resource.ts'
+import { Writer } from './writer.ts'
+
+const limits = {
+  /** Objects in one transaction. */
+  batch: 250,
+  /** How long a deleted id is remembered. */
+  deletedMs: 10 * 60_000,
+  /** A refusal that is not repeated within this time has been mended by way of another agent. */
+  refusedMs: 2 * 60_000,
+  refusals: 1_000,
+  repairs: 100,
+} as const
+
+/** Revisions by id, of all objects of the resources that are named. */
+export type Revisions = { readonly [R in Resource]?: Readonly<Record<string, number>> }
+
+/** An object that the plugin is to read again and send. */
+export type Difference = Omit<NeutronChange, 'object'>
+
+/** Of one agent; any number of agents and of Neutron's servers may work at once. */
+export class NeutronSync {
+  /** Oldest first; times are ISO 8601. */
+  readonly repairs: { readonly time: string; readonly what: string }[] = []
+  readonly close: () => void
+  readonly #store: Store
+  readonly #held: HeldRemovals
+  readonly #now: () => number
+  /** By record. */
+  readonly #refusals = new Map<string, { readonly why: string; readonly atMs: number }>()
+  /** Nothing has changed since all objects were last found to be what they translate to. */
+  #isVerified = false
+
+  /** `now`: milliseconds of the wall clock. */
+  constructor(store: Store, held: HeldRemovals, now: () => number = Date.now) {
+    this.#store = store
+    this.#held = held
+    this.#now = now
+    this.close = store.watch(({ changes }) => {
+      this.#isVerified &&= changes.every(({ kind }) => isEphemeral(kind))
+    })
+  }
+
+  /** What of Neutron's is not in the topology, in sentences. */
+  get problems(): readonly string[] {
+    for (const [id, { atMs }] of this.#refusals)
+      if (this.#now() - atMs > limits.refusedMs) this.#refusals.delete(id)
+    const refused = [...this.#refusals].map(([id, { why }]) => `${id} differs here: ${why}`)
+    const leftOut = this.#store
+      .list('neutron')
+      .flatMap(({ id, leftOut = [] }) => leftOut.map((what) => `${id}: ${what}`))
+    return [refused, leftOut].flatMap((all) =>
+      all.length === 0 ? [] : `OpenStack's ${firstOf(all)}`,
+    )
+  }
+
+  /**
+   * Takes objects as Neutron has them now. One that the topology refuses keeps no other from being
+   * taken. Returns why for each of those, by Neutron's id.
+   * @throws StoreError
+   */
+  async apply(
+    changes: readonly NeutronChange[],
+    isRepair = false,
+  ): Promise<Record<string, string>> {
+    const changed = await this.#write(changes)
+    const idOf = ({ resource, id }: NeutronChange) => recordId(resource, id)
+    if (isRepair)
+      this.#noteRepair(
+        'read again',
+        changes.map(idOf).filter((id) => changed.has(id)),
+      )
+    return Object.fromEntries(
+      changes.flatMap((change) => {
+        const why = this.#refusals.get(idOf(change))?.why
+        return why === undefined ? [] : [[change.id, why]]
+      }),
+    )
+  }
+
+  /**
+   * What differs from Neutron's list, in an order in which each finds what it rests on. What the list
+   * lacks is not removed for that: the plugin asks for the object itself.
+   */
+  compare(revisions: Revisions): readonly Difference[] {
+    const ours = this.#store.list('neutron').filter((one) => one.given && revisions[one.resource])
+    const gone = ours.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
+    const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
+    const what = `${source} lacks ${gone.length} of its ${ours.length} objects here: check its database`
+    const mayGo = this.#held.allows(source, { gone: gone.length, all: ours.length, what })
+    const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
+    const removed = (mayGo ? gone : [])
+      .sort((a, b) => rank(b) - rank(a))
+      .map((one) => ({ resource: one.resource, id: neutronIdOf(one), replaces: one.revision }))
+    const changed = neutronResources.flatMap((resource) =>
+      Object.entries(revisions[resource] ?? {}).flatMap(([id, revision]) => {
+        const record = this.#store.get('neutron', recordId(resource, id))
+        const isSame = record?.given !== undefined && record.revision === revision
+        return isSame ? [] : [{ resource, id, replaces: record?.revision }]
+      }),
+    )
+    return [...removed, ...changed]
+  }
+
+  /**
+   * Translates everything again, which undoes what was changed by hand and brings in what a later version
+   * makes of the same objects. Forgets ids that were deleted long ago.
+   * @throws StoreError
+   */
+  async verify(): Promise<void> {
+    const isOld = (record: NeutronRecord | undefined) =>
+      record?.made.length === 0 &&
+      this.#now() - Date.parse(record.deletedAt ?? '') > limits.deletedMs
+    const old = this.#store
+      .list('neutron')
+      .filter(isOld)
+      .slice(0, 10 * limits.batch)
+    if (old.length > 0)
+      await this.#store.transact((draft) => {
+        for (const { id } of old) if (isOld(draft.get('neutron', id))) draft.delete('neutron', id)
+      })
+    if (this.#isVerified) return
+    this.#isVerified = true
+    const records = this.#store.list('neutron')
+    const ids = neutronResources.flatMap((one) =>
+      records.filter(({ resource }) => resource === one).map(({ id }) => id),
+    )
+    this.#noteRepair('translated again', [...(await this.#write(ids))])
+  }
+
+  /** Takes changes, and translates records that are given by id. Returns the records that changed. */
+  async #write(work: readonly (NeutronChange | string)[]): Promise<ReadonlySet<string>> {
+    const changed = new Set<string>()
+    const batches = batchesOf(work, limits.batch)
+    for (let batch = batches.shift(); batch !== undefined; batch = batches.shift()) {
+      const ids = batch.map((one) =>
+        typeof one === 'string' ? one : recordId(one.resource, one.id),
+      )
+      try {
+        const { writer, left } = await this.#commit(batch)
+        for (const id of writer.changed) changed.add(id)
+        for (const id of typeof batch[0] === 'string' ? writer.changed : ids)
+          this.#refusals.delete(id)
+        batches.unshift(...batchesOf(left, limits.batch))
+      } catch (error) {
+        this.#isVerified = false
+        if (
+          !(error instanceof Error) ||
+          (error instanceof StoreError && error.code !== 'TOO_LARGE')
+        )
+          throw error
+        if (batch.length > 1) batches.unshift(...batchesOf(batch, Math.ceil(batch.length / 2)))
+        else this.#noteRefusal(ids[0] ?? '', error.message)
+      }
+      // A transaction that changes nothing waits for nothing, and others must have their turn.
+      await setImmediate()
+    }
+    return changed
+  }
+
+  async #commit(batch: readonly (NeutronChange | string)[]) {
+    const now = new Date(this.#now()).toISOString()
+    const { value } = await this.#store.transact((draft) => {
+      const writer = new Writer(
+        draft,
+        batch.filter((one) => typeof one === 'string'),
+      )
+      for (const one of batch) if (typeof one !== 'string') writer.take(one, now)
+      return { writer, left: writer.finish() }
+    })
+    return value
+  }
+
+  #noteRefusal(id: string, why: string): void {
+    this.#refusals.delete(id)
+    this.#refusals.set(id, { why, atMs: this.#now() })
+    const [oldest = ''] = this.#refusals.keys()
+    if (this.#refusals.size > limits.refusals) this.#refusals.delete(oldest)
+  }
+
+  #noteRepair(how: string, ids: readonly string[]): void {
+    if (ids.length === 0) return
+    const what = `OpenStack's ${firstOf(ids)} differed here: ${how}`
+    this.repairs.push({ time: new Date(this.#now()).toISOString(), what })
+    if (this.repairs.length > limits.repairs) this.repairs.shift()
+  }
+}
+
+function firstOf([first = '', ...rest]: readonly string[]): string {
+  return rest.length === 0 ? first : `${first} (and ${rest.length} more)`
+}
+
+function batchesOf<T>(all: readonly T[], size: number): T[][] {
+  return Array.from({ length: Math.ceil(all.length / size) }, (_, at) =>
+    all.slice(at * size, (at + 1) * size),
+  )
+}

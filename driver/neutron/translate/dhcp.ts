@@ -1,0 +1,82 @@
+/**
+ * What machines are told by DHCP. The server has the address of the metadata service: the gateway's may
+ * be a physical router's, and any other of the subnet is Neutron's to give.
+ */
+import { parseCidr, parseIp } from '../../../packet/address.ts'
+import { MalformedError } from '../../../packet/bytes.ts'
+import { encodeNamedOption } from '../../../packet/dhcp-named-option.ts'
+import { metadataAddress } from '../../../topology/metadata.ts'
+import type { DhcpHost } from '../../../topology/model.ts'
+import { isHostOf, limits } from '../../../topology/rule/dhcp.ts'
+import type { Cloud } from '../cloud.ts'
+import { hostCidr, isIpv4, type Neutron } from '../resource.ts'
+import type { Plan } from './plan.ts'
+
+export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']): void {
+  const { id, network_id: bridge, cidr, gateway_ip: gateway } = subnet
+  if (!isIpv4(cidr) || !cloud.has('networks', bridge)) return
+  const onLink = (address: string) => ({ dst: hostCidr(address), gateway: '0.0.0.0' })
+  const isNear = gateway !== undefined && isUsable(subnet, gateway)
+  const routes = [
+    onLink(metadataAddress),
+    ...(gateway === undefined || isNear ? [] : [onLink(gateway), { dst: '0.0.0.0/0', gateway }]),
+    ...subnet.host_routes.map(({ destination, nexthop }) => ({
+      dst: destination,
+      gateway: nexthop,
+    })),
+  ]
+  const servers = subnet.dns_nameservers.filter((one) => (parseIp(one) ?? 0) !== 0)
+  plan.add('dhcpSubnet', {
+    ...{ id, bridge, subnet: cidr, enabled: subnet.enable_dhcp, server: metadataAddress },
+    ...(isNear && { gateway }),
+    dnsServers: plan.atMost(16, 'name servers', servers),
+    routes: plan.atMost(32, 'routes', routes),
+  })
+}
+
+/** Gives a port the first of its addresses on each subnet. */
+export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): void {
+  const served = new Set<string>()
+  const options = optionsOf(plan, port)
+  const name = /^[0-9A-Za-z][0-9A-Za-z-]{0,62}(?=\.|$)/.exec(port.dns_name)?.[0]
+  for (const { subnet_id: id, ip_address: address } of port.fixed_ips) {
+    const subnet = isIpv4(address) && !served.has(id) ? cloud.get('subnets', id) : undefined
+    if (subnet?.network_id !== port.network_id || !isUsable(subnet, address)) continue
+    if (address === subnet.gateway_ip || address === metadataAddress) {
+      if (subnet.enable_dhcp)
+        plan.leftOut.push(`DHCP does not give out ${address}; set it in the machine`)
+      continue
+    }
+    served.add(id)
+    plan.add('dhcpHost', {
+      ...{ id: `${port.id}:${served.size}`, subnet: id, mac: port.mac_address, address },
+      ...(name !== undefined && { name }),
+      ...(options.length > 0 && { options }),
+    })
+  }
+}
+
+function isUsable({ cidr }: Neutron['subnets'], address: string): boolean {
+  const network = parseCidr(cidr)
+  return network !== undefined && isHostOf(network, address)
+}
+
+/** Neutron takes any text as an option, and one mistake must not cost the machine its address. */
+function optionsOf(plan: Plan, port: Neutron['ports']): NonNullable<DhcpHost['options']> {
+  const byCode = new Map<number, { option: string | number; value: string }>()
+  let size = 0
+  for (const { opt_name: name, opt_value: value, ip_version: version } of port.extra_dhcp_opts) {
+    if (version === 6) continue
+    const option = /^\d+$/.test(name) ? Number(name) : name
+    try {
+      const encoded = encodeNamedOption(option, value)
+      size += encoded.value.length + 2
+      if (size <= limits.optionBytes) byCode.set(encoded.code, { option, value })
+      else plan.leftOut.push(`DHCP option ${encoded.code} does not fit into the message`)
+    } catch (error) {
+      if (!(error instanceof MalformedError)) throw error
+      plan.leftOut.push(`DHCP option ${JSON.stringify(name)} is unknown, or its value does not fit`)
+    }
+  }
+  return plan.atMost(32, 'DHCP options', [...byCode.values()])
+}

@@ -1,0 +1,23 @@
+/** Which ports, and which of their addresses, are in the topology. */
+import type { Cloud } from '../cloud.ts'
+import { keys, roleOf } from '../key.ts'
+import type { Neutron } from '../resource.ts'
+
+type Port = Neutron['ports']
+
+/**
+ * The port without the addresses that a newer one has. Undefined while its network is not there, and
+ * when a newer one has its MAC address.
+ */
+export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined {
+  if (port === undefined || cloud.get('networks', port.network_id) === undefined) return undefined
+  const holds = (address: string) => cloud.holderOf(port.network_id, address) === port.id
+  if (!holds(port.mac_address)) return undefined
+  return { ...port, fixed_ips: port.fixed_ips.filter((one) => holds(one.ip_address)) }
+}
+
+/** The port, unless it is a router's or holds a load balancer's address. */
+export function machinePort(cloud: Cloud, port: Port | undefined): Port | undefined {
+  if (port === undefined || roleOf(port) !== 'machine') return undefined
+  return cloud.find('loadbalancers', keys.port(port.id)).length === 0 ? port : undefined
+}

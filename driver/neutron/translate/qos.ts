@@ -1,0 +1,18 @@
+/** A QoS policy. What enters by a port is what Neutron calls the machine's egress. */
+import type { Neutron } from '../resource.ts'
+import { nameOf, type Plan } from './plan.ts'
+
+export function translateQosPolicy(plan: Plan, policy: Neutron['qos_policies']): void {
+  const { id, rules } = policy
+  const limit = rules.find((one) => one.type === 'bandwidth_limit' && one.direction !== 'ingress')
+  const dscp = rules.find((one) => one.type === 'dscp_marking')?.dscp_mark
+  const kbps = Math.min(limit?.max_kbps ?? 0, 400_000_000)
+  // Without a burst Neutron's own agents take 80 % of a second.
+  const burstKb = Math.min(limit?.max_burst_kbps || Math.ceil(kbps * 0.8), 32_000_000)
+  plan.add('qosPolicy', {
+    id,
+    name: nameOf(policy),
+    ...(dscp !== undefined && { dscp }),
+    ...(kbps > 0 && { bandwidth: { kbps, burstKb } }),
+  })
+}

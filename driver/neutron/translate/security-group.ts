@@ -1,0 +1,129 @@
+/**
+ * A security group is two chains that accept, and an address group of its members. Ports with the same
+ * groups share two more chains, which jump to those and drop the rest.
+ */
+import { createHash } from 'node:crypto'
+import { protoIcmp, protoIcmpv6 } from '../../../packet/extract.ts'
+import type { Condition } from '../../../topology/model.ts'
+import { etherTypes, type Line, ofDiscovery } from '../../security-group.ts'
+import { byAge, type Cloud } from '../cloud.ts'
+import { keys, widePairsOf } from '../key.ts'
+import { isIpv4, type Neutron } from '../resource.ts'
+import { nameOf, type Plan, rulesMax } from './plan.ts'
+
+type GroupRule = Neutron['security_groups']['security_group_rules'][number]
+type Direction = GroupRule['direction']
+
+/** The names that Neutron's API takes, with IANA's numbers. */
+const protocols: ReadonlyMap<string, number> = new Map(
+  Object.entries({
+    ...{ hopopt: 0, ip: 0, icmp: 1, igmp: 2, ipip: 4, tcp: 6, egp: 8, udp: 17, dccp: 33 },
+    ...{ 'ipv6-encap': 41, 'ipv6-route': 43, 'ipv6-frag': 44, rsvp: 46, gre: 47, esp: 50, ah: 51 },
+    ...{ icmpv6: 58, 'ipv6-icmp': 58, 'ipv6-nonxt': 59, 'ipv6-opts': 60, ospf: 89, vrrp: 112 },
+    ...{ pgm: 113, sctp: 132, udplite: 136 },
+  }),
+)
+
+/** The number of a protocol that is given by name or number. */
+export function protocolOf(name: string): number | undefined {
+  return /^\d+$/.test(name) ? Number(name) : protocols.get(name.toLowerCase())
+}
+
+const accept = (condition: Condition): Line => [condition, { kind: 'accept' }]
+
+export function translateSecurityGroup(
+  plan: Plan,
+  cloud: Cloud,
+  group: Neutron['security_groups'],
+): void {
+  // Each member writes its own addresses beside the list.
+  plan.add('addressGroup', { id: group.id, addresses: [] })
+  // A new rule comes last, so that the others keep their positions.
+  const rules = group.security_group_rules.toSorted(byAge)
+  for (const direction of ['ingress', 'egress'] as const) {
+    const own = rules.filter((rule) => rule.direction === direction)
+    const conditions = own.flatMap((rule) => conditionsOf(plan, cloud, rule))
+    if (group.stateful) conditions.unshift({ flow: { is: 'return' } })
+    const lines = plan.atMost(rulesMax / 2, `${direction} rules`, conditions).map(accept)
+    const name = direction === 'ingress' ? nameOf(group) : `${nameOf(group)}-out`
+    plan.addChain(`${group.id}:${direction}`, lines, name)
+  }
+}
+
+/** Makes a port a member of its groups, and returns the chains for it. */
+export function joinSecurityGroups(
+  plan: Plan,
+  cloud: Cloud,
+  port: Neutron['ports'],
+): { readonly inboundChain: string; readonly outboundChain: string } {
+  const groups = port.security_groups.filter((id) => cloud.has('security_groups', id)).sort()
+  const wide = widePairsOf(port)
+  for (const { ip_address: text } of [...port.fixed_ips, ...port.allowed_address_pairs]) {
+    const address = text.replace(/\/.*/, '')
+    for (const group of wide.includes(text) ? [] : groups)
+      plan.add('groupedAddress', { id: `${group}_${address}`, group, address, isMember: true })
+  }
+  const digest = createHash('sha256').update(groups.join()).digest('hex').slice(0, 32)
+  const chainOf = (direction: Direction) =>
+    plan.addChain(`groups:${digest}:${direction}`, [
+      ...findingNeighbors,
+      ...groups.map((id): Line => [undefined, { kind: 'jump', chain: `${id}:${direction}` }]),
+      [undefined, { kind: 'drop' }],
+    ])
+  return { inboundChain: chainOf('egress'), outboundChain: chainOf('ingress') }
+}
+
+/** ARP, and of ICMPv6 neighbour discovery and multicast listeners (RFC 2710, RFC 3810). */
+const findingNeighbors: readonly Line[] = [
+  accept({ ethType: { is: etherTypes.arp } }),
+  accept({ ...ofDiscovery, srcPorts: range(130, 136) }),
+  accept({ ...ofDiscovery, srcPorts: range(143) }),
+]
+
+function conditionsOf(plan: Plan, cloud: Cloud, rule: GroupRule): Condition[] {
+  const { port_range_min: first, port_range_max: last } = rule
+  const isIpv6 = rule.ethertype === 'IPv6'
+  const named = protocolOf(rule.protocol ?? '0')
+  if (named === undefined) {
+    plan.leftOut.push(`rule ${rule.id} names an unknown protocol; give its number`)
+    return []
+  }
+  const protocol = isIpv6 && named === protoIcmp ? protoIcmpv6 : named
+  const condition: Condition = { ethType: { is: isIpv6 ? etherTypes.ipv6 : etherTypes.ipv4 } }
+  if (protocol !== 0) condition.protocol = { is: protocol }
+  if (protocol === protoIcmp || protocol === protoIcmpv6) {
+    // Type and code.
+    if (first !== undefined) condition.srcPorts = range(first)
+    if (last !== undefined) condition.dstPorts = range(last)
+  } else if (first !== undefined) condition.dstPorts = range(first, last)
+  return remotesOf(cloud, rule).map((remote) => ({ ...condition, ...remote }))
+}
+
+/** Who the other end may be. A group that is not there has no members. */
+function remotesOf(cloud: Cloud, rule: GroupRule): readonly Condition[] {
+  const {
+    remote_group_id: group,
+    remote_address_group_id: addresses,
+    remote_ip_prefix: prefix,
+  } = rule
+  const isIngress = rule.direction === 'ingress'
+  const within = (cidrs: readonly string[]): Condition[] =>
+    [...new Set(cidrs)]
+      .filter((cidr) => isIpv4(cidr) === (rule.ethertype === 'IPv4'))
+      .sort()
+      .map((is) => (isIngress ? { src: { is } } : { dst: { is } }))
+  if (addresses !== undefined)
+    return within(cloud.get('address_groups', addresses)?.addresses ?? [])
+  if (group === undefined) return prefix === undefined ? [{}] : within([prefix])
+  if (!cloud.has('security_groups', group)) return []
+  // A member that may use any address would open the group to everybody.
+  const wide = cloud
+    .find('ports', keys.wide(group))
+    .flatMap(widePairsOf)
+    .filter((cidr) => !cidr.endsWith('/0'))
+  return [isIngress ? { srcGroup: { is: group } } : { dstGroup: { is: group } }, ...within(wide)]
+}
+
+function range(first: number, last = first): Condition['dstPorts'] {
+  return { is: { first, last } }
+}

@@ -1,0 +1,39 @@
+/**
+ * What Neutron's objects are in the topology: pure functions of an object and of the others that they
+ * read. They take any mix of old and new, since changes come in any order and some never: what lacks
+ * its network, router or group waits for it, and of two that have one address the newer does.
+ */
+import type { Cloud } from '../cloud.ts'
+import type { Neutron, Resource } from '../resource.ts'
+import { translateSubnet } from './dhcp.ts'
+import { translateLoadBalancer } from './load-balancer.ts'
+import { translateNetwork } from './network.ts'
+import { Plan } from './plan.ts'
+import { translatePort } from './port.ts'
+import { translateQosPolicy } from './qos.ts'
+import { translateRouter } from './router.ts'
+import { translateSecurityGroup } from './security-group.ts'
+
+/** Address groups are read by security groups, trunks by ports, floating IPs by routers. */
+const translations: {
+  readonly [R in Resource]?: (plan: Plan, cloud: Cloud, object: Neutron[R]) => void
+} = {
+  qos_policies: (plan, _, policy) => translateQosPolicy(plan, policy),
+  security_groups: translateSecurityGroup,
+  networks: translateNetwork,
+  subnets: translateSubnet,
+  routers: translateRouter,
+  ports: translatePort,
+  loadbalancers: translateLoadBalancer,
+}
+
+/** What an object is to be; nothing for one that is deleted. */
+export function translate<R extends Resource>(
+  cloud: Cloud,
+  resource: R,
+  object: Neutron[R] | undefined,
+): Plan {
+  const plan = new Plan()
+  if (object !== undefined) translations[resource]?.(plan, cloud, object)
+  return plan
+}

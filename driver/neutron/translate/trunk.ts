@@ -1,0 +1,76 @@
+/**
+ * Trunks. The parent stays the port that it was, and a subport is a port of its own network with all
+ * that ports have. Two redirections join them:
+ *
+ *   machine ── parent ▷ VLAN 7: without its tag out of ── end ══ subport ── its network
+ *   machine ◀─ parent ◀ with tag 7 ────────────────────── end ◁
+ */
+import type { BridgePort } from '../../../topology/model.ts'
+import type { Line } from '../../security-group.ts'
+import type { Cloud } from '../cloud.ts'
+import { keys } from '../key.ts'
+import type { Neutron } from '../resource.ts'
+import { livePort, machinePort } from './live-port.ts'
+import type { Plan } from './plan.ts'
+
+/** Where a subport's frames are. */
+export interface Parent {
+  readonly port: string
+  readonly vlan: number
+}
+
+/** Undefined for a port that is no subport, and while one of both ports is not there. */
+export function parentOf(cloud: Cloud, port: string): Parent | undefined {
+  const trunk = trunkOf(cloud, port)
+  const vlan = trunk?.sub_ports.find((one) => one.port_id === port)?.segmentation_id
+  if (trunk === undefined || vlan === undefined || trunk.port_id === port) return undefined
+  if (trunkOf(cloud, trunk.port_id)?.id !== trunk.id) return undefined
+  const isThere = (id: string) =>
+    machinePort(cloud, livePort(cloud, cloud.get('ports', id))) !== undefined
+  return isThere(port) && isThere(trunk.port_id) ? { port: trunk.port_id, vlan } : undefined
+}
+
+/** Adds a subport with its end of the trunk. */
+export function addSubport(plan: Plan, subport: BridgePort, { port, vlan }: Parent): void {
+  const id = endOf(subport.id)
+  const bridge = plan.add('bridge', { id: `${port}:trunk`, adminUp: true })
+  const inboundChain = plan.addChain(id, [
+    [undefined, { kind: 'redirect', port, direction: 'out', pushVlan: vlan }],
+  ])
+  plan.addLink(subport, { id, kind: 'bridge', bridge, adminUp: true, inboundChain })
+}
+
+/** The port with a chain that hands tagged frames to its subports, if it has any. */
+export function withSubports(plan: Plan, cloud: Cloud, parent: BridgePort): BridgePort {
+  const lines = (trunkOf(cloud, parent.id)?.sub_ports ?? [])
+    .filter((one) => parentOf(cloud, one.port_id)?.port === parent.id)
+    .sort((a, b) => a.segmentation_id - b.segmentation_id)
+    .map(
+      (one): Line => [
+        { vlan: { is: one.segmentation_id } },
+        { kind: 'redirect', port: endOf(one.port_id), direction: 'out', popVlan: true },
+      ],
+    )
+  if (lines.length === 0) return parent
+  const tagged: Line = [{ vlan: { is: 'none', not: true } }, { kind: 'drop' }]
+  const jump = (chain: string | undefined): Line[] =>
+    chain === undefined ? [] : [[undefined, { kind: 'jump', chain }]]
+  return {
+    ...parent,
+    inboundChain: plan.addChain(`${parent.id}:trunk`, [
+      ...lines,
+      tagged,
+      ...jump(parent.inboundChain),
+    ]),
+    // The machine would take a tagged frame of the parent's network for a subport's.
+    outboundChain: plan.addChain(`${parent.id}:untagged`, [tagged, ...jump(parent.outboundChain)]),
+  }
+}
+
+function trunkOf(cloud: Cloud, port: string): Neutron['trunks'] | undefined {
+  return cloud.find('trunks', keys.port(port)).at(-1)
+}
+
+function endOf(subport: string): string {
+  return `${subport}:subport`
+}

@@ -1,0 +1,146 @@
+/** Writes Neutron's objects, and what they and those that have read them come to, on one draft. */
+import { isDeepStrictEqual } from 'node:util'
+import { neutronMark } from '../../topology/mark.ts'
+import { type Kind, kinds, type NeutronRecord, type ObjectOf } from '../../topology/model.ts'
+import { nameOf } from '../../topology/overlay.ts'
+import type { Draft, Entry } from '../../topology/store.ts'
+import { type Line, numbered } from '../security-group.ts'
+import { Cloud, existenceOf, objectOf, recordId, rememberObject } from './cloud.ts'
+import { keysOf } from './key.ts'
+import { type NeutronChange, readObject } from './resource.ts'
+import { translate } from './translate/translate.ts'
+
+/** No further translation begins after so many writes: etcd takes some 3500 in a transaction. */
+const writesMax = 2_000
+
+/** For one run of one transaction. */
+export class Writer {
+  /** Records whose object was taken, or whose translation changed something. */
+  readonly changed = new Set<string>()
+  readonly #draft: Draft
+  /** Ids of the records that are to be translated. */
+  readonly #due: Set<string>
+  /** What has changed of all that translations read. */
+  readonly #touched = new Set<string>()
+  /** `<kind>/<id>` of what is written, and of what a record makes no more. */
+  readonly #written = new Set<string>()
+  readonly #dropped = new Set<string>()
+  #writes = 0
+
+  /** `due` are records to be translated whether or not they change. */
+  constructor(draft: Draft, due: Iterable<string> = []) {
+    this.#draft = draft
+    this.#due = new Set(due)
+  }
+
+  /** Keeps an object, unless a later word about it is known. `now` is ISO 8601. @throws DriverError */
+  take({ resource, id: own, object: given, replaces }: NeutronChange, now: string): void {
+    const id = recordId(resource, own)
+    const before = this.#draft.get('neutron', id)
+    const revision = Number(given?.revision_number ?? before?.revision ?? 0)
+    if (before !== undefined) {
+      // Neutron gives the same revision to different contents at times.
+      const isLate = before.given === undefined || revision < before.revision
+      if (isLate && replaces !== before.revision) return
+      if (isDeepStrictEqual(given ?? undefined, before.given)) return
+    }
+    const object = given === null ? undefined : readObject(resource, { ...given, id: own })
+    const keys = object === undefined ? [] : keysOf(resource, object)
+    const content = given === null ? { deletedAt: now } : { given: { ...given, id: own } }
+    const { reads = [], made = [] } = before ?? {}
+    this.#draft.put('neutron', { id, resource, revision, keys, reads, made, ...content })
+    if (object !== undefined) rememberObject(this.#draft.get('neutron', id), object)
+    this.changed.add(id)
+    this.#due.add(id)
+    const old = objectOf(resource, before)
+    if (isDeepStrictEqual(old, object)) return
+    for (const read of [id, ...keys, ...(before?.keys ?? [])]) this.#touched.add(read)
+    if (old === undefined || object === undefined) this.#touched.add(existenceOf(id))
+  }
+
+  /** Translates what is due. Returns the records that are left for another transaction. */
+  finish(): readonly string[] {
+    for (const read of this.#touched)
+      for (const { id } of this.#draft.holders(neutronMark('reads', read))) this.#due.add(id)
+    for (const id of this.#due) {
+      if (this.#writes + this.#dropped.size > writesMax) break
+      this.#due.delete(id)
+      const record = this.#draft.get('neutron', id)
+      if (record !== undefined) this.#translate(record)
+    }
+    for (const name of this.#dropped)
+      if (!this.#draft.isClaimed(neutronMark('made', name))) this.#remove(name)
+    return [...this.#due]
+  }
+
+  #translate(record: NeutronRecord): void {
+    const writes = this.#writes
+    const cloud = new Cloud(this.#draft)
+    const object = objectOf(record.resource, record)
+    const plan = translate(cloud, record.resource, object)
+    const made = new Set<string>()
+    for (const entry of plan.entries) {
+      const name = nameOf(entry)
+      made.add(name)
+      if (this.#written.has(name)) continue
+      this.#written.add(name)
+      this.#putMade(entry)
+      if (entry.kind === 'chain') this.#putRules(entry.id, plan.rules.get(entry.id) ?? [])
+    }
+    for (const name of record.made) if (!made.has(name)) this.#dropped.add(name)
+    const { leftOut: _, ...rest } = record
+    const leftOut = plan.leftOut.slice(0, 8)
+    this.#put('neutron', {
+      ...rest,
+      reads: [...cloud.reads],
+      made: [...made],
+      ...(leftOut.length > 0 && { leftOut }),
+    })
+    if (object !== undefined) rememberObject(this.#draft.get('neutron', record.id), object)
+    if (this.#writes > writes) this.changed.add(record.id)
+  }
+
+  /** Keeps what is not Neutron's to say. */
+  #putMade({ kind, id, value }: Entry): void {
+    const draft = this.#draft
+    if (kind === 'router') {
+      const asn = draft.get(kind, id)?.asn
+      this.#put(kind, { ...value, ...(asn !== undefined && { asn }) })
+    } else if (kind === 'poolMember') {
+      const isMonitored = draft.get('balancerPool', value.pool)?.healthMonitor !== undefined
+      const status = isMonitored ? draft.get(kind, id)?.status : undefined
+      this.#put(kind, { ...value, ...(status !== undefined && { status }) })
+    } else this.#put(kind, value)
+    if (kind === 'port' && value.kind === 'bridge' && value.peer !== undefined)
+      this.#delete('binding', id)
+  }
+
+  #putRules(chain: string, lines: readonly Line[]): void {
+    for (const rule of numbered(chain, lines)) this.#put('rule', rule)
+    let position = lines.length
+    while (this.#delete('rule', `${chain}-${position}`)) position++
+  }
+
+  /** What an operator has built on it keeps it from going: the transaction is refused then. */
+  #remove(name: string): void {
+    const [word, id = ''] = name.split('/')
+    const kind = kinds.find((one) => one === word)
+    if (kind === 'chain') this.#putRules(id, [])
+    if (kind === 'port') this.#delete('binding', id)
+    if (kind !== undefined) this.#delete(kind, id)
+  }
+
+  #put<K extends Kind>(kind: K, value: ObjectOf<K>): void {
+    if (isDeepStrictEqual(this.#draft.get(kind, value.id), value)) return
+    this.#draft.put(kind, value)
+    this.#writes++
+  }
+
+  /** Says whether it was there. */
+  #delete(kind: Kind, id: string): boolean {
+    if (this.#draft.get(kind, id) === undefined) return false
+    this.#draft.delete(kind, id)
+    this.#writes++
+    return true
+  }
+}

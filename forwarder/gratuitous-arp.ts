@@ -1,0 +1,84 @@
+/**
+ * When router ports announce their addresses (RFC 5227 section 2.3). Without it a physical router goes
+ * on sending to the MAC address that a floating IP had, and a switch to the host that had the cable.
+ */
+import { parseCidr } from '../packet/address.ts'
+import { buildArpRequest } from '../packet/build.ts'
+import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
+import type { VirtualRouterPort } from '../simulator/device/device.ts'
+import type { Change } from '../topology/store.ts'
+
+const limits = {
+  /** Announcements of one address: other hosts may follow the change later than this one. */
+  times: 3,
+  /** Addresses that wait, and of them those that are sent at once. */
+  waiting: 20_000,
+  atOnce: 200,
+} as const
+
+interface Due {
+  readonly port: string
+  readonly address: number
+  readonly times: number
+}
+
+/** The announcements that this host has to send. */
+export class GratuitousArp {
+  readonly #topology: VirtualTopology
+  readonly #due: Due[] = []
+
+  constructor(topology: VirtualTopology) {
+    this.#topology = topology
+  }
+
+  get size(): number {
+    return this.#due.length
+  }
+
+  /** Follows a batch, after the topology has. */
+  apply(changes: readonly Change[]): void {
+    const { host } = this.#topology
+    for (const change of changes) {
+      if (change.kind === 'port') this.#noteAddresses(change)
+      if (change.kind === 'binding' && change.value?.host === host && change.before?.host !== host)
+        this.#noteCable(change.id)
+    }
+  }
+
+  /** Sends what is due; to be called once a second. */
+  tick(send: (port: string, frame: Uint8Array) => void): void {
+    for (const due of this.#due.splice(0, limits.atOnce)) {
+      const { address, times } = due
+      const port = this.#topology.ports.get(due.port)
+      if (port?.kind !== 'router' || !port.addresses.some((one) => one.address === address))
+        continue
+      send(port.id, buildArpRequest({ sha: port.mac, spa: address, tpa: address }))
+      if (times > 1) this.#due.push({ ...due, times: times - 1 })
+    }
+  }
+
+  #noteAddresses({ id, before, value }: Change<'port'>): void {
+    if (value?.kind !== 'router' || value.gratuitousArp !== true) return
+    if (!this.#topology.isFirstHost) return
+    const known = new Set(before?.kind === 'router' ? before.addresses : [])
+    for (const text of value.addresses)
+      if (!known.has(text)) this.#add(id, parseCidr(text)?.address)
+  }
+
+  /** This host has got a port to a physical network: one address of each router tells its switches. */
+  #noteCable(id: string): void {
+    const cable = this.#topology.ports.get(id)
+    if (cable?.kind !== 'bridge' || cable.machine !== undefined) return
+    if (cable.bridge.routerPorts.size > 0) return
+    const routers = cable.bridge.ports.flatMap(({ peer }): VirtualRouterPort[] =>
+      peer?.kind === 'bridge' ? [...peer.bridge.routerPorts] : [],
+    )
+    for (const port of routers)
+      if (port.gratuitousArp) this.#add(port.id, port.addresses[0]?.address)
+  }
+
+  #add(port: string, address: number | undefined): void {
+    if (address !== undefined && this.#due.length < limits.waiting)
+      this.#due.push({ port, address, times: limits.times })
+  }
+}

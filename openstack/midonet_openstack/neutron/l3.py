@@ -1,0 +1,43 @@
+"""Routers and floating IPs: Neutron's tables without L3 agents. Every router is on every host."""
+from typing import Any
+
+from neutron.db import dns_db, extraroute_db, l3_gwmode_db
+from neutron.db.models import l3 as models
+from neutron.quota import resource_registry
+from neutron.services.portforwarding import pf_plugin
+from neutron_lib import constants
+from neutron_lib.plugins import constants as plugins
+from neutron_lib.services import base
+
+from midonet_openstack.client import Json
+
+
+class MidonetL3Plugin(base.ServicePluginBase, extraroute_db.ExtraRoute_dbonly_mixin,
+                      l3_gwmode_db.L3_NAT_db_mixin, dns_db.DNSDbMixin):
+    """The mechanism driver hears its events."""
+
+    supported_extension_aliases = ['router', 'ext-gw-mode', 'extraroute', 'extraroute-atomic']
+    __native_pagination_support = __native_sorting_support = __filter_validation_support = True
+
+    @resource_registry.tracked_resources(router=models.Router, floatingip=models.FloatingIP)
+    def __init__(self) -> None:
+        super().__init__()
+
+    @classmethod
+    def get_plugin_type(cls) -> str:
+        return str(plugins.L3)
+
+    def get_plugin_description(self) -> str:
+        return "MidoNet's distributed routers"
+
+    def create_floatingip(self, context: Any, floatingip: Json) -> Any:
+        """It is ACTIVE once a router has it."""
+        return super().create_floatingip(context, floatingip, constants.FLOATINGIP_STATUS_DOWN)
+
+
+class MidonetPortForwardingPlugin(pf_plugin.PortForwardingPlugin):
+    """Neutron's own would load Neutron's L3 plugin in place of ours."""
+
+    required_service_plugins: list[str] = []
+    _rpc_notifications_required = False
+    __native_pagination_support = __native_sorting_support = __filter_validation_support = True

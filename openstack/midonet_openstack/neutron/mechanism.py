@@ -1,0 +1,93 @@
+"""The ML2 mechanism driver, with the drivers that the QoS and trunk plugins need beside it."""
+from typing import Any
+
+from neutron.services.trunk.drivers import base as trunk_base
+from neutron_lib import constants
+from neutron_lib.api.definitions import portbindings
+from neutron_lib.db import constants as db_constants
+from neutron_lib.plugins import directory
+from neutron_lib.plugins.ml2 import api
+from neutron_lib.services.qos import base as qos_base
+from neutron_lib.services.qos import constants as qos
+from neutron_lib.services.trunk import constants as trunk
+
+from midonet_openstack.neutron import changes, worker
+
+# Of the driver, and of the VIF type for which nova calls mm-ctl.
+NAME = 'midonet'
+NETWORK_TYPES = (NAME, constants.TYPE_FLAT, constants.TYPE_VLAN, constants.TYPE_LOCAL)
+QOS_RULES = {
+    qos.RULE_TYPE_BANDWIDTH_LIMIT: {
+        qos.MAX_KBPS: {'type:range': [0, db_constants.DB_INTEGER_MAX_VALUE]},
+        qos.MAX_BURST: {'type:range': [0, db_constants.DB_INTEGER_MAX_VALUE]},
+        qos.DIRECTION: {'type:values': [constants.EGRESS_DIRECTION]}},
+    qos.RULE_TYPE_DSCP_MARKING: {qos.DSCP_MARK: {'type:values': constants.VALID_DSCP_MARKS}},
+}
+
+
+class MidonetMechanismDriver(api.MechanismDriver):
+    """Hands networks, subnets and ports on, and binds ports on hosts that have an agent."""
+
+    connectivity = portbindings.CONNECTIVITY_L2
+
+    def initialize(self) -> None:
+        # Both register themselves with their plugins.
+        self._qos = QosDriver(NAME, [NAME], [portbindings.VNIC_NORMAL], QOS_RULES)
+        self._trunk = TrunkDriver(
+            NAME, [NAME], [trunk.SEGMENTATION_TYPE_VLAN], can_trunk_bound_port=True)
+        changes.subscribe()
+        worker.subscribe()
+
+    def get_workers(self) -> list[worker.MidonetWorker]:
+        return [worker.MidonetWorker()]
+
+    def bind_port(self, context: Any) -> None:
+        """The port stays DOWN until it forwards. An agent that is away just now is no obstacle."""
+        if context.current[portbindings.VNIC_TYPE] != portbindings.VNIC_NORMAL:
+            return
+        agents = directory.get_plugin().get_agents(
+            context._plugin_context.elevated(), filters={'agent_type': [worker.AGENT_TYPE]})
+        if _short(context.host) not in {_short(agent['host']) for agent in agents}:
+            return
+        for segment in context.segments_to_bind:
+            if segment[api.NETWORK_TYPE] in NETWORK_TYPES:
+                details = {portbindings.CAP_PORT_FILTER: True,
+                           portbindings.VIF_DETAILS_CONNECTIVITY: self.connectivity}
+                context.set_binding(segment[api.ID], NAME, details)
+                return
+
+    def _tell_network(self, context: Any) -> None:
+        changes.tell(context._plugin_context, 'networks', context.current['id'])
+
+    def _tell_subnet(self, context: Any) -> None:
+        changes.tell(context._plugin_context, 'subnets', context.current['id'])
+        # Its revision has risen, too.
+        changes.tell(context._plugin_context, 'networks', context.current['network_id'])
+
+    def _tell_port(self, context: Any) -> None:
+        changes.tell(context._plugin_context, 'ports', context.current['id'])
+
+    create_network_postcommit = update_network_postcommit = _tell_network
+    delete_network_postcommit = _tell_network
+    create_subnet_postcommit = update_subnet_postcommit = delete_subnet_postcommit = _tell_subnet
+    create_port_postcommit = update_port_postcommit = delete_port_postcommit = _tell_port
+
+
+class QosDriver(qos_base.DriverBase):
+    """Neutron refuses the rules that are not in QOS_RULES for our ports."""
+
+    def _tell(self, context: Any, policy: Any) -> None:
+        changes.tell(context, 'qos_policies', policy.id)
+
+    create_policy = update_policy = delete_policy = _tell
+
+
+class TrunkDriver(trunk_base.DriverBase):
+    """Only says that our ports can be trunks."""
+
+    is_loaded = True
+
+
+def _short(host: str) -> str:
+    """Nova's name of a host may have the domain where the kernel's has not."""
+    return host.lower().partition('.')[0]

@@ -1,0 +1,75 @@
+"""Reads Neutron's objects as its API shows them, and sends them to the agents."""
+import itertools
+from typing import Any, NamedTuple
+
+from neutron.db import models_v2
+from neutron.db.models import address_group, l3, securitygroup
+from neutron.db.qos import models as qos
+from neutron.services.trunk import models as trunk
+from neutron_lib import context
+from neutron_lib.db import api as db_api
+from neutron_lib.db.standard_attr import StandardAttribute
+from neutron_lib.plugins import constants as plugins
+from neutron_lib.plugins import directory
+from oslo_log import log
+
+from midonet_openstack.client import Client, Json
+
+LOG = log.getLogger(__name__)
+CLIENT = Client()
+BATCH = 500
+
+
+class Resource(NamedTuple):
+    """Which plugin lists a collection, by which method, and from which table."""
+
+    plugin: str
+    method: str
+    model: Any
+
+
+RESOURCES = {
+    'qos_policies': Resource(plugins.QOS, 'get_policies', qos.QosPolicy),
+    'address_groups': Resource(plugins.CORE, 'get_address_groups', address_group.AddressGroup),
+    'security_groups': Resource(plugins.CORE, 'get_security_groups', securitygroup.SecurityGroup),
+    'networks': Resource(plugins.CORE, 'get_networks', models_v2.Network),
+    'subnets': Resource(plugins.CORE, 'get_subnets', models_v2.Subnet),
+    'routers': Resource(plugins.L3, 'get_routers', l3.Router),
+    'ports': Resource(plugins.CORE, 'get_ports', models_v2.Port),
+    'trunks': Resource('trunk', 'get_trunks', trunk.Trunk),
+    'floatingips': Resource(plugins.L3, 'get_floatingips', l3.FloatingIP),
+}
+
+
+def read_revisions() -> dict[str, dict[str, int]]:
+    """The revision of every object, by collection and id."""
+    admin = context.get_admin_context()
+    with db_api.CONTEXT_READER.using(admin):
+        return {
+            name: dict(admin.session.query(model.id, StandardAttribute.revision_number)
+                       .filter(model.standard_attr_id == StandardAttribute.id).all())
+            for name, (plugin, _, model) in RESOURCES.items() if directory.get_plugin(plugin)}
+
+
+def read(name: str, ids: list[str]) -> dict[str, Json]:
+    """Those of the objects that are there, by id."""
+    plugin, method, _ = RESOURCES[name]
+    admin = context.get_admin_context()
+    found = getattr(directory.get_plugin(plugin), method)(admin, filters={'id': ids})
+    for one in found:
+        # What a floating IP itself tells of them lacks the ranges.
+        if one.get('port_forwardings'):
+            forwarding = directory.get_plugin(plugins.PORTFORWARDING)
+            one['port_forwardings'] = forwarding.get_floatingip_port_forwardings(admin, one['id'])
+    return {one['id']: one for one in found}
+
+
+def send(wanted: list[Json], repair: bool = False, timeout_s: float = 20) -> None:
+    """Sends objects, each named by `resource` and `id`, as they are now. Raises AgentError."""
+    for name, group in itertools.groupby(wanted, key=lambda one: str(one['resource'])):
+        while batch := list(itertools.islice(group, BATCH)):
+            found = read(name, [one['id'] for one in batch])
+            changes = [{**one, 'object': found.get(one['id'])} for one in batch]
+            body = {'changes': changes, 'repair': repair}
+            for refused, why in CLIENT.call('/neutron/changes', body, timeout_s)['refused'].items():
+                LOG.error('MidoNet does not take %s %s: %s', name, refused, why)

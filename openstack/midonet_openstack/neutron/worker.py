@@ -1,0 +1,154 @@
+"""Repairs what the agents have missed, and writes their news into Neutron.
+
+One process of each server does so. Servers need not agree: all of it may be done twice.
+"""
+import os
+import threading
+import time
+from typing import Any, Callable
+
+from neutron.objects import trunk
+from neutron_lib import constants, context, exceptions, worker
+from neutron_lib.callbacks import events, registry, resources
+from neutron_lib.plugins import constants as plugins
+from neutron_lib.plugins import directory, utils
+from oslo_concurrency import lockutils
+from oslo_config import cfg
+from oslo_log import log
+
+from midonet_openstack.client import AgentError, Json
+from midonet_openstack.neutron import objects
+
+LOG = log.getLogger(__name__)
+AGENT_TYPE = 'MidoNet agent'
+CONTAINER_OWNER = 'network:midonet_container'
+COMPARE_S = 30
+HEARTBEAT_S = 15
+RETRY_S = 2
+
+
+def subscribe() -> None:
+    """Zed's neutron-rpc-server starts no workers of drivers, so its own processes stand in."""
+    registry.subscribe(_stand_in, resources.PROCESS, events.AFTER_INIT)
+
+
+def _stand_in(resource: str, event: str, trigger: Any, payload: Any = None) -> None:
+    if type(getattr(trigger, '__self__', None)).__name__ == 'RpcWorker':
+        MidonetWorker().start_threads()
+
+
+class MidonetWorker(worker.BaseWorker):
+    """Two threads, so that a long repair keeps no machine from booting."""
+
+    def __init__(self) -> None:
+        super().__init__(worker_process_count=1)
+        self._digest = ''
+        self._heartbeats: dict[str, float] = {}
+        self._is_stopped = False
+        self._compare_at = 0.0
+
+    def start(self, **_: Any) -> None:
+        super().start(desc='MidoNet worker')
+        self.start_threads()
+
+    def start_threads(self) -> None:
+        """They wait while another process of this server does the work."""
+        threading.Thread(target=self._run, daemon=True).start()
+
+    def stop(self, graceful: bool = True) -> None:
+        self._is_stopped = True
+
+    def wait(self) -> None:
+        """The threads may end at any point."""
+
+    def reset(self) -> None:
+        """Settings are read at each use."""
+
+    def _run(self) -> None:
+        lock = lockutils.InterProcessLock(os.path.join(cfg.CONF.state_path, 'midonet-worker.lock'))
+        while not lock.acquire(blocking=False):
+            time.sleep(RETRY_S)
+        threading.Thread(target=self._repeat, args=(self._compare,), daemon=True).start()
+        self._repeat(self._follow)
+
+    def _repeat(self, step: Callable[[], None]) -> None:
+        while not self._is_stopped:
+            try:
+                step()
+            except AgentError as error:
+                LOG.warning('No MidoNet agent answers: %s', error)
+                # Changes are being missed just now.
+                self._compare_at = 0
+                time.sleep(RETRY_S)
+            except Exception:
+                LOG.exception('The MidoNet worker will try again')
+                time.sleep(RETRY_S)
+
+    def _compare(self) -> None:
+        if time.monotonic() < self._compare_at:
+            time.sleep(1)
+            return
+        self._compare_at = time.monotonic() + COMPARE_S
+        repair()
+
+    def _follow(self) -> None:
+        news = objects.CLIENT.call('/neutron/news', {'known': self._digest})
+        self._digest = news['digest']
+        for host in news['hosts']:
+            if time.monotonic() >= self._heartbeats.get(host, 0):
+                _write(_report_agent, host)
+                self._heartbeats[host] = time.monotonic() + HEARTBEAT_S
+        for change in news['statuses']:
+            _write(_set_status, change)
+        for port_id in news['release']:
+            _write(directory.get_plugin().delete_port, port_id)
+        for reservation in news['reserve']:
+            _write(_reserve, reservation)
+
+
+def repair() -> None:
+    """Sends what the agents have otherwise than Neutron. Raises AgentError."""
+    # Asked first, so that the database is left alone while no agent answers.
+    objects.CLIENT.call('/v1/')
+    revisions = objects.read_revisions()
+    differences = objects.CLIENT.call('/neutron/compare', {'revisions': revisions})['differences']
+    if differences:
+        LOG.info('%d objects differ in MidoNet, and are sent again', len(differences))
+    # Subports come and go without a new revision.
+    trunks = [{'resource': 'trunks', 'id': one} for one in revisions.get('trunks', ())]
+    objects.send(differences + trunks, repair=True)
+
+
+def _write(action: Callable[[Any, Any], None], item: Any) -> None:
+    """What Neutron refuses, such as of an object that has just gone, holds up nothing else."""
+    try:
+        action(context.get_admin_context(), item)
+    except exceptions.NeutronException as error:
+        LOG.warning('Neutron does not take %s: %s', item, error)
+
+
+def _report_agent(admin: Any, host: str) -> None:
+    directory.get_plugin().create_or_update_agent(admin, {
+        'agent_type': AGENT_TYPE, 'binary': 'midonet', 'host': host,
+        'topic': constants.L2_AGENT_TOPIC})
+
+
+def _set_status(admin: Any, change: Json) -> None:
+    name, object_id, status = change['resource'], change['id'], change['status']
+    if name == 'ports':
+        # Neutron tells nova, which lets the machine run; ML2 tells us.
+        directory.get_plugin().update_port_status(admin, object_id, status)
+        return
+    if name == 'floatingips':
+        directory.get_plugin(plugins.L3).update_floatingip_status(admin, object_id, status)
+    else:
+        trunk.Trunk.update_object(admin, {'status': status}, id=object_id)
+    objects.send([change])
+
+
+def _reserve(admin: Any, reservation: Json) -> None:
+    plugin = directory.get_plugin()
+    network = plugin.get_network(admin, reservation['network'])
+    utils.create_port(plugin, admin, {'port': {
+        'network_id': network['id'], 'project_id': network['project_id'], 'name': 'container',
+        'device_owner': CONTAINER_OWNER, 'fixed_ips': [{'ip_address': reservation['address']}]}})

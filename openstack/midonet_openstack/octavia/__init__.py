@@ -1,0 +1,1 @@
+"""What Octavia loads: the provider driver and its agent."""

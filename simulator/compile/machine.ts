@@ -1,0 +1,34 @@
+/** The machine behind a bridge port, with its addresses as numbers. */
+import { parseCidr, parseIp, parseMac } from '../../packet/address.ts'
+import { parseCidr6, wordsOf6 } from '../../packet/address6.ts'
+import { aliasesMax } from '../../topology/metadata.ts'
+import type { BridgePort } from '../../topology/model.ts'
+import type { Sources, VirtualMachine } from '../device/machine.ts'
+
+/** Undefined for a port without one. */
+export function compileMachine({ machine, stations }: BridgePort): VirtualMachine | undefined {
+  if (machine === undefined) return undefined
+  const { mac = '', addresses = [] } = stations?.[0] ?? {}
+  return {
+    mac: parseMac(mac) ?? 0,
+    addresses: addresses.slice(0, aliasesMax).flatMap((text) => parseIp(text) ?? []),
+    sources: machine.sources && compileSources(machine.sources),
+  }
+}
+
+function compileSources(
+  pairs: readonly { readonly mac: string; readonly cidr: string }[],
+): ReadonlyMap<number, Sources> {
+  const byMac = new Map<number, Sources>()
+  for (const pair of pairs) {
+    const mac = parseMac(pair.mac) ?? 0
+    const sources = byMac.get(mac) ?? { ipv4: [], ipv6: [] }
+    byMac.set(mac, sources)
+    const cidr = parseCidr(pair.cidr)
+    const cidr6 = cidr === undefined ? parseCidr6(pair.cidr) : undefined
+    if (cidr !== undefined) sources.ipv4.push(cidr)
+    if (cidr6 !== undefined)
+      sources.ipv6.push({ words: wordsOf6(cidr6.address), prefixLength: cidr6.prefixLength })
+  }
+  return byMac
+}

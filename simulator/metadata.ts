@@ -1,0 +1,100 @@
+/**
+ * The way between a cloud's machines and the metadata proxy of their host, past all devices and chains.
+ * The proxy sees an alias (topology/metadata.ts) that is made of the port, so no machine can ask in
+ * another's name, and no connection needs state.
+ *
+ *   machine ── port ── [ source: the alias ] ──▶ proxy
+ *   machine ◀─ port ── [ destination back ] ──── proxy
+ */
+import { macHigh, macLow } from '../packet/address.ts'
+import { etherTypeArp, etherTypeIpv4, protoTcp } from '../packet/extract.ts'
+import { fields, fragNone, word } from '../packet/flow-key.ts'
+import {
+  aliasOf,
+  metadataIp,
+  metadataMac,
+  metadataTcpPort,
+  readAlias,
+} from '../topology/metadata.ts'
+import type { Binding } from '../topology/model.ts'
+import type { VirtualPort } from './device/device.ts'
+import { dhcpServerMac } from './dhcp.ts'
+import { exitPort } from './port.ts'
+import { tunnelKeyTag } from './table/tag.ts'
+import type { Simulation } from './walk/simulation.ts'
+
+/** Finds both ends on this host. */
+export interface MetadataFinder {
+  /** The port that the proxy is behind, if the host has one. */
+  readonly metadataProxy: VirtualPort | undefined
+  readonly bindings: ReadonlyMap<string, Binding>
+  portOfKey(key: number): VirtualPort | undefined
+}
+
+/** Whether a packet that a port has received is for the proxy, or from it: then it is sent on. */
+export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: VirtualPort): boolean {
+  const proxy = finder.metadataProxy
+  if (proxy === undefined) return false
+  if (port === proxy) {
+    leaveProxy(sim, finder, proxy)
+    return true
+  }
+  if (port.machine === undefined || !port.adminUp || !isRequest(sim)) return false
+  sim.seeIpSrc(32)
+  const index = port.machine.addresses.indexOf(word(sim.work, 10))
+  const tunnelKey = finder.bindings.get(port.id)?.tunnelKey
+  if (index < 0 || tunnelKey === undefined) return false
+  sim.tag(port.tag)
+  sim.tag(tunnelKeyTag(tunnelKey))
+  sim.story?.push(`port ${port.id}: a request for the metadata proxy`)
+  sim.rewriteIpSrc(aliasOf(tunnelKey, index))
+  deliver(sim, proxy, metadataMac)
+  return true
+}
+
+function isRequest(sim: Simulation): boolean {
+  const { work } = sim
+  sim.seeEthType()
+  if (work[7] !== 0 || work[8] !== etherTypeIpv4) return false
+  sim.seeIpDst(8)
+  if (word(work, 14) >>> 24 !== metadataIp >>> 24) return false
+  sim.seeIpDst(32)
+  if (work[14] !== metadataIp) return false
+  sim.seeProtocol()
+  sim.seeFragment()
+  if ((word(work, 9) & 0xff) !== protoTcp || word(work, 9) >>> 24 !== fragNone) return false
+  sim.seeTpDst()
+  return word(work, 18) >>> 16 === metadataTcpPort
+}
+
+function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort): undefined {
+  sim.tag(proxy.tag)
+  sim.seeEthType()
+  if (sim.work[8] === etherTypeArp) {
+    // It asks for its gateway, which stands for all machines.
+    for (const field of [fields.arpOp, fields.arpSha, fields.ipSrc, fields.ipDst]) sim.see(field)
+    sim.rewriteToArpReply(dhcpServerMac)
+    exitPort(sim, proxy)
+    return undefined
+  }
+  if (sim.work[8] !== etherTypeIpv4) return sim.drop('the metadata proxy speaks IPv4 only')
+  sim.seeIpDst(32)
+  const { tunnelKey, index } = readAlias(word(sim.work, 14))
+  sim.tag(tunnelKeyTag(tunnelKey))
+  const port = finder.portOfKey(tunnelKey)
+  if (port !== undefined) sim.tag(port.tag)
+  const address = port?.machine?.addresses[index]
+  if (port?.machine === undefined || address === undefined || !port.adminUp)
+    return sim.drop('the alias is of no machine of this host')
+  sim.rewriteIpDst(address)
+  deliver(sim, port, port.machine.mac)
+  return undefined
+}
+
+function deliver(sim: Simulation, port: VirtualPort, dst: number): void {
+  const src = dhcpServerMac
+  const words = Uint32Array.of(macHigh(dst), macLow(dst), macHigh(src), macLow(src))
+  sim.tag(port.tag)
+  sim.rewriteEth({ kind: 'setEth', dst, src }, words)
+  exitPort(sim, port)
+}

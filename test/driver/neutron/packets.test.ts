@@ -1,0 +1,262 @@
+/** Packets through what Neutron's objects come to, over two hosts in memory. */
+import test from 'ava'
+import type { NeutronChange } from '../../../driver/neutron/resource.ts'
+import { formatIp, parseIpv6, parseMac } from '../../../packet/address.ts'
+import { buildNeighborAdvertisement } from '../../../packet/build6.ts'
+import { readField } from '../../../packet/flow-key.ts'
+import { aliasOf, metadataPortId } from '../../../topology/metadata.ts'
+import { kinds } from '../../../topology/model.ts'
+import { Cluster } from '../../forwarder/cluster.ts'
+import { keyOf, put } from '../../forwarder/world.ts'
+import { frame } from '../../packet/frame.ts'
+import { clientFrame } from '../../simulator/script/service.ts'
+import { given, mac, network, openGroup, openSync, port } from './world.ts'
+
+const all = 'ff:ff:ff:ff:ff:ff'
+const eth = (from: number, to: number, vlan?: number) => (rest: string) => {
+  const inner = vlan === undefined ? rest : `vlan(vid=${vlan},pcp=0),${rest}`
+  return frame(`eth(src=${mac(from)},dst=${to === 0 ? all : mac(to)}),${inner}`)
+}
+const ipv4 = (src: string, dst: string, proto: number) =>
+  `eth_type(0x0800),ipv4(src=${src},dst=${dst},proto=${proto},tos=0,ttl=64,frag=no)`
+const udp = (src: string, dst: string, to = 7, from = 7) =>
+  `${ipv4(src, dst, 17)},udp(src=${from},dst=${to})`
+const icmp6 = (src: string, type: number) =>
+  `eth_type(0x86dd),ipv6(src=${src},dst=fd00::2,proto=58,tclass=0,hlimit=255,frag=no),icmpv6(type=${type},code=0)`
+
+/** Network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and `more`. */
+async function open(...more: readonly NeutronChange[]) {
+  const { store, tell } = await openSync()
+  await tell(
+    openGroup,
+    ...network('red', '10.1.0'),
+    port(1, 'red', '10.1.0.11'),
+    port(2, 'red', '10.1.0.12'),
+    ...more,
+  )
+  const cluster = new Cluster(['h1', 'h2'])
+  cluster.put(...kinds.flatMap((kind) => store.list(kind).map((value) => put(kind, value))))
+  for (const { id, peer } of store.list('port'))
+    if (peer === undefined) cluster.bind(id, id === 'p1' ? 'h1' : 'h2')
+  cluster.run(5_000, 250)
+  /** Each frame that comes of one: `PORT[.VLAN] SOURCE>DESTINATION`. */
+  const send = (from: string, bytes: Uint8Array) =>
+    cluster.exchange(from, bytes, 200).map((one) => {
+      const key = keyOf(one.frame)
+      const vlan = readField(key, 'vlan') & 0xfff
+      const ends = [readField(key, 'ipSrc'), readField(key, 'ipDst')].map(formatIp)
+      return `${one.interface}${vlan === 0 ? '' : `.${vlan}`} ${ends.join('>')}`
+    })
+  return { cluster, send }
+}
+
+test("a machine speaks under nobody else's address, and configures nobody", async (t) => {
+  const { send } = await open(
+    port(1, 'red', '10.1.0.11', {
+      allowed_address_pairs: [
+        { ip_address: 'fd00::1' },
+        { ip_address: '10.1.0.50', mac_address: mac(50) },
+      ],
+    }),
+  )
+  const arp = (sip: string, sha: number) =>
+    eth(1, 2)(`eth_type(0x0806),arp(sip=${sip},tip=10.1.0.12,op=2,sha=${mac(sha)},tha=${mac(2)})`)
+  const advertisement = (target: string) => {
+    const asked = {
+      src: 2n,
+      srcMac: parseMac(mac(2)) ?? 0,
+      target: parseIpv6(target) ?? 0n,
+      dst: 0n,
+    }
+    const flags = {
+      kind: 'neighborSolicitation',
+      linkMac: undefined,
+      solicited: false,
+      override: false,
+    } as const
+    return buildNeighborAdvertisement(
+      { ...asked, ...flags },
+      { mac: parseMac(mac(1)) ?? 0, isRouter: false },
+    )
+  }
+  const passing = [
+    ...[udp('10.1.0.11', '10.1.0.12'), icmp6('fd00::1', 128)].map(eth(1, 2)),
+    ...[
+      eth(50, 2)(udp('10.1.0.50', '10.1.0.12')),
+      arp('10.1.0.11', 1),
+      arp('10.1.0.50', 50),
+      advertisement('fd00::1'),
+    ],
+  ]
+  const refused = [
+    ...[
+      udp('10.1.0.99', '10.1.0.12'),
+      udp('10.1.0.50', '10.1.0.12'),
+      udp('0.0.0.0', '10.1.0.12'),
+    ].map(eth(1, 2)),
+    ...[udp('10.1.0.11', '10.1.0.12', 68), icmp6('fd00::9', 128), icmp6('fd00::1', 134)].map(
+      eth(1, 2),
+    ),
+    ...[eth(9, 2), eth(1, 2, 5), eth(1, 2, 0)].map((wrap) => wrap(udp('10.1.0.11', '10.1.0.12'))),
+    ...[arp('10.1.0.1', 1), arp('10.1.0.11', 2), advertisement('fd00::9')],
+  ]
+  for (const [at, bytes] of passing.entries()) t.is(send('p1', bytes).length, 1, `passing ${at}`)
+  for (const [at, bytes] of refused.entries()) t.deepEqual(send('p1', bytes), [], `refused ${at}`)
+})
+
+test('a port without groups gets its address, and nothing else', async (t) => {
+  const { send } = await open(port(1, 'red', '10.1.0.11', { security_groups: [] }))
+  t.regex(
+    send('p1', clientFrame(parseMac(mac(1)) ?? 0, 'discover', new Map())).join(),
+    /^p1 169\.254\.169\.254>/,
+  )
+  t.deepEqual(send('p2', eth(2, 1)(udp('10.1.0.12', '10.1.0.11'))), [])
+})
+
+test('a remote group has the networks of its members, but not the whole world', async (t) => {
+  const security_group_rules = [
+    { id: 'r', direction: 'ingress', ethertype: 'IPv4', remote_group_id: 'open' },
+  ]
+  const { send } = await open(
+    given('security_groups', 'db', { security_group_rules }),
+    port(1, 'red', '10.1.0.11', {
+      allowed_address_pairs: [{ ip_address: '10.9.0.0/16' }, { ip_address: '0.0.0.0/0' }],
+    }),
+    port(2, 'red', '10.1.0.12', { security_groups: ['db'] }),
+  )
+  const counts = ['10.1.0.11', '10.9.3.4', '10.8.0.1'].map(
+    (src) => send('p1', eth(1, 2)(udp(src, '10.1.0.12'))).length,
+  )
+  t.deepEqual(counts, [1, 1, 0])
+})
+
+test('machines with the same address ask for metadata under different aliases', async (t) => {
+  const { cluster, send } = await open(...network('blue', '10.1.0'), port(3, 'blue', '10.1.0.12'))
+  const tcp = (src: string, dst: string) => `${ipv4(src, dst, 6)},tcp(src=80,dst=80),tcp_flags(0x2)`
+  const id = metadataPortId('h2')
+  // A flow from before the proxy was there must go.
+  send('p2', eth(2, 1)(tcp('10.1.0.12', '169.254.169.254')))
+  cluster.put(
+    put('bridge', { id, adminUp: true }),
+    put('port', { id, kind: 'bridge', bridge: id, adminUp: true }),
+  )
+  cluster.put(put('binding', { id, host: 'h2', interface: 'proxy', tunnelKey: 99 }))
+  for (const n of [2, 3]) {
+    const alias = formatIp(aliasOf(cluster.topology.get('binding', `p${n}`)?.tunnelKey ?? 0, 0))
+    t.deepEqual(send(`p${n}`, eth(n, 1)(tcp('10.1.0.12', '169.254.169.254'))), [
+      `proxy ${alias}>169.254.169.254`,
+    ])
+    cluster.host('h2').datapath.inject('proxy', eth(9, 9)(tcp('169.254.169.254', alias)))
+    cluster.run(20)
+    t.deepEqual(
+      cluster.delivered.map((one) => one.interface),
+      [`p${n}`],
+    )
+  }
+  t.deepEqual(send('p2', eth(2, 1)(tcp('10.1.0.11', '169.254.169.254'))), [])
+})
+
+test('a subport is a port of its own network, whose VLAN on the cable is another', async (t) => {
+  const provider = { 'provider:physical_network': 'lan' }
+  const { cluster, send } = await open(
+    ...network('red', '10.1.0', provider),
+    ...network('blue', '10.2.0', { ...provider, 'provider:segmentation_id': 40 }),
+    port(3, 'blue', '10.2.0.13'),
+    given('trunks', 't', { port_id: 'p1', sub_ports: [{ port_id: 'p3', segmentation_id: 7 }] }),
+  )
+  t.truthy(cluster.topology.get('binding', 'physical-lan'))
+  t.regex(
+    send('p1', eth(3, 9, 7)(udp('10.2.0.13', '10.2.0.1'))).join(),
+    /^physical-lan\.40 [\d.>]+$/,
+  )
+  t.deepEqual(send('physical-lan', eth(9, 0, 40)(udp('10.2.0.1', '10.2.0.255'))), [
+    'p1.7 10.2.0.1>10.2.0.255',
+  ])
+  t.deepEqual(send('physical-lan', eth(9, 1)(udp('10.1.0.1', '10.1.0.11'))), [
+    'p1 10.1.0.1>10.1.0.11',
+  ])
+  t.deepEqual(send('p1', eth(3, 9, 7)(udp('10.2.0.99', '10.2.0.1'))), [])
+  t.deepEqual(send('p1', eth(1, 9, 40)(udp('10.1.0.11', '10.2.0.1'))), [])
+})
+
+test('a load balancer works on a subnet without a router', async (t) => {
+  const { send } = await open(
+    port(8, 'red', '10.1.0.80', { admin_state_up: false }),
+    given('loadbalancers', 'l', {
+      vip: { ip_address: '10.1.0.80', subnet_id: 'red', port_id: 'p8' },
+      listeners: [{ id: 'l', protocol: 'UDP', protocol_port: 7, default_pool_id: 'l' }],
+      pools: [
+        { id: 'l', members: [{ id: 'l', ip_address: '10.1.0.12', protocol_port: 9, weight: 1 }] },
+      ],
+    }),
+  )
+  t.deepEqual(send('p1', eth(1, 8)(udp('10.1.0.11', '10.1.0.80', 7, 2000))), [
+    'p2 10.1.0.80>10.1.0.12',
+  ])
+  t.deepEqual(send('p2', eth(2, 8)(udp('10.1.0.12', '10.1.0.80', 2000, 9))), [
+    'p1 10.1.0.80>10.1.0.11',
+  ])
+})
+
+const edge = [
+  ...network('public', '203.0.113'),
+  given('routers', 'edge'),
+  port(5, 'red', '10.1.0.1', { device_owner: 'network:router_interface', device_id: 'edge' }),
+  port(6, 'public', '203.0.113.2', { device_owner: 'network:router_gateway', device_id: 'edge' }),
+]
+const floating = {
+  floating_network_id: 'public',
+  floating_ip_address: '203.0.113.11',
+  router_id: 'edge',
+}
+
+test("a floating IP is reached by an operator's router on the external network, as for BGP", async (t) => {
+  const { cluster, send } = await open(
+    ...edge,
+    given('floatingips', 'f', { ...floating, fixed_ip_address: '10.1.0.11' }),
+  )
+  const own = { kind: 'router', router: 'own', adminUp: true } as const
+  cluster.put(
+    put('router', { id: 'own', adminUp: true }),
+    put('port', { id: 'a', kind: 'bridge', bridge: 'public', adminUp: true, peer: 'b' }),
+    put('port', { ...own, id: 'b', peer: 'a', mac: mac(20), addresses: ['203.0.113.1/24'] }),
+    put('port', {
+      ...own,
+      id: 'up',
+      mac: mac(21),
+      addresses: ['198.51.100.1/24'],
+      neighbors: [{ address: '198.51.100.2', mac: mac(22) }],
+    }),
+  )
+  cluster.bind('up', 'h2')
+  t.deepEqual(send('up', eth(22, 21)(udp('198.51.100.2', '203.0.113.11'))), [
+    'p1 198.51.100.2>10.1.0.11',
+  ])
+  t.deepEqual(send('p1', eth(1, 5)(udp('10.1.0.11', '198.51.100.2'))), [
+    'up 203.0.113.11>198.51.100.2',
+  ])
+})
+
+for (const client of [1, 3])
+  test(`a forwarded port answers a machine inside, on ${client === 1 ? 'another' : 'its own'} host`, async (t) => {
+    const port_forwardings = [
+      { protocol: 'tcp', external_port: 80, internal_port: 7, internal_ip_address: '10.1.0.12' },
+    ]
+    const security_group_rules = [{ id: 'r', direction: 'egress', ethertype: 'IPv4' }]
+    const { cluster, send } = await open(
+      ...edge,
+      given('floatingips', 'f', { ...floating, port_forwardings }),
+      given('security_groups', 'client', { security_group_rules }),
+      port(client, 'red', '10.1.0.20', { security_groups: ['client'] }),
+    )
+    // One is in the host's share of the ports, and the other is changed.
+    for (const own of [2000, 60_000]) {
+      const syn = `${ipv4('10.1.0.20', '203.0.113.11', 6)},tcp(src=${own},dst=80),tcp_flags(0x2)`
+      const [seen] = cluster
+        .exchange(`p${client}`, eth(client, 5)(syn), 200)
+        .map((one) => readField(keyOf(one.frame), 'tpSrc'))
+      const answer = `${ipv4('10.1.0.12', '203.0.113.2', 6)},tcp(src=7,dst=${seen}),tcp_flags(0x12)`
+      for (let times = 0; times < 2; times++)
+        t.deepEqual(send('p2', eth(2, 5)(answer)), [`p${client} 203.0.113.11>10.1.0.20`])
+    }
+  })

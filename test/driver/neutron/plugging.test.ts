@@ -1,0 +1,89 @@
+/** What nova asks of `mm-ctl`, on two hosts. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import type { Link } from '../../../datapath/link.ts'
+import { Plugging } from '../../../driver/neutron/plugging.ts'
+import { eventually } from '../../system/lab/hosts.ts'
+import { gone, network, openSync, port } from './world.ts'
+
+const tap = 'tapp1'
+const on = (host: string) => port(1, 'red', '10.1.0.11', { 'binding:host_id': `${host}.example` })
+
+async function open(t: ExecutionContext) {
+  const { store, tell } = await openSync()
+  await tell(...network('red', '10.1.0'))
+  await store.transact((draft) => {
+    for (const id of ['h1', 'h2']) draft.put('host', { id, name: id })
+  })
+  const frames = new Map([
+    [tap, 0],
+    ['other', 0],
+  ])
+  const list = () => [...frames.keys()].map((name) => ({ name }) as Link)
+  const links = {
+    list,
+    find: (name: string) => list().find((one) => one.name === name),
+    setMtu() {},
+  }
+  const start = (hostId: string) => {
+    const host = new Plugging({
+      store,
+      hostId,
+      links,
+      settled: async () => {},
+      received: () => frames,
+    })
+    t.teardown(() => host.close())
+    return host
+  }
+  return {
+    tell,
+    frames,
+    start,
+    h1: start('h1'),
+    h2: start('h2'),
+    binding: () => store.get('binding', 'p1'),
+  }
+}
+
+test('a port is waited for, may be bound again, and by another interface or host', async (t) => {
+  const { tell, h1, h2, binding } = await open(t)
+  await Promise.all([h1.plug('p1', tap), sleep(50).then(() => tell(on('h1')))])
+  await h1.plug('p1', tap)
+  await h1.plug('p1', 'other')
+  t.like(binding(), { host: 'h1', interface: 'other' })
+  await tell(on('h2'))
+  await h2.plug('p1', tap)
+  await h1.unplug('p1')
+  t.like(binding(), { host: 'h2', interface: tap })
+  await tell(gone('ports', 'p1'))
+  await h2.unplug('p1')
+  t.is(binding(), undefined)
+  await t.throwsAsync(h1.plug('p1', 'missing'), { message: /no interface missing/ })
+})
+
+for (const sign of ['a frame', "Neutron's word", "the source's unplugging"])
+  test(`the target of a migration takes the port upon ${sign}, also after a restart`, async (t) => {
+    const { tell, frames, start, h1, h2, binding } = await open(t)
+    await tell(on('h1'))
+    await h1.plug('p1', tap)
+    await h2.plug('p1', tap)
+    h2.close()
+    start('h2')
+    await sleep(100)
+    t.is(binding()?.host, 'h1')
+    if (sign === 'a frame') frames.set(tap, 1)
+    else await (sign === "Neutron's word" ? tell(on('h2')) : h1.unplug('p1'))
+    t.true(await eventually(() => binding()?.host === 'h2'))
+  })
+
+test('a migration that is given up leaves the port where it was', async (t) => {
+  const { tell, frames, h1, h2, binding } = await open(t)
+  await tell(on('h1'))
+  await h1.plug('p1', tap)
+  await h2.plug('p1', tap)
+  await h2.unplug('p1')
+  frames.set(tap, 1)
+  await sleep(100)
+  t.is(binding()?.host, 'h1')
+})

@@ -1,0 +1,128 @@
+/** Words of Neutron's that come late, twice or never, and what others do to the topology meanwhile. */
+import test from 'ava'
+import { collectNews } from '../../../driver/neutron/news.ts'
+import { findLooseCables } from '../../../driver/neutron/physical.ts'
+import { operationsMax } from '../../../topology/etcd/message.ts'
+import { given, gone, network, openGroup, openSync, port } from './world.ts'
+
+const red = (revision_number: number, mtu: number) =>
+  given('networks', 'red', { revision_number, mtu })
+
+test('an earlier revision is passed over, unless it was read after ours was told', async (t) => {
+  const { store, sync, tell } = await openSync()
+  await tell(red(5, 1400), red(5, 1410), red(4, 1300))
+  t.is(store.get('bridge', 'red')?.mtu, 1410)
+  const [difference] = sync.compare({ networks: { red: 4 } })
+  await tell({ ...red(4, 1300), ...difference })
+  t.is(store.get('bridge', 'red')?.mtu, 1300)
+  await tell(red(6, 1500), { ...red(4, 1300), ...difference })
+  t.is(store.get('bridge', 'red')?.mtu, 1500)
+})
+
+test('a late update does not bring back what is deleted, which is forgotten after a while', async (t) => {
+  let nowMs = 0
+  const { store, sync, tell } = await openSync(() => nowMs)
+  await tell(red(1, 1400), gone('networks', 'red'), red(2, 1400))
+  await sync.verify()
+  t.deepEqual([store.list('bridge').length, store.list('neutron').length], [0, 1])
+  nowMs += 11 * 60_000
+  await sync.verify()
+  t.deepEqual(store.list('neutron'), [])
+})
+
+test('a list removes nothing, and one that lacks most is not even asked about', async (t) => {
+  const { store, held, sync, tell } = await openSync()
+  await tell(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
+  const empty = { networks: {}, subnets: {}, ports: {} }
+  t.deepEqual(sync.compare(empty), [])
+  t.regex(held.problems.join(), /lacks 3 of its 3 .*midonet repair --confirm neutron/)
+  held.confirm('neutron')
+  t.deepEqual(
+    sync.compare(empty).map(({ resource }) => resource),
+    ['ports', 'subnets', 'networks'],
+  )
+  t.truthy(store.get('port', 'p1'))
+})
+
+test('what is refused is shown, and keeps nothing else from being taken', async (t) => {
+  const { store, sync, tell } = await openSync()
+  await tell(red(1, 1400))
+  await store.transact((draft) =>
+    draft.put('port', { id: 'own', kind: 'bridge', bridge: 'red', adminUp: true }),
+  )
+  const refused = await sync.apply([
+    gone('networks', 'red'),
+    port(1, 'blue', 'no address'),
+    ...network('blue', '10.2.0'),
+  ])
+  t.regex(refused.p1 ?? '', /fixed_ips\.0\.ip_address/)
+  t.regex(sync.problems.join(), /networks:red differs here: .* in use by port own.*and 1 more/)
+  t.truthy(store.get('dhcpSubnet', 'blue'))
+  await store.transact((draft) => draft.delete('port', 'own'))
+  await tell(gone('networks', 'red'), port(1, 'blue', '10.2.0.5'))
+  t.deepEqual(sync.problems, [])
+})
+
+test('a wrong DHCP option is left out and said; so is a physical network without a host', async (t) => {
+  const { store, sync, tell } = await openSync()
+  const extra_dhcp_opts = ['mtu', 'bootfile-name'].map((opt_name) => ({ opt_name, opt_value: 'x' }))
+  await tell(
+    ...network('red', '10.1.0', { 'provider:physical_network': 'lan' }),
+    port(1, 'red', '10.1.0.11', { extra_dhcp_opts }),
+  )
+  t.deepEqual(store.list('dhcpHost')[0]?.options, [{ option: 'bootfile-name', value: 'x' }])
+  t.regex(sync.problems.join(), /ports:p1: DHCP option "mtu"/)
+  t.regex(findLooseCables(store).join(), /MIDONET_PHYSICAL_NETWORKS=lan:/)
+})
+
+test("what is changed by hand is undone and said, but for a router's AS number", async (t) => {
+  const { store, sync, tell } = await openSync()
+  await tell(openGroup, given('routers', 'edge'))
+  const rules = store.list('rule')
+  await store.transact((draft) => {
+    draft.delete('rule', 'open:ingress-1')
+    draft.put('router', { id: 'edge', adminUp: false, asn: 64512 })
+  })
+  await sync.verify()
+  t.deepEqual(store.list('rule'), rules)
+  t.like(store.get('router', 'edge'), { adminUp: true, asn: 64512 })
+  t.regex(sync.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) differed/)
+})
+
+test('a network that comes after its ports is written in transactions that etcd takes', async (t) => {
+  const { store, tell } = await openSync()
+  await tell(
+    openGroup,
+    ...Array.from({ length: 1_300 }, (_, n) => port(n, 'red', `10.1.${n >> 8}.${n & 255}`)),
+  )
+  store.watch(({ changes }) => t.true(changes.length <= operationsMax))
+  await tell(red(1, 1400))
+  t.is(store.list('port').length, 1_300)
+})
+
+test('ports wait while an agent runs that could not read them', async (t) => {
+  const { store, sync } = await openSync()
+  await store.transact((draft) => {
+    draft.put('host', { id: 'old', name: 'old' })
+    draft.put('hostAlive', { id: 'old', since: '2026-01-01T00:00:00Z' })
+  })
+  const { p1 } = await sync.apply([red(1, 1400), port(1, 'red', '10.1.0.11')])
+  t.regex(p1 ?? '', /old cannot read it: run this version there first/)
+})
+
+test("a status is news while Neutron has another, and not of another driver's port", async (t) => {
+  const { store, tell } = await openSync()
+  const status = 'ACTIVE'
+  await tell(
+    red(1, 1400),
+    port(1, 'red', '10.1.0.11', { status }),
+    port(2, 'red', '10.1.0.12', { status, 'binding:vif_type': 'hw_veb' }),
+  )
+  t.deepEqual(collectNews(store).statuses, [{ resource: 'ports', id: 'p1', status: 'DOWN' }])
+  await store.transact((draft) => {
+    draft.put('host', { id: 'h1', name: 'h1' })
+    draft.put('binding', { id: 'p1', host: 'h1', interface: 'tap1' })
+    draft.put('portActive', { id: 'p1', host: 'h1' })
+  })
+  t.deepEqual(collectNews(store).statuses, [])
+})

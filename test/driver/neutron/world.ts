@@ -1,0 +1,52 @@
+/** Neutron's objects for tests, a store that takes them, and hosts in memory that forward by it. */
+import assert from 'node:assert/strict'
+import type { NeutronChange, Resource } from '../../../driver/neutron/resource.ts'
+import { NeutronSync } from '../../../driver/neutron/sync.ts'
+import { HeldRemovals } from '../../../topology/held-removals.ts'
+import { openMemoryStore } from '../../../topology/memory.ts'
+
+export const mac = (n: number): string =>
+  `fa:16:3e:00:${n.toString(16).padStart(4, '0').replace(/../, '$&:')}`
+
+export function given(resource: Resource, id: string, fields: object = {}): NeutronChange {
+  return { resource, id, object: { id, revision_number: 1, ...fields } }
+}
+
+export function gone(resource: Resource, id: string): NeutronChange {
+  return { resource, id, object: null }
+}
+
+/** A network with one subnet of the same id, whose gateway is `<prefix>.1`. */
+export function network(id: string, prefix: string, fields: object = {}): NeutronChange[] {
+  const subnet = { network_id: id, cidr: `${prefix}.0/24`, gateway_ip: `${prefix}.1` }
+  return [given('networks', id, { mtu: 1450, ...fields }), given('subnets', id, subnet)]
+}
+
+/** Port `p<n>` with MAC address number `n`, in the group `open`. */
+export function port(n: number, on: string, address: string, fields: object = {}): NeutronChange {
+  return given('ports', `p${n}`, {
+    ...{ network_id: on, mac_address: mac(n), fixed_ips: [{ subnet_id: on, ip_address: address }] },
+    ...{ security_groups: ['open'], 'binding:host_id': 'h1', ...fields },
+  })
+}
+
+/** Lets all of both families pass. */
+export const openGroup = given('security_groups', 'open', {
+  security_group_rules: ['ingress', 'egress'].flatMap((direction) =>
+    ['IPv4', 'IPv6'].map((ethertype) => ({
+      id: `${direction}-${ethertype}`,
+      direction,
+      ethertype,
+    })),
+  ),
+})
+
+/** `tell` fails when anything is refused. */
+export async function openSync(now?: () => number) {
+  const store = await openMemoryStore()
+  const held = new HeldRemovals()
+  const sync = new NeutronSync(store, held, now)
+  const tell = async (...changes: readonly NeutronChange[]) =>
+    assert.deepEqual(await sync.apply(changes), {})
+  return { store, held, sync, tell }
+}

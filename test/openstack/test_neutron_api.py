@@ -1,0 +1,61 @@
+"""Neutron's own API tests with our drivers. They replace its settings, so no agent is asked."""
+from typing import Any
+from unittest import mock
+
+from neutron.tests.unit.api import test_extensions
+from neutron.tests.unit.db import test_db_base_plugin_v2 as base
+from neutron.tests.unit.extensions import test_extraroute, test_l3, test_securitygroup
+from neutron.tests.unit.plugins.ml2 import test_plugin
+from oslo_config import cfg
+
+LEFT_OUT: dict[str, str] = {
+}
+
+
+class WithMidonet(test_plugin.Ml2PluginV2TestCase):
+    _mechanism_drivers = ['midonet']
+    l3_plugin = 'midonet_openstack.neutron.l3.MidonetL3Plugin'
+    extension_manager: Any = None
+
+    def setUp(self, *args: Any, **kwargs: Any) -> None:
+        if self._testMethodName in LEFT_OUT:
+            self.skipTest(LEFT_OUT[self._testMethodName])
+        cfg.CONF.import_group('ml2', 'neutron.conf.plugins.ml2.config')
+        cfg.CONF.set_override('type_drivers', ['midonet', 'flat', 'vlan', 'local'], group='ml2')
+        cfg.CONF.set_override('tenant_network_types', ['midonet'], group='ml2')
+        cfg.CONF.set_default('max_routes', 3)
+        super().setUp()
+        mock.patch('midonet_openstack.client._ask', return_value={'refused': {}}).start()
+        # The driver hides its own failures from users, and so from these tests.
+        failure = mock.patch('midonet_openstack.neutron.changes.LOG.exception').start()
+        self.addCleanup(failure.assert_not_called)
+        if self.extension_manager:
+            self.ext_api = test_extensions.setup_extensions_middleware(self.extension_manager())
+            base.policy.reset()
+            base.policies.reload_default_policies()
+
+
+class TestNetworks(base.TestNetworksV2, WithMidonet):
+    pass
+
+
+class TestSubnets(base.TestSubnetsV2, WithMidonet):
+    pass
+
+
+class TestPorts(base.TestPortsV2, WithMidonet):
+    pass
+
+
+class TestSecurityGroups(test_securitygroup.TestSecurityGroups, WithMidonet):
+    extension_manager = test_securitygroup.SecurityGroupTestExtensionManager
+    setUp = WithMidonet.setUp
+
+
+class TestRouters(test_extraroute.ExtraRouteDBTestCaseBase, test_l3.L3NatTestCaseBase,
+                  test_l3.L3NatDBTestCaseMixin, WithMidonet):
+    extension_manager = test_extraroute.ExtraRouteTestExtensionManager
+
+    def setUp(self, *args: Any, **kwargs: Any) -> None:
+        WithMidonet.setUp(self)
+        self.setup_notification_driver()

@@ -1,0 +1,161 @@
+/**
+ * A small cloud, set up by the commands of docs/openstack.md: a controller, two compute hosts with Docker,
+ * and a physical network that both have a cable to.
+ *
+ *   controller ── underlay ──┬── compute0 ── eth1 ──┬── switch in namespace hs-wan, 203.0.113.1
+ *                            └── compute1 ── eth1 ──┘
+ */
+import assert from 'node:assert/strict'
+import { execFileSync } from 'node:child_process'
+import { cpSync } from 'node:fs'
+import { Engine } from '../engine.ts'
+import type { EtcdCluster } from '../etcd-cluster.ts'
+import { eventually, joinUnderlay, startStore, stopStore, underlayOf } from '../hosts.ts'
+import { commandsOf } from '../manual.ts'
+import { Controller } from './controller.ts'
+import {
+  metadataSecret,
+  neutronUrl,
+  octaviaUrl,
+  type Services,
+  servicesUrl,
+  startServices,
+} from './services.ts'
+
+/** An object of Neutron's or Octavia's API. */
+export interface Resource {
+  readonly id: string
+  readonly [field: string]: unknown
+}
+
+/** The commands below a heading of the manual. */
+export const manual = (heading: string): string => commandsOf('docs/openstack.md', heading).join('')
+
+export class Cloud {
+  readonly controller: Controller
+  readonly services: Services
+  readonly etcd: EtcdCluster
+  readonly #hosts: Engine[] = []
+
+  private constructor(controller: Controller, services: Services, etcd: EtcdCluster) {
+    this.controller = controller
+    this.services = services
+    this.etcd = etcd
+  }
+
+  /** Resolves when Neutron knows the hosts. */
+  static async open(hosts = 2): Promise<Cloud> {
+    const controller = await Controller.open()
+    const etcd = await startStore()
+    const cloud = new Cloud(controller, await startServices(), etcd)
+    try {
+      await cloud.#start(hosts)
+      return cloud
+    } catch (error) {
+      console.error(await controller.log())
+      await cloud.close()
+      throw error
+    }
+  }
+
+  async #start(count: number): Promise<void> {
+    const { controller } = this
+    await controller.sh(`echo ${underlayOf(0)} controller >>/etc/hosts; ${manual('The agents')}`)
+    sh(`ip netns add hs-wan; ip -n hs-wan link add eth0 up address 02:00:00:00:00:01 type bridge
+ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
+    for (let index = 0; index < count; index++) this.#hosts.push(await this.#startHost(index))
+    await controller.sh(`sh /project/test/openstack/set-up-neutron; ${manual('Neutron')}`)
+    const isKnown = async () => (await this.list('agents').catch(() => [])).length === count
+    assert(await eventually(isKnown, 240_000), 'Neutron knows the hosts')
+  }
+
+  #startHost(index: number): Promise<Engine> {
+    const settings = {
+      MIDONET_STORE: this.etcd.url,
+      MIDONET_UNDERLAY: '192.168.77.0/24',
+      MIDONET_API_LISTEN: `${underlayOf(index)}:8443`,
+      MIDONET_API_CERTIFICATE: '/run/api/api.crt',
+      MIDONET_API_KEY: '/run/api/api.key',
+      MIDONET_API_TOKENS: '/run/api/tokens',
+      MIDONET_METADATA_SERVER: servicesUrl,
+      MIDONET_METADATA_SECRET: metadataSecret,
+      MIDONET_PHYSICAL_NETWORKS: 'external:eth1',
+    }
+    return Engine.start([], settings, async (engine) => {
+      joinUnderlay(String(engine.pid), index)
+      cpSync(this.controller.file('/etc/midonet'), `/proc/${engine.pid}/root/run/api`, {
+        recursive: true,
+      })
+      sh(`ip link add eth1 netns ${engine.pid} up type veth peer name compute${index} netns hs-wan
+ip -n hs-wan link set compute${index} master eth0 up`)
+      await engine.run('hostname', `compute${index}`)
+    })
+  }
+
+  host(index: number): Engine {
+    const host = this.#hosts[index]
+    assert(host)
+    return host
+  }
+
+  /** Calls Neutron, or for `lbaas/…` Octavia, as the administrator. Rejects with a refusal's words. */
+  async call(method: string, path: string, body?: object, url = neutronUrl): Promise<unknown> {
+    const answer = await fetch(`${path.startsWith('lbaas') ? octaviaUrl : url}/v2.0/${path}`, {
+      method,
+      headers: {
+        'X-Auth-Token': 'admin:admin',
+        'Content-Type': 'application/json',
+        Connection: 'close',
+      },
+      body: body === undefined ? null : JSON.stringify(body),
+    })
+    const text = await answer.text()
+    assert(answer.ok, `${method} ${path}: ${answer.status} ${text}`)
+    return text === '' ? undefined : Object.values(JSON.parse(text))[0]
+  }
+
+  list(path: string): Promise<Resource[]> {
+    return this.call('GET', path) as Promise<Resource[]>
+  }
+
+  get(path: string): Promise<Resource> {
+    return this.call('GET', path) as Promise<Resource>
+  }
+
+  /** The one of a collection with a name. */
+  async named(collection: string, name: string): Promise<Resource> {
+    const [found] = await this.list(`${collection}?name=${name}`)
+    assert(found, `${collection} has ${name}`)
+    return found
+  }
+
+  create(collection: string, fields: object): Promise<Resource> {
+    return this.call('POST', collection, { [singular(collection)]: fields }) as Promise<Resource>
+  }
+
+  update(collection: string, id: string, fields: object): Promise<Resource> {
+    return this.call('PUT', `${collection}/${id}`, {
+      [singular(collection)]: fields,
+    }) as Promise<Resource>
+  }
+
+  /** Whether an object gets a status in time. */
+  becomes(path: string, status: string, field = 'status'): Promise<boolean> {
+    return eventually(async () => (await this.get(path))[field] === status, 60_000)
+  }
+
+  async close(): Promise<void> {
+    this.services.close()
+    await this.controller.close()
+    await Promise.all(this.#hosts.map((host) => host.close()))
+    await stopStore(this.etcd)
+  }
+}
+
+function singular(collection: string): string {
+  return collection.replace(/.*\//, '').replaceAll('-', '_').replace(/ies$/, 'y').replace(/s$/, '')
+}
+
+function sh(script: string): void {
+  execFileSync('sh', ['-ec', script])
+}
