@@ -8,7 +8,7 @@ import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract
 import { type Assembler, r0, r1, r2, r3, r4, r5, r7 } from './assembler.ts'
 import { callConnection, connectionResult, emitConnection } from './connection.ts'
 import { context, count, helper, packetHost, shot, stack, wireVlan } from './kernel.ts'
-import { chainMax, entry, outputsMax, slot, slotPayload, table, trackedEntries } from './layout.ts'
+import { chainMax, entry, outputsMax, slot, slotPayload, table } from './layout.ts'
 import { callLocate, emitLocate } from './locate.ts'
 import { emitMeter } from './meter.ts'
 import { emitUpcalls } from './upcall.ts'
@@ -65,12 +65,9 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   emitConnection(a)
 }
 
-/**
- * `track` and `checkReply`, which come early: the verifier thinks the function through for each slot
- * that may call it. What the agent itself sends does not go back to it: it has asked before.
- */
+/** `track` and `checkReply`. What the agent itself sends does not go back to it: it has asked before. */
 function emitTracking(a: Assembler, mayRefuse: boolean): void {
-  a.label('track').label('checkReply').when(9, 'ge', trackedEntries, 'drop')
+  a.label('track').label('checkReply')
   callConnection(a)
   a.when(0, 'eq', connectionResult.pass, 'advance')
   if (!mayRefuse) a.jump('drop')

@@ -30,8 +30,6 @@ export const entriesMax = executeEntries + flowsMax + flowsMax / 2
 export const portsMax = 4096
 /** Entries that one flow may fill. */
 export const chainMax = 8
-/** Of them those that may have `track` and `checkReply`. */
-export const trackedEntries = 3
 
 /** Bytes from the start of the table's value. */
 export const table = {

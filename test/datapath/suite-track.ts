@@ -112,6 +112,18 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.is(tracked.refused(), 1)
   })
 
+  test.serial('a packet is tracked also after both its ends were translated', (t) => {
+    const tracked = new TrackedNet(open())
+    const { net, zone } = tracked
+    const ends = 'set(ipv4(src=10.0.1.1)),set(ipv4(dst=10.0.1.2)),set(tp(src=1)),set(tp(dst=2))'
+    const actions = `track(zone=${++zones},mark=7),set(${macs}),${ends},set(ipv4(ttl=63)),track(zone=${zone},mark=7),$c`
+    net.install(some(udp(there), net.port(a), ['inPort']), net.actions(actions))
+    t.true(tracked.passes('there', udp(there)))
+    t.true(
+      tracked.passes('back', udp({ src: '10.0.1.2', dst: '10.0.1.1', srcPort: 2, dstPort: 1 })),
+    )
+  })
+
   test.serial('answers to what other rules had let pass are for the agent', (t) => {
     const tracked = new TrackedNet(open())
     const back = turned(there)
