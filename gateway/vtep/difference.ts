@@ -20,17 +20,20 @@ type Reference = readonly ['uuid' | 'named-uuid', string]
 export interface Difference {
   /** None when all is as it can be. */
   readonly transactions: readonly (readonly Operation[])[]
+  /** They are several, and bring all remote MAC addresses to what they are to be. */
+  readonly isBulk: boolean
   /** What cannot be as it is wanted, with what to do; complete when there are no transactions. */
   readonly problems: readonly string[]
   /** Those that the switch has, by their UUIDs. */
   readonly standing: ReadonlyMap<string, LogicalSwitch>
 }
 
-/** To be asked again after its transactions, until there is nothing to do. */
+/** To be asked again after its transactions, until there is nothing to do. `hasMacs` skips remote MACs. */
 export function differenceOf(
   tables: SwitchTables,
   vtep: Pick<Vtep, 'id' | 'managementIp'>,
   wanted: readonly LogicalSwitch[],
+  hasMacs = false,
 ): Difference {
   const plan = new Plan(tables, vtep)
   // Each step rests on the rows of those before. Servers are joined last, when all else is ready.
@@ -38,7 +41,7 @@ export function differenceOf(
     () => plan.removeSwitches(wanted),
     () => plan.putSwitches(wanted),
     () => plan.putFloods(),
-    () => plan.putMacs(),
+    () => hasMacs || plan.putMacs(),
     () => plan.bindVlans(),
   ]
   for (const step of steps) if (plan.transactions.length === 0) step()
@@ -46,6 +49,7 @@ export function differenceOf(
 }
 
 class Plan implements Difference {
+  isBulk = false
   readonly problems: string[] = []
   readonly standing = new Map<string, LogicalSwitch>()
   /** Transactions that are full, and the one that is being made. */
@@ -146,6 +150,7 @@ class Plan implements Difference {
         const row = { MAC, logical_switch: ['uuid', uuid], locator: this.#locator(address) }
         this.#put(table, undefined, row)
       }
+    this.isBulk = this.#closed.length > 0
   }
 
   bindVlans(): void {

@@ -37,6 +37,7 @@ export class Session {
   #lock: 'unasked' | 'waiting' | 'held' | 'unsupported' = 'unasked'
   /** Of the owner. */
   #tables: SwitchTables | undefined
+  #monitorsMacs = false
 
   constructor(socket: Duplex, settings: SessionSettings) {
     this.#settings = settings
@@ -98,12 +99,37 @@ export class Session {
 
   async #monitor(): Promise<SwitchTables> {
     const tables = new SwitchTables(await this.ovsdb.call('get_schema', [database]))
-    await this.ovsdb.call('monitor', [database, null, tables.monitorRequests], (rows) => {
-      tables.update(rows)
-      this.#tables = tables
-    })
+    await this.ovsdb.call(
+      'monitor',
+      [database, 'others', tables.monitorRequests('others')],
+      (rows) => {
+        tables.update(rows)
+        this.#tables = tables
+      },
+    )
     if (!this.ovsdb.isOpen) throw await this.ovsdb.ended
     return tables
+  }
+
+  async #monitorMacs(tables: SwitchTables): Promise<void> {
+    if (this.#monitorsMacs) return
+    await this.ovsdb.call(
+      'monitor',
+      [database, 'remoteMacs', tables.monitorRequests('remoteMacs')],
+      (rows) => {
+        tables.forgetRemoteMacs()
+        tables.update(rows)
+        this.#monitorsMacs = true
+      },
+    )
+    if (!this.ovsdb.isOpen) throw await this.ovsdb.ended
+  }
+
+  /** A switch that echoes each row takes much longer to have them all. The next round reads them back. */
+  async #stopMonitoringMacs(): Promise<void> {
+    await this.ovsdb.call('monitor_cancel', ['remoteMacs'])
+    this.#monitorsMacs = false
+    this.#settings.wake()
   }
 
   async #serve(vtep: Vtep, tables: SwitchTables, tunnelIp: string) {
@@ -126,12 +152,21 @@ export class Session {
     vtep: Vtep,
     tables: SwitchTables,
     wanted: readonly LogicalSwitch[],
-  ): Promise<Omit<Difference, 'transactions'>> {
+  ): Promise<Pick<Difference, 'standing' | 'problems'>> {
+    let hasMacs = false
     for (let [count, refusals] = [0, 0]; count < limits.differences; count++) {
-      const { transactions, standing, problems } = differenceOf(tables, vtep, wanted)
+      if (!hasMacs) await this.#monitorMacs(tables)
+      const { transactions, isBulk, standing, problems } = differenceOf(
+        tables,
+        vtep,
+        wanted,
+        hasMacs,
+      )
       if (transactions.length === 0) return { standing, problems }
       try {
+        if (isBulk) await this.#stopMonitoringMacs()
         await this.#commit(transactions)
+        hasMacs ||= isBulk
       } catch (error) {
         if (!isRefusal(error)) throw error
         if (++refusals === limits.refusals)

@@ -58,6 +58,8 @@ const readers = {
   Mcast_Macs_Remote: { MAC: mac, logical_switch: text, locator_set: text },
 } as const
 
+/** Remote MAC addresses have a monitor of their own, which is ended while many are written. */
+export type Monitor = 'remoteMacs' | 'others'
 export type Table = keyof typeof readers
 export type Row<T extends Table> = {
   readonly [C in keyof (typeof readers)[T]]: (typeof readers)[T][C] extends (
@@ -84,13 +86,20 @@ export class SwitchTables {
   }
 
   /** What `monitor` is to ask for. */
-  get monitorRequests(): JsonObject {
+  monitorRequests(monitor: Monitor): JsonObject {
     return Object.fromEntries(
-      Object.entries(readers).map(([table, columns]) => [
-        table,
-        { columns: Object.keys(columns).filter((column) => this.#has(table, column)) },
-      ]),
+      Object.entries(readers)
+        .filter(([table]) => (table === 'Ucast_Macs_Remote') === (monitor === 'remoteMacs'))
+        .map(([table, columns]) => [
+          table,
+          { columns: Object.keys(columns).filter((column) => this.#has(table, column)) },
+        ]),
     )
+  }
+
+  /** Before they are monitored anew. */
+  forgetRemoteMacs(): void {
+    this.#rows.get('Ucast_Macs_Remote')?.clear()
   }
 
   /** By UUID. */
