@@ -29,6 +29,7 @@ import { chooseFlows, passedFlows } from './flow-list.ts'
 import { FlowLog } from './flow-log.ts'
 import { Forwarding, type ForwardingListener } from './forwarding.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host.ts'
+import { offerHostCommand } from './host-command.ts'
 import { knownHostId, loadHostId } from './host-id.ts'
 import { Metrics } from './metrics.ts'
 import { nameIds } from './name-ids.ts'
@@ -241,6 +242,7 @@ async function openParts(
   listener: ForwardingListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
+  if (settings.managedSocket !== undefined) offerHostCommand(settings.stateDir)
   const store = await openHostStore(settings, hostId, held)
   // While the store takes no changes the host is what it was; it says so anew when that is over.
   const { underlay } = settings

@@ -47,6 +47,7 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   writeFileSync(join(to, 'etc/passwd'), 'root:x:0:0:root:/:/usr/sbin/nologin\n')
   putPrograms(to, settings)
   putAgent(join(to, home), settings)
+  copyFile(join(settings.project, 'packaging/host-command'), join(to, home, 'host-command'))
   putLibraries(to, settings)
   normalize(to, (path) => isProgram(path))
 }

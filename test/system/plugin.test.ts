@@ -66,7 +66,7 @@ test.serial('what is built is the same every time', (t) => {
   const first = builtPlugin()
   built = first.folder
   t.is(builtPlugin().digest, first.digest)
-  t.true(first.archiveSize < 125e6, `${first.archiveSize} bytes`)
+  t.true(first.archiveSize < 145e6, `${first.archiveSize} bytes`)
 })
 
 test.serial('a plugin from a registry asks for what it needs, and is enabled', async (t) => {
@@ -96,6 +96,8 @@ test.serial('containers talk on networks of its own name and of the plain one', 
   t.true(await engine.reaches('plain1', outsideAddress))
   const { origin } = new URL((await engine.midonet('console', '--no-open')).stdout)
   t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)
+  const command = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
+  t.regex(command.stdout, /Node\.js 24\..*plain1/s, command.stderr)
   const cleaned = await engine.midonet('agent', '--clean')
   t.regex(cleaned.stderr, /an agent runs .* docker plugin disable/)
   await engine.mustDocker(
