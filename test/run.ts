@@ -3,7 +3,7 @@
  * nothing (unit and system), `long` (everything, with the soaks). The last line counts them all.
  */
 import { spawn, spawnSync } from 'node:child_process'
-import { existsSync, readdirSync, writeFileSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
 import { type Command, isolated } from './runner/isolation.ts'
@@ -39,6 +39,10 @@ function testFiles(folder: string): string[] {
 /** What an earlier build has left of a test that is gone has no source. */
 function sourceOf(name: string): string {
   return `${root}test/${name.slice(0, -3)}.ts`
+}
+
+function hasLongForm(file: string): boolean {
+  return readFileSync(`${root}${file}`, 'utf8').includes('process.env.MIDONET_LONG')
 }
 
 /** What came of some files: counts, and what was said of each failed test. */
@@ -100,7 +104,6 @@ function nameOf(file: string): string {
 const longest = [
   'ovs',
   'swarm-churn',
-  'openstack-api',
   'openstack',
   'complaints',
   'engines',
@@ -128,7 +131,7 @@ async function runFile(file: string): Promise<FileOutcome> {
     const command: Command = ['nice', ['-n', String(niceness[nameOf(file)] ?? 0), program, ...args]]
     return downloaders.includes(nameOf(file)) ? command : isolated(command)
   }
-  const outcome = await ava([file], ['--serial', '--timeout=15m'], wrap)
+  const outcome = await ava([file], ['--serial', '--timeout=30m'], wrap)
   const tookS = Math.round((performance.now() - startMs) / 1000)
   console.log(`# ${file} took ${tookS} s`)
   return { ...outcome, file, tookS }
@@ -176,15 +179,18 @@ check('format and lint', 'node_modules/.bin/biome', [
   '--error-on-warnings',
   '.',
 ])
+const units = [...folders.flatMap(testFiles), ...testFiles('tidy')]
+// A long run's properties take minutes each: they run beside the systems.
+const soaks = mode === 'long' ? units.filter(hasLongForm) : []
 count(
   await ava(
-    [...folders.flatMap(testFiles), ...testFiles('tidy')],
-    mode === 'long' ? ['--timeout=30m'] : [],
+    units.filter((file) => !soaks.includes(file)),
+    [],
   ),
 )
 if (mode !== 'unit') {
   ensurePackages()
-  await runSystems(testFiles('system'))
+  await runSystems([...testFiles('system'), ...soaks])
 }
 for (const lines of reports) console.log(excerpt(lines).join('\n'))
 const line = `${total.passed} passed, ${total.failed} failed`

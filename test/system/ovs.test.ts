@@ -22,6 +22,8 @@ interface GuestFile {
   readonly folder?: string
   /** Several agents and etcd want more of the machine than one. */
   readonly memoryMb?: number
+  /** One when not said: on a busy host two spend much of their time waiting for each other. */
+  readonly processors?: number
   readonly settings?: Readonly<Record<string, string>>
 }
 
@@ -34,6 +36,7 @@ const files: readonly GuestFile[] = [
   {
     names: ['datapath-ovs', 'datapath-ovs-kernel', 'datapath-ovs-conntrack', 'fairness-ovs'],
     tests: 73,
+    processors: 2,
   },
   { names: ['agent-ovs', 'hosts-ovs', 'tunnel-ovs'], tests: 12, kernels: oneKernel },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
@@ -47,7 +50,7 @@ const files: readonly GuestFile[] = [
         { names: ['l2-ovs'], tests: 7 },
         { names: ['vtep-ovs'], tests: 2, kernels: ['6.1'] as const },
         // These keep two processors busy: last, when other files have ended.
-        { names: ['docker-ovs'], tests: 3, kernels: ['6.1'] as const },
+        { names: ['docker-ovs'], tests: 3, processors: 2, kernels: ['6.1'] as const },
         severalHosts('hosts', 11),
         severalHosts('hosts-state', 4),
         severalHosts('hosts-underlay', 3),
@@ -63,6 +66,7 @@ function severalHosts(name: string, tests: number): GuestFile {
     kernels: ['6.1'],
     folder: 'system',
     memoryMb: 3_072,
+    processors: 2,
     settings: { MIDONET_TEST_DATAPATH: 'ovs' },
   }
 }
@@ -72,14 +76,20 @@ test.before(() => ensurePackages(vtepPackages))
 for (const { names, tests, kernels = series, ...guest } of files)
   for (const kernel of kernels)
     test.serial(`${names.join(', ')} on Linux ${kernel}`, async (t) => {
-      const { folder = 'guest', memoryMb, settings } = guest
+      const { folder = 'guest', memoryMb, processors = 1, settings } = guest
       // The guest's own limit comes first, and tells what it had printed.
       t.timeout((timeoutS + 120) * 1000)
       const paths = names.map((name) => `${built}${folder}/${name}.test.js`).join(' ')
       const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${paths}`
       const env = { BUILD: built.split('/')[0] ?? 'build', ...settings }
       const memory = memoryMb === undefined ? {} : { memoryMb }
-      const { status, output } = await runInVm(command, { kernel, timeoutS, env, ...memory })
+      const { status, output } = await runInVm(command, {
+        kernel,
+        timeoutS,
+        env,
+        processors,
+        ...memory,
+      })
       const passed = output.match(/^ok \d+/gm)?.length ?? 0
       if (status !== 0) t.log(output)
       t.is(status, 0)

@@ -132,7 +132,10 @@ function machine(
     ...['-cpu', 'max', '-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
     // The emulator translates a program anew for each address that it is loaded at.
-    ...['-append', 'console=ttyS0 panic=-1 quiet mitigations=off nokaslr norandmaps'],
+    ...[
+      '-append',
+      'console=ttyS0 panic=-1 quiet mitigations=off init_on_alloc=0 nokaslr norandmaps',
+    ],
     ...['-serial', `file:${join(share, 'console.log')}`, '-serial', 'stdio'],
     ...mount('root', '/', ',readonly=on'),
     ...mount('share', share, ''),
