@@ -2,11 +2,10 @@
  * How soon "why can A not reach B?" is answered where there are ten thousand containers, and what it costs
  * new connections that somebody watches the traffic.
  */
-import { spawn } from 'node:child_process'
+import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { traceBetween } from '../../agent/trace-between.ts'
 import { createApi } from '../../api/api.ts'
 import { listenOnSocket } from '../../api/socket.ts'
@@ -26,15 +25,21 @@ export const host = 'host-1'
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
 export async function benchTrace(): Promise<Row[]> {
-  return [await traceByName(), await watchedConnections('flow-view-cost', followFlows)]
+  return [await traceByName(), await flowViewCost()]
 }
 
-function followFlows(runDir: string): () => void {
-  const env = { ...process.env, MIDONET_RUN_DIR: runDir }
-  const child = spawn(process.execPath, [cli, 'flows', '--follow'], { env })
-  return () => {
-    if (!child.kill()) throw new RangeError('midonet flows has ended early')
+/** One watcher that is stopped and continued: what watching costs, not what starting Node does. */
+async function flowViewCost(): Promise<Row> {
+  let watcher: ChildProcess | undefined
+  const follow = (runDir: string) => {
+    const env = { ...process.env, MIDONET_RUN_DIR: runDir }
+    watcher ??= spawn(process.execPath, [cli, 'flows', '--follow'], { env, stdio: 'ignore' })
+    watcher.kill('SIGCONT')
+    return () => {
+      if (!watcher?.kill('SIGSTOP')) throw new RangeError('midonet flows has ended early')
+    }
   }
+  return watchedConnections('flow-view-cost', follow).finally(() => watcher?.kill('SIGKILL'))
 }
 
 /** From the command to its first sentence. */
@@ -154,8 +159,6 @@ export async function watchedConnections(
       async (one) => {
         const stop = one === watched ? watch(`/proc/${engine.pid}/root/run/midonet`) : undefined
         try {
-          // What watching costs, not what starting Node does.
-          await sleep(1_000)
           return await newConnections(engine)(one)
         } finally {
           stop?.()
@@ -163,7 +166,7 @@ export async function watchedConnections(
       },
       [watched, pair],
       // A hundredth is less than what one round differs from the next.
-      31,
+      61,
     )
     const figure = (one: Pair) => medians.get(one) ?? Number.NaN
     const [ours, peer] = [figure(watched), figure(pair)]
