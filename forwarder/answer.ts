@@ -181,7 +181,7 @@ export class Answers {
   }
 
   #answerDhcp(
-    { port, lease, serverMac }: Extract<Effect, { kind: 'dhcp' }>,
+    { port, lease, serverMac, changes }: Extract<Effect, { kind: 'dhcp' }>,
     packet: Uint8Array,
     nowMs: number,
   ): Answer {
@@ -194,7 +194,7 @@ export class Answers {
       this.#dhcpHeld++
       return { kind: 'refused' }
     }
-    const frame = buildDhcpReply(packet, lease, serverMac)
+    const frame = buildDhcpReply(packetAt(packet, changes), lease, serverMac)
     if (frame === undefined) return { kind: 'none' }
     this.#dhcpReplies++
     return { kind: 'frame', frame }

@@ -7,7 +7,7 @@ import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { type FlowKey, word } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
-import type { VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
+import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain } from '../simulator/simulate.ts'
 import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
 import { stayHere } from '../simulator/tunnel.ts'
@@ -405,12 +405,8 @@ export class Delivery {
       const answer = this.#answers.answer(effect, hand.packet, now())
       if (answer.kind === 'refused') isRefused = true
       if (answer.kind !== 'frame') continue
-      const { frame } = answer
-      const { output, vtep } = effect.port
-      const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
-      // Past the port's chains, as the client's message came.
-      if (effect.kind === 'dhcp') this.#executor.execute(frame, undefined, 0, back)
-      else this.send(effect.port.id, frame)
+      if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, answer.frame)
+      else this.send(effect.port.id, answer.frame)
     }
     // A storm of packets that get no answer is the kernel's to drop for a while.
     if (isRefused && hand.installable && !sim.context.unkeyed) {
@@ -428,6 +424,16 @@ export class Delivery {
   }
 
   /** Sends a packet that the agent made out of a port. */
+  /** As a DHCP client's message came. */
+  #sendPastChains({ output, vtep, peer }: VirtualPort, frame: Uint8Array): void {
+    const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
+    const linked = peer && generatedPacket(frame, peer.id, this.#world.now())
+    if (linked === undefined) this.#executor.execute(frame, undefined, 0, back)
+    // The other end of the link receives it.
+    else
+      this.#enqueue(() => this.#walk({ ...linked, generated: false, hasWaited: true }, undefined))
+  }
+
   #sendFrom(start: string, frame: Uint8Array): void {
     const parked = generatedPacket(frame, start, this.#world.now())
     if (parked !== undefined) this.#walk(parked, undefined)

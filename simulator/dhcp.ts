@@ -38,7 +38,8 @@ export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: Dhc
     sim.story?.push(`bridge ${bridge.name}: no DHCP host has the source's MAC address`)
     return false
   }
-  sim.effects.push({ kind: 'dhcp', port, lease, serverMac: serverMacOf(sim, bridge, lease.server) })
+  const serverMac = serverMacOf(sim, bridge, lease.server)
+  sim.effects.push({ kind: 'dhcp', port, lease, serverMac, changes: sim.changes() })
   sim.consume('DHCP message is answered')
   return true
 }

@@ -54,6 +54,8 @@ export function formatAddress({ bits, value }: BlockAddress): string {
 
 /** The one text that stands for an address however it is written; other text stays as it is. */
 export function canonicalAddress(text: string): string {
+  // IPv4 has one form only.
+  if (!text.includes(':')) return text
   const address = parseAddress(text)
   return address === undefined ? text : formatAddress(address)
 }

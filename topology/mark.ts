@@ -6,6 +6,7 @@ import type {
   Condition,
   Kind,
   LoadBalancer,
+  NeutronRecord,
   PoolMember,
   RouterPort,
   Rule,
@@ -60,8 +61,22 @@ export function neutronMark(list: (typeof neutronLists)[number], word: string): 
   return `neutron ${list} ${word}`
 }
 
+/** A record has some twenty, and is indexed three times on its way into the store. */
+const neutronMarks = new WeakMap<NeutronRecord, ReadonlySet<string>>()
+
+function neutronMarksOf(record: NeutronRecord): ReadonlySet<string> {
+  const known = neutronMarks.get(record)
+  if (known !== undefined) return known
+  const marks = new Set<string>()
+  for (const list of neutronLists)
+    for (const word of record[list]) marks.add(neutronMark(list, word))
+  neutronMarks.set(record, marks)
+  return marks
+}
+
 /** Everything an object is indexed by, each once. */
 export function marksOf(entry: Entry): ReadonlySet<string> {
+  if (entry.kind === 'neutron') return neutronMarksOf(entry.value)
   return new Set([
     ...referencesOf(entry).map(({ kind, id }) => referenceMark(kind, id)),
     ...claimsOf(entry).map(({ mark }) => mark),
@@ -314,8 +329,6 @@ export function ownAddressesOf({ addresses, addresses6 }: RouterPort): readonly 
 
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return [spaceMark(value.space)]
-  if (kind === 'neutron')
-    return neutronLists.flatMap((list) => value[list].map((word) => neutronMark(list, word)))
   // It can be without them, after a mishap; but nobody takes them away from it.
   if (kind === 'endpoint')
     return [

@@ -16,11 +16,13 @@ export interface Indexed extends Reader {
 /** The objects of one kind; `list` is made anew only after a change. */
 class Table<K extends Kind> {
   readonly #entries = new Map<string, Entry<K>>()
-  readonly #ids: string[] = []
+  /** In order, and those that have come since anybody needed the order. */
+  #ids: string[] = []
+  #fresh: string[] = []
   #list: readonly ObjectOf<K>[] | undefined
 
   get size(): number {
-    return this.#ids.length
+    return this.#entries.size
   }
 
   entry(id: string): Entry<K> | undefined {
@@ -28,7 +30,7 @@ class Table<K extends Kind> {
   }
 
   set(entry: Entry<K>): void {
-    if (!this.#entries.has(entry.id)) this.#ids.splice(this.#position(entry.id), 0, entry.id)
+    if (!this.#entries.has(entry.id)) this.#fresh.push(entry.id)
     this.#entries.set(entry.id, entry)
     this.#list = undefined
   }
@@ -41,12 +43,14 @@ class Table<K extends Kind> {
 
   delete(id: string): void {
     if (!this.#entries.delete(id)) return
+    this.#sort()
     this.#ids.splice(this.#position(id), 1)
     this.#list = undefined
   }
 
   list(): readonly ObjectOf<K>[] {
     if (this.#list !== undefined) return this.#list
+    this.#sort()
     const values: ObjectOf<K>[] = []
     for (const id of this.#ids) {
       const entry = this.#entries.get(id)
@@ -54,6 +58,13 @@ class Table<K extends Kind> {
     }
     this.#list = Object.freeze(values)
     return this.#list
+  }
+
+  /** Each insertion moves half of all ids, which pays for a few only. */
+  #sort(): void {
+    if (this.#fresh.length > 64) this.#ids = this.#ids.concat(this.#fresh).sort()
+    else for (const id of this.#fresh) this.#ids.splice(this.#position(id), 0, id)
+    this.#fresh = []
   }
 
   /** Where `id` stands or belongs. */

@@ -92,6 +92,7 @@ const schemas = {
     id,
     name: text,
     admin_state_up: isOn,
+    gw_port_id: optional(id),
     external_gateway_info: optional(z.object({ enable_snat: isOn })),
     routes: list(route),
   }),

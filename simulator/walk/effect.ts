@@ -90,6 +90,8 @@ export type Effect =
       readonly port: VirtualBridgePort
       readonly lease: DhcpLease
       readonly serverMac: number
+      /** What was done to the packet on its way to the port, as by a trunk. */
+      readonly changes: readonly Action[]
     }
   /** A connection or translation is to be remembered. */
   | {

@@ -1,7 +1,7 @@
 /**
  * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
- * vtep|console|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is measured only
- * when it is named.
+ * vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is
+ * measured only when it is named.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { browserPackages } from '../system/lab/browser.ts'
@@ -19,6 +19,7 @@ import { benchEndpoints } from './endpoints.ts'
 import { benchFlows } from './flows.ts'
 import { benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
+import { benchOpenStack } from './openstack.ts'
 import type { Row } from './row.ts'
 import { benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
@@ -53,6 +54,7 @@ const benches: readonly Bench[] = [
   { names: ['swarm'], packages: pluginPackages, run: benchSwarm },
   { names: ['vtep'], packages: vtepPackages, run: benchVtep },
   { names: ['console'], packages: browserPackages, run: benchConsole },
+  { names: ['openstack'], packages: [], run: benchOpenStack },
   { names: ['commit'], packages: [], run: benchCommit },
 ]
 

@@ -16,7 +16,7 @@ export interface Link {
 
 export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['routers']): void {
   const { id } = router
-  const links = linksOf(plan, cloud, id)
+  const links = linksOf(plan, cloud, router)
   const gateway = links.find(({ port }) => roleOf(port) === 'gateway')
   const inside = links.filter(({ port }) => roleOf(port) === 'interface')
   for (const link of inside) addLink(plan, id, link, advertisementOf(link))
@@ -30,9 +30,11 @@ export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['route
 }
 
 /** Newest first: of two on overlapping subnets we have missed that the older one is gone. */
-function linksOf(plan: Plan, cloud: Cloud, router: string): readonly Link[] {
+function linksOf(plan: Plan, cloud: Cloud, router: Neutron['routers']): readonly Link[] {
   const links: Link[] = []
-  for (const given of cloud.find('ports', keys.router(router)).reverse()) {
+  for (const given of cloud.find('ports', keys.router(router.id)).reverse()) {
+    // Neutron lets a network's owner call a port the gateway of anybody's router.
+    if (roleOf(given) === 'gateway' && given.id !== router.gw_port_id) continue
     const port = livePort(cloud, given)
     if (port === undefined) continue
     const addresses = port.fixed_ips.flatMap(({ subnet_id: id, ip_address: ip }) => {

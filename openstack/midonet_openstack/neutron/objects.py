@@ -1,6 +1,7 @@
 """Reads Neutron's objects as its API shows them, and sends them to the agents."""
 import itertools
-from typing import Any, NamedTuple
+from concurrent import futures
+from typing import Any, Iterator, NamedTuple
 
 from neutron.db import models_v2
 from neutron.db.models import address_group, l3, securitygroup
@@ -66,10 +67,26 @@ def read(name: str, ids: list[str]) -> dict[str, Json]:
 
 def send(wanted: list[Json], repair: bool = False, timeout_s: float = 20) -> None:
     """Sends objects, each named by `resource` and `id`, as they are now. Raises AgentError."""
+    def post(changes: list[Json]) -> None:
+        answer = CLIENT.call('/neutron/changes', {'changes': changes, 'repair': repair}, timeout_s)
+        for refused, why in answer['refused'].items():
+            LOG.error('MidoNet does not take %s %s: %s', changes[0]['resource'], refused, why)
+
+    batches = _read_batches(wanted)
+    if len(wanted) == 1:
+        post(next(batches))
+        return
+    # The next batch is read while the agent takes the one before.
+    with futures.ThreadPoolExecutor(max_workers=1) as sender:
+        sent = sender.submit(lambda: None)
+        for batch in batches:
+            sent.result()
+            sent = sender.submit(post, batch)
+        sent.result()
+
+
+def _read_batches(wanted: list[Json]) -> Iterator[list[Json]]:
     for name, group in itertools.groupby(wanted, key=lambda one: str(one['resource'])):
         while batch := list(itertools.islice(group, BATCH)):
             found = read(name, [one['id'] for one in batch])
-            changes = [{**one, 'object': found.get(one['id'])} for one in batch]
-            body = {'changes': changes, 'repair': repair}
-            for refused, why in CLIENT.call('/neutron/changes', body, timeout_s)['refused'].items():
-                LOG.error('MidoNet does not take %s %s: %s', name, refused, why)
+            yield [{**one, 'object': found.get(one['id'])} for one in batch]

@@ -2,6 +2,7 @@
 
 One process of each server does so. Servers need not agree: all of it may be done twice.
 """
+import gc
 import os
 import threading
 import time
@@ -116,7 +117,12 @@ def repair() -> None:
         LOG.info('%d objects differ in MidoNet, and are sent again', len(differences))
     # Subports come and go without a new revision.
     trunks = [{'resource': 'trunks', 'id': one} for one in revisions.get('trunks', ())]
-    objects.send(differences + trunks, repair=True)
+    # Reading makes so much garbage that the collector would walk all of Neutron again and again.
+    gc.freeze()
+    try:
+        objects.send(differences + trunks, repair=True)
+    finally:
+        gc.unfreeze()
 
 
 def _write(action: Callable[[Any, Any], None], item: Any) -> None:

@@ -2,7 +2,7 @@
 import test from 'ava'
 import type { NeutronChange } from '../../../driver/neutron/resource.ts'
 import { formatIp, parseIpv6, parseMac } from '../../../packet/address.ts'
-import { buildNeighborAdvertisement } from '../../../packet/build6.ts'
+import { buildNeighborAdvertisement, buildNeighborSolicitation } from '../../../packet/build6.ts'
 import { readField } from '../../../packet/flow-key.ts'
 import { aliasOf, metadataPortId } from '../../../topology/metadata.ts'
 import { kinds } from '../../../topology/model.ts'
@@ -158,13 +158,17 @@ test('machines with the same address ask for metadata under different aliases', 
 
 test('a subport is a port of its own network, whose VLAN on the cable is another', async (t) => {
   const provider = { 'provider:physical_network': 'lan' }
-  const { cluster, send } = await open(
+  const { send } = await open(
     ...network('red', '10.1.0', provider),
     ...network('blue', '10.2.0', { ...provider, 'provider:segmentation_id': 40 }),
     port(3, 'blue', '10.2.0.13'),
     given('trunks', 't', { port_id: 'p1', sub_ports: [{ port_id: 'p3', segmentation_id: 7 }] }),
   )
-  t.truthy(cluster.topology.get('binding', 'physical-lan'))
+  const discover = [...clientFrame(parseMac(mac(3)) ?? 0, 'discover', new Map())]
+  t.regex(
+    send('p1', Uint8Array.from(discover.toSpliced(12, 0, 0x81, 0, 0, 7))).join(),
+    /^p1\.7 169\./,
+  )
   t.regex(
     send('p1', eth(3, 9, 7)(udp('10.2.0.13', '10.2.0.1'))).join(),
     /^physical-lan\.40 [\d.>]+$/,
@@ -177,6 +181,19 @@ test('a subport is a port of its own network, whose VLAN on the cable is another
   ])
   t.deepEqual(send('p1', eth(3, 9, 7)(udp('10.2.0.99', '10.2.0.1'))), [])
   t.deepEqual(send('p1', eth(1, 9, 40)(udp('10.1.0.11', '10.2.0.1'))), [])
+})
+
+test("a subport's neighbour solicitation is answered with its tag", async (t) => {
+  const { send } = await open(
+    ...[port(2, 'red', 'fd00::2'), port(3, 'red', 'fd00::3')],
+    given('trunks', 't', { port_id: 'p1', sub_ports: [{ port_id: 'p3', segmentation_id: 7 }] }),
+  )
+  const [src = 0n, target = 0n] = ['fd00::3', 'fd00::2'].map(parseIpv6)
+  const asked = [...buildNeighborSolicitation({ mac: parseMac(mac(3)) ?? 0, src, target })]
+  t.regex(
+    send('p1', Uint8Array.from(asked.toSpliced(12, 0, 0x81, 0, 0, 7))).join(),
+    /^p1\.7 [^,]*$/,
+  )
 })
 
 test('a load balancer works on a subnet without a router', async (t) => {
@@ -200,7 +217,7 @@ test('a load balancer works on a subnet without a router', async (t) => {
 
 const edge = [
   ...network('public', '203.0.113'),
-  given('routers', 'edge'),
+  given('routers', 'edge', { gw_port_id: 'p6' }),
   port(5, 'red', '10.1.0.1', { device_owner: 'network:router_interface', device_id: 'edge' }),
   port(6, 'public', '203.0.113.2', { device_owner: 'network:router_gateway', device_id: 'edge' }),
 ]
@@ -260,3 +277,13 @@ for (const client of [1, 3])
         t.deepEqual(send('p2', eth(2, 5)(answer)), [`p${client} 203.0.113.11>10.1.0.20`])
     }
   })
+
+test("a port that only calls itself a router's gateway is none", async (t) => {
+  const { store, tell } = await openSync()
+  const claim = { device_owner: 'network:router_gateway', device_id: 'edge', updated_at: '2030' }
+  await tell(...edge, ...network('own', '203.0.113'), port(7, 'own', '203.0.113.2', claim))
+  t.deepEqual(
+    store.list('route').map((route) => route.port),
+    ['p6:router'],
+  )
+})

@@ -112,6 +112,7 @@ const object = fc.oneof(
   {
     weight: 2,
     arbitrary: objects('routers', routerId, {
+      gw_port_id: idOf('p'),
       external_gateway_info: fc.record({ enable_snat: fc.boolean() }),
       routes: some(fc.record({ destination: cidr, nexthop: address })),
     }),

@@ -94,6 +94,7 @@ export class Machine extends Station {
       '-ec',
       `ip netns add ${this.name}; ip -n ${this.name} tuntap add wire mode tap
 ip -n ${this.name} link add eth0 address ${port.mac_address} up type bridge mcast_snooping 0
+ip -n ${this.name} link set wire addrgenmode none
 ip -n ${this.name} link set wire master eth0 up; ip -n ${this.name} link set lo up`,
     ])
   }
