@@ -1,4 +1,4 @@
-"""Neutron's own API tests with our drivers. They replace its settings, so no agent is asked."""
+"""Neutron's own API tests with our drivers. The agent is a stand-in that takes all."""
 from typing import Any
 from unittest import mock
 
@@ -8,7 +8,10 @@ from neutron.tests.unit.extensions import test_extraroute, test_l3, test_securit
 from neutron.tests.unit.plugins.ml2 import test_plugin
 from oslo_config import cfg
 
-LEFT_OUT: dict[str, str] = {
+LEFT_OUT = {
+    'test_skip_duplicate_default_sg_error': 'patches and calls another core plugin than ML2',
+    'test_floatingip_with_invalid_create_port': 'patches another core plugin than ML2',
+    'test_router_add_interface_by_port_fails_nested': 'ML2 refuses calls within a transaction',
 }
 
 
@@ -59,3 +62,16 @@ class TestRouters(test_extraroute.ExtraRouteDBTestCaseBase, test_l3.L3NatTestCas
     def setUp(self, *args: Any, **kwargs: Any) -> None:
         WithMidonet.setUp(self)
         self.setup_notification_driver()
+
+    # A new floating IP is DOWN, as with Neutron's own L3 plugin.
+    def test_create_floatingip_with_assoc(self) -> None:
+        super().test_create_floatingip_with_assoc(expected_status='DOWN')
+
+    def test_floatingip_update(self) -> None:
+        super().test_floatingip_update(expected_status='DOWN')
+
+    def test_floatingip_update_subnet_gateway_disabled(self) -> None:
+        super().test_floatingip_update_subnet_gateway_disabled(expected_status='DOWN')
+
+    def test_floatingip_update_to_same_port_id_twice(self) -> None:
+        super().test_floatingip_update_to_same_port_id_twice(expected_status='DOWN')

@@ -256,6 +256,8 @@ onlyLong('a subport has its own DHCP, and reaches a VLAN of the physical network
   t.is(await three.seenBy('10.1.0.11', 7000), '10.2.0.13')
   await cloud.call('DELETE', `trunks/${trunk.id}`)
   t.false(await three.reaches('10.40.0.1'))
+  // With its default route, which the kernel would take at times.
+  await three.sh('ip link delete v7')
 })
 
 onlyLong('a QoS policy limits what a machine sends; a rule that we lack is refused', async (t) => {
