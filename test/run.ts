@@ -1,12 +1,15 @@
 /**
  * Runs the checks: `unit` (types are checked by the build before; format, lint, pure tests),
- * nothing (unit and system), `long` (everything, with the soaks). The last line counts them all.
+ * nothing (unit and system), `long` (everything, with the soaks), `long NAME…` (those files of it).
+ * The last line counts them all.
  */
 import { spawn, spawnSync } from 'node:child_process'
 import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
 import { type Command, isolated } from './runner/isolation.ts'
+import { PassedFiles } from './runner/passed.ts'
 import { runSideBySide } from './runner/side-by-side.ts'
 import { ensurePackages } from './system/lab/packages.ts'
 
@@ -15,11 +18,12 @@ interface Count {
   failed: number
 }
 
-const mode = process.argv[2] ?? 'all'
+const [mode = 'all', ...names] = process.argv.slice(2)
 if (mode === 'long') process.env.MIDONET_LONG = '1'
 const root = new URL('../..', import.meta.url).pathname
 const built = new URL('./', import.meta.url).pathname
 const total: Count = { passed: 0, failed: 0 }
+const passedFiles = mode === 'long' ? new PassedFiles() : undefined
 
 function check(name: string, command: string, args: readonly string[]): void {
   const { status } = spawnSync(command, args, { cwd: root, stdio: 'inherit' })
@@ -126,6 +130,11 @@ interface FileOutcome extends Outcome {
 }
 
 async function runFile(file: string): Promise<FileOutcome> {
+  const passed = passedFiles?.countOf([file])
+  if (passed !== undefined) {
+    console.log(`# ${file} has passed before`)
+    return { passed, failed: 0, failures: [], file, tookS: 0 }
+  }
   const startMs = performance.now()
   const wrap = ([program, args]: Command): Command => {
     const command: Command = ['nice', ['-n', String(niceness[nameOf(file)] ?? 0), program, ...args]]
@@ -134,6 +143,7 @@ async function runFile(file: string): Promise<FileOutcome> {
   const outcome = await ava([file], ['--serial', '--timeout=30m'], wrap)
   const tookS = Math.round((performance.now() - startMs) / 1000)
   console.log(`# ${file} took ${tookS} s`)
+  passedFiles?.note([file], outcome.failed === 0 ? outcome.passed : 'failed')
   return { ...outcome, file, tookS }
 }
 
@@ -148,7 +158,9 @@ async function runSystems(files: readonly string[]): Promise<void> {
     .filter((file) => !runsAlone(file))
     .toSorted((a, b) => rank(b) - rank(a))
     .map((file) => async () => void outcomes.push(await runFile(file)))
-  await runSideBySide(jobs, Number(process.env.JOBS) || undefined)
+  // Soaks seldom wait: more of them at once only make each other late.
+  const jobsMax = mode === 'long' ? availableParallelism() + 1 : undefined
+  await runSideBySide(jobs, Number(process.env.JOBS) || jobsMax)
   for (const file of files.filter(runsAlone)) outcomes.push(await runFile(file))
   let leftS = mode === 'long' ? 0 : repeatableS
   for (const first of outcomes) {
@@ -173,24 +185,29 @@ const folders = [
   ...['packet', 'text', 'topology', 'datapath', 'forwarder', 'simulator'],
   ...['api', 'driver', 'gateway', 'agent', 'cli', 'compat'],
 ]
-check('format and lint', 'node_modules/.bin/biome', [
-  'ci',
-  '--colors=off',
-  '--error-on-warnings',
-  '.',
-])
 const units = [...folders.flatMap(testFiles), ...testFiles('tidy')]
 // A long run's properties take minutes each: they run beside the systems.
 const soaks = mode === 'long' ? units.filter(hasLongForm) : []
-count(
-  await ava(
-    units.filter((file) => !soaks.includes(file)),
-    [],
-  ),
-)
+const systems = [...testFiles('system'), ...soaks]
+const unknown = names.filter((name) => !systems.map(nameOf).includes(name))
+if (unknown.length > 0) throw new Error(`test/system has no ${unknown.join(', ')}`)
+if (names.length === 0) {
+  check('format and lint', 'node_modules/.bin/biome', [
+    'ci',
+    '--colors=off',
+    '--error-on-warnings',
+    '.',
+  ])
+  count(
+    await ava(
+      units.filter((file) => !soaks.includes(file)),
+      [],
+    ),
+  )
+}
 if (mode !== 'unit') {
   ensurePackages()
-  await runSystems([...testFiles('system'), ...soaks])
+  await runSystems(systems.filter((file) => names.length === 0 || names.includes(nameOf(file))))
 }
 for (const lines of reports) console.log(excerpt(lines).join('\n'))
 const line = `${total.passed} passed, ${total.failed} failed`

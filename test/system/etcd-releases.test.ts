@@ -8,13 +8,18 @@ import { etcdRoot } from './lab/etcd-root.ts'
 
 const checkout = new URL('../../../', import.meta.url).pathname
 
+const onInstalled = ['store', 'fault', 'linear']
+const onNewest = ['trouble', 'restore']
+
+/** Each with the files that do not run on it by themselves. */
 const releases = [
-  { name: 'installed', rootOf: () => '', files: ['trouble', 'restore'] },
-  ...['trixie', 'sid'].map((suite) => ({
-    name: `of Debian ${suite}`,
-    rootOf: () => etcdRoot(suite),
-    files: ['store', 'fault', 'linear', 'trouble', 'restore'],
-  })),
+  { name: 'installed', rootOf: () => '', files: onNewest },
+  {
+    name: 'of Debian trixie',
+    rootOf: () => etcdRoot('trixie'),
+    files: [...onInstalled, ...onNewest],
+  },
+  { name: 'of Debian sid', rootOf: () => etcdRoot('sid'), files: onInstalled },
 ]
 
 const newest = [{ name: 'of Debian sid', rootOf: () => etcdRoot('sid'), files: ['store'] }]

@@ -3,6 +3,7 @@
  * kernel module of Open vSwitch.
  */
 import test from 'ava'
+import { PassedFiles } from '../runner/passed.ts'
 import { type Series, series } from '../vm/kernel.ts'
 import { runInVm } from '../vm/vm.ts'
 import { vtepPackages } from './lab/ovsdb-server.ts'
@@ -31,6 +32,8 @@ interface GuestFile {
 const oneKernel: readonly Series[] = process.env.MIDONET_LONG === undefined ? ['6.1'] : series
 
 const timeoutS = 1_200
+/** All guests together take more than an hour. */
+const passedFiles = process.env.MIDONET_LONG === undefined ? undefined : new PassedFiles()
 
 const files: readonly GuestFile[] = [
   {
@@ -79,8 +82,12 @@ for (const { names, tests, kernels = series, ...guest } of files)
       const { folder = 'guest', memoryMb, processors = 1, settings } = guest
       // The guest's own limit comes first, and tells what it had printed.
       t.timeout((timeoutS + 120) * 1000)
-      const paths = names.map((name) => `${built}${folder}/${name}.test.js`).join(' ')
-      const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${paths}`
+      const paths = names.map((name) => `${built}${folder}/${name}.test.js`)
+      if (passedFiles?.countOf(paths, kernel) !== undefined) {
+        t.pass('it has passed before')
+        return
+      }
+      const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${paths.join(' ')}`
       const env = { BUILD: built.split('/')[0] ?? 'build', ...settings }
       const memory = memoryMb === undefined ? {} : { memoryMb }
       const { status, output } = await runInVm(command, {
@@ -91,6 +98,7 @@ for (const { names, tests, kernels = series, ...guest } of files)
         ...memory,
       })
       const passed = output.match(/^ok \d+/gm)?.length ?? 0
+      passedFiles?.note(paths, status === 0 && passed >= tests ? passed : 'failed', kernel)
       if (status !== 0) t.log(output)
       t.is(status, 0)
       t.true(passed >= tests, `${passed} tests passed`)
