@@ -1,5 +1,6 @@
 /**
- * Builds the managed plugin: `npm run plugin [-- amd64 | arm64]`; without a name both.
+ * Builds the managed plugin: `npm run plugin [amd64 | arm64]`; without a name both. Given a reference
+ * such as `registry.example/midonet:1.2.3`, it builds one plugin for both and pushes that.
  *
  *   build/plugin/            config.json and rootfs/ for this machine's architecture
  *   build/plugin-<arch>/     the same for another one
@@ -11,8 +12,9 @@ import { join } from 'node:path'
 import { run, runAsProgram } from './command.ts'
 import { built, project, sourceDate } from './project.ts'
 import { installModules, makeRootfs } from './rootfs.ts'
-import { openSource } from './source.ts'
+import { openSource, workOf } from './source.ts'
 import { findTarget, nativeTarget, type Target, targets } from './target.ts'
+import { joinPlugins } from './universal.ts'
 
 /** What was built for one architecture. */
 export interface BuiltPlugin {
@@ -27,16 +29,35 @@ export interface BuiltPlugin {
 /** Builds the plugin for one architecture below `to`. @throws PackagingError */
 export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
   const folder = join(to, target === nativeTarget() ? 'plugin' : `plugin-${target.name}`)
-  const work = join(built, 'plugin-work', target.name)
+  fill(folder, target, target === nativeTarget())
+  return pack(folder, join(to, `plugin-${target.name}.tar`))
+}
+
+/** Builds one for all architectures, of Debian's packages rather than this machine's files. @throws PackagingError */
+export function buildUniversal(): BuiltPlugin {
+  const part = (name: Target['name']) => {
+    const folder = join(workOf(findTarget(name)), 'plugin')
+    fill(folder, findTarget(name), false)
+    return folder
+  }
+  const folder = join(built, 'plugin-universal')
+  joinPlugins(folder, { amd64: part('amd64'), arm64: part('arm64') })
+  return pack(folder, `${folder}.tar`)
+}
+
+function fill(folder: string, target: Target, isLocal: boolean): void {
+  const work = workOf(target)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
   const modules = installModules(project, join(work, 'npm'), target)
-  const source = openSource(target, work)
+  const source = openSource(target, work, isLocal)
   makeRootfs(join(folder, 'rootfs'), { target, source, project, built, modules })
   copyFileSync(join(project, 'plugin.json'), join(folder, 'config.json'))
+}
+
+function pack(folder: string, archive: string): BuiltPlugin {
   const seconds = sourceDate()
   for (const path of ['config.json', '.']) utimesSync(join(folder, path), seconds, seconds)
-  const archive = join(to, `plugin-${target.name}.tar`)
   const owners = ['--owner=0', '--group=0', '--numeric-owner', '--format=gnu', '--sort=name']
   run('tar', ['-C', folder, ...owners, '-cf', archive, 'config.json', 'rootfs'])
   const bytes = readFileSync(archive)
@@ -44,7 +65,22 @@ export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
   return { folder, archive, archiveSize: bytes.length, digest }
 }
 
-function main(names: readonly string[]): void {
+function push(reference: string): void {
+  run('docker', ['plugin', 'create', reference, buildUniversal().folder])
+  try {
+    console.log(run('docker', ['plugin', 'push', reference]).trim())
+  } finally {
+    run('docker', ['plugin', 'rm', reference])
+  }
+}
+
+function main(words: readonly string[]): void {
+  const [first = ''] = words
+  if (first.includes('/') && words.length === 1) push(first)
+  else buildEach(words)
+}
+
+function buildEach(names: readonly string[]): void {
   for (const target of names.length === 0 ? targets : names.map(findTarget)) {
     const { folder, archive, archiveSize, digest } = buildPlugin(target)
     const size = `${(archiveSize / 1e6).toFixed(1)} MB`

@@ -7,7 +7,7 @@ import { maintainer, packDeb } from './dpkg.ts'
 import { manualPage } from './manual.ts'
 import { about, built, project } from './project.ts'
 import { installModules, putAgent } from './rootfs.ts'
-import { fetchNode } from './source.ts'
+import { fetchNode, workOf } from './source.ts'
 import { findTarget, type Target, targets } from './target.ts'
 import { copyFile, copyTree, filesBelow, normalize } from './tree.ts'
 
@@ -31,7 +31,7 @@ const copied = {
 
 /** Builds it in the folder `to`, and returns its file. @throws PackagingError */
 export function buildDeb(target: Target, to: string = built): string {
-  const work = join(built, 'plugin-work', target.name)
+  const work = workOf(target)
   const root = join(work, 'deb')
   rmSync(root, { recursive: true, force: true })
   const modules = installModules(project, join(work, 'npm'), target)

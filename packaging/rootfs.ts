@@ -52,7 +52,8 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   normalize(to, (path) => isProgram(path))
 }
 
-function isProgram(path: string): boolean {
+/** Whether a file of the root filesystem is to be executable. */
+export function isProgram(path: string): boolean {
   return /^usr\/s?bin\/|\/ld-linux[^/]*$/.test(path) || path.endsWith('/cli.js')
 }
 

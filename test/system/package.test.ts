@@ -2,11 +2,12 @@
  * The package as others install it, in an empty folder: from `npm pack` in a clone, and from a git
  * address. Its programs run there, away from the checkout. npm asks its registry.
  */
-import { execFileSync } from 'node:child_process'
-import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { about } from '../../packaging/project.ts'
+import { cloneTree, run } from './lab/clone.ts'
 import { Engine } from './lab/engine.ts'
 
 const checkout = new URL('../../../', import.meta.url).pathname
@@ -14,22 +15,7 @@ const folder = mkdtempSync(join(tmpdir(), 'midonet-package-'))
 const clone = join(folder, 'clone')
 const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 
-/** Runs a command as from a shell: npm tells its children how it was called itself. */
-function run(cwd: string, command: string, ...args: string[]): string {
-  const variables = Object.entries(process.env).filter(([name]) => !/^npm_/i.test(name))
-  const env = Object.fromEntries(variables)
-  return execFileSync(command, args, { cwd, env, encoding: 'utf8', stdio: ['ignore', 'pipe', 2] })
-}
-
-test.before(() => {
-  const files = run(checkout, 'git', 'ls-files', '-z', '--cached', '--others', '--exclude-standard')
-  for (const name of files.split('\0').filter((name) => name !== ''))
-    cpSync(join(checkout, name), join(clone, name), { preserveTimestamps: true })
-  run(clone, 'git', 'init', '--quiet')
-  run(clone, 'git', 'add', '--all')
-  const author = ['-c', 'user.name=test', '-c', 'user.email=test@localhost']
-  run(clone, 'git', ...author, 'commit', '--quiet', '--message', 'as it is')
-})
+test.before(() => cloneTree(clone))
 test.after.always('the folder goes', () => rmSync(folder, { recursive: true, force: true }))
 
 /** Installs the package in an empty folder, and starts its agent on a machine of its own. */
@@ -40,10 +26,24 @@ async function runsWhenInstalled(
 ): Promise<void> {
   const home = join(folder, name)
   mkdirSync(home)
-  run(home, 'npm', 'install', '--no-audit', '--no-fund', '--prefer-offline', ...words)
-  const programs = join(home, 'node_modules/.bin')
+  run(
+    home,
+    'npm',
+    'install',
+    '--no-audit',
+    '--no-fund',
+    '--prefer-offline',
+    '--prefix',
+    home,
+    ...words,
+  )
+  const programs = join(home, words.includes('--global') ? 'bin' : 'node_modules/.bin')
+  t.regex(
+    run(home, 'sh', '-c', `echo {} | CNI_COMMAND=VERSION ${programs}/midonet-cni`),
+    /supportedVersions/,
+  )
   t.regex(run(home, join(programs, 'midonet'), '--version'), /^\d+\.\d+\.\d+$/m)
-  t.false(run(home, 'find', 'node_modules/midonet-docker', '-name', '*.test.*').length > 0)
+  t.false(run(home, 'find', '-path', '*/midonet-docker/build/*', '-name', '*.test.*').length > 0)
   const machine = await Engine.open()
   try {
     const script = `midonet agent >agent.log 2>&1 &
@@ -64,10 +64,26 @@ test.serial('what npm packs in a clone holds the program, and no tests', async (
   run(folder, 'cp', '-al', join(checkout, 'node_modules'), join(clone, 'node_modules'))
   run(clone, 'npm', 'pack', '--silent', '--pack-destination', folder)
   // Libraries that some packages would compile for speed are of no use here.
-  await runsWhenInstalled(t, 'packed', '--ignore-scripts', `${folder}/midonet-docker-0.1.0.tgz`)
+  await runsWhenInstalled(
+    t,
+    'packed',
+    '--ignore-scripts',
+    `${folder}/midonet-docker-${about().version}.tgz`,
+  )
 })
 
 onlyLong('npm installs from a git address', async (t) => {
   t.timeout(600_000)
   await runsWhenInstalled(t, 'git', `git+file://${clone}`)
+})
+
+onlyLong('npm installs either globally', async (t) => {
+  t.timeout(900_000)
+  await runsWhenInstalled(
+    t,
+    'global',
+    '--global',
+    `${folder}/midonet-docker-${about().version}.tgz`,
+  )
+  await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
 })

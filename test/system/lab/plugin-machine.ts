@@ -15,10 +15,7 @@ export const registry = '127.0.0.1:5000'
 /** The packages that the tests of the managed plugin need besides. */
 export const pluginPackages = ['docker-registry'] as const
 
-/**
- * The plugin as `npm run plugin` builds it. Where this machine is a container without CAP_SYS_RESOURCE, no
- * plugin could start that asks for it; only Linux before 5.11 needs it.
- */
+/** The plugin as `npm run plugin` builds it. */
 export function builtPlugin(): BuiltPlugin {
   // A folder of its own: other files of tests build and read theirs meanwhile.
   const to = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
@@ -26,11 +23,17 @@ export function builtPlugin(): BuiltPlugin {
   const child = new URL('plugin-child.js', import.meta.url).pathname
   const said = execFileSync(...downloading([process.execPath, [child, to]]), { encoding: 'utf8' })
   const built: BuiltPlugin = JSON.parse(said)
-  if (mayRaiseLimits()) return built
-  const path = join(built.folder, 'config.json')
-  const text = readFileSync(path, 'utf8')
-  writeFileSync(path, text.replace(', "CAP_SYS_RESOURCE"', ''))
+  fitPlugin(join(built.folder, 'config.json'))
   return built
+}
+
+/**
+ * Where this machine is a container without CAP_SYS_RESOURCE, no plugin could start that asks for it; only
+ * Linux before 5.11 needs it.
+ */
+export function fitPlugin(config: string): void {
+  if (!mayRaiseLimits())
+    writeFileSync(config, readFileSync(config, 'utf8').replace(', "CAP_SYS_RESOURCE"', ''))
 }
 
 /** Whether processes of this machine can have CAP_SYS_RESOURCE, number 24 of linux/capability.h. */

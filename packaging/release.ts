@@ -1,0 +1,88 @@
+/**
+ * `npm run release VERSION`: writes the version and the changelog's date, commits and tags that, and builds
+ * all packages into build/release. At its tag it only builds, the same to the bit. It publishes nothing.
+ */
+import { createHash } from 'node:crypto'
+import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { buildUniversal } from './build.ts'
+import { run, runAsProgram } from './command.ts'
+import { buildDeb } from './deb.ts'
+import { PackagingError } from './error.ts'
+import { buildOpenStack } from './openstack.ts'
+import { about, built, project } from './project.ts'
+import { describeParts } from './sbom.ts'
+import { debianPartsOf } from './source.ts'
+import { targets } from './target.ts'
+
+const git = (...words: readonly string[]) => run('git', words, { cwd: project }).trim()
+const unreleased = /^## .*unreleased$/im
+
+function release([version = '', ...rest]: readonly string[]): void {
+  if (!/^(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}$/.test(version) || rest.length > 0)
+    throw new PackagingError('INVALID', 'give the version: npm run release 1.2.3')
+  if (git('status', '--porcelain') !== '')
+    throw new PackagingError('INVALID', 'the working tree has changes; commit them first')
+  const tag = `v${version}`
+  if (git('tag', '--list', tag) === '') commitVersion(version, tag)
+  else if (git('rev-parse', `${tag}^{commit}`) !== git('rev-parse', 'HEAD'))
+    throw new PackagingError(
+      'INVALID',
+      `${tag} is another commit; check that out, or give a later version`,
+    )
+  process.env.SOURCE_DATE_EPOCH = git('log', '-1', '--format=%ct')
+  console.log(buildAll(join(built, 'release')))
+}
+
+function commitVersion(version: string, tag: string): void {
+  if (version.localeCompare(about().version, 'en', { numeric: true }) < 0)
+    throw new PackagingError('INVALID', `this is ${about().version} already; give a later version`)
+  if (!unreleased.test(readFileSync(join(project, 'CHANGELOG.md'), 'utf8')))
+    throw new PackagingError(
+      'INVALID',
+      'say what has changed in CHANGELOG.md, below "## Unreleased"',
+    )
+  // Fails, before anything is written, where git does not know who commits.
+  git('var', 'GIT_COMMITTER_IDENT')
+  replace('CHANGELOG.md', unreleased, `## ${version} — ${new Date().toISOString().slice(0, 10)}`)
+  replace('openstack/pyproject.toml', /^version = .*/m, `version = "${version}"`)
+  run('npm', ['version', version, '--no-git-tag-version', '--allow-same-version'], { cwd: project })
+  git('commit', '--all', '--message', `release: ${version}`)
+  git('tag', '--annotate', '--message', version, tag)
+}
+
+function replace(file: string, pattern: RegExp, text: string): void {
+  writeFileSync(
+    join(project, file),
+    readFileSync(join(project, file), 'utf8').replace(pattern, text),
+  )
+}
+
+/** Returns the checksums. */
+function buildAll(to: string): string {
+  const { version } = about()
+  // What an earlier build has left of files that are gone must not be packed; npm builds anew.
+  for (const name of readdirSync(built))
+    if (name !== 'plugin-work' && name !== 'vm') rmSync(join(built, name), { recursive: true })
+  mkdirSync(to)
+  run('npm', ['pack', '--ignore-scripts=false', '--pack-destination', to], { cwd: project })
+  for (const target of targets) buildDeb(target, to)
+  renameSync(buildUniversal().archive, join(to, `midonet-plugin-${version}.tar`))
+  buildOpenStack(to)
+  writeFileSync(
+    join(to, `midonet-${version}.cdx.json`),
+    describeParts(targets.flatMap(debianPartsOf)),
+  )
+  const sumOf = (name: string) =>
+    createHash('sha256')
+      .update(readFileSync(join(to, name)))
+      .digest('hex')
+  const sums = readdirSync(to)
+    .sort()
+    .map((name) => `${sumOf(name)}  ${name}`)
+    .join('\n')
+  writeFileSync(join(to, 'SHA256SUMS'), `${sums}\n`)
+  return sums
+}
+
+await runAsProgram(import.meta.url, release)

@@ -1,0 +1,47 @@
+/** The bill of materials of a release, in CycloneDX: npm's packages, Node.js, and what the plugin has of Debian. */
+import { run } from './command.ts'
+import { about, project, sourceDate } from './project.ts'
+import { nodeRelease } from './source.ts'
+
+/** What Vite bundles into the console is in no list of production packages. */
+const bundled = '#preact, [name^="@dagrejs/"]'
+
+interface Package {
+  readonly name: string
+  readonly version: string
+  readonly license?: string
+}
+
+/** `debian` are package URLs. The same text each time. @throws PackagingError */
+export function describeParts(debian: readonly string[]): string {
+  const query = ['query', '--package-lock-only', `.prod:not(:root), ${bundled}`]
+  const packages: readonly Package[] = JSON.parse(run('npm', query, { cwd: project }))
+  const licenses = new Map<string, string | undefined>([
+    ...packages.map(
+      ({ name, version, license }) =>
+        [`pkg:npm/${name.replace('@', '%40')}@${version}`, license] as const,
+    ),
+    [`pkg:generic/node@${nodeRelease.version}`, 'MIT'],
+    ...debian.map((purl) => [purl, undefined] as const),
+  ])
+  const components = [...licenses.keys()].sort().map((purl) => {
+    const [, name = '', version = ''] = /^pkg:(?:deb\/)?\w+\/(.+)@([^?]+)/.exec(purl) ?? []
+    const expression = licenses.get(purl)
+    return {
+      ...{
+        type: 'library',
+        name: decodeURIComponent(name),
+        version: decodeURIComponent(version),
+        purl,
+      },
+      ...(expression !== undefined && { licenses: [{ expression }] }),
+    }
+  })
+  const { name, version } = about()
+  const metadata = {
+    timestamp: new Date(sourceDate() * 1000).toISOString(),
+    component: { type: 'application', name, version },
+  }
+  const bill = { bomFormat: 'CycloneDX', specVersion: '1.5', version: 1, metadata, components }
+  return `${JSON.stringify(bill, undefined, 2)}\n`
+}

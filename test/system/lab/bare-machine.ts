@@ -1,0 +1,124 @@
+/**
+ * A Debian with little but apt, in a container with a network of its own. While it is online it reaches
+ * the package registries by this machine's network, with this machine's settings for them.
+ */
+import assert from 'node:assert/strict'
+import { type ChildProcess, execFile, execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { basename, join } from 'node:path'
+import { removeCgroups } from './engine-machine.ts'
+import { eventually } from './hosts.ts'
+import { installedRoot } from './package-root.ts'
+import { ensurePackages } from './packages.ts'
+
+const authorities = '/usr/local/share/outer-authorities.pem'
+/** Two systemds in one control group would end each other's services. */
+const inOwnGroup = `for top in $(awk '$3 == "cgroup2" || /name=systemd/ { print $2 }' /proc/mounts); do
+  mkdir $top/$0 && echo $$ >$top/$0/cgroup.procs
+done; exec "$@"`
+/** Docker makes control groups, below those of the container. */
+const forDocker = `for one in $(awk '$3 ~ /^cgroup/ { print $2 }' /proc/mounts); do mount -o remount,bind,rw $one; done
+mkdir -p /run/whole-proc /run/whole-sys; mount -t proc none /run/whole-proc; mount -t sysfs -o ro none /run/whole-sys`
+
+export class BareMachine {
+  /** Its files. */
+  readonly root = mkdtempSync(join(tmpdir(), 'midonet-bare-'))
+  readonly #registry = execFileSync('npm', ['config', 'get', 'registry'], {
+    encoding: 'utf8',
+  }).trim()
+  #container: ChildProcess | undefined
+  #network: ChildProcess | undefined
+
+  /** Boots it, online. */
+  async start(suite: string, init: 'systemd' | 'none'): Promise<void> {
+    ensurePackages(['systemd-container', 'slirp4netns'])
+    const packages = ['ca-certificates', ...(init === 'systemd' ? ['systemd-sysv'] : [])]
+    execFileSync('cp', ['-aT', installedRoot(`bare-${suite}-${init}`, suite, packages), this.root])
+    cpSync('/etc/ssl/certs/ca-certificates.crt', `${this.root}${authorities}`)
+    writeFileSync(
+      `${this.root}/etc/apt/apt.conf.d/outer`,
+      `Acquire::https::CaInfo "${authorities}";\n`,
+    )
+    writeFileSync(`${this.root}/etc/resolv.conf`, 'nameserver 10.0.2.3\n')
+    const alone = [
+      '--register=no',
+      '--keep-unit',
+      '--private-network',
+      '--console=passive',
+      '--quiet',
+    ]
+    const rights = ['--capability=all', '--system-call-filter=bpf @keyring']
+    const first =
+      init === 'systemd' ? ['--boot'] : ['--as-pid2', '--kill-signal=SIGKILL', 'sleep', 'infinity']
+    const words = ['systemd-nspawn', '-D', this.root, ...alone, ...rights, ...first]
+    this.#container = spawn('sh', ['-c', inOwnGroup, basename(this.root), ...words], {
+      stdio: 'ignore',
+    })
+    assert(await eventually(() => this.#isInside, 60_000), 'it boots')
+    if (init === 'systemd')
+      await eventually(
+        async () => /^(running|degraded)/.test(await this.sh('systemctl is-system-running')),
+        60_000,
+      )
+    assert.equal(await this.sh(forDocker), '')
+    const outer = `--net=${process.env.TEST_MACHINE_NETWORK ?? '/proc/self/ns/net'}`
+    const link = [
+      '--configure',
+      '--disable-host-loopback',
+      '--mtu=65520',
+      '--exit-fd=0',
+      this.pid,
+      'outer0',
+    ]
+    this.#network = spawn('nsenter', [outer, 'slirp4netns', ...link], {
+      stdio: ['pipe', 'ignore', 'ignore'],
+    })
+    await eventually(async () => (await this.sh('cat /proc/net/route')).includes('outer0'))
+  }
+
+  /** Of its first process. */
+  get pid(): string {
+    const pid = this.#container?.pid
+    return readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').trim()
+  }
+
+  /** While it boots, its first process has this machine's files. */
+  get #isInside(): boolean {
+    return (
+      /^\d+$/.test(this.pid) &&
+      existsSync(`/proc/${this.pid}/root${authorities}`) &&
+      existsSync(`/proc/${this.pid}/root/proc/1`)
+    )
+  }
+
+  /** All that a script prints, in /root; ends in `(failed)` when it fails. */
+  sh(script: string): Promise<string> {
+    const env = {
+      ...{
+        PATH: '/usr/local/bin:/usr/sbin:/usr/bin',
+        HOME: '/root',
+        DEBIAN_FRONTEND: 'noninteractive',
+      },
+      ...{ NODE_EXTRA_CA_CERTS: authorities, npm_config_registry: this.#registry },
+    }
+    const words = ['-t', this.pid, '--all', 'sh', '-ec', `cd; exec </dev/null 2>&1; ${script}`]
+    return new Promise((resolve) => {
+      execFile('nsenter', words, { env, timeout: 20 * 60_000, maxBuffer: 1 << 24 }, (error, said) =>
+        resolve(error === null ? said : `${said}(failed)`),
+      )
+    })
+  }
+
+  async goOffline(): Promise<void> {
+    if (this.#network?.kill()) await once(this.#network, 'exit')
+  }
+
+  async close(): Promise<void> {
+    await this.goOffline()
+    if (this.#container?.kill()) await once(this.#container, 'exit')
+    removeCgroups(basename(this.root))
+    rmSync(this.root, { recursive: true })
+  }
+}
