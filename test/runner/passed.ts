@@ -5,16 +5,16 @@
  */
 import { createHash } from 'node:crypto'
 import { appendFileSync, existsSync, readFileSync } from 'node:fs'
-import { basename, join } from 'node:path'
+import { join } from 'node:path'
 import { run } from '../../packaging/command.ts'
 import { built, project } from '../../packaging/project.ts'
 
-/** Parts of the product that no agent runs, and the names of the tests that use them. */
-const usersOf: Readonly<Record<string, RegExp>> = {
-  openstack: /^(openstack|release\.)/,
-  packaging: /^(bare|deb|openstack|package|plugin|quickstart|release\.|swarm)/,
-  quickstart: /^(bare|quickstart)/,
-}
+/** Parts of the product that only some tests reach: their paths, and those of the tests. */
+const parts: readonly (readonly [part: RegExp, users: RegExp])[] = [
+  [/openstack|neutron|mm-ctl/, /\/(openstack|neutron|fuzz|release\.)/],
+  [/^packaging/, /\/(bare|deb|openstack|package|plugin|quickstart|release\.|swarm)/],
+  [/^quickstart/, /\/(bare|quickstart)/],
+]
 
 export class PassedFiles {
   /** Lines of `DIGEST COUNT FILE… VARIANT`. */
@@ -44,8 +44,8 @@ export class PassedFiles {
   #keyOf(files: readonly string[], variant: string): string {
     const hash = createHash('sha256').update(variant)
     for (const [path, digest] of this.#product) {
-      const users = usersOf[path.split('/')[0] ?? '']
-      if (files.some((file) => users?.test(basename(file)) ?? true)) hash.update(digest)
+      const users = parts.find(([part]) => part.test(path))?.[1]
+      if (files.some((file) => users?.test(file) ?? true)) hash.update(digest)
     }
     for (const file of files) hash.update(digestOf(file))
     return hash.digest('hex')
