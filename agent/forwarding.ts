@@ -180,6 +180,11 @@ export class Forwarding {
     })
   }
 
+  /** Says that the interface of a binding has come; unsaid, it is found within a second. */
+  handleNewLink(): void {
+    this.#post({ kind: 'newLink' })
+  }
+
   async status(): Promise<ForwardingStatus> {
     const base = {
       restarts: this.#restarts,

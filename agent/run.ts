@@ -271,8 +271,7 @@ async function openParts(
   const gateway = startGateway({ store, links, hostId, held, connections: openConnections() })
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
-  const settled = (revision: number) => forwarding.settled(revision)
-  const openStack = new OpenStack(settings, { store, hostId, links, held, settled })
+  const openStack = new OpenStack(settings, { store, hostId, links, held, forwarding })
   return { hostId, store, forwarding, gateway, speakers, vteps, openStack, stopFollowing }
 }
 

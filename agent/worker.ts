@@ -52,6 +52,7 @@ export interface WorkerData extends WorkerSettings {
 export type WorkerRequest =
   | { readonly kind: 'snapshot' | 'batch'; readonly batch: ChangeBatch }
   | { readonly kind: 'status' | 'traffic' | 'talks'; readonly request: number }
+  | { readonly kind: 'newLink' }
   | {
       readonly kind: 'trace' | 'conversation'
       readonly request: number
@@ -224,6 +225,9 @@ function hear(
         request: request.request,
         value: listTraffic(datapath, forwarder.topology),
       })
+      return
+    case 'newLink':
+      forwarder.handleNewLink()
       return
     case 'talks':
       answer({ ...request, kind: 'talks', value: listTalks(datapath, forwarder.topology) })

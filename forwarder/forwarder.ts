@@ -320,8 +320,7 @@ export class Forwarder {
     this.#nextCheckMs = nowMs + limits.checkMs
     this.#delivery.refusals.tick(nowMs)
     this.#probes.look(nowMs)
-    this.#follow(this.#vports.check())
-    this.#follow(this.#vports.retry())
+    this.handleNewLink()
     const regained = this.#unknown.release((vport) => this.topology.portOf(vport) !== undefined)
     if (regained.size > 0) this.#adopt(({ id }) => regained.has(id))
     this.#follow(this.#tunnels.check())
@@ -377,6 +376,12 @@ export class Forwarder {
     const waiting = [this.#delivery, this.#states, this.#probes].map((one) => one.nextMs())
     const nextMs = Math.min(tickMs, ...waiting)
     return Math.max(0, nextMs - this.#now())
+  }
+
+  /** Looks for interfaces that bindings wait for, also in the place of one that has gone. */
+  handleNewLink(): void {
+    this.#follow(this.#vports.check())
+    this.#follow(this.#vports.retry())
   }
 
   /** Says that the interface behind a vport has gone. */

@@ -8,11 +8,11 @@ import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
 import { collectNews, type News } from '../../driver/neutron/news.ts'
 import { findLooseCables, tendCables } from '../../driver/neutron/physical.ts'
-import { Plugging } from '../../driver/neutron/plugging.ts'
+import { Plugging, type PluggingHost } from '../../driver/neutron/plugging.ts'
 import { requests } from '../../driver/neutron/resource.ts'
 import { NeutronSync } from '../../driver/neutron/sync.ts'
 import type { HeldRemovals } from '../../topology/held-removals.ts'
-import type { Revision, Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store.ts'
 import type { Settings } from '../settings.ts'
 import { openMetadataProxy, tendMetadataPort } from './metadata.ts'
 
@@ -32,7 +32,7 @@ interface Host {
   readonly hostId: string
   readonly links: Links
   readonly held: HeldRemovals
-  readonly settled: (revision: Revision) => Promise<void>
+  readonly forwarding: PluggingHost['forwarding']
 }
 
 /** Costs nothing where no cloud uses it. */

@@ -1,6 +1,9 @@
 /**
  * What `mm-ctl` asks for: a machine's interface on this host becomes its port, and stops being it.
  *
+ * Nova makes a TAP device, and then has libvirt make the same one, which libvirt 9 refuses. So nova's is removed
+ * while nobody has it open, and the binding waits for libvirt's.
+ *
  * For a live migration nova plugs the target minutes before the machine runs there. While Neutron names
  * the host that has the port, the target therefore stands by. It takes the port with the first frame that
  * the machine sends (QEMU announces it at once), or when Neutron or the other host lets go.
@@ -8,7 +11,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { DriverError } from '../../api/error.ts'
-import type { Links } from '../../datapath/link.ts'
+import type { Link, Links } from '../../datapath/link.ts'
 import type { Reader, Revision, Store } from '../../topology/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { findObject } from './cloud.ts'
@@ -19,15 +22,21 @@ const limits = {
   /** Neutron's word of a port may still be on its way. */
   portMs: 10_000,
   lookMs: 20,
+  /** How long libvirt's device is looked for that often. One that comes unannounced is found by a survey. */
+  tapMs: 60_000,
+  surveyMs: 1_000,
 } as const
 
 /** This host. */
 export interface PluggingHost {
   readonly store: Store
   readonly hostId: string
-  readonly links: Pick<Links, 'find' | 'list' | 'setMtu'>
-  /** Resolves when the datapath reflects a revision. */
-  readonly settled: (revision: Revision) => Promise<void>
+  readonly links: Pick<Links, 'find' | 'list' | 'remove' | 'setMtu'>
+  readonly forwarding: {
+    /** Resolves when the datapath reflects a revision. */
+    settled(revision: Revision): Promise<void>
+    handleNewLink(): void
+  }
   /** Frames that each interface has received. */
   readonly received: () => ReadonlyMap<string, number>
 }
@@ -37,60 +46,67 @@ export class Plugging {
   readonly #host: PluggingHost
   /** By port: its interface here, and what that had received. */
   readonly #standby = new Map<string, { readonly name: string; readonly frames: number }>()
+  /** By port: until when its TAP device is expected. */
+  readonly #expected = new Map<string, number>()
+  /** Indexes of the TAP devices that the last survey saw. */
+  #seen = new Set<number>()
+  #surveys: NodeJS.Timeout | undefined
   #isWatching = false
 
-  /** Stands by again where the agent before did; nova names interfaces after their ports. */
+  /** Stands by again where the agent before did. */
   constructor(host: PluggingHost) {
     this.#host = host
-    const names = new Set(host.links.list().map(({ name }) => name))
-    for (const { id } of host.store.list('binding')) {
-      const name = `tap${id.slice(0, 11)}`
-      if (names.has(name) && this.#runsElsewhere(id)) this.#standBy(id, name)
-    }
+    if (host.store.list('neutron').length > 0) this.#survey()
   }
 
-  /** The same again changes nothing. @throws DriverError code `NOT_FOUND`, TopologyError, StoreError */
+  /** The same again changes nothing. @throws DriverError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
   async plug(port: string, name: string): Promise<void> {
     const { store, links } = this.#host
-    if (links.find(name) === undefined)
+    if (name !== tapOf(port) && links.find(name) === undefined)
       throw new DriverError('NOT_FOUND', `this host has no interface ${name}; make it first`)
     const deadline = performance.now() + limits.portMs
     while (store.get('port', port) === undefined && performance.now() < deadline)
       await sleep(limits.lookMs)
-    const value = store.get('port', port)
-    if (value === undefined)
+    if (store.get('port', port) === undefined)
       throw new DriverError(
         'NOT_FOUND',
         `there is no port ${port}; see in Neutron's log whether it reaches an agent`,
       )
-    // Nova leaves it at 1500.
-    const mtu = value.kind === 'bridge' ? store.get('bridge', value.bridge)?.mtu : undefined
-    if (mtu !== undefined) links.setMtu(name, mtu)
+    const link = links.find(name)
+    if (name === tapOf(port) && (link === undefined || isUnopened(link))) {
+      links.remove(name)
+      this.#expected.set(port, performance.now() + limits.tapMs)
+    } else this.#fitMtu(port, name)
+    if (this.#surveys === undefined) this.#survey()
     if (this.#runsElsewhere(port)) this.#standBy(port, name)
     else await this.#bind(port, name)
+    void this.#watch()
   }
 
   /** A port that is gone, or is another host's by now, is no error. @throws StoreError */
   async unplug(port: string): Promise<void> {
-    const { store, hostId, settled } = this.#host
+    const { store, hostId, forwarding } = this.#host
     this.#standby.delete(port)
+    this.#expected.delete(port)
     const { revision } = await store.transact((draft) => {
       if (draft.get('binding', port)?.host === hostId) draft.delete('binding', port)
     })
-    await settled(revision)
+    await forwarding.settled(revision)
   }
 
   close(): void {
+    clearInterval(this.#surveys)
     this.#standby.clear()
+    this.#expected.clear()
   }
 
   async #bind(id: string, name: string): Promise<void> {
-    const { store, hostId: host, settled } = this.#host
+    const { store, hostId: host, forwarding } = this.#host
     const { revision } = await store.transact((draft) =>
       bindPort(draft, { id, host, interface: name }),
     )
     this.#standby.delete(id)
-    await settled(revision)
+    await forwarding.settled(revision)
   }
 
   #runsElsewhere(port: string): boolean {
@@ -101,28 +117,76 @@ export class Plugging {
 
   #standBy(port: string, name: string): void {
     this.#standby.set(port, { name, frames: this.#host.received().get(name) ?? 0 })
-    if (!this.#isWatching) void this.#watch()
+  }
+
+  /** Nova and libvirt leave it at 1500. */
+  #fitMtu(port: string, name: string): void {
+    const { store, links } = this.#host
+    const value = store.get('port', port)
+    const mtu = value?.kind === 'bridge' ? store.get('bridge', value.bridge)?.mtu : undefined
+    if (mtu !== undefined) links.setMtu(name, mtu)
+  }
+
+  /** Finds new TAP devices, from now on: a soft reboot makes one without a word from nova. */
+  #survey(): void {
+    this.#surveys ??= setInterval(() => this.#survey(), limits.surveyMs).unref()
+    try {
+      const taps = this.#host.links.list().filter(({ kind }) => kind === 'tun')
+      const fresh = new Set(
+        taps.filter(({ index }) => !this.#seen.has(index)).map(({ name }) => name),
+      )
+      for (const { id } of fresh.size === 0 ? [] : this.#host.store.list('binding')) {
+        if (!fresh.has(tapOf(id))) continue
+        this.#fitMtu(id, tapOf(id))
+        if (this.#runsElsewhere(id) && !this.#standby.has(id)) this.#standBy(id, tapOf(id))
+      }
+      this.#seen = new Set(taps.map(({ index }) => index))
+    } catch (error) {
+      log('TAP devices are looked at again later: %s', error)
+    }
+    void this.#watch()
   }
 
   async #watch(): Promise<void> {
+    if (this.#isWatching) return
     this.#isWatching = true
-    while (this.#standby.size > 0) {
+    while (this.#standby.size + this.#expected.size > 0) {
       const received = this.#host.received()
-      for (const [port, { name, frames }] of [...this.#standby]) {
-        if (!received.has(name) || this.#host.store.get('port', port) === undefined)
-          this.#standby.delete(port)
-        else if (
-          this.#standby.has(port) &&
-          (received.get(name) !== frames || !this.#runsElsewhere(port))
-        )
-          await this.#bind(port, name).catch((error) =>
-            log('port %s is not taken yet: %s', port, error),
-          )
+      for (const [port, untilMs] of this.#expected) {
+        const hasCome = received.has(tapOf(port))
+        if (hasCome || performance.now() > untilMs) this.#expected.delete(port)
+        if (!hasCome) continue
+        this.#survey()
+        this.#host.forwarding.handleNewLink()
       }
+      for (const port of [...this.#standby.keys()]) await this.#takeOver(port, received)
       await sleep(limits.lookMs, undefined, { ref: false })
     }
     this.#isWatching = false
   }
+
+  /** Takes a port that this host stands by for, if its time has come. */
+  async #takeOver(port: string, received: ReadonlyMap<string, number>): Promise<void> {
+    const standby = this.#standby.get(port)
+    if (standby === undefined) return
+    const frames = received.get(standby.name) ?? (this.#expected.has(port) ? 0 : undefined)
+    if (frames === undefined || this.#host.store.get('port', port) === undefined)
+      this.#standby.delete(port)
+    else if (frames !== standby.frames || !this.#runsElsewhere(port))
+      await this.#bind(port, standby.name).catch((error) =>
+        log('port %s is not taken yet: %s', port, error),
+      )
+  }
+}
+
+/** The name that nova gives a port's device. */
+function tapOf(port: string): string {
+  return `tap${port.slice(0, 11)}`
+}
+
+/** A TAP device that is up has a carrier as long as a process has it open; drivers/net/tun.c. */
+function isUnopened({ kind, up, carrier }: Link): boolean {
+  return kind === 'tun' && up && carrier === false
 }
 
 /** Nova's name of a host may have the domain where the kernel's has not. */

@@ -1,5 +1,6 @@
 /** How soon a new port of Neutron's forwards, and how long an agent takes to be told ten thousand. */
 import assert from 'node:assert/strict'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { eventually } from '../system/lab/hosts.ts'
 import { Cloud } from '../system/lab/openstack/cloud.ts'
 import { median } from './docker.ts'
@@ -41,7 +42,6 @@ async function createPorts(
 ): Promise<number> {
   const times: number[] = []
   for (let round = 0; round < rounds; round++) {
-    await cloud.host(0).run('ip', 'tuntap', 'add', 'tap0', 'mode', 'tap')
     const startMs = performance.now()
     const { id } = await cloud.create('ports', {
       network_id,
@@ -51,15 +51,24 @@ async function createPorts(
     await then(id)
     times.push(performance.now() - startMs)
     await cloud.call('DELETE', `ports/${id}`)
-    await cloud.host(0).run('ip', 'link', 'delete', 'tap0')
+    await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
   }
   return median(times)
 }
 
-/** It returns when the datapath has the port. */
+const tapOf = (port: string) => `tap${port.slice(0, 11)}`
+
+/** What nova and then libvirt do. It returns when the datapath has the port. */
 async function plug(cloud: Cloud, port: string): Promise<void> {
-  const { stderr } = await cloud.host(0).run(process.execPath, mmCtl, '--bind-port', port, 'tap0')
-  assert.equal(stderr, '')
+  const tap = tapOf(port)
+  const make = `ip tuntap add ${tap} mode tap; ip link set ${tap} up`
+  const script = `${make}; ${process.execPath} ${mmCtl} --bind-port ${port} ${tap}; ${make}`
+  assert.equal((await cloud.host(0).run('sh', '-ec', script)).stderr, '')
+  const deadline = performance.now() + 10_000
+  while (!(await cloud.host(0).objects('portActive')).some(({ id }) => id === port)) {
+    assert(performance.now() < deadline, 'the port is active')
+    await sleep(5)
+  }
 }
 
 /** From Neutron's database into an etcd of three members. The ports are taken out of Neutron again. */

@@ -97,6 +97,11 @@ test.serial('a port is ACTIVE, and nova is told, when it is plugged and not befo
   t.notRegex(cloud.services.events.join(), /vif-plugged/)
   t.notRegex(await nova(cloud, 0, 'plug', one.port), /ERROR/)
   t.notRegex(await nova(cloud, 1, 'plug', two.port, three.port), /ERROR/)
+  await Promise.all([
+    one.runOn(cloud.host(0)),
+    two.runOn(cloud.host(1)),
+    three.runOn(cloud.host(1)),
+  ])
   for (const { port } of [one, two, three])
     t.true(await cloud.becomes(`ports/${port.id}`, 'ACTIVE'))
   t.true(
@@ -116,11 +121,6 @@ test.serial('a port is ACTIVE, and nova is told, when it is plugged and not befo
 })
 
 test.serial('machines get their addresses, and reach each other and the outside', async (t) => {
-  await Promise.all([
-    one.runOn(cloud.host(0)),
-    two.runOn(cloud.host(1)),
-    three.runOn(cloud.host(1)),
-  ])
   t.regex(await one.lease(), /mtu 1450.*inet 10\.1\.0\.11\/24/s)
   t.regex(await two.lease(), /inet 10\.1\.0\.12\/24/)
   t.regex(await three.lease(), /inet 10\.2\.0\.13\/24/)

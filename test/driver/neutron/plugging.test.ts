@@ -19,18 +19,30 @@ async function open(t: ExecutionContext) {
     [tap, 0],
     ['other', 0],
   ])
-  const list = () => [...frames.keys()].map((name) => ({ name }) as Link)
+  /** The TAP device as it is while `frames` has it. */
+  const device = { index: 1, kind: 'tun', up: true, carrier: true, mtu: 1500, isAnnounced: false }
+  const list = () =>
+    [...frames.keys()].map((name) => ({ ...(name === tap && device), name }) as Link)
   const links = {
     list,
     find: (name: string) => list().find((one) => one.name === name),
-    setMtu() {},
+    remove: (name: string) => frames.delete(name),
+    setMtu: (_: string, mtu: number) => Object.assign(device, { mtu }),
+  }
+  const forwarding = {
+    settled: async () => {},
+    handleNewLink: () => Object.assign(device, { isAnnounced: true }),
+  }
+  const startMachine = () => {
+    Object.assign(device, { index: device.index + 1, carrier: true, mtu: 1500 })
+    frames.set(tap, 0)
   }
   const start = (hostId: string) => {
     const host = new Plugging({
       store,
       hostId,
       links,
-      settled: async () => {},
+      forwarding,
       received: () => frames,
     })
     t.teardown(() => host.close())
@@ -39,6 +51,8 @@ async function open(t: ExecutionContext) {
   return {
     tell,
     frames,
+    device,
+    startMachine,
     start,
     h1: start('h1'),
     h2: start('h2'),
@@ -86,4 +100,37 @@ test('a migration that is given up leaves the port where it was', async (t) => {
   frames.set(tap, 1)
   await sleep(100)
   t.is(binding()?.host, 'h1')
+})
+
+test("nova's TAP device makes way for libvirt's; one that a machine has open stays", async (t) => {
+  const { tell, frames, device, startMachine, h1, h2, binding } = await open(t)
+  h2.close()
+  await tell(on('h1'))
+  device.carrier = false
+  await h1.plug('p1', tap)
+  await h1.plug('p1', tap)
+  t.false(frames.has(tap))
+  t.like(binding(), { host: 'h1', interface: tap })
+  startMachine()
+  t.true(await eventually(() => device.isAnnounced))
+  t.is(device.mtu, 1450)
+  await h1.plug('p1', tap)
+  t.true(frames.has(tap))
+  // A soft reboot.
+  startMachine()
+  t.true(await eventually(() => device.mtu === 1450))
+})
+
+test("the target of a migration stands by before libvirt's device is there", async (t) => {
+  const { tell, frames, device, startMachine, h1, h2, binding } = await open(t)
+  await tell(on('h1'))
+  await h1.plug('p1', tap)
+  h1.close()
+  device.carrier = false
+  await h2.plug('p1', tap)
+  await sleep(100)
+  t.is(binding()?.host, 'h1')
+  startMachine()
+  frames.set(tap, 1)
+  t.true(await eventually(() => binding()?.host === 'h2'))
 })

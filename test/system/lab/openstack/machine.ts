@@ -103,9 +103,11 @@ ip -n ${this.name} link set wire master eth0 up; ip -n ${this.name} link set lo 
     return `tap${this.port.id.slice(0, 11)}`
   }
 
-  /** Runs on the host of process `pid` from now on, where it is plugged. */
+  /** Runs on the host of process `pid` from now on, where it is plugged. As libvirt does, it makes its own device. */
   async runOn({ pid }: { readonly pid: number }): Promise<void> {
     if (this.#relay?.kill()) await once(this.#relay, 'exit')
+    const script = `ip tuntap add ${this.tap} mode tap; ip link set ${this.tap} up`
+    execFileSync('nsenter', ['-t', `${pid}`, '-n', 'sh', '-ec', script])
     this.#relay = await startRelay(
       `/proc/${pid}/ns/net`,
       this.tap,
