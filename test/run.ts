@@ -108,6 +108,8 @@ function nameOf(file: string): string {
 const longest = [
   'ovs',
   'swarm-churn',
+  'openstack-tempest',
+  'openstack-api',
   'openstack',
   'complaints',
   'engines',

@@ -12,7 +12,8 @@ import { built, project } from '../../packaging/project.ts'
 /** Parts of the product that only some tests reach: their paths, and those of the tests. */
 const parts: readonly (readonly [part: RegExp, users: RegExp])[] = [
   [/openstack|neutron|mm-ctl/, /\/(openstack|neutron|fuzz|release\.)/],
-  [/^packaging/, /\/(bare|deb|openstack|package|plugin|quickstart|release\.|swarm)/],
+  [/^packaging\/(command|dpkg|error|project|tree)\./, /\/openstack/],
+  [/^packaging/, /\/(bare|deb|package|plugin|quickstart|release\.|swarm)/],
   [/^quickstart/, /\/(bare|quickstart)/],
 ]
 
@@ -44,8 +45,8 @@ export class PassedFiles {
   #keyOf(files: readonly string[], variant: string): string {
     const hash = createHash('sha256').update(variant)
     for (const [path, digest] of this.#product) {
-      const users = parts.find(([part]) => part.test(path))?.[1]
-      if (files.some((file) => users?.test(file) ?? true)) hash.update(digest)
+      const users = parts.filter(([part]) => part.test(path)).map(([, one]) => one)
+      if (users.length === 0 || users.some((one) => one.test(files.join()))) hash.update(digest)
     }
     for (const file of files) hash.update(digestOf(file))
     return hash.digest('hex')

@@ -1,140 +1,16 @@
-/** OpenStack's own tests of its API with our drivers, and faults between Neutron and the agents. Of the long run. */
-import test, { type ExecutionContext } from 'ava'
-import { eventually, storeAddress } from './lab/hosts.ts'
-import { Cloud, manual } from './lab/openstack/cloud.ts'
+/** Neutron's own tests of its API, with our drivers. Part of the long run. */
+import test from 'ava'
+import { Controller } from './lab/openstack/controller.ts'
+import { passes } from './lab/openstack/pytest.ts'
 
-const isLong = process.env.MIDONET_LONG === '1'
-const onlyLong = isLong ? test.serial : test.serial.skip
-let cloud: Cloud
+const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 
-test.before(async (t) => {
-  if (!isLong) return
-  t.timeout(25 * 60_000)
-  cloud = await Cloud.open(1)
-  await cloud.controller.sh(manual('Networks'))
-})
-
-test.after.always(() => cloud?.close())
-
-test.afterEach.always('what was logged', async (t) => {
-  if (!t.passed) t.log(await cloud.controller.log(), cloud.host(0).log('node'))
-})
-
-const mtuOf = async (network: string) =>
-  (await cloud.host(0).objects('bridge')).find(({ id }) => id === network)?.mtu
-
-async function isRepaired(
-  t: ExecutionContext,
-  network: string,
-  mtu: number | undefined,
-): Promise<void> {
-  t.true(await eventually(async () => (await mtuOf(network)) === mtu, 60_000))
-}
-
-async function restartApi(): Promise<void> {
-  await cloud.controller.sh('systemctl restart neutron-api')
-  await eventually(() => cloud.list('agents').then(Boolean, () => false), 180_000)
-}
-
-onlyLong('requests succeed while the agent is away, and their repair is shown', async (t) => {
-  const old = await cloud.create('networks', {})
-  await cloud.host(0).stopAgent('KILL')
-  const { id } = await cloud.create('networks', { mtu: 1400 })
-  const port = await cloud.create('ports', { network_id: id, 'binding:host_id': 'compute0' })
-  t.is(port['binding:vif_type'], 'midonet')
-  await cloud.call('DELETE', `networks/${old.id}`)
-  await cloud.host(0).startAgent()
-  await isRepaired(t, id, 1400)
-  await isRepaired(t, old.id, undefined)
-  t.regex(
-    (await cloud.host(0).midonet('status', '--verbose')).stdout,
-    /OpenStack's networks:.* differed/,
+onlyLong("Neutron's own API tests pass", async (t) => {
+  const controller = await Controller.open()
+  t.teardown(() => controller.close())
+  await controller.sh(
+    'dpkg -i python3-midonet-openstack_*_all.deb; echo 127.0.0.1 localhost $(hostname) >>/etc/hosts',
   )
+  const pytest = 'python3 -m pytest -q -rfEs --tb=line --disable-warnings -p no:cacheprovider'
+  await passes(t, controller, 590, `${pytest} /project/test/openstack/test_neutron_api.py`)
 })
-
-onlyLong('a server that is killed between commit and postcommit loses nothing', async (t) => {
-  // It waits in the postcommit for an agent that does not answer.
-  const signal = (name: string) =>
-    cloud.host(0).run('sh', '-c', `kill -${name} $(cat /run/midonet/agent.pid)`)
-  await signal('STOP')
-  const query = `mariadb -N neutron -e "select id from networks where name = 'cut'" | grep .`
-  const [id] = await Promise.all([
-    cloud.controller.sh(
-      `for n in $(seq 600); do ${query} && break; sleep 0.05; done; systemctl kill neutron-api`,
-    ),
-    t.throwsAsync(cloud.create('networks', { name: 'cut', mtu: 1300 })),
-  ])
-  await signal('CONT')
-  await Promise.all([isRepaired(t, id.trim(), 1300), restartApi()])
-})
-
-onlyLong('two servers, each with its worker, change one network at once', async (t) => {
-  const url = `http://${storeAddress}:9697`
-  await cloud.controller.sh(`printf '[DEFAULT]\\nbind_port = 9697\\nstate_path = /root\\napi_workers = 1\\n' >second.conf
-setsid -f sh -c 'echo $$ >/run/second.session; exec neutron-server --config-file /etc/neutron/neutron.conf \
---config-file /etc/neutron/plugins/ml2/ml2_conf.ini --config-file second.conf' >/var/log/second.out 2>&1`)
-  t.true(
-    await eventually(
-      () => cloud.call('GET', 'agents', undefined, url).then(Boolean, () => false),
-      180_000,
-    ),
-  )
-  const { id } = await cloud.create('networks', {})
-  for (let round = 0; round < 10; round++) {
-    await Promise.all([
-      cloud.update('networks', id, { mtu: 1300 + round }),
-      cloud.call('PUT', `networks/${id}`, { network: { mtu: 1400 + round } }, url),
-    ])
-    t.is(await mtuOf(id), (await cloud.get(`networks/${id}`)).mtu)
-  }
-  // The second one's worker alone.
-  await cloud.controller.sh('systemctl kill neutron-rpc-server')
-  await cloud.host(0).put(['bridge', { id, adminUp: true, mtu: 999 }])
-  await isRepaired(t, id, Number((await cloud.get(`networks/${id}`)).mtu))
-  await cloud.controller.sh('systemctl kill second; systemctl restart neutron-rpc-server')
-})
-
-onlyLong('a store restored from yesterday gets what has happened since', async (t) => {
-  const [kept, deleted] = [await cloud.create('networks', {}), await cloud.create('networks', {})]
-  const snapshot = cloud.etcd.save()
-  await cloud.update('networks', kept.id, { mtu: 1350 })
-  await cloud.call('DELETE', `networks/${deleted.id}`)
-  const added = await cloud.create('networks', { mtu: 1360 })
-  await cloud.etcd.restore(snapshot)
-  t.true(await eventually(() => cloud.etcd.objects().has(`bridge/${added.id}`), 90_000))
-  await isRepaired(t, kept.id, 1350)
-  await isRepaired(t, deleted.id, undefined)
-})
-
-/** Runs pytest; at least `count` tests pass, and none fails. */
-async function passes(t: ExecutionContext, count: number, command: string): Promise<void> {
-  t.timeout(40 * 60_000)
-  const said = await cloud.controller.sh(`${command} 2>&1 | tee /root/pytest.log`)
-  t.log(said.slice(-6_000))
-  const [last = ''] = said.trim().split('\n').slice(-1)
-  t.notRegex(last, /failed|error/)
-  t.true(Number(/(\d+) passed/.exec(last)?.[1]) >= count)
-}
-
-onlyLong(
-  "tempest's tests of the network API pass, and the topology takes all that they make",
-  async (t) => {
-    const { id } = await cloud.named('networks', 'public')
-    const extensions = (await cloud.list('extensions')).map(({ alias }) => alias)
-    await passes(t, 150, `sh /project/test/openstack/tempest ${id} ${extensions}`)
-    t.is(
-      await cloud.controller.sh(
-        "cat /var/log/*.out /var/log/neutron/* | grep -a 'ERROR midonet' | tail",
-      ),
-      '',
-    )
-  },
-)
-
-onlyLong("Neutron's own API tests pass", (t) =>
-  passes(
-    t,
-    590,
-    'python3 -m pytest -q -rfEs --tb=line --disable-warnings -p no:cacheprovider /project/test/openstack/test_neutron_api.py',
-  ),
-)

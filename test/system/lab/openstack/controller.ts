@@ -15,6 +15,8 @@ import { ensurePackages } from '../packages.ts'
 import { servicesUrl } from './services.ts'
 
 export const suite = process.env.MIDONET_TEST_OPENSTACK ?? 'bookworm'
+/** The longest that a script may take. */
+export const commandMs = 90 * 60_000
 const packages = [
   ...[
     'neutron-api',
@@ -103,7 +105,7 @@ export class Controller {
   /** What a script prints; it runs in /root, and in the network of process `network`. Rejects when it fails. */
   async sh(script: string, network = process.pid): Promise<string> {
     const enter = ['-t', this.#pid, '-m', '-p', `--net=/proc/${network}/ns/net`]
-    const options = { env, maxBuffer: 1 << 26, timeout: 40 * 60_000 }
+    const options = { env, maxBuffer: 1 << 26, timeout: commandMs }
     const words = [...enter, 'sh', '-ec', `cd; exec </dev/null; ${script}`]
     return (await promisify(execFile)('nsenter', words, options)).stdout
   }
