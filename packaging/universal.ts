@@ -30,7 +30,7 @@ export function joinPlugins(
   symlinkSync(`${rootOnX86}${own}`, join(root, 'usr/local'))
   const command = join(root, own, 'bin/midonet')
   rmSync(command)
-  writeFileSync(command, `#!${own}/bin/node\nimport('/opt/midonet/build/cli.js')\n`)
+  writeFileSync(command, `#!${own}/bin/node\nimport("/opt/midonet/build/cli.js")\n`)
   const config = join(to, 'config.json')
   writeFileSync(config, readFileSync(config, 'utf8').replace('"/usr/bin/node"', '"node"'))
   normalize(root, (path) => isProgram(path) || `/${path}`.startsWith(own))
