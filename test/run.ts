@@ -8,6 +8,7 @@ import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
+import { bundle } from './runner/bundles.ts'
 import { type Command, isolated } from './runner/isolation.ts'
 import { PassedFiles } from './runner/passed.ts'
 import { runSideBySide } from './runner/side-by-side.ts'
@@ -20,6 +21,7 @@ interface Count {
 
 const [mode = 'all', ...names] = process.argv.slice(2)
 if (mode === 'long') process.env.MIDONET_LONG = '1'
+if (mode === 'unit') process.env.RUNS ??= '0.1'
 const root = new URL('../..', import.meta.url).pathname
 const built = new URL('./', import.meta.url).pathname
 const total: Count = { passed: 0, failed: 0 }
@@ -200,12 +202,10 @@ if (names.length === 0) {
     '--error-on-warnings',
     '.',
   ])
-  count(
-    await ava(
-      units.filter((file) => !soaks.includes(file)),
-      [],
-    ),
-  )
+  const quick = units.filter((file) => !soaks.includes(file))
+  // More workers than processors, since some tests wait.
+  const shared = ['--serial', `--concurrency=${3 * availableParallelism()}`]
+  count(await (mode === 'unit' ? ava(bundle(quick), shared) : ava(quick, [])))
 }
 if (mode !== 'unit') {
   ensurePackages()

@@ -7,12 +7,13 @@ import fc from 'fast-check'
 import { kinds } from '../../topology/model.ts'
 import type { Store } from '../../topology/store.ts'
 import { startAgent } from '../driver/agent.ts'
+import { isOften, scaled } from '../effort.ts'
 import { rest } from './client.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
 const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
-const numRuns = process.env.MIDONET_LONG === undefined ? 300 : 10_000
+const numRuns = scaled(process.env.MIDONET_LONG === undefined ? 300 : 10_000)
 
 /** Few ids, so that objects find each other. */
 const ids = fc.constantFrom('a', 'b', 'c', 'a', 'b', 'nobody', '../x', '', '__proto__')
@@ -138,7 +139,7 @@ test(`no request is a fault of ours, and none half done (seed ${seed})`, async (
   )
   await fc.assert(property, { seed, numRuns })
   t.log(Object.fromEntries(counts))
-  for (const status of [200, 201, 204, 400, 404, 409]) t.true((counts.get(status) ?? 0) > 4)
+  for (const status of [200, 201, 204, 400, 404, 409]) t.true(isOften(counts.get(status) ?? 0, 4))
 })
 
 test('the description names every kind, and its schemas stand', async (t) => {

@@ -10,6 +10,7 @@ import test, { type ExecutionContext } from 'ava'
 import fc from 'fast-check'
 import { runCni } from '../../cli/cni/command.ts'
 import { readResult, versions, writeResult } from '../../cli/cni/result.ts'
+import { scaled } from '../effort.ts'
 
 const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 2 ** 31))
 const config = { cniVersion: '1.1.0', name: 'blue', type: 'midonet-cni' }
@@ -278,7 +279,7 @@ test(`whatever comes, the answer is one object with a code (seed ${seed})`, asyn
       const isRight = status === 0 ? 'supportedVersions' in out : known.includes(Number(out.code))
       t.true(isRight, JSON.stringify(out))
     }),
-    { seed, numRuns: 500 },
+    { seed, numRuns: scaled(500) },
   )
 })
 

@@ -3,6 +3,7 @@ import test, { type ExecutionContext } from 'ava'
 import fc from 'fast-check'
 import { MatchTable } from '../../datapath/match-table.ts'
 import { createKey, equalKeys, type FlowKey, maskKey, matches } from '../../packet/flow-key.ts'
+import { scaled } from '../effort.ts'
 
 /** Few values and few masks, so that matches meet. */
 const keys = fc
@@ -57,7 +58,7 @@ test('a flow is found by its match, and by the packets that fall under it', (t) 
       }
       check(t, table, known, packet)
     }),
-    { numRuns: 500 },
+    { numRuns: scaled(500) },
   )
 })
 

@@ -12,6 +12,7 @@ import { keyAttr } from '../../datapath/ovs/protocol.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, keyWords } from '../../packet/flow-key.ts'
 import { formatKey, parseActions } from '../../packet/text.ts'
+import { isOften, scaled } from '../effort.ts'
 import { anySoundFrame } from '../packet/arbitrary.ts'
 import { captures, fromHex } from '../packet/captures.ts'
 
@@ -94,7 +95,7 @@ test(`what a newer kernel says besides is never lost (SEED=${seed})`, (t) => {
       t.false(readKey(key, 0, key.length, false, read))
       t.deepEqual(read, expected, 'and what is known is read all the same')
     }),
-    { seed, numRuns: 1000 },
+    { seed, numRuns: scaled(1000) },
   )
 })
 
@@ -123,9 +124,9 @@ test(`a plain key is read as any other (SEED=${seed})`, (t) => {
       if (read !== undefined) plain++
       t.deepEqual(read ?? expected, expected)
     }),
-    { seed, numRuns: 1000 },
+    { seed, numRuns: scaled(1000) },
   )
-  t.true(plain > 300, `${plain} keys were plain`)
+  t.true(isOften(plain, 300), `${plain} keys were plain`)
 })
 
 test(`a key as kernels write it is read as any other (SEED=${seed})`, (t) => {
@@ -149,9 +150,9 @@ test(`a key as kernels write it is read as any other (SEED=${seed})`, (t) => {
       t.true(complete)
       t.deepEqual(read, expected)
     }),
-    { seed, numRuns: 1000 },
+    { seed, numRuns: scaled(1000) },
   )
-  t.true(plain > 100, `${plain} keys were plain`)
+  t.true(isOften(plain, 100), `${plain} keys were plain`)
 })
 
 test(`a key is plain only when nothing is lost by it (SEED=${seed})`, (t) => {
@@ -174,7 +175,7 @@ test(`a key is plain only when nothing is lost by it (SEED=${seed})`, (t) => {
       t.true(complete)
       t.deepEqual(read, expected)
     }),
-    { seed, numRuns: 5000 },
+    { seed, numRuns: scaled(5000) },
   )
 })
 
@@ -197,7 +198,7 @@ test(`what the kernel can match comes back as it was written (SEED=${seed})`, (t
       t.deepEqual(read.mask, match.mask)
       t.deepEqual(read.key, match.key)
     }),
-    { seed, numRuns: 2000 },
+    { seed, numRuns: scaled(2000) },
   )
 })
 
@@ -217,7 +218,7 @@ test(`a match never says less than asked (SEED=${seed})`, (t) => {
       )
       t.true(!isMatched || isAsked)
     }),
-    { seed, numRuns: 5000 },
+    { seed, numRuns: scaled(5000) },
   )
 })
 

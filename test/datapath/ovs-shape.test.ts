@@ -10,6 +10,7 @@ import { flowAttr } from '../../datapath/ovs/protocol.ts'
 import { limits, Shapes } from '../../datapath/ovs/shape.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey, keyWords, maskKey } from '../../packet/flow-key.ts'
+import { isOften, scaled } from '../effort.ts'
 import { anySoundFrame } from '../packet/arbitrary.ts'
 
 const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
@@ -81,9 +82,9 @@ test(`a flow of a known kind is as if it were the first (SEED=${seed})`, (t) => 
         t.deepEqual(read, match.key)
       }
     }),
-    { seed, numRuns: 1000 },
+    { seed, numRuns: scaled(1000) },
   )
-  t.true(plain > 100, `${plain} plain keys`)
+  t.true(isOften(plain, 100), `${plain} plain keys`)
 })
 
 test('a protocol that is not matched is not told', (t) => {

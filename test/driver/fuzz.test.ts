@@ -4,6 +4,7 @@ import test from 'ava'
 import fc from 'fast-check'
 import { ipamCalls } from '../../driver/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from '../../driver/network-driver.ts'
+import { scaled } from '../effort.ts'
 import {
   type Agent,
   contents,
@@ -49,7 +50,7 @@ test(`raw bytes do no harm (seed ${seed})`, async (t) => {
         await throwBytes(path, Buffer.concat([Buffer.from(start + rest), bytes]), 500)
       },
     ),
-    { seed, numRuns: 150 },
+    { seed, numRuns: scaled(150) },
   )
   t.is((await call('Plugin.Activate')).status, 200)
   t.deepEqual(contents(store), [])
@@ -93,7 +94,7 @@ test(`random JSON is refused or done, never half (seed ${seed})`, async (t) => {
       if (![200, 400].includes(answer.status)) return false
       return answer.body !== undefined
     }),
-    { seed, numRuns: 1500 },
+    { seed, numRuns: scaled(1500) },
   )
   for (const { id: NetworkID } of store.list('network'))
     await call('NetworkDriver.DeleteNetwork', { NetworkID })
@@ -218,7 +219,7 @@ test(`calls in any order do what a model says (seed ${seed})`, async (t) => {
       t.deepEqual(contents(store), [])
       t.deepEqual(await linksLeft(links, 0), [])
     }),
-    { seed, numRuns: 60 },
+    { seed, numRuns: scaled(60) },
   )
 })
 
@@ -249,6 +250,6 @@ test(`calls at once, and faults of the links, leave nothing behind (seed ${seed}
         t.deepEqual(await linksLeft(links, 0), [])
       },
     ),
-    { seed, numRuns: 40 },
+    { seed, numRuns: scaled(40) },
   )
 })

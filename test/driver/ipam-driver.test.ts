@@ -12,7 +12,7 @@ async function address(agent: Agent, PoolID: unknown, Address = '', Options: obj
   return (await agent.call('IpamDriver.RequestAddress', { PoolID, Address, Options })).body ?? {}
 }
 
-test('the handshake is answered as Docker 20.10 expects it', async (t) => {
+test('the handshake of IPAM is answered as Docker 20.10 expects it', async (t) => {
   const { call } = await startAgent(t)
   t.deepEqual((await call('IpamDriver.GetCapabilities')).body, {
     RequiresMACAddress: false,

@@ -3,6 +3,7 @@ import dns from 'dns-packet'
 import fc from 'fast-check'
 import { nameFilter } from '../../driver/name-filter.ts'
 import { answerQuestion } from '../../driver/name-server.ts'
+import { scaled } from '../effort.ts'
 
 const names = new Map([
   ['db', ['10.3.0.2', 'fd00:3::2']],
@@ -44,7 +45,7 @@ test('answers are not answered, and no damaged question throws', (t) => {
       for (const [at, byte] of changes) message[at] = byte
       return (answerQuestion(message.subarray(0, size), names)?.length ?? 0) <= 512
     }),
-    { numRuns: 2_000 },
+    { numRuns: scaled(2_000) },
   )
 })
 

@@ -6,6 +6,7 @@ import test, { type ExecutionContext } from 'ava'
 import fc from 'fast-check'
 import { parseKey } from '../../packet/text.ts'
 import type { RuleAction } from '../../topology/model.ts'
+import { scaled } from '../effort.ts'
 import { frameOf } from '../packet/frame.ts'
 import { Cluster } from './cluster.ts'
 import { type Item, keyOf, put } from './world.ts'
@@ -159,7 +160,7 @@ class BrokenError extends Error {
 
 function check<T>(t: ExecutionContext, property: fc.IProperty<T>, numRuns: number): void {
   const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns, ...seed })
+  const found = fc.check(property, { numRuns: scaled(numRuns), ...seed })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   const example = JSON.stringify(found.counterexample)

@@ -9,6 +9,7 @@ import {
   StateChannel,
 } from '../../forwarder/sync/channel.ts'
 import type { StateRecord } from '../../forwarder/sync/message.ts'
+import { scaled } from '../effort.ts'
 import { LossyNetwork } from './lossy-network.ts'
 
 class Host {
@@ -73,7 +74,7 @@ test('everything is taken once, whatever the network does, or it is said that it
           Array.from({ length: count }, (_, at) => at),
         )
     }),
-    { numRuns: 60 },
+    { numRuns: scaled(60) },
   )
   t.true(behind < 10)
 })

@@ -11,6 +11,7 @@ import { flagsOf, keyKinds, StateEntry, zoneOf } from '../../simulator/state/ent
 import { FlowState } from '../../simulator/state/flow-state.ts'
 import { type Zone, Zones, zoneName } from '../../simulator/state/zones.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
+import { scaled } from '../effort.ts'
 
 class Host {
   readonly state = new FlowState()
@@ -178,7 +179,7 @@ test('hosts that have told each other all have the same, and no tuple twice', (t
       const [first, ...others] = hosts.map((host) => host.view())
       for (const other of others) t.deepEqual(other, first)
     }),
-    { numRuns: 1500 },
+    { numRuns: scaled(1500) },
   )
 })
 

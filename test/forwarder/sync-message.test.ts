@@ -10,6 +10,7 @@ import {
   takeFitting,
 } from '../../forwarder/sync/message.ts'
 import { decode, encode } from '../../packet/bytes.ts'
+import { scaled } from '../effort.ts'
 import { check, decodeAnything } from '../packet/check.ts'
 
 const snat: EntryRecord = {
@@ -113,7 +114,7 @@ test('records come out of messages as they went in, and no message is too long',
       }
       t.deepEqual(arrived, records)
     }),
-    { numRuns: 300 },
+    { numRuns: scaled(300) },
   )
 })
 
@@ -133,7 +134,7 @@ test('any bytes are taken, and what was read is written alike', (t) => {
       const value = decodeAnything(stateMessage, bytes)
       if (value !== undefined) t.deepEqual(decode(stateMessage, encode(stateMessage, value)), value)
     }),
-    { numRuns: 3000 },
+    { numRuns: scaled(3000) },
   )
   t.pass()
 })

@@ -5,6 +5,7 @@
  */
 import test from 'ava'
 import fc from 'fast-check'
+import { scaled } from '../effort.ts'
 import {
   addresses,
   cluster,
@@ -146,7 +147,7 @@ test('there and back over hosts is identity, and no two connections share a tupl
       all.given += given
     },
   )
-  const numRuns = process.env.MIDONET_LONG === undefined ? 40 : 1_000
+  const numRuns = scaled(process.env.MIDONET_LONG === undefined ? 40 : 1_000)
   const found = fc.check(property, { numRuns, ...seed })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)

@@ -4,6 +4,7 @@ import fc from 'fast-check'
 import { formatIp } from '../../packet/address.ts'
 import type { Replication } from '../../topology/schema/vtep.ts'
 import { vtepPortId } from '../../topology/vtep.ts'
+import { scaled } from '../effort.ts'
 import { frame } from '../packet/frame.ts'
 import { gateway, mac, machineWorld, plug } from './machine-world.ts'
 import { put } from './world.ts'
@@ -102,7 +103,7 @@ test('floods arrive once at all others, and unicasts at one, while proxies and m
       }
     }
   })
-  fc.assert(property, { numRuns: 25 })
+  fc.assert(property, { numRuns: scaled(25) })
 })
 
 test('a station’s unicast needs no proxy; what is routed goes by it, both ways', (t) => {

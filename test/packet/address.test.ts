@@ -16,6 +16,7 @@ import {
   parseMac,
   prefixMask,
 } from '../../packet/address.ts'
+import { scaled } from '../effort.ts'
 
 test('addresses come back from their text', (t) => {
   fc.assert(
@@ -33,7 +34,7 @@ test('an IPv6 address comes back from its text, zeros in any place', (t) => {
       const address = groups.reduce((value, part) => (value << 16n) | part, 0n)
       t.is(parseIpv6(formatIpv6(address)), address)
     }),
-    { numRuns: 1000 },
+    { numRuns: scaled(1000) },
   )
 })
 

@@ -15,6 +15,7 @@ import { type Ipv6, ipv6 } from '../../packet/ipv6.ts'
 import { type Tcp, tcp } from '../../packet/tcp.ts'
 import { formatKey, parseActions } from '../../packet/text.ts'
 import { type Udp, udp } from '../../packet/udp.ts'
+import { scaled } from '../effort.ts'
 import { anyAction, anySoundFrame, mutated } from './arbitrary.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 
@@ -263,7 +264,7 @@ test('actions on bytes are actions on values, every checksum right when summed a
       const output = applyActions(frame, [...actions, { kind: 'output', port: 1 }]).at(-1)
       t.deepEqual(readFrame(output?.frame ?? new Uint8Array(0)), expected)
     }),
-    { numRuns: 3000 },
+    { numRuns: scaled(3000) },
   )
 })
 
@@ -281,7 +282,7 @@ test('no bytes make it throw, and the size changes only by tags', (t) => {
         t.is(hexOf(frame), before)
       },
     ),
-    { numRuns: 3000 },
+    { numRuns: scaled(3000) },
   )
 })
 

@@ -11,6 +11,7 @@ import { Reader } from '../../packet/bytes.ts'
 import { ethernet } from '../../packet/ethernet.ts'
 import { icmp } from '../../packet/icmp.ts'
 import { ipv4 } from '../../packet/ipv4.ts'
+import { scaled } from '../effort.ts'
 import { mutated } from './arbitrary.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 
@@ -141,7 +142,7 @@ test('any frame is answered with a sound frame or not at all', (t) => {
       for (const answer of [buildEchoReply(frame), buildIcmpError(frame, unreachable)])
         if (answer !== undefined) t.not(read(answer).message.kind, 'other')
     }),
-    { numRuns: 3000 },
+    { numRuns: scaled(3000) },
   )
   t.pass()
 })

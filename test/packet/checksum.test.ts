@@ -2,6 +2,7 @@ import test from 'ava'
 import fc from 'fast-check'
 import { writeU16 } from '../../packet/bytes.ts'
 import { checksum, updateChecksum } from '../../packet/checksum.ts'
+import { scaled } from '../effort.ts'
 import { fromHex } from './captures.ts'
 
 test('the example of RFC 1071 section 3', (t) => {
@@ -36,6 +37,6 @@ test('an update is the same as summing anew', (t) => {
         t.is(updateChecksum(sum, before, to) % 0xffff, checksum(bytes) % 0xffff)
       },
     ),
-    { numRuns: 2000 },
+    { numRuns: scaled(2000) },
   )
 })

@@ -11,6 +11,7 @@ import { ipv6 } from '../../packet/ipv6.ts'
 import { tcp } from '../../packet/tcp.ts'
 import { udp } from '../../packet/udp.ts'
 import { vxlan } from '../../packet/vxlan.ts'
+import { scaled } from '../effort.ts'
 import { mutated } from './arbitrary.ts'
 import { capture, fromHex } from './captures.ts'
 import { decodeAnything } from './check.ts'
@@ -43,14 +44,14 @@ for (const [at, codec] of codecs.entries())
   test(`${codec.name} (${at}) takes any bytes, and writes what it read`, (t) => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 400 }), (bytes) => writesWhatItReads(t, codec, bytes)),
-      { numRuns: 1000 },
+      { numRuns: scaled(1000) },
     )
     // Real frames with some bytes changed reach deeper than noise does.
     fc.assert(
       fc.property(mutated, fc.constantFrom(0, 14, 34, 42, 54), (frame, start) =>
         writesWhatItReads(t, codec, frame.subarray(start)),
       ),
-      { numRuns: 3000 },
+      { numRuns: scaled(3000) },
     )
     t.pass()
   })
@@ -68,7 +69,7 @@ test('whatever stands behind a right checksum is taken, and written as it was re
       writesWhatItReads(t, icmp, encode(icmp, other))
       writesWhatItReads(t, icmpv6(aToB6), encode(icmpv6(aToB6), { ...other, type }))
     }),
-    { numRuns: 2000 },
+    { numRuns: scaled(2000) },
   )
   t.pass()
 })
@@ -84,7 +85,7 @@ test('any bytes as dhcp options are taken or refused', (t) => {
     fc.property(options, (bytes) => {
       writesWhatItReads(t, dhcp, Uint8Array.from([...start, ...bytes]))
     }),
-    { numRuns: 2000 },
+    { numRuns: scaled(2000) },
   )
   t.pass()
 })

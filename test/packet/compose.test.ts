@@ -7,6 +7,7 @@ import { extractKey } from '../../packet/extract.ts'
 import { createKey, equalKeys, readField } from '../../packet/flow-key.ts'
 import { ipv4 } from '../../packet/ipv4.ts'
 import { formatKey, parseKey } from '../../packet/text.ts'
+import { scaled } from '../effort.ts'
 import { mutated } from './arbitrary.ts'
 
 test('a composed frame has the key it was composed from', (t) => {
@@ -18,7 +19,7 @@ test('a composed frame has the key it was composed from', (t) => {
       extractKey(composeFrame(key), 5, again)
       t.true(equalKeys(key, again), `${formatKey(key)} became ${formatKey(again)}`)
     }),
-    { numRuns: 3000 },
+    { numRuns: scaled(3000) },
   )
   t.pass()
 })

@@ -4,6 +4,7 @@ import { readU16 } from '../../packet/bytes.ts'
 import { encodeNamedOption, optionNames } from '../../packet/dhcp-named-option.ts'
 import { buildDhcpReply, type DhcpLease } from '../../packet/dhcp-reply.ts'
 import { fragmentFrame, ipLength, mayFragment } from '../../packet/fragment.ts'
+import { scaled } from '../effort.ts'
 import { clientFrame } from '../simulator/script/service.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 
@@ -34,7 +35,7 @@ test('a message cut or damaged anywhere is answered or not, and never throws', (
       damaged[at] = value
       buildDhcpReply(damaged, lease, server)
     }),
-    { numRuns: 2000 },
+    { numRuns: scaled(2000) },
   )
 })
 

@@ -3,6 +3,7 @@ import fc from 'fast-check'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, equalKeys } from '../../packet/flow-key.ts'
 import { formatKey } from '../../packet/text.ts'
+import { scaled } from '../effort.ts'
 import { mutated } from './arbitrary.ts'
 import { type CaptureName, captures, fromHex } from './captures.ts'
 
@@ -162,7 +163,7 @@ test('no bytes make it throw, and nothing stays of what was in the key', (t) => 
       extractKey(frame, 9, again)
       return t.true(equalKeys(key, again))
     }),
-    { numRuns: 5000 },
+    { numRuns: scaled(5000) },
   )
 })
 
@@ -172,7 +173,7 @@ test('a key depends on no byte behind the headers', (t) => {
       if (frame.length < 94) return
       t.is(keyOf(Uint8Array.from([...frame, ...more])), keyOf(frame))
     }),
-    { numRuns: 1000 },
+    { numRuns: scaled(1000) },
   )
   t.pass()
 })

@@ -11,6 +11,7 @@ import {
   readField,
   writeField,
 } from '../../packet/flow-key.ts'
+import { scaled } from '../effort.ts'
 import { anyKey, anyMask } from './arbitrary.ts'
 
 type Narrow = Exclude<FieldName, 'ipv6Src' | 'ipv6Dst'>
@@ -31,7 +32,7 @@ for (const name of names)
         // Only a MAC address has words with bits that are no part of it.
         if (fields[name].bits !== 48) t.deepEqual(copy, key)
       }),
-      { numRuns: 100 },
+      { numRuns: scaled(100) },
     )
   })
 
@@ -44,7 +45,7 @@ test('a key matches a flow when it equals it under the mask', (t) => {
       t.is(matches(packet, flow, mask), equalKeys(a, b))
       t.true(matches(packet, a, mask))
     }),
-    { numRuns: 1000 },
+    { numRuns: scaled(1000) },
   )
 })
 
@@ -59,6 +60,6 @@ test('a key whose one bit under the mask differs does not match', (t) => {
       t.false(matches(other, key, mask))
       t.false(equalKeys(other, key))
     }),
-    { numRuns: 1000 },
+    { numRuns: scaled(1000) },
   )
 })

@@ -11,6 +11,7 @@ import {
   parseKey,
   TextError,
 } from '../../packet/text.ts'
+import { scaled } from '../effort.ts'
 import { anyDeepAction, anyKey, anyMask } from './arbitrary.ts'
 
 const texts = [
@@ -158,7 +159,7 @@ test('every key and mask comes back from its text, masked', (t) => {
       t.deepEqual(back.mask, mask)
       t.deepEqual(back.key, masked)
     }),
-    { numRuns: 2000 },
+    { numRuns: scaled(2000) },
   )
   t.pass()
 })
@@ -169,7 +170,7 @@ test('every flow comes back from its text', (t) => {
       const back = parseFlow(formatFlow({ key: mask, mask }, actions))
       t.deepEqual(back, { key: mask, mask, actions })
     }),
-    { numRuns: 1000 },
+    { numRuns: scaled(1000) },
   )
 })
 
@@ -188,7 +189,7 @@ test('no text makes the parsers throw anything else', (t) => {
           if (!(error instanceof TextError)) throw error
         }
     }),
-    { numRuns: 5000 },
+    { numRuns: scaled(5000) },
   )
   t.pass()
 })

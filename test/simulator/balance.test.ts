@@ -7,6 +7,7 @@ import test, { type ExecutionContext } from 'ava'
 import fc from 'fast-check'
 import { formatIp } from '../../packet/address.ts'
 import { createKey, type FlowKey, readField, writeField } from '../../packet/flow-key.ts'
+import { isOften, scaled } from '../effort.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 
@@ -172,7 +173,7 @@ for (const [what, vipPort, memberPort] of [
   ['all ports', 0, 0],
 ] as const)
   test(`of ${what}: there and back is where it was, and no two connections look alike to a member`, (t) => {
-    t.true(balanceRandomly(t, vipPort, memberPort) > 500)
+    t.true(isOften(balanceRandomly(t, vipPort, memberPort), 500))
   })
 
 /** Random traffic while members change; how many packets were balanced. */
@@ -217,7 +218,7 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
     },
   )
   const found = fc.check(property, {
-    numRuns: 100,
+    numRuns: scaled(100),
     ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
   })
   const fault = found.errorInstance

@@ -10,6 +10,7 @@ import {
 } from '../../simulator/device/balancer.ts'
 import { Distinguisher } from '../../simulator/table/distinguisher.ts'
 import { poolTag, serverTag } from '../../simulator/table/tag.ts'
+import { scaled } from '../effort.ts'
 
 function member(n: number, share: number): VirtualMember {
   const id = `member-${n}`
@@ -104,6 +105,6 @@ test('as many leading bits as are told match no address of a set but the asked o
     if (all.includes(asked)) return bits === 32
     return !all.some((one) => (one & mask) >>> 0 === (asked & mask) >>> 0)
   })
-  const found = fc.check(property, { numRuns: 500 })
+  const found = fc.check(property, { numRuns: scaled(500) })
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
 })

@@ -7,6 +7,7 @@ import { type FlowKey, readField } from '../../packet/flow-key.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Condition } from '../../topology/model.ts'
+import { isOften, scaled } from '../effort.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { packetKey } from './arbitrary.ts'
 import { condition } from './happening/policy.ts'
@@ -188,7 +189,10 @@ test('the first rule that fits decides, in a chain of any length', (t) => {
       return true
     },
   )
-  const found = fc.check(property, { numRuns: 300, ...seed })
+  const found = fc.check(property, { numRuns: scaled(300), ...seed })
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
-  t.true(dropped > 500 && indexed > 30, `${dropped} packets met a rule, ${indexed} indexes`)
+  t.true(
+    isOften(dropped, 500) && isOften(indexed, 30),
+    `${dropped} packets met a rule, ${indexed} indexes`,
+  )
 })

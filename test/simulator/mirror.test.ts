@@ -7,6 +7,7 @@ import type { FlowKey } from '../../packet/flow-key.ts'
 import { formatKey } from '../../packet/text.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import { isOften, scaled } from '../effort.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
@@ -81,7 +82,7 @@ test('a packet fares the same with mirrors and without', (t) => {
       },
     ),
     {
-      numRuns: process.env.MIDONET_LONG === '1' ? 2_000 : 100,
+      numRuns: scaled(process.env.MIDONET_LONG === '1' ? 2_000 : 100),
       // A smaller case may take many minutes to find: whoever is there to wait gets it.
       endOnFailure: process.env.CI !== undefined,
       ...(process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }),
@@ -90,7 +91,7 @@ test('a packet fares the same with mirrors and without', (t) => {
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason}`)
-  t.true(copies > 100, `${copies} copies`)
+  t.true(isOften(copies, 100), `${copies} copies`)
 })
 
 /** Mirrors changed what becomes of a packet. */

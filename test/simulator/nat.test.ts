@@ -10,12 +10,13 @@ import { createKey, type FlowKey, readField, writeField } from '../../packet/flo
 import { keyKinds, StateEntry } from '../../simulator/state/entry.ts'
 import { FlowState } from '../../simulator/state/flow-state.ts'
 import { fullTag } from '../../simulator/table/tag.ts'
+import { scaled } from '../effort.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 
 function check<T>(t: ExecutionContext, property: fc.IProperty<T>): void {
   const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: 100, ...seed })
+  const found = fc.check(property, { numRuns: scaled(100), ...seed })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason}`)

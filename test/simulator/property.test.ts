@@ -11,6 +11,7 @@ import { formatFlow, formatKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import { isOften, scaled } from '../effort.ts'
 import { World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
@@ -31,13 +32,13 @@ import { furnishPolicy, policyChange } from './happening/policy.ts'
 import { redirectChange } from './happening/redirect.ts'
 import { furnishServices, serviceChange } from './happening/service.ts'
 
-const times = Number(process.env.RUNS ?? (process.env.MIDONET_LONG === '1' ? 20 : 1))
+const times = process.env.MIDONET_LONG === '1' ? 20 : 1
 
 /** Runs a property; a failure says the seed, the smallest case's fault and what led to it. */
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
   const given = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const found = fc.check(property, {
-    numRuns: runs * times,
+    numRuns: scaled(runs * times),
     // A smaller case may take many minutes to find: whoever is there to wait gets it.
     endOnFailure: process.env.CI !== undefined,
     ...given,
@@ -232,7 +233,7 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
       },
     ),
   )
-  t.true(flows > 1000, `${flows} flows were installed`)
+  t.true(isOften(flows, 1000), `${flows} flows were installed`)
 })
 
 test('random bytes never throw, and leave nothing wrong behind', (t) => {

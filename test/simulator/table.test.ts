@@ -10,10 +10,11 @@ import { MacTable } from '../../simulator/table/mac-table.ts'
 import { type RouteObserver, RouteTable } from '../../simulator/table/route-table.ts'
 import { routeTag, type Tag } from '../../simulator/table/tag.ts'
 import { type Tuple, TupleTable } from '../../simulator/table/tuple-table.ts'
+import { scaled } from '../effort.ts'
 
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
   const given = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: runs, ...given })
+  const found = fc.check(property, { numRuns: scaled(runs), ...given })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   const example = found.failed ? fc.stringify(found.counterexample) : ''

@@ -4,6 +4,7 @@ import test from 'ava'
 import fc from 'fast-check'
 import { createKey, type FlowKey, fields, joinPrefix } from '../../packet/flow-key.ts'
 import { limits, tcpEnd, Walk } from '../../simulator/walk/walk.ts'
+import { scaled } from '../effort.ts'
 
 const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 
@@ -76,7 +77,7 @@ test(`a mask has what was read, and nothing else (SEED=${seed})`, (t) => {
       for (const [see] of readings) see(one)
       t.is(one.mask, mask, 'the same list')
     }),
-    { seed, numRuns: 2000 },
+    { seed, numRuns: scaled(2000) },
   )
 })
 

@@ -15,6 +15,7 @@ import { announceAgent } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store.ts'
 import { exportText, importText } from '../../topology/transfer.ts'
+import { scaled } from '../effort.ts'
 import { ScaleWorld } from './scale.ts'
 
 const since = '2026-01-01T00:00:00Z'
@@ -39,7 +40,7 @@ const listed = (reader: Reader) => reader.get('addressGroup', 'web')?.addresses.
 test('what joining and leaving write does not grow with the square of the members', async (t) => {
   const world = new ScaleWorld({ hosts: 1, ports: 0, networkPorts: 1, networkHosts: 1 })
   const { store, client } = await world.openWhole(0)
-  const count = 3_000
+  const count = scaled(3_000)
   const each = async (work: (draft: Draft, at: number) => void) => {
     const before = client.sent
     for (let at = 0; at < count; at++)

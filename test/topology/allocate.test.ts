@@ -11,6 +11,7 @@ import { TopologyError } from '../../topology/error.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
 import type { Pool } from '../../topology/model.ts'
 import type { Store } from '../../topology/store.ts'
+import { scaled } from '../effort.ts'
 
 const space = 'local'
 
@@ -244,7 +245,7 @@ for (const { subnet, prefix, base, hosts } of subnets) {
         [...taken].sort(),
       )
     })
-    await t.notThrowsAsync(fc.assert(play, { numRuns: 150 }))
+    await t.notThrowsAsync(fc.assert(play, { numRuns: scaled(150) }))
   })
 }
 

@@ -6,9 +6,10 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { openLevelDbStore } from '../../topology/leveldb.ts'
+import { scaled } from '../effort.ts'
 import { partCount } from './crash-writer.ts'
 
-const rounds = 25
+const rounds = scaled(25)
 const seed = 20_261
 const keptCount = 10
 /** From the first acknowledged number on. */

@@ -1,5 +1,6 @@
 import test from 'ava'
 import fc from 'fast-check'
+import { scaled } from '../effort.ts'
 import {
   checkHistory,
   comparedRegister,
@@ -134,6 +135,6 @@ test('every history of a register that keeps its promise passes; one stale read 
       // Two calls cannot both have replaced one value, of which there was one.
       t.is(checkHistory(swapRegister, planted).kind, 'not')
     }),
-    { numRuns: 300 },
+    { numRuns: scaled(300) },
   )
 })

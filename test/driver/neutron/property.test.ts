@@ -5,6 +5,7 @@ import fc from 'fast-check'
 import type { NeutronChange, Resource } from '../../../driver/neutron/resource.ts'
 import { kinds } from '../../../topology/model.ts'
 import type { Reader } from '../../../topology/store.ts'
+import { scaled } from '../../effort.ts'
 import { given, gone, mac, openSync } from './world.ts'
 
 const oneOf = fc.constantFrom
@@ -144,7 +145,7 @@ const history = fc.array(
 const topologyOf = (reader: Reader) =>
   kinds.flatMap((kind) => (kind === 'neutron' ? [] : reader.list(kind)))
 const parameters = {
-  numRuns: process.env.MIDONET_LONG === '1' ? 1_500 : 60,
+  numRuns: scaled(process.env.MIDONET_LONG === '1' ? 1_500 : 60),
   ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
 }
 
