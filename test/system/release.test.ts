@@ -82,16 +82,16 @@ onlyLong(
     await plugin('create', name, `${old}/build/plugin`)
     await plugin('enable', name)
     await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red')
-    for (const one of ['a', 'b']) await engine.sleeper(one, 'red')
-    const address = await engine.address('b', 'red')
-    t.true(await engine.reaches('a', address))
-    const pings = new Pings(engine, 'a', address)
+    for (const one of ['one', 'two']) await engine.sleeper(one, 'red')
+    const address = await engine.address('two', 'red')
+    t.true(await engine.reaches('one', address))
+    const pings = new Pings(engine, 'one', address)
     await plugin('disable', '--force', name)
     await plugin('upgrade', '--skip-remote-check', '--grant-all-permissions', name, reference)
     await plugin('enable', name)
-    await engine.sleeper('c', 'red')
+    await engine.sleeper('three', 'red')
     t.is((await pings.end()).lost, 0)
-    for (const to of [address, outsideAddress]) t.true(await engine.reaches('c', to))
+    for (const to of [address, outsideAddress]) t.true(await engine.reaches('three', to))
     t.is(
       (await engine.run('/var/lib/midonet/midonet', 'version')).stdout,
       `midonet ${version}, agent ${version}\n`,
