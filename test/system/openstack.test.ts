@@ -6,6 +6,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import test, { type ExecutionContext } from 'ava'
+import { startRouter } from './lab/bgp-world.ts'
 import { image } from './lab/engine.ts'
 import { eventually } from './lab/hosts.ts'
 import { Cloud, manual, type Resource } from './lab/openstack/cloud.ts'
@@ -14,6 +15,7 @@ import { Machine, nova, Station } from './lab/openstack/machine.ts'
 
 const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const mmCtl = new URL('../../cli/mm-ctl.js', import.meta.url).pathname
+const cli = new URL('../../cli.js', import.meta.url).pathname
 const wan = new Station('wan')
 let cloud: Cloud
 let one: Machine
@@ -309,6 +311,40 @@ onlyLong('a floating IP that moves to another router is announced', async (t) =>
   t.true(await eventually(async () => (await known()).includes(String(gateway?.mac_address))))
   await cloud.update('floatingips', ids.floating, { port_id: one.port.id })
   t.true(await eventually(() => wan.reaches('203.0.113.11')))
+})
+
+onlyLong('a floating IP of an external network is reached by BGP', async (t) => {
+  const host = cloud.host(0)
+  const sh = async (script: string) => {
+    const midonet = `midonet() { ${process.execPath} ${cli} "$@"; }`
+    const { stdout, stderr } = await host.run('sh', '-c', `${midonet}; ${script}`)
+    return `${stdout}${stderr}`
+  }
+  const { id: network_id } = await cloud.create('networks', { 'router:external': true })
+  await cloud.create('subnets', { network_id, cidr: '198.51.100.0/24', ip_version: 4 })
+  const router = await cloud.create('routers', { external_gateway_info: { network_id } })
+  const inner = await createPort('inner', ids.blue, '10.2.0.254')
+  await cloud.call('PUT', `routers/${router.id}/add_router_interface`, { port_id: inner.id })
+  const floating = await cloud.create('floatingips', {
+    floating_network_id: network_id,
+    port_id: three.port.id,
+  })
+  await three.sh('ip route add 198.18.0.0/30 via 10.2.0.254')
+  await sh(`ip netns add peer; ip link add eth2 up type veth peer name eth0 netns peer
+ip -n peer address add 198.18.0.1/30 dev eth0; ip -n peer link set eth0 up`)
+  const peers = [{ address: '198.18.0.2', asn: 64512 }]
+  t.is(
+    await startRouter({ sh }, 'peer', { asn: 64513, routerId: '198.18.0.1', peers, networks: [] }),
+    '',
+  )
+  const made = await sh(`NETWORK_ID=${network_id}; ${manual('An external network by BGP')}`)
+  const ping = `sleep 0.5; ip netns exec peer busybox ping -c 1 -W 1 ${floating.floating_ip_address}`
+  t.true(
+    await eventually(async () => (await sh(ping)).includes('1 packets received'), 60_000),
+    made,
+  )
+  t.true(await three.reaches('198.18.0.1'))
+  await cloud.call('DELETE', `floatingips/${floating.id}`)
 })
 
 test.serial('containers stand beside machines, and no address is given twice', async (t) => {
