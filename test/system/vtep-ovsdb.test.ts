@@ -1,6 +1,6 @@
 /** Controllers and a real ovsdb-server on the loopback. What it holds is read by vtep-ctl. */
 import { mkdtempSync, rmSync } from 'node:fs'
-import { connect, createServer } from 'node:net'
+import { connect, createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
@@ -156,13 +156,13 @@ test.serial(
 test.serial('an old switch without locks and replication modes has one owner, too', async (t) => {
   const managementPort = await freePort()
   const { store, port, control, agrees } = await open(t, { managementPort }, { isOld: true })
-  let monitors = 0
+  const monitoring = new Set<Socket>()
   const relay = createServer((client) => {
     const server = connect(port, '127.0.0.1')
     for (const one of [client, server]) one.on('error', () => {})
     server.pipe(client).on('close', () => server.destroy())
     client.on('data', (chunk) => {
-      if (chunk.includes('"monitor"')) monitors++
+      if (chunk.includes('"monitor"')) monitoring.add(client)
       server.write(String(chunk).replace('"lock"', '"unknown"'))
     })
   }).listen(managementPort, '127.0.0.1')
@@ -170,7 +170,10 @@ test.serial('an old switch without locks and replication modes has one owner, to
   for (const n of [1, 2]) await addStations(store, `h${n}`, n)
   for (const host of ['h1', 'h2']) control(host)
   await agrees()
-  t.deepEqual([monitors, store.list('vtepPort')[0]?.tunnel?.replication], [1, 'service_node'])
+  t.deepEqual(
+    [monitoring.size, store.list('vtepPort')[0]?.tunnel?.replication],
+    [1, 'service_node'],
+  )
 })
 
 function secrets(t: ExecutionContext): Secrets {
