@@ -85,12 +85,12 @@ onlyLong(
     for (const one of ['one', 'two']) await engine.sleeper(one, 'red')
     const address = await engine.address('two', 'red')
     t.true(await engine.reaches('one', address))
-    const pings = new Pings(engine, 'one', address)
+    const pings = await Pings.begin(engine, 'one', address)
     await plugin('disable', '--force', name)
     await plugin('upgrade', '--skip-remote-check', '--grant-all-permissions', name, reference)
     await plugin('enable', name)
     await engine.sleeper('three', 'red')
-    t.is((await pings.end()).lost, 0)
+    t.deepEqual((await pings.end()).lost, [])
     for (const to of [address, outsideAddress]) t.true(await engine.reaches('three', to))
     t.is(
       (await engine.run('/var/lib/midonet/midonet', 'version')).stdout,

@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { BuiltPlugin } from '../../../packaging/build.ts'
 import { downloading } from '../../runner/isolation.ts'
 import { type Engine, EngineError, limits } from './engine.ts'
+import { eventually } from './hosts.ts'
 
 /** The registry that a machine runs for itself; Docker trusts the loopback without TLS. */
 export const registry = '127.0.0.1:5000'
@@ -95,32 +96,41 @@ export async function reboot(engine: Engine): Promise<number> {
   return performance.now() - begun
 }
 
-/** Pings that one container sends to an address, ten a second, until they are asked for. */
+/** Pings that one container sends to an address, two hundred a second, until they are asked for. */
 export class Pings {
   #output = ''
   readonly #engine: Engine
   readonly #container: string
   readonly #ended: Promise<unknown>
 
-  constructor(engine: Engine, container: string, address: string) {
+  /** Resolves when the first is answered. */
+  static async begin(engine: Engine, container: string, address: string): Promise<Pings> {
+    const pings = new Pings(engine, container, address)
+    if (await eventually(() => pings.#output.includes('seq='), 30_000)) return pings
+    throw new EngineError(`${container} has no answer from ${address}`)
+  }
+
+  private constructor(engine: Engine, container: string, address: string) {
     this.#engine = engine
     this.#container = container
     const child = engine.spawn(
-      ...['/usr/bin/docker', 'exec', container, 'ping', '-i', '0.1', '-W', '1', address],
+      ...['/usr/bin/docker', 'exec', container, 'ping', '-i', '0.005', '-W', '1', address],
     )
     child.stdout?.on('data', (text) => {
       this.#output += String(text)
     })
-    this.#ended = new Promise((resolve) => child.once('exit', resolve))
+    this.#ended = new Promise((resolve) => child.once('close', resolve))
   }
 
-  /** Ends them. How many were sent, and how many were never answered. */
-  async end(): Promise<{ readonly sent: number; readonly lost: number }> {
+  /** Ends them. How many were sent, and the numbers of those that were never answered. */
+  async end(): Promise<{ readonly sent: number; readonly lost: readonly number[] }> {
     await this.#engine.docker('exec', this.#container, 'killall', '-INT', 'ping')
     await this.#ended
-    const counts = /(\d+) packets transmitted, (\d+) packets received/.exec(this.#output)
+    const counts = /(\d+) packets transmitted/.exec(this.#output)
     if (counts === null) throw new EngineError(`ping: ${this.#output.slice(-500)}`)
-    const [sent, received] = [Number(counts[1]), Number(counts[2])]
-    return { sent, lost: sent - received }
+    const answered = new Set([...this.#output.matchAll(/seq=(\d+)/g)].map(([, n]) => Number(n)))
+    // The signal may come between the last one and its answer.
+    const sent = Number(counts[1]) - 1
+    return { sent, lost: [...Array(sent).keys()].filter((n) => !answered.has(n)) }
   }
 }
