@@ -67,9 +67,12 @@ export function installedRoot(name: string, suite: string, packages: readonly st
   if (existsSync(root)) return root
   ensurePackages(['mmdebstrap'])
   mkdirSync(kept, { recursive: true })
+  // The archive is this machine's, and so is the rule for how old its lists may be.
+  const expiry = run('apt-config', ['dump', 'Acquire::Check-Valid-Until']).trim()
   const options = [
     ...['--quiet', '--variant=minbase', '--format=directory', '--dpkgopt=force-unsafe-io'],
     `--include=${packages.join()}`,
+    ...(expiry === '' ? [] : [`--aptopt=${expiry}`]),
   ]
   // Another file of tests may have made it while this one waited for its turn.
   const script =
