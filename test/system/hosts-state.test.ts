@@ -155,6 +155,16 @@ function talk(station: string, to: string, port: number, seconds: number): Promi
   return hosts.in(station, `${process.execPath} ${talkChild} talk ${to} ${port} ${seconds}`)
 }
 
+/** One from inside and one from outside. Resolves when both have stood for a while. */
+async function beginTalks(t: ExecutionContext, seconds: number) {
+  const lasts = seconds * slowness
+  const talks = [talk('a', outside, 7000, lasts), talk('out', vip, 80, lasts)] as const
+  const count = async () => Number(await hosts.in('a', 'ss -Htn state established | wc -l'))
+  t.true(await eventually(async () => (await count()) === talks.length, 10_000 * slowness))
+  await delay(2_000)
+  return talks
+}
+
 /** Nothing was lost; returns the longest time between two answers, in milliseconds. */
 function checkTalk(t: ExecutionContext, text: string, from: string): number {
   const found = /^from (\S+) sent (\d+) got (\d+) longest (\d+) $/m.exec(text)
@@ -192,8 +202,7 @@ test.serial('a VIP answers by another gateway than it was asked by', async (t) =
 
 test.serial('connections outlive the agents that made them', async (t) => {
   t.timeout(90_000 * slowness)
-  const [there, back] = [talk('a', outside, 7000, 14), talk('out', vip, 80, 14)]
-  await delay(2_000)
+  const [there, back] = await beginTalks(t, 14)
   for (const index of [0, 2, 1]) {
     await hosts.stage(index).stopAgent('KILL')
     await hosts.stage(index).startAgent()
@@ -205,8 +214,7 @@ test.serial('connections outlive the agents that made them', async (t) => {
 
 test.serial('connections go on when their port moves to another host', async (t) => {
   t.timeout(60_000 * slowness)
-  const [there, back] = [talk('a', outside, 7000, 6), talk('out', vip, 80, 6)]
-  await delay(2_500)
+  const [there, back] = await beginTalks(t, 6)
   hosts.moveStation('a', 2)
   await hosts.bind('a', 2)
   const longest = [checkTalk(t, await there, publicAddress), checkTalk(t, await back, client)]
