@@ -29,12 +29,13 @@ RETRY_S = 2
 
 
 def subscribe() -> None:
-    """Zed's neutron-rpc-server starts no workers of drivers, so its own processes stand in."""
+    """Where no service starts the workers of drivers, those of neutron-rpc-server stand in."""
     registry.subscribe(_stand_in, resources.PROCESS, events.AFTER_INIT)
 
 
 def _stand_in(resource: str, event: str, trigger: Any, payload: Any = None) -> None:
-    if type(getattr(trigger, '__self__', None)).__name__ == 'RpcWorker':
+    # The worker that starts; in Zed a method of it.
+    if type(getattr(trigger, '__self__', trigger)).__name__ == 'RpcWorker':
         MidonetWorker().start_threads()
 
 
