@@ -110,6 +110,7 @@ function nameOf(file: string): string {
 const longest = [
   'ovs',
   'swarm-churn',
+  'soak',
   'openstack-tempest',
   'openstack-api',
   'openstack',

@@ -86,6 +86,7 @@ async function settle(before: Leftovers): Promise<Leftovers> {
 }
 
 test(`nothing is left of ${operations} random operations (seed ${seed})`, async (t) => {
+  t.timeout(90 * 60_000)
   const before = await engine.leftovers()
   const random = randomOf(seed)
   const reports: Told[] = []
