@@ -157,15 +157,17 @@ ip -n ${hostName(host)} link set v-${name} up`)
   /** Puts objects in one transaction, by the agent of the first host. */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
-    await this.transact(operations)
+    // They may be done twice.
+    await this.transact(operations, ['UNREACHABLE', 'OUTCOME_UNKNOWN'])
   }
 
-  async transact(operations: readonly object[]): Promise<void> {
+  /** Tries again after the errors with the codes `retried`. */
+  async transact(operations: readonly object[], retried = ['UNREACHABLE']): Promise<void> {
     let answer: unknown
     await eventually(async () => {
       answer = await this.stage(0).ask('POST', '/v1/transaction', { operations })
       // A machine with much else to do takes no connection at times, an emulated one above all.
-      return Reflect.get(Object(answer), 'code') !== 'UNREACHABLE'
+      return !retried.includes(Reflect.get(Object(answer), 'code'))
     })
     if (typeof answer === 'object' && answer !== null && 'code' in answer)
       throw new HostsError(JSON.stringify(answer))
