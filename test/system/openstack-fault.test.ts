@@ -54,9 +54,7 @@ onlyLong('requests succeed while the agent is away, and their repair is shown', 
 
 onlyLong('a server that is killed between commit and postcommit loses nothing', async (t) => {
   // It waits in the postcommit for an agent that does not answer.
-  const signal = (name: string) =>
-    cloud.host(0).run('sh', '-c', `kill -${name} $(cat /run/midonet/agent.pid)`)
-  await signal('STOP')
+  await cloud.host(0).signalAgent('STOP')
   const query = `mariadb -N neutron -e "select id from networks where name = 'cut'" | grep .`
   const [id] = await Promise.all([
     cloud.controller.sh(
@@ -64,7 +62,7 @@ onlyLong('a server that is killed between commit and postcommit loses nothing', 
     ),
     t.throwsAsync(cloud.create('networks', { name: 'cut', mtu: 1300 })),
   ])
-  await signal('CONT')
+  await cloud.host(0).signalAgent('CONT')
   await Promise.all([isRepaired(t, id.trim(), 1300), restartApi()])
 })
 

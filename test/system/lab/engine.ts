@@ -190,6 +190,13 @@ export class Engine {
     await this.#end('/run/midonet/agent.pid', signal, this.#agent)
   }
 
+  /** Makes the agent stand still, or go on. */
+  async signalAgent(signal: 'STOP' | 'CONT'): Promise<void> {
+    await this.run('sh', '-c', `kill -${signal} $(cat /run/midonet/agent.pid)`)
+    // nsenter stops with its child, and would never end.
+    if (signal === 'CONT') this.#agent?.kill('SIGCONT')
+  }
+
   midonet(...args: string[]): Promise<Result> {
     return this.run(process.execPath, main.replace(/main\.js$/, 'cli.js'), ...args)
   }
