@@ -102,6 +102,14 @@ function count({ passed, failed, failures }: Outcome): void {
   for (const lines of failures) reports.push(lines)
 }
 
+/** A bundle's tests take turns, lest they make each other late; but then ava runs one file at a time, too. */
+async function runBundles(files: readonly string[]): Promise<void> {
+  // More than there are processors, since some tests wait.
+  const length = Math.min(files.length, 3 * availableParallelism())
+  const shares = Array.from({ length }, (_, n) => files.filter((_, at) => at % length === n))
+  await Promise.all(shares.map(async (share) => count(await ava(share, ['--serial']))))
+}
+
 function nameOf(file: string): string {
   return basename(file, '.test.js')
 }
@@ -204,9 +212,8 @@ if (names.length === 0) {
     '.',
   ])
   const quick = units.filter((file) => !soaks.includes(file))
-  // More workers than processors, since some tests wait.
-  const shared = ['--serial', `--concurrency=${3 * availableParallelism()}`]
-  count(await (mode === 'unit' ? ava(bundle(quick), shared) : ava(quick, [])))
+  if (mode === 'unit') await runBundles(bundle(quick))
+  else count(await ava(quick, []))
 }
 if (mode !== 'unit') {
   ensurePackages()

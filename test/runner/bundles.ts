@@ -6,14 +6,17 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import { built, project } from '../../packaging/project.ts'
 
+/** They wait for timeouts, which would hold up their folder; so they also come first. */
+const waiting = ['topology/etcd-open.test.js', 'driver/server.test.js']
+
 /** Writes files that run all of `files`, and returns them. Paths are relative to the project. */
 export function bundle(files: readonly string[]): string[] {
-  const groups = new Map<string, string[]>()
+  const groups = new Map<string, string[]>(waiting.map((name) => [name, []]))
   for (const file of files) {
     const name = relative(join(built, 'test'), join(project, file))
     // Hooks would run for the others' tests, too.
     const hasHooks = /\.(before|after)(Each)?[(.]/.test(readFileSync(join(project, file), 'utf8'))
-    const group = hasHooks ? name : `${dirname(name)}.test.js`
+    const group = hasHooks || waiting.includes(name) ? name : `${dirname(name)}.test.js`
     groups.set(group, [...(groups.get(group) ?? []), join(project, file)])
   }
   return [...groups].map(([group, members]) => {
