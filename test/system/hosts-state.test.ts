@@ -160,7 +160,7 @@ async function beginTalks(t: ExecutionContext, seconds: number) {
   const lasts = seconds * slowness
   const talks = [talk('a', outside, 7000, lasts), talk('out', vip, 80, lasts)] as const
   const count = async () => Number(await hosts.in('a', 'ss -Htn state established | wc -l'))
-  t.true(await eventually(async () => (await count()) === talks.length, 10_000 * slowness))
+  t.true(await eventually(async () => (await count()) === talks.length))
   await delay(2_000)
   return talks
 }
