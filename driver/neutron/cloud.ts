@@ -2,10 +2,11 @@
  * Neutron's objects as a translation sees them. It notes what was looked for, as the simulator does for
  * a flow: a translation is done again when, and only when, one of these changes.
  */
-import { neutronMark } from '../../topology/mark.ts'
+
 import type { NeutronRecord } from '../../topology/model.ts'
-import type { Draft, Reader } from '../../topology/store.ts'
+import type { Reader } from '../../topology/store.ts'
 import { keys } from './key.ts'
+import type { Records } from './records.ts'
 import { type Neutron, type Resource, readObject } from './resource.ts'
 
 /** The id of an object's record; as something that was read, its content. */
@@ -23,24 +24,19 @@ export function existenceOf(record: string): string {
   return `has ${record}`
 }
 
-/** By what was given, which is frozen. */
+/** By what was given, which never changes. */
 const parsed = new WeakMap<object, Neutron[Resource]>()
-
-/** Saves reading again what a record that was just written holds. */
-export function rememberObject(record: NeutronRecord | undefined, object: Neutron[Resource]): void {
-  if (record?.given !== undefined) parsed.set(record.given, object)
-}
 
 /** Undefined when it is deleted, or of another resource. */
 export function objectOf<R extends Resource>(
   resource: R,
-  record: NeutronRecord | undefined,
+  record: Pick<NeutronRecord, 'resource' | 'given'> | undefined,
 ): Neutron[R] | undefined {
   if (record?.given === undefined || record.resource !== resource) return undefined
   // A record's resource never changes; the type system cannot see it.
   const known = parsed.get(record.given) as Neutron[R] | undefined
   const object = known ?? readObject(resource, record.given)
-  if (known === undefined) rememberObject(record, object)
+  if (known === undefined) parsed.set(record.given, object)
   return object
 }
 
@@ -56,28 +52,29 @@ export function findObject<R extends Resource>(
 /** What one translation reads. */
 export class Cloud {
   readonly reads = new Set<string>()
-  readonly #draft: Draft
+  readonly #records: Records
 
-  constructor(draft: Draft) {
-    this.#draft = draft
+  constructor(records: Records) {
+    this.#records = records
   }
 
   has(resource: Resource, id: string): boolean {
     this.reads.add(existenceOf(recordId(resource, id)))
-    return this.#draft.get('neutron', recordId(resource, id))?.given !== undefined
+    return this.#records.get(recordId(resource, id))?.given !== undefined
   }
 
   get<R extends Resource>(resource: R, id: string): Neutron[R] | undefined {
-    this.reads.add(recordId(resource, id))
-    return findObject(this.#draft, resource, id)
+    const record = recordId(resource, id)
+    this.reads.add(record)
+    return objectOf(resource, this.#records.get(record))
   }
 
   /** Those with a key (key.ts), oldest first. */
   find<R extends Resource>(resource: R, key: string): Neutron[R][] {
     this.reads.add(key)
     const found: Neutron[R][] = []
-    for (const { id } of this.#draft.holders(neutronMark('keys', key))) {
-      const object = objectOf(resource, this.#draft.get('neutron', id))
+    for (const id of this.#records.withKey(key)) {
+      const object = objectOf(resource, this.#records.get(id))
       if (object !== undefined) found.push(object)
     }
     return found.sort(byAge)

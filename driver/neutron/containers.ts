@@ -2,6 +2,7 @@
  * Containers on a network of Neutron's. Both give out addresses, so containers stay outside of the
  * allocation pools; the plugin then reserves theirs (news.ts), against a user who asks for one by number.
  */
+
 import { DriverError } from '../../api/error.ts'
 import {
   blockHas,
@@ -14,6 +15,7 @@ import type { Network } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store.ts'
 import { Cloud, findObject } from './cloud.ts'
 import { keys } from './key.ts'
+import { Records } from './records.ts'
 
 /** Whether a bridge stands for a network of Neutron's. */
 export function isNeutronBridge(reader: Reader, bridge: string): boolean {
@@ -29,7 +31,7 @@ export function checkNeutronNetwork(draft: Draft, network: Network): void {
   )
   if (option !== undefined)
     throw refuse(`its routers and filters are made there; leave out ${option}`)
-  const theirs = new Cloud(draft).find('subnets', keys.network(network.bridge))
+  const theirs = new Cloud(new Records(draft)).find('subnets', keys.network(network.bridge))
   for (const { subnet, gateway = '' } of [...network.subnets, ...network.subnets6]) {
     const block = parseBlock(subnet)
     const same = theirs.find(({ cidr }) => block !== undefined && cidr === formatBlock(block))
@@ -47,7 +49,7 @@ export function refuseNeutronAddress(draft: Draft, bridge: string, cidr: string 
   const text = addressOf(cidr ?? '')
   const address = parseAddress(text)
   if (address === undefined || !isNeutronBridge(draft, bridge)) return
-  const cloud = new Cloud(draft)
+  const cloud = new Cloud(new Records(draft))
   const holder = cloud.holderOf(bridge, text)
   if (holder !== undefined)
     throw new DriverError(

@@ -3,7 +3,7 @@ import { z } from 'zod'
 import { readRequest } from '../../api/request.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/block.ts'
 import { eitherIpSchema, macSchema } from '../../topology/schema/field.ts'
-import { neutronResources } from '../../topology/schema/neutron.ts'
+import { givenSchema, neutronResources } from '../../topology/schema/neutron.ts'
 
 const id = z.string().regex(/^[0-9A-Za-z][0-9A-Za-z-]{0,63}$/, 'must be a UUID')
 /** Neutron says null, or nothing while the extension of a field is not loaded. */
@@ -200,7 +200,7 @@ const change = z.object({
   resource,
   id,
   /** Null when Neutron says that it has no such object. */
-  object: z.record(z.string(), z.unknown()).nullable(),
+  object: givenSchema.nullable(),
   /** What `compare` has told as ours: the object was read after that, so it wins over that revision. */
   replaces: revision.nullish(),
 })

@@ -5,9 +5,10 @@ import { type Kind, kinds, type NeutronRecord, type ObjectOf } from '../../topol
 import { nameOf } from '../../topology/overlay.ts'
 import type { Draft, Entry } from '../../topology/store.ts'
 import { type Line, numbered } from '../security-group.ts'
-import { Cloud, existenceOf, objectOf, recordId, rememberObject } from './cloud.ts'
+import { Cloud, existenceOf, objectOf, recordId } from './cloud.ts'
 import { keysOf } from './key.ts'
-import { type NeutronChange, readObject } from './resource.ts'
+import { Records } from './records.ts'
+import type { NeutronChange } from './resource.ts'
 import { translate } from './translate/translate.ts'
 
 /** No further translation begins after so many writes: etcd takes some 3500 in a transaction. */
@@ -18,6 +19,7 @@ export class Writer {
   /** Records whose object was taken, or whose translation changed something. */
   readonly changed = new Set<string>()
   readonly #draft: Draft
+  readonly #records: Records
   /** Ids of the records that are to be translated. */
   readonly #due: Set<string>
   /** What has changed of all that translations read. */
@@ -30,13 +32,14 @@ export class Writer {
   /** `due` are records to be translated whether or not they change. */
   constructor(draft: Draft, due: Iterable<string> = []) {
     this.#draft = draft
+    this.#records = new Records(draft)
     this.#due = new Set(due)
   }
 
   /** Keeps an object, unless a later word about it is known. `now` is ISO 8601. @throws DriverError */
   take({ resource, id: own, object: given, replaces }: NeutronChange, now: string): void {
     const id = recordId(resource, own)
-    const before = this.#draft.get('neutron', id)
+    const before = this.#records.get(id)
     const revision = Number(given?.revision_number ?? before?.revision ?? 0)
     if (before !== undefined) {
       // Neutron gives the same revision to different contents at times.
@@ -44,12 +47,15 @@ export class Writer {
       if (isLate && replaces !== before.revision) return
       if (isDeepStrictEqual(given ?? undefined, before.given)) return
     }
-    const object = given === null ? undefined : readObject(resource, { ...given, id: own })
-    const keys = object === undefined ? [] : keysOf(resource, object)
-    const content = given === null ? { deletedAt: now } : { given: { ...given, id: own } }
+    const content =
+      given === null
+        ? { deletedAt: now }
+        : { given: given.id === own ? given : { ...given, id: own } }
     const { reads = [], made = [] } = before ?? {}
-    this.#draft.put('neutron', { id, resource, revision, keys, reads, made, ...content })
-    if (object !== undefined) rememberObject(this.#draft.get('neutron', id), object)
+    const record = { id, resource, revision, reads, made, ...content }
+    const object = objectOf(resource, record)
+    const keys = object === undefined ? [] : keysOf(resource, object)
+    this.#records.take({ ...record, keys })
     this.changed.add(id)
     this.#due.add(id)
     const old = objectOf(resource, before)
@@ -63,10 +69,11 @@ export class Writer {
     for (const read of this.#touched)
       for (const { id } of this.#draft.holders(neutronMark('reads', read))) this.#due.add(id)
     for (const id of this.#due) {
-      if (this.#writes + this.#dropped.size > writesMax) break
-      this.#due.delete(id)
-      const record = this.#draft.get('neutron', id)
-      if (record !== undefined) this.#translate(record)
+      const record = this.#records.get(id)
+      if (this.#writes + this.#dropped.size <= writesMax) {
+        this.#due.delete(id)
+        if (record !== undefined) this.#translate(record)
+      } else if (record !== undefined) this.#put('neutron', record)
     }
     for (const name of this.#dropped)
       if (!this.#draft.isClaimed(neutronMark('made', name))) this.#remove(name)
@@ -75,7 +82,7 @@ export class Writer {
 
   #translate(record: NeutronRecord): void {
     const writes = this.#writes
-    const cloud = new Cloud(this.#draft)
+    const cloud = new Cloud(this.#records)
     const object = objectOf(record.resource, record)
     const plan = translate(cloud, record.resource, object)
     const made = new Set<string>()
@@ -88,15 +95,10 @@ export class Writer {
       if (entry.kind === 'chain') this.#putRules(entry.id, plan.rules.get(entry.id) ?? [])
     }
     for (const name of record.made) if (!made.has(name)) this.#dropped.add(name)
-    const { leftOut: _, ...rest } = record
-    const leftOut = plan.leftOut.slice(0, 8)
-    this.#put('neutron', {
-      ...rest,
-      reads: [...cloud.reads],
-      made: [...made],
-      ...(leftOut.length > 0 && { leftOut }),
-    })
-    if (object !== undefined) rememberObject(this.#draft.get('neutron', record.id), object)
+    const translated = { ...record, reads: [...cloud.reads], made: [...made] }
+    if (plan.leftOut.length > 0) translated.leftOut = plan.leftOut.slice(0, 8)
+    else delete translated.leftOut
+    this.#put('neutron', translated)
     if (this.#writes > writes) this.changed.add(record.id)
   }
 

@@ -62,7 +62,8 @@ const tapOf = (port: string) => `tap${port.slice(0, 11)}`
 async function plug(cloud: Cloud, port: string): Promise<void> {
   const tap = tapOf(port)
   const make = `ip tuntap add ${tap} mode tap; ip link set ${tap} up`
-  const script = `${make}; ${process.execPath} ${mmCtl} --bind-port ${port} ${tap}; ${make}`
+  // As by sudo. A caller's NODE_EXTRA_CA_CERTS would triple the time that Node.js takes to start.
+  const script = `${make}; env -i ${process.execPath} ${mmCtl} --bind-port ${port} ${tap}; ${make}`
   assert.equal((await cloud.host(0).run('sh', '-ec', script)).stderr, '')
   const deadline = performance.now() + 10_000
   while (!(await cloud.host(0).objects('portActive')).some(({ id }) => id === port)) {

@@ -16,7 +16,23 @@ export const neutronResources = [
   'loadbalancers',
 ] as const
 
-const wordsSchema = z.array(z.string().max(512))
+/** One check for the list: a record has some twenty words. */
+const wordsSchema = z
+  .array(z.string())
+  .refine(
+    (words) => words.every(({ length }) => length <= 512),
+    'a word has 512 characters at most',
+  )
+
+/** Any object, itself: `z.record` would copy its thirty fields one by one, into a form that is slow to write. */
+export const givenSchema = z
+  .unknown()
+  .refine(isObject, 'must be an object')
+  .meta({ type: 'object' }) as z.ZodType<Readonly<Record<string, unknown>>>
+
+function isObject(value: unknown): boolean {
+  return typeof value === 'object' && value !== null && !Array.isArray(value)
+}
 
 /** An object of Neutron's, and what came of it. */
 export const neutronSchema = z.strictObject({
@@ -25,7 +41,7 @@ export const neutronSchema = z.strictObject({
   resource: z.enum(neutronResources),
   revision: z.int().min(0),
   /** As Neutron's API has it. */
-  given: z.record(z.string(), z.unknown()).optional(),
+  given: givenSchema.optional(),
   /** In place of it for some minutes, so that a late update does not bring it back; ISO 8601, UTC. */
   deletedAt: z.iso.datetime().optional(),
   /** What other translations find it by, and what its own has looked for. */

@@ -13,7 +13,8 @@ export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined
   if (port === undefined || cloud.get('networks', port.network_id) === undefined) return undefined
   const holds = (address: string) => cloud.holderOf(port.network_id, address) === port.id
   if (!holds(port.mac_address)) return undefined
-  return { ...port, fixed_ips: port.fixed_ips.filter((one) => holds(one.ip_address)) }
+  const held = port.fixed_ips.filter((one) => holds(one.ip_address))
+  return held.length === port.fixed_ips.length ? port : { ...port, fixed_ips: held }
 }
 
 /** The port, unless it is a router's or holds a load balancer's address. */

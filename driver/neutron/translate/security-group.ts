@@ -63,14 +63,33 @@ export function joinSecurityGroups(
     for (const group of wide.includes(text) ? [] : groups)
       plan.add('groupedAddress', { id: `${group}_${address}`, group, address, isMember: true })
   }
-  const digest = createHash('sha256').update(groups.join()).digest('hex').slice(0, 32)
-  const chainOf = (direction: Direction) =>
-    plan.addChain(`groups:${digest}:${direction}`, [
+  const { egress, ingress } = sharedChainsOf(groups)
+  return { inboundChain: plan.addChain(...egress), outboundChain: plan.addChain(...ingress) }
+}
+
+type SharedChains = Readonly<Record<Direction, readonly [id: string, lines: readonly Line[]]>>
+
+/** By the ids of their groups; thousands of ports have the same few. */
+const sharedChains = new Map<string, SharedChains>()
+const sharedChainsMax = 1_000
+
+function sharedChainsOf(groups: readonly string[]): SharedChains {
+  const name = groups.join()
+  const known = sharedChains.get(name)
+  if (known !== undefined) return known
+  const digest = createHash('sha256').update(name).digest('hex').slice(0, 32)
+  const chainOf = (direction: Direction): SharedChains[Direction] => [
+    `groups:${digest}:${direction}`,
+    [
       ...findingNeighbors,
       ...groups.map((id): Line => [undefined, { kind: 'jump', chain: `${id}:${direction}` }]),
       [undefined, { kind: 'drop' }],
-    ])
-  return { inboundChain: chainOf('egress'), outboundChain: chainOf('ingress') }
+    ],
+  ]
+  const chains = { egress: chainOf('egress'), ingress: chainOf('ingress') }
+  if (sharedChains.size === sharedChainsMax) sharedChains.clear()
+  sharedChains.set(name, chains)
+  return chains
 }
 
 /** ARP, and of ICMPv6 neighbour discovery and multicast listeners (RFC 2710, RFC 3810). */

@@ -19,6 +19,8 @@ from midonet_openstack.client import Client, Json
 LOG = log.getLogger(__name__)
 CLIENT = Client()
 BATCH = 500
+# The agent receives one batch while its store writes another, and a third is being read.
+IN_FLIGHT = 2
 
 
 class Resource(NamedTuple):
@@ -72,21 +74,22 @@ def send(wanted: list[Json], repair: bool = False, timeout_s: float = 20) -> Non
         for refused, why in answer['refused'].items():
             LOG.error('MidoNet does not take %s %s: %s', changes[0]['resource'], refused, why)
 
-    batches = _read_batches(wanted)
     if len(wanted) == 1:
-        post(next(batches))
+        post(next(_read_batches(wanted[0]['resource'], iter(wanted))))
         return
-    # The next batch is read while the agent takes the one before.
-    with futures.ThreadPoolExecutor(max_workers=1) as sender:
-        sent = sender.submit(lambda: None)
-        for batch in batches:
-            sent.result()
-            sent = sender.submit(post, batch)
-        sent.result()
-
-
-def _read_batches(wanted: list[Json]) -> Iterator[list[Json]]:
+    # Collections go one after the other, since each rests on those before it.
     for name, group in itertools.groupby(wanted, key=lambda one: str(one['resource'])):
-        while batch := list(itertools.islice(group, BATCH)):
-            found = read(name, [one['id'] for one in batch])
-            yield [{**one, 'object': found.get(one['id'])} for one in batch]
+        with futures.ThreadPoolExecutor(max_workers=IN_FLIGHT) as senders:
+            sent: list[futures.Future[None]] = []
+            for batch in _read_batches(name, group):
+                if len(sent) == IN_FLIGHT:
+                    sent.pop(0).result()
+                sent.append(senders.submit(post, batch))
+            for rest in sent:
+                rest.result()
+
+
+def _read_batches(name: str, wanted: Iterator[Json]) -> Iterator[list[Json]]:
+    while batch := list(itertools.islice(wanted, BATCH)):
+        found = read(name, [one['id'] for one in batch])
+        yield [{**one, 'object': found.get(one['id'])} for one in batch]

@@ -26,6 +26,7 @@ CONTAINER_OWNER = 'network:midonet_container'
 COMPARE_S = 30
 HEARTBEAT_S = 15
 RETRY_S = 2
+REPAIR_GC_OBJECTS = 200_000
 
 
 def subscribe() -> None:
@@ -118,11 +119,15 @@ def repair() -> None:
         LOG.info('%d objects differ in MidoNet, and are sent again', len(differences))
     # Subports come and go without a new revision.
     trunks = [{'resource': 'trunks', 'id': one} for one in revisions.get('trunks', ())]
-    # Reading makes so much garbage that the collector would walk all of Neutron again and again.
+    # Reading makes so much garbage that the collector would walk all of Neutron again and again,
+    # and each batch several times while it is still in use.
+    thresholds = gc.get_threshold()
     gc.freeze()
+    gc.set_threshold(REPAIR_GC_OBJECTS)
     try:
         objects.send(differences + trunks, repair=True)
     finally:
+        gc.set_threshold(*thresholds)
         gc.unfreeze()
 
 
