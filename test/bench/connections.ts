@@ -9,7 +9,6 @@ import type { Row } from './row.ts'
 
 const load = new URL('connection-load.js', import.meta.url).pathname
 const firstPort = 7000
-const seconds = '1'
 const rules = 100
 
 export async function benchConnections(): Promise<Row[]> {
@@ -74,7 +73,7 @@ export async function pairTo(
   return { name, client: asks, server, address: address.trim() }
 }
 
-export function newConnections(engine: Engine): Measure {
+export function newConnections(engine: Engine, seconds = 1): Measure {
   return async (pair) =>
     Number(
       await client(
@@ -85,7 +84,7 @@ export function newConnections(engine: Engine): Measure {
         'ask',
         pair.address,
         String(firstPort),
-        seconds,
+        String(seconds),
       ),
     )
 }

@@ -1,5 +1,5 @@
 /** How soon the console shows five thousand containers and answers a key; what a scrape costs traffic. */
-import { get } from 'node:http'
+
 import { Console } from '../../agent/console/console.ts'
 import { readSettings } from '../../agent/settings.ts'
 import { createApi } from '../../api/api.ts'
@@ -9,20 +9,13 @@ import { openMemoryStore } from '../../topology/memory.ts'
 import { openBrowser } from '../system/lab/browser.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
-import { fill, host, watchedConnections } from './trace.ts'
+import { scrapeCost } from './scrape.ts'
+import { fill, host } from './trace.ts'
 
 const [ports, rounds] = [5_000, 7]
-/** Prometheus's usual is 15 s or more; this is so that each measured second has a scrape. */
-const scrapeMs = 1_000
 
 export async function benchConsole(): Promise<Row[]> {
-  const pages = await pictures()
-  const scraped = await watchedConnections('metrics-cost', (runDir) => {
-    const request = { socketPath: `${runDir}/agent.sock`, path: '/metrics' }
-    const timer = setInterval(() => get(request, (answer) => answer.resume()), scrapeMs)
-    return () => clearInterval(timer)
-  })
-  return [...pages, scraped]
+  return [...(await pictures()), await scrapeCost()]
 }
 
 /** From a key in the filter until the frame after it is drawn, in the page's own time. */

@@ -145,7 +145,7 @@ function forwarderOf(store: Store): Forwarder {
 }
 
 /** New connections while somebody watches the agent, and while nobody does, in turn. */
-export async function watchedConnections(
+async function watchedConnections(
   name: string,
   watch: (runDir: string) => () => void,
 ): Promise<Row> {
