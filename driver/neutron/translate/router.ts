@@ -24,7 +24,7 @@ export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['route
   plan.add('router', { id, name: nameOf(router), adminUp: router.admin_state_up, ...chains })
   for (const { destination, nexthop } of router.routes) {
     const link = [...inside, gateway].find((one) => one !== undefined && isNeighbor(one, nexthop))
-    if (link !== undefined)
+    if (link !== undefined && !isFloating(cloud, id, link, nexthop))
       addRoute(plan, id, link, { dst: destination, gateway: nexthop, weight: 100 })
   }
 }
@@ -78,7 +78,10 @@ function addGateway(
   for (const dst of ['0.0.0.0/0', '::/0']) {
     const gateway = link.addresses
       .flatMap(({ subnet }) => subnet.gateway_ip ?? [])
-      .find((ip) => isIpv4(ip) === isIpv4(dst) && isNeighbor(link, ip))
+      .find(
+        (ip) =>
+          isIpv4(ip) === isIpv4(dst) && isNeighbor(link, ip) && !isFloating(cloud, id, link, ip),
+      )
     if (gateway !== undefined) addRoute(plan, id, link, { dst, gateway, weight: 200 })
   }
   const address = link.addresses.find(({ ip }) => isIpv4(ip))?.ip
@@ -134,6 +137,13 @@ export function isNeighbor({ addresses }: Link, address: string): boolean {
   const isLinkLocal = covers('fe80::/10', address)
   return addresses.some(({ ip, subnet }) =>
     isLinkLocal ? !isIpv4(ip) : covers(subnet.cidr, address),
+  )
+}
+
+/** Whether the router itself has an address on a link as a floating IP, so that it is no next hop. */
+function isFloating(cloud: Cloud, router: string, { port }: Link, address: string): boolean {
+  return floatingIpsOf(cloud, router, port.network_id).some(
+    (one) => one.floating_ip_address === address,
   )
 }
 

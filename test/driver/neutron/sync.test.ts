@@ -126,3 +126,18 @@ test("a status is news while Neutron has another, and not of another driver's po
   })
   t.deepEqual(collectNews(store).statuses, [])
 })
+
+test('a floating IP that a route of its router names as next hop holds up nothing', async (t) => {
+  const { store, tell } = await openSync()
+  const floating = (id: string, floating_ip_address: string) =>
+    given('floatingips', id, { floating_network_id: 'out', floating_ip_address, router_id: 'r' })
+  const routes = [{ destination: '10.9.0.0/24', nexthop: '10.0.0.7' }]
+  await tell(
+    ...network('out', '10.0.0'),
+    port(1, 'out', '10.0.0.2', { device_owner: 'network:router_gateway', device_id: 'r' }),
+    given('routers', 'r', { gw_port_id: 'p1', routes }),
+  )
+  t.is(store.list('route').length, 2)
+  await tell(floating('f1', '10.0.0.7'), floating('f2', '10.0.0.1'))
+  t.deepEqual(store.list('route'), [])
+})
