@@ -143,6 +143,14 @@ export class ConnectionTable implements Connections {
     if (known !== undefined) known.mark = mark
   }
 
+  find(_frame: Uint8Array, _zone: number): TrackedConnection | undefined {
+    return undefined
+  }
+
+  remove(_connection: TrackedConnection): void {}
+
+  forget(_zone: number): void {}
+
   count(): number {
     let count = 0
     for (const _ of this.list()) count++

@@ -3,6 +3,7 @@
  * or memory in tests. Every call is synchronous: it belongs to the forwarding worker thread.
  */
 import { type Action, innerActions } from '../packet/action.ts'
+import type { Ends } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 
 /** A port of the datapath: a network interface taken into it. */
@@ -85,6 +86,8 @@ export interface DatapathCounters {
   readonly overruns?: number
   /** Packets no flow matched; includes those that became upcalls. */
   readonly misses: number
+  /** New connections that `ct` found no free port for, where the datapath counts them. */
+  readonly portless?: number
 }
 
 /** What a meter lets pass. */
@@ -108,7 +111,7 @@ export interface Capabilities {
   readonly meter: boolean
   readonly clone: boolean
   readonly checkPacketLength: boolean
-  /** `ct`, and `recirculate` with it. */
+  /** `ct`, and `hash` and `recirculate` with it. */
   readonly ct: boolean
   /** `track` and `checkReply`: a table of connections. */
   readonly track: boolean
@@ -116,6 +119,7 @@ export interface Capabilities {
 
 /** Capabilities that have another name than the action. */
 const neededFor: Readonly<Partial<Record<Action['kind'], keyof Capabilities>>> = {
+  hash: 'ct',
   recirculate: 'ct',
   checkReply: 'track',
 }
@@ -141,7 +145,7 @@ export function arePlain(actions: readonly Action[]): boolean {
   for (const { kind } of actions) {
     const isPlain = kind !== 'clone' && kind !== 'checkPacketLength'
     if (!isPlain || kind === 'meter' || kind === 'ct' || kind === 'recirculate') return false
-    if (kind === 'track' || kind === 'checkReply') return false
+    if (kind === 'hash' || kind === 'track' || kind === 'checkReply') return false
   }
   return true
 }
@@ -168,6 +172,10 @@ export interface TrackedConnection {
   readonly flags: number
   /** Milliseconds until it is forgotten, if no more packets come. */
   readonly leftMs: number
+  /** The ends of its first packet as `ct` has left them; undefined of those of `track`. */
+  readonly translated?: Ends
+  /** As `ct` was told. */
+  readonly owner?: number
 }
 
 /** `stale`: an answer, but other rules than today's have let the connection pass. */
@@ -182,11 +190,14 @@ export interface ZoneUse {
 
 /** The datapath's own table of connections, for the agent. */
 export interface Connections {
-  /** How many connections a zone may have; undefined for as many as there are. */
+  /**
+   * How many open connections a zone may have, those that it owns included; undefined for as many as
+   * there are.
+   */
   limit(zone: number, limit: number | undefined): void
   /** Undefined for a zone without a limit. */
   use(zone: number): ZoneUse | undefined
-  /** Brings these numbers up to date, a little at a time: to be called a few times a second. */
+  /** Brings these numbers up to date and tidies the table, a little at a time: call it a few times a second. */
   countOn(): void
   /** What `checkReply` finds of a packet; nothing is noted. */
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict
@@ -194,10 +205,19 @@ export interface Connections {
   remark(frame: Uint8Array, zone: number, mark: number): void
   /** All that have not ended: a whole table to read. */
   list(): Iterable<TrackedConnection>
-  /** How many these are. */
+  /** How many these are, without reading the table: it may be some seconds behind. */
   count(): number
   /** Takes one in that was known elsewhere. */
   put(connection: TrackedConnection): void
+  /** The connection that `ct` would find for a packet; nothing is noted. */
+  find(frame: Uint8Array, zone: number): TrackedConnection | undefined
+  /** One that is not there is no error. */
+  remove(connection: TrackedConnection): void
+  /**
+   * Removes the connections of a zone, and those that it owns. That may take some calls of `countOn`,
+   * but is done before `limit` returns for the same zone; `list` leaves them out at once.
+   */
+  forget(zone: number): void
 }
 
 export interface Datapath {
@@ -243,7 +263,11 @@ export interface Datapath {
   /** How a meter is; undefined for unknown ids. */
   meter(id: number): MeterState | undefined
 
-  /** Sends one packet through actions. `userspace` among them is ignored. `inPort` is the key's. */
+  /**
+   * Sends one packet through actions. `userspace` among them is ignored. `inPort` is the key's, 0 for
+   * a packet that the agent has made. After `recirculate` it meets a flow or comes up as a miss; it may
+   * come up although there is a flow.
+   */
   execute(
     packet: Uint8Array,
     offload: Offload | undefined,

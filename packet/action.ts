@@ -6,6 +6,7 @@
  * the Open vSwitch kernel module does: a simulation that computes a value from the packet's own
  * (the TTL less one) must have that field in the flow's mask.
  */
+import type { CtAction } from './ct.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
 
 export type Action =
@@ -55,17 +56,9 @@ export type Action =
     }
   /** Does actions to a copy of the packet; those that follow find it as it was. */
   | { readonly kind: 'clone'; readonly actions: readonly Action[] }
-  /**
-   * Has the kernel's connection tracking look at the packet, in a zone. What it finds is in the
-   * packet's key (`ctState`) after `recirculate`. `commit` lets a new connection be remembered;
-   * `mark` is written to the connection, those bits that its mask has.
-   */
-  | {
-      readonly kind: 'ct'
-      readonly zone: number
-      readonly commit: boolean
-      readonly mark?: { readonly value: number; readonly mask: number }
-    }
+  | CtAction
+  /** Has the key's `hash` after `recirculate` spread connections evenly. */
+  | { readonly kind: 'hash' }
   /**
    * Remembers the packet's connection in a zone of the datapath's own table, or that it goes on.
    * `mark` stands for the rules that let it pass.
@@ -84,7 +77,7 @@ export type Action =
     }
   /**
    * Ends the actions: the packet as it is now is looked up anew, with this number (1 to 65535) as
-   * the `recirculation` of its key.
+   * the `recirculation` of its key. Only flows of that number match it, whatever their mask.
    */
   | { readonly kind: 'recirculate'; readonly id: number }
   /** Hands the packet to the agent. */

@@ -112,6 +112,7 @@ function applyTo(walk: Walk, actions: readonly Resolved[]): void {
       }
       // Connection tracking changes no bytes; what comes after a new look-up is not of this list.
       case 'ct':
+      case 'hash':
         break
       case 'recirculate':
         return
@@ -141,6 +142,7 @@ type Rewrite = Exclude<
       | 'meter'
       | 'clone'
       | 'ct'
+      | 'hash'
       | 'recirculate'
       | 'track'
       | 'checkReply'

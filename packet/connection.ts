@@ -188,3 +188,14 @@ function isLowerEnd(src: Uint32Array, dst: Uint32Array, ports: number): boolean 
     if (word(src, at) !== word(dst, at)) return word(src, at) < word(dst, at)
   return (ports & 0xffff) <= ports >>> 16
 }
+
+/** The ends of an answer. */
+export function turnEnds({ src, dst, ports }: Ends): Ends {
+  return { src: dst, dst: src, ports: ((ports >>> 16) | (ports << 16)) >>> 0 }
+}
+
+/** The ends of a packet that the end which stands first in `key` sends, or the other. */
+export function endsOf(key: Uint32Array, isLow: boolean): Ends {
+  const up = { src: key.slice(2, 6), dst: key.slice(6, 10), ports: word(key, 1) }
+  return isLow ? up : turnEnds(up)
+}

@@ -8,7 +8,7 @@
  *         1        tunnelId   24 bits; 0 when the packet came from no tunnel
  *         2        tunnelSrc  IPv4 address of the tunnel's other end
  *         3  4     ethDst     high 16 bits | recirculation << 16, low 32 bits
- *         5  6     ethSrc     high 16 bits | ctState << 16, low 32 bits
+ *         5  6     ethSrc     high 16 bits | ctState << 16 | hash << 24, low 32 bits
  *         7        vlan       TCI with bit 0x1000 set when a tag is present (as Open vSwitch)
  *         8        ethType    of the innermost Ethernet header read; a length (< 0x600) is 0
  *         9        ipProto | ipTos << 8 | ipTtl << 16 | ipFrag << 24
@@ -39,8 +39,10 @@ export const fields = {
   tunnelSrc: { word: 2, shift: 0, bits: 32 },
   /** Of `recirculate`; 0 for a packet that came in by a vport. */
   recirculation: { word: 3, shift: 16, bits: 16 },
-  /** OVS_CS_F_…, what connection tracking said: 0 before action `ct` and `recirculate`. */
+  /** `ctStates` of the last `ct` before `recirculate`; else 0. */
   ctState: { word: 5, shift: 16, bits: 8 },
+  /** Of action `hash` before `recirculate`; else 0. */
+  hash: { word: 5, shift: 24, bits: 8 },
   ethDst: { word: 3, shift: 0, bits: 48 },
   ethSrc: { word: 5, shift: 0, bits: 48 },
   vlan: { word: 7, shift: 0, bits: 16 },

@@ -1,6 +1,7 @@
 /** Actions as text, in the notation of Open vSwitch's datapath: `set(eth(src=…,dst=…)),3`. */
 import { type Action, actionDepthMax } from './action.ts'
 import { formatIp, formatIpv6, formatMac } from './address.ts'
+import { formatCt, parseCt } from './text-ct.ts'
 import { type Notation, parseNumber, parseValue, Scanner } from './text-value.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
 
@@ -73,7 +74,9 @@ function formatAction(action: Action): string {
     case 'clone':
       return `clone(${formatActions(action.actions)})`
     case 'ct':
-      return formatConntrack(action)
+      return formatCt(action)
+    case 'hash':
+      return 'hash(l4)'
     case 'track':
       return `track(zone=${action.zone},mark=${formatHex(action.mark)})`
     case 'checkReply': {
@@ -100,13 +103,6 @@ function formatTunnel({ id, dst, src }: Extract<Action, { kind: 'setTunnel' }>):
 function formatEnd(name: string, address: UnderlayAddress): string {
   if (typeof address === 'number') return `${name}=${formatIp(address)}`
   return `ipv6_${name}=${formatIpv6(address)}`
-}
-
-function formatConntrack({ commit, zone, mark }: Extract<Action, { kind: 'ct' }>): string {
-  const parts = commit ? ['commit'] : []
-  if (zone !== 0) parts.push(`zone=${zone}`)
-  if (mark !== undefined) parts.push(`mark=${formatHex(mark.value)}/${formatHex(mark.mask)}`)
-  return parts.length === 0 ? 'ct' : `ct(${parts.join(',')})`
 }
 
 /** `cfi` is printed where it is set, though it does nothing. */
@@ -139,7 +135,7 @@ type Fields = ReadonlyMap<string, number>
 
 /** Those of actions that begin by a word of their own, besides `set` and `userspace`. */
 const words = [
-  ...['meter', 'check_pkt_len', 'check_reply', 'clone', 'ct', 'track', 'recirc'],
+  ...['meter', 'check_pkt_len', 'check_reply', 'clone', 'ct', 'hash', 'track', 'recirc'],
   ...['push_vlan', 'pop_vlan'],
 ]
 
@@ -166,7 +162,10 @@ function parseAction(scanner: Scanner, depth: number): readonly Action[] {
       scanner.expect('(')
       return [{ kind: 'clone', actions: endAt(scanner, ')', parseList(scanner, depth + 1)) }]
     case 'ct':
-      return [parseConntrack(scanner)]
+      return [parseCt(scanner)]
+    case 'hash':
+      scanner.expect('(l4)')
+      return [{ kind: 'hash' }]
     case 'recirc':
       return [parseRecirculation(scanner)]
     case 'track':
@@ -189,25 +188,6 @@ function parseCheckLength(scanner: Scanner, depth: number): Action {
   return endAt(scanner, ')', { kind: 'checkPacketLength', length, greater, lessEqual })
 }
 
-/** `ct`, or `ct(commit,zone=5,mark=0x1/0xff)`; a mark without a mask is a whole one. */
-function parseConntrack(scanner: Scanner): Action {
-  let [commit, zone] = [false, 0]
-  let mark: { value: number; mask: number } | undefined
-  if (scanner.takes('('))
-    do {
-      const position = scanner.position
-      const word = scanner.word()
-      if (word === 'commit') commit = true
-      else if (word === 'zone') zone = readAfterEquals(scanner, 16)
-      else if (word === 'mark') {
-        const value = readAfterEquals(scanner, 32)
-        const mask = scanner.takes('/') ? parseNumber(scanner, 'hex', 32) : 0xffff_ffff
-        mark = { value, mask }
-      } else scanner.fail('commit, zone= or mark=', position)
-    } while (!endsList(scanner))
-  return { kind: 'ct', zone, commit, ...(mark === undefined ? {} : { mark }) }
-}
-
 /** `(zone=5,mark=0x7`, as two kinds of actions begin. */
 function parseZone(scanner: Scanner): { readonly zone: number; readonly mark: number } {
   scanner.expect('(zone=')
@@ -222,18 +202,6 @@ function parseCheckReply(scanner: Scanner): Action {
   const isRefused = scanner.takes('userspace')
   if (!isRefused) scanner.expect('drop')
   return endAt(scanner, ')', { kind: 'checkReply', ...given, isRefused })
-}
-
-function readAfterEquals(scanner: Scanner, bits: number): number {
-  scanner.expect('=')
-  return parseNumber(scanner, 'hex', bits)
-}
-
-/** Moves over a comma, or over the end of the list: then true. */
-function endsList(scanner: Scanner): boolean {
-  if (scanner.takes(',')) return false
-  scanner.expect(')')
-  return true
 }
 
 function parseRecirculation(scanner: Scanner): Action {

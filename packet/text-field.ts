@@ -45,6 +45,7 @@ const ctState: Group = {
   name: 'ct_state',
   fields: { '': { ...fields.ctState, notation: 'hex' } },
 }
+const hash: Group = { name: 'dp_hash', fields: { '': { ...fields.hash, notation: 'hex' } } }
 const inPort: Group = {
   name: 'in_port',
   fields: { '': { ...fields.inPort, notation: 'decimal' } },
@@ -112,7 +113,7 @@ const icmpv4: Group = { name: 'icmp', fields: icmp }
 const icmpv6: Group = { name: 'icmpv6', fields: icmp }
 const tp: Group = { name: 'tp', fields: ports }
 
-const linkGroups = [recirculation, tunnel, inPort, ctState, eth, vlanGroup, ethType]
+const linkGroups = [recirculation, tunnel, inPort, ctState, hash, eth, vlanGroup, ethType]
 
 const known = [...linkGroups, ipv4, ipv6, arp, tcp, tcpFlags, udp, sctp, icmpv4, icmpv6, tp]
 

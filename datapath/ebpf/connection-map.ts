@@ -58,6 +58,14 @@ export class ConnectionMap implements Connections {
     this.#connections.update()
   }
 
+  find(_frame: Uint8Array, _zone: number): TrackedConnection | undefined {
+    return undefined
+  }
+
+  remove(_connection: TrackedConnection): void {}
+
+  forget(_zone: number): void {}
+
   count(): number {
     const now = BigInt(Math.round(this.#now() * nanosecondsPerMillisecond))
     let live = 0

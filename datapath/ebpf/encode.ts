@@ -73,7 +73,12 @@ export class SlotList {
 
   /** Values that go into the packet are in network order, the others in this machine's. */
   #encodeOne(action: Exclude<Action, { kind: 'output' }>): void {
-    if (action.kind === 'clone' || action.kind === 'ct' || action.kind === 'recirculate')
+    if (
+      action.kind === 'clone' ||
+      action.kind === 'ct' ||
+      action.kind === 'recirculate' ||
+      action.kind === 'hash'
+    )
       throw new DatapathError('EOPNOTSUPP', `the ebpf datapath has no ${action.kind}`)
     if (action.kind === 'checkPacketLength')
       throw new DatapathError('E2BIG', 'a check of the length comes first: execute instead')

@@ -207,6 +207,7 @@ function writeAction(
       writeUserspace(out, upcallPid, cookieReason, reasonBytes(action.reason))
       return
     // Of these `capabilities` says that there are none.
+    case 'hash':
     case 'track':
     case 'checkReply':
     case 'setArp':

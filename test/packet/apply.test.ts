@@ -216,6 +216,7 @@ function applyToModel(model: Model, action: Action): Model {
     case 'checkPacketLength':
     case 'clone':
     case 'ct':
+    case 'hash':
     case 'recirculate':
     case 'track':
     case 'checkReply':

@@ -117,6 +117,9 @@ test('actions within actions print as they were read, and so does connection tra
   const text =
     'meter(3),clone(push_vlan(vid=5,pcp=0),2,check_pkt_len(size=100,gt(drop),le(7))),ct,ct(zone=5),ct(commit,zone=5,mark=0x1/0xff),recirc(0x7)'
   t.is(formatActions(parseActions(text)), text)
+  const nat =
+    'ct(zone=5,nat),hash(l4),ct(commit,owner=7,nat(src=10.0.0.1-10.0.0.9:1024-65535)),ct(commit,nat(dst=[fd00::1]:80)),ct(commit,nat(dst=10.0.0.1))'
+  t.is(formatActions(parseActions(nat)), nat)
   t.is(formatActions(parseActions('ct(mark=3)')), 'ct(mark=0x3/0xffffffff)')
   t.throws(() => parseActions(`${'clone('.repeat(4000)}1${')'.repeat(4000)}`), {
     instanceOf: TextError,
@@ -139,7 +142,11 @@ const wrongActions = [
   '1,',
   'drop,1',
   'clone(1',
-  'ct(zone=65536)',
+  'ct(zone=4294967296)',
+  'ct(nat(src=10.0.0.2-10.0.0.1))',
+  'ct(nat(src=10.0.0.1:9-8))',
+  'ct(nat(dst=10.0.0.1-[fd00::1]))',
+  'ct(nat(src=[fd00::1]-[fd01::1]))',
   'ct(force)',
   'recirc(0)',
   'meter()',
