@@ -10,8 +10,8 @@ import { hostU32 } from './key.ts'
 import {
   actionAttr,
   checkLengthAttr,
-  ctAttr,
   keyAttr,
+  sampleAttr,
   tagPresent,
   tunnelAttr,
   userspaceAttr,
@@ -50,6 +50,7 @@ export function readActions(
   // Many thousand flows may be read at once, and nearly all only send packets out of one port.
   if (end - start === 8 && hostU32(bytes, start) === oneOutput)
     return outputTo(hostU32(bytes, start + 4))
+  if (hasNote(bytes, start, end)) return readNote(bytes.subarray(start, end))
   const actions: Action[] = []
   for (const attribute of decodeAttributes(bytes.subarray(start, end))) {
     const read = readAction(attribute)
@@ -57,6 +58,17 @@ export function readActions(
     actions.push(...read)
   }
   return actions
+}
+
+/** Whether the actions from `start` to `end` begin with what `writeNote` writes. */
+export function hasNote(bytes: Uint8Array, start: number, end: number): boolean {
+  return end > start && ((hostU32(bytes, start) >>> 16) & 0x3fff) === actionAttr.sample
+}
+
+function readNote(bytes: Uint8Array): readonly Action[] | undefined {
+  const [note] = decodeAttributes(bytes)
+  const list = note && findAttribute(decodeAttributes(note.payload), sampleAttr.actions)
+  return list && readActions(list)
 }
 
 /** The word that the attribute of an output starts with. */
@@ -88,8 +100,8 @@ function readAction({ type, payload }: Attribute): readonly Action[] | undefined
       const inner = readActions(payload)
       return inner && [{ kind: 'clone', actions: inner }]
     }
-    case actionAttr.ct:
-      return readConntrack(decodeAttributes(payload))
+    case actionAttr.hash:
+      return [{ kind: 'hash' }]
     case actionAttr.recirculate: {
       const id = payloadU32(payload) ?? 0
       return id === 0 || id > 0xffff ? undefined : [{ kind: 'recirculate', id }]
@@ -113,30 +125,6 @@ function readCheckLength(attributes: readonly Attribute[]): readonly Action[] | 
   const size = (length[0] ?? 0) | ((length[1] ?? 0) << 8)
   return [{ kind: 'checkPacketLength', length: size, greater, lessEqual }]
 }
-
-/** Undefined when it has more than our action can say. */
-function readConntrack(attributes: readonly Attribute[]): readonly Action[] | undefined {
-  if (attributes.some(({ type }) => !ctKnown.has(type))) return undefined
-  const zone = findAttribute(attributes, ctAttr.zone)
-  const mark = findAttribute(attributes, ctAttr.mark)
-  return [
-    {
-      kind: 'ct',
-      zone: zone === undefined ? 0 : (zone[0] ?? 0) | ((zone[1] ?? 0) << 8),
-      commit: findAttribute(attributes, ctAttr.commit) !== undefined,
-      ...(mark === undefined
-        ? {}
-        : {
-            mark: {
-              value: payloadU32(mark.subarray(0, 4)) ?? 0,
-              mask: payloadU32(mark.subarray(4)) ?? 0,
-            },
-          }),
-    },
-  ]
-}
-
-const ctKnown: ReadonlySet<number> = new Set(Object.values(ctAttr))
 
 function readUserspace(payload: Uint8Array): readonly Action[] | undefined {
   const data = findAttribute(decodeAttributes(payload), userspaceAttr.userdata)

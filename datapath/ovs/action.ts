@@ -12,18 +12,19 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { type FlowKey, fragLater } from '../../packet/flow-key.ts'
+import { type FlowKey, fragLater, fragNone } from '../../packet/flow-key.ts'
 import { formatActions } from '../../packet/text.ts'
 import { cookieActions, cookieReason } from './action-read.ts'
+import { writeCt, writeTrack } from './ct/action.ts'
 import { portsAttr } from './key.ts'
 import { type Need, need } from './match.ts'
 import type { Output } from './output.ts'
 import {
   actionAttr,
   checkLengthAttr,
-  ctAttr,
   etherTypeServiceTag,
   keyAttr,
+  sampleAttr,
   tagPresent,
   userspaceAttr,
   vportsMax,
@@ -50,6 +51,7 @@ function isPlain(action: Action): boolean {
     case 'setTunnel':
     case 'userspace':
     case 'meter':
+    case 'hash':
     case 'recirculate':
       return true
     case 'clone':
@@ -76,15 +78,25 @@ function flatten(actions: readonly Action[]): readonly Action[] {
 /** Looks at what actions do to packets of a key. */
 export function planActions(given: readonly Action[], key: FlowKey): Plan {
   if (areOutputs(given) || given.every(isPlain)) return nothing
+  const actions = flatten(given)
+  const plan = planRewrites(actions, key)
+  if (!actions.some(({ kind }) => kind === 'ct' || isTracking(kind))) return plan
+  // Why fragments are the agent's: ct/in-hand.ts.
+  const isFragment = (key[9] ?? 0) >>> 24 !== fragNone
+  const slow = plan.slow || (isFragment && actions.some(({ kind }) => isTracking(kind)))
+  return { needs: need.connection, slow }
+}
+
+function isTracking(kind: Action['kind']): boolean {
+  return kind === 'track' || kind === 'checkReply'
+}
+
+function planRewrites(actions: readonly Action[], key: FlowKey): Plan {
   const tags = new Tags(key)
   let needs: Need = need.nothing
-  for (const action of flatten(given)) {
+  for (const action of actions) {
     if (tags.follow(action) || isPlain(action) || innerActions(action).length > 0) continue
-    if (tags.count > 1) continue
-    if (action.kind === 'ct') {
-      if (needs === need.nothing) needs = need.network
-      continue
-    }
+    if (tags.count > 1 || action.kind === 'ct' || isTracking(action.kind)) continue
     if (tags.isHidden) return { needs: need.network, slow: true }
     if (action.kind === 'setArp' && key[8] === etherTypeArp)
       return { needs: need.network, slow: true }
@@ -95,7 +107,7 @@ export function planActions(given: readonly Action[], key: FlowKey): Plan {
 }
 
 /** How many tags a packet has while actions are carried out. */
-class Tags {
+export class Tags {
   count: number
   /** Whether the innermost tag known hides what is behind it. */
   readonly isHidden: boolean
@@ -105,6 +117,11 @@ class Tags {
     this.#key = key
     this.isHidden = key[8] === etherTypeVlan || key[8] === etherTypeServiceTag
     this.count = ((key[7] ?? 0) & tagPresent ? 1 : 0) + (this.isHidden ? 1 : 0)
+  }
+
+  /** Whether the kernel finds a header of IP in the packet. */
+  get showsIp(): boolean {
+    return this.count <= 1 && (this.#key[8] === etherTypeIpv4 || this.#key[8] === etherTypeIpv6)
   }
 
   copy(): Tags {
@@ -122,7 +139,10 @@ class Tags {
   }
 }
 
-/** Writes actions for packets of a key; those that do nothing to such packets are left out. */
+/**
+ * Writes actions for packets of a key; those that do nothing to such packets are left out. Those about
+ * connections must have been lowered (ct/lowering.ts).
+ */
 export function writeActions(
   out: Output,
   actions: readonly Action[],
@@ -169,16 +189,19 @@ function writeList(
       out.close(start)
       continue
     }
+    // The kernel would go on behind `recirculate` with a copy.
+    if (action.kind === 'recirculate') out.attribute32(actionAttr.recirculate, action.id)
+    if (action.kind === 'recirculate' || action.kind === 'checkReply') return
     tags.follow(action)
-    writeAction(out, action, key, tags.count > 1 || tags.isHidden, upcallPid)
+    writeAction(out, action, key, tags, upcallPid)
   }
 }
 
 function writeAction(
   out: Output,
-  action: Exclude<Action, { kind: 'clone' | 'checkPacketLength' }>,
+  action: Exclude<Action, { kind: 'clone' | 'checkPacketLength' | 'recirculate' | 'checkReply' }>,
   key: FlowKey,
-  isBuried: boolean,
+  tags: Tags,
   upcallPid: number,
 ): void {
   switch (action.kind) {
@@ -206,23 +229,26 @@ function writeAction(
     case 'userspace':
       writeUserspace(out, upcallPid, cookieReason, reasonBytes(action.reason))
       return
-    // Of these `capabilities` says that there are none.
-    case 'hash':
-    case 'track':
-    case 'checkReply':
     case 'setArp':
       return
     case 'meter':
       out.attribute32(actionAttr.meter, action.id)
       return
-    case 'ct':
-      if (key[8] === etherTypeIpv4 || key[8] === etherTypeIpv6) writeConntrack(out, action)
+    case 'hash': {
+      // struct ovs_action_hash: OVS_HASH_ALG_L4, and no basis.
+      const start = out.open(actionAttr.hash)
+      out.zeros(8)
+      out.close(start)
       return
-    case 'recirculate':
-      out.attribute32(actionAttr.recirculate, action.id)
+    }
+    case 'track':
+      if (tags.showsIp) writeTrack(out, action.zone, action.mark, key)
+      return
+    case 'ct':
+      if (tags.showsIp) writeCt(out, action, key)
       return
     default:
-      if (!isBuried) writeHeader(out, action, key)
+      if (tags.showsIp) writeHeader(out, action, key)
   }
 }
 
@@ -247,28 +273,9 @@ function writeCheckLength(
   out.close(start)
 }
 
-function writeConntrack(
-  out: Output,
-  { zone, commit, mark }: Extract<Action, { kind: 'ct' }>,
-): void {
-  const start = out.nest(actionAttr.ct)
-  if (commit) out.close(out.open(ctAttr.commit))
-  const at = out.open(ctAttr.zone)
-  out.host16(zone)
-  out.close(at)
-  if (mark !== undefined) {
-    const marked = out.open(ctAttr.mark)
-    out.host32(mark.value & mark.mask)
-    out.host32(mark.mask)
-    out.close(marked)
-  }
-  out.close(start)
-}
-
 /** A set of one field of IP, TCP or UDP: its value with the rest 0, then its mask. */
 function writeHeader(out: Output, action: HeaderAction, key: FlowKey): void {
   const isIpv6 = key[8] === etherTypeIpv6
-  if (key[8] !== etherTypeIpv4 && !isIpv6) return
   if (action.kind === 'setTpSrc' || action.kind === 'setTpDst') {
     const protocol = (key[9] ?? 0) & 0xff
     if ((protocol !== protoTcp && protocol !== protoUdp) || (key[9] ?? 0) >>> 24 === fragLater)
@@ -308,6 +315,19 @@ function writeTunnel(out: Output, action: Extract<Action, { kind: 'setTunnel' }>
 /** Writes the one action that hands packets over to have `actions` done to them. */
 export function writeSlowActions(out: Output, actions: readonly Action[], upcallPid: number): void {
   writeUserspace(out, upcallPid, cookieActions, Buffer.from(formatActions(actions)))
+}
+
+/**
+ * Writes an action that is never done, a sample of no packets, whose cookie tells the next agent what
+ * the actions were before they were lowered.
+ */
+export function writeNote(out: Output, actions: readonly Action[], upcallPid: number): void {
+  const start = out.nest(actionAttr.sample)
+  out.attribute32(sampleAttr.probability, 0)
+  const list = out.nest(sampleAttr.actions)
+  writeSlowActions(out, actions, upcallPid)
+  out.close(list)
+  out.close(start)
 }
 
 function reasonBytes(reason: number): Uint8Array {

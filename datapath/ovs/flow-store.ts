@@ -9,24 +9,32 @@ import type { Action } from '../../packet/action.ts'
 import { applyActions } from '../../packet/apply.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey, keyWords, maskKey } from '../../packet/flow-key.ts'
+import { ipLength } from '../../packet/fragment.ts'
 import {
   DatapathError,
   type FlowId,
   type FlowMatch,
   type FlowStats,
   type InstalledFlow,
+  type Offload,
 } from '../datapath.ts'
-import { decodeAck, decodeMessages } from '../netlink.ts'
+import { decodeAck, decodeAttributes, decodeMessages, findAttribute } from '../netlink.ts'
 import { errnoName } from '../syscall.ts'
 import { areOutputs, planActions } from './action.ts'
-import { readActions } from './action-read.ts'
+import { hasNote, readActions } from './action-read.ts'
 import type { Sender } from './channel.ts'
+import { type HiddenName, hiddenName } from './ct/hidden-flows.ts'
+import type { Lowering } from './ct/lowering.ts'
+import type { ConntrackTable } from './ct/table.ts'
+import { Tracking } from './ct/tracking.ts'
+import { fragmentSizeOf } from './datagram.ts'
 import { FlowRecords, idleSince, readUfid } from './flow-record.ts'
-import { createMatch, type KernelMatch } from './match.ts'
+import { createMatch, type KernelMatch, need } from './match.ts'
 import { MatchReader } from './match-reader.ts'
 import type { Module, ModuleFlow } from './module.ts'
 import { Output } from './output.ts'
-import { Requests } from './requests.ts'
+import { keyAttr } from './protocol.ts'
+import { type Origin, Requests } from './requests.ts'
 import { Shapes } from './shape.ts'
 import { monotonicMs, StatsReader } from './stats.ts'
 import type { WireSender } from './wire.ts'
@@ -56,6 +64,7 @@ const refusals: Readonly<Record<string, readonly [string, string]>> = {
 const numbered = { install: 1 << 28, replace: 2 << 28, execute: 3 << 28, remove: 4 << 28 } as const
 const kindBits = 0x7000_0000
 const typeError = 2
+const ethernetSize = 14
 
 export interface FlowStoreParts {
   readonly module: Module
@@ -65,10 +74,13 @@ export interface FlowStoreParts {
   readonly wire: WireSender
   /** The interface of a vport that frames for it may be sent by; 0 for none. */
   readonly wireOf: (vport: number) => number
+  /** Undefined where the kernel tracks no connections for us. */
+  readonly table: ConntrackTable | undefined
 }
 
 export class FlowStore {
   readonly records = new FlowRecords()
+  readonly tracking: Tracking | undefined
   readonly #parts: FlowStoreParts
   readonly #out = new Output(limits.memory)
   readonly #stats: StatsReader
@@ -85,6 +97,8 @@ export class FlowStore {
   /** The packet in hand, and where the kernel can read it. */
   #held: Uint8Array | undefined
   #heldAt = 0
+  /** The kernel's key of it, unless that is a plain one. */
+  heldKey: Uint8Array | undefined
   #batching = false
   /** What adoption has read, while nothing has changed since. */
   #found: { readonly flows: readonly ModuleFlow[]; readonly atMs: number } | undefined
@@ -104,6 +118,7 @@ export class FlowStore {
       family: families.flow,
       datapath,
     })
+    this.tracking = parts.table && new Tracking(module, parts.table, this)
     this.#adopt()
   }
 
@@ -135,17 +150,53 @@ export class FlowStore {
     const { size } = this.records
     const id = this.records.findOrAdd(match, this.#process, this.#serial++)
     const isNew = this.records.size > size
+    let lowering: Lowering | undefined
     try {
+      if (plan.needs === need.connection && !plan.slow) lowering = this.#lower(match, actions)
+      const doing = plan.slow ? 'slowly' : (lowering?.actions ?? 'itself')
       const sequence = (isNew ? numbered.install : numbered.replace) | id
       // The kernel masks the key of a new flow; that of one it has must be as it holds it.
       if (!isNew) maskKey(key, shape.mask, this.#key)
-      this.#requests.create(sequence, id, isNew ? key : this.#key, shape, actions, plan.slow)
+      this.#requests.create(sequence, id, isNew ? key : this.#key, shape, actions, doing)
       this.#settle(id)
     } catch (error) {
+      lowering?.release()
       if (isNew) this.records.remove(id)
       throw error
     }
+    if (lowering !== undefined || !isNew) this.tracking?.keep(id, lowering)
     return id
+  }
+
+  /** Installs a flow that is there once more; one that the kernel does not take now is removed. */
+  renew(id: FlowId, actions: readonly Action[]): void {
+    const key = createKey()
+    const mask = this.records.has(id) ? this.records.readKey(id, key) : undefined
+    if (mask === undefined) return
+    try {
+      const now = this.install({ key, mask }, actions)
+      if (now === id) return
+      // Its mask is of another version of the agent.
+      this.remove(now)
+    } catch (error) {
+      if (!(error instanceof DatapathError)) throw error
+      debug('flow %d is not renewed: %s', id, error.message)
+    }
+    this.#requests.remove(numbered.remove | id, id)
+    this.#sendSoon()
+    // Its id stays taken until its owner hears that it is gone.
+    this.records.refuse(id)
+  }
+
+  #lower({ key, mask }: KernelMatch, actions: readonly Action[]): Lowering {
+    const known = createKey()
+    maskKey(key, mask, known)
+    return this.#needTracking().lower(actions, known, this.#parts.portId(known[0] ?? 0))
+  }
+
+  #needTracking(): Tracking {
+    if (this.tracking !== undefined) return this.tracking
+    throw new DatapathError('EOPNOTSUPP', 'this kernel tracks no connections: see midonet status')
   }
 
   remove(id: FlowId): void {
@@ -156,6 +207,7 @@ export class FlowStore {
       this.#sendSoon()
     }
     this.records.remove(id)
+    this.tracking?.keep(id, undefined)
   }
 
   stats(id: FlowId): FlowStats | undefined {
@@ -212,28 +264,48 @@ export class FlowStore {
     return this.#reader.read(shown, match) ? match.mask : undefined
   }
 
-  execute(packet: Uint8Array, inPort: number, actions: readonly Action[]): void {
-    if (areOutputs(actions)) {
-      if (!this.#wire(packet, actions)) this.#writePacket(packet, inPort, actions)
-      return
-    }
-    if (!extractKey(packet, inPort, this.#key)) return
-    if (planActions(actions, this.#key).slow) this.executeSlowly(packet, inPort, actions)
-    else this.#writePacket(packet, inPort, actions)
-  }
-
-  /** Changes a packet in this process; only its outputs are the kernel's. */
-  executeSlowly(
+  /** True when the same actions in a flow would hand the packet over, and this process knows so. */
+  execute(
     packet: Uint8Array,
+    offload: Offload | undefined,
     inPort: number,
     actions: readonly Action[],
-    userspace?: (frame: Uint8Array) => void,
-  ): void {
+  ): boolean {
+    const isSent = areOutputs(actions)
+    if (isSent && offload === undefined && this.#wire(packet, actions)) return false
+    const origin = this.#originOf(packet, offload, inPort)
+    if (!isSent && !extractKey(packet, inPort, this.#key)) return false
+    if (planActions(actions, this.#key).needs !== need.connection)
+      return this.#carryOut(packet, origin, actions)
+    const length = ethernetSize + (origin.fragmentSize || ipLength(packet))
+    const inHand = this.#needTracking().inHand(packet, length, actions)
+    this.#carryOut(packet, origin, inHand.actions)
+    return inHand.isHandedOver
+  }
+
+  #originOf(packet: Uint8Array, offload: Offload | undefined, inPort: number): Origin {
+    const key = packet === this.#held ? this.heldKey : undefined
+    const tunnel = key && findAttribute(decodeAttributes(key), keyAttr.tunnel)
+    return { inPort, fragmentSize: fragmentSizeOf(packet, offload), tunnel }
+  }
+
+  /** Where the kernel cannot change a packet so, this process does; only its outputs are left then. */
+  #carryOut(packet: Uint8Array, origin: Origin, actions: readonly Action[]): boolean {
+    if (actions.length === 0) return false
+    if (!planActions(actions, this.#key).slow) {
+      this.#writePacket(packet, origin, actions)
+      return false
+    }
+    let isHandedOver = false
+    const userspace = (): void => {
+      isHandedOver = true
+    }
     for (const { port, frame, tunnel } of applyActions(packet, actions, { userspace })) {
       const way: Action[] = [{ kind: 'output', port }]
       if (tunnel !== undefined) way.unshift({ kind: 'setTunnel', ...tunnel })
-      if (extractKey(frame, inPort, this.#key)) this.#writePacket(frame, inPort, way)
+      if (extractKey(frame, origin.inPort, this.#key)) this.#writePacket(frame, origin, way)
     }
+    return isHandedOver
   }
 
   /** Sends a packet that is only sent past the module; false when it must go through it. */
@@ -314,8 +386,8 @@ export class FlowStore {
       throw new DatapathError('E2BIG', `${most} masks are in use: execute instead`)
   }
 
-  #writePacket(packet: Uint8Array, inPort: number, actions: readonly Action[]): void {
-    this.#requests.execute(numbered.execute, packet, inPort, actions, this.#key)
+  #writePacket(packet: Uint8Array, origin: Origin, actions: readonly Action[]): void {
+    this.#requests.execute(numbered.execute, packet, origin, actions, this.#key)
     if (this.isUrgent && !this.#isAlone) this.flush()
     else this.#sendSoon()
   }
@@ -324,21 +396,35 @@ export class FlowStore {
   #adopt(): void {
     const match = createMatch()
     const flows = this.#parts.module.flows()
-    this.#found = { flows, atMs: monotonicMs() }
     const found = flows.map((flow) => ({ flow, ufid: nameOf(flow) }))
     const inOrder = found.sort((a, b) => (a.ufid?.id ?? 0) - (b.ufid?.id ?? 0))
+    const hidden: HiddenName[] = []
+    const lowered: (readonly [FlowId, ModuleFlow])[] = []
     let strange = 0
     for (const { flow, ufid } of inOrder) {
       if (ufid !== undefined && this.#reader.read(flow, match)) {
         // What is read next comes to the same place.
         const mask = this.records.masks.find(match.mask)?.mask ?? match.mask.slice()
         const { key } = match
-        this.records.findOrAdd({ key, mask }, ufid.process, ufid.serial, ufid.id)
+        const id = this.records.findOrAdd({ key, mask }, ufid.process, ufid.serial, ufid.id)
+        if (hasNote(flow.memory, flow.actions, flow.actionsEnd)) lowered.push([id, flow])
+        continue
+      }
+      const name = this.tracking && hiddenName(flow)
+      if (name !== undefined) {
+        hidden.push(name)
         continue
       }
       strange++
       this.#parts.module.removeFlow(flow)
     }
+    this.tracking?.adopt(hidden)
+    // Each goes over to forks of this agent in one step: no packet finds none.
+    for (const [id, { memory, actions, actionsEnd }] of lowered) {
+      const asked = readActions(memory, actions, actionsEnd)
+      if (asked !== undefined) this.renew(id, asked)
+    }
+    this.#found = { flows, atMs: monotonicMs() }
     debug('%d flows found, %d of them not ours and removed', found.length, strange)
   }
 }

@@ -10,6 +10,7 @@ import {
 } from '../../packet/extract.ts'
 import { clearKey, type FlowKey, fragLater } from '../../packet/flow-key.ts'
 import { DatapathError } from '../datapath.ts'
+import { readStates, statesToMatch, widenStates } from './ct/state.ts'
 import { hasPorts, isIcmp, type KernelMatch } from './match.ts'
 import type { Output } from './output.ts'
 import { etherTypeServiceTag, keyAttr, tagPresent, vportsMax } from './protocol.ts'
@@ -18,13 +19,20 @@ import { readTunnel, writeTunnel } from './tunnel-key.ts'
 /** Neighbour solicitation and advertisement: the kernel wants their addresses in a key. */
 const neighborTypes: ReadonlySet<number> = new Set([135, 136])
 
-/** Writes the attributes of a canonical match's key, or those of its mask. */
-export function writeKey(out: Output, match: KernelMatch, asMask: boolean): void {
+/**
+ * Writes the attributes of a canonical match's key, or those of its mask. `recirculation` is for
+ * numbers that a key has no room for.
+ */
+export function writeKey(
+  out: Output,
+  match: KernelMatch,
+  asMask: boolean,
+  recirculation = (match.key[3] ?? 0) >>> 16,
+): void {
   const { key, mask } = match
   const words = asMask ? mask : key
-  if (!endsInTag(match)) writeRecirculation(out, match, asMask)
-  const state = ((mask[5] ?? 0) >>> 16) & 0xff
-  if (state !== 0) out.attribute32(keyAttr.ctState, asMask ? state : ((key[5] ?? 0) >>> 16) & state)
+  if (!endsInTag(match)) writeRecirculation(out, recirculation, asMask)
+  if ((mask[5] ?? 0) >>> 16 !== 0) writeFindings(out, match, asMask)
   if (((mask[1] ?? 0) | (mask[2] ?? 0)) !== 0) writeTunnel(out, match, asMask)
   if (mask[0] !== 0) {
     if ((key[0] ?? 0) >= vportsMax)
@@ -56,8 +64,16 @@ function endsInTag({ key, mask }: KernelMatch): boolean {
 }
 
 /** Without it a flow would match packets that are on their way through the datapath again. */
-function writeRecirculation(out: Output, { key }: KernelMatch, asMask: boolean): void {
-  out.attribute32(keyAttr.recirculation, asMask ? 0xffff_ffff : (key[3] ?? 0) >>> 16)
+function writeRecirculation(out: Output, recirculation: number, asMask: boolean): void {
+  out.attribute32(keyAttr.recirculation, asMask ? 0xffff_ffff : recirculation)
+}
+
+/** What `ct` and `hash` have found. Our hash is the lowest byte of the kernel's. */
+function writeFindings(out: Output, { key, mask }: KernelMatch, asMask: boolean): void {
+  const [found, asked] = [(key[5] ?? 0) >>> 16, (mask[5] ?? 0) >>> 16]
+  const states = statesToMatch(found & 0xff, asked & 0xff)
+  if (states !== 0) out.attribute32(keyAttr.ctState, asMask ? states : found & states)
+  if (asked >>> 8 !== 0) out.attribute32(keyAttr.hash, (asMask ? asked : found) >>> 8)
 }
 
 /** From the (inner) EtherType on. */
@@ -72,7 +88,7 @@ function writeAbove(out: Output, match: KernelMatch, asMask: boolean): void {
     out.attributeBe16(keyAttr.vlan, tagPresent)
     // An empty nest is none to the kernel; what stands in one counts as if it stood outside.
     const encap = out.nest(keyAttr.encap)
-    writeRecirculation(out, match, asMask)
+    writeRecirculation(out, (key[3] ?? 0) >>> 16, asMask)
     out.close(encap)
   } else if (type === etherTypeArp) {
     if ((key[19] ?? 0) >>> 24 !== 0)
@@ -250,31 +266,36 @@ function readAttribute(
     // What no decision of ours rests on, and no mask of ours has.
     case keyAttr.priority:
     case keyAttr.mark:
-    case keyAttr.hash:
     case keyAttr.nd:
     case keyAttr.extensions:
       return true
     case keyAttr.recirculation:
       out[3] = ((out[3] ?? 0) & 0xffff) | (hostU32(bytes, at) << 16)
       return asMask || hostU32(bytes, at) <= 0xffff
-    case keyAttr.ctState:
-      out[5] = ((out[5] ?? 0) & 0xffff) | (hostU32(bytes, at) << 16)
-      return asMask || isZero(bytes, at, size) || (isAgain(out) && hostU32(bytes, at) <= 0xff)
+    case keyAttr.hash:
+      if (asMask || isAgain(out)) out[5] = (out[5] ?? 0) | (hostU32(bytes, at) << 24)
+      return true
+    case keyAttr.ctState: {
+      const states = hostU32(bytes, at)
+      // What the host's own tracking has left on a packet is none of our `ct`.
+      if (!asMask && !isAgain(out)) return states === 0
+      out[5] = (out[5] ?? 0) | ((asMask ? states & 0xff : readStates(states)) << 16)
+      return asMask || states <= 0xff
+    }
     case keyAttr.ctZone:
-    case keyAttr.ctTuple4:
-    case keyAttr.ctTuple6:
-      // Who gives out numbers for looking up again knows which zone each is of.
-      return asMask || isAgain(out) || isZero(bytes, at, size)
     case keyAttr.ctMark:
     case keyAttr.ctLabels:
-      return asMask || isZero(bytes, at, size)
+    case keyAttr.ctTuple4:
+    case keyAttr.ctTuple6:
+      // No flow of the agent matches these, and who gives out numbers knows which zone each is of.
+      return asMask || isAgain(out) || isZero(bytes, at, size)
     default:
       return false
   }
 }
 
 /** Whether the packet is looked up again, after actions: the kernel says so before all else. */
-function isAgain(key: FlowKey): boolean {
+export function isAgain(key: FlowKey): boolean {
   return (key[3] ?? 0) >>> 16 !== 0
 }
 
@@ -317,6 +338,7 @@ export interface ShownMatch {
 export function finishMatch({ key, mask }: KernelMatch): void {
   // That a packet is not looked up again is always matched, and goes without saying.
   if (!isAgain(key)) mask[3] = (mask[3] ?? 0) & 0xffff
+  mask[5] = (mask[5] ?? 0) | (widenStates(((mask[5] ?? 0) >>> 16) & 0xff) << 16)
   // The kernel shows no tag where there is none, but it matches that.
   if (!(key[7] ?? 0)) mask[7] = 0xffff
 }

@@ -16,10 +16,14 @@ import {
   protoUdp,
 } from '../../packet/extract.ts'
 import { clearKey, createKey, type FlowKey, fragLater, maskKey } from '../../packet/flow-key.ts'
+import { widenStates } from './ct/state.ts'
 import { tagPresent } from './protocol.ts'
 
-/** Layers that actions need to be known, beside what the mask asks for. */
-export const need = { nothing: 0, network: 1, transport: 2 } as const
+/**
+ * Layers that actions need to be known, beside what the mask asks for. Those about a `connection`
+ * need the type of an ICMP message, too.
+ */
+export const need = { nothing: 0, network: 1, transport: 2, connection: 3 } as const
 export type Need = (typeof need)[keyof typeof need]
 
 /** A key and mask as the kernel holds them. */
@@ -43,7 +47,7 @@ export function canonize(key: FlowKey, mask: FlowKey, needs: Need, out: KernelMa
   }
   to[3] = ((mask[3] ?? 0) & 0xffff) | ((key[3] ?? 0) >>> 16 === 0 ? 0 : 0xffff_0000)
   to[4] = mask[4] ?? 0
-  to[5] = (mask[5] ?? 0) & 0x00ff_ffff
+  to[5] = (mask[5] ?? 0) | (widenStates(((mask[5] ?? 0) >>> 16) & 0xff) << 16)
   to[6] = mask[6] ?? 0
   to[7] = (key[7] ?? 0) & tagPresent ? ((mask[7] ?? 0) & 0xffff) | tagPresent : 0xffff
   if (((mask[8] ?? 0) & 0xffff) !== 0 || needs > need.nothing || asksAbove(mask)) {
@@ -75,7 +79,7 @@ function canonizeArp(mask: FlowKey, to: FlowKey): void {
 
 function canonizeIp(key: FlowKey, mask: FlowKey, needs: Need, to: FlowKey): void {
   const asked = mask[9] ?? 0
-  const above = ((mask[18] ?? 0) | (mask[19] ?? 0)) !== 0 || needs === need.transport
+  const above = ((mask[18] ?? 0) | (mask[19] ?? 0)) !== 0 || needs >= need.transport
   const proto = (asked & 0xff) !== 0 || above ? 0xff : 0
   const frag = asked >>> 24 !== 0 || above ? 0xff00_0000 : 0
   to[9] = proto | (asked & 0x00ff_ff00) | frag
@@ -88,7 +92,8 @@ function canonizeIp(key: FlowKey, mask: FlowKey, needs: Need, to: FlowKey): void
   if (!above || (key[9] ?? 0) >>> 24 === fragLater) return
   const protocol = (key[9] ?? 0) & 0xff
   if (hasPorts(protocol)) to[18] = mask[18] ?? 0
-  if (isIcmp(protocol, isIpv6)) to[18] = canonicalIcmp(mask[18] ?? 0)
+  if (isIcmp(protocol, isIpv6))
+    to[18] = canonicalIcmp((mask[18] ?? 0) | (needs === need.connection ? 0xff : 0))
   if (protocol === protoTcp) {
     const flags = (mask[19] ?? 0) & 0xff
     to[19] = flags === 0xff ? 0xffff : flags

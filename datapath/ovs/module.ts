@@ -35,6 +35,8 @@ export interface Families {
   readonly packet: number
   /** 0 where the module has no meters. */
   readonly meter: number
+  /** 0 where it cannot limit a zone's connections. */
+  readonly limit: number
 }
 
 export interface ModuleVport {
@@ -275,6 +277,7 @@ function findFamilies(socket: NetlinkSocket): Families {
     flow: find('ovs_flow'),
     packet: find('ovs_packet'),
     meter: findIfThere(() => find('ovs_meter')),
+    limit: findIfThere(() => find('ovs_ct_limit')),
   }
 }
 

@@ -78,6 +78,14 @@ export class Output {
     this.#size += 8
   }
 
+  /** The same of 16 bits. */
+  attribute16(type: number, value: number): void {
+    const at = this.#size >>> 2
+    this.#words[at] = 6 | (type << 16)
+    this.#words[at + 1] = value & 0xffff
+    this.#size += 8
+  }
+
   /** An attribute of four numbers in host order. */
   attribute128(type: number, a: number, b: number, c: number, d: number): void {
     const words = this.#words

@@ -3,8 +3,8 @@
  * Open vSwitch runs. The datapath, its vports and flows stay when the process ends, and are
  * adopted by the next.
  *
- * The kernel hands over packets whole: it cuts segments and completes checksums first, so there is
- * never an offload to pass on.
+ * The kernel hands over packets whole: it cuts segments and completes checksums first. The only
+ * offload to pass on is that of a datagram which it has put together (datagram.ts).
  */
 import createDebug from 'debug'
 import type { Action } from '../../packet/action.ts'
@@ -12,6 +12,7 @@ import { etherTypeIpv4, extractKey, protoTcp, protoUdp } from '../../packet/extr
 import { createKey, equalKeys, type FlowKey, fragNone } from '../../packet/flow-key.ts'
 import type {
   Capabilities,
+  Connections,
   Datapath,
   DatapathCounters,
   FlowId,
@@ -26,13 +27,16 @@ import type {
 } from '../datapath.ts'
 import { readCookie } from './action-read.ts'
 import { limits, Receiver, Sender } from './channel.ts'
+import { forkIds } from './ct/forks.ts'
+import { openTable } from './ct/tracking.ts'
+import { offloadOfDatagram } from './datagram.ts'
 import { FlowStore } from './flow-store.ts'
 import { readKey } from './key.ts'
 import { MeterTable } from './meter-table.ts'
 import { Module } from './module.ts'
 import { readPlainKey } from './plain-key.ts'
 import { probeModule } from './probe.ts'
-import { messageHeader, packetAttr, packetCommand } from './protocol.ts'
+import { keyAttr, messageHeader, packetAttr, packetCommand } from './protocol.ts'
 import { VportTable } from './vport-table.ts'
 import { WireSender } from './wire.ts'
 
@@ -69,6 +73,9 @@ export function openOvsDatapath({ name = 'midonet' }: OvsOptions = {}): OvsDatap
   }
 }
 
+/** The word that the attribute starts with. */
+const recirculationHead = 8 | (keyAttr.recirculation << 16)
+
 type Handler = (upcall: Upcall) => void
 
 interface Parts {
@@ -82,7 +89,7 @@ interface Parts {
 class KernelDatapath implements OvsDatapath {
   readonly kind = 'ovs'
   readonly capabilities: Capabilities
-  readonly connections = undefined
+  readonly connections: Connections | undefined
   readonly features: readonly string[]
   readonly wakeFd: number
 
@@ -99,6 +106,8 @@ class KernelDatapath implements OvsDatapath {
   /** Sockets that the last wait found ready. */
   #waiting: readonly number[] | undefined
   #handler: Handler | undefined
+  /** Of the packet that is being handed over. */
+  #offload: Offload | undefined
   #upcalls = 0
   #handled = 0
 
@@ -109,7 +118,9 @@ class KernelDatapath implements OvsDatapath {
     this.#ports = ports
     this.#wire = wire
     this.wakeFd = receiver.wakeFd
-    const { capabilities, features, metersMax } = probeModule(module)
+    const table = openTable()
+    const { capabilities, features, metersMax } = probeModule(module, table !== undefined)
+    if (!capabilities.track) table?.close()
     this.capabilities = capabilities
     this.features = features
     this.#flows = new FlowStore({
@@ -118,7 +129,9 @@ class KernelDatapath implements OvsDatapath {
       portId: (vport) => ports.portId(vport),
       wire,
       wireOf: (vport) => ports.wireOf(vport),
+      table: capabilities.track ? table : undefined,
     })
+    this.connections = this.#flows.tracking?.connections
     const highestVport = Math.max(0, ...ports.list().map(({ number }) => number))
     this.#meters = new MeterTable(module, metersMax, highestVport)
     debug('%d ports and %d flows found', ports.list().length, this.#flows.records.size)
@@ -184,11 +197,11 @@ class KernelDatapath implements OvsDatapath {
 
   execute(
     packet: Uint8Array,
-    _offload: Offload | undefined,
+    offload: Offload | undefined,
     inPort: number,
     actions: readonly Action[],
   ): void {
-    this.#flows.execute(packet, inPort, actions)
+    this.#flows.execute(packet, offload, inPort, actions)
   }
 
   receive(budget: number, handle: Handler): number {
@@ -242,6 +255,7 @@ class KernelDatapath implements OvsDatapath {
 
   close(): void {
     this.#flows.flush()
+    this.#flows.tracking?.close()
     this.#ports.close()
     this.#wire.close()
     this.#sender.close()
@@ -256,6 +270,8 @@ class KernelDatapath implements OvsDatapath {
     let packet: Uint8Array | undefined
     let cookie: Uint8Array | undefined
     let complete = false
+    let recirculation = 0
+    let fragmentSize = 0
     for (let at = start + messageHeader; at + 4 <= end; ) {
       const head = words[at >>> 2] ?? 0
       const size = head & 0xffff
@@ -265,18 +281,42 @@ class KernelDatapath implements OvsDatapath {
         packet = this.#receiver.part(at + 4, size - 4)
         this.#flows.hold(packet, address + at + 4)
       } else if (type === packetAttr.userdata) cookie = bytes.subarray(at + 4, at + size)
-      else if (type === packetAttr.key)
-        complete =
-          readPlainKey(words, at + 4, at + size, this.#kernelKey) ||
-          readKey(bytes, at + 4, at + size, false, this.#kernelKey)
+      else if (type === packetAttr.mru) fragmentSize = (words[(at >>> 2) + 1] ?? 0) & 0xffff
+      else if (type === packetAttr.key) {
+        complete = this.#readKey(at + 4, at + size)
+        // It is the first attribute of a key.
+        if (words[(at >>> 2) + 1] === recirculationHead) recirculation = words[(at >>> 2) + 2] ?? 0
+      }
       at += (size + 3) & ~3
     }
     const handle = this.#handler
     if (packet === undefined || handle === undefined) return
     this.#flows.isUrgent = this.#receiver.together === 1
-    const isMiss = bytes[start + 16] === packetCommand.miss
+    this.#offload = fragmentSize === 0 ? undefined : offloadOfDatagram(packet, fragmentSize)
+    const isForked = recirculation >= forkIds.first
+    if (isForked && !this.#undoFork(recirculation)) return
+    const isMiss = bytes[start + 16] === packetCommand.miss && !isForked
     if (!isMiss && cookie !== undefined && this.#actSlowly(packet, cookie, handle)) return
-    this.#handOver(isMiss ? 'miss' : 'action', packet, complete, handle)
+    // No packet comes in by vport 0: a flow for one that the agent has made would serve no other.
+    this.#handOver(isMiss ? 'miss' : 'action', packet, complete && this.#kernelKey[0] !== 0, handle)
+  }
+
+  /** Reads the kernel's key of a packet; false when it says more than ours can. */
+  #readKey(start: number, end: number): boolean {
+    const { bytes, words } = this.#receiver.memory
+    const isPlain = readPlainKey(words, start, end, this.#kernelKey)
+    this.#flows.heldKey = isPlain ? undefined : bytes.subarray(start, end)
+    return isPlain || readKey(bytes, start, end, false, this.#kernelKey)
+  }
+
+  /** Makes the key of a packet that a fork hands over that of the flow before; false when it is gone. */
+  #undoFork(id: number): boolean {
+    const [recirculation, states] = this.#flows.tracking?.before(id) ?? []
+    if (recirculation === undefined || states === undefined) return false
+    const key = this.#kernelKey
+    key[3] = ((key[3] ?? 0) & 0xffff) | (recirculation << 16)
+    key[5] = ((key[5] ?? 0) & 0xffff) | (states << 16)
+    return true
   }
 
   /** Carries out the actions that the kernel could not; false when the cookie holds none. */
@@ -284,9 +324,8 @@ class KernelDatapath implements OvsDatapath {
     const read = readCookie(cookie)
     if (read?.kind !== 'actions') return false
     const inPort = this.#kernelKey[0] ?? 0
-    this.#flows.executeSlowly(packet, inPort, read.actions, (frame) =>
-      this.#handOver('action', frame, false, handle),
-    )
+    if (this.#flows.execute(packet, this.#offload, inPort, read.actions))
+      this.#handOver('action', packet, false, handle)
     return true
   }
 
@@ -309,7 +348,7 @@ class KernelDatapath implements OvsDatapath {
     this.#handled++
     // The kernel reads the packet as we do: flows for it match what we think they match.
     const keyComplete = isAlike || (complete && equalKeys(own, kernelKey))
-    handle({ reason, packet, key: isAlike ? kernelKey : own, keyComplete, offload: undefined })
+    handle({ reason, packet, key: isAlike ? kernelKey : own, keyComplete, offload: this.#offload })
   }
 }
 

@@ -27,8 +27,12 @@ export interface Probed {
   readonly metersMax: number
 }
 
-/** @throws DatapathError when the kernel does not answer at all */
-export function probeModule(module: Module): Probed {
+/**
+ * `hasTable`: whether netfilter's table of connections can be read.
+ * @throws DatapathError when the kernel does not answer at all
+ */
+export function probeModule(module: Module, hasTable: boolean): Probed {
+  const tracks = hasTable && accepts(module, writeTracking)
   const metersMax = countMeters(module)
   const capabilities = {
     meter: metersMax > 0 && accepts(module, (list) => list.attributeU32(actionAttr.meter, 1)),
@@ -43,21 +47,34 @@ export function probeModule(module: Module): Probed {
           .nest(checkLengthAttr.lessEqual, () => {}),
       ),
     ),
-    ct: accepts(module, (list) =>
-      list.nest(actionAttr.ct, (ct) => ct.attribute(ctAttr.zone, Uint8Array.of(1, 0))),
-    ),
-    track: false,
+    ct: tracks,
+    track: tracks,
   }
   const cache = payloadU32(findAttribute(module.attributes(), datapathAttr.masksCacheSize))
   const features = [
     ...(capabilities.meter ? [`meters up to ${metersMax}`] : ['no meters']),
-    ...(capabilities.ct ? ['ct'] : ['no ct']),
+    ...(capabilities.ct
+      ? ['ct']
+      : [hasTable ? 'no ct' : 'no ct without nf_conntrack_netlink and nfnetlink_cttimeout']),
     ...(capabilities.clone ? ['clone'] : ['no clone']),
     ...(capabilities.checkPacketLength ? ['check_pkt_len'] : ['no check_pkt_len']),
     ...(cache === undefined ? [] : [`masks cache of ${cache}`]),
     ...(hasUpcallStats(module) ? ['upcall statistics'] : []),
   ]
   return { capabilities, features, metersMax }
+}
+
+/** All that we ask of `ct`, each part of which a kernel may be built without. */
+function writeTracking(list: PayloadWriter): void {
+  list.nest(actionAttr.ct, (ct) =>
+    ct
+      .attribute(ctAttr.commit, nothing)
+      .attribute(ctAttr.zone, Uint8Array.of(1, 0))
+      .attribute(ctAttr.mark, new Uint8Array(8).fill(1))
+      .attribute(ctAttr.labels, new Uint8Array(32).fill(1))
+      .attributeText(ctAttr.timeout, '')
+      .nest(ctAttr.nat, () => {}),
+  )
 }
 
 /** How many meters there can be; 0 where the module has none. */

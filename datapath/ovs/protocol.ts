@@ -50,7 +50,7 @@ export const flowAttr = {
 export const ufidOnly = 7
 
 export const packetCommand = { miss: 1, action: 2, execute: 3 } as const
-export const packetAttr = { packet: 1, key: 2, actions: 3, userdata: 4 } as const
+export const packetAttr = { packet: 1, key: 2, actions: 3, userdata: 4, mru: 9 } as const
 
 /** OVS_KEY_ATTR_… */
 export const keyAttr = {
@@ -107,15 +107,31 @@ export const actionAttr = {
   set: 3,
   pushVlan: 4,
   popVlan: 5,
-  setMasked: 11,
+  sample: 6,
   recirculate: 7,
+  hash: 8,
+  setMasked: 11,
   ct: 12,
   meter: 19,
   clone: 20,
   checkLength: 21,
 } as const
 /** OVS_CT_ATTR_… */
-export const ctAttr = { commit: 1, zone: 2, mark: 3 } as const
+export const ctAttr = { commit: 1, zone: 2, mark: 3, labels: 4, nat: 6, timeout: 9 } as const
+/** OVS_NAT_ATTR_… */
+export const natAttr = {
+  src: 1,
+  dst: 2,
+  firstAddress: 3,
+  lastAddress: 4,
+  firstPort: 5,
+  lastPort: 6,
+} as const
+/** OVS_CT_LIMIT_CMD_… and OVS_CT_LIMIT_ATTR_… */
+export const limitCommand = { set: 1, remove: 2, get: 3 } as const
+export const limitAttr = { zones: 1 } as const
+/** OVS_SAMPLE_ATTR_… */
+export const sampleAttr = { probability: 1, actions: 2 } as const
 /** OVS_CHECK_PKT_LEN_ATTR_… */
 export const checkLengthAttr = { length: 1, greater: 2, lessEqual: 3 } as const
 export const userspaceAttr = { pid: 1, userdata: 2 } as const

@@ -2,7 +2,7 @@
 import { type Action, actionDepth, actionDepthMax } from '../../packet/action.ts'
 import { createKey, type FlowKey, maskKey } from '../../packet/flow-key.ts'
 import { DatapathError, type FlowId } from '../datapath.ts'
-import { areOutputs, writeActions, writeOutputs, writeSlowActions } from './action.ts'
+import { areOutputs, writeActions, writeNote, writeOutputs, writeSlowActions } from './action.ts'
 import type { FlowRecords } from './flow-record.ts'
 import { writeKey } from './key.ts'
 import type { KernelMatch } from './match.ts'
@@ -28,6 +28,18 @@ export interface RequestParts {
   readonly out: Output
 }
 
+/** What the kernel has told of a packet that its bytes do not say. */
+export interface Origin {
+  readonly inPort: number
+  /** Of a datagram that was put together: datagram.ts. Else 0. */
+  readonly fragmentSize: number
+  /** The attribute of the tunnel that it came by, where it is to be looked up again. */
+  readonly tunnel: Uint8Array | undefined
+}
+
+/** How the kernel does a flow's actions: as they are, by handing packets over, or by those given. */
+export type Doing = 'itself' | 'slowly' | readonly Action[]
+
 export class Requests {
   readonly #parts: RequestParts
   readonly #key = createKey()
@@ -43,7 +55,7 @@ export class Requests {
     key: FlowKey,
     shape: Shape,
     actions: readonly Action[],
-    isSlow: boolean,
+    doing: Doing,
   ): void {
     const { module, records, out } = this.#parts
     const isSent = areOutputs(actions)
@@ -55,7 +67,7 @@ export class Requests {
       this.#writeMatch(key, shape)
       const list = out.nest(flowAttr.actions)
       if (isSent) writeOutputs(out, actions)
-      else this.#writeActions(key, shape, actions, isSlow)
+      else this.#writeActions(key, shape, actions, doing)
       out.close(list)
     } catch (error) {
       out.cancel()
@@ -75,7 +87,7 @@ export class Requests {
   execute(
     sequence: number,
     packet: Uint8Array,
-    inPort: number,
+    { inPort, fragmentSize, tunnel }: Origin,
     actions: readonly Action[],
     key: FlowKey,
   ): void {
@@ -83,8 +95,10 @@ export class Requests {
     const { module, out } = this.#parts
     out.begin(module.families.packet, request, sequence, packetCommand.execute, module.datapath)
     out.attributeBytes(packetAttr.packet, packet)
+    if (fragmentSize !== 0) out.attribute16(packetAttr.mru, fragmentSize)
     const metadata = out.nest(packetAttr.key)
     if (inPort < vportsMax) out.attribute32(keyAttr.inPort, inPort)
+    if (tunnel !== undefined) out.attributeBytes(keyAttr.tunnel, tunnel)
     out.close(metadata)
     const list = out.nest(packetAttr.actions)
     const isAsked = actions.some(asksAgent)
@@ -115,12 +129,16 @@ export class Requests {
   }
 
   /** Actions may take for granted what the flow matches of its packets, and no more. */
-  #writeActions(key: FlowKey, { mask }: Shape, actions: readonly Action[], isSlow: boolean): void {
+  #writeActions(key: FlowKey, { mask }: Shape, actions: readonly Action[], doing: Doing): void {
     const { portId, out } = this.#parts
     const known = this.#masked(key, mask).key
     const pid = portId(known[0] ?? 0)
-    if (isSlow) writeSlowActions(out, actions, pid)
-    else writeActions(out, actions, known, pid)
+    if (doing === 'slowly') writeSlowActions(out, actions, pid)
+    else if (doing === 'itself') writeActions(out, actions, known, pid)
+    else {
+      writeNote(out, actions, pid)
+      writeActions(out, doing, known, pid)
+    }
   }
 }
 

@@ -3,7 +3,7 @@
  * the kernel holds it, and the attributes that say so, are worked out once for each.
  */
 import { equalKeys, type FlowKey, fragLater } from '../../packet/flow-key.ts'
-import { writeKey } from './key.ts'
+import { isAgain, writeKey } from './key.ts'
 import { canonize, createMatch, type KernelMatch, type Need } from './match.ts'
 import { Output } from './output.ts'
 import { type PlainLayers, plainLayers } from './plain-key.ts'
@@ -56,7 +56,7 @@ export class Shapes {
     const mask =
       this.#kept.find((one) => equalKeys(one.mask, match.mask))?.mask ?? match.mask.slice()
     const layers = plainLayers(match.key, mask)
-    const maskWords = isTunneled(key) ? undefined : this.#write(match)
+    const maskWords = isTunneled(key) || isAgain(key) ? undefined : this.#write(match)
     const one: Kept = { asked, kind, mask, maskWords, layers }
     if (this.#kept.length >= limits.shapes) this.#kept.length = 0
     this.#kept.push(one)
@@ -82,11 +82,10 @@ function isTunneled(key: FlowKey): boolean {
 /** All of a key that its mask and how it is written depend on. */
 function kindOf(key: FlowKey, needs: Need): number {
   const above = key[9] ?? 0
-  const isAgain = (key[3] ?? 0) >>> 16 !== 0
   const flags =
     ((key[7] ?? 0) & tagPresent ? 1 : 0) |
     (above >>> 24 === fragLater ? 2 : 0) |
-    (isAgain ? 4 : 0) |
+    (isAgain(key) ? 4 : 0) |
     (isTunneled(key) ? 8 : 0)
   return ((key[8] ?? 0) & 0xffff) | ((above & 0xff) << 16) | (flags << 24) | (needs << 28)
 }

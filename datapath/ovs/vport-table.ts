@@ -33,6 +33,8 @@ export class VportTable {
     this.#own = openUpcallSocket(this.#ownId)
     receiver.add(this.#own)
     silenceIpv6(name)
+    // Packets that the agent has made are of vport 0 when they are looked up again.
+    module.directVport(0, this.#ownId)
     for (const { number, type, name: interfaceName, ifindex } of module.vports()) {
       const fd = this.#openSocket(number)
       module.directVport(number, this.#ownId | number)

@@ -1,0 +1,234 @@
+/** What the agent asks of the module's connections, answered from netfilter's table. */
+import {
+  connectionOf,
+  datagramOf,
+  endsOf,
+  keyOf,
+  type PacketConnection,
+} from '../../../packet/connection.ts'
+import { connectionFlags, fragmentMs, lifetimeOf } from '../../../packet/connection-life.ts'
+import { etherTypeIpv6 } from '../../../packet/extract.ts'
+import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
+import { tcpFin, tcpRst } from '../../../packet/tcp.ts'
+import { judgeReply, keyOfFrame } from '../../connection-table.ts'
+import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
+import { monotonicMs } from '../stats.ts'
+import type { Census } from './census.ts'
+import { type Entry, isEcho, readEntry, type Tuple, writeLife, writeMark } from './entry.ts'
+import type { Forks } from './forks.ts'
+import { TableScan } from './scan.ts'
+import type { ConntrackTable } from './table.ts'
+import type { ZoneLimits } from './zone-limits.ts'
+import type { Zones } from './zones.ts'
+
+export const limits = {
+  /** Datagrams whose first fragment has passed; the oldest is forgotten first. */
+  datagrams: 4096,
+} as const
+
+/** What the table is kept with. */
+export interface ConnectionParts {
+  readonly table: ConntrackTable
+  readonly zones: Zones
+  readonly forks: Forks
+  readonly census: Census
+  readonly zoneLimits: ZoneLimits
+  /** Brings packets and flows that wait to the kernel. */
+  readonly flush: () => void
+}
+
+/** Only entries with our label, in our zones, are shown or changed. */
+export class KernelConnections implements Connections {
+  readonly #parts: ConnectionParts
+  /** When the first fragment of each has passed. */
+  readonly #datagrams = new Map<string, number>()
+
+  constructor(parts: ConnectionParts) {
+    this.#parts = parts
+  }
+
+  limit(zone: number, limit: number | undefined): void {
+    const { census, zoneLimits } = this.#parts
+    this.#finishForgetting(zone)
+    zoneLimits.set(zone, limit, census.count.open.get(zone) ?? 0)
+  }
+
+  use(zone: number): ZoneUse | undefined {
+    const { zoneLimits, forks } = this.#parts
+    const use = zoneLimits.use(zone)
+    return use && { live: use.live, refused: use.refused + forks.refused(zone) }
+  }
+
+  countOn(): void {
+    const { zones, forks, census, zoneLimits, flush } = this.#parts
+    flush()
+    forks.tidy()
+    if (zones.size === 0) return
+    const isUrgent = zoneLimits.mayBeReached(census.growth())
+    if (census.step(monotonicMs(), isUrgent)) zoneLimits.follow(census.count.open)
+  }
+
+  verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
+    const key = keyOfFrame(frame)
+    if (word(key, 9) >>> 24 === fragLater) {
+      const sinceMs = this.#datagrams.get(datagramIn(zone, frame, key) ?? '')
+      return sinceMs !== undefined && monotonicMs() - sinceMs <= fragmentMs ? 'reply' : 'other'
+    }
+    const packet = connectionOf(frame, key)
+    const entry = packet && this.#get(zone, packet)
+    if (packet === undefined || entry === undefined) return 'other'
+    const { flags } = describe(zone, entry)
+    return judgeReply({ expiresMs: entry.leftMs, mark: entry.mark, flags }, packet, mark, 0)
+  }
+
+  remark(frame: Uint8Array, zone: number, mark: number): void {
+    const entry = this.#ofFrame(frame, zone)
+    if (entry !== undefined) this.#parts.table.change(writeMark(entry, mark))
+  }
+
+  /**
+   * Does for a first fragment what the kernel does for a whole packet, and lets the later ones follow.
+   * With a mark it is tracked, without one it has passed as an answer.
+   */
+  noteFragment(frame: Uint8Array, zone: number, mark: number | undefined): void {
+    const key = keyOfFrame(frame)
+    const packet = connectionOf(frame, key)
+    if (packet === undefined || packet.kind === 'error') return
+    const entry = this.#get(zone, packet)
+    if (entry !== undefined) this.#refresh(zone, entry, packet, mark)
+    else if (mark !== undefined && mayBegin(packet)) {
+      const flags = packet.isLow ? connectionFlags.lowBegan : 0
+      const leftMs = lifetimeOf(word(packet.key, 0) & 0xff, flags)
+      this.put({ zone, key: packet.key, mark, flags, leftMs })
+    }
+    const datagram = datagramIn(zone, frame, key)
+    if (datagram === undefined) return
+    this.#datagrams.delete(datagram)
+    this.#datagrams.set(datagram, monotonicMs())
+    const [oldest = ''] = this.#datagrams.keys()
+    if (this.#datagrams.size > limits.datagrams) this.#datagrams.delete(oldest)
+  }
+
+  /** Whether a packet would begin a connection in a zone. */
+  begins(frame: Uint8Array, zone: number): boolean {
+    const packet = connectionOf(frame, keyOfFrame(frame))
+    return packet !== undefined && mayBegin(packet) && this.#get(zone, packet) === undefined
+  }
+
+  *list(): Iterable<TrackedConnection> {
+    const { zones, census, flush } = this.#parts
+    if (zones.size === 0) return
+    flush()
+    const scan = new TableScan()
+    try {
+      while (!scan.isOver) {
+        const part: TrackedConnection[] = []
+        scan.next((bytes, at) => {
+          const entry = readEntry(bytes, at)
+          const zone = entry && zones.at(entry.zone)
+          if (entry === undefined || zone === undefined) return
+          if (!census.isForgotten(zone) && !census.isForgotten(entry.owner))
+            part.push(describe(zone, entry))
+        })
+        yield* part
+      }
+    } finally {
+      scan.close()
+    }
+  }
+
+  count(): number {
+    return this.#parts.census.count.total
+  }
+
+  /** One for which the kernel has no room, or whose answers are another's, is lost. */
+  put(connection: TrackedConnection): void {
+    const { table, zones } = this.#parts
+    const { zone, owner, mark, flags, leftMs, translated } = connection
+    for (const one of [zone, owner]) this.#finishForgetting(one)
+    this.remove(connection)
+    const original = originOf(connection)
+    const isOfCt = translated !== undefined
+    const life = { mark, flags, leftMs, translated: translated ?? original.ends }
+    table.create({ zone: zones.use(zone), owner, isOfCt, original, ...life })
+  }
+
+  find(frame: Uint8Array, zone: number): TrackedConnection | undefined {
+    const entry = this.#ofFrame(frame, zone)
+    return entry && describe(zone, entry)
+  }
+
+  remove({ zone, key, flags }: TrackedConnection): void {
+    const entry = this.#get(zone, { key, isLow: (flags & connectionFlags.lowBegan) !== 0 })
+    if (entry !== undefined) this.#parts.table.remove(entry)
+  }
+
+  forget(zone: number): void {
+    this.#parts.census.forget(zone)
+  }
+
+  #finishForgetting(zone: number | undefined): void {
+    const { census, zoneLimits, flush } = this.#parts
+    if (!census.isForgotten(zone)) return
+    flush()
+    census.readAll()
+    zoneLimits.follow(census.count.open)
+  }
+
+  #refresh(zone: number, entry: Entry, packet: PacketConnection, mark: number | undefined): void {
+    const isLow = (describe(zone, entry).flags & connectionFlags.lowBegan) !== 0
+    const isAnswer = packet.isLow !== isLow
+    const flags = entry.flags | (isAnswer ? connectionFlags.replied : 0)
+    const leftMs = lifetimeOf(entry.original.protocol, flags)
+    const marked = isAnswer ? entry.mark : (mark ?? entry.mark)
+    this.#parts.table.change(writeLife({ ...entry, flags, leftMs, mark: marked }))
+  }
+
+  #ofFrame(frame: Uint8Array, zone: number): Entry | undefined {
+    const packet = connectionOf(frame, keyOfFrame(frame))
+    return packet && this.#get(zone, packet)
+  }
+
+  #get(zone: number, { key, isLow }: Pick<PacketConnection, 'key' | 'isLow'>): Entry | undefined {
+    const { table, zones, census, flush } = this.#parts
+    const number = zones.find(zone)
+    if (number === undefined || census.isForgotten(zone)) return undefined
+    // The packet that begins it may not have left yet.
+    flush()
+    const entry = table.get(number, tupleOf(key, isLow))
+    return census.isForgotten(entry?.owner) ? undefined : entry
+  }
+}
+
+function mayBegin({ kind, tcpFlags }: PacketConnection): boolean {
+  return kind === 'plain' && (tcpFlags & (tcpFin | tcpRst)) === 0
+}
+
+function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | undefined {
+  const id = datagramOf(frame, key[8] === etherTypeIpv6)
+  return id === undefined ? undefined : `${zone} ${id} ${key.subarray(10, 18)}`
+}
+
+/** The direction in which the end sends that stands first in a connection's key, or the other. */
+function tupleOf(key: Uint32Array, isLow: boolean): Tuple {
+  const protocol = word(key, 0) & 0xff
+  const isIpv6 = ((word(key, 0) >>> 8) & 0xff) === 6
+  const asksLow = ((word(key, 0) >>> 16) & 1) !== 0
+  const isAsking = isEcho(protocol, isIpv6) ? asksLow === isLow : undefined
+  return { protocol, isIpv6, ends: endsOf(key, isLow), isAsking }
+}
+
+function originOf({ key, flags }: TrackedConnection): Tuple {
+  return tupleOf(key, (flags & connectionFlags.lowBegan) !== 0)
+}
+
+function describe(zone: number, entry: Entry): TrackedConnection {
+  const { original, mark, leftMs, translated, owner, isOfCt } = entry
+  const { key, isLow } = keyOf(original.protocol, original.isIpv6, original.ends, original.isAsking)
+  const flags = entry.flags | (isLow ? connectionFlags.lowBegan : 0)
+  return {
+    ...{ zone, key, mark, flags, leftMs },
+    ...(isOfCt ? { translated } : {}),
+    ...(owner === undefined ? {} : { owner }),
+  }
+}

@@ -1,0 +1,77 @@
+/**
+ * How long netfilter keeps our connections: by policies of our own, one for each protocol, which
+ * `ct` names. The host's settings stay as they are, and hold for other protocols
+ * (linux/netfilter/nfnetlink_cttimeout.h).
+ */
+import { idleMs } from '../../../packet/connection-life.ts'
+import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
+import { flag, PayloadWriter } from '../../netlink.ts'
+import { be16, be32 } from './entry.ts'
+import type { ConntrackTable } from './table.ts'
+
+/** NFNL_SUBSYS_CTNETLINK_TIMEOUT, and enum ctnl_timeout_msg_types. */
+const message = { create: 0x800, remove: 0x802 } as const
+const attr = { name: 1, family: 2, protocol: 3, data: 4 } as const
+const [afInet, afInet6] = [2, 10]
+
+/** In the order of enum ctattr_timeout_tcp. A connection that one end has finished may go on. */
+const tcpMs = Object.values({
+  synSent: idleMs.tcpNew,
+  synReceived: idleMs.tcpNew,
+  established: idleMs.tcp,
+  finWait: idleMs.tcp,
+  closeWait: idleMs.tcp,
+  lastAck: idleMs.tcpClosed,
+  timeWait: idleMs.tcpClosed,
+  close: idleMs.tcpReset,
+})
+
+interface Policy {
+  readonly name: string
+  readonly isIpv6: boolean
+  readonly protocol: number
+  /** Of attributes 1, 2, … */
+  readonly statesMs: readonly number[]
+}
+
+const policies: readonly Policy[] = [false, true].flatMap((isIpv6) => {
+  const policy = (name: string, protocol: number, statesMs: readonly number[]): Policy => ({
+    name: `midonet-${name}${isIpv6 ? 6 : 4}`,
+    isIpv6,
+    protocol,
+    statesMs,
+  })
+  return [
+    policy('tcp', protoTcp, tcpMs),
+    policy('udp', protoUdp, [idleMs.udpNew, idleMs.udp]),
+    policy('icmp', isIpv6 ? protoIcmpv6 : protoIcmp, [idleMs.icmp]),
+  ]
+})
+
+/** The name of the policy for a protocol, if there is one. */
+export function policyOf(protocol: number, isIpv6: boolean): string | undefined {
+  return policies.find((one) => one.protocol === protocol && one.isIpv6 === isIpv6)?.name
+}
+
+/** Makes the policies, or brings them up to date. @throws DatapathError */
+export function setPolicies(table: ConntrackTable): void {
+  for (const { name, isIpv6, protocol, statesMs } of policies) {
+    const payload = named(name)
+      .attribute(attr.family, be16(isIpv6 ? afInet6 : afInet))
+      .attribute(attr.protocol, Uint8Array.of(protocol))
+      .nest(attr.data, (data) => {
+        for (const [at, ms] of statesMs.entries()) data.attribute(at + 1, be32(ms / 1000))
+      })
+    table.request(`set timeouts ${name}`, message.create, flag.create | flag.replace, payload, [])
+  }
+}
+
+/** Removes those that nothing names any more. @throws DatapathError */
+export function removePolicies(table: ConntrackTable): void {
+  for (const { name } of policies)
+    table.request(`remove timeouts ${name}`, message.remove, 0, named(name), ['ENOENT', 'EBUSY'])
+}
+
+function named(name: string): PayloadWriter {
+  return new PayloadWriter().u32(0).attributeText(attr.name, name)
+}
