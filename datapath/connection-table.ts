@@ -8,8 +8,19 @@
  *   new ──answer──▶ established ──both FIN, or RST──▶ closing ──▶ gone
  *    ▲                                                  │
  *    └────────────────────── SYN ───────────────────────┘
+ *
+ * One of `track` has one key for both directions. One of `ct` has two, since its answers may have other
+ * ends than it has, and so takes two places in the table.
  */
-import { connectionOf, datagramOf, type PacketConnection } from '../packet/connection.ts'
+import {
+  connectionOf,
+  datagramOf,
+  directedKeyOf,
+  type Ends,
+  endsOf,
+  type PacketConnection,
+  turnEnds,
+} from '../packet/connection.ts'
 import {
   connectionFlags,
   fragmentMs,
@@ -18,10 +29,13 @@ import {
   lifetimeOf,
   reviveMs,
 } from '../packet/connection-life.ts'
+import { type CtAction, ctStates } from '../packet/ct.ts'
 import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey, fragFirst, fragLater, word } from '../packet/flow-key.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../packet/tcp.ts'
+import { isSameAddress, translateFrame } from '../packet/translate.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from './datapath.ts'
+import { candidates, probes } from './nat-choice.ts'
 
 /** What is known of one connection, as each datapath keeps it. */
 export interface KnownConnection {
@@ -39,7 +53,7 @@ export function judgeReply(
 ): ReplyVerdict {
   if (known === undefined || !isLive(known, packet, nowMs) || !isAnswer(known, packet))
     return 'other'
-  if (isOpening(packet) && (known.flags & connectionFlags.replied) !== 0) return 'other'
+  if (isOpening(packet) && hasReplied(known)) return 'other'
   return known.mark === mark ? 'reply' : 'stale'
 }
 
@@ -48,14 +62,41 @@ function isLive(known: KnownConnection, packet: PacketConnection, nowMs: number)
   return known.expiresMs >= nowMs && !(isOpening(packet) && isOver(known.flags))
 }
 
-type Entry = KnownConnection & Pick<TrackedConnection, 'zone' | 'key'>
+/** The keys of a connection of `ct`, there and back; undefined for one of `track`. */
+export function directedKeysOf({
+  key,
+  flags,
+  translated,
+}: Omit<TrackedConnection, 'leftMs'>): readonly [Uint32Array, Uint32Array] | undefined {
+  if (translated === undefined) return undefined
+  const isLow = (flags & connectionFlags.lowBegan) !== 0
+  return [directedKeyOf(key, isLow), directedKeyOf(key, !isLow, turnEnds(translated))]
+}
+
+/** What `ct` has made of a packet. */
+export interface CtResult {
+  readonly frame: Uint8Array
+  /** `ctStates`. */
+  readonly state: number
+}
+
+type Entry = KnownConnection & Omit<TrackedConnection, 'leftMs' | keyof KnownConnection>
+
+/** What became of a first fragment. */
+interface Datagram {
+  readonly sinceMs: number
+  readonly state: number
+  readonly to?: Ends
+}
 
 export class ConnectionTable implements Connections {
+  /** New connections that found no free port. */
+  portless = 0
   readonly #now: () => number
   readonly #limit: number
-  /** The least recently used first. */
+  /** By the names of their keys; the least recently used first. */
   readonly #connections = new Map<string, Entry>()
-  readonly #datagrams = new Map<string, number>()
+  readonly #datagrams = new Map<string, Datagram>()
   readonly #limits = new Map<number, { limit: number; refused: number }>()
 
   /** `now` in milliseconds. */
@@ -69,12 +110,12 @@ export class ConnectionTable implements Connections {
     const flowKey = keyOfFrame(frame)
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined || packet.kind === 'error') return true
-    const known = this.#find(zone, packet)
+    const known = this.#find(nameOf(zone, packet.key), packet)
     if (known !== undefined) {
       const isReply = isAnswer(known, packet)
       if (!isReply) known.mark = mark
       this.#note(known, packet, isReply)
-    } else if (packet.kind === 'plain' && (packet.tcpFlags & (tcpFin | tcpRst)) === 0) {
+    } else if (mayBegin(packet)) {
       if (!this.#hasRoom(zone)) return false
       const flags = packet.isLow ? connectionFlags.lowBegan : 0
       this.put({
@@ -89,6 +130,62 @@ export class ConnectionTable implements Connections {
     return true
   }
 
+  /** Undefined when the packet is dropped. */
+  ct(frame: Uint8Array, action: CtAction): CtResult | undefined {
+    const flowKey = keyOfFrame(frame)
+    if (word(flowKey, 9) >>> 24 === fragLater) return this.#followFirst(frame, flowKey, action)
+    const untouched = (state: number) => ({ frame, state: state | ctStates.tracked })
+    const packet = connectionOf(frame, flowKey)
+    if (packet === undefined) return untouched(ctStates.invalid)
+    const name = nameOf(action.zone, directedKeyOf(packet.key, packet.isLow))
+    const found = this.#find(name, packet)
+    if (found === undefined && !mayBegin(packet)) return untouched(ctStates.invalid)
+    if (found === undefined && !action.commit) return untouched(ctStates.new)
+    if (found === undefined && !fitsFamily(action, flowKey)) return untouched(ctStates.invalid)
+    const known = found ?? this.#commit(packet, action)
+    if (known?.translated === undefined) return undefined
+    const isReply = name !== namesOf(known)[0]
+    const age = isReply || hasReplied(known) ? ctStates.established : ctStates.new
+    const state =
+      (packet.kind === 'error' ? ctStates.related : age) | (isReply ? ctStates.reply : 0)
+    if (packet.kind !== 'error') this.#note(known, packet, isReply)
+    const isLow = (known.flags & connectionFlags.lowBegan) !== 0
+    const to = isReply ? endsOf(known.key, !isLow) : known.translated
+    this.#noteFragment(frame, flowKey, action.zone, { state, to })
+    return translate({ frame, state }, flowKey, action, endsOf(packet.key, packet.isLow), to)
+  }
+
+  #commit(packet: PacketConnection, { zone, owner, mark, nat }: CtAction): Entry | undefined {
+    const { key, isLow } = packet
+    const name = nameOf(zone, directedKeyOf(key, isLow))
+    const range = nat === 'known' ? undefined : nat
+    const translated = [...candidates(key, endsOf(key, isLow), range)].find((ends, tried) => {
+      const answers = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
+      const holder = this.#connections.get(answers)
+      if (holder === undefined || holder.expiresMs < this.#now()) return true
+      const isOwn = namesOf(holder).find((one) => one !== answers) === name
+      return isOwn || (tried >= probes.fresh && isOver(holder.flags))
+    })
+    if (translated === undefined) this.portless++
+    if (translated === undefined || !this.#hasRoom(owner ?? zone)) return undefined
+    const flags = isLow ? connectionFlags.lowBegan : 0
+    this.put({
+      ...{ zone, key, flags, translated, leftMs: lifetimeOf(protocolOf(packet), flags) },
+      ...{ mark: ((mark?.value ?? 0) & (mark?.mask ?? 0)) >>> 0 },
+      ...(owner !== undefined && owner !== zone && { owner }),
+    })
+    return this.#connections.get(name)
+  }
+
+  /** A later fragment must not leave as it is where its first one may have been translated. */
+  #followFirst(frame: Uint8Array, flowKey: FlowKey, action: CtAction): CtResult {
+    const first = this.#firstOf(frame, flowKey, action.zone)
+    if (first?.to === undefined)
+      return { frame, state: ctStates.tracked | (action.commit ? ctStates.invalid : ctStates.new) }
+    const from = { src: flowKey.slice(10, 14), dst: flowKey.slice(14, 18), ports: first.to.ports }
+    return translate({ frame, state: first.state }, flowKey, action, from, first.to)
+  }
+
   #hasRoom(zone: number): boolean {
     const limited = this.#limits.get(zone)
     if (limited === undefined || this.#countOf(zone) < limited.limit) return true
@@ -98,7 +195,8 @@ export class ConnectionTable implements Connections {
 
   #countOf(zone: number): number {
     let count = 0
-    for (const one of this.list()) if (one.zone === zone) count++
+    for (const one of this.list())
+      if ((one.owner ?? one.zone) === zone && !isOver(one.flags)) count++
     return count
   }
 
@@ -121,7 +219,7 @@ export class ConnectionTable implements Connections {
     if (verdict !== 'reply') return verdict
     const flowKey = keyOfFrame(frame)
     const packet = connectionOf(frame, flowKey)
-    const known = packet && this.#find(zone, packet)
+    const known = packet && this.#find(nameOf(zone, packet.key), packet)
     if (known === undefined || packet?.kind === 'error') return verdict
     if (packet !== undefined) this.#note(known, packet, true)
     this.#noteFragment(frame, flowKey, zone)
@@ -130,7 +228,8 @@ export class ConnectionTable implements Connections {
 
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const flowKey = keyOfFrame(frame)
-    if (word(flowKey, 9) >>> 24 === fragLater) return this.#hasPassed(frame, flowKey, zone)
+    if (word(flowKey, 9) >>> 24 === fragLater)
+      return this.#firstOf(frame, flowKey, zone) === undefined ? 'other' : 'reply'
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined) return 'other'
     const known = this.#connections.get(nameOf(zone, packet.key))
@@ -143,13 +242,20 @@ export class ConnectionTable implements Connections {
     if (known !== undefined) known.mark = mark
   }
 
-  find(_frame: Uint8Array, _zone: number): TrackedConnection | undefined {
-    return undefined
+  find(frame: Uint8Array, zone: number): TrackedConnection | undefined {
+    const packet = connectionOf(frame, keyOfFrame(frame))
+    const name = packet && nameOf(zone, directedKeyOf(packet.key, packet.isLow))
+    return this.#tell(this.#connections.get(name ?? ''))
   }
 
-  remove(_connection: TrackedConnection): void {}
+  remove(connection: TrackedConnection): void {
+    for (const name of namesOf(connection)) this.#remove(name)
+  }
 
-  forget(_zone: number): void {}
+  forget(zone: number): void {
+    for (const [name, one] of this.#connections)
+      if (one.zone === zone || one.owner === zone) this.#connections.delete(name)
+  }
 
   count(): number {
     let count = 0
@@ -158,26 +264,40 @@ export class ConnectionTable implements Connections {
   }
 
   *list(): Iterable<TrackedConnection> {
-    const nowMs = this.#now()
-    for (const { zone, key, mark, flags, expiresMs } of this.#connections.values())
-      if (expiresMs >= nowMs) yield { zone, key, mark, flags, leftMs: expiresMs - nowMs }
+    for (const entry of new Set(this.#connections.values())) {
+      const one = this.#tell(entry)
+      if (one !== undefined) yield one
+    }
   }
 
-  put({ zone, key, mark, flags, leftMs }: TrackedConnection): void {
-    const name = nameOf(zone, key)
-    this.#connections.delete(name)
-    this.#connections.set(name, { zone, key, mark, flags, expiresMs: this.#now() + leftMs })
-    const [oldest] = this.#connections.keys()
-    if (oldest !== undefined && this.#connections.size > this.#limit)
-      this.#connections.delete(oldest)
+  #tell(entry: Entry | undefined): TrackedConnection | undefined {
+    if (entry === undefined || entry.expiresMs < this.#now()) return undefined
+    const { expiresMs, ...rest } = entry
+    return { ...rest, leftMs: expiresMs - this.#now() }
   }
 
-  #find(zone: number, packet: PacketConnection): Entry | undefined {
-    const name = nameOf(zone, packet.key)
+  put({ leftMs, ...rest }: TrackedConnection): void {
+    const entry = { ...rest, expiresMs: this.#now() + leftMs }
+    for (const name of namesOf(entry)) this.#remove(name)
+    for (const name of namesOf(entry)) this.#connections.set(name, entry)
+    for (const oldest of this.#connections.keys())
+      if (this.#connections.size > this.#limit) this.#remove(oldest)
+      else break
+  }
+
+  /** The connection that has this name, under all that it has. */
+  #remove(name: string): void {
+    const entry = this.#connections.get(name)
+    for (const one of entry === undefined ? [] : namesOf(entry)) this.#connections.delete(one)
+  }
+
+  #find(name: string, packet: PacketConnection): Entry | undefined {
     const known = this.#connections.get(name)
     if (known === undefined || !isLive(known, packet, this.#now())) return undefined
-    this.#connections.delete(name)
-    this.#connections.set(name, known)
+    for (const one of namesOf(known)) {
+      this.#connections.delete(one)
+      this.#connections.set(one, known)
+    }
     return known
   }
 
@@ -195,16 +315,56 @@ export class ConnectionTable implements Connections {
     known.expiresMs = nowMs + lifetimeOf(protocolOf(packet), known.flags)
   }
 
-  #noteFragment(frame: Uint8Array, flowKey: FlowKey, zone: number): void {
+  #noteFragment(
+    frame: Uint8Array,
+    flowKey: FlowKey,
+    zone: number,
+    fate: Omit<Datagram, 'sinceMs'> = { state: 0 },
+  ): void {
     if (word(flowKey, 9) >>> 24 !== fragFirst) return
     const datagram = datagramIn(zone, frame, flowKey)
-    if (datagram !== undefined) this.#datagrams.set(datagram, this.#now())
+    if (datagram !== undefined) this.#datagrams.set(datagram, { ...fate, sinceMs: this.#now() })
   }
 
-  #hasPassed(frame: Uint8Array, flowKey: FlowKey, zone: number): ReplyVerdict {
-    const sinceMs = this.#datagrams.get(datagramIn(zone, frame, flowKey) ?? '')
-    return sinceMs !== undefined && this.#now() - sinceMs <= fragmentMs ? 'reply' : 'other'
+  #firstOf(frame: Uint8Array, flowKey: FlowKey, zone: number): Datagram | undefined {
+    const first = this.#datagrams.get(datagramIn(zone, frame, flowKey) ?? '')
+    return first !== undefined && this.#now() - first.sinceMs <= fragmentMs ? first : undefined
   }
+}
+
+/** Rewrites the packet where the action says so, and tells what has changed. */
+function translate(
+  { frame, state }: CtResult,
+  flowKey: FlowKey,
+  { nat }: CtAction,
+  from: Ends,
+  to: Ends,
+): CtResult {
+  if (nat === undefined) return { frame, state: state | ctStates.tracked }
+  const ports = from.ports ^ to.ports
+  const src = (ports & 0xffff) === 0 && isSameAddress(from.src, to.src) ? 0 : ctStates.srcNat
+  const dst = ports >>> 16 === 0 && isSameAddress(from.dst, to.dst) ? 0 : ctStates.dstNat
+  const translated = translateFrame(frame, flowKey[8] === etherTypeIpv6, from, to)
+  return { frame: translated, state: state | ctStates.tracked | src | dst }
+}
+
+function fitsFamily({ nat }: CtAction, flowKey: FlowKey): boolean {
+  if (typeof nat !== 'object') return true
+  return (typeof nat.firstAddress === 'bigint') === (flowKey[8] === etherTypeIpv6)
+}
+
+/** That of the way there first. */
+function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string[] {
+  const keys = directedKeysOf(connection) ?? [connection.key]
+  return keys.map((key) => nameOf(connection.zone, key))
+}
+
+function mayBegin({ kind, tcpFlags }: PacketConnection): boolean {
+  return kind === 'plain' && (tcpFlags & (tcpFin | tcpRst)) === 0
+}
+
+function hasReplied({ flags }: KnownConnection): boolean {
+  return (flags & connectionFlags.replied) !== 0
 }
 
 /** The flow key of a frame, wherever it comes from. */

@@ -117,6 +117,9 @@ export interface Capabilities {
   readonly track: boolean
 }
 
+/** How often one packet is looked up at most; it is dropped when `recirculate` asks for more. */
+export const passesMax = 8
+
 /** Capabilities that have another name than the action. */
 const neededFor: Readonly<Partial<Record<Action['kind'], keyof Capabilities>>> = {
   hash: 'ct',

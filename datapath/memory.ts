@@ -5,7 +5,7 @@
 import { type Action, actionDepth, actionDepthMax } from '../packet/action.ts'
 import { applyActions, type Surroundings, type Tunnel } from '../packet/apply.ts'
 import { extractKey } from '../packet/extract.ts'
-import { createKey, type FlowKey } from '../packet/flow-key.ts'
+import { createKey, type FlowKey, readField, writeField } from '../packet/flow-key.ts'
 import { ConnectionTable } from './connection-table.ts'
 import {
   arePlain,
@@ -21,10 +21,12 @@ import {
   type MeterState,
   missingCapability,
   type Offload,
+  passesMax,
   type Upcall,
   type Vport,
 } from './datapath.ts'
 import { MatchTable } from './match-table.ts'
+import { hashOfKey } from './nat-choice.ts'
 
 export interface MemoryDatapathOptions {
   /** Milliseconds; only differences matter. */
@@ -96,7 +98,7 @@ export class MemoryDatapath implements Datapath {
       track: options.track ?? true,
     }
     const { now, connectionsMax, track } = this.#options
-    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct: false, track }
+    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct: track, track }
     this.connections = track ? new ConnectionTable(now, connectionsMax) : undefined
   }
 
@@ -120,7 +122,13 @@ export class MemoryDatapath implements Datapath {
       throw new DatapathError('ENODEV', `${interfaceName} is not in the datapath: add it first`)
     const key = createKey()
     if (!extractKey(frame, port.number, key)) return
-    noteOrigin(key, origin)
+    key[1] = origin?.id ?? 0
+    key[2] = origin?.src ?? 0
+    this.#pass(frame, key, 1)
+  }
+
+  /** Looks a packet up, for the so manieth time. */
+  #pass(frame: Uint8Array, key: FlowKey, passes: number): void {
     const id = this.#lookup(key)
     if (id === undefined) {
       this.#misses++
@@ -128,7 +136,7 @@ export class MemoryDatapath implements Datapath {
       return
     }
     this.#count(id, frame.length)
-    this.#run(frame, port.number, this.#actions[id] ?? [], { origin })
+    this.#run(frame, key, this.#actions[id] ?? [], passes)
   }
 
   addPort(interfaceName: string): Vport {
@@ -152,7 +160,8 @@ export class MemoryDatapath implements Datapath {
     return [...this.#ports.values()]
   }
 
-  install(match: FlowMatch, actions: readonly Action[]): FlowId {
+  install(given: FlowMatch, actions: readonly Action[]): FlowId {
+    const match = withRecirculation(given)
     const { actionsMax, flowsMax, masksMax } = this.#options
     const matches = this.#matches
     if (actions.length > actionsMax)
@@ -260,7 +269,9 @@ export class MemoryDatapath implements Datapath {
     inPort: number,
     actions: readonly Action[],
   ): void {
-    this.#run(packet, inPort, actions)
+    const key = createKey()
+    extractKey(packet, inPort, key)
+    this.#run(packet, key, actions, 0)
   }
 
   receive(budget: number, handle: (upcall: Upcall) => void): number {
@@ -284,13 +295,16 @@ export class MemoryDatapath implements Datapath {
       upcalls: this.#upcalls,
       lost: this.#lost,
       misses: this.#misses,
+      portless: this.connections?.portless ?? 0,
     }
   }
 
   close(): void {}
 
   #lookup(key: FlowKey): FlowId | undefined {
+    const isAgain = readField(key, 'recirculation') !== 0
     for (const mask of this.#matches.masks.all) {
+      if (isAgain && readField(mask.mask, 'recirculation') === 0) continue
       const id = this.#matches.findUnder(mask, key)
       if (id !== undefined) return id
     }
@@ -304,24 +318,35 @@ export class MemoryDatapath implements Datapath {
     this.#stats[at + 2] = this.#options.now()
   }
 
-  /** Without `upcalls` nothing is for the agent. */
-  #run(
-    frame: Uint8Array,
-    inPort: number,
-    actions: readonly Action[],
-    upcalls?: { readonly origin: Origin | undefined },
-  ): void {
-    const userspace = (packet: Uint8Array): void => {
-      const key = createKey()
-      if (upcalls === undefined || !extractKey(packet, inPort, key)) return
-      noteOrigin(key, upcalls.origin)
-      this.#upcall('action', packet, key)
+  /** `passes` is 0 for a packet of the agent: only `recirculate` hands that back. */
+  #run(frame: Uint8Array, key: FlowKey, actions: readonly Action[], passes: number): void {
+    let state = 0
+    const again: [Uint8Array, FlowKey][] = []
+    const surroundings: Surroundings = {
+      userspace: (packet) => {
+        if (passes > 0) this.#upcall('action', packet, keyAfter(packet, key))
+      },
+      meter: (id, size) => this.#passMeter(id, size),
+      track: (packet, action) => this.#track(packet, action),
+      ct: (packet, action) => {
+        const result = this.connections?.ct(packet, action)
+        state = result?.state ?? 0
+        return result?.frame
+      },
+      recirculate: (packet, id, isHashed) => {
+        const next = keyAfter(packet, key)
+        writeField(next, 'recirculation', id)
+        writeField(next, 'ctState', state)
+        writeField(next, 'hash', isHashed ? hashOfKey(key) >>> 24 : 0)
+        again.push([packet.slice(), next])
+      },
     }
     // As the kernel does, a frame to a port that has gone is dropped.
-    const meter = (id: number, size: number): boolean => this.#passMeter(id, size)
-    const track: Surroundings['track'] = (packet, action) => this.#track(packet, action)
-    for (const sent of applyActions(frame, actions, { userspace, meter, track }))
+    for (const sent of applyActions(frame, actions, surroundings))
       if (this.#ports.has(sent.port)) this.sent.push(sent)
+    for (const [packet, next] of again)
+      if (passes === 0) this.#upcall('miss', packet, next)
+      else if (passes < passesMax) this.#pass(packet, next, passes + 1)
   }
 
   #track(
@@ -344,11 +369,30 @@ export class MemoryDatapath implements Datapath {
     }
     this.#upcalls++
     const packet = frame.slice()
-    this.#queue.push({ reason, packet, key, keyComplete: true, offload: undefined })
+    this.#queue.push({ reason, packet, key, keyComplete: key[0] !== 0, offload: undefined })
   }
 }
 
-function noteOrigin(key: FlowKey, origin: Origin | undefined): void {
-  key[1] = origin?.id ?? 0
-  key[2] = origin?.src ?? 0
+/** The key of a packet that actions have changed, with all that `before` says besides its headers. */
+function keyAfter(packet: Uint8Array, before: FlowKey): FlowKey {
+  const key = createKey()
+  extractKey(packet, 0, key)
+  for (const name of [
+    'inPort',
+    'tunnelId',
+    'tunnelSrc',
+    'recirculation',
+    'ctState',
+    'hash',
+  ] as const)
+    writeField(key, name, readField(before, name))
+  return key
+}
+
+/** A flow matches its recirculation whatever its mask. */
+function withRecirculation(match: FlowMatch): FlowMatch {
+  if (readField(match.key, 'recirculation') === 0) return match
+  const mask = match.mask.slice()
+  writeField(mask, 'recirculation', 0xffff)
+  return { key: match.key, mask }
 }

@@ -21,6 +21,7 @@
 import type { Action } from './action.ts'
 import { readU8, readU16, readU32, writeU16, writeU32, writeU48 } from './bytes.ts'
 import { updateChecksum } from './checksum.ts'
+import type { CtAction } from './ct.ts'
 import { walkExtensions } from './extension.ts'
 import {
   etherTypeArp,
@@ -58,6 +59,10 @@ export interface Surroundings {
     frame: Uint8Array,
     action: Extract<Action, { kind: 'track' | 'checkReply' }>,
   ) => 'pass' | 'drop' | 'userspace'
+  /** The packet as `ct` leaves it, undefined when it is dropped; without this it stays as it is. */
+  readonly ct?: (frame: Uint8Array, action: CtAction) => Uint8Array | undefined
+  /** The packet is to be looked up anew; `isHashed` says that `hash` has come before. */
+  readonly recirculate?: (frame: Uint8Array, id: number, isHashed: boolean) => void
 }
 
 /** Every output of the actions, in order, each with a frame of its own; `frame` is not changed. */
@@ -75,6 +80,7 @@ export function applyActions(
 interface Walk {
   packet: Bytes
   tunnel: { tunnel?: Tunnel }
+  isHashed?: boolean
   readonly outputs: Output[]
   readonly surroundings: Surroundings
 }
@@ -110,11 +116,18 @@ function applyTo(walk: Walk, actions: readonly Resolved[]): void {
         applyTo({ ...walk, packet }, resolve(packet, action.actions))
         break
       }
-      // Connection tracking changes no bytes; what comes after a new look-up is not of this list.
-      case 'ct':
+      case 'ct': {
+        const { ct = () => walk.packet } = walk.surroundings
+        const packet = ct(walk.packet, action)
+        if (packet === undefined) return
+        walk.packet = Uint8Array.from(packet)
+        break
+      }
       case 'hash':
+        walk.isHashed = true
         break
       case 'recirculate':
+        walk.surroundings.recirculate?.(walk.packet, action.id, walk.isHashed === true)
         return
       default:
         walk.packet = rewrite(walk.packet, action)

@@ -199,3 +199,24 @@ export function endsOf(key: Uint32Array, isLow: boolean): Ends {
   const up = { src: key.slice(2, 6), dst: key.slice(6, 10), ports: word(key, 1) }
   return isLow ? up : turnEnds(up)
 }
+
+/** Whether a key is that of an echo. */
+export function isEchoKey(key: Uint32Array): boolean {
+  const kind = word(key, 0) & 0xffff
+  return kind === (protoIcmp | (4 << 8)) || kind === (protoIcmpv6 | (6 << 8))
+}
+
+/**
+ * The key of one direction only, as `ct` has them: that in which the first end of `key` sends, or the
+ * other. Its sender stands first, bit 16 of word 0 says that it asks, and bit 17 is set. `ends` are those
+ * that the packets have instead.
+ */
+export function directedKeyOf(
+  key: Uint32Array,
+  isLow: boolean,
+  { src, dst, ports }: Ends = endsOf(key, isLow),
+): Uint32Array {
+  const asks = isEchoKey(key) && ((word(key, 0) & (1 << 16)) !== 0) === isLow
+  const kind = (word(key, 0) & 0xffff) | (asks ? 1 << 16 : 0) | (1 << 17)
+  return Uint32Array.of(kind, ports, ...src, ...dst)
+}

@@ -65,6 +65,9 @@ export const fields = {
   arpOp: { word: 19, shift: 16, bits: 16 },
 } as const satisfies Record<string, Field>
 
+/** Of word 3: the bits of `recirculation`, which every flow matches. */
+export const recirculationBits = 0xffff_0000
+
 export type FieldName = keyof typeof fields
 
 /** ipFrag: the packet is whole, the first fragment, or a later one (no L4 header to read). */

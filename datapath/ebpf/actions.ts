@@ -6,19 +6,28 @@
  */
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { type Assembler, r0, r1, r2, r3, r4, r5, r7 } from './assembler.ts'
-import { callConnection, connectionResult, emitConnection } from './connection.ts'
-import { context, count, helper, packetHost, shot, stack, wireVlan } from './kernel.ts'
+import { emitCt } from './conntrack/ct.ts'
+import { callForSlot } from './conntrack/frame.ts'
+import { emitTrack, trackResult } from './conntrack/track.ts'
+import {
+  checksumFlags,
+  context,
+  count,
+  helper,
+  packetHost,
+  shot,
+  stack,
+  wireVlan,
+} from './kernel.ts'
 import { chainMax, entry, outputsMax, slot, slotPayload, table } from './layout.ts'
 import { callLocate, emitLocate } from './locate.ts'
 import { emitMeter } from './meter.ts'
+import { emitRecirculate } from './recirculate.ts'
 import { emitUpcalls } from './upcall.ts'
 
 const { place, scratch } = stack
-// linux/bpf.h: BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR, BPF_F_MARK_MANGLED_0
-const recomputeChecksum = 0x1
-const pseudoHeader = 0x10
-const zeroIsNone = 0x20
-// BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX: inner checksums are enough, but for IPv6's own header.
+const { recompute: recomputeChecksum, pseudoHeader, zeroIsNone } = checksumFlags
+// linux/bpf.h: BPF_F_TUNINFO_IPV6, BPF_F_ZERO_CSUM_TX: inner checksums are enough, but for IPv6's own header.
 const tunnelIpv6 = 0x1
 const zeroChecksum = 0x2
 
@@ -29,7 +38,7 @@ export interface ActionOptions {
   readonly isTunnel: boolean
 }
 
-/** From the slot at r7 on; ends the program. Defines `drop`, `failed` and, where asked, `miss` too. */
+/** From the slot at r7 on; ends the function. Defines `drop`, `failed` and `miss`. */
 export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions): void {
   a.mov(8, 0).mov(9, 0)
   // Read only where `tunnelSrc6` has written them; older verifiers do not see that.
@@ -56,23 +65,28 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   emitMeter(a)
   emitCheckLength(a)
   emitTracking(a, withMiss)
+  emitRecirculate(a, withMiss)
+  // The program of `execute` has no flows to look at.
+  if (withMiss) a.exit()
+  else a.jump('miss')
 
   a.label('failed')
   count(a, table.failures)
   a.label('drop').mov(0, shot).exit()
   emitUpcalls(a, withMiss, isTunnel)
   emitLocate(a)
-  emitConnection(a)
+  emitTrack(a)
+  emitCt(a)
 }
 
 /** `track` and `checkReply`. What the agent itself sends does not go back to it: it has asked before. */
 function emitTracking(a: Assembler, mayRefuse: boolean): void {
   a.label('track').label('checkReply')
-  callConnection(a)
-  a.when(0, 'eq', connectionResult.pass, 'advance')
+  callForSlot(a, 'trackConnection')
+  a.when(0, 'eq', trackResult.pass, 'advance')
   if (!mayRefuse) a.jump('drop')
   else {
-    a.when(0, 'eq', connectionResult.stale, 'userspace')
+    a.when(0, 'eq', trackResult.stale, 'userspace')
     a.load(8, 1, 7, 1).when(1, 'ne', 0, 'userspace').jump('drop')
   }
 }

@@ -30,6 +30,16 @@ export interface Relocation {
 export interface Program {
   readonly code: Uint8Array<ArrayBuffer>
   readonly relocations: readonly Relocation[]
+  /** In their order; the first is the program itself. */
+  readonly functions: readonly ProgramFunction[]
+}
+
+export interface ProgramFunction {
+  readonly name: string
+  /** Index of its first instruction. */
+  readonly at: number
+  /** Whether it can be checked without its callers: btf.ts. */
+  readonly isGlobal: boolean
 }
 
 const widths: Record<Width, number> = { 8: 0x10, 16: 0x08, 32: 0x00, 64: 0x18 }
@@ -52,6 +62,7 @@ const operations = {
   and: 0x50,
   shl: 0x60,
   shr: 0x70,
+  mod: 0x90,
   xor: 0xa0,
   mov: 0xb0,
 } as const
@@ -80,6 +91,7 @@ export class Assembler {
   readonly #labels = new Map<string, number>()
   readonly #jumps: { readonly at: number; readonly label: string; readonly call: boolean }[] = []
   readonly #relocations: Relocation[] = []
+  readonly #functions: ProgramFunction[] = [{ name: 'main', at: 0, isGlobal: false }]
   #fresh = 0
 
   /** A label that no other will be. */
@@ -88,10 +100,23 @@ export class Assembler {
     return `${stem}#${this.#fresh}`
   }
 
-  label(name: string): this {
+  /** One whose name begins with a dot is known only in its function. */
+  label(given: string): this {
+    const name = this.#fullName(given)
     if (this.#labels.has(name)) throw new AssemblerError(`label ${name} is defined twice`)
     this.#labels.set(name, this.#instructions.length)
     return this
+  }
+
+  /** A function begins here, under this label. */
+  begin(name: string, linkage: 'static' | 'global' = 'static'): this {
+    this.#functions.push({ name, at: this.#instructions.length, isGlobal: linkage === 'global' })
+    return this.label(name)
+  }
+
+  /** `dst` = the address of a place on the stack. */
+  pointAt(dst: Register, offset: number): this {
+    return this.mov(dst, { r: 10 }).op('add', dst, offset)
   }
 
   /** `dst = dst operation operand` on 64 bits. */
@@ -187,7 +212,11 @@ export class Assembler {
       view.setInt16(index * 8 + 2, offset, true)
       view.setInt32(index * 8 + 4, value, true)
     }
-    return { code, relocations: this.#relocations }
+    return { code, relocations: this.#relocations, functions: this.#functions }
+  }
+
+  #fullName(label: string): string {
+    return label.startsWith('.') ? `${this.#functions.at(-1)?.name}${label}` : label
   }
 
   #arithmetic(op: number, dst: Register, operand: Operand): this {
@@ -196,7 +225,7 @@ export class Assembler {
   }
 
   #jump(op: number, dst: Register, src: Register, value: number, label: string): this {
-    this.#jumps.push({ at: this.#instructions.length, label, call: false })
+    this.#jumps.push({ at: this.#instructions.length, label: this.#fullName(label), call: false })
     return this.#emit(op, dst, src, 0, value)
   }
 

@@ -6,6 +6,7 @@ import { release } from 'node:os'
 import { DatapathError } from '../datapath.ts'
 import { type Arena, arena, bpf, close, errnoName, mapShare } from '../syscall.ts'
 import type { Program } from './assembler.ts'
+import { describeFunctions } from './btf.ts'
 
 const command = {
   mapCreate: 0,
@@ -18,6 +19,7 @@ const command = {
   programById: 13,
   mapById: 14,
   infoByFd: 15,
+  loadTypes: 18,
   lookupBatch: 24,
 } as const
 const programTypeTc = 3 // BPF_PROG_TYPE_SCHED_CLS
@@ -117,6 +119,7 @@ export interface Batch {
   readonly keys: Arena
   readonly values: Arena
   readonly count: number
+  readonly isLast: boolean
 }
 
 /** A map of the kernel. Keys and values pass through buffers that each call uses anew. */
@@ -207,14 +210,15 @@ export class BpfMap {
       const isLast = result < 0 && errnoName(-result) === 'ENOENT'
       if (result < 0 && !isLast) throw this.#refusal('reading', result)
       next = place.view.getUint32(0, true)
-      yield { keys, values, count: attr.view.getUint32(32, true) }
+      yield { keys, values, count: attr.view.getUint32(32, true), isLast }
       if (isLast) return
     }
   }
 
-  /** Puts in all that another map of this shape has, but what is there already. */
+  /** Puts in all that another map with such keys has, but what is there already; shorter values end in 0. */
   copyFrom(other: BpfMap): void {
-    const { keySize, valueSize } = this.shape
+    const { keySize, valueSize } = other.shape
+    this.#value.bytes.fill(0)
     for (const { keys, values, count } of other.batches())
       for (let index = 0; index < count; index++) {
         this.#key.bytes.set(keys.bytes.subarray(index * keySize, (index + 1) * keySize))
@@ -301,6 +305,8 @@ export function loadProgram(
     view.setInt32(at * 8 + 4, fd, true)
   }
   codeArena.bytes.set(Buffer.from(license), logSize)
+  const typed = loadTyped(name, program, codeArena)
+  if (typed >= 0) return typed
   const first = load(name, program.code.length / 8, codeArena, 0)
   if (first >= 0) return first
   // Again with a log: written always, it would cost more than the check itself.
@@ -314,15 +320,40 @@ export function loadProgram(
   )
 }
 
-function load(name: string, count: number, memory: Arena, logLevel: number): number {
+/** With the types of its functions, which spares the verifier much. Negative where that cannot be. */
+function loadTyped(name: string, program: Program, memory: Arena): number {
+  if (!program.functions.some(({ isGlobal }) => isGlobal)) return -1
+  const { types, functions } = describeFunctions(program)
+  const attr = beginCall()
+  attr.bytes.set(types, attr.buffer)
+  attr.pointer(0, attr.address(attr.buffer)).u32(16, types.length)
+  const typesFd = attr.call(command.loadTypes, 32)
+  if (typesFd < 0) return typesFd
+  const fd = load(name, program.code.length / 8, memory, 0, { typesFd, functions })
+  close(typesFd)
+  return fd
+}
+
+function load(
+  name: string,
+  count: number,
+  memory: Arena,
+  logLevel: number,
+  typed?: { readonly typesFd: number; readonly functions: Uint32Array },
+): number {
   const attr = beginCall().u32(0, programTypeTc).u32(4, count)
   attr.pointer(8, memory.address + logSize + 4096).pointer(16, memory.address + logSize)
   memory.bytes[0] = 0
   if (logLevel > 0) attr.u32(24, logLevel).u32(28, logSize).pointer(32, memory.address)
   attr.text(48, name)
+  if (typed !== undefined) {
+    attr.bytes.set(new Uint8Array(typed.functions.buffer), attr.buffer)
+    attr.u32(72, typed.typesFd).u32(76, 8).pointer(80, attr.address(attr.buffer))
+    attr.u32(88, typed.functions.length / 2)
+  }
   // A signal, as a profiler sends them, breaks off the kernel's check of a program.
   for (let attempt = 1; ; attempt++) {
-    const fd = attr.call(command.programLoad, 72)
+    const fd = attr.call(command.programLoad, 96)
     if (fd >= 0 || errnoName(-fd) !== 'EAGAIN' || attempt === loadsMax) return fd
   }
 }

@@ -9,6 +9,7 @@ import createDebug from 'debug'
 import type { Action } from '../../packet/action.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, readField } from '../../packet/flow-key.ts'
+import { keyOfFrame } from '../connection-table.ts'
 import {
   type Connections,
   type Datapath,
@@ -24,6 +25,7 @@ import {
   type Upcall,
   type Vport,
 } from '../datapath.ts'
+import { hashOfKey } from '../nat-choice.ts'
 import { NetlinkSocket } from '../netlink.ts'
 import { decodeTransmitDrops, queryLink, routeProtocol } from '../rtnetlink.ts'
 import {
@@ -39,13 +41,14 @@ import {
 } from '../syscall.ts'
 import { findLeft, type Left } from './adopt.ts'
 import { attach, promote } from './attach.ts'
-import { ConnectionMap } from './connection-map.ts'
+import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
 import { table } from './layout.ts'
 import { Programs, raiseMemoryLimit } from './load.ts'
 import { closeMaps, createMaps, leaveOutgrown, type Maps } from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
+import { joinAgain } from './recirculate.ts'
 import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
 
 const debug = createDebug('midonet:datapath')
@@ -128,10 +131,10 @@ class KernelDatapath implements EbpfDatapath {
     meter: true,
     clone: false,
     checkPacketLength: true,
-    ct: false,
+    ct: true,
     track: true,
   }
-  readonly features = ['meters', 'check_pkt_len', 'no clone', 'no ct', 'tracked connections']
+  readonly features = ['meters', 'check_pkt_len', 'no clone', 'ct', 'tracked connections']
   readonly connections: ConnectionMap
   readonly wakeFd: number
 
@@ -228,10 +231,12 @@ class KernelDatapath implements EbpfDatapath {
   execute(
     packet: Uint8Array,
     offload: Offload | undefined,
-    _inPort: number,
+    inPort: number,
     actions: readonly Action[],
   ): void {
-    this.#flows.prepareExecute(actions)
+    const isHashed = actions.at(-2)?.kind === 'hash'
+    this.#flows.prepareExecute(actions, isHashed ? hashOfKey(keyOfFrame(packet)) : 0)
+    this.#parts.maps.table.view.setUint32(table.executePort, inPort, true)
     const sent = this.#sender.send(packet, offload, this.#reader.addressOf(packet))
     // ENOBUFS and the like: as anywhere in a network, the packet is lost. A broken one is refused.
     if (sent < 0) debug('packet of %d bytes not sent: %s', packet.length, errnoName(-sent))
@@ -246,9 +251,10 @@ class KernelDatapath implements EbpfDatapath {
       this.#key[1] = raw.tunnelId
       this.#key[2] = raw.tunnelSrc
       const { packet, reason, offload } = raw
-      this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
+      if (raw.again === 0) this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
+      else joinAgain(this.#key, raw.again)
       count++
-      handle({ reason, packet, key: this.#key, keyComplete: true, offload })
+      handle({ reason, packet, key: this.#key, keyComplete: raw.inPort !== 0, offload })
     }
     return count
   }
@@ -272,6 +278,7 @@ class KernelDatapath implements EbpfDatapath {
       upcalls: counter(table.upcalls),
       lost: counter(table.lost) + overrun,
       misses: counter(table.misses),
+      portless: counter(table.portless),
     }
   }
 

@@ -7,6 +7,7 @@ import { addressOf6, wordsOf6 } from '../../packet/address6.ts'
 import { readU16, readU32, writeU32, writeU48 } from '../../packet/bytes.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { DatapathError } from '../datapath.ts'
+import { decodeRecirculation, encodeRecirculation, splitRecirculation } from './encode-ct.ts'
 import { chainMax, entry, outputsMax, slot, slotPayload } from './layout.ts'
 
 /** Slots that a chain of entries holds: one in each entry but the last is for the way on. */
@@ -28,13 +29,22 @@ export class SlotList {
     return this.#count
   }
 
-  /** @throws DatapathError `E2BIG` */
-  encode(given: readonly Action[], peerOf: PeerOf): void {
+  /** `hash` is what action `hash` finds, for `execute`. @throws DatapathError `E2BIG` */
+  encode(given: readonly Action[], peerOf: PeerOf, hash = 0): void {
     this.#count = 0
     this.bytes.fill(0)
     const [first] = given
     if (first?.kind === 'checkPacketLength') this.#checkLength(first)
     const actions = first?.kind === 'checkPacketLength' ? first.lessEqual : given
+    const [before, end] = splitRecirculation(actions)
+    if (end !== undefined) {
+      for (const action of before.flatMap(flattenClone))
+        if (action.kind === 'output') this.#output(action.port)
+        else if (action.kind !== 'userspace') this.#encodeOne(action)
+        else throw new DatapathError('E2BIG', 'actions after userspace: execute instead')
+      encodeRecirculation(end, hash, this.#view, (kind) => this.#add(kind) - slotPayload)
+      return
+    }
     const ordered = order(actions)
     for (const [index, action] of ordered.entries()) {
       if (action.kind !== 'output') this.#encodeOne(action)
@@ -73,13 +83,10 @@ export class SlotList {
 
   /** Values that go into the packet are in network order, the others in this machine's. */
   #encodeOne(action: Exclude<Action, { kind: 'output' }>): void {
-    if (
-      action.kind === 'clone' ||
-      action.kind === 'ct' ||
-      action.kind === 'recirculate' ||
-      action.kind === 'hash'
-    )
-      throw new DatapathError('EOPNOTSUPP', `the ebpf datapath has no ${action.kind}`)
+    if (action.kind === 'clone')
+      throw new DatapathError('EOPNOTSUPP', 'the ebpf datapath has no clone')
+    if (action.kind === 'ct' || action.kind === 'hash' || action.kind === 'recirculate')
+      throw new DatapathError('E2BIG', 'ct, hash and recirculate come last, in this order')
     if (action.kind === 'checkPacketLength')
       throw new DatapathError('E2BIG', 'a check of the length comes first: execute instead')
     if (action.kind === 'setTunnel') {
@@ -213,6 +220,8 @@ export function decodeSlots(bytes: Uint8Array): readonly Action[] | undefined {
       const lessEqual = decodeSlots(bytes.subarray(entry.slotSize))
       return lessEqual && [decodeCheckLength(bytes, lessEqual)]
     }
+    if (kind === slot.natRange || kind === slot.recirculate)
+      return [...actions, ...decodeRecirculation(bytes.subarray(start))]
     const one = bytes.subarray(start, start + entry.slotSize)
     if (kind === slot.tunnelSrc6) {
       tunnelSrc = readAddress6(one, slotPayload)

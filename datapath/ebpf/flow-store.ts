@@ -1,6 +1,6 @@
 /** The flows in the kernel's maps, and what this process knows of each. */
 import type { Action } from '../../packet/action.ts'
-import { type FlowKey, keyWords, maskKey } from '../../packet/flow-key.ts'
+import { type FlowKey, keyWords, maskKey, recirculationBits, word } from '../../packet/flow-key.ts'
 import type { FlowId, FlowMatch, FlowStats, InstalledFlow } from '../datapath.ts'
 import { decodePeer, decodeSlots, type PeerOf, SlotList } from './encode.ts'
 import { EntryPool } from './entry-pool.ts'
@@ -99,6 +99,7 @@ export class FlowStore {
       throw error
     }
     maskKey(key, mask, words)
+    words[3] = word(words, 3) | (word(key, 3) & recirculationBits)
     words[maskIdWord] = maskId
     this.#writeChain(chain)
     try {
@@ -124,9 +125,9 @@ export class FlowStore {
   }
 
   /** Makes the reserved entries carry out actions. @throws DatapathError `E2BIG` */
-  prepareExecute(actions: readonly Action[]): void {
+  prepareExecute(actions: readonly Action[], hash: number): void {
     const outputs = actions.filter(({ kind }) => kind !== 'userspace')
-    this.#slots.encode(outputs, () => undefined)
+    this.#slots.encode(outputs, () => undefined, hash)
     const count = chainLength(this.#slots.count)
     this.#writeChain(executeChain.slice(0, count))
   }

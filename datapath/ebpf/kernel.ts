@@ -19,6 +19,7 @@ export const context = {
 export const helper = {
   mapLookup: 1,
   mapUpdate: 2,
+  mapDelete: 3,
   ktime: 5,
   storeBytes: 9,
   l3CsumReplace: 10,
@@ -38,6 +39,9 @@ export const helper = {
   redirectPeer: 155,
   ktimeCoarse: 160,
 } as const
+
+/** BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR, BPF_F_MARK_MANGLED_0 of linux/bpf.h. */
+export const checksumFlags = { recompute: 0x1, pseudoHeader: 0x10, zeroIsNone: 0x20 } as const
 
 /** Results of a tc program, linux/pkt_cls.h: TC_ACT_SHOT drops. */
 export const shot = 2
@@ -67,8 +71,12 @@ export const stack = {
   pulled: -216,
   /** struct bpf_tunnel_key, and 32 bytes before a frame for the agent. */
   block: -264,
+  /** The second half of `block`, which outlasts an action. */
+  natRange: -240,
   /** `tunnelId` and `tunnelSrc` of the key once more, for the agent; likewise out of sight. */
   tunnel: { id: -268, src: -276 },
+  /** What the pass before has left: recirculate.ts. */
+  again: -284,
 } as const
 
 /** Values of `place.kind` beside the EtherTypes 0x0800, 0x0806 and 0x86dd. */

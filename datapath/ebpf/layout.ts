@@ -8,6 +8,7 @@
  *   ports    hash: vport number -> when its next upcall is due
  *   meters   hash: id -> when the bucket is empty, cost of a byte, depth
  *   connections  least recently used first: zone, key as in packet/connection.ts -> what is known
+ *   closed       array: a ring of the keys of connections that are over
  *   zones        hash: zone -> its connections, their limit, and how many were refused
  *   datagrams    likewise: zone, Identification, addresses -> when the first fragment passed
  *
@@ -38,12 +39,20 @@ export const table = {
   maskCount: 4,
   /** Interface that takes upcalls. */
   upcallPort: 8,
+  /** The vport that the packet of `execute` has come by. */
+  executePort: 12,
   misses: 64,
   upcalls: 72,
   lost: 80,
   failures: 88,
   /** When the agent last counted the connections, in nanoseconds. */
   countedAt: 96,
+  /** New connections that found no free port. */
+  portless: 104,
+  /** Keys that were put into `closed`, in 32 bits. */
+  closedCount: 112,
+  /** Set to 1 by each new connection. */
+  hasBegun: 116,
   hints: 128,
   hintBits: 10,
   masks: 1152,
@@ -106,6 +115,36 @@ export const slot = {
   track: 23,
   /** Likewise; what is no answer goes to the agent when the second byte is 1, else nowhere. */
   checkReply: 24,
+  /** `natRange`, for the slot behind. */
+  natRange: 25,
+  /** `ctSlot`; nothing comes after. */
+  recirculate: 26,
+} as const
+
+/**
+ * Bytes from the start of a slot `recirculate`. `counted` is the zone whose limit counts; `hash` is only
+ * for `execute`. With `recirculation` 0 the packet ends.
+ */
+export const ctSlot = {
+  flags: 1,
+  recirculation: 2,
+  zone: 4,
+  counted: 8,
+  mark: 12,
+  markMask: 16,
+  hash: 20,
+  /** 1 where the action names an owner, 2 where it has a mark. */
+  given: 24,
+} as const
+/** What such a slot does before; `src` or `dst` says that a range has come, `ipv6` of which family. */
+export const ctFlags = { ct: 1, commit: 2, nat: 4, src: 8, dst: 16, ipv6: 32, hash: 64 } as const
+/** Bytes from the start of the payload. The address is as in a flow key; without ports their count is 0. */
+export const natRange = {
+  address: 0,
+  moreAddresses: 16,
+  firstPort: 20,
+  portCount: 22,
+  size: 24,
 } as const
 
 export const slotPayload = 4
@@ -123,6 +162,8 @@ export const upcallHeader = {
   /** Of a packet out of a tunnel, as in the key. */
   tunnelId: 16,
   tunnelSrc: 20,
+  /** Of a packet that was recirculated: recirculate.ts. */
+  again: 24,
   size: 32,
 } as const
 
@@ -140,14 +181,40 @@ export const meter = { emptyAt: 0, byteCost: 8, depth: 16, size: 24 } as const
 /** Costs of bytes are in nanoseconds shifted by so many bits. */
 export const meterShift = 16
 
-/** Bytes of a key in `connections`: the zone, then `connectionWords` words. */
-export const connectionKeySize = 4 + 4 * connectionWords
-/** Bytes from the start of a connection's value; `flags` are `connectionFlags`. */
-export const connection = { expiresAt: 0, mark: 8, flags: 12, size: 16 } as const
+/**
+ * Bytes from the start of a key in `connections`: the zone, then `connectionWords` words. `firstAsks` and
+ * `isDirected` are bits of `kind`; in a directed key, which is one of `ct`, the source stands first.
+ */
+export const connectionKey = {
+  kind: 4,
+  ports: 8,
+  ends: 12,
+  size: 4 + 4 * connectionWords,
+  firstAsks: 1 << 16,
+  isDirected: 1 << 17,
+} as const
+/**
+ * Bytes from the start of a connection's value; `flags` are `connectionFlags`. Under a directed key,
+ * `owner` is the zone whose limit counts, and `other` the ports and ends of the other direction's key.
+ */
+export const connection = {
+  expiresAt: 0,
+  mark: 8,
+  flags: 12,
+  owner: 16,
+  other: 20,
+  size: 56,
+} as const
+/** Keys of connections that are over and still remembered; a power of two. */
+export const closedMax = 32_768
+/** A count of the table that is older than this says nothing. */
+export const countStaleMs = 120_000
 export const connectionsMax = 262_144
 /** Bytes from the start of a zone's value. */
 export const zone = { live: 0, limit: 4, refused: 8, size: 16 } as const
 export const datagramKeySize = 40
+/** Bytes from the start of a datagram's value: when its first fragment passed, and what `ct` made of it. */
+export const datagram = { passedAt: 0, state: 8, other: 12, size: 48 } as const
 export const datagramsMax = 4_096
 /** A list of the least recently used keeps so many aside for each processor. */
 export const spareConnections = 16_384
@@ -159,5 +226,6 @@ export type MapName =
   | 'ports'
   | 'meters'
   | 'connections'
+  | 'closed'
   | 'datagrams'
   | 'zones'

@@ -32,7 +32,7 @@ export function callLocate(a: Assembler): void {
 
 /** r6 the context, r7 the place, r9 the offset of the network header. */
 export function emitLocate(a: Assembler): void {
-  a.label('locate').mov(6, r1).mov(7, r2)
+  a.begin('locate').mov(6, r1).mov(7, r2)
   // A zero that the verifier does not know for one, as in extract.ts.
   a.load(32, 1, 6, context.len).op('xor', 1, r1).store(32, 7, l4, r1).store(32, 7, proto, r1)
   a.store(32, 7, kind, placeNone).mov(9, 14)

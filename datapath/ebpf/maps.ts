@@ -3,9 +3,11 @@ import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
 import {
+  closedMax,
   connection,
-  connectionKeySize,
+  connectionKey,
   connectionsMax,
+  datagram,
   datagramKeySize,
   datagramsMax,
   entriesMax,
@@ -23,7 +25,7 @@ import {
 
 export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
-  /** The connections of an agent before, whose table had another size. */
+  /** The connections of an agent before, whose table had another size or form. */
   readonly outgrown: BpfMap | undefined
   /** The memory of `table` and of `entries`. */
   readonly table: Arena
@@ -39,19 +41,29 @@ const shapes: Readonly<Record<MapName, MapShape>> = {
   connections: {
     name: 'connections',
     type: 'recent',
-    keySize: connectionKeySize,
+    keySize: connectionKey.size,
     valueSize: connection.size,
     count: connectionsMax + spareConnections,
+  },
+  closed: {
+    name: 'closed',
+    type: 'array',
+    keySize: 4,
+    valueSize: connectionKey.size,
+    count: closedMax,
   },
   zones: { name: 'zones', type: 'hash', keySize: 4, valueSize: zone.size, count: portsMax },
   datagrams: {
     name: 'datagrams',
     type: 'recent',
     keySize: datagramKeySize,
-    valueSize: 8,
+    valueSize: datagram.size,
     count: datagramsMax,
   },
 }
+
+/** As versions without `ct` made it. */
+const shortConnections: MapShape = { ...shapes.connections, valueSize: connection.owner }
 
 /** Index of the mask's id in the words of a key of `flows`. */
 export const maskIdWord = keyWords
@@ -65,6 +77,7 @@ export function createMaps(connectionLimit: number = connectionsMax): Maps {
     ports: createMap(shapes.ports),
     meters: createMap(shapes.meters),
     connections: createMap(shapeFor(connectionLimit)),
+    closed: createMap(shapes.closed),
     datagrams: createMap(shapes.datagrams),
     zones: createMap(shapes.zones),
   })
@@ -82,7 +95,7 @@ function shapeFor(connectionLimit: number): MapShape {
  */
 export function adoptMaps(programId: number, connectionLimit?: number): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
-    .map((id) => openMap(id, Object.values(shapes)))
+    .map((id) => openMap(id, [...Object.values(shapes), shortConnections]))
     .filter((map) => map !== undefined)
   const find = (name: MapName): BpfMap | undefined =>
     opened.find(({ shape }) => shape.name === name)
@@ -96,12 +109,15 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
   if (tableMap && flows && entries && ports && meters) {
     // Versions before this one tracked nothing in the kernel.
     const before = find('connections')
-    const shape = shapeFor(connectionLimit ?? connectionsMax)
-    const isRight = connectionLimit === undefined || before?.shape.count === shape.count
+    const kept = before && before.shape.count - spareConnections
+    const shape = shapeFor(connectionLimit ?? kept ?? connectionsMax)
+    const isRight =
+      before?.shape.count === shape.count && before.shape.valueSize === shape.valueSize
     const connections = before !== undefined && isRight ? before : createMap(shape)
     const datagrams = find('datagrams') ?? createMap(shapes.datagrams)
     const zones = find('zones') ?? createMap(shapes.zones)
-    const known = { table: tableMap, flows, entries, ports, meters, zones }
+    const closed = find('closed') ?? createMap(shapes.closed)
+    const known = { table: tableMap, flows, entries, ports, meters, zones, closed }
     const outgrown = before === connections ? undefined : before
     if (outgrown !== undefined) connections.copyFrom(outgrown)
     const maps = withMemory({ ...known, connections, datagrams }, outgrown)

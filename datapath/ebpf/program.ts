@@ -2,7 +2,8 @@
  * The two programs of the embedded datapath, as the instructions that the kernel runs.
  *
  * `portProgram` runs for every packet that a vport receives: it reads the flow key, looks for the
- * flow, counts, and carries out the actions. `executeProgram` runs for the packets that the agent
+ * flow, counts, and carries out the actions; that is one pass, and `recirculate` asks for another.
+ * `executeProgram` runs for the packets that the agent
  * itself sends, and carries out the actions that lie ready for it. Both are for tc in direct-action
  * mode, where the result says what becomes of the packet.
  *
@@ -11,12 +12,15 @@
  * r9 the mask's id. While actions are carried out: r7 the slot, r8 its index in the entry, r9 the
  * count of entries so far.
  */
+
+import { passesMax } from '../datapath.ts'
 import { emitActions } from './actions.ts'
-import { Assembler, type Program, r0, r1, r2, r3, r4, r9 } from './assembler.ts'
+import { Assembler, type Program, r0, r1, r2, r3, r4, r5, r9 } from './assembler.ts'
 import { emitExtract } from './extract.ts'
 import { context, count, helper, shot, stack } from './kernel.ts'
 import { entry, executeMark, masksMax, table } from './layout.ts'
 import { callLocate } from './locate.ts'
+import { emitJoinAgain, leastAgain } from './recirculate.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
 export interface ProgramOptions {
@@ -29,8 +33,15 @@ export interface ProgramOptions {
 /** The program on the ingress of every vport. */
 export function portProgram(options: ProgramOptions): Program {
   const a = new Assembler()
-  a.mov(6, r1)
+  a.mov(6, r1).mov(7, 0).mov(0, 0)
+  a.label('again').mov(1, { r: 6 }).mov(2, r0).call('pass').op32('mov', 0, r0)
+  a.when(0, 'lt', leastAgain, 'done').op('add', 7, 1).when(7, 'lt', passesMax, 'again')
+  count(a, table.failures)
+  a.mov(0, shot).label('done').exit()
+
+  a.begin('pass', 'global').mov(6, r1).store(32, 10, stack.again, r2)
   emitExtract(a)
+  emitJoinAgain(a)
   if (options.isTunnel) emitTunnelKey(a)
   emitLookup(a)
   a.label('found').load(32, 1, 0, 0).store(32, 10, stack.scratch, r1)
@@ -90,6 +101,8 @@ function emitTryMask(a: Assembler, otherwise: string): void {
   a.load(32, 3, 2, 0).when(3, 'eq', 0, otherwise)
   for (let at = 0; at < 80; at += 8) {
     a.load(64, 3, 10, stack.key + at).load(64, 4, 2, table.maskWords + at)
+    // The recirculation, in the highest bits of word 3, counts under every mask.
+    if (at === 8) a.mov(5, -1).op('shl', 5, 48).op('or', 4, r5)
     a.op('and', 3, r4).store(64, 10, stack.maskedKey + at, r3)
   }
   // 64 bits although 32 count: a whole word of the stack is written, so the verifier can forget the

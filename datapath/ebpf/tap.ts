@@ -108,6 +108,8 @@ export interface Raw {
   /** 0 for a packet that came from no tunnel. */
   readonly tunnelId: number
   readonly tunnelSrc: number
+  /** 0 for a packet that was not recirculated. */
+  readonly again: number
   readonly packet: Uint8Array
   readonly offload: Uint8Array | undefined
 }
@@ -150,6 +152,7 @@ export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
   const tunnelAt = virtioHeaderSize + (isTagged ? tagSize : 0)
   const tunnelId = view.getUint32(tunnelAt + upcallHeader.tunnelId, true)
   const tunnelSrc = view.getUint32(tunnelAt + upcallHeader.tunnelSrc, true)
+  const again = view.getUint32(tunnelAt + upcallHeader.again, true)
   if (isTagged) {
     const tagAt = virtioHeaderSize + 12
     const tag = bytes.slice(tagAt, tagAt + tagSize)
@@ -157,7 +160,7 @@ export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
     bytes.set(tag, start + 12)
   }
   const offload = decodeOffload(bytes, view)
-  return { inPort, reason, tunnelId, tunnelSrc, packet: bytes.subarray(start), offload }
+  return { inPort, reason, tunnelId, tunnelSrc, again, packet: bytes.subarray(start), offload }
 }
 
 /** The virtio header, with our own header's size taken off what counts from the start. */

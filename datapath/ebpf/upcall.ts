@@ -12,16 +12,21 @@ const wholeSizeMax = 16_000
 const spacing = 1_000_000_000 / upcallsPerSecond
 const patience = spacing * upcallBurst
 
-/** Code for packets that no flow matches (`miss`) and that an action hands over (`userspace`). */
-export function emitUpcalls(a: Assembler, withMiss: boolean, isTunnel: boolean): void {
-  if (withMiss) {
+/**
+ * Code for packets that no flow matches (`miss`) and that an action hands over (`userspace`). Of those that
+ * the agent sends itself only the recirculated come back.
+ */
+export function emitUpcalls(a: Assembler, isOfPort: boolean, isTunnel: boolean): void {
+  if (isOfPort) {
     a.label('miss')
     count(a, table.misses)
-    a.mov(8, 0).jump('upcall')
+    a.mov(8, 0).jump('upcall').label('userspace').mov(8, 1).label('upcall')
+    emitLimit(a)
+    a.load(32, 3, 6, context.ifindex)
+  } else {
+    a.label('userspace').jump('drop')
+    a.label('miss').mov(8, 0).mapValue(3, 'table', table.executePort).load(32, 3, 3, 0)
   }
-  a.label('userspace').mov(8, 1)
-  a.label('upcall')
-  emitLimit(a)
   emitHeader(a, isTunnel)
   emitRoom(a)
   a.mov(1, { r: 6 }).mov(2, 0).mov(3, { r: 10 }).op('add', 3, stack.block)
@@ -66,10 +71,12 @@ function emitLimit(a: Assembler): void {
   a.op('add', 2, spacing).store(64, 9, 0, r2)
 }
 
+/** r3 is the vport, r8 the reason. */
 function emitHeader(a: Assembler, isTunnel: boolean): void {
   for (let at = 8; at < upcallHeader.size; at += 8) a.store(64, 10, stack.block + at, 0)
   a.store(32, 10, stack.block + upcallHeader.magic, upcallMagic)
-  a.load(32, 1, 6, context.ifindex).store(32, 10, stack.block + upcallHeader.inPort, r1)
+  a.store(32, 10, stack.block + upcallHeader.inPort, { r: 3 })
+  a.load(32, 1, 10, stack.again).store(32, 10, stack.block + upcallHeader.again, r1)
   a.store(8, 10, stack.block + upcallHeader.reason, { r: 8 })
   a.load(32, 1, 6, context.vlanPresent).store(8, 10, stack.block + upcallHeader.tagged, r1)
   if (!isTunnel) return

@@ -42,7 +42,7 @@ export function callWalk(a: Assembler): void {
 
 /** r6 the context, r7 the headers so far, r8 the number and fragment, r9 the offset. */
 export function emitWalk(a: Assembler): void {
-  a.label('walk').store(64, 10, placePointer, r2)
+  a.begin('walk').store(64, 10, placePointer, r2)
   a.mov(6, r1).mov(7, 0).mov(8, r4).mov(9, r3)
 
   a.label('walkNext').mov(1, r8).op('and', 1, 0xff)

@@ -5,12 +5,14 @@ import { captures, fromHex } from '../packet/captures.ts'
 import { memoryWorld } from './memory-world.ts'
 import { exact } from './net.ts'
 import { testDatapath } from './suite.ts'
+import { testCt } from './suite-ct.ts'
 import { testTracking } from './suite-track.ts'
 
 const hello = fromHex(captures.udpHello)
 
 testDatapath(test, () => memoryWorld(new MemoryDatapath()))
 testTracking(test, () => memoryWorld(new MemoryDatapath()))
+testCt(test, () => memoryWorld(new MemoryDatapath()))
 
 test('idle time follows the clock that was given', (t) => {
   let now = 1000

@@ -3,8 +3,8 @@ import type { TestFn } from 'ava'
 import fc from 'fast-check'
 import { buildIcmpError } from '../../packet/build.ts'
 import { buildIcmpv6Error } from '../../packet/build6.ts'
-import { writeU16 } from '../../packet/bytes.ts'
-import { checksum } from '../../packet/checksum.ts'
+import { readU16, writeU16 } from '../../packet/bytes.ts'
+import { checksum, updateChecksum } from '../../packet/checksum.ts'
 import { fragmentFrame } from '../../packet/fragment.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { frame } from '../packet/frame.ts'
@@ -13,7 +13,7 @@ import { Net, some, type World } from './net.ts'
 const [a, b, c] = [0, 1, 2]
 const macs = 'eth(src=02:00:00:00:00:0a,dst=02:00:00:00:00:0b)'
 
-interface Ends {
+export interface Ends {
   readonly src: string
   readonly dst: string
   readonly srcPort: number
@@ -22,7 +22,7 @@ interface Ends {
 
 const there: Ends = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
 
-function turned({ src, dst, srcPort, dstPort }: Ends): Ends {
+export function turned({ src, dst, srcPort, dstPort }: Ends): Ends {
   return { src: dst, dst: src, srcPort: dstPort, dstPort: srcPort }
 }
 
@@ -34,7 +34,12 @@ function ip({ src, dst }: Ends, proto: number): string {
 
 export function tcp(ends: Ends, flags: number): Uint8Array {
   const ports = `tcp(src=${ends.srcPort},dst=${ends.dstPort})`
-  return frame(`${ip(ends, 6)},${ports},tcp_flags(0x${flags.toString(16)})`)
+  const bytes = frame(`${ip(ends, 6)},${ports},tcp_flags(0x${flags.toString(16)})`)
+  if (ends.src.includes(':')) return bytes
+  // Over the pseudo-header and the segment, RFC 9293 section 3.1.
+  const covered = [...bytes.subarray(26, 34), 0, 6, 0, bytes.length - 34, ...bytes.subarray(34)]
+  writeU16(bytes, 50, checksum(Uint8Array.from(covered)))
+  return bytes
 }
 
 export function udp(ends: Ends): Uint8Array {
@@ -47,7 +52,10 @@ export function echo(ends: Ends, isRequest: boolean): Uint8Array {
   const type = isIpv6 ? (isRequest ? 128 : 129) : isRequest ? 8 : 0
   const name = isIpv6 ? 'icmpv6' : 'icmp'
   const bytes = frame(`${ip(ends, isIpv6 ? 58 : 1)},${name}(type=${type},code=0)`)
-  writeU16(bytes, isIpv6 ? 58 : 38, ends.srcPort)
+  const start = isIpv6 ? 54 : 34
+  const sum = updateChecksum(readU16(bytes, start + 2), readU16(bytes, start + 4), ends.srcPort)
+  writeU16(bytes, start + 2, sum)
+  writeU16(bytes, start + 4, ends.srcPort)
   return bytes
 }
 
@@ -244,7 +252,7 @@ const anyFlags = fc.constantFrom(
   tcpRst,
   tcpAck | tcpRst,
 )
-const anyPacket = fc
+export const anyPacket = fc
   .record({
     ends: anyEnds,
     kind: fc.constantFrom('tcp', 'tcp', 'tcp', 'udp', 'request', 'reply'),

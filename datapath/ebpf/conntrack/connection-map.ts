@@ -1,0 +1,198 @@
+/** The table of connections that the programs keep, for the agent. */
+import {
+  connectionOf,
+  datagramOf,
+  directedKeyOf,
+  endsOf,
+  isEchoKey,
+  keyOf,
+  turnEnds,
+} from '../../../packet/connection.ts'
+import { connectionFlags, fragmentMs } from '../../../packet/connection-life.ts'
+import { etherTypeIpv6 } from '../../../packet/extract.ts'
+import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
+import {
+  directedKeysOf,
+  judgeReply,
+  type KnownConnection,
+  keyOfFrame,
+} from '../../connection-table.ts'
+import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
+import type { BpfMap } from '../bpf.ts'
+import { connection, connectionKey, datagram } from '../layout.ts'
+import type { Maps } from '../maps.ts'
+import { expiryOf, nanosecondsPerMillisecond, Sweep } from './sweep.ts'
+import { ZoneLimits } from './zone-limits.ts'
+
+const { lowBegan: isOrigin } = connectionFlags
+
+export class ConnectionMap implements Connections {
+  readonly #connections: BpfMap
+  readonly #datagrams: BpfMap
+  readonly #limits: ZoneLimits
+  readonly #sweep: Sweep
+  readonly #now: () => number
+
+  /** `now` is the monotonic clock in milliseconds. */
+  constructor({ byName, table }: Maps, now: () => number) {
+    this.#connections = byName.connections
+    this.#datagrams = byName.datagrams
+    this.#limits = new ZoneLimits(byName.zones)
+    this.#sweep = new Sweep(byName.connections, this.#limits, table, now)
+    this.#now = now
+  }
+
+  limit(zone: number, limit: number | undefined): void {
+    if (this.#sweep.forgotten.has(zone)) this.#sweep.finish()
+    this.#limits.set(zone, limit)
+  }
+
+  use(zone: number): ZoneUse | undefined {
+    return this.#limits.use(zone)
+  }
+
+  countOn(): void {
+    this.#sweep.step()
+  }
+
+  count(): number {
+    return this.#sweep.count
+  }
+
+  forget(zone: number): void {
+    this.#sweep.forgotten.add(zone)
+  }
+
+  verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
+    const flowKey = keyOfFrame(frame)
+    if (word(flowKey, 9) >>> 24 === fragLater) return this.#hasPassed(frame, flowKey, zone)
+    const packet = connectionOf(frame, flowKey)
+    if (packet === undefined) return 'other'
+    const isThere = this.#lookUp(zone, packet.key)
+    const known = isThere ? readValue(this.#connections.valueView, 0) : undefined
+    return judgeReply(known, packet, mark, this.#now())
+  }
+
+  remark(frame: Uint8Array, zone: number, mark: number): void {
+    const packet = connectionOf(frame, keyOfFrame(frame))
+    if (packet === undefined || !this.#lookUp(zone, packet.key)) return
+    this.#connections.valueView.setUint32(connection.mark, mark, true)
+    this.#connections.update()
+  }
+
+  find(frame: Uint8Array, zone: number): TrackedConnection | undefined {
+    const packet = connectionOf(frame, keyOfFrame(frame))
+    const key = packet && directedKeyOf(packet.key, packet.isLow)
+    if (key === undefined || !this.#lookUp(zone, key)) return undefined
+    const found = readConnection(zone, key, this.#connections.valueView, 0, this.#now())
+    return found.leftMs < 0 ? undefined : found
+  }
+
+  *list(): Iterable<TrackedConnection> {
+    const nowMs = this.#now()
+    const { forgotten } = this.#sweep
+    const words = connectionKey.size / 4
+    for (const { keys, values, count } of this.#connections.batches())
+      for (let index = 0; index < count; index++) {
+        const at = index * connection.size
+        const { expiresMs, flags } = readValue(values.view, at)
+        const zone = word(keys.words, index * words)
+        const key = keys.words.slice(index * words + 1, (index + 1) * words)
+        if (expiresMs < nowMs || (isDirected(key) && (flags & isOrigin) === 0)) continue
+        const one = readConnection(zone, key, values.view, at, nowMs)
+        if (!forgotten.has(zone) && !forgotten.has(one.owner ?? zone)) yield one
+      }
+  }
+
+  put(one: TrackedConnection): void {
+    const { zone, key, mark, flags, leftMs, owner } = one
+    const { valueView: view } = this.#connections
+    const write = (under: Uint32Array, written: number, other?: Uint32Array): void => {
+      this.#writeKey(zone, under)
+      const expiresAt = BigInt(Math.round((this.#now() + leftMs) * nanosecondsPerMillisecond))
+      view.setBigUint64(connection.expiresAt, expiresAt, true)
+      view.setUint32(connection.mark, mark, true)
+      view.setUint32(connection.flags, written, true)
+      view.setUint32(connection.owner, owner ?? zone, true)
+      for (const [index, value] of other?.subarray(1).entries() ?? [])
+        view.setUint32(connection.other + 4 * index, value, true)
+      this.#connections.update()
+    }
+    const [there, back] = directedKeysOf(one) ?? []
+    if (there === undefined || back === undefined) write(key, flags)
+    else {
+      write(back, flags & ~isOrigin, there)
+      write(there, flags | isOrigin, back)
+    }
+    this.#sweep.noteNew()
+  }
+
+  remove(one: TrackedConnection): void {
+    for (const key of directedKeysOf(one) ?? [one.key]) {
+      this.#writeKey(one.zone, key)
+      this.#connections.remove()
+    }
+  }
+
+  #writeKey(zone: number, key: Uint32Array): void {
+    this.#connections.keyWords[0] = zone
+    this.#connections.keyWords.set(key, 1)
+  }
+
+  /** What is found stands in the map's value. */
+  #lookUp(zone: number, key: Uint32Array): boolean {
+    this.#writeKey(zone, key)
+    return this.#connections.lookup()
+  }
+
+  #hasPassed(frame: Uint8Array, flowKey: FlowKey, zone: number): ReplyVerdict {
+    const id = datagramOf(frame, flowKey[8] === etherTypeIpv6)
+    if (id === undefined) return 'other'
+    const { keyWords, valueView } = this.#datagrams
+    keyWords.set([zone, id, ...flowKey.subarray(10, 18)])
+    if (!this.#datagrams.lookup()) return 'other'
+    const passedAt = Number(valueView.getBigUint64(datagram.passedAt, true))
+    return this.#now() - passedAt / nanosecondsPerMillisecond <= fragmentMs ? 'reply' : 'other'
+  }
+}
+
+function isDirected(key: Uint32Array): boolean {
+  return (word(key, 0) & connectionKey.isDirected) !== 0
+}
+
+function readValue(view: DataView, at: number): KnownConnection {
+  return {
+    expiresMs: expiryOf(view, at),
+    mark: view.getUint32(at + connection.mark, true),
+    flags: view.getUint32(at + connection.flags, true),
+  }
+}
+
+/** The connection of an entry, which may be that of either direction. */
+function readConnection(
+  zone: number,
+  key: Uint32Array,
+  view: DataView,
+  at: number,
+  nowMs: number,
+): TrackedConnection {
+  const { expiresMs, mark, flags } = readValue(view, at)
+  const known = { zone, mark, leftMs: expiresMs - nowMs }
+  if (!isDirected(key)) return { ...known, key, flags }
+  const otherKey = key.map((value, index) =>
+    index === 0 ? value : view.getUint32(at + connection.other + 4 * (index - 1), true),
+  )
+  const isOfOrigin = (flags & isOrigin) !== 0
+  const [there, back] = isOfOrigin ? [key, otherKey] : [otherKey, key]
+  const kind = word(key, 0)
+  const asks = isEchoKey(key) ? ((kind & connectionKey.firstAsks) !== 0) === isOfOrigin : undefined
+  const keyed = keyOf(kind & 0xff, ((kind >>> 8) & 0xff) === 6, endsOf(there, true), asks)
+  const owner = view.getUint32(at + connection.owner, true)
+  return {
+    ...known,
+    key: keyed.key,
+    flags: (flags & ~isOrigin) | (keyed.isLow ? connectionFlags.lowBegan : 0),
+    translated: turnEnds(endsOf(back, true)),
+    ...(owner !== zone && { owner }),
+  }
+}

@@ -1,0 +1,125 @@
+/**
+ * Goes through the table of connections little by little: counts them, and removes those that time has
+ * ended and those of zones that are forgotten. The kernel makes room only by age, so what is left lying
+ * would push out connections that stand and are silent. No connection needs this to stay.
+ */
+import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
+import type { Arena } from '../../syscall.ts'
+import type { Batch, BpfMap } from '../bpf.ts'
+import { connection, connectionKey, table } from '../layout.ts'
+import type { ZoneLimits } from './zone-limits.ts'
+
+export const nanosecondsPerMillisecond = 1_000_000
+
+/** One way through the table. */
+interface Round {
+  readonly batches: Iterator<Batch>
+  /** The zones that were forgotten when it began. */
+  readonly forgotten: readonly number[]
+  /** Open connections, by the zone whose limit counts. */
+  readonly open: Map<number, number>
+  connections: number
+}
+
+/** When the connection of the value at `at` ends, in milliseconds. */
+export function expiryOf(values: DataView, at: number): number {
+  const low = values.getUint32(at + connection.expiresAt, true)
+  const high = values.getUint32(at + connection.expiresAt + 4, true)
+  return (high * 2 ** 32 + low) / nanosecondsPerMillisecond
+}
+
+export class Sweep {
+  /** Zones whose connections are still to be removed. */
+  readonly forgotten = new Set<number>()
+  readonly #connections: BpfMap
+  readonly #limits: ZoneLimits
+  readonly #table: Arena
+  readonly #now: () => number
+  #round: Round | undefined
+  /** Of the last round. */
+  #count: number | undefined
+
+  /** `now` is the monotonic clock in milliseconds. */
+  constructor(connections: BpfMap, limits: ZoneLimits, shared: Arena, now: () => number) {
+    this.#connections = connections
+    this.#limits = limits
+    this.#table = shared
+    this.#now = now
+  }
+
+  /** Connections that the last round has found. */
+  get count(): number {
+    if (this.#count === undefined) this.finish()
+    return this.#count ?? 0
+  }
+
+  /** The agent has put a connection in. */
+  noteNew(): void {
+    this.#table.view.setUint32(table.hasBegun, 1, true)
+  }
+
+  /** Goes on by one batch. */
+  step(): void {
+    const { view } = this.#table
+    const isEmpty = this.#count === 0 && view.getUint32(table.hasBegun, true) === 0
+    if (this.#round === undefined && isEmpty) this.#end(this.#begin())
+    else this.#step()
+  }
+
+  /** Goes through all of the table now. */
+  finish(): void {
+    this.#round = undefined
+    do this.#step()
+    while (this.#round !== undefined)
+  }
+
+  #begin(): Round {
+    const batches = this.#connections.batches()[Symbol.iterator]()
+    return { batches, forgotten: [...this.forgotten], open: new Map(), connections: 0 }
+  }
+
+  #step(): void {
+    if (this.#round === undefined) this.#table.view.setUint32(table.hasBegun, 0, true)
+    const round = this.#round ?? this.#begin()
+    this.#round = round
+    const { value: batch, done } = round.batches.next()
+    if (done !== true) this.#read(round, batch)
+    if (done === true || batch.isLast) this.#end(round)
+  }
+
+  #read(round: Round, { keys, values, count }: Batch): void {
+    const nowMs = this.#now()
+    for (let index = 0; index < count; index++) {
+      const [key, value] = [index * connectionKey.size, index * connection.size]
+      const zone = keys.view.getUint32(key, true)
+      const kind = keys.view.getUint32(key + connectionKey.kind, true)
+      const isDirected = (kind & connectionKey.isDirected) !== 0
+      const counted = isDirected ? values.view.getUint32(value + connection.owner, true) : zone
+      const isGone = this.forgotten.has(zone) || this.forgotten.has(counted)
+      if (isGone || expiryOf(values.view, value) < nowMs) {
+        this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)
+        continue
+      }
+      const flags = values.view.getUint32(value + connection.flags, true)
+      if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
+      round.connections++
+      if (!isOver(flags)) round.open.set(counted, (round.open.get(counted) ?? 0) + 1)
+    }
+  }
+
+  /** Another connection may have taken the key of an ended one since it was read. */
+  #remove(key: Uint32Array, isGone: boolean, nowMs: number): void {
+    const map = this.#connections
+    map.keyWords.set(key)
+    if (isGone || (map.lookup() && expiryOf(map.valueView, 0) < nowMs)) map.remove()
+  }
+
+  #end({ forgotten, open, connections }: Round): void {
+    if (connections > 0 || this.#count !== 0) this.#limits.correct(open)
+    for (const zone of forgotten) this.forgotten.delete(zone)
+    const now = BigInt(Math.round(this.#now() * nanosecondsPerMillisecond))
+    this.#table.view.setBigUint64(table.countedAt, now, true)
+    this.#count = connections
+    this.#round = undefined
+  }
+}

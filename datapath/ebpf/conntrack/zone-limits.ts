@@ -1,0 +1,53 @@
+/**
+ * How many connections each zone may have: one port must not take the others' place. The programs
+ * count those that begin and those that close; sweep.ts finds those that time has ended.
+ */
+import type { ZoneUse } from '../../datapath.ts'
+import type { BpfMap } from '../bpf.ts'
+import { zone } from '../layout.ts'
+
+export class ZoneLimits {
+  readonly #zones: BpfMap
+
+  constructor(zones: BpfMap) {
+    this.#zones = zones
+  }
+
+  /** Undefined takes the limit away. @throws DatapathError `ENOSPC` */
+  set(number: number, limit: number | undefined): void {
+    const { keyWords, valueView: view } = this.#zones
+    keyWords[0] = number
+    if (limit === undefined) {
+      this.#zones.remove()
+      return
+    }
+    const isThere = this.#zones.lookup()
+    if (isThere && view.getUint32(zone.limit, true) === limit) return
+    if (!isThere) view.setBigUint64(zone.refused, 0n, true)
+    if (!isThere) view.setUint32(zone.live, 0, true)
+    view.setUint32(zone.limit, limit, true)
+    this.#zones.update()
+  }
+
+  use(number: number): ZoneUse | undefined {
+    const { keyWords, valueView: view } = this.#zones
+    keyWords[0] = number
+    if (!this.#zones.lookup()) return undefined
+    return {
+      live: view.getUint32(zone.live, true),
+      refused: Number(view.getBigUint64(zone.refused, true)),
+    }
+  }
+
+  /** Writes down how many open connections the zones were found to have. */
+  correct(counts: ReadonlyMap<number, number>): void {
+    const { keyWords, valueView: view } = this.#zones
+    for (const [number = 0] of [...this.#zones.keys()]) {
+      keyWords[0] = number
+      const live = counts.get(number) ?? 0
+      if (!this.#zones.lookup() || view.getUint32(zone.live, true) === live) continue
+      view.setUint32(zone.live, live, true)
+      this.#zones.update()
+    }
+  }
+}

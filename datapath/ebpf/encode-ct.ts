@@ -1,0 +1,107 @@
+/** `ct`, `hash` and `recirculate` as the slots that end a list of actions, and back. */
+import type { Action } from '../../packet/action.ts'
+import { addressOf6 } from '../../packet/address6.ts'
+import type { CtAction, NatRange } from '../../packet/ct.ts'
+import { wordsOfAddress } from '../nat-choice.ts'
+import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
+
+/** How a list ends. `id` is 0 where the packet ends with `ct`. */
+export interface Recirculation {
+  readonly ct: CtAction | undefined
+  readonly isHashed: boolean
+  readonly id: number
+}
+
+const given = { owner: 1, mark: 2 } as const
+
+/** The actions before such an end, and the end; undefined for a list that has none. */
+export function splitRecirculation(
+  actions: readonly Action[],
+): readonly [readonly Action[], Recirculation | undefined] {
+  const at = actions.findIndex(({ kind }) => kind === 'recirculate')
+  const last = actions[at]
+  let end = at < 0 ? actions.length : at
+  const isHashed = at >= 0 && actions[end - 1]?.kind === 'hash'
+  if (isHashed) end--
+  const before = actions[end - 1]
+  const ct = before?.kind === 'ct' ? before : undefined
+  if (ct === undefined && at < 0) return [actions, undefined]
+  const id = last?.kind === 'recirculate' ? last.id : 0
+  return [actions.slice(0, ct === undefined ? end : end - 1), { ct, isHashed, id }]
+}
+
+/** `add` makes a slot of a kind, and says where in `view` it starts. */
+export function encodeRecirculation(
+  { ct, isHashed, id }: Recirculation,
+  hash: number,
+  view: DataView,
+  add: (kind: number) => number,
+): void {
+  const range = typeof ct?.nat === 'object' ? ct.nat : undefined
+  if (range !== undefined) encodeRange(range, view, add(slot.natRange) + slotPayload)
+  const at = add(slot.recirculate)
+  const flags =
+    (isHashed ? ctFlags.hash : 0) |
+    (ct === undefined ? 0 : ctFlags.ct) |
+    (ct?.commit === true ? ctFlags.commit : 0) |
+    (ct?.nat === undefined ? 0 : ctFlags.nat) |
+    (range === undefined ? 0 : ctFlags[range.side]) |
+    (typeof range?.firstAddress === 'bigint' ? ctFlags.ipv6 : 0)
+  view.setUint8(at + ctSlot.flags, flags)
+  view.setUint16(at + ctSlot.recirculation, id, true)
+  view.setUint32(at + ctSlot.hash, hash, true)
+  if (ct === undefined) return
+  const { zone, owner, mark } = ct
+  view.setUint32(at + ctSlot.zone, zone, true)
+  view.setUint32(at + ctSlot.counted, owner ?? zone, true)
+  view.setUint32(at + ctSlot.mark, mark?.value ?? 0, true)
+  view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
+  view.setUint8(
+    at + ctSlot.given,
+    (owner === undefined ? 0 : given.owner) | (mark ? given.mark : 0),
+  )
+}
+
+function encodeRange(range: NatRange, view: DataView, at: number): void {
+  const { firstAddress, lastAddress, firstPort, lastPort } = range
+  for (const [index, word] of wordsOfAddress(firstAddress).entries())
+    view.setUint32(at + natRange.address + 4 * index, word, true)
+  const more = Number(BigInt(lastAddress) - BigInt(firstAddress))
+  view.setUint32(at + natRange.moreAddresses, more, true)
+  view.setUint16(at + natRange.firstPort, firstPort, true)
+  view.setUint16(at + natRange.portCount, lastPort === 0 ? 0 : lastPort - firstPort + 1, true)
+}
+
+/** The actions of the slots at the start of `bytes`. */
+export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
+  const at = bytes[0] === slot.natRange ? entry.slotSize : 0
+  const word = (offset: number): number => view.getUint32(at + offset, true)
+  const [flags, named] = [view.getUint8(at + ctSlot.flags), view.getUint8(at + ctSlot.given)]
+  const id = view.getUint16(at + ctSlot.recirculation, true)
+  const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
+  const ct: CtAction = {
+    ...{ kind: 'ct', zone: word(ctSlot.zone), commit: (flags & ctFlags.commit) !== 0 },
+    ...((named & given.mark) !== 0 && { mark }),
+    ...((named & given.owner) !== 0 && { owner: word(ctSlot.counted) }),
+    ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),
+  }
+  return [
+    ...((flags & ctFlags.ct) === 0 ? [] : [ct]),
+    ...((flags & ctFlags.hash) === 0 ? [] : [{ kind: 'hash' } as const]),
+    ...(id === 0 ? [] : [{ kind: 'recirculate', id } as const]),
+  ]
+}
+
+function decodeRange(view: DataView, flags: number): NatRange {
+  const word = (offset: number): number => view.getUint32(slotPayload + offset, true)
+  const more = word(natRange.moreAddresses)
+  const firstPort = view.getUint16(slotPayload + natRange.firstPort, true)
+  const count = view.getUint16(slotPayload + natRange.portCount, true)
+  const ports = { firstPort, lastPort: count === 0 ? 0 : firstPort + count - 1 }
+  const side = (flags & ctFlags.src) === 0 ? 'dst' : 'src'
+  if ((flags & ctFlags.ipv6) === 0)
+    return { side, firstAddress: word(0), lastAddress: word(0) + more, ...ports }
+  const firstAddress = addressOf6([word(0), word(4), word(8), word(12)])
+  return { side, firstAddress, lastAddress: firstAddress + BigInt(more), ...ports }
+}
