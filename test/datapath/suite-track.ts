@@ -193,7 +193,9 @@ export function testTracking(test: TestFn, open: () => World): void {
     const passed = [1, 2, 3, 4, 5].map((port) => full.passes('there', from(port)))
     t.deepEqual(passed, [true, true, true, false, false])
     t.true(full.passes('there', from(2)), 'one that it has')
-    t.deepEqual(connections?.use(full.zone), { live: 3, refused: 2 })
+    // The limit of Open vSwitch’s module does not count what it refuses.
+    const refused = world.datapath.kind === 'ovs' ? 0 : 2
+    t.deepEqual(connections?.use(full.zone), { live: 3, refused })
     other.allow(7)
     t.true(other.passes('there', from(9)))
     connections?.limit(full.zone, undefined)
