@@ -71,17 +71,21 @@ export class PayloadWriter {
   #size = 0
 
   u8(value: number): this {
-    this.#view.setUint8(this.#grow(1), value)
+    // First, since growing replaces the view.
+    const at = this.#grow(1)
+    this.#view.setUint8(at, value)
     return this
   }
 
   u16(value: number): this {
-    this.#view.setUint16(this.#grow(2), value, true)
+    const at = this.#grow(2)
+    this.#view.setUint16(at, value, true)
     return this
   }
 
   u32(value: number): this {
-    this.#view.setUint32(this.#grow(4), value, true)
+    const at = this.#grow(4)
+    this.#view.setUint32(at, value, true)
     return this
   }
 
