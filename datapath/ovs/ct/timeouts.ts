@@ -5,6 +5,7 @@
  */
 import { idleMs } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
+import { DatapathError } from '../../datapath.ts'
 import { flag, PayloadWriter } from '../../netlink.ts'
 import { be16, be32 } from './entry.ts'
 import type { ConntrackTable } from './table.ts'
@@ -66,10 +67,16 @@ export function setPolicies(table: ConntrackTable): void {
   }
 }
 
-/** Removes those that nothing names any more. @throws DatapathError */
-export function removePolicies(table: ConntrackTable): void {
-  for (const { name } of policies)
-    table.request(`remove timeouts ${name}`, message.remove, 0, named(name), ['ENOENT', 'EBUSY'])
+/** Removes the policies; false while a flow names one. @throws DatapathError */
+export function removePolicies(table: ConntrackTable): boolean {
+  try {
+    for (const { name } of policies)
+      table.request(`remove timeouts ${name}`, message.remove, 0, named(name), ['ENOENT'])
+    return true
+  } catch (error) {
+    if (error instanceof DatapathError && error.code === 'EBUSY') return false
+    throw error
+  }
 }
 
 function named(name: string): PayloadWriter {
