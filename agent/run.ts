@@ -10,6 +10,7 @@ import { holdFile } from '../datapath/file-lease.ts'
 import { giveAllBack } from '../datapath/lending.ts'
 import type { Link } from '../datapath/link.ts'
 import { inNamespace } from '../datapath/namespace.ts'
+import { removeConnections } from '../datapath/ovs/ct/clean.ts'
 import { removeDatapath } from '../datapath/ovs/module.ts'
 import { openLinks } from '../datapath/rtnetlink.ts'
 import { openDocker } from '../driver/docker.ts'
@@ -307,7 +308,7 @@ export async function clean(): Promise<void> {
       'RUNNING',
       `an agent runs (it answers at ${socketPath}); stop it first: docker plugin disable --force NAME`,
     )
-  removeDatapath('midonet')
+  if (removeDatapath('midonet')) removeConnections()
   giveAllBack()
   await removeSpeakers({
     links: openLinks(),
