@@ -54,7 +54,7 @@ function fresh(): void {
 
 test.serial('connections are remembered in a zone, and answers known by it', (t) => {
   fresh()
-  const ip = 'eth_type(0x0800)'
+  const ip = 'eth_type(0x0800),ipv4(proto=17)'
   install(`in_port($a),${ip}`, 'ct(commit,zone=5,mark=0x7/0xff),recirc(1)')
   install(`in_port($b),${ip}`, 'ct(zone=5),recirc(2)')
   install(`recirc_id(1),in_port($a),ct_state(0x20/0x20),${ip}`, '$b')
@@ -72,7 +72,7 @@ test.serial('connections are remembered in a zone, and answers known by it', (t)
   tapB.send(answer)
   const [again] = upcalls()
   t.is(again?.state, isTracked | isEstablished | isReply)
-  t.false(again?.complete ?? true, 'of the mark our key knows nothing')
+  t.true(again?.complete, 'no flow matches the mark')
 })
 
 test.serial('such flows are read back as they were asked for, also by the next agent', (t) => {
@@ -129,7 +129,7 @@ test.serial('what this kernel can do was found out by trying', (t) => {
     clone: true,
     checkPacketLength: true,
     ct: true,
-    track: false,
+    track: true,
   })
   t.is(datapath.features.includes('upcall statistics'), !release().startsWith('6.1.'))
   t.true(datapath.features.includes('masks cache of 256'))

@@ -1,0 +1,140 @@
+/** Runs in a guest (test/vm): a security group on the kernel module, which tracks its connections. */
+import { once } from 'node:events'
+import { setTimeout as sleep } from 'node:timers/promises'
+import test from 'ava'
+import { guest, Stage } from '../system/lab/stage.ts'
+import { furnishWorld, type WorldRule, type WorldSpec } from '../system/lab/stage-world.ts'
+import { ask, ping, serve } from '../system/lab/station.ts'
+
+const load = new URL('../bench/connection-load.js', import.meta.url).pathname
+const [atA, atB] = ['10.1.0.2', '10.1.0.3']
+const accept = { kind: 'accept' } as const
+const opens = (protocol: number, first: number, last = first): WorldRule => ({
+  condition: { protocol: { is: protocol }, dstPorts: { is: { first, last } } },
+  action: accept,
+})
+
+const world: WorldSpec = {
+  bridges: { red: {} },
+  stations: {
+    a: { bridge: 'red', address: `${atA}/24`, address6: 'fd00::2/64' },
+    b: {
+      ...{ bridge: 'red', address: `${atB}/24`, address6: 'fd00::3/64' },
+      ...{ inbound: 'from-b', outbound: 'to-b' },
+    },
+  },
+  chains: {
+    'from-b': [{ condition: { flow: { is: 'forward' } }, action: accept }],
+    'to-b': [
+      { condition: { flow: { is: 'return' } }, action: accept },
+      opens(6, 7000, 7015),
+      opens(17, 80),
+      { condition: { protocol: { is: 58 } }, action: accept },
+      { condition: { ethType: { is: 0x0806 } }, action: accept },
+      { action: { kind: 'drop' } },
+    ],
+  },
+}
+
+const stage = new Stage(guest, 'ovs')
+
+/** New connections for some seconds, one after the other; how many there were at least. */
+async function connect(from: string, to: string, seconds: number): Promise<number> {
+  const command = `timeout 100 ${process.execPath} ${load} ask ${to} 7000 ${seconds}`
+  return Number(await stage.in(from, command)) * seconds
+}
+
+async function upcalls(): Promise<number> {
+  return Number(/upcalls:(\d+)/.exec(await stage.cli('dpctl', 'show'))?.[1])
+}
+
+/** A connection from b that stands, by which only a sends: a line a second. Says how many have come. */
+async function listen(): Promise<() => number> {
+  const lines = 'for n in $(seq 900); do echo $n; sleep 1; done'
+  stage.spawn(
+    'ip',
+    'netns',
+    'exec',
+    'a',
+    'busybox',
+    'nc',
+    '-l',
+    '-p',
+    '99',
+    '-e',
+    'sh',
+    '-c',
+    lines,
+  )
+  await sleep(3_000)
+  const reads = `exec cat </dev/tcp/${atA}/99`
+  const { stdout } = stage.spawn('ip', 'netns', 'exec', 'b', 'bash', '-c', reads)
+  let text = ''
+  stdout?.on('data', (chunk) => {
+    text += chunk
+  })
+  if (stdout !== null) await once(stdout, 'data')
+  return () => text.split('\n').length
+}
+
+test.before(async (t) => {
+  t.timeout(400_000)
+  await furnishWorld(stage, world)
+  for (const station of ['a', 'b']) {
+    stage.spawn('ip', 'netns', 'exec', station, process.execPath, load, 'answer', '7000')
+    await serve(stage, station, 80)
+    // The module answers no ARP request: none is to be due while no agent runs.
+    await stage.in(station, 'sysctl -w net.ipv4.neigh.eth0.base_reachable_time_ms=2000000')
+  }
+  await serve(stage, 'b', 81)
+  t.regex(await ping(stage, 'b', atA), /3 packets received/)
+})
+
+test.after.always(() => stage.close())
+
+test.serial('fragments of questions and answers pass, and refused ones do not', async (t) => {
+  t.timeout(200_000)
+  const long = (to: string) => ask(stage, 'a', { over: 'udp', to, bytes: 4000 })
+  t.is(await long(`${atB}:80`), `from ${atA} got 4000\n`)
+  t.is(await long(`${atB}:81`), 'silence\n')
+  for (const to of [atA, 'fd00::2']) t.regex(await ping(stage, 'b', to, 4000), /3 packets received/)
+  t.regex(await stage.in('a', `busybox ping -c 1 -w 3 -s 4000 ${atB}`), / 0 packets received/)
+})
+
+test.serial('new connections cost no upcall, and go on while no agent runs', async (t) => {
+  t.timeout(500_000)
+  const heard = await listen()
+  const both = async () => Math.min(await connect('a', atB, 3), await connect('b', atA, 3))
+  await both()
+  const before = await upcalls()
+  const made = await both()
+  const cost = (await upcalls()) - before
+  t.log(`${cost} upcalls for twice ${Math.round(made)} connections`)
+  t.true(made > 100 && cost <= 20, `${cost} upcalls for twice ${made} connections`)
+  t.regex(await stage.cli('dpctl', 'dump-conntrack'), /dport=99\).*state=established.*port=b/)
+  await both()
+  await stage.stopAgent('KILL')
+  t.true((await both()) > 100)
+  await stage.startAgent()
+  await sleep(2_000)
+  const lines = heard()
+  await sleep(4_000)
+  t.true(heard() > lines, 'the connection that stood goes on')
+  t.is(await ask(stage, 'a', { over: 'tcp', to: `${atB}:81` }), 'silence\n')
+})
+
+test.serial('other rules hold for connections that stand', async (t) => {
+  t.timeout(200_000)
+  const heard = await listen()
+  const goesOn = async (port: number): Promise<boolean> => {
+    const closed = { ...opens(6, port), action: { kind: 'drop' } }
+    const condition = { ...closed.condition, flow: { is: 'forward' } }
+    await stage.put('rule', { id: 'from-b-0', chain: 'from-b', position: 0, ...closed, condition })
+    await sleep(3_000)
+    const lines = heard()
+    await sleep(4_000)
+    return heard() > lines
+  }
+  t.true(await goesOn(98))
+  t.false(await goesOn(99))
+})
