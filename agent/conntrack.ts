@@ -3,6 +3,7 @@
  * them, and whose chains asked: the datapath's own, and those of flow state.
  */
 import type { Datapath, TrackedConnection } from '../datapath/datapath.ts'
+import { originOf } from '../forwarder/handover/convert.ts'
 import { formatIp } from '../packet/address.ts'
 import { formatWords6 } from '../packet/address6.ts'
 import { connectionFlags, isOver, lifetimeOf } from '../packet/connection-life.ts'
@@ -38,13 +39,17 @@ export function listConnections(
 ): string {
   const lines: string[] = []
   for (const one of connections?.list() ?? []) {
-    const port = zones.ofTracked(one.zone)?.id
+    const { zone } = zones.ofDatapath(one.zone) ?? {}
     // Of ports that are gone nobody asks any more.
-    if (port !== undefined) lines.push(`${tellTracked(one)},port=${port}`)
+    if (zone === undefined) continue
+    const owner = one.owner === undefined ? undefined : zones.ofDatapath(one.owner)?.zone
+    const places = [`${zone.kind}=${zone.id}`, ...(owner ? [`from=${owner.id}`] : [])]
+    lines.push(`${tellTracked(one)},kept=datapath,${places.join()}`)
   }
   for (const entry of state.entries()) {
     const zone = zones.at(entry.zoneNumber)
-    if (zone !== undefined) lines.push(`${tellEntry(entry, nowMs)},${zone.kind}=${zone.id}`)
+    if (zone !== undefined)
+      lines.push(`${tellEntry(entry, nowMs)},kept=agent,${zone.kind}=${zone.id}`)
   }
   return lines.sort().join('\n')
 }
@@ -71,28 +76,23 @@ export function listTalks({ connections }: Datapath, { state }: VirtualTopology)
 }
 
 /** The way of who began it. */
-function wayOfTracked({ key, flags }: TrackedConnection): Way {
-  const isIpv6 = ((word(key, 0) >>> 8) & 0xff) === 6
-  const ends = [2, 6].map((at) =>
-    isIpv6
-      ? formatWords6([word(key, at), word(key, at + 1), word(key, at + 2), word(key, at + 3)])
-      : formatIp(word(key, at)),
-  )
-  const [low = '', high = ''] = ends
-  const ports = word(key, 1)
-  const up = { src: low, dst: high, ports }
-  return (flags & connectionFlags.lowBegan) !== 0 ? up : turned(up)
+function wayOfTracked(connection: TrackedConnection, ends = originOf(connection)): Way {
+  const isIpv6 = ((word(connection.key, 0) >>> 8) & 0xff) === 6
+  const name = (one: Uint32Array) =>
+    isIpv6 ? formatWords6([word(one, 0), word(one, 1), word(one, 2), word(one, 3)]) : formatIp(word(one, 0))
+  return { src: name(ends.src), dst: name(ends.dst), ports: ends.ports }
 }
 
 function tellTracked(connection: TrackedConnection): string {
   const { key, flags, leftMs } = connection
   const there = wayOfTracked(connection)
+  const back = turned(wayOfTracked(connection, connection.translated))
   const state = isOver(flags)
     ? 'closing'
     : (flags & connectionFlags.replied) !== 0
       ? 'established'
       : 'new'
-  return tell(word(key, 0) & 0xff, there, turned(there), state, leftMs)
+  return tell(word(key, 0) & 0xff, there, back, state, leftMs)
 }
 
 function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {

@@ -118,7 +118,7 @@ export interface Capabilities {
 }
 
 /** How often one packet is looked up at most; it is dropped when `recirculate` asks for more. */
-export const passesMax = 8
+export const passesMax = 12
 
 /** Capabilities that have another name than the action. */
 const neededFor: Readonly<Partial<Record<Action['kind'], keyof Capabilities>>> = {

@@ -5,7 +5,13 @@
 import { type Action, actionDepth, actionDepthMax } from '../packet/action.ts'
 import { applyActions, type Surroundings, type Tunnel } from '../packet/apply.ts'
 import { extractKey } from '../packet/extract.ts'
-import { createKey, type FlowKey, readField, writeField } from '../packet/flow-key.ts'
+import {
+  createKey,
+  type FlowKey,
+  isRecirculated,
+  readField,
+  writeField,
+} from '../packet/flow-key.ts'
 import { ConnectionTable } from './connection-table.ts'
 import {
   arePlain,
@@ -43,6 +49,8 @@ export interface MemoryDatapathOptions {
   readonly connectionsMax?: number
   /** Whether it has a table of connections at all. */
   readonly track?: boolean
+  /** Whether it has `ct` with that. */
+  readonly ct?: boolean
 }
 
 /** A frame that left by a vport. */
@@ -96,9 +104,10 @@ export class MemoryDatapath implements Datapath {
       queueMax: options.queueMax ?? 4096,
       connectionsMax: options.connectionsMax ?? 262_144,
       track: options.track ?? true,
+      ct: options.ct ?? options.track ?? true,
     }
-    const { now, connectionsMax, track } = this.#options
-    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct: track, track }
+    const { now, connectionsMax, track, ct } = this.#options
+    this.capabilities = { meter: true, clone: true, checkPacketLength: true, ct, track }
     this.connections = track ? new ConnectionTable(now, connectionsMax) : undefined
   }
 
@@ -302,7 +311,7 @@ export class MemoryDatapath implements Datapath {
   close(): void {}
 
   #lookup(key: FlowKey): FlowId | undefined {
-    const isAgain = readField(key, 'recirculation') !== 0
+    const isAgain = isRecirculated(key)
     for (const mask of this.#matches.masks.all) {
       if (isAgain && readField(mask.mask, 'recirculation') === 0) continue
       const id = this.#matches.findUnder(mask, key)
@@ -391,7 +400,7 @@ function keyAfter(packet: Uint8Array, before: FlowKey): FlowKey {
 
 /** A flow matches its recirculation whatever its mask. */
 function withRecirculation(match: FlowMatch): FlowMatch {
-  if (readField(match.key, 'recirculation') === 0) return match
+  if (!isRecirculated(match.key)) return match
   const mask = match.mask.slice()
   writeField(mask, 'recirculation', 0xffff)
   return { key: match.key, mask }

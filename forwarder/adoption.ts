@@ -6,16 +6,17 @@
  * port, a rewrite toward a next hop tells the next hop's MAC address, a rewrite of a source or
  * destination tells what NAT had given to the connection.
  */
-import type { Datapath, InstalledFlow } from '../datapath/datapath.ts'
+import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
-import { type FlowKey, keyWords, word } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated, keyWords, readField, word } from '../packet/flow-key.ts'
+import { formatCt } from '../packet/text-ct.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { simulate } from '../simulator/simulate.ts'
 import type { Preferred } from '../simulator/walk/chain-context.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { commitState } from './commit.ts'
-import { flowActions } from './flow/actions.ts'
+import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
 import type { Refusals } from './refusals.ts'
@@ -43,12 +44,31 @@ export function adoptFlows(world: AdoptionWorld): { kept: number; removed: numbe
   const undecided = installed.filter((flow) => !inheritState(world, flow))
   // Flows are newer than the file, so they come first. Flows of replies may need it.
   world.recall()
-  let kept = installed.length - undecided.length
-  for (const flow of undecided) {
-    if (judge(world, flow)) kept++
-    else world.datapath.remove(flow.id)
+  let removed = 0
+  for (const flow of inOrderOfPasses(world, undecided)) {
+    if (judge(world, flow)) continue
+    world.datapath.remove(flow.id)
+    removed++
   }
-  return { kept, removed: installed.length - kept }
+  return { kept: installed.length - removed, removed }
+}
+
+/** A waypoint is known again when a flow that leads there has been simulated. */
+function* inOrderOfPasses(
+  { topology }: AdoptionWorld,
+  flows: readonly InstalledFlow[],
+): Iterable<InstalledFlow> {
+  const { waypoints } = topology.zones
+  let waiting = flows
+  for (let pass = 0; pass < passesMax; pass++) {
+    const later: InstalledFlow[] = []
+    for (const flow of waiting)
+      if (isRecirculated(flow.key) && !waypoints.at(readField(flow.key, 'recirculation')))
+        later.push(flow)
+      else yield flow
+    waiting = later
+  }
+  yield* waiting
 }
 
 /** Longest idle first. Never used is Infinity, which cannot be subtracted from itself. */
@@ -57,7 +77,7 @@ function byIdleness({ stats: a }: InstalledFlow, { stats: b }: InstalledFlow): n
 }
 
 function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
-  if (flow.stats.idleMs >= learningLimits.macIdleMs) return
+  if (flow.stats.idleMs >= learningLimits.macIdleMs || isRecirculated(flow.key)) return
   const { topology, sim, learning, nowMs } = world
   simulate(topology, flow.key, sim)
   if (sim.looped || !covers(flow.mask, sim.mask)) return
@@ -70,11 +90,15 @@ function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
  */
 function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = world
+  if (isRecirculated(flow.key) || recirculates(flow.actions ?? [])) return false
   sim.context.preferred = preferredBy(flow.actions ?? [])
+  // An agent that had the datapath translate nothing has made a flow for each connection.
+  sim.isWhole = true
   const isRight = agrees(world, flow)
+  sim.isWhole = false
   if (isRight && sim.delivered) commitState(topology.state, sim.effects, nowMs)
   sim.context.preferred = undefined
-  return isRight && sim.context.zone === undefined && take(world, flow)
+  return isRight && sim.context.zone === undefined && !sim.standsInForDatapath && take(world, flow)
 }
 
 function preferredBy(actions: readonly Action[]): Preferred {
@@ -102,7 +126,12 @@ function agrees(world: AdoptionWorld, { key, mask, actions }: InstalledFlow): bo
 
 /** Whether the flow does what it should; if so it is ours from now on. */
 function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
-  return agrees(world, flow) && take(world, flow)
+  const { topology, sim, nowMs } = world
+  if (!agrees(world, flow)) return false
+  // Such a flow shows where the client of a sticky VIP has gone.
+  const sticks = sim.effects.filter(({ kind }) => kind === 'stick')
+  if (isRecirculated(flow.key)) commitState(topology.state, sticks, nowMs)
+  return take(world, flow)
 }
 
 /** Keeps a flow that was just simulated, while there is room. */
@@ -151,6 +180,7 @@ function equalLists(a: readonly Action[], b: readonly Action[]): boolean {
 function equalActions(a: Action, b: Action | undefined): boolean {
   if (b === undefined || a.kind !== b.kind) return false
   if (a.kind === 'output' && b.kind === 'output') return a.port === b.port
+  if (a.kind === 'ct' && b.kind === 'ct') return formatCt(a) === formatCt(b)
   if (a.kind === 'checkPacketLength' && b.kind === 'checkPacketLength')
     return (
       a.length === b.length &&

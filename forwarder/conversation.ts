@@ -61,7 +61,7 @@ export function traceConversation(
   }
   const answer = answerTo(key)
   if (answer === undefined) return { there, receiver, arrival, back: undefined }
-  const back = remembering(topology, walks, nowMs, () => {
+  const back = remembering(topology, walks.flatMap(entriesLeftBy), nowMs, () => {
     const answering = walkIn(topology, receiver, answer, frameOf(answer, frame))
     return judge(describeTrace(receiver, answering), answering, walks)
   })
@@ -109,21 +109,23 @@ function deliveryOf(topology: VirtualTopology, sim: Simulation) {
   return undefined
 }
 
-/** Does something while connections are known that walks would have left. */
-function remembering<T>(
+function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {
+  return effects.flatMap((one) => (one.kind === 'addState' && !one.instead ? [one.entry] : []))
+}
+
+/** Does something while flow state has some more entries. */
+export function remembering<T>(
   { state }: VirtualTopology,
-  walks: readonly Simulation[],
+  entries: readonly StateEntry[],
   nowMs: number,
   work: () => T,
 ): T {
   const added: StateEntry[] = []
-  for (const { effects } of walks)
-    for (const effect of effects) {
-      if (effect.kind !== 'addState' || effect.instead !== undefined) continue
-      const { size } = state
-      state.add(effect.entry, nowMs, [])
-      if (state.size > size) added.push(effect.entry)
-    }
+  for (const entry of entries) {
+    const { size } = state
+    state.add(entry, nowMs, [])
+    if (state.size > size) added.push(entry)
+  }
   try {
     return work()
   } finally {

@@ -5,10 +5,10 @@
  */
 import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
-import { type FlowKey, word } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated, word } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
-import { simulate, simulateAgain } from '../simulator/simulate.ts'
+import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
 import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
 import { stayHere } from '../simulator/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
@@ -18,7 +18,7 @@ import { Answers, isAnswerable } from './answer.ts'
 import { commitState, leavesState } from './commit.ts'
 import { Drops } from './drops.ts'
 import { Executor } from './executor.ts'
-import { actionsOf, cut, flowActions, lengthOf, limitLength } from './flow/actions.ts'
+import { actionsOf, branches, cut, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
 import {
@@ -35,6 +35,7 @@ import { mayOpen, type Noted, Refusals, reasonOf } from './refusals.ts'
 import { ReplyCheck, splitTracking } from './reply-check.ts'
 import { isStateKey } from './sync/link.ts'
 import { tellStory } from './trace.ts'
+import { forgetTranslation, untranslate } from './untranslate.ts'
 import { StateWaiting } from './waiting.ts'
 
 export const limits = {
@@ -106,7 +107,8 @@ export class Delivery {
       this.#executor.execute(packet, offload, word(key, 0), ready)
       return
     }
-    const start = topology.ingressOf(key)?.id
+    // A recirculated packet begins at its waypoint, whatever port it came by.
+    const start = isRecirculated(key) ? '' : topology.ingressOf(key)?.id
     const outcome = this.#simulate(packet, key, asReceived)
     const [generated, installable, endsMs] = [false, keyComplete, undefined]
     this.#settle(outcome, { packet, offload, key, start, generated, installable, endsMs })
@@ -211,6 +213,7 @@ export class Delivery {
   /** Walks a packet as it was received, or from port `start` on. */
   #run(key: FlowKey, { port, generated, unreachable }: WalkStart): OutcomeKind {
     const { sim, topology } = this.#world
+    if (isRecirculated(key)) return simulateRecirculated(topology, key, unreachable, sim)
     if (port === undefined) return simulate(topology, key, sim)
     return simulateAgain(port, generated === true, key, unreachable, sim)
   }
@@ -261,7 +264,7 @@ export class Delivery {
         else if (hand.installable && !sim.context.unkeyed)
           this.#install(hand.key, flowActions(sim), undefined)
         if (isLong) this.#settleLong(hand)
-        if (hand.installable) this.#expectProbe(hand.key)
+        if (hand.installable && !isRecirculated(hand.key)) this.#expectProbe(hand.key)
       }
     }
   }
@@ -283,7 +286,7 @@ export class Delivery {
     else if (hand.installable && !sim.context.unkeyed)
       this.#install(hand.key, flowActions(sim), undefined)
     if (sim.refusal === undefined) return
-    const answer = this.#answers.answer(sim.refusal, hand.packet, now())
+    const answer = this.#answers.answer(sim.refusal, this.#asItCame(hand, sim.refusal.port), now())
     if (answer.kind === 'frame') this.send(sim.refusal.port.id, answer.frame)
   }
 
@@ -297,6 +300,22 @@ export class Delivery {
       this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), first)
       actions = rest
     }
+    if (sim.context.unkeyed)
+      for (const list of this.#listsOf(packet, actions)) this.#send(hand, packet, list)
+    else this.#send(hand, packet, actions)
+  }
+
+  /** What no flow could do with a packet, as lists that the datapath can carry out. */
+  #listsOf(packet: Uint8Array, actions: readonly Action[]): readonly (readonly Action[])[] {
+    const { sim, datapath } = this.#world
+    const stale = sim.effects.find((effect) => effect.kind === 'forgetConnection')
+    if (stale === undefined) return branches(actions)
+    const undo = forgetTranslation(datapath.connections, packet, stale.zone)
+    return undo === undefined ? [] : [[...undo, ...actions]]
+  }
+
+  #send(hand: PacketInHand, packet: Uint8Array, actions: readonly Action[]): void {
+    const { sim } = this.#world
     if (sim.length <= sim.lengthMax || sim.lengthMax === 0)
       this.#executor.execute(packet, hand.offload, word(hand.key, 0), actions)
     else
@@ -310,15 +329,15 @@ export class Delivery {
    */
   #settleLong(hand: PacketInHand): void {
     const { sim, topology, now } = this.#world
-    const start = topology.ports.get(hand.start ?? '')
-    if (start === undefined) return
+    const port = topology.ports.get(hand.start ?? '')
+    if (port === undefined && !isRecirculated(hand.key)) return
     const { tagCount } = sim
     const flow = { mask: sim.mask, tags: sim.tags.slice(0, tagCount), tagCount }
     const actions = limitLength(sim.actions.slice(0, sim.actionCount), sim.lengthMax, [])
     sim.length = lengthOf(hand.packet, hand.offload)
     sim.mayCut = mayFragment(hand.packet)
     sim.context.packet = hand.packet
-    const outcome = simulateAgain(start, hand.generated, hand.key, undefined, sim)
+    const outcome = this.#run(hand.key, { port, generated: hand.generated })
     if (outcome === 'consumed') {
       const isRefused = this.#answer({ ...hand, installable: false })
       // While no answers may be sent, the kernel drops what is too long, and that only.
@@ -402,7 +421,7 @@ export class Delivery {
         this.#drops.count(effect.reason)
         if (!hand.generated) noted ??= this.refusals.note(hand.key, sim, now(), effect.reason)
       }
-      const answer = this.#answers.answer(effect, hand.packet, now())
+      const answer = this.#answers.answer(effect, this.#asItCame(hand, effect.port), now())
       if (answer.kind === 'refused') isRefused = true
       if (answer.kind !== 'frame') continue
       if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, answer.frame)
@@ -413,9 +432,16 @@ export class Delivery {
       const flow = this.#install(hand.key, actions, now() + limits.refusedMs)
       if (noted !== undefined) this.refusals.follow(noted, flow)
     }
-    if (actions.length > 0)
-      this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), actions)
+    for (const list of branches(actions))
+      this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), list)
     return isRefused
+  }
+
+  /** What leaves by the port where a packet was balanced passes no balancer that would translate it back. */
+  #asItCame({ packet }: PacketInHand, { id }: VirtualPort): Uint8Array {
+    const { sim, datapath } = this.#world
+    if (sim.balancedAt?.port !== id) return packet
+    return untranslate(datapath.connections, packet, sim.balancedAt.zones)
   }
 
   #ask(ask: Ask): void {
@@ -423,7 +449,6 @@ export class Delivery {
     if (port?.kind === 'router') this.ask(port, ask.address)
   }
 
-  /** Sends a packet that the agent made out of a port. */
   /** As a DHCP client's message came. */
   #sendPastChains({ output, vtep, peer }: VirtualPort, frame: Uint8Array): void {
     const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
@@ -460,7 +485,7 @@ export class Delivery {
     const from = { port, generated, unreachable, isPatient }
     const outcome = this.#simulate(parked.packet, key, from)
     // Its port may have lost the vport meanwhile: then the key says nothing about the port.
-    const isCurrent = topology.ingressOf(key) === port
+    const isCurrent = isRecirculated(key) ? key[0] !== 0 : topology.ingressOf(key) === port
     const installable = !generated && unreachable === undefined && isCurrent
     this.#settle(outcome, { ...parked, installable })
   }

@@ -10,17 +10,19 @@ import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
+import { composeFrame } from '../packet/compose.ts'
 import type { Story } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 import type { Change, ChangeBatch } from '../topology/store.ts'
 import { adoptFlows } from './adoption.ts'
-import { type Conversation, traceConversation } from './conversation.ts'
+import { type Conversation, remembering, traceConversation } from './conversation.ts'
 import { Delivery } from './delivery.ts'
 import { type FlowCounters, FlowInstaller } from './flow/installer.ts'
 import { GratuitousArp } from './gratuitous-arp.ts'
-import { Handover } from './handover.ts'
+import { Handover, type PortUse } from './handover/handover.ts'
+import { Shortage } from './handover/shortage.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
@@ -31,7 +33,7 @@ import { type SharedFact, Sharing } from './sharing.ts'
 import { isStateKey, messageOf, StateLink } from './sync/link.ts'
 import { type Remembered, recallState, statePages } from './sync/memory.ts'
 import { StateSync, type SyncCounters } from './sync/sync.ts'
-import { type TraceResult, tracePacket } from './trace.ts'
+import { packetAt, type TraceResult, tracePacket } from './trace.ts'
 import { noDevices, type TunnelDevices, type TunnelStatus, Tunnels } from './tunnels.ts'
 import { UnknownVports } from './unknown-vports.ts'
 import { type PortStatus, Vports } from './vports.ts'
@@ -83,6 +85,8 @@ export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly learned: number
   /** Connections and translations that chains remember. */
   readonly connections: number
+  /** What ports have of those in the datapath. */
+  readonly portConnections: readonly PortUse[]
   /** Messages about them between this host and others. */
   readonly stateMessages: SyncCounters
   /** Meters of ports with a bandwidth limit. */
@@ -117,6 +121,7 @@ export class Forwarder {
   readonly #states: StateSync
   /** Undefined where the datapath tracks no connections. */
   readonly #handover: Handover | undefined
+  readonly #shortage = new Shortage()
   readonly #delivery: Delivery
   readonly #sharing: Sharing
   readonly #gratuitousArp: GratuitousArp
@@ -161,7 +166,12 @@ export class Forwarder {
     this.#gratuitousArp = new GratuitousArp(topology)
     const { connections } = datapath
     const handover =
-      connections && new Handover(connections, topology, now, options.portConnectionLimit)
+      connections &&
+      new Handover({
+        ...{ connections, topology, now, portLimit: options.portConnectionLimit },
+        translates: datapath.capabilities.ct,
+        invalidate: (tags) => flows.invalidate(tags),
+      })
     this.#handover = handover
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
@@ -204,7 +214,7 @@ export class Forwarder {
     this.#flows.invalidate(this.#vports.change(bindings))
     this.#flows.invalidate(this.#tunnels.sync())
     this.#flows.invalidate(this.#meters.sync())
-    if (changes.some(isAboutPorts)) this.#handover?.follow()
+    if (changes.some(({ kind }) => decideHomes.has(kind))) this.#handover?.follow()
     this.#states.apply(changes)
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
@@ -229,7 +239,10 @@ export class Forwarder {
     this.#inherit()
     const { kept, removed } = this.#adopt(
       (flow) => !this.#unknown.has(flow),
-      () => this.#recall(remembered),
+      () => {
+        this.#recall(remembered)
+        this.#handover?.inherit()
+      },
     )
     this.#isSettled = true
     this.#states.meet()
@@ -245,7 +258,10 @@ export class Forwarder {
       sim: this.#sim,
       refusals: this.#delivery.refusals,
       nowMs: this.#now(),
-      recall,
+      recall: () => {
+        recall()
+        this.#handover?.toDatapath()
+      },
       isJudged,
     })
   }
@@ -254,7 +270,6 @@ export class Forwarder {
     if (remembered === undefined) return
     try {
       const count = recallState(remembered, this.topology, this.#now())
-      this.#handover?.toDatapath()
       log('remembered %d connections', count)
     } catch (error) {
       if (!(error instanceof MalformedError)) throw error
@@ -336,6 +351,7 @@ export class Forwarder {
     this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
+    this.#follow(this.topology.zones.waypoints.sweep())
     this.#delivery.tick(nowMs)
     this.#gratuitousArp.tick((port, frame) => this.#delivery.send(port, frame))
     this.#delivery.announce(nowMs)
@@ -391,7 +407,9 @@ export class Forwarder {
 
   /** What would happen to a packet that enters port `port`, and why; nothing is done to it. */
   trace(port: string, packet: string): TraceResult {
-    return tracePacket(this.topology, port, packet)
+    const known = this.#handover?.entriesFor(composeFrame(packetAt(this.topology, port, packet)))
+    const trace = () => tracePacket(this.topology, port, packet)
+    return remembering(this.topology, known ?? [], this.#now(), trace)
   }
 
   /** The same with the answer's way. @throws TraceError */
@@ -413,7 +431,9 @@ export class Forwarder {
   }
 
   status(): ForwarderStatus {
-    const { masks, upcalls, lost, overruns, misses } = this.#datapath.counters()
+    const { masks, upcalls, lost, overruns, misses, portless = 0 } = this.#datapath.counters()
+    const portConnections = this.#handover?.uses() ?? []
+    const shortage = this.#shortage.problem(portConnections, portless, this.#now())
     return {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
@@ -432,7 +452,8 @@ export class Forwarder {
       stateMessages: this.#states.counters,
       meters: this.#meters.count,
       meterProblem: this.#meters.problem,
-      connectionProblem: this.#delivery.problem ?? this.#handover?.problem,
+      connectionProblem: this.#delivery.problem ?? shortage,
+      portConnections,
       ...this.#delivery.counters,
       ...this.#flows.counters,
     }
@@ -452,9 +473,10 @@ export class Forwarder {
   }
 }
 
-/** Whether a change may make a port's connections the datapath's, or take them from it. */
-function isAboutPorts({ kind }: Change): boolean {
-  return kind === 'port' || kind === 'binding' || kind === 'rule' || kind === 'chain'
-}
+/** Changes that may make connections the datapath's, or take them from it. */
+const decideHomes: ReadonlySet<Change['kind']> = new Set([
+  ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
+  ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
+])
 
 const noHealth: readonly MemberHealth[] = []

@@ -56,7 +56,7 @@ export class ReplyCheck {
     const { connections } = this.#datapath
     const verdict = connections?.verdict(frame, zone, mark)
     if (verdict !== 'stale') return verdict === 'reply'
-    const port = this.#topology.ports.get(this.#topology.zones.ofTracked(zone)?.id ?? '')
+    const port = this.#topology.ports.get(this.#topology.zones.ofDatapath(zone)?.zone.id ?? '')
     const key = createKey()
     if (port === undefined || !extractKey(frame, inPort, key)) return false
     const isSender = port.vport === inPort

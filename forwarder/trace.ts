@@ -9,7 +9,7 @@ import { formatActions, formatFlow, formatKey, parseKey, TextError } from '../pa
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../simulator/device/device.ts'
 import { simulateAgain } from '../simulator/simulate.ts'
-import type { StateKey } from '../simulator/state/entry.ts'
+import { StateEntry, type StateKey } from '../simulator/state/entry.ts'
 import type { Effect } from '../simulator/walk/effect.ts'
 import type { OutcomeKind } from '../simulator/walk/outcome.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
@@ -66,6 +66,7 @@ export function walkIn(
 export function tellingSimulation(packet: Uint8Array): Simulation {
   const sim = new Simulation()
   sim.story = []
+  sim.isWhole = true
   sim.context.packet = packet
   return sim
 }
@@ -82,18 +83,31 @@ export function tellStory(sim: Simulation): string {
 }
 
 function describeWalk(sim: Simulation): Omit<TraceResult, 'text' | 'port'> {
-  const { key, mask, outcome } = sim
+  const { received: key, mask, outcome } = sim
+  const isTranslated = sim.standsInForDatapath && (sim.sources.length > 0 || sim.context.unkeyed)
   const actions: readonly Action[] = outcome === 'drop' ? [] : flowActions(sim)
-  const makesFlow = (outcome === 'forward' || outcome === 'drop') && !sim.context.unkeyed
+  const makesFlow =
+    (outcome === 'forward' || outcome === 'drop') && !sim.context.unkeyed && !isTranslated
   return {
     packet: formatKey(key),
-    steps: [...(sim.story ?? []), ...sim.effects.map(describeEffect)],
+    steps: [
+      ...(sim.story ?? []),
+      ...sim.effects.map(describeEffect),
+      ...keeperOf(sim, isTranslated),
+    ],
     outcome,
     reason: outcome === 'forward' ? '' : sim.reason,
     refusedBy: sim.refusedBy?.id ?? '',
     flow: makesFlow ? formatFlow({ key, mask }, actions) : undefined,
     actions: formatActions(actions),
   }
+}
+
+/** Who remembers the packet's translation, where it has one. */
+function keeperOf({ sources }: Simulation, isInDatapath: boolean): readonly string[] {
+  if (!sources.some((one) => one instanceof StateEntry)) return []
+  if (!isInDatapath) return ['kept by the agent, in flow state: each new connection comes to it']
+  return ['kept by the datapath: it picks the port or member itself, by flows for all connections']
 }
 
 function portNamed({ ports }: VirtualTopology, id: string): VirtualPort {
@@ -174,6 +188,8 @@ function describeEffect(effect: Effect): string {
       return `would send: a DHCP message with ${formatIp(effect.lease.address)} for the client`
     case 'addState':
       return `would remember: ${tellKey(effect.entry.forward)}, answered by ${tellKey(effect.entry.backward)}`
+    case 'forgetConnection':
+      return 'would have the datapath forget the connection'
     case 'addFragment':
       return 'would remember: the datagram, for its later fragments'
     case 'probeAnswer':

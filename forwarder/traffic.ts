@@ -7,6 +7,7 @@ import { etherTypeIpv4, etherTypeIpv6, protoSctp, protoTcp, protoUdp } from '../
 import { type FlowKey, fragLater, word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { readKey } from '../simulator/device/tunnel-key.ts'
+import { recirculates } from './flow/actions.ts'
 
 export const limits = {
   /** Flows looked at: reading them keeps new packets waiting. */
@@ -48,7 +49,8 @@ export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traf
     const { key, mask } = flow
     // Within a bridge flows are the same for all protocols.
     const isIp = mask[8] === 0 || key[8] === etherTypeIpv4 || key[8] === etherTypeIpv6
-    if (isIp && flow.stats.packets > 0 && flow.actions?.length)
+    // A recirculated packet is counted by the last flow that it meets.
+    if (isIp && flow.stats.packets > 0 && flow.actions?.length && !recirculates(flow.actions))
       flows.push(describe(flow, topology, receiverOf))
   }
   return { flows, isCut: false }

@@ -79,6 +79,11 @@ export function createKey(): FlowKey {
   return new Uint32Array(keyWords)
 }
 
+/** Whether a packet has been through the flow table before. */
+export function isRecirculated(key: FlowKey): boolean {
+  return (key[3] ?? 0) > 0xffff
+}
+
 /** Word `at` of a key or mask. */
 export function word(key: FlowKey, at: number): number {
   return key[at] ?? 0

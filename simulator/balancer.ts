@@ -27,7 +27,7 @@ import {
 import type { VirtualRouterPort } from './device/device.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from './state/entry.ts'
 import type { Zone } from './state/zones.ts'
-import { fullTag, stickTag } from './table/tag.ts'
+import { fullTag, stickTag, type Tag } from './table/tag.ts'
 import type { Balance } from './walk/frame.ts'
 import type { TupleKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -42,7 +42,8 @@ export const limits = {
 } as const
 
 /** `none`: not a packet for the balancer. `refused`: no member may have it. */
-export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'dropped'
+export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'ended'
+
 /** Takes a packet that came to a router; rewrites its destination, on its way back both ends. */
 export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const dst = word(sim.work, 14)
@@ -107,7 +108,12 @@ function memberOf(sim: Simulation, vip: VirtualVip, key: StateKey): VirtualMembe
   const member = vip.memberAt(src >>> 0, ports & 0xffff)
   if (member === undefined) return undefined
   sim.tag(member.tag)
-  return (vip.isSticky ? member.keepsSticky : member.keeps) ? member : undefined
+  return mayKeep(vip, member) ? member : undefined
+}
+
+/** Whether the connections that a member has stay with it. */
+export function mayKeep({ isSticky }: VirtualVip, member: VirtualMember): boolean {
+  return isSticky ? member.keepsSticky : member.keeps
 }
 
 function goOn(
@@ -129,15 +135,24 @@ function choose(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
   if (preferred?.dst !== undefined) {
     // What an agent before this one chose stays.
     const member = vip.memberAt(preferred.dst, preferred.dstPort ?? ports >>> 16)
-    if (vip.isSticky ? member?.keepsSticky : member?.keeps) return member
+    if (member !== undefined && mayKeep(vip, member)) return member
   }
   sim.choices.add(sim, vip.poolTag)
   if (!vip.isSticky) return vip.choose(hashOf(src, dst, ports))
-  sim.choices.add(sim, stickTag(vip.id, src))
-  const stick = vip.stickOf(src)
+  return chooseSticky(vip, src, (tag) => sim.choices.add(sim, tag))
+}
+
+/** The member for a new connection of a sticky VIP's client; `rest` is told the facts that it used. */
+export function chooseSticky(
+  vip: VirtualVip,
+  client: number,
+  rest: (tag: Tag) => void,
+): VirtualMember | undefined {
+  rest(stickTag(vip.id, client))
+  const stick = vip.stickOf(client)
   const kept = stick && vip.members.find(({ id }) => id === stick.member)
-  if (kept !== undefined) sim.choices.add(sim, kept.tag)
-  return kept !== undefined && kept.share > 0 ? kept : vip.choose(hashOf(src, dst, 0))
+  if (kept !== undefined) rest(kept.tag)
+  return kept !== undefined && kept.share > 0 ? kept : vip.choose(hashOf(client, vip.address, 0))
 }
 
 function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
@@ -189,6 +204,8 @@ export function leaveBalanced(
 ): boolean {
   switch (todo.kind) {
     case 'back':
+    case 'led':
+    case 'done':
       return true
     case 'known':
       if (isSourceChanged(todo.entry)) restoreSource(sim, todo.entry, todo.found)
@@ -288,7 +305,7 @@ function holderOf(
   return context.look(sim, keyKinds.reverseBalance, member.address, source, answer)
 }
 
-function drop(sim: Simulation, reason: string): 'dropped' {
+function drop(sim: Simulation, reason: string): 'ended' {
   sim.drop(reason)
-  return 'dropped'
+  return 'ended'
 }

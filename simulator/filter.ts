@@ -11,20 +11,24 @@ import { type ChainVerdict, runChain } from './chain/chain.ts'
 import { rememberPassed } from './chain/nat-fragment.ts'
 import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from './device/device.ts'
 import { mirrorAt } from './mirror.ts'
+import { isInDatapath } from './recirculate.ts'
 import { mayRefuse } from './refusal.ts'
 import type { Zone } from './state/zones.ts'
 import { isTracked, judgeTracked } from './tracked.ts'
+import { passUplink } from './uplink.ts'
 import { isVlanAware } from './vlan.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** A port's inbound chain. False when the packet ends there, here and below. */
 export function passIn(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   sim.context.frame.isChanged = false
+  if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'in')
   return passPort(sim, port, chain)
 }
 
 /** A port's outbound chain. */
 export function passOut(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
+  if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'out')
   return passPort(sim, port, chain)
 }
 

@@ -92,7 +92,7 @@ function remember(sim: Simulation, ingress: VirtualRouterPort): void {
 function isQuestion(sim: Simulation): boolean {
   const { protocol, src, dst, ports, preferred } = sim.context
   // A flow left by an earlier agent began long ago.
-  if (protocol !== protoTcp || preferred !== undefined) return true
+  if (protocol !== protoTcp || preferred !== undefined || sim.isLedIn) return true
   sim.seeBits(19, tcpSyn | tcpAck)
   if ((word(sim.work, 19) & (tcpSyn | tcpAck)) === tcpSyn) return true
   return sim.context.look(sim, keyKinds.reverseDnat, dst, src, swapPorts(ports)) !== undefined

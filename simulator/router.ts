@@ -19,7 +19,8 @@ import {
 import { fields, fragLater, fragNone, word } from '../packet/flow-key.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { noteNeighbor } from './arp.ts'
-import { balance, leaveBalanced, wayBack } from './balancer.ts'
+import { type BalanceOutcome, balance, leaveBalanced, wayBack } from './balancer.ts'
+import { balanceInDatapath, leaveBalancedInDatapath, resumeBalancing } from './balancer-ct.ts'
 import { isOrphan } from './chain/orphan.ts'
 import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
 import type { VirtualBalancer } from './device/balancer.ts'
@@ -28,8 +29,10 @@ import { resolveNextHop } from './device/neighbor.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { isProbed, noteAnswer } from './probe.ts'
+import { isInDatapath } from './recirculate.ts'
 import { wayOf } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
+import type { Waypoint } from './state/waypoints.ts'
 import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -105,9 +108,38 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   if (isMartian(word(work, 14) >>> 24)) return sim.drop('destination address cannot be routed')
   if (!router.adminUp) return prohibit(sim, ingress, 'router is down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router port is down')
+  const { balancer, zone } = router
+  if (balancer === undefined) return routeIpv4(sim, ingress, 'none')
+  const balanced = isInDatapath(sim, zone)
+    ? balanceInDatapath(sim, balancer, ingress)
+    : balance(sim, balancer, zone)
+  return routeIpv4(sim, ingress, balanced)
+}
+
+/** Goes on with a packet whose connection the datapath has looked for, for the router's balancer. */
+export function resumeRouter(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  waypoint: Waypoint,
+): VirtualRouterPort | undefined {
+  const { balancer, zone } = ingress.router
+  if (balancer === undefined || !zone.isInDatapath) return sim.drop('the balancer has changed')
+  sim.seeEthType()
+  if (sim.work[8] !== etherTypeIpv4) return sim.drop('only IPv4 is balanced')
+  // What refuses a packet reads this.
+  sim.seeProtocol()
+  sim.seeFragment()
+  return routeIpv4(sim, ingress, resumeBalancing(sim, balancer, ingress, waypoint))
+}
+
+function routeIpv4(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  balanced: BalanceOutcome,
+): VirtualRouterPort | undefined {
+  const { router } = ingress
   const { balancer } = router
-  const balanced = balancer === undefined ? 'none' : balance(sim, balancer, router.zone)
-  if (balanced === 'dropped') return undefined
+  if (balanced === 'ended') return undefined
   if (balanced === 'refused') return refuse(sim, ingress, 'no member of the pool may have it')
   if (balanced === 'none') {
     if (!enterDevice(sim, router)) return undefined
@@ -157,12 +189,7 @@ function forwardIpv4(
     if (isDirectedBroadcast(egress, address)) return sim.drop('directed broadcast')
   }
   if (!fitsLink(sim, ingress, egress, sim.mayCut)) return tooBig(sim, ingress, linkMtu(egress))
-  const todo = sim.context.frame.balance
-  if (
-    todo !== undefined
-      ? !leaveBalanced(sim, todo, ingress, egress)
-      : !leaveDevice(sim, router, egress)
-  ) {
+  if (!leave(sim, ingress, egress)) {
     // Rules may have asked what port it would leave by.
     sim.tag(egress.tag)
     return undefined
@@ -174,6 +201,14 @@ function forwardIpv4(
   sim.rewriteTtl(ttl - 1)
   sim.rewriteEth(hop.action, hop.words)
   return egress
+}
+
+/** What is balanced passes none of the router's chains. False when the packet ends here. */
+function leave(sim: Simulation, ingress: VirtualRouterPort, egress: VirtualRouterPort): boolean {
+  const todo = sim.context.frame.balance
+  if (todo === undefined) return leaveDevice(sim, ingress.router, egress)
+  if (todo.kind === 'led') return leaveBalancedInDatapath(sim, ingress, egress)
+  return leaveBalanced(sim, todo, ingress, egress)
 }
 
 function waitForNeighbor(

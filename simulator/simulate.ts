@@ -3,7 +3,7 @@
  *
  *   vport ─ port → device → port ─ peer port → device → … → port ─ vport
  */
-import { type FlowKey, word } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated, readField, word } from '../packet/flow-key.ts'
 import { floodExterior, simulateBridge } from './bridge.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from './device/device.ts'
 import { takesDhcp } from './dhcp.ts'
@@ -13,11 +13,15 @@ import { mirrorAt } from './mirror.ts'
 import { exitPort, leavePort } from './port.ts'
 import { findSpoofing } from './port-security.ts'
 import { markIn, meterIn } from './qos.ts'
-import { simulateRouter } from './router.ts'
+import { type PathFinder, returnTo } from './recirculate.ts'
+import { resumeRouter, simulateRouter } from './router.ts'
 import { fromDaemon, isForDaemon } from './speaker.ts'
+import type { Waypoint } from './state/waypoints.ts'
+import type { Zones } from './state/zones.ts'
 import { vportTag } from './table/tag.ts'
 import { noteTraces } from './trace.ts'
 import { floodPeers, receiveFromTunnel, type TunnelFinder } from './tunnel.ts'
+import { resumeUplink } from './uplink.ts'
 import { enterVlan, floodScope, isReached } from './vlan.ts'
 import { isForStationsOnly, isServedHere, receiveFromVtep } from './vtep.ts'
 import { limits } from './walk/frame.ts'
@@ -25,7 +29,8 @@ import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Finds the port that a packet has come in by. */
-export interface PortFinder extends TunnelFinder, MetadataFinder {
+export interface PortFinder extends TunnelFinder, MetadataFinder, PathFinder {
+  readonly zones: Pick<Zones, 'waypoints'>
   ingressOf(key: FlowKey): VirtualPort | undefined
   /** The port that the routing daemon behind a vport speaks for. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
@@ -33,6 +38,7 @@ export interface PortFinder extends TunnelFinder, MetadataFinder {
 
 /** Simulates the packet of `key`, as received; all it leads to is in `sim`. */
 export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): OutcomeKind {
+  if (isRecirculated(key)) return simulateRecirculated(topology, key, undefined, sim)
   start(sim, key)
   const port = topology.ingressOf(key)
   if (port !== undefined) {
@@ -40,6 +46,45 @@ export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): O
   } else if (!receiveFromTunnel(sim, topology, depart))
     enterUnbound(sim, topology.portOfDaemon(word(key, 0)))
   return finish(sim)
+}
+
+/** The same of a recirculated packet, from its waypoint on; `unreachable` as for `simulateAgain`. */
+export function simulateRecirculated(
+  topology: PortFinder,
+  key: FlowKey,
+  unreachable: Simulation['unreachable'],
+  sim: Simulation,
+): OutcomeKind {
+  sim.startAgain(key)
+  sim.redirection.port = undefined
+  sim.unreachable = unreachable
+  const waypoint = topology.zones.waypoints.at(readField(key, 'recirculation'))
+  if (waypoint !== undefined && returnTo(sim, topology, waypoint)) resume(sim, waypoint)
+  else {
+    sim.context.unkeyed = true
+    sim.drop('its way has changed while the datapath looked for its connection')
+  }
+  return finish(sim)
+}
+
+function resume(sim: Simulation, waypoint: Waypoint): void {
+  const { inPort, outPort } = sim.context.frame
+  const [way] = waypoint.step.split(':')
+  if (way === 'out') {
+    const hasPassed = outPort !== undefined && resumeUplink(sim, outPort, way, waypoint)
+    const next = hasPassed ? exitPort(sim, outPort) : undefined
+    if (next !== undefined) walk(sim, next)
+  } else if (way === 'in') {
+    if (inPort === undefined || !resumeUplink(sim, inPort, way, waypoint)) return
+    sim.isLedIn = typeof waypoint.ct.nat === 'object'
+    sim.devices--
+    walk(sim, inPort, true)
+  } else if (inPort?.kind === 'router') {
+    sim.context.frame.outPort = undefined
+    const egress = resumeRouter(sim, inPort, waypoint)
+    if (egress !== undefined) depart(sim, egress)
+    else if (sim.redirection.port !== undefined) divert(sim)
+  }
 }
 
 /** The vport is no port's: it may be that of a routing daemon. */
@@ -139,6 +184,7 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
     sim.story?.push(`port ${port.id}: enters ${port.kind}`)
     sim.context.enter(sim.devices, port)
     if (!isFiltered && !(serve(sim, port) && filterIn(sim, port))) break
+    if (isFiltered && sim.isLedIn && sim.steps === 1) sim.context.frame.dstRewritten = true
     isFiltered = false
     if (port.mirrors !== undefined && port.adminUp) mirrorAt(sim, port, 'postIn')
     if (port.kind === 'bridge') markIn(sim, port)

@@ -7,10 +7,8 @@
  * on, and its connection is tracked; where only answers may pass, the datapath looks whether it is
  * one. Chains that translate or redirect keep their connections in flow state, as devices' do.
  */
-import { protoNone, protoUnreadable } from '../packet/extension.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
-import { type FlowKey, fragLater, turnKey, word } from '../packet/flow-key.ts'
-import { isIcmpErrorType } from '../packet/icmp.ts'
+import { type FlowKey, turnKey, word } from '../packet/flow-key.ts'
 import { tcpAck } from '../packet/tcp.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from './device/device.ts'
@@ -19,7 +17,7 @@ import { echo4, echo6 } from './state/tuple.ts'
 import { hashText } from './table/text-hash.ts'
 import { isVlanAware } from './vlan.ts'
 import type { Simulation } from './walk/simulation.ts'
-import { isIp } from './walk/walk.ts'
+import { mayConnect } from './walk/walk.ts'
 
 /** Whether the datapath remembers the connections that a port's chains ask about. */
 export function isTracked(port: VirtualPort): boolean {
@@ -151,23 +149,4 @@ export function markOf({ inbound, outbound }: VirtualPort): number {
 /** What opens a TCP connection has flows of its own: what is refused can be told then. */
 function seeOpening(sim: Simulation): void {
   if ((word(sim.work, 9) & 0xff) === protoTcp) sim.seeBits(19, tcpAck)
-}
-
-/** Whether the packet is of a kind that has answers; packet/connection.ts says the same of frames. */
-function mayConnect(sim: Simulation): boolean {
-  const { work } = sim
-  if (!isIp(sim)) return false
-  sim.seeEthDst()
-  if ((word(work, 3) & 0x100) !== 0) return false
-  sim.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return true
-  sim.seeProtocol()
-  const protocol = word(work, 9) & 0xff
-  if (protocol === protoUnreadable || protocol === protoNone) return false
-  const isIpv6 = work[8] === etherTypeIpv6
-  if (protocol !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return true
-  sim.seeTpSrc()
-  const type = word(work, 18) & 0xffff
-  const { request, reply } = isIpv6 ? echo6 : echo4
-  return type === request || type === reply || (isIpv6 ? type < request : isIcmpErrorType(type))
 }

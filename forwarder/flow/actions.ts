@@ -2,7 +2,7 @@
  * The actions of a flow: those of a simulation, and what becomes of packets too long for its way.
  */
 import { type Offload, pendingChecksumOf, segmentSizeOf } from '../../datapath/datapath.ts'
-import type { Action } from '../../packet/action.ts'
+import { type Action, innerActions } from '../../packet/action.ts'
 import { fragmentFrame, ipLength } from '../../packet/fragment.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 
@@ -57,6 +57,20 @@ export function pieces(actions: readonly Action[]): Action[][] {
   }
   if (outputs > 0) list.push(piece)
   return list
+}
+
+/** Cuts a list behind each `recirculate`, which ends one: the rest finds the packet as it was before `ct`. */
+export function branches(actions: readonly Action[]): readonly (readonly Action[])[] {
+  const end = actions.findIndex(({ kind }) => kind === 'recirculate') + 1
+  if (end === 0 || end === actions.length) return [actions]
+  const first = actions.slice(0, end)
+  const rewrites = first.filter(({ kind }) => kind.startsWith('set') || kind.endsWith('Vlan'))
+  return [first, ...branches([...rewrites, ...actions.slice(end)])]
+}
+
+/** Whether a list has the packet looked up anew. */
+export function recirculates(actions: readonly Action[]): boolean {
+  return actions.some((one) => one.kind === 'recirculate' || innerActions(one).some(recirculates))
 }
 
 /** Bytes of the longest IP packet that will leave for a packet in hand. */

@@ -12,7 +12,15 @@ import {
 } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
 import { etherTypeArp } from '../../packet/extract.ts'
-import { copyKey, createKey, equalKeys, type FlowKey, matches } from '../../packet/flow-key.ts'
+import {
+  copyKey,
+  createKey,
+  equalKeys,
+  type FlowKey,
+  matches,
+  recirculationBits,
+  word,
+} from '../../packet/flow-key.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import type { FlowUse } from '../../simulator/state/flow-state.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -86,6 +94,7 @@ export class FlowInstaller implements FlowUse {
   /** What the flow installed last does to a packet: a burst came before the flow was there. */
   recentActions(key: FlowKey): readonly Action[] | undefined {
     if (this.#recentActions === undefined) return undefined
+    if (((word(key, 3) ^ word(this.#recentKey, 3)) & recirculationBits) !== 0) return undefined
     return matches(key, this.#recentKey, this.#recentMask) ? this.#recentActions : undefined
   }
 

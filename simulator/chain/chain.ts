@@ -72,7 +72,8 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
     sim.drop('more rules than a packet may be compared with')
     return 'drop'
   }
-  if (!meets(sim, rule) && !isFollowing(sim, rule)) return undefined
+  if (!meets(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
+    return undefined
   const { action } = rule
   sim.story?.push(`chain ${chain.name}: rule ${rule.id}: ${action.kind}`)
   switch (action.kind) {
@@ -98,6 +99,8 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
     case 'redirect':
       return redirect(sim, action)
     default: {
+      const { plan } = sim.context
+      if (plan !== undefined) return plan.takes(sim, action) ? 'accept' : undefined
       const outcome = translate(sim, rule, action)
       if (outcome === 'skip') return undefined
       if (outcome === 'drop') return 'drop'

@@ -19,6 +19,7 @@ import {
 import { fragLater, fragNone, word } from '../../packet/flow-key.ts'
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
+import { bitsForRange } from '../table/port-bits.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 
@@ -110,8 +111,8 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     }
     case 'dstPorts': {
       if (!seePorts(sim)) return false
-      sim.seeTpDst()
       const port = word(work, 18) >>> 16
+      sim.seeTpDstWithin(bitsForRange(port, one.a, one.b))
       return port >= one.a && port <= one.b
     }
     case 'flow':

@@ -12,11 +12,12 @@ import type { FragmentTrack } from '../state/fragment-table.ts'
 import { isTranslatedProtocol, numberAt } from '../state/tuple.ts'
 import type { NatOutcome } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
+import type { Walk } from '../walk/walk.ts'
 import { meets } from './condition.ts'
 import { rewriteDst6, rewriteSrc6 } from './nat6.ts'
 
 /** Whether NAT lets the packet's protocol be; of IPv6, later fragments do not say theirs. */
-export function isUntranslated(sim: Simulation): boolean {
+export function isUntranslated(sim: Walk): boolean {
   if (sim.work[8] === etherTypeIpv6) return false
   sim.seeProtocol()
   return !isTranslatedProtocol(word(sim.work, 9) & 0xff)

@@ -72,7 +72,7 @@ export class RuleSearch {
       this.#push(index.later)
       return
     }
-    sim.seeTpDst()
+    sim.seeTpDstWithin(index.named.bitsFor(this.#value >>> 16))
     this.#push(index.ports.get(this.#value >>> 16))
   }
 

@@ -8,6 +8,7 @@ import { cut6, type Words6 } from '../../packet/address6.ts'
 import { type IndexField, indexFields, type RuleIndex, type VirtualRule } from '../device/device.ts'
 import type { Check } from '../device/rule.ts'
 import { AddressTable } from '../table/address-table.ts'
+import { NamedPorts } from '../table/port-bits.ts'
 
 export const limits = {
   /** Rules below which a chain is run through one by one. */
@@ -38,6 +39,7 @@ function place(rules: readonly VirtualRule[], field: IndexField): RuleIndex {
     networks6: new Map(),
     groups: new Map(),
     ports: new Map(),
+    named: new NamedPorts(),
     later: [],
     rest: [],
   }
@@ -66,6 +68,8 @@ function placeUnder(
   if (field === 'dstPorts') {
     if (b - a >= limits.portsInRange) return false
     for (let port = a; port <= b; port++) push(index.ports, port, rule)
+    index.named.add(a)
+    index.named.add(b)
     if (rule.laterChecks !== undefined) index.later.push(rule)
     return true
   }

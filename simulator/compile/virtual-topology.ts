@@ -104,6 +104,11 @@ export class VirtualTopology {
     return [...this.#hosts].every((other) => this.host <= other || !this.peers.isAlive(other))
   }
 
+  /** Whether the store knows no other host. */
+  get isAlone(): boolean {
+    return this.#hosts.size <= (this.#hosts.has(this.host) ? 1 : 0)
+  }
+
   portOf(vport: number): VirtualPort | undefined {
     return this.#byVport.get(vport | 0)
   }

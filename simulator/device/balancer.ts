@@ -8,6 +8,8 @@
  * its score is -w / ln(h), h the hash as a number between 0 and 1.
  */
 import { Distinguisher } from '../table/distinguisher.ts'
+import { NamedPorts } from '../table/port-bits.ts'
+import { Spread } from '../table/spread.ts'
 import type { Tag } from '../table/tag.ts'
 
 export const limits = {
@@ -17,6 +19,8 @@ export const limits = {
   clientIdleMs: 3_600_000,
   /** Clients looked at in one sweep of a VIP at least; else a twentieth of all. */
   clientsPerSweep: 256,
+  /** Members of a VIP among which the datapath's hash still spreads fairly. */
+  spreadMembers: 64,
 } as const
 
 /** Of a VIP all ports, of a member the one that was asked for. */
@@ -65,6 +69,9 @@ export class VirtualVip implements VipSettings {
   readonly isSticky: boolean
   readonly poolTag: Tag
   readonly members: readonly VirtualMember[]
+  /** Whether a member has a port of its own. */
+  readonly hasFixedPorts: boolean
+  #spread: Spread<VirtualMember> | undefined
   /** Members that may get new connections, by id: of two equal scores the first wins. */
   readonly #able: readonly VirtualMember[]
   readonly #seeds: Int32Array
@@ -82,6 +89,7 @@ export class VirtualVip implements VipSettings {
     this.isSticky = settings.isSticky
     this.poolTag = settings.poolTag
     this.members = settings.members
+    this.hasFixedPorts = settings.members.some(({ port }) => port !== anyPort)
     this.#able = settings.members.filter(({ share }) => share > 0).sort(byId)
     this.#seeds = Int32Array.from(this.#able, ({ seed }) => seed)
     this.#areEqual = this.#able.every(({ share }) => share === this.#able[0]?.share)
@@ -91,6 +99,12 @@ export class VirtualVip implements VipSettings {
   /** How many clients it remembers. */
   get clients(): number {
     return this.#sticks.size
+  }
+
+  /** Who gets a new connection that the datapath has hashed. */
+  get spread(): Spread<VirtualMember> {
+    this.#spread ??= new Spread(this.#able)
+    return this.#spread
   }
 
   memberAt(address: number, port: number): VirtualMember | undefined {
@@ -170,6 +184,13 @@ export class VirtualBalancer {
   /** The addresses that it listens on, and those of its servers. */
   readonly listening: Distinguisher
   readonly serving: Distinguisher
+  /** The ports that it listens on. */
+  readonly ports = new NamedPorts()
+  /**
+   * Whether the datapath can keep its connections. It changes one end at a time, so it could not tell
+   * apart those of one client's port that two VIPs lead to the same server.
+   */
+  readonly fitsDatapath: boolean
   readonly #vips = new Map<number, VirtualVip[]>()
   /** Protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
@@ -179,14 +200,19 @@ export class VirtualBalancer {
     const members = vips.flatMap((vip) => vip.members)
     this.listening = new Distinguisher(vips.map(({ address }) => address))
     this.serving = new Distinguisher(members.map(({ address }) => address))
+    let fits = vips.every((vip) => vip.members.length <= limits.spreadMembers)
     for (const vip of vips) {
+      this.ports.add(vip.port)
       const others = this.#vips.get(vip.address) ?? []
       this.#vips.set(vip.address, [...others, vip])
       for (const { address, port } of vip.members) {
         const ports = this.#servers.get(address) ?? new Set()
+        const isAny = port === anyPort && [...ports].some((one) => one >>> 16 === vip.protocol)
+        fits &&= !isAny && !this.isServer(vip.protocol, address, port)
         this.#servers.set(address, ports.add((vip.protocol << 16) | port))
       }
     }
+    this.fitsDatapath = fits && !members.some(({ address }) => this.listens(address))
   }
 
   /** Whether anything listens on an address. */

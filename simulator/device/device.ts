@@ -18,6 +18,7 @@ import type { Zone } from '../state/zones.ts'
 import type { AddressTable } from '../table/address-table.ts'
 import type { Distinguisher } from '../table/distinguisher.ts'
 import type { MacTable } from '../table/mac-table.ts'
+import type { NamedPorts } from '../table/port-bits.ts'
 import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
@@ -370,6 +371,8 @@ export interface RuleIndex {
   readonly networks6: Map<number, AddressTable<VirtualRule[]>>
   readonly groups: Map<string, VirtualRule[]>
   readonly ports: Map<number, VirtualRule[]>
+  /** The keys of `ports`, as far as masks go. */
+  readonly named: NamedPorts
   /** Of these the ones that later fragments may meet, which have no port. */
   readonly later: VirtualRule[]
   readonly rest: VirtualRule[]

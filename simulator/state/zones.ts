@@ -7,6 +7,7 @@ import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
+import { Waypoints } from './waypoints.ts'
 
 export type ZoneKind = 'port' | 'bridge' | 'router'
 
@@ -20,9 +21,27 @@ export interface Zone {
   readonly vlan: number
   /** What the datapath calls it, where that tracks its connections: the same on all hosts. */
   readonly tracked: number
+  /** Whether the datapath keeps its translations: those of an uplink's chains, or of a router's balancer. */
+  isInDatapath: boolean
   readonly state: FlowState
   readonly memberships: Memberships
   readonly zones: Zones
+}
+
+/**
+ * The datapath's zones for one of ours. Of an uplink: connections that began on their way `out`, or `in`,
+ * and the source NAT of those that come back in. Of a balancer: members, and the router's own address.
+ */
+export const ctZones = {
+  port: ['out', 'in', 'hairpin'],
+  router: ['balance', 'source'],
+  bridge: [],
+} as const
+export type CtZone = (typeof ctZones)[ZoneKind][number]
+
+/** Its number there: the same for all agents. */
+export function ctZoneOf({ tracked }: Pick<Zone, 'tracked'>, which: CtZone): number {
+  return hashText(which, tracked)
 }
 
 /** What other hosts call a zone. */
@@ -40,9 +59,12 @@ export class Zones {
   readonly #memberships: Memberships
   readonly #byName = new Map<string, Numbered>()
   readonly #byNumber = new Map<number, Zone>()
+  /** Made when it is asked for. */
+  #ofDatapath: Map<number, { readonly zone: Zone; readonly which?: CtZone }> | undefined
   #count = 0
   /** Whether the datapath remembers the connections of containers' own ports. */
   tracksPorts = false
+  readonly waypoints = new Waypoints()
 
   constructor(state: FlowState, memberships: Memberships) {
     this.#state = state
@@ -55,6 +77,7 @@ export class Zones {
     if (known !== undefined) return known
     const zone = this.#make(kind, id, 0)
     this.#byName.set(`${kind} ${id}`, zone)
+    this.#ofDatapath = undefined
     return zone
   }
 
@@ -80,16 +103,29 @@ export class Zones {
     const number = ++this.#count
     const shared = { state: this.#state, memberships: this.#memberships, zones: this }
     const tracked = hashText(id)
-    const zone = { number, kind, id, vlan, tracked, ...shared, vlans: new Map<number, Zone>() }
+    const zone = {
+      number,
+      kind,
+      id,
+      vlan,
+      tracked,
+      isInDatapath: false,
+      ...shared,
+      vlans: new Map<number, Zone>(),
+    }
     this.#byNumber.set(number, zone)
     return zone
   }
 
-  /** The port whose connections the datapath tracks under a number. */
-  ofTracked(number: number): Zone | undefined {
-    for (const zone of this.#byName.values())
-      if (zone.tracked === number && zone.kind === 'port') return zone
-    return undefined
+  /** The zone that the datapath knows under a number: `which` is undefined for that of `track`. */
+  ofDatapath(number: number): { readonly zone: Zone; readonly which?: CtZone } | undefined {
+    this.#ofDatapath ??= new Map(
+      [...this.#byName.values()].flatMap((zone) => [
+        ...(zone.kind === 'port' ? [[zone.tracked, { zone }] as const] : []),
+        ...ctZones[zone.kind].map((which) => [ctZoneOf(zone, which), { zone, which }] as const),
+      ]),
+    )
+    return this.#ofDatapath.get(number)
   }
 
   /** The zone that an entry of either family is of. */
@@ -102,6 +138,7 @@ export class Zones {
     const zone = this.#byName.get(`${kind} ${id}`)
     if (zone === undefined) return
     this.#byName.delete(`${kind} ${id}`)
+    this.#ofDatapath = undefined
     for (const { number } of [zone, ...zone.vlans.values()]) {
       this.#byNumber.delete(number)
       this.#state.forget(number)

@@ -131,6 +131,9 @@ function mix(hash: number, value: number): number {
   return Math.imul(mixed ^ (mixed >>> 15), 0x1b87_3593)
 }
 
+/** What the numbers of recirculations stand for. */
+export const waypointsTag: Tag = named('waypoints')
+
 /** Whether a zone has ports left to give; zone 0 stands for room in all of flow state. */
 export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)

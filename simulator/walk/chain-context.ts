@@ -20,6 +20,7 @@ import { isIcmpErrorType } from '../../packet/icmp.ts'
 import type { IcmpQuote } from '../../packet/icmp-quote.ts'
 import { tcpFin, tcpRst } from '../../packet/tcp.ts'
 import type { VirtualPort } from '../device/device.ts'
+import type { NatAction } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
 import {
   isClosing,
@@ -33,6 +34,7 @@ import {
   zoneWord,
 } from '../state/entry.ts'
 import { echo4, echo6, echoPorts, isIcmpProtocol, numberAt, swapPorts } from '../state/tuple.ts'
+import type { Waypoint } from '../state/waypoints.ts'
 import type { Zone } from '../state/zones.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
 import { isAt } from '../table/tuple-table.ts'
@@ -81,6 +83,8 @@ export class ChainContext {
   assumed: 'forward' | 'return' | undefined
   /** A rule has asked for it. */
   hasAsked = false
+  /** Where the datapath translates: told of each rule that would; true when that ends the chain. */
+  plan: { takes(walk: Walk, action: NatAction): boolean } | undefined
   /** Of the chains that the present one has jumped to, and that ended without a decision: */
   hasObserver = false
   /** one that does not only observe. */
@@ -139,6 +143,17 @@ export class ChainContext {
       }
     }
     return false
+  }
+
+  /** The ports of all devices so far. */
+  pathTo(devices: number): Waypoint['path'] {
+    const frames = this.#frames.slice(0, devices + 1)
+    return frames.map(({ inPort, outPort }) => [inPort?.id ?? '', outPort?.id ?? ''])
+  }
+
+  /** The port that the packet has come from, unless a device made it or another host has sent it on. */
+  get firstPort(): VirtualPort | undefined {
+    return this.#frames[0]?.outPort === undefined ? this.#frames[1]?.inPort : undefined
   }
 
   /** The packet comes to a zone where nobody asks for its direction. */

@@ -100,6 +100,8 @@ export type Effect =
       /** An older one in its place: its rule leads elsewhere now. */
       readonly instead?: StateEntry | undefined
     }
+  /** The datapath is to forget the packet's connection in a zone, and the packet to be as before it. */
+  | { readonly kind: 'forgetConnection'; readonly zone: number }
   /** Later fragments of a datagram are to follow its first one. */
   | { readonly kind: 'addFragment'; readonly track: FragmentTrack }
   /** A member of a pool has answered a health check. */

@@ -54,3 +54,5 @@ export type Balance =
       readonly stale: StateEntry | undefined
     }
   | { readonly kind: 'back'; readonly entry: StateEntry }
+  /** By the datapath: `led` to a member with the source that it had; else nothing is left. */
+  | { readonly kind: 'led' | 'done' }

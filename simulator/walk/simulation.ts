@@ -28,6 +28,9 @@ type Refusal = Extract<Effect, { kind: 'refusal' }>
 export class Simulation extends Walk {
   /** As received; the caller's, which does not change while the simulation is of use. */
   key: FlowKey = this.work
+  /** The same with what the datapath has found out, where `key` is only the header of a recirculated one. */
+  received: FlowKey = this.work
+  readonly #header = createKey()
   /** Where `work` is once the header was rewritten; before that it is `key` itself. */
   readonly #rewrittenKey = createKey()
   readonly actions: Action[] = []
@@ -82,6 +85,18 @@ export class Simulation extends Walk {
   isFlood = false
   /** Whether the packet at hand answers a connection that the datapath tracks; for the caller. */
   answers: ((zone: number, mark: number) => boolean) | undefined
+  /**
+   * The walk is not to end where the datapath translates: flow state stands in for it. For the caller to
+   * set, who wants the whole way told, or reads the flows of an agent that did not recirculate.
+   */
+  isWhole = false
+  /** Flow state has done so. */
+  standsInForDatapath = false
+  /** The router's port where the datapath has balanced the packet, and the zones of that, the last first. */
+  balancedAt: { readonly port: string; readonly zones: readonly number[] } | undefined
+  /** The datapath has given the packet another destination at the port that it came in by. */
+  isLedIn = false
+  #hasRecirculated = false
   /** Trace requests whose condition it met. */
   readonly traces: VirtualTrace[] = []
   /** As the actions so far have left the packet. */
@@ -98,7 +113,12 @@ export class Simulation extends Walk {
   /** Begins again with the packet of `key`; the caller sets `context.packet`. */
   start(key: FlowKey): void {
     this.key = key
+    this.received = key
     this.work = key
+    this.standsInForDatapath = false
+    this.balancedAt = undefined
+    this.isLedIn = false
+    this.#hasRecirculated = false
     this.clear()
     this.actionCount = 0
     empty(this.effects)
@@ -133,6 +153,15 @@ export class Simulation extends Walk {
     this.#ethAction = undefined
     this.#sentQuote = undefined
     this.context.start()
+  }
+
+  /** The same with a recirculated packet: devices compare whole words of its header. */
+  startAgain(key: FlowKey): void {
+    copyKey(key, this.#header)
+    this.#header[3] = word(key, 3) & 0xffff
+    this.#header[5] = word(key, 5) & 0xffff
+    this.start(this.#header)
+    this.received = key
   }
 
   get outcome(): OutcomeKind {
@@ -288,6 +317,13 @@ export class Simulation extends Walk {
     this.outputCopy(action)
   }
 
+  /** Has the datapath do `actions` to the packet as it is in work, and look it up anew. */
+  recirculate(actions: readonly Action[], id: number): void {
+    for (const action of actions) this.outputCopy(action)
+    this.output({ kind: 'recirculate', id })
+    this.#hasRecirculated = true
+  }
+
   /** Sends it to another host, with the header that says what for. */
   send(host: string, tunnel: Action, output: Action, errand: Errand): void {
     if (this.staysHere) return
@@ -303,6 +339,8 @@ export class Simulation extends Walk {
 
   /** Likewise a copy of it. Inside an ICMP message that is as the message goes on. */
   outputCopy(action: Action): void {
+    // No flow goes on after a recirculation: the agent sends the other copies of such a flood.
+    if (this.#hasRecirculated) this.context.unkeyed = true
     if (this.#meter !== undefined) {
       this.actions[this.actionCount++] = this.#meter
       this.#meter = undefined

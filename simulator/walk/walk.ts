@@ -3,6 +3,8 @@
  * and what the walk rests on: the bits of the header that it has read, and the tags of the facts
  * that it has used.
  */
+
+import { protoNone, protoUnreadable } from '../../packet/extension.ts'
 import { etherTypeIpv4, etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
 import {
   clearKey,
@@ -16,6 +18,8 @@ import {
   word,
 } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
+import { echo4, echo6 } from '../state/tuple.ts'
+import type { PortBits } from '../table/port-bits.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Effect } from './effect.ts'
 import type { Aging } from './outcome.ts'
@@ -37,6 +41,9 @@ const read = {
   tcpEnd: 1 << 9,
   tos: 1 << 10,
   tunnel: 1 << 11,
+  /** The first bit of the destination port, and the first 8. */
+  tpDstHalf: 1 << 28,
+  tpDstBlock: 1 << 29,
 } as const
 const srcShift = 12
 const dstShift = 20
@@ -172,6 +179,11 @@ export class Walk {
     this.#read |= read.tpDst
   }
 
+  /** Its first bits only. */
+  seeTpDstWithin(bits: PortBits): void {
+    this.#read |= bits === 16 ? read.tpDst : bits === 8 ? read.tpDstBlock : read.tpDstHalf
+  }
+
   seeEthDst(): void {
     this.#read |= read.ethDst
   }
@@ -236,6 +248,8 @@ function maskOf(what: number): FlowKey {
   if (what & read.fragment) mask[9] = word(mask, 9) | 0xff00_0000
   if (what & read.tpSrc) mask[18] = word(mask, 18) | 0xffff
   if (what & read.tpDst) mask[18] = word(mask, 18) | 0xffff_0000
+  if (what & read.tpDstBlock) mask[18] = word(mask, 18) | 0xff00_0000
+  if (what & read.tpDstHalf) mask[18] = word(mask, 18) | 0x8000_0000
   if (what & read.tcpEnd) mask[19] = tcpEnd
   if (what & read.tos) mask[9] = word(mask, 9) | 0xff00
   if (what & read.tunnel) mask.fill(0xffff_ffff, 1, 3)
@@ -273,4 +287,23 @@ export function isIcmpError(walk: Walk): boolean {
   walk.seeTpSrc()
   const type = word(walk.work, 18) & 0xffff
   return walk.work[8] === etherTypeIpv6 ? type < 128 : isIcmpErrorType(type)
+}
+
+/** Whether the packet is of a kind that has answers; packet/connection.ts says the same of frames. */
+export function mayConnect(walk: Walk): boolean {
+  const { work } = walk
+  if (!isIp(walk)) return false
+  walk.seeEthDst()
+  if ((word(work, 3) & 0x100) !== 0) return false
+  walk.seeFragment()
+  if (word(work, 9) >>> 24 === fragLater) return true
+  walk.seeProtocol()
+  const protocol = word(work, 9) & 0xff
+  if (protocol === protoUnreadable || protocol === protoNone) return false
+  const isIpv6 = work[8] === etherTypeIpv6
+  if (protocol !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return true
+  walk.seeTpSrc()
+  const type = word(work, 18) & 0xffff
+  const { request, reply } = isIpv6 ? echo6 : echo4
+  return type === request || type === reply || (isIpv6 ? type < request : isIcmpErrorType(type))
 }

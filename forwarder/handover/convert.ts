@@ -1,0 +1,77 @@
+/** One connection in the terms of flow state, and in those of the datapath. */
+import type { TrackedConnection } from '../../datapath/datapath.ts'
+import { type Ends, endsOf, keyOf, turnEnds } from '../../packet/connection.ts'
+import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
+import { word } from '../../packet/flow-key.ts'
+import {
+  type KeyKind,
+  type Side,
+  StateEntry,
+  type StateKey,
+  zoneOf,
+} from '../../simulator/state/entry.ts'
+import type { Zone } from '../../simulator/state/zones.ts'
+
+/** The ends of one way of an entry; undefined when the book has lost an address. */
+export function endsOfKey({ src, dst, ports, entry: { book } }: StateKey): Ends | undefined {
+  const [from, to] = [src, dst].map((one) =>
+    book === undefined ? [one, 0, 0, 0] : book.wordsOf(one),
+  )
+  return (
+    from && to && { src: Uint32Array.from(from), dst: Uint32Array.from(to), ports: ports >>> 0 }
+  )
+}
+
+/** An entry's connection, which began with `ends`; the caller adds what the datapath needs besides. */
+export function connectionOf(
+  entry: StateEntry,
+  ends: Ends,
+  nowMs: number,
+): Pick<TrackedConnection, 'key' | 'flags' | 'leftMs'> {
+  const { key, isLow } = keyOf(entry.protocol, entry.book !== undefined, ends, undefined)
+  const flags =
+    (isLow ? connectionFlags.lowBegan : 0) |
+    (entry.replied ? connectionFlags.replied : 0) |
+    (entry.finForward ? connectionFlags.finOrigin : 0) |
+    (entry.finBackward ? connectionFlags.finReply : 0) |
+    (entry.resetMs === undefined ? 0 : connectionFlags.reset)
+  const idleMs = Math.max(0, nowMs - entry.lastSeenMs)
+  return { key, flags, leftMs: Math.max(0, lifetimeOf(entry.protocol, flags) - idleMs) }
+}
+
+/** The ends of a connection's first packet, as it came. */
+export function originOf({ key, flags }: TrackedConnection): Ends {
+  return endsOf(key, (flags & connectionFlags.lowBegan) !== 0)
+}
+
+/** A connection's entry, with keys of these kinds; `translated` is what its first packet became. */
+export function entryOf(
+  connection: TrackedConnection,
+  zone: Zone,
+  [there, back]: readonly [KeyKind, KeyKind],
+  nowMs: number,
+  translated = connection.translated ?? originOf(connection),
+): StateEntry {
+  const { key, flags, leftMs } = connection
+  const protocol = word(key, 0) & 0xff
+  const book = ((word(key, 0) >>> 8) & 0xff) === 6 ? zone.state.book : undefined
+  const numberOf = (one: Uint32Array) =>
+    book?.numberOf(word(one, 0), word(one, 1), word(one, 2), word(one, 3)) ?? word(one, 0)
+  const sideOf = (kind: KeyKind, { src, dst, ports }: Ends): Side => ({
+    ...{ kind, ports },
+    ...{ src: numberOf(src), dst: numberOf(dst) },
+  })
+  const entry = new StateEntry(
+    zoneOf(zone.number, book !== undefined),
+    protocol,
+    sideOf(there, originOf(connection)),
+    sideOf(back, turnEnds(translated)),
+    book,
+  )
+  entry.replied = (flags & connectionFlags.replied) !== 0
+  entry.finForward = (flags & connectionFlags.finOrigin) !== 0
+  entry.finBackward = (flags & connectionFlags.finReply) !== 0
+  if ((flags & connectionFlags.reset) !== 0) entry.resetMs = nowMs
+  entry.lastSeenMs = nowMs - Math.max(0, lifetimeOf(protocol, flags) - leftMs)
+  return entry
+}

@@ -1,0 +1,99 @@
+/**
+ * Translations on their way between flow state and the datapath. Flow state has a zone for an uplink or a
+ * router, with entries of several kinds; the datapath has a zone for each kind, and changes one end in it.
+ */
+import type { TrackedConnection } from '../../datapath/datapath.ts'
+import { type Ends, turnEnds } from '../../packet/connection.ts'
+import { word } from '../../packet/flow-key.ts'
+import { isSameAddress } from '../../packet/translate.ts'
+import { hasAddress, hasAddress6, sharesLink } from '../../simulator/device/address.ts'
+import type { VirtualPort } from '../../simulator/device/device.ts'
+import { type KeyKind, keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
+import { type CtZone, ctZoneOf, type Zone } from '../../simulator/state/zones.ts'
+import { connectionOf, endsOfKey, entryOf, originOf } from './convert.ts'
+
+/** What the datapath needs of an entry; `port` is the zone's, where that is an uplink. */
+export function translationsOf(
+  entry: StateEntry,
+  zone: Zone,
+  port: VirtualPort | undefined,
+  nowMs: number,
+): readonly TrackedConnection[] {
+  const [origin, answers] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
+  if (origin === undefined || answers === undefined) return []
+  const one = (which: CtZone, from: Ends, translated: Ends): TrackedConnection => ({
+    ...{ zone: ctZoneOf(zone, which), mark: 0, translated },
+    ...connectionOf(entry, from, nowMs),
+  })
+  const whole = turnEnds(answers)
+  switch ((entry.zone >>> 8) & 7) {
+    case keyKinds.snat:
+      return [one(isOwn(port, entry, whole.src) ? 'out' : 'hairpin', origin, whole)]
+    case keyKinds.dnat:
+      return [one('in', origin, whole)]
+    case keyKinds.track:
+      return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
+    case keyKinds.balance: {
+      const ports = ((whole.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
+      const led = { src: origin.src, dst: whole.dst, ports }
+      const balanced = one('balance', origin, led)
+      return isSameEnds(led, whole) ? [balanced] : [balanced, one('source', led, whole)]
+    }
+    default:
+      return []
+  }
+}
+
+/** A connection of the datapath, and which of a zone's it is in. */
+export interface Placed {
+  readonly connection: TrackedConnection
+  readonly zone: Zone
+  readonly which: CtZone
+}
+
+/** What flow state needs of them. */
+export function entriesOf(all: readonly Placed[], nowMs: number): readonly StateEntry[] {
+  const nameOf = ({ zone, connection }: Placed, { src, dst, ports }: Ends) =>
+    `${zone.number} ${word(connection.key, 0) & 0xff} ${src} ${dst} ${ports}`
+  const sources = new Map(
+    all
+      .filter(({ which }) => which === 'source')
+      .map((one) => [nameOf(one, originOf(one.connection)), one.connection.translated]),
+  )
+  return all.flatMap((one) => {
+    const { connection, zone, which } = one
+    const { translated = originOf(connection) } = connection
+    if (which === 'source') return []
+    const whole = which === 'balance' ? sources.get(nameOf(one, translated)) : undefined
+    const kinds = kindsOf(which, isSameEnds(originOf(connection), translated))
+    return [entryOf(connection, zone, kinds, nowMs, whole ?? translated)]
+  })
+}
+
+function kindsOf(which: CtZone, isUnchanged: boolean): readonly [KeyKind, KeyKind] {
+  if (which === 'balance') return [keyKinds.balance, keyKinds.reverseBalance]
+  if (which !== 'in') return [keyKinds.snat, keyKinds.reverseSnat]
+  return isUnchanged ? [keyKinds.track, keyKinds.track] : [keyKinds.dnat, keyKinds.reverseDnat]
+}
+
+export function isSameEnds(one: Ends, other: Ends): boolean {
+  const { src, dst, ports } = other
+  return one.ports === ports && isSameAddress(one.src, src) && isSameAddress(one.dst, dst)
+}
+
+function isOwn(port: VirtualPort | undefined, { book }: StateEntry, address: Uint32Array): boolean {
+  if (port?.kind !== 'router') return false
+  const [a = 0, b = 0, c = 0, d = 0] = address
+  return book === undefined ? hasAddress(port, a) : hasAddress6(port, [a, b, c, d])
+}
+
+/** Whether an address is that of the link's other end: the rules remember what that asks of containers. */
+function isNeighbor(
+  port: VirtualPort | undefined,
+  entry: StateEntry,
+  address: Uint32Array,
+): boolean {
+  if (port?.kind !== 'router' || entry.book !== undefined || isOwn(port, entry, address))
+    return false
+  return sharesLink(port, word(address, 0))
+}

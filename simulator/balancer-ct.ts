@@ -1,0 +1,190 @@
+/**
+ * A load balancer whose connections the datapath keeps; balancer.ts says what it does. The member of a new
+ * connection follows from the datapath's `hash`: each has some of its 256 values, and a flow for a block.
+ *
+ *   to a VIP:       known in zone `balance`? ─ no: member by hash, kept there ─┐
+ *                     └─ yes ◀────────────────────────────────────────────────┘
+ *                         └▶ routed ▸ back by its port: source NAT in zone `source`
+ *   from a member:  to the router: answer in zone `source`? ▸ answer in zone `balance`? ▸ routed
+ */
+import { type CtAction, ctStates } from '../packet/ct.ts'
+import { protoTcp, protoUdp } from '../packet/extract.ts'
+import { fields, fragNone, readField, word } from '../packet/flow-key.ts'
+import { type BalanceOutcome, chooseSticky, limits, mayKeep } from './balancer.ts'
+import { hasAddress, sourceFor } from './device/address.ts'
+import type { VirtualBalancer, VirtualMember, VirtualVip } from './device/balancer.ts'
+import type { VirtualRouterPort } from './device/device.ts'
+import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
+import type { Waypoint } from './state/waypoints.ts'
+import { type CtZone, ctZoneOf } from './state/zones.ts'
+import type { Simulation } from './walk/simulation.ts'
+import { isIcmpError } from './walk/walk.ts'
+
+/** Takes a packet that came to a router; `ended` also when it is recirculated. */
+export function balanceInDatapath(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  ingress: VirtualRouterPort,
+): BalanceOutcome {
+  const [src, dst] = [word(sim.work, 10), word(sim.work, 14)]
+  if (isIcmpError(sim)) return lookForAnswer(sim, ingress)
+  const protocol = word(sim.work, 9) & 0xff
+  if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
+  sim.seeIpDst(balancer.listening.bitsFor(dst))
+  if (balancer.listens(dst)) {
+    sim.seeFragment()
+    if (word(sim.work, 9) >>> 24 !== fragNone)
+      return sim.drop('a fragment cannot be balanced') ?? 'ended'
+    const port = word(sim.work, 18) >>> 16
+    sim.seeTpDstWithin(balancer.ports.bitsFor(port))
+    const vip = balancer.vip(protocol, dst, port)
+    if (vip !== undefined) return lookForMember(sim, ingress, vip)
+  }
+  // Its port is not read: a member's own connections would need a flow each.
+  sim.seeIpSrc(balancer.serving.bitsFor(src))
+  return balancer.serves(src) ? lookForAnswer(sim, ingress) : 'none'
+}
+
+/** The same from a waypoint on. */
+export function resumeBalancing(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  ingress: VirtualRouterPort,
+  waypoint: Waypoint,
+): BalanceOutcome {
+  switch (waypoint.step) {
+    case 'vip':
+      return admit(sim, balancer, ingress, waypoint)
+    case 'toRouter':
+      return (
+        recirculate(sim, ingress.router.zone, 'fromMember', lookUp(ingress, 'balance')) ?? 'ended'
+      )
+    case 'fromMember':
+      if (hasState(sim, ctStates.reply)) return goOn(sim, ingress, 'answer')
+      // Of a client about an answer.
+      return hasState(sim, ctStates.related) ? goOn(sim, ingress, 'question') : 'none'
+    default:
+      return hasState(sim, ctStates.invalid) ? endStray(sim) : goOn(sim, ingress, 'sourced')
+  }
+}
+
+/** A question that leaves by the port it came in by gets the router's address. False when it ends here. */
+export function leaveBalancedInDatapath(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  egress: VirtualRouterPort,
+): boolean {
+  if (ingress !== egress) return true
+  sim.seeIpDst(32)
+  const address = sourceFor(egress, word(sim.work, 14))?.address
+  if (address === undefined) return true
+  const { firstPort, lastPort } = limits
+  const nat = {
+    side: 'src',
+    firstAddress: address,
+    lastAddress: address,
+    firstPort,
+    lastPort,
+  } as const
+  const ct = { ...lookUp(ingress, 'source'), commit: true, ...ownerOf(sim), nat }
+  return recirculate(sim, ingress.router.zone, 'balanced', ct) ?? false
+}
+
+function lookForAnswer(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
+  const { zone } = ingress.router
+  const dst = word(sim.work, 14)
+  // Far clients are many: of them no more is read than their network.
+  for (const { address, prefixLength } of ingress.addresses)
+    sim.seeIpDst(Math.clz32(address ^ dst) < prefixLength ? prefixLength : 32)
+  if (hasAddress(ingress, dst)) recirculate(sim, zone, 'toRouter', lookUp(ingress, 'source'))
+  else recirculate(sim, zone, 'fromMember', lookUp(ingress, 'balance'))
+  return 'ended'
+}
+
+function lookForMember(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): 'ended' {
+  return recirculate(sim, ingress.router.zone, 'vip', lookUp(ingress, 'balance'), vip.id) ?? 'ended'
+}
+
+/** A packet that was sent to a VIP: it is for a member by now, unless its connection is new. */
+function admit(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  ingress: VirtualRouterPort,
+  waypoint: Waypoint,
+): BalanceOutcome {
+  const vip = balancer.vips.find(({ id }) => id === waypoint.vip)
+  if (vip === undefined) return sim.drop('the VIP is gone') ?? 'ended'
+  if (!hasState(sim, ctStates.dstNat))
+    return hasState(sim, ctStates.invalid) ? endStray(sim) : open(sim, ingress, vip)
+  sim.seeIpDst(32)
+  if (vip.hasFixedPorts) sim.seeTpDst()
+  const member = vip.memberAt(word(sim.work, 14), word(sim.work, 18) >>> 16)
+  if (member !== undefined) sim.tag(member.tag)
+  if (member === undefined || !mayKeep(vip, member))
+    return renew(sim, waypoint, () => lookForMember(sim, ingress, vip)) ?? 'ended'
+  if (vip.isSticky) keepSticking(sim, vip, member)
+  sim.story?.push(`a connection of member ${member.id}`)
+  return goOn(sim, ingress, 'question')
+}
+
+function open(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): BalanceOutcome {
+  sim.tag(vip.poolTag)
+  const member = vip.isSticky ? chooseForClient(sim, vip) : chooseByHash(sim, vip)
+  if (member === undefined) return 'refused'
+  sim.story?.push(`VIP ${vip.name}: a new connection, for member ${member.id}`)
+  const { address, port } = member
+  const ends = { firstAddress: address, lastAddress: address, firstPort: port, lastPort: port }
+  const nat = { side: 'dst', ...ends } as const
+  const ct = { ...lookUp(ingress, 'balance'), commit: true, ...ownerOf(sim), nat }
+  return recirculate(sim, ingress.router.zone, 'vip', ct, vip.id) ?? 'ended'
+}
+
+function chooseByHash(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
+  const { member, bits } = vip.spread.at(readField(sim.received, 'hash'))
+  sim.seeBits(fields.hash.word, bits === 0 ? 0 : -1 << (32 - bits))
+  return member
+}
+
+function chooseForClient(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
+  sim.seeIpSrc(32)
+  const client = word(sim.work, 10)
+  const member = chooseSticky(vip, client, (tag) => sim.tag(tag))
+  if (member !== undefined && vip.stickOf(client)?.member !== member.id)
+    sim.effects.push({ kind: 'stick', vip, client, member: member.id })
+  return member
+}
+
+/** A client's traffic keeps it remembered; a new agent learns from it where the client has gone. */
+function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): void {
+  sim.seeIpSrc(32)
+  const client = word(sim.work, 10)
+  const stick = vip.stickOf(client)
+  if (stick === undefined) sim.effects.push({ kind: 'stick', vip, client, member: member.id })
+  else sim.sources.push(stick)
+}
+
+/** `sourced` is a question that has the router's address already. */
+function goOn(
+  sim: Simulation,
+  { id, router }: VirtualRouterPort,
+  what: 'question' | 'sourced' | 'answer',
+): 'balanced' {
+  sim.context.frame.balance = { kind: what === 'question' ? 'led' : 'done' }
+  // The router's own answers are about the packet as it came.
+  const kinds: readonly CtZone[] =
+    what === 'sourced'
+      ? ['source', 'balance']
+      : what === 'answer'
+        ? ['balance', 'source']
+        : ['balance']
+  sim.balancedAt = { port: id, zones: kinds.map((kind) => ctZoneOf(router.zone, kind)) }
+  return 'balanced'
+}
+
+function endStray(sim: Simulation): 'ended' {
+  return sim.drop('it belongs to no connection, and begins none') ?? 'ended'
+}
+
+function lookUp({ router }: VirtualRouterPort, which: CtZone): CtAction {
+  return { kind: 'ct', zone: ctZoneOf(router.zone, which), commit: false, nat: 'known' }
+}

@@ -1,0 +1,67 @@
+/**
+ * Rules that translate, where the datapath does it (uplink.ts): the first that applies says what the
+ * datapath has to do, and ends the chain.
+ */
+import type { NatRange } from '../../packet/ct.ts'
+import { etherTypeIpv6 } from '../../packet/extract.ts'
+import type { VirtualChain } from '../device/device.ts'
+import type { CheckKind, NatAction, NatTarget } from '../device/rule.ts'
+import { mayConnect, type Walk } from '../walk/walk.ts'
+import { isUntranslated } from './nat-fragment.ts'
+
+export class NatPlan {
+  /**
+   * `answer`: the packet may be one. `question`: it is none. `hairpin`: it is none, and its source is
+   * translated already.
+   */
+  readonly phase: 'answer' | 'question' | 'hairpin'
+  /** Whether a rule has asked for the packet's connection. */
+  isWanted = false
+  /** What a new connection becomes. */
+  range: NatRange | undefined
+
+  constructor(phase: NatPlan['phase']) {
+    this.phase = phase
+  }
+
+  /** Whether a rule applies to the packet. */
+  takes(sim: Walk, action: NatAction): boolean {
+    const [target] = 'targets' in action ? action.targets : []
+    if (target === undefined && this.phase !== 'answer') return false
+    if (action.kind === 'snat' && this.phase === 'hairpin') return false
+    if (!mayConnect(sim) || isUntranslated(sim)) return false
+    if (target !== undefined && (target.base !== undefined) !== (sim.work[8] === etherTypeIpv6))
+      return false
+    this.isWanted = true
+    this.range = target && rangeOf(action.kind === 'snat' ? 'src' : 'dst', target)
+    return true
+  }
+}
+
+/** What `ct` makes of a rule's target. */
+export function rangeOf(side: NatRange['side'], { base, ...target }: NatTarget): NatRange {
+  if (base === undefined) return { side, ...target }
+  const [firstAddress, lastAddress] = [base, base + BigInt(target.lastAddress)]
+  return { side, ...target, firstAddress, lastAddress }
+}
+
+const plannedChecks: ReadonlySet<CheckKind> = new Set([
+  ...(['src', 'dst', 'protocol', 'srcPorts', 'dstPorts', 'flow'] as const),
+])
+
+/**
+ * Whether plans do what a chain says, and those that it jumps to: its rules refuse nothing, ask only
+ * about headers and direction, and have one target each.
+ */
+export function canPlan(chain: VirtualChain, seen = new Set<VirtualChain>()): boolean {
+  if (seen.has(chain)) return true
+  seen.add(chain)
+  return chain.rules.every(({ checks, action }) => {
+    if (!checks.every(({ kind }) => plannedChecks.has(kind))) return false
+    if (action.kind === 'jump') return canPlan(action.chain, seen)
+    if (action.kind === 'snat' || action.kind === 'dnat') return action.targets.length === 1
+    return (
+      action.kind === 'accept' || action.kind === 'reverseSnat' || action.kind === 'reverseDnat'
+    )
+  })
+}

@@ -1,0 +1,118 @@
+/**
+ * The chains of an uplink, whose translations the datapath keeps: all their packets pass this host.
+ * A connection is in the zone of the way that it began.
+ *
+ *   out:  answer in zone `in`? ── yes: also in `hairpin`, and out
+ *                              └─ no: rules ▸ source NAT in `out` ▸ out
+ *   in:   answer in zone `out`? ─ yes: in
+ *                              └─ no: rules ▸ source NAT in `hairpin` ▸ rules ▸ destination NAT in `in` ▸ in
+ *
+ * Answers pass, as they do by the rules of such chains. Questions meet today's rules every time, so a
+ * change holds for connections that stand. What passes before any rule asks for state costs no look-up.
+ */
+import { type CtAction, ctStates, type NatRange } from '../packet/ct.ts'
+import { readBits } from '../packet/field-bits.ts'
+import { fields, word } from '../packet/flow-key.ts'
+import { runChain } from './chain/chain.ts'
+import { isLaterFragment } from './chain/nat-fragment.ts'
+import { NatPlan } from './chain/nat-plan.ts'
+import type { VirtualChain, VirtualPort } from './device/device.ts'
+import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
+import type { Waypoint } from './state/waypoints.ts'
+import { type CtZone, ctZoneOf } from './state/zones.ts'
+import type { Simulation } from './walk/simulation.ts'
+import { isIcmp, isIcmpError, mayConnect } from './walk/walk.ts'
+
+type Way = 'in' | 'out'
+
+const translatedAtAll = ctStates.srcNat | ctStates.dstNat
+
+/** A packet comes to one of the chains. True when it has passed; else it has ended or is recirculated. */
+export function passUplink(sim: Simulation, port: VirtualPort, way: Way): boolean {
+  const plan = planBy(sim, port, way, new NatPlan('answer'))
+  if (plan === undefined) return false
+  if (!plan.isWanted) return true
+  const ct = lookUp(port, way === 'in' ? 'out' : 'in')
+  return recirculate(sim, port.zone, `${way}:mayAnswer`, ct) ?? false
+}
+
+/** The same from a waypoint on. */
+export function resumeUplink(
+  sim: Simulation,
+  port: VirtualPort,
+  way: Way,
+  waypoint: Waypoint,
+): boolean {
+  const { step, ct } = waypoint
+  if (!port.zone.isInDatapath) return sim.drop('the uplink has changed') ?? false
+  if (step === `${way}:mayAnswer`) {
+    if (hasState(sim, ctStates.reply))
+      return way === 'in' || (translate(sim, port, way, lookUp(port, 'hairpin')) ?? false)
+    if (hasState(sim, translatedAtAll)) return sim.drop('a connection of the other way') ?? false
+    return ask(sim, port, way, new NatPlan('question'))
+  }
+  const range = typeof ct.nat === 'object' ? ct.nat : undefined
+  if (range !== undefined && hasState(sim, ctStates.invalid))
+    return sim.drop('it belongs to no connection, and begins none') ?? false
+  if (step === `${way}:hairpinned`) return ask(sim, port, way, new NatPlan('hairpin'))
+  if (range?.side !== 'dst' || isLaterFragment(sim) || isLedTo(sim, range)) return true
+  return renew(sim, waypoint, () => translate(sim, port, way, ct)) ?? false
+}
+
+/** Runs the rules for a packet that answers nothing. */
+function ask(sim: Simulation, port: VirtualPort, way: Way, begun: NatPlan): boolean {
+  const plan = planBy(sim, port, way, begun)
+  if (plan === undefined) return false
+  const { range } = plan
+  // Rules that lead to published ports ask for protocols and ports, which errors about them lack.
+  const isKept = plan.isWanted || (way === 'in' && (plan.phase === 'hairpin' || isIcmpError(sim)))
+  // No rule asks whether what comes in answers a connection that was not translated.
+  if (!isKept || (way === 'out' && range === undefined)) return true
+  const isHairpin = way === 'in' && range?.side === 'src'
+  const known = lookUp(port, isHairpin ? 'hairpin' : way)
+  const { nat: _, ...untranslated } = known
+  const begins = { ...untranslated, commit: true, ...ownerOf(sim), ...(range && { nat: range }) }
+  const ct = sim.context.generated || isIcmpError(sim) ? known : begins
+  return (
+    recirculate(sim, port.zone, `${way}:${isHairpin ? 'hairpinned' : 'translated'}`, ct) ?? false
+  )
+}
+
+function translate(sim: Simulation, port: VirtualPort, way: Way, ct: CtAction): undefined {
+  return recirculate(sim, port.zone, `${way}:translated`, ct)
+}
+
+/** What the chain wants of the datapath; undefined when it has ended the packet for another reason. */
+function planBy(sim: Simulation, port: VirtualPort, way: Way, plan: NatPlan): NatPlan | undefined {
+  const { context } = sim
+  const chain: VirtualChain | undefined = way === 'in' ? port.inbound : port.outbound
+  if (chain === undefined) return plan
+  context.begin(port.zone, sim.work)
+  context.plan = plan
+  context.assumed = 'forward'
+  context.hasAsked = false
+  const verdict = runChain(sim, chain)
+  context.plan = undefined
+  context.assumed = undefined
+  if (verdict !== 'accept') return undefined
+  plan.isWanted ||= context.hasAsked && mayConnect(sim)
+  return plan
+}
+
+function lookUp({ zone }: VirtualPort, which: CtZone): CtAction {
+  return { kind: 'ct', zone: ctZoneOf(zone, which), commit: false, nat: 'known' }
+}
+
+/** Whether the packet's destination is one of a range. */
+function isLedTo(sim: Simulation, range: NatRange): boolean {
+  const { firstAddress, lastAddress, firstPort, lastPort } = range
+  const isIpv6 = typeof firstAddress === 'bigint'
+  sim.seeEthType()
+  sim.seeIpDst(isIpv6 ? 128 : 32)
+  const address = isIpv6 ? readBits(sim.work, fields.ipv6Dst) : word(sim.work, 14)
+  if (address < firstAddress || address > lastAddress) return false
+  if (lastPort === 0 || isIcmp(sim)) return true
+  sim.seeTpDst()
+  const port = word(sim.work, 18) >>> 16
+  return port >= firstPort && port <= lastPort
+}
