@@ -46,6 +46,21 @@ export async function benchOvs(): Promise<Row[]> {
   ]
 }
 
+/** New TCP connections into a security group: ours, ovs-vswitchd's and OVN's, each in a guest. */
+export async function benchGroupOnModule(): Promise<Row[]> {
+  ensurePackages(['openvswitch-switch', 'ovn-central', 'ovn-host'])
+  const rates: number[] = []
+  for (const side of ['ours', 'peer', 'ovn']) {
+    const [line] = await jsonLines(`node build/test/guest/group-load.js ${side}`)
+    rates.push(numberOf(line, 'connectionsPerSecond'))
+  }
+  const [ours = 0, peer = 0, ovn = 0] = rates
+  return [
+    versus('ct-ovs-conn', '1/s', ours, peer, 1, 'higher'),
+    versus('ct-ovn-conn', '1/s', ours, ovn, 2.2, 'higher'),
+  ]
+}
+
 /** A TCP stream and round trips whose flows are all there. */
 async function benchSteady(): Promise<Row[]> {
   const lines: unknown[] = []

@@ -1,5 +1,5 @@
 /**
- * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
+ * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
  * vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is
  * measured only when it is named.
  */
@@ -17,7 +17,7 @@ import { benchConsole } from './console.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
 import { benchFlows } from './flows.ts'
-import { benchOvs, benchSimCost } from './guest.ts'
+import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
 import { benchOpenStack } from './openstack.ts'
 import type { Row } from './row.ts'
@@ -42,6 +42,7 @@ const benches: readonly Bench[] = [
   { names: ['state'], packages: [], run: benchStatePush },
   { names: ['guest'], run: benchSimCost },
   { names: ['ovs'], run: benchOvs },
+  { names: ['ovs', 'ct'], run: benchGroupOnModule },
   { names: ['endpoints'], packages: [], run: benchEndpoints },
   { names: ['cli'], run: benchCli },
   { names: ['bgp'], packages: ['frr'], run: benchBgp },

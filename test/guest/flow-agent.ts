@@ -1,6 +1,7 @@
 /**
  * Runs in a guest, under flow-load.ts: the forwarding side of an agent on the kernel module, two
- * interfaces on a bridge. With `acl`, all that comes in passes 100 rules that follow connections.
+ * interfaces on a bridge. With `acl`, all that comes in passes 100 rules that follow connections;
+ * with `group`, the second interface is behind the security group of group-world.ts.
  * Says READY when it forwards, with the milliseconds that taking over took.
  */
 import { performance } from 'node:perf_hooks'
@@ -8,8 +9,10 @@ import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { host, put, Topology } from '../forwarder/world.ts'
 import { aclItems, stationMac, stations } from './flow-world.ts'
+import { groupChains, groupItems } from './group-world.ts'
 
 const acl = process.argv[2] === 'acl'
+const group = process.argv[2] === 'group'
 const startMs = performance.now()
 const datapath = openOvsDatapath()
 const forwarder = new Forwarder({ datapath, host, now: () => performance.now(), epoch: 1 })
@@ -20,11 +23,13 @@ const there = Array.from({ length: stations }, (_, index) => ({
 }))
 forwarder.apply(
   new Topology().put(
-    put('bridge', { id: 'br', adminUp: true }),
+    // A bridge's chains keep their connections in flow state: each has a flow.
+    put('bridge', { id: 'br', adminUp: true, ...(acl ? { inboundChain: 'c' } : {}) }),
     ...(acl ? aclItems() : []),
+    ...(group ? groupItems() : []),
     // Who sends is learned, as the peer does too.
-    put('port', { ...onBridge, id: 'pa', ...(acl ? { inboundChain: 'c' } : {}) }),
-    put('port', { ...onBridge, id: 'pb', stations: there }),
+    put('port', { ...onBridge, id: 'pa' }),
+    put('port', { ...onBridge, id: 'pb', stations: there, ...(group ? groupChains : {}) }),
     put('binding', { id: 'pa', host, interface: 'mda' }),
     put('binding', { id: 'pb', host, interface: 'mdb' }),
   ),

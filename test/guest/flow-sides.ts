@@ -1,8 +1,9 @@
-/** What flow-load.ts and steady-load.ts compare: our forwarding side and ovs-vswitchd, each on a bridge of mda and mdb. */
+/** What the loads compare: our forwarding side, ovs-vswitchd and OVN, each with a bridge of mda and mdb. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { aclFlows } from './flow-world.ts'
+import { groupAcls, groupFlows, groupStations } from './group-world.ts'
 
 /** The guest lacks something, or what was started failed. */
 export class LoadError extends Error {
@@ -21,7 +22,13 @@ export async function startOurs(
   throw new LoadError('our agent ended before it was ready')
 }
 
-const environment = { OVS_RUNDIR: '/tmp/ovs', OVS_LOGDIR: '/tmp/ovs', OVS_DBDIR: '/tmp/ovs' }
+const environment = {
+  OVS_RUNDIR: '/tmp/ovs',
+  OVS_LOGDIR: '/tmp/ovs',
+  OVS_DBDIR: '/tmp/ovs',
+  OVN_RUNDIR: '/tmp/ovs',
+  OVN_LOGDIR: '/tmp/ovs',
+}
 
 /** New flows that ovs-vswitchd has not installed, for it had as many as it wants. @throws LoadError */
 export function countUnkept(): number {
@@ -29,23 +36,66 @@ export function countUnkept(): number {
   return Number(runTool('ovs-appctl', counter, environment))
 }
 
+const peerFlows: Readonly<Record<string, () => string>> = { acl: aclFlows, group: groupFlows }
+
 /** Starts Open vSwitch with a bridge of both interfaces; says its process id. @throws LoadError */
 export function startPeer(policy: string): number {
-  mkdirSync('/tmp/ovs', { recursive: true })
-  const schema = '/usr/share/openvswitch/vswitch.ovsschema'
-  const socket = '/tmp/ovs/db.sock'
-  const run = (command: string, ...args: string[]): string => runTool(command, args, environment)
-  run('ovsdb-tool', 'create', '/tmp/ovs/conf.db', schema)
-  run('ovsdb-server', '/tmp/ovs/conf.db', `--remote=punix:${socket}`, '--pidfile', '--detach')
-  run('ovs-vsctl', `--db=unix:${socket}`, '--no-wait', 'init')
-  run('ovs-vswitchd', `unix:${socket}`, '--pidfile', '--detach', '--log-file=/tmp/ovs/log')
-  const bridge = ['add-br', 'br0', '--', 'add-port', 'br0', 'mda', '--', 'add-port', 'br0', 'mdb']
-  run('ovs-vsctl', `--db=unix:${socket}`, ...bridge)
-  if (policy === 'acl') {
-    writeFileSync('/tmp/ovs/flows', aclFlows())
+  startSwitch()
+  run('ovs-vsctl', 'add-br', 'br0', '--', 'add-port', 'br0', 'mda', '--', 'add-port', 'br0', 'mdb')
+  const flows = peerFlows[policy]?.()
+  if (flows !== undefined) {
+    writeFileSync('/tmp/ovs/flows', flows)
     run('ovs-ofctl', 'add-flows', 'unix:/tmp/ovs/br0.mgmt', '/tmp/ovs/flows')
   }
   return Number(readFileSync('/tmp/ovs/ovs-vswitchd.pid', 'utf8'))
+}
+
+/** Starts OVN with a logical switch of both interfaces, and the group's ACLs. @throws LoadError */
+export function startOvn(): void {
+  startSwitch()
+  const north = startDatabase('nb', '/usr/share/ovn/ovn-nb.ovsschema')
+  const south = startDatabase('sb', '/usr/share/ovn/ovn-sb.ovsschema')
+  const nbctl = (...words: readonly string[]) => run('ovn-nbctl', `--db=${north}`, ...words)
+  // The clock of a guest that counts instructions leaps: nobody is to be taken for dead by it.
+  nbctl('init', '--', 'set', 'NB_Global', '.', 'options:northd_probe_interval=0')
+  run('ovn-sbctl', `--db=${south}`, 'init')
+  const settings = [
+    ...[`ovn-remote=${south}`, 'ovn-encap-type=geneve', 'ovn-encap-ip=127.0.0.1', 'system-id=one'],
+    ...['ovn-openflow-probe-interval=0', 'ovn-remote-probe-interval=0'],
+  ].map((one) => `external-ids:${one}`)
+  run('ovs-vsctl', 'set', 'open', '.', ...settings)
+  run('ovs-vsctl', 'add-br', 'br-int', '--', 'set', 'bridge', 'br-int', 'fail-mode=secure')
+  nbctl('ls-add', 'ls')
+  for (const { port, link, mac, address } of groupStations) {
+    nbctl('lsp-add', 'ls', port, '--', 'lsp-set-addresses', port, `${mac} ${address}`)
+    const named = ['set', 'interface', link, `external-ids:iface-id=${port}`]
+    run('ovs-vsctl', 'add-port', 'br-int', link, '--', ...named)
+  }
+  nbctl(...groupAcls().flatMap((acl) => ['--', 'acl-add', 'ls', ...acl]))
+  run('ovn-northd', `--ovnnb-db=${north}`, `--ovnsb-db=${south}`, '--pidfile', '--detach')
+  run('ovn-controller', 'unix:/tmp/ovs/db.sock', '--pidfile', '--detach')
+  for (const { port } of groupStations) nbctl('wait-until', 'Logical_Switch_Port', port, 'up=true')
+  nbctl('--wait=hv', 'sync')
+}
+
+function startSwitch(): void {
+  mkdirSync('/tmp/ovs', { recursive: true })
+  const database = startDatabase('db', '/usr/share/openvswitch/vswitch.ovsschema')
+  run('ovs-vsctl', '--no-wait', 'init')
+  run('ovs-vswitchd', database, '--pidfile', '--detach', '--log-file=/tmp/ovs/log')
+}
+
+/** Says where it is reached. */
+function startDatabase(name: string, schema: string): string {
+  const path = `/tmp/ovs/${name}`
+  run('ovsdb-tool', 'create', `${path}.db`, schema)
+  const places = [`--remote=punix:${path}.sock`, `--pidfile=${path}.pid`, `--unixctl=${path}.ctl`]
+  run('ovsdb-server', `${path}.db`, ...places, '--detach')
+  return `unix:${path}.sock`
+}
+
+function run(command: string, ...args: readonly string[]): string {
+  return runTool(command, args, environment)
 }
 
 /** Runs a command to its end; what it printed. @throws LoadError */

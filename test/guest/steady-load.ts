@@ -3,9 +3,9 @@
  * round trips between two namespaces on a bridge of the kernel module, all of whose flows are there:
  * what they cost then is the module's, and what our flows ask of it. Prints one line of JSON.
  */
-import { type ChildProcess, spawn } from 'node:child_process'
 import { enterFreshNetwork } from '../system/lab/tap-port.ts'
-import { LoadError, runTool, startOurs, startPeer } from './flow-sides.ts'
+import { LoadError, startOurs, startPeer } from './flow-sides.ts'
+import { client, furnish, inside } from './flow-stations.ts'
 import { stationMac } from './flow-world.ts'
 
 const [side = 'ours'] = process.argv.slice(2)
@@ -28,25 +28,6 @@ for (const server of servers) server.kill('SIGKILL')
 child?.kill('SIGKILL')
 console.log(JSON.stringify({ side, mbitPerSecond, tripsPerSecond }))
 process.exit(0)
-
-/** A namespace with one interface, whose other end is one of the bridge's. */
-function furnish(name: string, link: string, mac: string, prefix: string): void {
-  runTool('ip', ['netns', 'add', name])
-  const ends = ['type', 'veth', 'peer', 'name', 'eth0', 'netns', name, 'address', mac]
-  runTool('ip', ['link', 'add', link, ...ends])
-  runTool('ip', ['link', 'set', link, 'up'])
-  runTool('ip', ['-n', name, 'addr', 'add', prefix, 'dev', 'eth0'])
-  runTool('ip', ['-n', name, 'link', 'set', 'lo', 'up'])
-  runTool('ip', ['-n', name, 'link', 'set', 'eth0', 'up'])
-}
-
-function inside(name: string, ...command: readonly string[]): ChildProcess {
-  return spawn('ip', ['netns', 'exec', name, ...command], { stdio: 'ignore' })
-}
-
-function client(...command: readonly string[]): string {
-  return runTool('ip', ['netns', 'exec', 'a', ...command])
-}
 
 async function untilServed(): Promise<void> {
   let last: unknown

@@ -1,0 +1,61 @@
+/**
+ * Runs in a guest, best with `npm run vm -- --icount`: `group-load.js ours|peer|ovn`. New TCP
+ * connections between two namespaces, one after the other, into the group of group-world.ts. All that
+ * runs meanwhile counts: both ends' TCP, and whatever each side does in the background. Prints one
+ * line of JSON.
+ */
+import { readFileSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { enterFreshNetwork } from '../system/lab/tap-port.ts'
+import { LoadError, runTool, startOurs, startOvn, startPeer } from './flow-sides.ts'
+import { client, furnish, inside } from './flow-stations.ts'
+import { firstPort, groupStations } from './group-world.ts'
+
+const [side = 'ours'] = process.argv.slice(2)
+const load = new URL('../bench/connection-load.js', import.meta.url).pathname
+const [a, b] = groupStations
+/** Longer than we rest between two readings of the table. */
+const seconds = 6
+/** Times that the server is asked for before it counts as not there. */
+const tries = 50
+
+enterFreshNetwork()
+for (const { name, link, mac, address } of groupStations) furnish(name, link, mac, `${address}/24`)
+for (const [own, other] of [[a, b] as const, [b, a] as const])
+  runTool('ip', ['-n', own.name, 'neigh', 'add', other.address, 'lladdr', other.mac, 'dev', 'eth0'])
+const child = side === 'ours' ? (await startOurs('group'))[0] : undefined
+if (side === 'peer') startPeer('group')
+if (side === 'ovn') startOvn()
+const server = inside('b', process.execPath, load, 'answer', `${firstPort}`)
+await untilServed()
+const connectionsPerSecond = Math.round(connect(seconds))
+const tracked = Number(readFileSync('/proc/sys/net/netfilter/nf_conntrack_count', 'utf8'))
+if (tracked < connectionsPerSecond) throw new LoadError(`only ${tracked} connections were tracked`)
+checkClosed()
+server.kill('SIGKILL')
+child?.kill('SIGKILL')
+console.log(JSON.stringify({ side, connectionsPerSecond, tracked }))
+process.exit(0)
+
+function connect(forSeconds: number): number {
+  return Number(client(process.execPath, load, 'ask', b.address, `${firstPort}`, `${forSeconds}`))
+}
+
+/** Flows are there when the figure is taken. */
+async function untilServed(): Promise<void> {
+  for (let left = tries; ; left--) {
+    try {
+      connect(1)
+      return
+    } catch (error) {
+      if (!(error instanceof LoadError) || left === 0) throw error
+      await sleep(200)
+    }
+  }
+}
+
+/** @throws LoadError when what the group refuses arrives */
+function checkClosed(): void {
+  const said = client('sh', '-c', `busybox ping -c 1 -w 1 ${b.address} || true`)
+  if (!said.includes(' 0 packets received')) throw new LoadError(`the group is open: ${said}`)
+}
