@@ -273,26 +273,32 @@ export class FlowStore {
   ): boolean {
     const isSent = areOutputs(actions)
     if (isSent && offload === undefined && this.#wire(packet, actions)) return false
-    const origin = this.#originOf(packet, offload, inPort)
     if (!isSent && !extractKey(packet, inPort, this.#key)) return false
-    if (planActions(actions, this.#key).needs !== need.connection)
-      return this.#carryOut(packet, origin, actions)
-    const length = ethernetSize + (origin.fragmentSize || ipLength(packet))
-    const inHand = this.#needTracking().inHand(packet, length, actions)
-    this.#carryOut(packet, origin, inHand.actions)
-    return inHand.isHandedOver
+    const fragmentSize = fragmentSizeOf(packet, offload)
+    const { needs, slow } = planActions(actions, this.#key)
+    if (needs !== need.connection)
+      return this.#carryOut(packet, { inPort, fragmentSize, tunnel: undefined }, actions, slow)
+    const length = ethernetSize + (fragmentSize || ipLength(packet))
+    const { actions: left, isHandedOver } = this.#needTracking().inHand(packet, length, actions)
+    const origin = { inPort, fragmentSize, tunnel: this.#tunnelOf(packet) }
+    if (left.length > 0) this.#carryOut(packet, origin, left, planActions(left, this.#key).slow)
+    return isHandedOver
   }
 
-  #originOf(packet: Uint8Array, offload: Offload | undefined, inPort: number): Origin {
+  /** The attribute of the tunnel that a packet came by, while it is the one in hand. */
+  #tunnelOf(packet: Uint8Array): Uint8Array | undefined {
     const key = packet === this.#held ? this.heldKey : undefined
-    const tunnel = key && findAttribute(decodeAttributes(key), keyAttr.tunnel)
-    return { inPort, fragmentSize: fragmentSizeOf(packet, offload), tunnel }
+    return key && findAttribute(decodeAttributes(key), keyAttr.tunnel)
   }
 
   /** Where the kernel cannot change a packet so, this process does; only its outputs are left then. */
-  #carryOut(packet: Uint8Array, origin: Origin, actions: readonly Action[]): boolean {
-    if (actions.length === 0) return false
-    if (!planActions(actions, this.#key).slow) {
+  #carryOut(
+    packet: Uint8Array,
+    origin: Origin,
+    actions: readonly Action[],
+    isSlow: boolean,
+  ): boolean {
+    if (!isSlow) {
       this.#writePacket(packet, origin, actions)
       return false
     }

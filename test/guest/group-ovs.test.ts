@@ -40,7 +40,7 @@ const stage = new Stage(guest, 'ovs')
 
 /** New connections for some seconds, one after the other; how many there were at least. */
 async function connect(from: string, to: string, seconds: number): Promise<number> {
-  const command = `timeout 100 ${process.execPath} ${load} ask ${to} 7000 ${seconds}`
+  const command = `timeout 60 ${process.execPath} ${load} ask ${to} 7000 ${seconds}`
   return Number(await stage.in(from, command)) * seconds
 }
 
@@ -66,14 +66,13 @@ async function listen(): Promise<() => number> {
     '-c',
     lines,
   )
-  await sleep(3_000)
-  const reads = `exec cat </dev/tcp/${atA}/99`
+  const reads = `for try in $(seq 30); do cat </dev/tcp/${atA}/99 && exit; sleep 1; done`
   const { stdout } = stage.spawn('ip', 'netns', 'exec', 'b', 'bash', '-c', reads)
   let text = ''
   stdout?.on('data', (chunk) => {
     text += chunk
   })
-  if (stdout !== null) await once(stdout, 'data')
+  if (stdout !== null) await once(stdout, 'data', { signal: AbortSignal.timeout(60_000) })
   return () => text.split('\n').length
 }
 

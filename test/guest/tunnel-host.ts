@@ -2,13 +2,14 @@
  * One host of `tunnel-ovs.test.ts`, run in its network namespace; it is told what to do line by
  * line, and says when it is done. `KIND run` takes in a tunnel interface and the station's veth and
  * installs the flows between them. `KIND listen` installs none of the way back, and says the key of
- * the first packet out of the tunnel. It ends with its input; the kernel goes on.
+ * the first packet out of the tunnel, and its key when it has been sent through `ct`. It ends with its input; the kernel goes on.
  */
 import { createInterface } from 'node:readline'
 import { NetlinkSocket } from '../../datapath/netlink.ts'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { routeProtocol } from '../../datapath/rtnetlink.ts'
 import { ensureTunnelDevice, type TunnelDevice } from '../../datapath/tunnel-device.ts'
+import { readField } from '../../packet/flow-key.ts'
 import { formatKey, parseActions, parseKey } from '../../packet/text.ts'
 
 const [local, remote] = process.argv.slice(2)
@@ -35,14 +36,17 @@ function takeIn(kind: TunnelDevice['kind']): number {
 
 function listen(tunnel: number): string {
   const end = Date.now() + 30_000
-  let seen: string | undefined
-  while (seen === undefined && Date.now() < end) {
+  const seen: string[] = []
+  while (seen.length < 2 && Date.now() < end) {
     datapath.wait(200)
-    datapath.receive(100, ({ key, keyComplete }) => {
-      if (key[0] === tunnel) seen ??= `${formatKey(key)} ${keyComplete ? 'whole' : 'in part'}`
+    datapath.receive(100, ({ packet, key, keyComplete }) => {
+      if (key[0] !== tunnel || seen.length !== readField(key, 'recirculation')) return
+      seen.push(`${formatKey(key)} ${keyComplete ? 'whole' : 'in part'}`)
+      if (seen.length === 1)
+        datapath.execute(packet, undefined, tunnel, parseActions('ct,recirc(1)'))
     })
   }
-  return seen ?? 'nothing came'
+  return seen.join(', then ') || 'nothing came'
 }
 
 console.log('ready')

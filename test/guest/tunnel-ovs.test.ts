@@ -86,7 +86,7 @@ for (const kind of ['vxlan', 'geneve', 'gre'])
     sh('ip netns exec cA busybox ping -c 1 -W 1 10.7.0.2 || true')
     t.regex(
       await hostB.hear(),
-      /tunnel\(tun_id=0xabcd,src=192\.168\.7\.1\),.*eth_type\(0x080[06]\).* whole/,
+      /tunnel\(tun_id=0xabcd,src=192\.168\.7\.1\),.*eth_type\(0x080[06]\).* whole, then recirc.*tun_id=0xabcd,src=192.* whole/,
     )
     hostB.tell(`${kind} run`)
     t.is(await hostB.hear(), 'forwarding')
