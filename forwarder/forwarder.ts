@@ -164,15 +164,7 @@ export class Forwarder {
     this.#meters = new Meters(datapath, topology)
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)
-    const { connections } = datapath
-    const handover =
-      connections &&
-      new Handover({
-        ...{ connections, topology, now, portLimit: options.portConnectionLimit },
-        translates: datapath.capabilities.ct,
-        invalidate: (tags) => flows.invalidate(tags),
-      })
-    this.#handover = handover
+    this.#handover = this.#makeHandover(options.portConnectionLimit)
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -180,7 +172,7 @@ export class Forwarder {
       found: (to, mtu) => this.#follow(topology.setProbedMtu(to, mtu)),
     })
     const states = new StateSync({
-      taken: (entry) => handover?.take(entry) ?? false,
+      taken: (entry) => this.#handover?.take(entry) ?? false,
       topology,
       link: this.#link,
       epoch: options.epoch,
@@ -205,6 +197,16 @@ export class Forwarder {
       send: (port, frame) => this.#delivery.send(port, frame),
       ask: (port, address) => this.#delivery.ask(port, address),
     }
+  }
+
+  #makeHandover(portLimit: number | undefined): Handover | undefined {
+    const { connections, capabilities } = this.#datapath
+    if (connections === undefined) return undefined
+    return new Handover({
+      ...{ connections, portLimit, topology: this.topology, now: this.#now },
+      translates: capabilities.ct,
+      invalidate: (tags) => this.#flows.invalidate(tags),
+    })
   }
 
   /** Follows the store: ports come and go, flows that rest on what changed are removed. */

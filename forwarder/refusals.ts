@@ -23,6 +23,7 @@ import { tcpAck } from '../packet/tcp.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { readKey } from '../simulator/device/tunnel-key.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
+import { stray } from '../simulator/walk/spent.ts'
 import type { Flow, FlowTable } from './flow/table.ts'
 
 export const limits = {
@@ -86,6 +87,7 @@ const silent: ReadonlySet<string> = new Set([
   'another host forwards this for the switch',
   'frame is for another MAC address',
   'TTL is used up',
+  stray,
   'ICMP message needs no answer',
 ])
 

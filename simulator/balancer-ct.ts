@@ -18,6 +18,7 @@ import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
 import type { Simulation } from './walk/simulation.ts'
+import { stray } from './walk/spent.ts'
 import { isIcmpError } from './walk/walk.ts'
 
 /** Takes a packet that came to a router; `ended` also when it is recirculated. */
@@ -182,7 +183,7 @@ function goOn(
 }
 
 function endStray(sim: Simulation): 'ended' {
-  return sim.drop('it belongs to no connection, and begins none') ?? 'ended'
+  return sim.drop(stray) ?? 'ended'
 }
 
 function lookUp({ router }: VirtualRouterPort, which: CtZone): CtAction {

@@ -21,6 +21,7 @@ import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
 import type { Simulation } from './walk/simulation.ts'
+import { stray } from './walk/spent.ts'
 import { isIcmp, isIcmpError, mayConnect } from './walk/walk.ts'
 
 type Way = 'in' | 'out'
@@ -52,8 +53,7 @@ export function resumeUplink(
     return ask(sim, port, way, new NatPlan('question'))
   }
   const range = typeof ct.nat === 'object' ? ct.nat : undefined
-  if (range !== undefined && hasState(sim, ctStates.invalid))
-    return sim.drop('it belongs to no connection, and begins none') ?? false
+  if (range !== undefined && hasState(sim, ctStates.invalid)) return sim.drop(stray) ?? false
   if (step === `${way}:hairpinned`) return ask(sim, port, way, new NatPlan('hairpin'))
   if (range?.side !== 'dst' || isLaterFragment(sim) || isLedTo(sim, range)) return true
   return renew(sim, waypoint, () => translate(sim, port, way, ct)) ?? false

@@ -13,12 +13,16 @@ export class Shortage {
     if (portless > (this.#portless ?? portless)) this.#lastMs = nowMs
     this.#portless = portless
     const full = uses.filter(({ open, limit }) => open >= limit)
-    const look = 'look at midonet dpctl dump-conntrack'
     if (full[0] !== undefined) {
       const ports = full.map(({ port, refused }) => `${port} (${refused} refused)`).join(', ')
-      return `ports with ${full[0].limit} tracked connections get no more: ${ports}; ${look}, or raise MIDONET_PORT_CONNECTION_LIMIT`
+      return `ports with ${full[0].limit} tracked connections get no more: ${ports}; ${adviceOnRoom}`
     }
     if (nowMs - this.#lastMs >= toldMs) return undefined
-    return `${portless} new connections found no free source port, since too many to one server are open; ${look}, and spread them over more addresses or ports of it`
+    return `new connections are dropped (${portless} so far): ${adviceOnPorts}`
   }
 }
+
+const adviceOnRoom = 'look at midonet dpctl dump-conntrack, or raise MIDONET_PORT_CONNECTION_LIMIT'
+const adviceOnPorts =
+  'all ports of the address they are translated to are in use for one server; ' +
+  'look at midonet dpctl dump-conntrack, and let clients keep connections open'

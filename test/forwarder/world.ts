@@ -90,6 +90,7 @@ export interface Sent extends Omit<SentFrame, 'port'> {
 
 export interface WorldOptions extends MemoryDatapathOptions {
   readonly flowLimit?: number
+  readonly portConnectionLimit?: number
   /** Puts something between forwarder and datapath. */
   readonly between?: (datapath: MemoryDatapath) => Datapath
 }
@@ -101,20 +102,21 @@ export class World {
   readonly paths = new Map<UnderlayAddress, number>()
   readonly datapath: MemoryDatapath
   forwarder: Forwarder
-  readonly #flowLimit: number | undefined
+  readonly #options: WorldOptions
   readonly #forwarded: Datapath
   #isDead = false
   readonly #names = new Map<number, string>()
 
   constructor(options: WorldOptions = {}) {
     this.datapath = new MemoryDatapath({ ...options, now: () => this.nowMs })
-    this.#flowLimit = options.flowLimit
+    this.#options = options
     this.#forwarded = options.between?.(this.datapath) ?? this.datapath
     this.forwarder = this.#start()
   }
 
   #start(): Forwarder {
-    const limit = this.#flowLimit === undefined ? {} : { flowLimit: this.#flowLimit }
+    const { flowLimit, portConnectionLimit } = this.#options
+    const limit = { portConnectionLimit, ...(flowLimit !== undefined && { flowLimit }) }
     const now = () => this.nowMs
     const tunnels = { ...noDevices, pathMtu: (to: UnderlayAddress) => this.paths.get(to) ?? 0 }
     return new Forwarder({ datapath: this.#forwarded, host, now, epoch: 1, tunnels, ...limit })

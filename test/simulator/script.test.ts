@@ -13,8 +13,22 @@ const folder = new URL('../../../test/simulator/scripts/', import.meta.url)
 /** Of a datapath without a table of connections: flow state remembers those of all chains. */
 const untracked: ReadonlySet<string> = new Set(['connections.txt', 'policy6.txt'])
 
-function runScript(name: string, text: string): string {
-  const world = new World({ track: !untracked.has(name) })
+/** Of a datapath without `ct`: flow state translates, as it does with other hosts. */
+const translatedAlike = [
+  ...['uplink.txt', 'tenant.txt', 'return-path.txt'],
+  ...['balance-health.txt', 'balance-members.txt', 'balance-sticky.txt'],
+]
+/** The same, where the datapath would choose other members and ports. */
+const translatedByAgent = [
+  ...translatedAlike,
+  'balance.txt',
+  'balance-hairpin.txt',
+  'tcp-state.txt',
+]
+
+function runScript(name: string, text: string, ct = !translatedByAgent.includes(name)): string {
+  const track = !untracked.has(name)
+  const world = new World({ track, ct: track && ct })
   return text
     .trimEnd()
     .split(/\n\n+/)
@@ -38,4 +52,12 @@ for (const name of readdirSync(folder).filter((file) => file.endsWith('.txt')))
     const shown = runScript(name, expected)
     if (process.env.REWRITE === '1') writeFileSync(new URL(name, folder), shown)
     t.is(shown, process.env.REWRITE === '1' ? shown : expected)
+  })
+
+for (const name of translatedAlike)
+  test(`script ${name}: the same packets leave where the datapath translates`, (t) => {
+    const expected = readFileSync(new URL(name, folder), 'utf8')
+    const shown = runScript(name, expected, true)
+    t.regex(shown, /recirc/)
+    t.deepEqual(shown.match(/^out.*/gm), expected.match(/^out.*/gm))
   })

@@ -1,0 +1,149 @@
+/**
+ * A host whose connections are translated in all ways that the datapath knows, and a test's view of them.
+ *
+ *   a, b, near ─ red ─ router ─ blue ─ far1, far2        VIPs 10.9.9.1 (near), 10.9.9.2 (far1, far2)
+ *                        └─ uplink ─ the outside          published: port 8080 of 169.254.1.2 is b's 80
+ */
+import type { Datapath } from '../../datapath/datapath.ts'
+import { uplinkRules } from '../../gateway/uplink-rule.ts'
+import { formatIp } from '../../packet/address.ts'
+import { readField } from '../../packet/flow-key.ts'
+import { uplinkChains } from '../../topology/uplink.ts'
+import { frame } from '../packet/frame.ts'
+import { runLine } from '../simulator/script/script.ts'
+import { keyOf, put, World, type WorldOptions } from './world.ts'
+import { wrap } from './wrapper.ts'
+
+export type Protocol = 'tcp' | 'udp'
+
+/** A packet at an interface. */
+export interface Packet {
+  readonly at: string
+  readonly protocol: Protocol
+  readonly src: string
+  readonly srcPort: number
+  readonly dst: string
+  readonly dstPort: number
+}
+
+const stations = {
+  a: ['red', '0a', '10.1.0.2'],
+  b: ['red', '0b', '10.1.0.3'],
+  near: ['red', '0c', '10.1.0.4'],
+  far1: ['blue', '1a', '10.2.0.2'],
+  far2: ['blue', '1b', '10.2.0.3'],
+} as const
+const gateways = { red: 'f1', blue: 'f3' } as const
+
+const lines = [
+  ...['bridge red', 'bridge blue', 'router r'],
+  ...Object.entries(stations).map(
+    ([name, [bridge, mac, ip]]) => `port ${name} on ${bridge} if=${name} station=:${mac}/${ip}`,
+  ),
+  ...['port red-r on red', 'port r-red on r mac=:f1 address=10.1.0.1/24', 'link red-r r-red'],
+  ...['port blue-r on blue', 'port r-blue on r mac=:f3 address=10.2.0.1/24', 'link blue-r r-blue'],
+  'port up on r if=up mac=:f2 address=169.254.1.2/30 neighbor=169.254.1.1/:ee',
+  'route out on r to=0.0.0.0/0 port=up via=169.254.1.1',
+  ...[
+    'balancer lb on r',
+    'pool near of lb',
+    'pool far of lb',
+    'member near in near at=10.1.0.4:80',
+  ],
+  ...['member far1 in far at=10.2.0.2:80', 'member far2 in far at=10.2.0.3:80 weight=3'],
+  ...(['tcp', 'udp'] as const).flatMap((protocol) => [
+    `vip near-${protocol} to near at=10.9.9.1:80 protocol=${protocol}`,
+    `vip far-${protocol} to far at=10.9.9.2:80 protocol=${protocol}`,
+  ]),
+]
+
+export class TranslatingWorld {
+  readonly world: World
+  /** What the next agent that starts finds its datapath able to do. */
+  readonly capabilities = {
+    meter: true,
+    clone: true,
+    checkPacketLength: true,
+    track: true,
+    ct: true,
+  }
+
+  constructor(ct = true, options: WorldOptions = {}) {
+    this.capabilities.ct = ct
+    const { capabilities } = this
+    const between = (datapath: Datapath) => wrap(datapath, { capabilities })
+    this.world = new World({ ...options, between })
+    this.run(...lines)
+    const chains = uplinkChains('up')
+    const place = {
+      endpoint: 'b',
+      hostAddress: undefined,
+      address6: undefined,
+      address: '10.1.0.3',
+    }
+    const published = (['tcp', 'udp'] as const).map((protocol) => ({
+      ...{ ...place, protocol },
+      ...{ hostPort: 8080, linkPort: 8080, port: 80 },
+    }))
+    const ends = { id: 'up', inside: '169.254.1.2', outside: '169.254.1.1' }
+    this.world.put(
+      ...Object.values(chains).map((id) => put('chain', { id })),
+      ...uplinkRules(ends, published).map((rule) => put('rule', rule)),
+    )
+    this.run('filter port up in=up-in out=up-out')
+    this.world.forwarder.adopt()
+  }
+
+  /** Lines in the language of the simulator's scripts. */
+  run(...commands: readonly string[]): readonly string[] {
+    return commands.flatMap((line) => runLine(this.world, line))
+  }
+
+  get upcalls(): number {
+    return this.world.datapath.counters().upcalls
+  }
+
+  /** What arrives of a packet; undefined when nothing does. */
+  send(packet: Packet, flags = 0x10): Packet | undefined {
+    const { at, protocol, src, dst, srcPort, dstPort } = packet
+    const [bridge, mac] = Object.entries(stations).find(([name]) => name === at)?.[1] ?? []
+    const [from, to] = bridge === undefined ? ['ee', 'f2'] : [mac, gateways[bridge]]
+    const ip = `ipv4(src=${src},dst=${dst},proto=${protocol === 'tcp' ? 6 : 17},tos=0,ttl=64,frag=no)`
+    const more = protocol === 'tcp' ? `,tcp_flags(${flags})` : ''
+    const above = `${ip},${protocol}(src=${srcPort},dst=${dstPort})${more}`
+    const macs = `eth(src=02:00:00:00:00:${from},dst=02:00:00:00:00:${to})`
+    const [sent] = this.world.send(at, frame(`${macs},eth_type(0x0800),${above}`))
+    if (sent === undefined) return undefined
+    const field = (name: Parameters<typeof readField>[1]) => readField(keyOf(sent.frame), name)
+    const ends = { src: formatIp(field('ipSrc')), dst: formatIp(field('ipDst')) }
+    return {
+      at: sent.interface,
+      protocol,
+      ...ends,
+      srcPort: field('tpSrc'),
+      dstPort: field('tpDst'),
+    }
+  }
+}
+
+/** The answer of who has got a packet. */
+export function answerTo({ at, protocol, src, dst, srcPort, dstPort }: Packet): Packet {
+  return { at, protocol, src: dst, srcPort: dstPort, dst: src, dstPort: srcPort }
+}
+
+/** Each way of being translated: who asks, and whom. */
+export const ways = {
+  'a to the outside': { at: 'a', src: '10.1.0.2', dst: '8.8.8.8', dstPort: 443 },
+  'b to the outside': { at: 'b', src: '10.1.0.3', dst: '8.8.8.8', dstPort: 443 },
+  'to a published port': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 8080 },
+  'back in to a published port': {
+    at: 'up',
+    src: '169.254.1.2',
+    dst: '169.254.1.2',
+    dstPort: 8080,
+  },
+  'the host to a container': { at: 'up', src: '169.254.1.1', dst: '10.1.0.2', dstPort: 22 },
+  'a to a member beside it': { at: 'a', src: '10.1.0.2', dst: '10.9.9.1', dstPort: 80 },
+  'b to a member beside it': { at: 'b', src: '10.1.0.3', dst: '10.9.9.1', dstPort: 80 },
+  'to members elsewhere': { at: 'a', src: '10.1.0.2', dst: '10.9.9.2', dstPort: 80 },
+} as const
