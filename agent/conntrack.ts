@@ -79,7 +79,9 @@ export function listTalks({ connections }: Datapath, { state }: VirtualTopology)
 function wayOfTracked(connection: TrackedConnection, ends = originOf(connection)): Way {
   const isIpv6 = ((word(connection.key, 0) >>> 8) & 0xff) === 6
   const name = (one: Uint32Array) =>
-    isIpv6 ? formatWords6([word(one, 0), word(one, 1), word(one, 2), word(one, 3)]) : formatIp(word(one, 0))
+    isIpv6
+      ? formatWords6([word(one, 0), word(one, 1), word(one, 2), word(one, 3)])
+      : formatIp(word(one, 0))
   return { src: name(ends.src), dst: name(ends.dst), ports: ends.ports }
 }
 

@@ -142,12 +142,12 @@ const schema = z.strictObject({
   connectionLimit: whole(1024, 4_194_304)
     .default(262_144)
     .describe(
-      'MIDONET_CONNECTION_LIMIT: connections that the ebpf datapath tracks; beyond it the longest idle go',
+      'MIDONET_CONNECTION_LIMIT: connections that the ebpf datapath tracks, translated ones twice; beyond it the longest idle go',
     ),
   portConnectionLimit: whole(64, 4_194_304)
     .default(65_536)
     .describe(
-      'MIDONET_PORT_CONNECTION_LIMIT: of them those of one container’s port; further ones are refused',
+      'MIDONET_PORT_CONNECTION_LIMIT: of them the open ones of one container’s port; further ones are refused',
     ),
 })
 

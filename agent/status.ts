@@ -99,6 +99,7 @@ export function formatStatus(status: Status): string {
       ['UPLINK OF', 'INTERFACE', 'ADDRESS'],
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
+    ...formatConnections(status),
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
     ...(forwarder?.tunnels ?? []).map(
@@ -163,6 +164,20 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
       ]),
     ),
   ]
+}
+
+/** A table of the ports that have connections in the datapath, after an empty line; nothing without any. */
+function formatConnections({ forwarding, endpoints }: Status): readonly string[] {
+  const names = new Map(endpoints.map(({ id, container }) => [id, container]))
+  const rows = (forwarding?.forwarder?.portConnections ?? []).map(
+    ({ port, open, limit, refused }) => [
+      names.get(port) ?? short(port),
+      ...[open, limit, refused].map(String),
+    ],
+  )
+  return rows.length === 0
+    ? []
+    : ['', ...table(['CONNECTIONS OF', 'OPEN', 'LIMIT', 'REFUSED'], rows)]
 }
 
 /** A table of hardware switches, after an empty line; nothing without any. */

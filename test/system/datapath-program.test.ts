@@ -4,8 +4,9 @@ import { Assembler } from '../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../datapath/ebpf/flow-store.ts'
 import { masksMax } from '../../datapath/ebpf/layout.ts'
-import { Programs } from '../../datapath/ebpf/load.ts'
+import { Programs, raiseMemoryLimit } from '../../datapath/ebpf/load.ts'
 import { createMaps } from '../../datapath/ebpf/maps.ts'
+import { portProgram } from '../../datapath/ebpf/program.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import { exact } from '../datapath/net.ts'
 import { captures, fromHex } from '../packet/captures.ts'
@@ -16,6 +17,7 @@ const loopback = 1
 const redirected = 7 // linux/pkt_cls.h: TC_ACT_REDIRECT
 
 enterFreshNetwork()
+raiseMemoryLimit()
 
 test('the mask that fitted is tried first, so more masks do not cost the packets of a flow', (t) => {
   const maps = createMaps()
@@ -59,4 +61,13 @@ test('a program that the kernel refuses is reported in the words of the verifier
     error?.message ?? '',
     /loading program broken: EACCES.*verifier says:\s(.|\n)*R3 !read_ok/,
   )
+})
+
+test('all programs load, also where the kernel takes no types of functions', (t) => {
+  t.timeout(600_000)
+  const maps = createMaps(1024)
+  const programs = new Programs('test', maps)
+  for (const { fd } of [programs.tunnel, programs.execute]) t.true(fd > 0)
+  const program = portProgram({ coarseClock: false, isTunnel: true })
+  t.true(loadProgram('untyped', { ...program, functions: [] }, maps.byName) > 0)
 })

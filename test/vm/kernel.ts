@@ -2,10 +2,13 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { packageRoot } from '../system/lab/package-root.ts'
 
-/** The series there are. */
+/** The series that Debian 12 has. */
 export const series = ['6.1', '6.12'] as const
-export type Series = (typeof series)[number]
+/** With the oldest that the embedded datapath runs on, which is Debian 11's. */
+export const allSeries = ['5.10', ...series] as const
+export type Series = (typeof allSeries)[number]
 
 /** A kernel as it lies on disk. */
 export interface Kernel {
@@ -46,14 +49,11 @@ export function kernelOf(wanted: Series, folder: string): Kernel {
 }
 
 function fetchKernel(wanted: Series, home: string): void {
-  const name = newestPackage(wanted)
   const work = `${home}.${process.pid}`
   mkdirSync(join(work, 'root'), { recursive: true })
   try {
-    console.error(`vm: fetching ${name}`)
-    run('apt-get', ['download', name], work)
-    const [file] = readdirSync(work).filter((entry) => entry.endsWith('.deb'))
-    run('dpkg-deb', ['-x', file ?? '', 'root'], work)
+    console.error(`vm: fetching Linux ${wanted}`)
+    unpackKernel(wanted, work)
     const [release = ''] = readdirSync(join(work, 'root/lib/modules'))
     const made = join(work, 'made')
     const modules = join(made, 'lib/modules', release)
@@ -67,6 +67,18 @@ function fetchKernel(wanted: Series, home: string): void {
   } finally {
     rmSync(work, { recursive: true, force: true })
   }
+}
+
+/** Puts a series' package into the folder `root` of `work`. */
+function unpackKernel(wanted: Series, work: string): void {
+  if (wanted === '5.10') {
+    const root = packageRoot('linux-5.10', 'bullseye', ['linux-image-amd64'])
+    run('cp', ['-a', `${root}/boot`, `${root}/usr/lib`, 'root'], work)
+    return
+  }
+  run('apt-get', ['download', newestPackage(wanted)], work)
+  const [file] = readdirSync(work).filter((entry) => entry.endsWith('.deb'))
+  run('dpkg-deb', ['-x', file ?? '', 'root'], work)
 }
 
 /** Newer packages hold compressed modules, which busybox cannot load. */

@@ -1,12 +1,12 @@
 /**
- * `npm run vm -- [--kernel 6.1|6.12] [--icount] [--timeout S] COMMAND…`: runs a command in a guest
+ * `npm run vm -- [--kernel 5.10|6.1|6.12] [--icount] [--timeout S] COMMAND…`: runs a command in a guest
  * with Open vSwitch's kernel module, prints its output and ends with its exit status.
  */
-import { BedError, type Series, series } from './kernel.ts'
+import { allSeries, BedError, type Series } from './kernel.ts'
 import { runInVm, type VmOptions } from './vm.ts'
 
 const usage =
-  'usage: npm run vm -- [--kernel 6.1|6.12] [--icount] [--cpus N] [--memory MB] [--timeout S] COMMAND…'
+  'usage: npm run vm -- [--kernel 5.10|6.1|6.12] [--icount] [--cpus N] [--memory MB] [--timeout S] COMMAND…'
 
 interface Request {
   readonly command: string
@@ -31,8 +31,8 @@ function readArguments(args: readonly string[]): Request {
 }
 
 function readSeries(text: string | undefined): Series {
-  const found = series.find((name) => name === text)
-  if (found === undefined) throw new BedError(`--kernel is one of ${series.join(', ')}`)
+  const found = allSeries.find((name) => name === text)
+  if (found === undefined) throw new BedError(`--kernel is one of ${allSeries.join(', ')}`)
   return found
 }
 
