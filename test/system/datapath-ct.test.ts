@@ -3,7 +3,7 @@ import { randomInt } from 'node:crypto'
 import test from 'ava'
 import fc from 'fast-check'
 import { type EbpfDatapath, openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
-import { closedMax } from '../../datapath/ebpf/layout.ts'
+import { closedMax, portsMax } from '../../datapath/ebpf/layout.ts'
 import { MemoryDatapath } from '../../datapath/memory.ts'
 import { writeU16, writeU32 } from '../../packet/bytes.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
@@ -75,6 +75,15 @@ test.serial(`ct does to random packets what the plain table does (SEED=${seed})`
   )
   for (const state of [undefined, 'established reply dstNat', 'related reply srcNat'])
     t.true(states.has(state), `no packet was ${state}`)
+})
+
+test.serial('limits of ports that went while no agent ran make room for new ones', (t) => {
+  for (let zone = 1; zone <= portsMax + 1; zone++) current.connections.limit(zone, 5)
+  t.is(current.connections.use(portsMax + 1), undefined)
+  current.close()
+  worldOf(current).reopen()
+  current.connections.limit(portsMax + 1, 5)
+  t.deepEqual(current.connections.use(portsMax + 1), { live: 0, refused: 0 })
 })
 
 test.serial('a silent connection outlasts any number of short ones, without the agent', (t) => {
