@@ -96,6 +96,7 @@ const schemas = {
     external_gateway_info: optional(z.object({ enable_snat: isOn })),
     routes: list(route),
   }),
+  /** A field that is added here must be added to what the plugin sends (neutron/ports.py). */
   ports: z.object({
     id,
     network_id: id,

@@ -442,6 +442,23 @@ onlyLong(
   },
 )
 
+test.serial("ports are read from Neutron's tables as its API has them", async (t) => {
+  const { id: qos_policy_id } = await cloud.create('qos/policies', { name: 'none' })
+  const network_id = two.port.network_id
+  const unusual = [
+    { port_security_enabled: false, security_groups: [], fixed_ips: [], qos_policy_id },
+    {
+      allowed_address_pairs: [{ ip_address: '10.7.0.0/16' }, { ip_address: '10.1.0.51' }],
+      extra_dhcp_opts: [{ opt_name: 'mtu', opt_value: '1300' }],
+    },
+  ]
+  const made = []
+  for (const fields of unusual) made.push(await cloud.create('ports', { network_id, ...fields }))
+  const said = await cloud.controller.sh('python3 /project/test/openstack/compare_ports.py')
+  t.regex(said, /^(\d+) of \1\n$/)
+  for (const { id } of made) await cloud.call('DELETE', `ports/${id}`)
+})
+
 async function mmCtlSays(t: ExecutionContext, code: number, ...words: string[]): Promise<string> {
   const result = await cloud.host(1).run(process.execPath, mmCtl, ...words)
   t.is(result.code, code, result.stderr)

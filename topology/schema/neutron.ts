@@ -40,7 +40,7 @@ export const neutronSchema = z.strictObject({
   id: idSchema,
   resource: z.enum(neutronResources),
   revision: z.int().min(0),
-  /** As Neutron's API has it. */
+  /** As Neutron's API has it; of a port, the fields that are read. */
   given: givenSchema.optional(),
   /** In place of it for some minutes, so that a late update does not bring it back; ISO 8601, UTC. */
   deletedAt: z.iso.datetime().optional(),

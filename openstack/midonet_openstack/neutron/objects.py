@@ -15,6 +15,7 @@ from neutron_lib.plugins import directory
 from oslo_log import log
 
 from midonet_openstack.client import Client, Json
+from midonet_openstack.neutron import ports
 
 LOG = log.getLogger(__name__)
 CLIENT = Client()
@@ -58,6 +59,8 @@ def read(name: str, ids: list[str]) -> dict[str, Json]:
     """Those of the objects that are there, by id."""
     plugin, method, _ = RESOURCES[name]
     admin = context.get_admin_context()
+    if name == 'ports':
+        return {one['id']: one for one in ports.read_ports(admin, ids)}
     found = getattr(directory.get_plugin(plugin), method)(admin, filters={'id': ids})
     for one in found:
         # What a floating IP itself tells of them lacks the ranges.
