@@ -1,4 +1,5 @@
 /** The metrics that say how things stand now. */
+import type { TakenSpace } from '../driver/subnet.ts'
 import { blockHas, parseAddress, parseBlock } from '../topology/block.ts'
 import type { Reader } from '../topology/store.ts'
 import { type Parts, problemsOf } from './status-collect.ts'
@@ -15,7 +16,11 @@ export type Measured = readonly [
 
 type Names = ReadonlyMap<string, string>
 
-export async function measure(parts: Parts): Promise<readonly Measured[]> {
+/** `taken` is what the host has of addresses and routes. */
+export async function measure(
+  parts: Parts,
+  taken: readonly TakenSpace[],
+): Promise<readonly Measured[]> {
   const { store, settings, driver, hostId = '' } = parts
   const status = await parts.forwarding?.status()
   const { forwarder } = status ?? {}
@@ -36,7 +41,7 @@ export async function measure(parts: Parts): Promise<readonly Measured[]> {
     [
       'problems',
       'Problems that midonet status lists.',
-      new Set(problemsOf(parts, status, driver?.reconciler.known)).size,
+      new Set(problemsOf(parts, status, driver?.reconciler.known, taken)).size,
     ],
     ['tunnel_up', 'Whether probes reach another host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],

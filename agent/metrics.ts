@@ -1,13 +1,16 @@
 /** Metrics for Prometheus. Events are counted as they come; all else is read when it is asked for. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
+import type { TakenSpace } from '../driver/subnet.ts'
 import type { Refusal } from '../forwarder/refusals.ts'
 import type { Reader } from '../topology/store.ts'
-import { measure, networkNameOf, type Sample } from './metric-samples.ts'
+import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
 import { memberOfChain } from './refusal-cause.ts'
-import { type Parts, repairsOf } from './status-collect.ts'
+import { type Parts, repairsOf, spacesOfHost } from './status-collect.ts'
 
 /** Of one metric; further ones are left out. */
 const seriesMax = 2_000
+/** How long the host's addresses and routes are taken to be as they were; they only add to `problems`. */
+const spacesMs = 60_000
 
 /** Refused packets of one series; ids become names when they are told. */
 interface Tally {
@@ -21,24 +24,28 @@ export class Metrics {
   readonly #parts: () => Parts
   readonly #byGroup = new Map<string, Tally>()
   readonly #byContainer = new Map<string, Tally>()
+  readonly #registry = new Registry()
+  /** Those that are set anew for each scrape, by name. */
+  readonly #measured = new Map<string, Counter | Gauge>()
+  #spaces: { readonly taken: readonly TakenSpace[]; readonly untilMs: number } | undefined
   #lastRepair = ''
   readonly #repairs = new Counter({
     name: 'midonet_repairs_total',
     help: 'Repairs that the agent has made.',
-    registers: [],
+    registers: [this.#registry],
   })
   readonly #upcalls = new Histogram({
     name: 'midonet_upcall_duration_seconds',
     help: 'Time that the agent takes for the packets that came up together; 100 samples a second at most.',
     buckets: exponentialBuckets(0.000_025, 4, 8),
-    registers: [],
+    registers: [this.#registry],
   })
   readonly #calls = new Histogram({
     name: 'midonet_docker_call_duration_seconds',
     help: "Time to answer Docker's calls of the driver.",
     labelNames: ['call', 'outcome'],
     buckets: exponentialBuckets(0.001, 5, 7),
-    registers: [],
+    registers: [this.#registry],
   })
 
   constructor(parts: () => Parts) {
@@ -75,11 +82,8 @@ export class Metrics {
     const repairs = repairsOf(parts).filter(({ time }) => time > this.#lastRepair)
     this.#repairs.inc(repairs.length)
     this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
-    const registry = new Registry()
-    for (const metric of [this.#repairs, this.#upcalls, this.#calls])
-      registry.registerMetric(metric)
-    const all = [
-      ...(await measure(parts)),
+    const all: readonly Measured[] = [
+      ...(await measure(parts, this.#spacesOf(parts))),
       [
         'refused_packets_total',
         'Packets refused on this host, by group and network.',
@@ -90,16 +94,34 @@ export class Metrics {
         'The same by the container whose port refused them.',
         this.#samplesOf(this.#byContainer),
       ],
-    ] as const
-    for (const [name, help, value] of all) {
-      const samples: readonly Sample[] = typeof value === 'number' ? [[{}, value]] : (value ?? [])
-      if (samples[0] === undefined) continue
-      const labelNames = Object.keys(samples[0][0])
-      const options = { name: `midonet_${name}`, help, labelNames, registers: [registry] }
-      const metric = name.endsWith('_total') ? new Counter(options) : new Gauge(options)
-      for (const [labels, figure] of samples.slice(0, seriesMax)) metric.inc(labels, figure)
+    ]
+    for (const one of all) this.#set(one)
+    return this.#registry.metrics()
+  }
+
+  /** A metric without samples is not told at all. */
+  #set([name, help, value]: Measured): void {
+    const samples: readonly Sample[] = typeof value === 'number' ? [[{}, value]] : (value ?? [])
+    let metric = this.#measured.get(name)
+    if (samples[0] === undefined) {
+      if (this.#measured.delete(name)) this.#registry.removeSingleMetric(`midonet_${name}`)
+      return
     }
-    return registry.metrics()
+    if (metric === undefined) {
+      const labelNames = Object.keys(samples[0][0])
+      const options = { name: `midonet_${name}`, help, labelNames, registers: [this.#registry] }
+      metric = name.endsWith('_total') ? new Counter(options) : new Gauge(options)
+      this.#measured.set(name, metric)
+    }
+    metric.reset()
+    for (const [labels, figure] of samples.slice(0, seriesMax)) metric.inc(labels, figure)
+  }
+
+  #spacesOf(parts: Parts): readonly TakenSpace[] {
+    const nowMs = performance.now()
+    if (this.#spaces === undefined || nowMs > this.#spaces.untilMs)
+      this.#spaces = { taken: spacesOfHost(parts), untilMs: nowMs + spacesMs }
+    return this.#spaces.taken
   }
 
   #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {

@@ -8,7 +8,7 @@ import { findCutOff } from '../driver/cut-off.ts'
 import type { DockerNetwork, DockerView } from '../driver/docker.ts'
 import type { Driver } from '../driver/driver.ts'
 import { namesIn } from '../driver/names.ts'
-import { takenByHost } from '../driver/subnet.ts'
+import { type TakenSpace, takenByHost } from '../driver/subnet.ts'
 import type { Speakers } from '../gateway/bgp/speakers.ts'
 import type { Gateway } from '../gateway/gateway.ts'
 import type { VtepControllers } from '../gateway/vtep/controllers.ts'
@@ -112,11 +112,17 @@ export function repairsOf({
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
 
-/** The same for who has asked the forwarding side already; one may stand twice. */
+/** The host's own addresses and routes, asked of the kernel: that takes longer with each container. */
+export function spacesOfHost({ links }: Parts): readonly TakenSpace[] {
+  return links === undefined ? [] : takenByHost(links)
+}
+
+/** The same as `findProblems` for who has asked the forwarding side already; one may stand twice. */
 export function problemsOf(
   parts: Parts,
   forwarding: ForwardingStatus | undefined,
   seen: readonly DockerNetwork[] | undefined,
+  taken = spacesOfHost(parts),
 ): string[] {
   const { store, driver } = parts
   const problems: string[] = []
@@ -138,7 +144,7 @@ export function problemsOf(
   problems.push(...(driver?.containers.problems ?? []))
   const unnamed = driver?.otherHosts.problem
   if (unnamed !== undefined) problems.push(unnamed)
-  problems.push(...cutOff(parts, seen))
+  problems.push(...cutOff(parts, seen, taken))
   const unserved = driver?.services?.problem
   if (unserved !== undefined && unserved !== unseen) problems.push(unserved)
   return problems
@@ -146,12 +152,12 @@ export function problemsOf(
 
 /** What keeps networks and containers of this host from working, in names that `midonet cli` takes, too. */
 function cutOff(
-  { store, hostId, driver, links, settings }: Parts,
+  { store, hostId, driver, settings }: Parts,
   seen: readonly DockerNetwork[] | undefined,
+  taken: readonly TakenSpace[],
 ): readonly string[] {
   if (store === undefined || hostId === undefined) return []
   const names = new Map([...namesIn(seen ?? []), ...(driver?.containers.names ?? [])])
-  const taken = links === undefined ? [] : takenByHost(links)
   const all = [
     ...findCutOff(store, hostId),
     ...findHostProblems(store, hostId, taken, settings.underlay),
