@@ -12,6 +12,7 @@ import { eventually } from './lab/hosts.ts'
 import { Cloud, manual, type Resource } from './lab/openstack/cloud.ts'
 import { suite } from './lab/openstack/controller.ts'
 import { Machine, nova, Station } from './lab/openstack/machine.ts'
+import { ensurePackages } from './lab/packages.ts'
 
 const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const mmCtl = new URL('../../cli/mm-ctl.js', import.meta.url).pathname
@@ -314,6 +315,7 @@ onlyLong('a floating IP that moves to another router is announced', async (t) =>
 })
 
 onlyLong('a floating IP of an external network is reached by BGP', async (t) => {
+  ensurePackages(['frr'])
   const host = cloud.host(0)
   const sh = async (script: string) => {
     const midonet = `midonet() { ${process.execPath} ${cli} "$@"; }`

@@ -1,7 +1,7 @@
 """Reads ports from Neutron's tables, under the names and in the forms of its API.
 
-`get_ports` builds an object for each row of twenty tables, which takes three times as long. Only the
-fields that agents read are here (driver/neutron): one that they come to need must be added.
+`get_ports` builds an object for each row of twenty tables, which takes three times as long. Only
+the fields that agents read are here (driver/neutron): one that they come to need must be added.
 """
 from typing import Any
 
