@@ -5,61 +5,106 @@
  *     node connection-load.js ask ADDRESS PORT SECONDS      prints how many there were in a second
  *     node connection-load.js answer PORT                   takes and ends them, until it is ended
  *
+ * `ask-udp` and `answer-udp` do the same with a datagram each way, from a new port each time.
+ *
  * They go to `portCount` ports in turn: a client has 28 000 ports for each, and a tuple is not used
  * again within a round.
  */
 import koffi from 'koffi'
-import { arena, bind, check, close, poll, read, socket, write } from '../../datapath/syscall.ts'
+import {
+  arena,
+  bind,
+  check,
+  close,
+  poll,
+  read,
+  setSocketOptionBytes,
+  socket,
+  write,
+} from '../../datapath/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 
 export const portCount = 16
 
-const [afInet, sockStream, pollIn] = [2, 1, 1]
+const [afInet, sockStream, sockDgram, pollIn] = [2, 1, 2, 1]
+const [solSocket, soRcvtimeo] = [1, 20]
+/** A datagram that is not answered within this time is lost, and does not count. */
+const lostUs = 100_000n
 const libc = koffi.load(null)
 const connect = libc.func('int connect(int, const uint8_t *, unsigned int)')
 const listen = libc.func('int listen(int, int)')
 const accept = libc.func('int accept(int, uintptr_t, uintptr_t)')
+const recvfrom = libc.func('long recvfrom(int, uintptr_t, size_t, int, uintptr_t, uintptr_t)')
+const sendto = libc.func('long sendto(int, uintptr_t, size_t, int, uintptr_t, unsigned int)')
 
-function ask(ip: number, firstPort: number, seconds: number): number {
-  const targets = Array.from({ length: portCount }, (_, at) => socketAddress(ip, firstPort + at))
-  const byte = arena(4096).address
+/** The byte; at 16 a client's address, and at 32 its size. */
+const { address: byte, view: memory } = arena(4096)
+/** struct timeval of a 64-bit kernel. */
+const patience = new Uint8Array(new BigInt64Array([0n, lostUs]).buffer)
+
+function askTcp(target: Uint8Array | undefined): boolean {
+  const fd = check('socket', socket(afInet, sockStream, 0))
+  check('connect', connect(fd, target, 16))
+  check('write', write(fd, byte, 1))
+  if (read(fd, byte, 1) !== 1) throw new Error('no answer')
+  // The server ends first, so that this side's port is free at once.
+  read(fd, byte, 1)
+  close(fd)
+  return true
+}
+
+function askUdp(target: Uint8Array | undefined): boolean {
+  const fd = check('socket', socket(afInet, sockDgram, 0))
+  setSocketOptionBytes(fd, solSocket, soRcvtimeo, patience)
+  check('connect', connect(fd, target, 16))
+  check('write', write(fd, byte, 1))
+  const isAnswered = read(fd, byte, 1) === 1
+  close(fd)
+  return isAnswered
+}
+
+function ask(once: typeof askTcp, [ip = '', firstPort, seconds]: readonly string[]): number {
+  const targets = Array.from({ length: portCount }, (_, at) =>
+    socketAddress(parseIp(ip) ?? 0, Number(firstPort) + at),
+  )
   const start = performance.now()
   let count = 0
-  for (; performance.now() < start + seconds * 1000; count++) {
-    const fd = check('socket', socket(afInet, sockStream, 0))
-    check('connect', connect(fd, targets[count % portCount], 16))
-    check('write', write(fd, byte, 1))
-    if (read(fd, byte, 1) !== 1) throw new Error('no answer')
-    // The server ends first, so that this side's port is free at once.
-    read(fd, byte, 1)
-    close(fd)
-  }
+  for (let at = 0; performance.now() < start + Number(seconds) * 1000; at++)
+    if (once(targets[at % portCount])) count++
   return (count * 1000) / (performance.now() - start)
 }
 
-function answer(firstPort: number): never {
+function answerTcp(listener: number): void {
+  const fd = accept(listener, 0, 0)
+  if (read(fd, byte, 1) === 1) write(fd, byte, 1)
+  close(fd)
+}
+
+function answerUdp(fd: number): void {
+  memory.setUint32(32, 16, true)
+  if (recvfrom(fd, byte, 1, 0, byte + 16, byte + 32) === 1) sendto(fd, byte, 1, 0, byte + 16, 16)
+}
+
+function answer(once: typeof answerTcp, type: number, firstPort: number): never {
   // struct pollfd, asm-generic/poll.h: the descriptor, what is waited for, what came.
   const { address, view: polled } = arena(4096)
   for (let at = 0; at < portCount; at++) {
-    const fd = check('socket', socket(afInet, sockStream, 0))
+    const fd = check('socket', socket(afInet, type, 0))
     check('bind', bind(fd, socketAddress(0, firstPort + at)))
-    check('listen', listen(fd, 1024))
+    if (type === sockStream) check('listen', listen(fd, 1024))
     polled.setInt32(at * 8, fd, true)
     polled.setInt16(at * 8 + 4, pollIn, true)
   }
   for (;;) {
     poll(address, portCount, -1)
     for (let at = 0; at < portCount; at++)
-      if (polled.getInt16(at * 8 + 6, true) !== 0) {
-        const fd = accept(polled.getInt32(at * 8, true), 0, 0)
-        if (read(fd, address + 2048, 1) === 1) write(fd, address + 2048, 1)
-        close(fd)
-      }
+      if (polled.getInt16(at * 8 + 6, true) !== 0) once(polled.getInt32(at * 8, true))
   }
 }
 
 const [mode, ...words] = process.argv.slice(2)
-if (mode === 'ask')
-  console.log(ask(parseIp(words[0] ?? '') ?? 0, Number(words[1]), Number(words[2])))
-if (mode === 'answer') answer(Number(words[0]))
+if (mode === 'ask') console.log(ask(askTcp, words))
+if (mode === 'ask-udp') console.log(ask(askUdp, words))
+if (mode === 'answer') answer(answerTcp, sockStream, Number(words[0]))
+if (mode === 'answer-udp') answer(answerUdp, sockDgram, Number(words[0]))

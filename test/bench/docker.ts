@@ -4,14 +4,13 @@
  *    bench1 ─ a, b        bench2 ─ c        plain (Docker's bridge) ─ p, q
  *        └─── router ───────┘
  *
- * Then both with the world outside (docker-outside.ts).
+ * And against the physical line: two namespaces with one veth pair between them, and nothing else.
  *
  * Each figure is the median of eleven, after a warm-up. The tools run in the containers' network
  * namespaces, so that nothing of Docker but its network is measured.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Engine, EngineError, image } from '../system/lab/engine.ts'
-import { benchOutside } from './docker-outside.ts'
 import type { Row } from './row.ts'
 
 /** Many and short: what else the machine does meets both sides alike, and a median leaves it out. */
@@ -21,7 +20,7 @@ const attachRounds = 25
 const udpLoad = new URL('udp-load.js', import.meta.url).pathname
 
 /** Both ends of a round trip: where the scheduler puts them would weigh more than the network. */
-const oneCpu = ['taskset', '-c', '0'] as const
+export const oneCpu = ['taskset', '-c', '0'] as const
 
 /** Two containers that talk, and how. */
 export interface Pair {
@@ -37,10 +36,10 @@ export type Measure = (pair: Pair) => Promise<number>
 export async function benchDocker(): Promise<Row[]> {
   const engine = await Engine.start()
   try {
-    const { ours, routed, peer } = await makePairs(engine)
-    const tcp = await compare(tcpStream(engine), [ours, routed, peer])
-    const udp = await compare(smallUdp(engine), [ours, peer])
-    const rr = await compare(roundTrips(engine), [ours, routed, peer])
+    const { ours, routed, peer, bare } = await makePairs(engine)
+    const tcp = await compare(tcpStream(engine), [ours, routed, peer, bare])
+    const udp = await compare(smallUdp(engine), [ours, peer, bare])
+    const rr = await compare(roundTrips(engine), [ours, routed, peer, bare])
     const attach = await compareAttach('attach', engine, 'bench1', 'plain')
     return [
       row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1),
@@ -49,7 +48,9 @@ export async function benchDocker(): Promise<Row[]> {
       row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95),
       row('rr-routed', '1/s', rr, routed, peer, 0.95),
       attach,
-      ...(await benchOutside(engine, ours, peer)),
+      row('limit-stream', 'Gbit/s', tcp, ours, bare, 0.95),
+      row('limit-rr', '1/s', rr, ours, bare, 0.95),
+      row('limit-udp', 'packet/s', udp, ours, bare, 0.95),
     ]
   } finally {
     await engine.close()
@@ -83,7 +84,19 @@ async function makePairs(engine: Engine) {
     ours: { name: 'ours', client: a.pid, server: b.pid, address: b.address },
     routed: { name: 'routed', client: a.pid, server: c.pid, address: c.address },
     peer: { name: 'peer', client: p.pid, server: q.pid, address: q.address },
+    bare: await makeBarePair(engine),
   } satisfies Record<string, Pair>
+}
+
+async function makeBarePair(engine: Engine): Promise<Pair> {
+  const x = await makeContainer(engine, 'bench-x', 'none')
+  const y = await makeContainer(engine, 'bench-y', 'none')
+  const pair = { name: 'bare', client: x.pid, server: y.pid, address: '10.4.0.2' }
+  const script = `ip link add eth0 type veth peer name eth0 netns ${y.pid}
+ip address add 10.4.0.1/24 dev eth0; ip link set eth0 up
+nsenter -t ${y.pid} -n sh -ec 'ip address add ${pair.address}/24 dev eth0; ip link set eth0 up'`
+  await client(engine, pair, 'sh', '-ec', script)
+  return pair
 }
 
 export async function makeContainer(engine: Engine, name: string, network: string) {

@@ -1,7 +1,7 @@
 /**
- * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|swarm|
- * vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes and is
- * measured only when it is named.
+ * `npm run bench [sim|guest|ovs|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|flood|trace|hosts|commit|plugin|
+ * swarm|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes
+ * and is measured only when it is named.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { browserPackages } from '../system/lab/browser.ts'
@@ -16,6 +16,7 @@ import { benchConnections } from './connections.ts'
 import { benchConsole } from './console.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
+import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
@@ -48,6 +49,7 @@ const benches: readonly Bench[] = [
   { names: ['bgp-hosts'], packages: ['frr'], run: benchBgpHosts },
   { names: ['docker'], packages: [], run: benchDocker },
   { names: ['conn'], packages: [], run: benchConnections },
+  { names: ['conn', 'flood'], packages: [], run: benchFlood },
   { names: ['trace'], packages: [], run: benchTrace },
   { names: ['hosts'], packages: [], run: benchHosts },
   { names: ['swarm', 'plugin'], run: benchPlugin },

@@ -11,7 +11,7 @@ import { get } from 'node:http'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Engine } from '../system/lab/engine.ts'
-import { newConnections, pairTo, start } from './connections.ts'
+import { newConnections, pairTo, start } from './connection-pairs.ts'
 import type { Row } from './row.ts'
 
 const [spanMs, seconds] = [100, 50]

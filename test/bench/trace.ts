@@ -16,7 +16,7 @@ import { openMemoryStore } from '../../topology/memory.ts'
 import { kinds } from '../../topology/model.ts'
 import type { Change, Store } from '../../topology/store.ts'
 import { Engine } from '../system/lab/engine.ts'
-import { newConnections, pairTo, start } from './connections.ts'
+import { newConnections, pairTo, start } from './connection-pairs.ts'
 import { compare, median, type Pair } from './docker.ts'
 import type { Row } from './row.ts'
 

@@ -1,0 +1,84 @@
+/**
+ * Containers and the world outside, through our way out and that of Docker's own bridge: streams, round
+ * trips, and new connections, also those that come to published ports.
+ */
+import { type Engine, EngineError, hostAddress, outsideAddress } from '../system/lab/engine.ts'
+import { portCount } from './connection-load.ts'
+import { firstPort, load, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
+import { client, compare, type Measure, type Pair, roundTrips, row, tcpStream } from './docker.ts'
+import type { Row } from './row.ts'
+
+const seconds = '1'
+
+/** Starts the servers outside. `ours` and `peer` are pairs of containers, whose clients go there. */
+export function serveOutside(engine: Engine, ours: Pair, peer: Pair): readonly [Pair, Pair] {
+  const away = ['ip', 'netns', 'exec', 'outside'] as const
+  engine.spawn(...away, 'iperf3', '-s')
+  engine.spawn(...away, 'taskset', '-c', '0', 'sockperf', 'server', '-p', '11111')
+  for (const mode of ['answer', 'answer-udp'])
+    engine.spawn(...away, process.execPath, load, mode, String(firstPort))
+  return [
+    { ...ours, name: 'outside', address: outsideAddress },
+    { ...peer, name: 'peer outside', address: outsideAddress },
+  ]
+}
+
+/** What connections that stand get through, of pairs that `serveOutside` has made. */
+export async function benchStanding(engine: Engine, ours: Pair, peer: Pair): Promise<Row[]> {
+  const stream = await compare(tcpStream(engine), [ours, peer])
+  const trips = await compare(roundTrips(engine), [ours, peer])
+  return [
+    row('stream-outside', 'Gbit/s', stream, ours, peer, 1.1),
+    row('rr-outside', '1/s', trips, ours, peer, 1.1),
+  ]
+}
+
+/** The ways of new connections out and in, of pairs that `serveOutside` has made. */
+export async function waysOutside(engine: Engine, ours: Pair, peer: Pair): Promise<Way[]> {
+  const measure = newConnections(engine)
+  const linked = { ...ours, name: 'link', client: await startBehindLink(engine) }
+  return [
+    { name: 'conn-outside', measure, ours, peer, goal: 1.2 },
+    { name: 'conn-link', measure, ours: linked, peer, goal: 1 },
+    {
+      name: 'conn-published',
+      measure: publishedConnections(engine),
+      ours: await publish(engine, 'bench1', 8000),
+      peer: await publish(engine, 'plain', 9000),
+      goal: 1.2,
+    },
+    { name: 'udp-question-outside', measure: udpQuestions(engine), ours, peer, goal: 1 },
+  ]
+}
+
+/** A container of a subnet that two routers have, which its uplink therefore translates. */
+async function startBehindLink(engine: Engine): Promise<number> {
+  for (const name of ['twin1', 'twin2'])
+    await engine.mustDocker(
+      ...['network', 'create', '--driver', 'midonet', '--ipam-driver', 'midonet'],
+      ...['--subnet', '10.4.0.0/24', '-o', `org.midonet.router=${name}`, name],
+    )
+  return start(engine, 'bench-twin', 'twin1')
+}
+
+function udpQuestions(engine: Engine): Measure {
+  const ask = [process.execPath, load, 'ask-udp'] as const
+  return async (pair) =>
+    Number(await client(engine, pair, ...ask, pair.address, String(firstPort), seconds))
+}
+
+/** A container whose ports the host has from `port` on; the pair's name is that port. */
+async function publish(engine: Engine, network: string, port: number): Promise<Pair> {
+  const last = portCount - 1
+  const options = ['-p', `${port}-${port + last}:${firstPort}-${firstPort + last}`]
+  return { ...(await pairTo(engine, 0, String(port), network, options)), address: hostAddress }
+}
+
+function publishedConnections(engine: Engine): Measure {
+  return async ({ name, address }) => {
+    const words = [load, 'ask', address, name, seconds]
+    const { code, stdout, stderr } = await engine.outside(process.execPath, ...words)
+    if (code !== 0) throw new EngineError(`published port ${name}: ${stderr}`)
+    return Number(stdout)
+  }
+}
