@@ -12,6 +12,7 @@ import { eventually } from './lab/hosts.ts'
 import { Cloud, manual, type Resource } from './lab/openstack/cloud.ts'
 import { suite } from './lab/openstack/controller.ts'
 import { Machine, nova, Station } from './lab/openstack/machine.ts'
+import { ensurePackages } from './lab/packages.ts'
 
 const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const mmCtl = new URL('../../cli/mm-ctl.js', import.meta.url).pathname
@@ -314,6 +315,7 @@ onlyLong('a floating IP that moves to another router is announced', async (t) =>
 })
 
 onlyLong('a floating IP of an external network is reached by BGP', async (t) => {
+  ensurePackages(['frr'])
   const host = cloud.host(0)
   const sh = async (script: string) => {
     const midonet = `midonet() { ${process.execPath} ${cli} "$@"; }`
@@ -441,6 +443,23 @@ onlyLong(
     t.true(await wan.reaches('203.0.113.11'))
   },
 )
+
+test.serial("ports are read from Neutron's tables as its API has them", async (t) => {
+  const { id: qos_policy_id } = await cloud.create('qos/policies', { name: 'none' })
+  const network_id = two.port.network_id
+  const unusual = [
+    { port_security_enabled: false, security_groups: [], fixed_ips: [], qos_policy_id },
+    {
+      allowed_address_pairs: [{ ip_address: '10.7.0.0/16' }, { ip_address: '10.1.0.51' }],
+      extra_dhcp_opts: [{ opt_name: 'mtu', opt_value: '1300' }],
+    },
+  ]
+  const made = []
+  for (const fields of unusual) made.push(await cloud.create('ports', { network_id, ...fields }))
+  const said = await cloud.controller.sh('python3 /project/test/openstack/compare_ports.py')
+  t.regex(said, /^(\d+) of \1\n$/)
+  for (const { id } of made) await cloud.call('DELETE', `ports/${id}`)
+})
 
 async function mmCtlSays(t: ExecutionContext, code: number, ...words: string[]): Promise<string> {
   const result = await cloud.host(1).run(process.execPath, mmCtl, ...words)
