@@ -1,5 +1,7 @@
 /** The metrics that say how things stand now. */
+
 import type { TakenSpace } from '../driver/subnet.ts'
+import type { PortUse } from '../forwarder/handover/handover.ts'
 import { blockHas, parseAddress, parseBlock } from '../topology/block.ts'
 import type { Reader } from '../topology/store.ts'
 import { type Parts, problemsOf } from './status-collect.ts'
@@ -48,6 +50,11 @@ export async function measure(
     ['flows_limit', 'Flows that it may hold.', forwarder?.flowLimit],
     ['connections', 'Connections that this host remembers.', forwarder?.connections],
     ['connections_limit', 'Connections that the datapath may hold.', settings.connectionLimit],
+    [
+      'container_limited_connections_total',
+      'New connections that found the limit of their container’s port reached.',
+      measureLimited(forwarder?.portConnections ?? [], driver?.names()),
+    ],
     ['upcalls_total', 'Packets that came up to the agent.', forwarder?.upcalls],
     ['upcalls_lost_total', 'Packets lost on their way to the agent.', forwarder?.lost],
     [
@@ -59,6 +66,15 @@ export async function measure(
     ...measureGateways(parts),
     ...(store === undefined ? [] : measureTopology(store, driver?.names() ?? new Map(), hostId)),
   ]
+}
+
+function measureLimited(
+  uses: readonly PortUse[],
+  names: ReadonlyMap<string, string> | undefined,
+): readonly Sample[] {
+  return uses
+    .filter(({ refused }) => refused > 0)
+    .map(({ port, refused }) => [{ container: names?.get(port) ?? port.slice(0, 12) }, refused])
 }
 
 function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {

@@ -3,6 +3,7 @@
  * what is measured is what the network does for a connection, and little of the tool.
  *
  *     node connection-load.js ask ADDRESS PORT SECONDS      prints how many there were in a second
+ *     node connection-load.js open ADDRESS PORT COUNT       so many to that one port; fails when one does
  *     node connection-load.js answer PORT                   takes and ends them, until it is ended
  *
  * `ask-udp` and `answer-udp` do the same with a datagram each way, from a new port each time.
@@ -75,6 +76,11 @@ function ask(once: typeof askTcp, [ip = '', firstPort, seconds]: readonly string
   return (count * 1000) / (performance.now() - start)
 }
 
+function openMany([ip = '', port, count]: readonly string[]): void {
+  const target = socketAddress(parseIp(ip) ?? 0, Number(port))
+  for (let left = Number(count); left > 0; left--) askTcp(target)
+}
+
 function answerTcp(listener: number): void {
   const fd = accept(listener, 0, 0)
   if (read(fd, byte, 1) === 1) write(fd, byte, 1)
@@ -106,5 +112,6 @@ function answer(once: typeof answerTcp, type: number, firstPort: number): never 
 const [mode, ...words] = process.argv.slice(2)
 if (mode === 'ask') console.log(ask(askTcp, words))
 if (mode === 'ask-udp') console.log(ask(askUdp, words))
+if (mode === 'open') openMany(words)
 if (mode === 'answer') answer(answerTcp, sockStream, Number(words[0]))
 if (mode === 'answer-udp') answer(answerUdp, sockDgram, Number(words[0]))
