@@ -84,6 +84,7 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'learnedMac',
   'learnedNeighbor',
   'vtepPort',
+  'natShare',
 ])
 
 /** Hears what the worker tells unasked. */

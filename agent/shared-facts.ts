@@ -6,6 +6,7 @@ import type { SharedFact } from '../forwarder/sharing.ts'
 import { referencesOf } from '../topology/mark.ts'
 import type { Draft, Entry, Store } from '../topology/store.ts'
 import { MacWriter } from './mac-writer.ts'
+import { NatWriter } from './nat-writer.ts'
 
 const log = createDebug('midonet:facts')
 
@@ -18,7 +19,7 @@ export const limits = {
   waiting: 20_000,
 } as const
 
-type LearnedFact = Exclude<SharedFact, { readonly kind: 'changedMac' }>
+type LearnedFact = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
 
 export class FactWriter {
   readonly #store: Store
@@ -26,6 +27,7 @@ export class FactWriter {
   /** By kind and id: of two about the same the later one counts. */
   readonly #waiting = new Map<string, LearnedFact>()
   readonly #macs: MacWriter
+  readonly #nat: NatWriter
   #isWriting = false
   #isClosed = false
 
@@ -33,12 +35,17 @@ export class FactWriter {
     this.#store = store
     this.#host = host
     this.#macs = new MacWriter(store)
+    this.#nat = new NatWriter(store, host)
   }
 
   add(facts: readonly SharedFact[]): void {
     for (const fact of facts) {
       if (fact.kind === 'changedMac') {
         this.#macs.add(fact.value)
+        continue
+      }
+      if (fact.kind === 'natRequest') {
+        this.#nat.add(fact.id, fact.value)
         continue
       }
       const name = `${fact.kind} ${fact.id}`
@@ -55,6 +62,7 @@ export class FactWriter {
   close(): void {
     this.#isClosed = true
     this.#macs.close()
+    this.#nat.close()
   }
 
   async #write(): Promise<void> {

@@ -69,6 +69,7 @@ const kept: ReadonlySet<string> = new Set<Kind>([
   'groupedAddress',
   'vtepPort',
   'neutron',
+  'natShare',
   ...ephemeralKinds,
 ])
 

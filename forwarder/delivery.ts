@@ -9,7 +9,7 @@ import { type FlowKey, word } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain } from '../simulator/simulate.ts'
-import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
+import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { stayHere } from '../simulator/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
@@ -85,7 +85,7 @@ export class Delivery {
 
   /** New connections find no port or no room; undefined while they do. */
   get problem(): string | undefined {
-    return this.#drops.problem(this.#world.now())
+    return this.#drops.problem(this.#world.now(), this.#world.blocks.advice)
   }
 
   /** Takes a packet that no flow matched. */
@@ -182,6 +182,7 @@ export class Delivery {
     this.#simulations++
     sim.context.packet = packet
     let outcome = this.#run(key, from)
+    if (sim.effects.length > 0) this.#world.blocks.hear(sim, now())
     if (from.isPatient === true && states.mustWait(sim)) {
       sim.context.packet = undefined
       return 'await'
@@ -245,6 +246,7 @@ export class Delivery {
         this.#answer(hand)
         return
       case 'drop':
+        if (this.#awaitPorts(hand)) return
         this.#drops.countPacket(sim, this.#world.now())
         this.#installRefusing(hand)
         return
@@ -386,6 +388,14 @@ export class Delivery {
     const parked = { ...parkedOf(hand, hand.start ?? '', now()), hasWaited: true }
     const { missed } = sim.context
     if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
+  }
+
+  /** Has a packet that found no source port wait, if a block of them is about to come. */
+  #awaitPorts(hand: PacketInHand): boolean {
+    const { sim, blocks, now } = this.#world
+    const endMs = blocks.waitEndMs(sim, hand.endsMs, this.waiting.count, now())
+    if (endMs === undefined) return false
+    return this.waiting.add(parkedOf(hand, hand.start ?? '', now()), [natSharesTag], endMs)
   }
 
   /**

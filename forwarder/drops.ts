@@ -37,11 +37,11 @@ export class Drops {
   }
 
   /** What new connections lack, in a sentence; undefined while they lack nothing. */
-  problem(nowMs: number): string | undefined {
+  problem(nowMs: number, onPorts = adviceOnPorts): string | undefined {
     const { count, lastMs, reason, to } = this.#shortage
     if (nowMs - lastMs >= limits.toldMs) return undefined
     const who = `new connections are dropped (${count} lately, the last one to ${to})`
-    return `${who}: ${reason === noFreePort ? adviceOnPorts : adviceOnRoom}`
+    return `${who}: ${reason === noFreePort ? onPorts : adviceOnRoom}`
   }
 }
 

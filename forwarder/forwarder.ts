@@ -12,7 +12,7 @@ import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import type { Story } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import type { Tag } from '../simulator/table/tag.ts'
+import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 import type { Change, ChangeBatch } from '../topology/store.ts'
 import { adoptFlows } from './adoption.ts'
@@ -24,6 +24,7 @@ import { Handover } from './handover.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
+import { NatBlocks } from './nat-blocks.ts'
 import type { DeliveryCounters } from './packet-in-hand.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
 import type { Refusal } from './refusals.ts'
@@ -119,6 +120,7 @@ export class Forwarder {
   readonly #handover: Handover | undefined
   readonly #delivery: Delivery
   readonly #sharing: Sharing
+  readonly #blocks: NatBlocks
   readonly #gratuitousArp: GratuitousArp
   #wasSharing = false
   readonly #healthWorld: HealthWorld
@@ -150,6 +152,7 @@ export class Forwarder {
     })
     this.topology = topology
     this.#sharing = sharing
+    this.#blocks = new NatBlocks(topology, sharing)
     this.#datapath = datapath
     this.#now = now
     this.#flows = flows
@@ -185,6 +188,7 @@ export class Forwarder {
       flows,
       learning,
       states,
+      blocks: this.#blocks,
       sim: this.#sim,
       now,
     })
@@ -208,6 +212,8 @@ export class Forwarder {
     this.#states.apply(changes)
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
+    if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))
+    if (tags.includes(natSharesTag)) this.#follow([natSharesTag])
     this.#delivery.retryParked()
   }
 
@@ -232,6 +238,7 @@ export class Forwarder {
       () => this.#recall(remembered),
     )
     this.#isSettled = true
+    this.#follow(this.#blocks.tick(this.#now()))
     this.#states.meet()
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
@@ -336,6 +343,7 @@ export class Forwarder {
     this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
+    if (this.#isSettled) this.#follow(this.#blocks.tick(nowMs))
     this.#delivery.tick(nowMs)
     this.#gratuitousArp.tick((port, frame) => this.#delivery.send(port, frame))
     this.#delivery.announce(nowMs)

@@ -142,6 +142,7 @@ export class Learning {
       case 'probeAnswer':
         effect.probe.isAnswered = true
         return
+      case 'wantPorts':
       case 'advertise':
       case 'advertiseRouter':
       case 'icmp6Error':

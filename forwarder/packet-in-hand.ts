@@ -9,6 +9,7 @@ import type { Simulation } from '../simulator/walk/simulation.ts'
 import type { AnswerCounters } from './answer.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import type { Learning } from './learning.ts'
+import type { NatBlocks } from './nat-blocks.ts'
 import { type ParkedPacket, limits as parkingLimits } from './parking.ts'
 import type { StateSync } from './sync/sync.ts'
 
@@ -81,5 +82,6 @@ export interface DeliveryWorld {
   readonly learning: Learning
   readonly sim: Simulation
   readonly states: StateSync
+  readonly blocks: NatBlocks
   readonly now: () => number
 }

@@ -12,6 +12,7 @@ import type { MacEntry, VirtualRouterPort } from '../simulator/device/device.ts'
 import type { AnyAddress } from '../simulator/table/tag.ts'
 import type { ChangedMac } from '../simulator/walk/effect.ts'
 import type { ObjectOf } from '../topology/model.ts'
+import type { NatRequest } from '../topology/nat-share.ts'
 import { learnedMacId, learnedNeighborId } from '../topology/schema/host.ts'
 
 export const limits = {
@@ -38,6 +39,8 @@ export type SharedFact =
     }
   /** Not of what was learned: the topology itself is another one. */
   | { readonly kind: 'changedMac'; readonly id: string; readonly value: ChangedMac }
+  /** Nor this: the host wants source ports, or has no use for some. */
+  | { readonly kind: 'natRequest'; readonly id: string; readonly value: NatRequest }
 
 export class Sharing {
   readonly #host: string
@@ -99,6 +102,11 @@ export class Sharing {
   /** A station of this host has another MAC address; also where there is no other host. */
   changeMac(value: ChangedMac): void {
     this.#keep({ kind: 'changedMac', id: value.port, value })
+  }
+
+  /** A request about source ports; it takes the place of an earlier one of that name. */
+  askForPorts(name: string, value: NatRequest): void {
+    this.#keep({ kind: 'natRequest', id: name, value })
   }
 
   #add(fact: SharedFact): void {

@@ -176,6 +176,8 @@ function describeEffect(effect: Effect): string {
       return `would remember: ${tellKey(effect.entry.forward)}, answered by ${tellKey(effect.entry.backward)}`
     case 'addFragment':
       return 'would remember: the datagram, for its later fragments'
+    case 'wantPorts':
+      return `would ask for more ports to translate to: this host has ${effect.held.size}`
     case 'probeAnswer':
       return `would note: member ${effect.probe.monitored.member.id} is well`
     case 'stick':

@@ -262,6 +262,7 @@ class HostGateway implements Gateway {
       case 'vtepState':
       case 'reportRequest':
       case 'hostReport':
+      case 'natShare':
       case 'neutron':
         return false
     }

@@ -30,6 +30,7 @@ import type { Zone } from './state/zones.ts'
 import { fullTag, stickTag } from './table/tag.ts'
 import type { Balance } from './walk/frame.ts'
 import type { TupleKind } from './walk/outcome.ts'
+import { heldPortAt, sharedPorts } from './walk/shared-ports.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isSpent, longerSpent, noFreePort, stateFull } from './walk/spent.ts'
 import { isIcmpError } from './walk/walk.ts'
@@ -259,16 +260,17 @@ function findPort(
   const own = context.preferred?.srcPort ?? context.ports & 0xffff
   if (!isOurs && holderOf(sim, member, source, own) === undefined) return own
   const { firstPort, lastPort } = limits
-  // The router's address is all hosts': each takes from its share of the ports.
-  const { first, count } = isOurs
-    ? zone.state.shareOf(firstPort, lastPort)
-    : { first: firstPort, count: lastPort - firstPort + 1 }
-  const isAllowed = isOurs && own >= first && own < first + count
+  // The router's address is all hosts': each takes from its blocks of the ports.
+  const shared = isOurs ? sharedPorts(sim, zone, limits, firstPort, lastPort) : undefined
+  const [first, count] = [shared?.first ?? firstPort, shared?.count ?? lastPort - firstPort + 1]
+  const held = shared?.held
+  const isAllowed = isOurs && held === undefined && own >= first && own < first + count
   if (isAllowed && holderOf(sim, member, source, own) === undefined) return own
-  const start = hashOf(context.src, member.address, own) % Math.max(1, count)
+  const hash = hashOf(context.src, member.address, own)
+  const start = hash % Math.max(1, count)
   let closed: StateEntry | undefined
   for (let at = 0; at < Math.min(count, limits.probes); at++) {
-    const port = first + ((start + at) % count)
+    const port = held ? heldPortAt(sim, held, hash, at) : first + ((start + at) % count)
     const holder = holderOf(sim, member, source, port)
     if (holder === undefined) return port
     if (isSpent(sim, holder.entry)) closed = longerSpent(closed, holder.entry)

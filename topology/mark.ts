@@ -54,6 +54,11 @@ export function spaceMark(space: string): string {
   return `space ${space}`
 }
 
+/** The mark of the hosts' shares of a zone's source ports; without a zone, of their reserves. */
+export function natZoneMark(zone: string | undefined): string {
+  return `nat zone ${zone ?? ''}`
+}
+
 const neutronLists = ['keys', 'reads', 'made'] as const
 
 /** The mark of Neutron's objects that have a word in one of their lists. */
@@ -97,6 +102,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'healthMonitor':
     // An earlier version, which does not know them, may delete what they name.
     case 'dockerName':
+    case 'natShare':
     case 'neutron':
       return []
     case 'loadBalancer':
@@ -279,6 +285,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'natShare':
     case 'neutron':
       return []
   }
@@ -329,6 +336,7 @@ export function ownAddressesOf({ addresses, addresses6 }: RouterPort): readonly 
 
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return [spaceMark(value.space)]
+  if (kind === 'natShare') return [natZoneMark(value.zone)]
   // It can be without them, after a mishap; but nobody takes them away from it.
   if (kind === 'endpoint')
     return [

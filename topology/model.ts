@@ -60,6 +60,7 @@ import {
   zoneMemberSchema,
 } from './schema/host.ts'
 import { mirrorSchema } from './schema/mirror.ts'
+import { natShareSchema } from './schema/nat-share.ts'
 import { machineSchema, neutronSchema } from './schema/neutron.ts'
 import {
   addressGroupSchema,
@@ -240,6 +241,7 @@ export const schemas = {
   reportRequest: reportRequestSchema,
   hostReport: hostReportSchema,
   neutron: neutronSchema,
+  natShare: natShareSchema,
 } as const
 
 export type Kind = keyof typeof schemas
@@ -286,6 +288,7 @@ export type Vtep = ObjectOf<'vtep'>
 export type VtepBinding = ObjectOf<'vtepBinding'>
 export type VtepPort = ObjectOf<'vtepPort'>
 export type NeutronRecord = ObjectOf<'neutron'>
+export type NatShare = ObjectOf<'natShare'>
 export type VtepState = ObjectOf<'vtepState'>
 
 export type TunnelZone = ObjectOf<'tunnelZone'>

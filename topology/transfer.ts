@@ -14,7 +14,7 @@ import type { Draft, Reader, Store } from './store.ts'
 const headerPattern = /^\{"midonet":"topology","format":(\d+)\}$/
 
 /** Kinds that earlier versions would refuse: written within others here, or told again by agents. */
-const leftOut: readonly Kind[] = ['groupedAddress', 'dockerName']
+const leftOut: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
 
 /** All that is durable, as text. */
 export function exportText(reader: Reader): string {

@@ -14,12 +14,13 @@ import type { VirtualRule } from '../device/device.ts'
 import { fragmentKindOf, type NatAction, type NatTarget } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
 import { type KeyKind, keyKinds, type Side, StateEntry, zoneOf } from '../state/entry.ts'
-import type { PortRange } from '../state/flow-state.ts'
+import type { PortChoice } from '../state/held-ports.ts'
 import { echo4, echo6, isIcmpProtocol, isTranslatedProtocol, swapPorts } from '../state/tuple.ts'
 import type { Zone } from '../state/zones.ts'
 import { fullTag } from '../table/tag.ts'
 import type { Preferred } from '../walk/chain-context.ts'
 import type { NatOutcome, TupleKind } from '../walk/outcome.ts'
+import { heldPortAt, sharedPorts } from '../walk/shared-ports.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isSpent, longerSpent, noFreePort, stateFull } from '../walk/spent.ts'
 import { isIp } from '../walk/walk.ts'
@@ -279,7 +280,8 @@ function searchTarget(
   const { protocol, src, dst, ports } = sim.context
   const own = kind === 'snat' ? ports & 0xffff : ports >>> 16
   const kindBack = backOf(kind)
-  const { first, count } = portsOf(sim, zone, kind, target, own)
+  const { first, count, held } = portsOf(sim, zone, kind, target, own)
+  if (count === 0) return undefined
   const addresses = target.lastAddress - target.firstAddress + 1
   const { preferred } = sim.context
   const likedPort = (kind === 'snat' ? preferred?.srcPort : preferred?.dstPort) ?? own
@@ -298,7 +300,9 @@ function searchTarget(
       if (search.left-- <= 0) return undefined
       // Where many have the same port, those next to it are taken too: go on somewhere else.
       const jump = at < limits.neighbors ? 0 : search.hash
-      const port = first + ((offset + jump + at) % count)
+      const port = held
+        ? heldPortAt(sim, held, search.hash, at)
+        : first + ((offset + jump + at) % count)
       const back = portsBack(kind, protocol, ports, port)
       const holder = sim.context.look(sim, kindBack, from, to, back)
       if (holder === undefined) return { kind: kindBack, src: from, dst: to, ports: back }
@@ -323,23 +327,25 @@ function likedAddressOf(
 }
 
 /**
- * The ports to choose from; sources that other hosts give out, too, are split among them. Servers
+ * The ports to choose from; sources that other hosts give out, too, are taken in blocks. Servers
  * trust ports below 1024, or insist on them: a client that uses one gets one, and no other client.
  */
 function portsOf(
   sim: Simulation,
   zone: Zone,
   kind: 'snat' | 'dnat',
-  { firstPort, lastPort }: NatTarget,
+  target: NatTarget,
   own: number,
-): PortRange {
-  if (firstPort === 0) return { first: own, count: 1 }
+): PortChoice {
+  const { firstPort, lastPort } = target
+  if (firstPort === 0) return { first: own, count: 1, held: undefined }
   const isMixed = kind === 'snat' && firstPort < lowPorts && lastPort >= lowPorts
   const isSplit = isMixed && !isIcmpProtocol(sim.context.protocol)
   const first = isSplit && own >= lowPorts ? lowPorts : firstPort
   const last = isSplit && own < lowPorts ? lowPorts - 1 : lastPort
-  if (kind === 'snat' && !isOwnZone(sim, zone)) return zone.state.shareOf(first, last)
-  return { first, count: last - first + 1 }
+  const isShared = kind === 'snat' && !isOwnZone(sim, zone)
+  const shared = isShared ? sharedPorts(sim, zone, target, first, last) : undefined
+  return shared ?? { first, count: last - first + 1, held: undefined }
 }
 
 /** Whether this host alone runs the zone's chains: those of a port that has its interface here. */

@@ -113,8 +113,18 @@ export class Peers {
 
   /** Whether a host's agent answers probes of the way to it. */
   answersProbes(host: string): boolean {
+    return this.reads(host, probedFormat)
+  }
+
+  /** Whether a host's agent runs and says that it reads a format. */
+  reads(host: string, format: number): boolean {
     const said = this.#formats.get(host)
-    return said !== undefined && said.since === this.#since.get(host) && said.format >= probedFormat
+    return said !== undefined && said.since === this.#since.get(host) && said.format >= format
+  }
+
+  /** Whether any port is bound to a host. */
+  hasPorts(host: string): boolean {
+    return (this.#portsOf.get(host)?.size ?? 0) > 0
   }
 
   /** Whether a host's agent runs, as far as the store knows. */

@@ -41,6 +41,7 @@ import { Foreign } from './foreign.ts'
 import { compileMachine } from './machine.ts'
 import { Mirrors } from './mirror.ts'
 import { Mtus } from './mtu.ts'
+import { NatShares } from './nat-share.ts'
 import { Peers } from './peer.ts'
 import { QosPolicies } from './qos.ts'
 import { addLocalRoutes, ConfiguredRoutes, removeRoutes } from './route.ts'
@@ -82,6 +83,7 @@ export class VirtualTopology {
   readonly vteps = new Vteps()
   readonly peers: Peers
   readonly foreign: Foreign
+  readonly natShares: NatShares
   /** The port that this host's metadata proxy is behind. */
   metadataProxy: VirtualPort | undefined
   /** Whether any port is, or has been, that of a cloud's machine. */
@@ -97,6 +99,8 @@ export class VirtualTopology {
     this.host = host
     this.peers = new Peers(host)
     this.foreign = new Foreign(host)
+    this.natShares = new NatShares(host, this.peers)
+    this.state.ports = this.natShares
   }
 
   /** Whether this is the one of all hosts with a living agent that does what any could. */
@@ -142,6 +146,7 @@ export class VirtualTopology {
       if (change.kind === 'binding') this.#changeBinding(change, bindings)
     }
     this.#reach(this.peers.apply(changes, this.#tags))
+    this.natShares.apply(changes, this.#tags)
     const renewed = changes
       .filter((change) => change.kind === 'port')
       .filter(({ id, value }) => JSON.stringify(this.#configs.get(id)) !== JSON.stringify(value))
@@ -407,12 +412,9 @@ export class VirtualTopology {
   }
 
   #changeHosts(changes: readonly Change[]): void {
-    const hosts = changes.filter(({ kind }) => kind === 'host')
-    if (hosts.length === 0) return
-    for (const { id, value } of hosts)
+    for (const { id, value } of changes.filter(({ kind }) => kind === 'host'))
       if (value === undefined) this.#hosts.delete(id)
       else this.#hosts.add(id)
-    this.state.share([...this.#hosts], this.host)
   }
 
   #filter(device: Filtered | undefined, value: Parameters<typeof compileFilters>[0]): void {

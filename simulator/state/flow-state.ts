@@ -28,18 +28,13 @@ import {
   zoneWord,
 } from './entry.ts'
 import { FragmentTable } from './fragment-table.ts'
+import type { PortSource } from './held-ports.ts'
 
 export const limits = {
   entries: 262_144,
   /** Looked at in one sweep at least; else a twentieth of all. */
   entriesPerSweep: 512,
 } as const
-
-/** A range of ports. */
-export interface PortRange {
-  readonly first: number
-  readonly count: number
-}
 
 /** What the sweep needs of the flows: when those that rest on a fact last carried a packet. */
 export interface FlowUse {
@@ -59,8 +54,8 @@ export class FlowState {
   readonly #keys = new TupleTable<StateKey>()
   readonly #entries: StateEntry[] = []
   #hand = 0
-  /** This host's place among those that share NAT's ports, and how many there are. */
-  #share = { place: 0, count: 1 }
+  /** Says which source ports are this host's; without it all are. */
+  ports: PortSource | undefined
 
   constructor(limit: number = limits.entries) {
     this.limit = limit
@@ -83,20 +78,6 @@ export class FlowState {
     ports: number,
   ): StateKey | undefined {
     return this.#keys.find(zoneWord(zone, kind, protocol), src, dst, ports)
-  }
-
-  /** Of a range of ports the part that is this host's. */
-  shareOf(first: number, last: number): PortRange {
-    const { place, count } = this.#share
-    const size = last - first + 1
-    const from = Math.floor((size * place) / count)
-    return { first: first + from, count: Math.floor((size * (place + 1)) / count) - from }
-  }
-
-  /** Splits ports among hosts: each takes the part of its place in the order of their ids. */
-  share(hosts: readonly string[], own: string): void {
-    const place = [...hosts].sort().indexOf(own)
-    this.#share = place < 0 ? { place: 0, count: 1 } : { place, count: hosts.length }
   }
 
   *entries(): IterableIterator<StateEntry> {

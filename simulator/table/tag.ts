@@ -136,6 +136,9 @@ export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
 }
 
+/** Which source ports are this host's, where hosts share them. */
+export const natSharesTag: Tag = named('nat-shares')
+
 /** Which hardware switches may send with a VNI. */
 export function vniTag(vni: number): Tag {
   return named(`vni:${vni}`)

@@ -6,6 +6,7 @@ import type { VirtualVip } from '../device/balancer.ts'
 import type { Probe, VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { StateEntry, StateKey } from '../state/entry.ts'
 import type { FragmentTrack } from '../state/fragment-table.ts'
+import type { HeldPorts } from '../state/held-ports.ts'
 
 /** What happens beside forwarding. Nothing of it is done before the forwarder commits it. */
 export type Effect =
@@ -102,6 +103,8 @@ export type Effect =
     }
   /** Later fragments of a datagram are to follow its first one. */
   | { readonly kind: 'addFragment'; readonly track: FragmentTrack }
+  /** This host's source ports of a shared address run short. */
+  | { readonly kind: 'wantPorts'; readonly held: HeldPorts }
   /** A member of a pool has answered a health check. */
   | { readonly kind: 'probeAnswer'; readonly probe: Probe }
   /** A sticky VIP's client has gone to a member. */

@@ -9,6 +9,7 @@ import { readU32, writeU32 } from '../../packet/bytes.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch } from '../../topology/store.ts'
+import { ClusterStore } from './cluster-store.ts'
 import { LossyNetwork, type LossyOptions } from './lossy-network.ts'
 import { type Item, put, Topology } from './world.ts'
 
@@ -33,6 +34,7 @@ const tunnel = 'mt-vxlan'
 export class Cluster {
   readonly network: LossyNetwork
   readonly topology = new Topology()
+  readonly store = new ClusterStore()
   readonly hosts: readonly Host[]
   readonly delivered: Delivered[] = []
   /** Says what the underlay loses, besides what is lost by chance. */
@@ -103,8 +105,18 @@ export class Cluster {
     meanwhile()
     host.isDead = false
     host.forwarder = this.#start(name, host.datapath)
-    host.forwarder.apply(this.topology.snapshot())
+    this.store.restart(name)
+    host.forwarder.apply(this.store.snapshotOf(name) ?? this.topology.snapshot())
     host.forwarder.adopt()
+  }
+
+  /** The host hears nothing of the store and gets nothing done there, until `reconnect`. */
+  disconnect(name: string): void {
+    this.store.disconnect(name, this.topology.snapshot())
+  }
+
+  reconnect(name: string): void {
+    for (const batch of this.store.reconnect(name)) this.host(name).forwarder.apply(batch)
   }
 
   /** Receives a frame on a port of the overlay, and lets what follows from it happen at once. */
@@ -145,7 +157,8 @@ export class Cluster {
       if (known !== undefined) this.put(put('poolMember', { ...known, status }))
     }
     for (const { kind, id, value } of forwarder.takeFacts()) {
-      if (kind === 'changedMac') continue
+      if (kind === 'natRequest') this.store.ask(name, id, value)
+      if (kind === 'changedMac' || kind === 'natRequest') continue
       const known = this.topology.get(kind, id)
       // What the store has already is written for nobody, as by agents.
       const isNews = JSON.stringify(known) !== JSON.stringify(value)
@@ -153,10 +166,17 @@ export class Cluster {
       if (value !== undefined && isNews) this.put({ kind, value } as Item)
       else if (value === undefined && known?.host === name) this.remove(kind, id)
     }
+    for (const change of this.store.serve(name)) {
+      if (change.kind !== 'natShare') continue
+      if (change.value === undefined) this.remove('natShare', change.id)
+      else this.put(put('natShare', change.value))
+    }
   }
 
   #apply(batch: ChangeBatch): void {
-    for (const { forwarder, isDead } of this.hosts) if (!isDead) forwarder.apply(batch)
+    this.store.follow(batch)
+    for (const { name, forwarder, isDead } of this.hosts)
+      if (!isDead && this.store.reaches(name)) forwarder.apply(batch)
   }
 
   #pump(): void {

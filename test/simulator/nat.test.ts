@@ -184,14 +184,18 @@ test('there and back is where it was, and no two live connections share a tuple'
   )
 })
 
-test('two hosts that share an address never share a tuple', (t) => {
+test('hosts that give out equal parts of an address never share a tuple', (t) => {
   check(
     t,
     fc.property(fc.array(sent, { maxLength: 30, size: 'max' }), (packets) => {
-      const hosts = [host, 'host-2', 'host-3']
-      const taken = hosts.map((own) => {
-        const world = natWorld([], { first: 2000, last: 2099 }, true)
-        world.forwarder.topology.state.share(hosts, own)
+      // This host is the first of three, the second, the third.
+      const orders = [
+        ['x', 'y'],
+        ['a', 'y'],
+        ['a', 'b'],
+      ]
+      const taken = orders.map((others) => {
+        const world = natWorld([host, ...others], { first: 2000, last: 2099 }, true)
         const left = packets.flatMap((one) => world.send(`if${one.from}`, frameOf(outbound(one))))
         return new Set(left.map(({ frame }) => tupleOf(keyOf(frame))))
       })

@@ -4,7 +4,7 @@
  */
 import { StoreError } from '../error.ts'
 import { type HeldRemovals, sentenceOf } from '../held-removals.ts'
-import { kinds } from '../model.ts'
+import { type Kind, kinds } from '../model.ts'
 import { isEphemeral } from '../schema/host.ts'
 import type { Change, Reader } from '../store.ts'
 
@@ -18,9 +18,9 @@ export function checkLoss(
   changes: readonly Change[],
   hasHead: boolean,
 ): void {
-  const durable = kinds.filter((kind) => !isEphemeral(kind))
+  const durable = kinds.filter(isWanted)
   const all = durable.reduce((sum, kind) => sum + reader.list(kind).length, 0)
-  const gone = changes.filter(({ kind, value }) => value === undefined && !isEphemeral(kind)).length
+  const gone = changes.filter(({ kind, value }) => value === undefined && isWanted(kind)).length
   const what = hasHead
     ? `etcd lacks ${gone} of the ${all} objects that this host knows: look whether it is another ` +
       'etcd, or restored from an old snapshot'
@@ -29,6 +29,11 @@ export function checkLoss(
       '--to etcd://…'
   if (held.allows(source, { gone, all, what, doubtful: !hasHead && gone > 0 })) return
   throw new StoreError('HELD', sentenceOf(source, what))
+}
+
+/** Whether somebody would miss such objects: shares of ports come and go by themselves. */
+function isWanted(kind: Kind): boolean {
+  return !isEphemeral(kind) && kind !== 'natShare'
 }
 
 /** What etcd has is right again. */

@@ -41,6 +41,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
     case 'vtepState':
     case 'reportRequest':
     case 'hostReport':
+    case 'natShare':
     case 'neutron':
       return
     case 'vtep':

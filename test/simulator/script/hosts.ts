@@ -59,6 +59,7 @@ export const hostChanges: Readonly<Record<string, (world: World, words: Words) =
 export const hostQueries: Readonly<Record<string, (world: World) => string[]>> = {
   facts: (world) =>
     world.forwarder.takeFacts().map(({ kind, id, value }) => {
+      if (kind === 'natRequest') return `${kind} ${id}`
       const what = value !== undefined && 'port' in value ? value.port : value?.host
       return `${kind} ${id}: ${what ?? 'no more'}`
     }),

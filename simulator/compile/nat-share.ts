@@ -1,0 +1,243 @@
+/**
+ * The hosts' shares of source ports (topology/nat-share.ts), and which ports that leaves this host.
+ *
+ * Agents of earlier versions take no blocks: each gives out an equal part of every range, by its
+ * place among all hosts. So does a host that has no reserve yet. The others stay out of those parts.
+ */
+import { natShareFormat } from '../../topology/host-format.ts'
+import type { NatShare } from '../../topology/model.ts'
+import { blockSizeOf, isWide, type PortWish, type ZoneShares } from '../../topology/nat-share.ts'
+import { countPorts, joined, type Span, within, without } from '../../topology/port-span.ts'
+import type { Change } from '../../topology/store.ts'
+import {
+  HeldPorts,
+  type NamedZone,
+  type PortChoice,
+  type PortSource,
+  type PortsAsked,
+} from '../state/held-ports.ts'
+import { natSharesTag, type Tag } from '../table/tag.ts'
+import type { Peers } from './peer.ts'
+
+/** Ports below are those of services. */
+const lowPorts = 1024
+
+/** An answer that stands until something changes. */
+interface Answer extends PortsAsked {
+  readonly choice: PortChoice
+}
+
+/** What shares call a zone. */
+export function natZoneName({ kind, id, vlan }: NamedZone): string {
+  return vlan === 0 ? `${kind}/${id}` : `${kind}/${id}/${vlan}`
+}
+
+/** Follows the store, and tells simulations which ports they may give out. */
+export class NatShares implements PortSource {
+  readonly #host: string
+  readonly #peers: Peers
+  /** Names of all hosts, by id. */
+  readonly #names = new Map<string, string>()
+  /** Ids of all hosts, in order. */
+  #hosts: readonly string[] = []
+  /** The places of those that give out equal parts. */
+  #equal: readonly number[] = []
+  /** By zone and host. */
+  readonly #shares = new Map<string, Map<string, NatShare>>()
+  /** By host. */
+  readonly #reserves = new Map<string, NatShare>()
+  /** By number of the zone. */
+  readonly #answers = new Map<number, { readonly name: string; readonly all: Answer[] }>()
+  #isLapsed = false
+
+  constructor(host: string, peers: Peers) {
+    this.#host = host
+    this.#peers = peers
+  }
+
+  /** Whether there is nobody to share with. */
+  get isAlone(): boolean {
+    return this.#names.size < 2 || !this.#names.has(this.#host)
+  }
+
+  /** By host. */
+  get reserves(): ReadonlyMap<string, NatShare> {
+    return this.#reserves
+  }
+
+  /** By zone and host. */
+  get shares(): ReadonlyMap<string, ReadonlyMap<string, NatShare>> {
+    return this.#shares
+  }
+
+  /** The other hosts that give out equal parts. */
+  get equalHosts(): readonly string[] {
+    return this.#equal.flatMap((place) => this.#hosts[place] ?? [])
+  }
+
+  /** Whether this host has been without the store for so long that its blocks may be others'. */
+  get isLapsed(): boolean {
+    return this.#isLapsed
+  }
+
+  /** Undefined for a host that the store does not have. */
+  nameOf(host: string): string | undefined {
+    return this.#names.get(host)
+  }
+
+  /** Says whether the blocks have lapsed. Returns the tags of what that changes. */
+  setLapsed(isLapsed: boolean): readonly Tag[] {
+    if (isLapsed === this.#isLapsed) return []
+    this.#isLapsed = isLapsed
+    this.#answers.clear()
+    return [natSharesTag]
+  }
+
+  /** To be called when `peers` has heard the changes. */
+  apply(changes: readonly Change[], tags: Tag[]): void {
+    let [hasHosts, hasAgents, isAllOther] = [false, false, false]
+    const zones = new Set<string>()
+    for (const change of changes) {
+      const { kind, id } = change
+      if (change.kind === 'host') {
+        hasHosts ||= this.#names.has(id) !== (change.value !== undefined)
+        if (change.value === undefined) this.#names.delete(id)
+        else this.#names.set(id, change.value.name)
+      } else if (change.kind === 'natShare') {
+        const zone = this.#keep(change.value, change.before)
+        if (zone !== undefined) zones.add(zone)
+        // A renewal changes nobody's ports.
+        else isAllOther ||= change.value === undefined || change.before === undefined
+      } else if (agentKinds.has(kind)) hasAgents = true
+      else if (change.value === undefined && zoneKinds.has(kind)) this.#forget(`${kind}/${id}`)
+    }
+    if (hasHosts) this.#hosts = [...this.#names.keys()].sort()
+    if (hasHosts || hasAgents || isAllOther)
+      isAllOther = this.#findEqual() || isAllOther || hasHosts
+    const { size } = this.#answers
+    if (isAllOther) this.#answers.clear()
+    else for (const zone of zones) this.#forget(zone)
+    if (this.#answers.size !== size) tags.push(natSharesTag)
+  }
+
+  choiceOf(zone: NamedZone, asked: Readonly<PortsAsked>): PortChoice | undefined {
+    if (this.isAlone) return undefined
+    const known = this.#answers.get(zone.number) ?? { name: natZoneName(zone), all: [] }
+    for (const { ruleFirst, ruleLast, first, last, choice } of known.all) {
+      const isRule = ruleFirst === asked.ruleFirst && ruleLast === asked.ruleLast
+      if (isRule && first === asked.first && last === asked.last) return choice
+    }
+    const choice = this.#choose(zone, { ...asked })
+    known.all.push({ ...asked, choice })
+    this.#answers.set(zone.number, known)
+    return choice
+  }
+
+  /** All that bears on the ports of a zone. */
+  zoneShares(zone: string): ZoneShares {
+    return {
+      host: this.#host,
+      hostCount: this.#hosts.length,
+      shares: [...(this.#shares.get(zone)?.values() ?? [])],
+      reserves: [...this.#reserves.values()],
+    }
+  }
+
+  /** What to ask for when ports run short: as many again. */
+  wishOf({ zone, asked, size }: HeldPorts): PortWish {
+    const [range, avoided] = [rangeOf(asked), this.#equalParts(asked)]
+    const blocks = this.#shares.get(natZoneName(zone))?.get(this.#host)?.blocks ?? []
+    const held = countPorts(without(within(blocks, range), avoided))
+    return { range, avoided, count: held + Math.max(size, blockSizeOf(range, this.#hosts.length)) }
+  }
+
+  #choose(zone: NamedZone, asked: PortsAsked): PortChoice {
+    const { shares, reserves } = this.zoneShares(natZoneName(zone))
+    const others = shares.filter(({ host }) => host !== this.#host)
+    const reserve = this.#reserves.get(this.#host)
+    if (reserve === undefined) {
+      const part = this.#ownPart(asked)
+      const used = isWide(rangeOf(asked)) ? [...others, ...reserves] : others
+      const left = without([part], used.flatMap(blocksOf))
+      if (countPorts(left) !== countPorts([part])) return heldChoice(zone, asked, left)
+      return { first: part.first, count: countPorts([part]), held: undefined }
+    }
+    const range = rangeOf(asked)
+    const own = shares.find(({ host }) => host === this.#host)?.blocks ?? []
+    const claimed = [...shares.flatMap(blocksOf), ...others.flatMap(({ kept }) => kept)]
+    const spans = [
+      ...(isWide(range) ? without(reserve.blocks, claimed) : []),
+      ...(this.#isLapsed ? [] : own),
+    ]
+    return heldChoice(zone, asked, without(within(spans, range), this.#equalParts(asked)))
+  }
+
+  /** Earlier versions split a rule's range as a whole: a part may have no port of the kind asked. */
+  #ownPart(asked: PortsAsked): Span {
+    const part = this.#partAt(this.#hosts.indexOf(this.#host), asked)
+    return within([part], asked)[0] ?? part
+  }
+
+  #equalParts(asked: Readonly<PortsAsked>): readonly Span[] {
+    return joined(this.#equal.map((place) => this.#partAt(place, asked)))
+  }
+
+  #partAt(place: number, { ruleFirst, ruleLast }: Readonly<PortsAsked>): Span {
+    const startOf = (at: number) =>
+      ruleFirst + Math.floor(((ruleLast - ruleFirst + 1) * at) / this.#hosts.length)
+    return { first: startOf(place), last: startOf(place + 1) - 1 }
+  }
+
+  /**
+   * Returns whether they are others than before. An agent that seems dead may only have lost the
+   * store; but where no port is bound, nothing is translated.
+   */
+  #findEqual(): boolean {
+    const peers = this.#peers
+    const before = this.#equal
+    this.#equal = this.#hosts.flatMap((host, place) => {
+      const isEarlier = peers.isAlive(host) && !peers.reads(host, natShareFormat)
+      const isEqual = isEarlier || (!this.#reserves.has(host) && peers.hasPorts(host))
+      return isEqual && host !== this.#host ? [place] : []
+    })
+    return String(before) !== String(this.#equal)
+  }
+
+  /** Returns the zone of the share. */
+  #keep(value: NatShare | undefined, before: NatShare | undefined): string | undefined {
+    const { host = '', zone } = value ?? before ?? {}
+    const all = zone === undefined ? this.#reserves : (this.#shares.get(zone) ?? new Map())
+    if (value === undefined) all.delete(host)
+    else all.set(host, value)
+    if (zone !== undefined && all.size > 0) this.#shares.set(zone, all)
+    else if (zone !== undefined) this.#shares.delete(zone)
+    return zone
+  }
+
+  /** Forgets the answers for a zone and its VLANs. */
+  #forget(zone: string): void {
+    for (const [number, { name }] of this.#answers)
+      if (name === zone || name.startsWith(`${zone}/`)) this.#answers.delete(number)
+  }
+}
+
+const agentKinds: ReadonlySet<string> = new Set(['hostAlive', 'hostFormat', 'binding', 'vtepPort'])
+const zoneKinds: ReadonlySet<string> = new Set(['port', 'bridge', 'router'])
+
+function blocksOf({ blocks }: NatShare): readonly Span[] {
+  return blocks
+}
+
+/** Ids of echoes may be any, so they leave the few ports of services to those who need them. */
+function rangeOf({ first, last }: Readonly<PortsAsked>): Span {
+  return { first: first < lowPorts && last >= 2 * lowPorts ? lowPorts : first, last }
+}
+
+function heldChoice(zone: NamedZone, asked: PortsAsked, spans: readonly Span[]): PortChoice {
+  const ports = new Uint16Array(countPorts(spans))
+  let at = 0
+  for (const { first, last } of spans)
+    for (let port = first; port <= last; port++) ports[at++] = port
+  const held = new HeldPorts(zone, asked, ports)
+  return { first: 0, count: held.draws + held.size, held }
+}

@@ -1,0 +1,66 @@
+/** What the store is to a cluster's requests for source ports, and to hosts that cannot reach it. */
+import { type NatRequest, writeNatRequest } from '../../topology/nat-share.ts'
+import { Objects } from '../../topology/objects.ts'
+import { Overlay } from '../../topology/overlay.ts'
+import type { Change, ChangeBatch } from '../../topology/store.ts'
+
+interface Away {
+  readonly replica: ChangeBatch
+  readonly missed: ChangeBatch[]
+}
+
+export class ClusterStore {
+  /** Requests that have changed something. */
+  commits = 0
+  readonly #objects = new Objects()
+  readonly #waiting = new Map<string, Map<string, NatRequest>>()
+  readonly #away = new Map<string, Away>()
+
+  follow(batch: ChangeBatch): void {
+    this.#objects.apply(batch.changes)
+    for (const { missed } of this.#away.values()) missed.push(batch)
+  }
+
+  reaches(host: string): boolean {
+    return !this.#away.has(host)
+  }
+
+  disconnect(host: string, replica: ChangeBatch): void {
+    if (this.reaches(host)) this.#away.set(host, { replica, missed: [] })
+  }
+
+  /** Returns what the host has missed. */
+  reconnect(host: string): readonly ChangeBatch[] {
+    const missed = this.#away.get(host)?.missed ?? []
+    this.#away.delete(host)
+    return missed
+  }
+
+  /** What a new agent starts from while the store is out of reach. */
+  snapshotOf(host: string): ChangeBatch | undefined {
+    return this.#away.get(host)?.replica
+  }
+
+  /** Requests die with their agent. */
+  restart(host: string): void {
+    this.#waiting.delete(host)
+  }
+
+  ask(host: string, name: string, request: NatRequest): void {
+    const waiting = this.#waiting.get(host) ?? new Map<string, NatRequest>()
+    waiting.delete(name)
+    this.#waiting.set(host, waiting.set(name, request))
+  }
+
+  /** What the host's waiting requests change. */
+  serve(host: string): readonly Change[] {
+    const waiting = this.#waiting.get(host)
+    if (waiting === undefined || !this.reaches(host)) return []
+    this.#waiting.delete(host)
+    const draft = new Overlay(this.#objects)
+    for (const request of waiting.values()) writeNatRequest(draft, host, request)
+    const changes = draft.changes()
+    if (changes.length > 0) this.commits++
+    return changes
+  }
+}

@@ -1,0 +1,157 @@
+/**
+ * No two hosts give out one port, while messages are lost, hosts lose the store, agents start again,
+ * are upgraded, and ports move. A failure prints its seed: SEED=<seed> runs it again.
+ */
+import assert from 'node:assert/strict'
+import test from 'ava'
+import fc from 'fast-check'
+import { countPorts, joined } from '../../topology/port-span.ts'
+import { scaled } from '../effort.ts'
+import type { Cluster } from './cluster.ts'
+import { describe, sourceOf } from './cluster-world.ts'
+import { announce, expire, natCluster, rst, segment, syn, zoneShares } from './nat-world.ts'
+
+const hosts = ['h1', 'h2', 'h3']
+const host = fc.constantFrom(...hosts)
+const from = fc.constantFrom('in1', 'in4')
+const step = fc.oneof(
+  {
+    weight: 6,
+    arbitrary: fc.record({
+      kind: fc.constant('open'),
+      from,
+      count: fc.integer({ min: 1, max: 12 }),
+    }),
+  },
+  { weight: 2, arbitrary: fc.record({ kind: fc.constant('close'), from }) },
+  { weight: 1, arbitrary: fc.record({ kind: fc.constant('move'), from, host }) },
+  {
+    weight: 4,
+    arbitrary: fc.record({ kind: fc.constantFrom('restart', 'disconnect', 'reconnect'), host }),
+  },
+  {
+    weight: 3,
+    arbitrary: fc.record({ kind: fc.constant('rest'), ms: fc.constantFrom(1_000, 15_000, 55_000) }),
+  },
+)
+type Step = typeof step extends fc.Arbitrary<infer One> ? One : never
+
+/** Open connections, and who has which port outside. */
+class Clients {
+  readonly #made: Cluster
+  /** By station and its port. */
+  readonly #open = new Map<string, { readonly from: string; readonly port: number }>()
+  readonly #owners = new Map<number, string>()
+  #next = 10_000
+  opened = 0
+
+  constructor(made: Cluster) {
+    this.#made = made
+  }
+
+  /** One after the other, so that what leaves is known to be of this one. */
+  open(from: string): void {
+    const port = this.#next++
+    const name = `${from}:${port}`
+    this.#made.delivered.length = 0
+    this.#made.send(from, segment(from, port, syn))
+    this.#made.run(100, 20)
+    if (this.#made.delivered.length === 0) this.#made.run(3_500, 100)
+    for (const left of this.#made.delivered.splice(0)) {
+      const owner = this.#owners.get(sourceOf(left)) ?? name
+      assert.equal(owner, name, `${describe(left)} was given to ${owner} and to ${name}`)
+      this.#owners.set(sourceOf(left), name)
+      this.#open.set(name, { from, port })
+      this.opened++
+    }
+  }
+
+  close(from: string): void {
+    for (const [name, one] of this.#open) {
+      if (one.from !== from) continue
+      this.#made.send(from, segment(from, one.port, rst))
+      this.#open.delete(name)
+    }
+    for (const [port, name] of this.#owners) if (!this.#open.has(name)) this.#owners.delete(port)
+    this.#made.run(500, 20)
+  }
+
+  /** Keeps connections and their flows alive, as a new agent reads them off these. */
+  talk(): void {
+    for (const { from, port } of this.#open.values()) this.#made.send(from, segment(from, port, 16))
+    this.#made.run(500, 20)
+  }
+}
+
+function take(made: Cluster, clients: Clients, one: Step): void {
+  switch (one.kind) {
+    case 'open':
+      for (let left = one.count; left > 0; left--) clients.open(one.from)
+      return
+    case 'close':
+      clients.close(one.from)
+      return
+    case 'move':
+      // A host without the store would not hear of it.
+      if (hosts.every((name) => made.store.reaches(name))) made.bind(one.from, one.host)
+      made.run(2_000, 50)
+      return
+    case 'restart':
+      clients.talk()
+      made.restart(one.host)
+      if (made.store.reaches(one.host)) announce(made, one.host)
+      made.run(3_000, 50)
+      return
+    case 'disconnect':
+      made.disconnect(one.host)
+      // The gateway stays alive, or there would be no way out.
+      if (one.host !== 'h2') expire(made, one.host)
+      return
+    case 'reconnect':
+      made.reconnect(one.host)
+      announce(made, one.host)
+      made.run(50)
+      return
+    case 'rest':
+      clients.talk()
+      made.run(one.ms, 1_000)
+  }
+}
+
+function checkBlocks(made: Cluster): void {
+  const blocks = zoneShares(made).flatMap((share) => share.blocks)
+  assert.equal(countPorts(joined(blocks)), countPorts(blocks), 'blocks overlap')
+}
+
+test('no two hosts give out one port, and all blocks come back', (t) => {
+  let opened = 0
+  const property = fc.property(
+    fc.constantFrom<[number, number]>([2000, 2008], [2000, 2047], [65_500, 65_535], [1, 65_535]),
+    fc.subarray(hosts),
+    fc.nat(),
+    fc.array(step, { maxLength: 30, size: 'max' }),
+    (ports, earlier, seed, steps) => {
+      const upgraded = hosts.filter((name) => !earlier.includes(name))
+      const made = natCluster({
+        ports,
+        upgraded,
+        network: { seed, loss: 0.1, repeat: 0.1, delayMs: 20 },
+      })
+      const clients = new Clients(made)
+      for (const one of steps) {
+        take(made, clients, one)
+        checkBlocks(made)
+      }
+      for (const name of hosts) take(made, clients, { kind: 'reconnect', host: name })
+      // Longer than a connection lives that nobody has answered.
+      made.run(480_000, 4_000)
+      assert.deepEqual(zoneShares(made), [])
+      opened += clients.opened
+    },
+  )
+  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
+  const found = fc.check(property, { numRuns: scaled(100), ...seed })
+  const steps = JSON.stringify(found.counterexample)
+  t.false(found.failed, `SEED=${found.seed}: ${found.errorInstance}\n${steps}`)
+  t.true(opened > found.numRuns)
+})

@@ -1,0 +1,88 @@
+/** The cluster of cluster-world.ts with agents that take blocks: in1 is on h1, in4 on h3. */
+import { formatRead } from '../../topology/host-format.ts'
+import { countPorts } from '../../topology/port-span.ts'
+import type { Cluster } from './cluster.ts'
+import {
+  addresses,
+  cluster,
+  describe,
+  frame,
+  publicAddress,
+  snatRules,
+  sourceOf,
+} from './cluster-world.ts'
+import type { LossyOptions } from './lossy-network.ts'
+import { type Item, put } from './world.ts'
+
+export const server = '8.8.8.8'
+export const [syn, rst, ack] = [2, 4, 16]
+const since = '2026-01-01T00:00:00Z'
+
+export interface NatOptions {
+  readonly ports?: readonly [first: number, last: number]
+  /** Hosts whose agents take blocks; the others are of an earlier version. */
+  readonly upgraded?: readonly string[]
+  readonly items?: readonly Item[]
+  readonly network?: Partial<LossyOptions>
+}
+
+export function natCluster(options: NatOptions = {}): Cluster {
+  const { ports = [1024, 65_535], upgraded = ['h1', 'h2', 'h3'], items = [], network } = options
+  const made = cluster([...snatRules(...ports), ...items], network)
+  made.bind('in4', 'h3')
+  for (const host of upgraded) announce(made, host)
+  made.run(3_000, 50)
+  return made
+}
+
+/** The host's agent runs, and is of this version. */
+export function announce(made: Cluster, id: string): void {
+  made.put(put('hostAlive', { id, since }), put('hostFormat', { id, since, format: formatRead }))
+}
+
+/** The host's lease has ended. */
+export function expire(made: Cluster, id: string): void {
+  made.remove('hostAlive', id)
+  made.remove('hostFormat', id)
+}
+
+export function segment(from: string, srcPort: number, flags = syn): Uint8Array {
+  return frame({ from, src: addresses[from] ?? '', dst: server, srcPort, dstPort: 80, flags })
+}
+
+/** Opens connections from ports in a row, 16 at once. Returns the ports that they have outside. */
+export function open(made: Cluster, from: string, firstPort: number, count: number): number[] {
+  made.delivered.length = 0
+  for (let at = 0; at < count; at++) {
+    made.send(from, segment(from, firstPort + at))
+    if (at % 16 === 15) made.run(5)
+  }
+  made.run(20)
+  return made.delivered.splice(0).map(sourceOf)
+}
+
+/** Resets them. */
+export function close(made: Cluster, from: string, firstPort: number, count: number): void {
+  for (let at = 0; at < count; at++) {
+    made.send(from, segment(from, firstPort + at, rst))
+    if (at % 16 === 15) made.run(5)
+  }
+  made.run(20)
+}
+
+/** Whom the server's answer to a port of the public address reaches. */
+export function answer(made: Cluster, dstPort: number, ms = 20): string[] {
+  const packet = { from: 'up2', src: server, dst: publicAddress, srcPort: 80, dstPort, flags: ack }
+  return made.exchange('up2', frame(packet), ms).map(describe)
+}
+
+/** How many ports the store says that a host has in blocks, its reserve not counted. */
+export function heldBy(made: Cluster, host: string): number {
+  const shares = made.topology.list('natShare').filter((one) => one.host === host && one.zone)
+  return countPorts(shares.flatMap(({ blocks }) => blocks))
+}
+
+/** The shares of zones, which are there only while they are needed. */
+export function zoneShares(made: Cluster) {
+  return made.topology.list('natShare').filter(({ zone }) => zone !== undefined)
+}
