@@ -30,6 +30,8 @@ export class NatReturn {
   readonly #ask: (name: string, request: NatRequest) => void
   /** Since when blocks have had no connection, by zone and first port. */
   #idle = new Map<string, number>()
+  /** This host's blocks at the last look, by zone: a restored store may have lost them since. */
+  #held = new Map<string, readonly Span[]>()
   /** Hosts without an agent that have shares. */
   #silent = new Map<string, Since>()
 
@@ -41,7 +43,7 @@ export class NatReturn {
   /** With `isFirst`, connections may have any port: it was given before this host took blocks. */
   look(nowMs: number, isFirst: boolean): void {
     const { natShares, host } = this.#topology
-    const zones = new Set<string>()
+    const zones = new Set(this.#held.keys())
     for (const [zone, shares] of natShares.shares)
       if ([...shares.keys()].some((one) => one === host || this.#isSilent(one))) zones.add(zone)
     const orphaned = [...natShares.reserves.values()]
@@ -51,10 +53,11 @@ export class NatReturn {
     const isMeant = (zone: string) => everywhere.length > 0 || zones.has(zone)
     const isNeeded = !natShares.isAlone && everywhere.length + zones.size > 0
     const census = isNeeded ? takeCensus(this.#topology, isMeant) : new Map<string, PortsInUse>()
-    const idle = new Map<string, number>()
+    const [idle, held] = [new Map<string, number>(), new Map<string, readonly Span[]>()]
     for (const zone of new Set([...zones, ...census.keys()])) {
       const used = census.get(zone) ?? new PortsInUse()
       const own = natShares.shares.get(zone)?.get(host)
+      if (own !== undefined) held.set(zone, own.blocks)
       const closed = (own?.blocks ?? []).filter((block) => {
         if (used.touches(block)) return false
         const sinceMs = this.#idle.get(`${zone} ${block.first}`) ?? nowMs
@@ -66,13 +69,15 @@ export class NatReturn {
         this.#ask(`tidy ${zone}`, { kind: 'tidy', zone, closed, keptBefore, kept })
     }
     this.#idle = idle
+    this.#held = held
     this.#removeGone(nowMs)
   }
 
   /** The ports that connections have and that no host with an agent answers for. */
   #keptOf(zone: string, used: PortsInUse, everywhere: readonly Span[]): readonly Span[] {
     const { natShares, host } = this.#topology
-    const [loose, held]: [Span[], Span[]] = [[...everywhere], []]
+    const loose = [...everywhere, ...(this.#held.get(zone) ?? [])]
+    const held: Span[] = []
     for (const share of natShares.shares.get(zone)?.values() ?? []) {
       const isSilent = this.#isSilent(share.host)
       if (isSilent || share.host === host) loose.push(...share.kept)

@@ -258,6 +258,15 @@ for (const [how, waitMs] of [
     t.deepEqual(answer(made, port), [`h2 in1: ${server}:80 > 10.0.0.2:10000`])
   })
 
+test('ports in use are kept when a restored store lacks their block', (t) => {
+  const made = natCluster({ ports: narrow })
+  const before = open(made, 'in1', 10_000, 5)
+  made.run(10_000, 1_000)
+  for (const { id } of zoneShares(made)) made.remove('natShare', id)
+  made.run(10_000, 1_000)
+  t.true(isDistinct(before, open(made, 'in4', 10_000, 50)))
+})
+
 test('a host without the store leaves its blocks before others may take them', (t) => {
   const made = natCluster()
   open(made, 'in1', 10_000, 800)
