@@ -152,7 +152,7 @@ export class Forwarder {
     })
     this.topology = topology
     this.#sharing = sharing
-    this.#blocks = new NatBlocks(topology, sharing)
+    this.#blocks = new NatBlocks(topology, sharing, () => this.#states.isExpecting)
     this.#datapath = datapath
     this.#now = now
     this.#flows = flows
@@ -238,8 +238,8 @@ export class Forwarder {
       () => this.#recall(remembered),
     )
     this.#isSettled = true
-    this.#follow(this.#blocks.tick(this.#now()))
     this.#states.meet()
+    this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
 

@@ -29,10 +29,11 @@ export const limits = {
 } as const
 
 /**
- * Where the host has its ports from. `alone`: it has all. `unknown`: the store has not heard of this
- * agent yet, and `new`: its reserve is on the way; both give out an equal part. `taking`: blocks.
+ * Where the host has its ports from. `alone`: it has all. `taking`: from blocks. In between it gives
+ * out an equal part: while the store has not heard of this agent (`unknown`), while other hosts tell
+ * it of connections whose ports it has to keep (`hearing`), and until its reserve has come (`new`).
  */
-type Phase = 'alone' | 'unknown' | 'new' | 'taking'
+type Phase = 'alone' | 'unknown' | 'hearing' | 'new' | 'taking'
 
 /** A request for more ports. */
 interface Asked {
@@ -47,6 +48,7 @@ export class NatBlocks {
   readonly #topology: VirtualTopology
   readonly #sharing: Sharing
   readonly #return: NatReturn
+  readonly #isExpecting: () => boolean
   /** Any change of a zone's shares makes new `HeldPorts`, and so ends what was asked for the old. */
   readonly #asked = new WeakMap<HeldPorts, Asked>()
   /** What the last connection that found no port had to choose from. */
@@ -56,7 +58,9 @@ export class NatBlocks {
   #phase: Phase | undefined
   #nextLookMs = 0
 
-  constructor(topology: VirtualTopology, sharing: Sharing) {
+  /** `isExpecting`: whether other hosts are still to say what connections they know. */
+  constructor(topology: VirtualTopology, sharing: Sharing, isExpecting: () => boolean) {
+    this.#isExpecting = isExpecting
     this.#topology = topology
     this.#sharing = sharing
     this.#return = new NatReturn(topology, (name, request) => sharing.askForPorts(name, request))
@@ -122,7 +126,7 @@ export class NatBlocks {
     if (phase !== 'unknown' && (phase !== before || nowMs >= this.#nextLookMs)) {
       this.#nextLookMs = nowMs + limits.lookMs
       // What is kept goes first: with the reserve, others no longer stay out of this host's part.
-      this.#return.look(nowMs, phase === 'new' || (before !== undefined && before !== 'taking'))
+      this.#return.look(nowMs, phase !== 'taking' || (before !== undefined && before !== 'taking'))
       // How old the renewal is that a new agent finds, it cannot know.
       const isDue = before === undefined || nowMs - this.#renewedMs >= limits.renewMs
       if (phase === 'new' || (phase === 'taking' && isDue))
@@ -137,7 +141,8 @@ export class NatBlocks {
     const { natShares, peers, host } = this.#topology
     if (natShares.isAlone) return 'alone'
     if (this.#renewals !== undefined) return 'taking'
-    return peers.reads(host, natShareFormat) ? 'new' : 'unknown'
+    if (!peers.reads(host, natShareFormat)) return 'unknown'
+    return this.#isExpecting() ? 'hearing' : 'new'
   }
 
   #want(held: HeldPorts, nowMs: number): void {

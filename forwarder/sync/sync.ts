@@ -94,6 +94,11 @@ export class StateSync {
     return this.#world.link.hosts.size > 0
   }
 
+  /** Whether other hosts are still to say what they know. */
+  get isExpecting(): boolean {
+    return this.#fetch.isExpecting(this.#world.now())
+  }
+
   /**
    * Asks each host that can be reached now, and could not before, for the state that it shares with
    * this one: an agent before this one had it. Call after local recovery is complete.

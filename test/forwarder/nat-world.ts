@@ -30,6 +30,8 @@ export function natCluster(options: NatOptions = {}): Cluster {
   const { ports = [1024, 65_535], upgraded = ['h1', 'h2', 'h3'], items = [], network } = options
   const made = cluster([...snatRules(...ports), ...items], network)
   made.bind('in4', 'h3')
+  // A gateway hears of all connections, and would avoid their ports without any blocks.
+  made.bind('up3', 'h2')
   for (const host of upgraded) announce(made, host)
   made.run(3_000, 50)
   return made
