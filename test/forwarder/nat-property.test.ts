@@ -9,7 +9,7 @@ import { countPorts, joined } from '../../topology/port-span.ts'
 import { scaled } from '../effort.ts'
 import type { Cluster } from './cluster.ts'
 import { describe, sourceOf } from './cluster-world.ts'
-import { announce, expire, natCluster, rst, segment, syn, zoneShares } from './nat-world.ts'
+import { ack, announce, expire, natCluster, rst, segment, syn, zoneShares } from './nat-world.ts'
 
 const hosts = ['h1', 'h2', 'h3']
 const host = fc.constantFrom(...hosts)
@@ -49,17 +49,22 @@ class Clients {
     this.#made = made
   }
 
-  /** One after the other, so that what leaves is known to be of this one. */
   open(from: string): void {
-    const port = this.#next++
+    this.#send(from, this.#next++, syn)
+  }
+
+  /** One after the other, so that what leaves is known to be of this one. */
+  #send(from: string, port: number, flags: number): void {
     const name = `${from}:${port}`
     this.#made.delivered.length = 0
-    this.#made.send(from, segment(from, port, syn))
-    this.#made.run(100, 20)
+    this.#made.send(from, segment(from, port, flags))
+    this.#made.run(100, 25)
     if (this.#made.delivered.length === 0) this.#made.run(3_500, 100)
     for (const left of this.#made.delivered.splice(0)) {
       const owner = this.#owners.get(sourceOf(left)) ?? name
       assert.equal(owner, name, `${describe(left)} was given to ${owner} and to ${name}`)
+      // State that no other host knew does not follow a port: its connection is translated anew.
+      for (const [had, one] of this.#owners) if (one === name) this.#owners.delete(had)
       this.#owners.set(sourceOf(left), name)
       this.#open.set(name, { from, port })
       this.opened++
@@ -78,8 +83,7 @@ class Clients {
 
   /** Keeps connections and their flows alive, as a new agent reads them off these. */
   talk(): void {
-    for (const { from, port } of this.#open.values()) this.#made.send(from, segment(from, port, 16))
-    this.#made.run(500, 20)
+    for (const { from, port } of [...this.#open.values()]) this.#send(from, port, ack)
   }
 }
 
