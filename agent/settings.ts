@@ -142,7 +142,7 @@ const schema = z.strictObject({
   connectionLimit: whole(1024, 4_194_304)
     .default(262_144)
     .describe(
-      'MIDONET_CONNECTION_LIMIT: connections that the ebpf datapath tracks, translated ones twice; beyond it the longest idle go',
+      'MIDONET_CONNECTION_LIMIT: connections that the ebpf datapath keeps (NAT takes two); then the longest idle go',
     ),
   portConnectionLimit: whole(64, 4_194_304)
     .default(65_536)
