@@ -18,7 +18,7 @@ import { Answers, isAnswerable } from './answer.ts'
 import { commitState, leavesState } from './commit.ts'
 import { Drops } from './drops.ts'
 import { Executor } from './executor.ts'
-import { actionsOf, branches, cut, flowActions, lengthOf, limitLength } from './flow/actions.ts'
+import { actionsOf, branches, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
 import {
@@ -32,10 +32,10 @@ import {
 } from './packet-in-hand.ts'
 import { type Ask, type ParkedPacket, Parking } from './parking.ts'
 import { mayOpen, type Noted, Refusals, reasonOf } from './refusals.ts'
-import { ReplyCheck, splitTracking } from './reply-check.ts'
+import { ReplyCheck } from './reply-check.ts'
 import { isStateKey } from './sync/link.ts'
 import { tellStory } from './trace.ts'
-import { forgetTranslation, untranslate } from './untranslate.ts'
+import { untranslate } from './untranslate.ts'
 import { StateWaiting } from './waiting.ts'
 
 export const limits = {
@@ -261,7 +261,7 @@ export class Delivery {
         }
         const isLong = sim.lengthMax !== 0 && lengthOf(hand.packet, hand.offload) > sim.lengthMax
         // The packet first, so that its receiver does not wait for the flow, too.
-        if (!isLong) this.#forward(hand)
+        if (!isLong) this.#executor.forward(sim, hand)
         if (sim.isObserved) this.#installRefusing(hand)
         else if (hand.installable && !sim.context.unkeyed)
           this.#install(hand.key, flowActions(sim), undefined)
@@ -292,39 +292,6 @@ export class Delivery {
     if (answer.kind === 'frame') this.send(sim.refusal.port.id, answer.frame)
   }
 
-  #forward(hand: PacketInHand): void {
-    const { sim } = this.#world
-    const packet = sim.context.quotes.rewrite(hand.packet)
-    let actions = actionsOf(sim)
-    if (packet !== hand.packet) {
-      // Its connection is that of the packet as it came.
-      const [first, rest] = splitTracking(actions)
-      this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), first)
-      actions = rest
-    }
-    if (sim.context.unkeyed)
-      for (const list of this.#listsOf(packet, actions)) this.#send(hand, packet, list)
-    else this.#send(hand, packet, actions)
-  }
-
-  /** What no flow could do with a packet, as lists that the datapath can carry out. */
-  #listsOf(packet: Uint8Array, actions: readonly Action[]): readonly (readonly Action[])[] {
-    const { sim, datapath } = this.#world
-    const stale = sim.effects.find((effect) => effect.kind === 'forgetConnection')
-    if (stale === undefined) return branches(actions)
-    const undo = forgetTranslation(datapath.connections, packet, stale.zone)
-    return undo === undefined ? [] : [[...undo, ...actions]]
-  }
-
-  #send(hand: PacketInHand, packet: Uint8Array, actions: readonly Action[]): void {
-    const { sim } = this.#world
-    if (sim.length <= sim.lengthMax || sim.lengthMax === 0)
-      this.#executor.execute(packet, hand.offload, word(hand.key, 0), actions)
-    else
-      for (const fragment of cut(packet, hand.offload, sim.lengthMax))
-        this.#executor.execute(fragment, undefined, word(hand.key, 0), actions)
-  }
-
   /**
    * A packet too long for a link on its way: walked again with its length known, so that the router
    * there answers, or the packet is cut. No flow is made of that.
@@ -348,7 +315,7 @@ export class Delivery {
         const { key } = hand
         this.#world.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
-    } else if (outcome === 'forward') this.#forward(hand)
+    } else if (outcome === 'forward') this.#executor.forward(sim, hand)
     else this.#drops.count(sim.reason)
     sim.length = 0
     sim.mayCut = false

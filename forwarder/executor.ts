@@ -1,7 +1,12 @@
-/** Sends packets by the datapath; a list of actions too long for it in pieces. */
+/** Sends packets by the datapath; what it cannot do in one go, in pieces. */
 import { type Datapath, DatapathError, type Offload } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
-import { outputsPerPiece, pieces } from './flow/actions.ts'
+import { word } from '../packet/flow-key.ts'
+import type { Simulation } from '../simulator/walk/simulation.ts'
+import { actionsOf, branches, cut, outputsPerPiece, pieces } from './flow/actions.ts'
+import type { PacketInHand } from './packet-in-hand.ts'
+import { splitTracking } from './reply-check.ts'
+import { forgetTranslation } from './untranslate.ts'
 
 export class Executor {
   readonly #datapath: Datapath
@@ -14,6 +19,44 @@ export class Executor {
   /** Packets that the datapath refused. */
   get failures(): number {
     return this.#failures
+  }
+
+  /** Sends a packet on as its simulation says. */
+  forward(sim: Simulation, hand: PacketInHand): void {
+    const packet = sim.context.quotes.rewrite(hand.packet)
+    let actions = actionsOf(sim)
+    if (packet !== hand.packet) {
+      // Its connection is that of the packet as it came.
+      const [first, rest] = splitTracking(actions)
+      this.execute(hand.packet, hand.offload, word(hand.key, 0), first)
+      actions = rest
+    }
+    if (!sim.context.unkeyed) this.#send(sim, hand, packet, actions)
+    else for (const list of this.#listsOf(sim, packet, actions)) this.#send(sim, hand, packet, list)
+  }
+
+  /** What no flow could do with a packet, as lists that the datapath can carry out. */
+  #listsOf(
+    { effects }: Simulation,
+    packet: Uint8Array,
+    actions: readonly Action[],
+  ): readonly (readonly Action[])[] {
+    const stale = effects.find((effect) => effect.kind === 'forgetConnection')
+    if (stale === undefined) return branches(actions)
+    const undo = forgetTranslation(this.#datapath.connections, packet, stale.zone)
+    return undo === undefined ? [] : [[...undo, ...actions]]
+  }
+
+  #send(
+    { length, lengthMax }: Simulation,
+    { key, offload }: PacketInHand,
+    packet: Uint8Array,
+    actions: readonly Action[],
+  ): void {
+    if (length <= lengthMax || lengthMax === 0) this.execute(packet, offload, word(key, 0), actions)
+    else
+      for (const fragment of cut(packet, offload, lengthMax))
+        this.execute(fragment, undefined, word(key, 0), actions)
   }
 
   execute(
