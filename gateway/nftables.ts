@@ -35,9 +35,10 @@ export function renderRuleset(
 ): string {
   const chains = [
     chain('guard', 'type filter hook prerouting priority raw', [
-      ...state.uplinks.flatMap(guardRules),
+      ...toGuards(state.uplinks),
       ...broadcastRules(state.publications, lan),
     ]),
+    ...state.uplinks.map((uplink) => chain(guardOf(uplink), undefined, guardRules(uplink))),
     // Before Docker's, which would give published ports of Swarm's services to its own balancer.
     chain('prerouting', 'type nat hook prerouting priority dstnat - 10', [
       'fib daddr type local jump publish',
@@ -65,27 +66,30 @@ function chain(name: string, hook: string | undefined, rules: readonly string[])
   return `\tchain ${name} {\n${lines.map((line) => `\t\t${line}\n`).join('')}\t}\n`
 }
 
+/** Every packet that the host receives comes by here: one look-up, however many routers there are. */
+function toGuards(uplinks: readonly DesiredUplink[]): readonly string[] {
+  const jumps = uplinks.map((uplink) => `"${uplink.interface}" : jump ${guardOf(uplink)}`)
+  return jumps.length === 0 ? [] : [`iifname vmap { ${jumps.join(', ')} }`]
+}
+
+function guardOf(uplink: DesiredUplink): string {
+  return `from_${uplink.interface}`
+}
+
 /**
  * What may come from a router: its own packets, which are all that its NAT translates, what else
  * comes of networks that the host can tell apart, and never anything to the host's loopback.
  */
-function guardRules({
-  interface: name,
-  router,
-  subnets,
-  routerAddress,
-  link6,
-}: DesiredUplink): readonly string[] {
-  const from = `iifname "${name}"`
+function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): readonly string[] {
   const [ipv4, ipv6] = byFamily(subnets.map(({ subnet }) => subnet))
   const sources = [...ipv4, routerAddress].join(', ')
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
-    `${from} ip saddr != { ${sources} } ${foreign}`,
-    `${from} ip daddr 127.0.0.0/8 counter drop ${comment('loopback is not for containers')}`,
+    `ip saddr != { ${sources} } ${foreign}`,
+    `ip daddr 127.0.0.0/8 counter drop ${comment('loopback is not for containers')}`,
     link6 === undefined
-      ? `${from} meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
-      : `${from} ip6 saddr != { ${[...ipv6, link6.inside, 'fe80::/10'].join(', ')} } ${foreign}`,
+      ? `meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
+      : `ip6 saddr != { ${[...ipv6, link6.inside, 'fe80::/10'].join(', ')} } ${foreign}`,
   ]
 }
 

@@ -68,9 +68,12 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	comment "digest"
 	chain guard {
 		type filter hook prerouting priority raw; policy accept;
-		iifname "mu00000000001" ip saddr != { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2 } counter drop comment "not a source of quickstart"
-		iifname "mu00000000001" ip daddr 127.0.0.0/8 counter drop comment "loopback is not for containers"
-		iifname "mu00000000001" meta nfproto ipv6 counter drop comment "no network has IPv6"
+		iifname vmap { "mu00000000001" : jump from_mu00000000001 }
+	}
+	chain from_mu00000000001 {
+		ip saddr != { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2 } counter drop comment "not a source of quickstart"
+		ip daddr 127.0.0.0/8 counter drop comment "loopback is not for containers"
+		meta nfproto ipv6 counter drop comment "no network has IPv6"
 	}
 	chain prerouting {
 		type nat hook prerouting priority dstnat - 10; policy accept;
