@@ -14,7 +14,7 @@ import { arena, check, poll, socket, write } from '../../datapath/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 
-const limitMs = 10_000
+const limitMs = 30_000
 /** Between two looks at the input. */
 const batch = 256
 const [afInet, sockRaw, protoTcp, pollIn] = [2, 3, 6, 1]

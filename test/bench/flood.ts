@@ -65,6 +65,7 @@ async function startLoad(
   const inside = ['nsenter', '-t', String(pid), '-n', '--', 'taskset', '-c', '1'] as const
   const child = engine.spawn(...inside, process.execPath, load, ...words)
   assert(child.stdout !== null)
+  child.stderr?.pipe(process.stderr)
   const exit = once(child, 'exit')
   const lines = createInterface(child.stdout)[Symbol.asyncIterator]()
   assert.equal((await lines.next()).value, 'begun')
