@@ -9,7 +9,7 @@ import { type FlowKey, isRecirculated, word } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
-import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
+import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { stayHere } from '../simulator/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
@@ -18,7 +18,7 @@ import { Answers, isAnswerable } from './answer.ts'
 import { commitState, leavesState } from './commit.ts'
 import { Drops } from './drops.ts'
 import { Executor } from './executor.ts'
-import { actionsOf, branches, cut, flowActions, lengthOf, limitLength } from './flow/actions.ts'
+import { actionsOf, branches, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
 import {
@@ -32,10 +32,10 @@ import {
 } from './packet-in-hand.ts'
 import { type Ask, type ParkedPacket, Parking } from './parking.ts'
 import { mayOpen, type Noted, Refusals, reasonOf } from './refusals.ts'
-import { ReplyCheck, splitTracking } from './reply-check.ts'
+import { ReplyCheck } from './reply-check.ts'
 import { isStateKey } from './sync/link.ts'
 import { tellStory } from './trace.ts'
-import { forgetTranslation, untranslate } from './untranslate.ts'
+import { untranslate } from './untranslate.ts'
 import { StateWaiting } from './waiting.ts'
 
 export const limits = {
@@ -86,7 +86,7 @@ export class Delivery {
 
   /** New connections find no port or no room; undefined while they do. */
   get problem(): string | undefined {
-    return this.#drops.problem(this.#world.now())
+    return this.#drops.problem(this.#world.now(), this.#world.blocks.advice)
   }
 
   /** Takes a packet that no flow matched. */
@@ -184,6 +184,7 @@ export class Delivery {
     this.#simulations++
     sim.context.packet = packet
     let outcome = this.#run(key, from)
+    if (sim.effects.length > 0) this.#world.blocks.hear(sim, now())
     if (from.isPatient === true && states.mustWait(sim)) {
       sim.context.packet = undefined
       return 'await'
@@ -248,6 +249,7 @@ export class Delivery {
         this.#answer(hand)
         return
       case 'drop':
+        if (this.#awaitPorts(hand)) return
         this.#drops.countPacket(sim, this.#world.now())
         this.#installRefusing(hand)
         return
@@ -259,7 +261,7 @@ export class Delivery {
         }
         const isLong = sim.lengthMax !== 0 && lengthOf(hand.packet, hand.offload) > sim.lengthMax
         // The packet first, so that its receiver does not wait for the flow, too.
-        if (!isLong) this.#forward(hand)
+        if (!isLong) this.#executor.forward(sim, hand)
         if (sim.isObserved) this.#installRefusing(hand)
         else if (hand.installable && !sim.context.unkeyed)
           this.#install(hand.key, flowActions(sim), undefined)
@@ -290,39 +292,6 @@ export class Delivery {
     if (answer.kind === 'frame') this.send(sim.refusal.port.id, answer.frame)
   }
 
-  #forward(hand: PacketInHand): void {
-    const { sim } = this.#world
-    const packet = sim.context.quotes.rewrite(hand.packet)
-    let actions = actionsOf(sim)
-    if (packet !== hand.packet) {
-      // Its connection is that of the packet as it came.
-      const [first, rest] = splitTracking(actions)
-      this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), first)
-      actions = rest
-    }
-    if (sim.context.unkeyed)
-      for (const list of this.#listsOf(packet, actions)) this.#send(hand, packet, list)
-    else this.#send(hand, packet, actions)
-  }
-
-  /** What no flow could do with a packet, as lists that the datapath can carry out. */
-  #listsOf(packet: Uint8Array, actions: readonly Action[]): readonly (readonly Action[])[] {
-    const { sim, datapath } = this.#world
-    const stale = sim.effects.find((effect) => effect.kind === 'forgetConnection')
-    if (stale === undefined) return branches(actions)
-    const undo = forgetTranslation(datapath.connections, packet, stale.zone)
-    return undo === undefined ? [] : [[...undo, ...actions]]
-  }
-
-  #send(hand: PacketInHand, packet: Uint8Array, actions: readonly Action[]): void {
-    const { sim } = this.#world
-    if (sim.length <= sim.lengthMax || sim.lengthMax === 0)
-      this.#executor.execute(packet, hand.offload, word(hand.key, 0), actions)
-    else
-      for (const fragment of cut(packet, hand.offload, sim.lengthMax))
-        this.#executor.execute(fragment, undefined, word(hand.key, 0), actions)
-  }
-
   /**
    * A packet too long for a link on its way: walked again with its length known, so that the router
    * there answers, or the packet is cut. No flow is made of that.
@@ -346,7 +315,7 @@ export class Delivery {
         const { key } = hand
         this.#world.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
-    } else if (outcome === 'forward') this.#forward(hand)
+    } else if (outcome === 'forward') this.#executor.forward(sim, hand)
     else this.#drops.count(sim.reason)
     sim.length = 0
     sim.mayCut = false
@@ -405,6 +374,14 @@ export class Delivery {
     const parked = { ...parkedOf(hand, hand.start ?? '', now()), hasWaited: true }
     const { missed } = sim.context
     if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
+  }
+
+  /** Has a packet that found no source port wait, if a block of them is about to come. */
+  #awaitPorts(hand: PacketInHand): boolean {
+    const { sim, blocks, now } = this.#world
+    const endMs = blocks.waitEndMs(sim, hand.endsMs, this.waiting.count, now())
+    if (endMs === undefined) return false
+    return this.waiting.add(parkedOf(hand, hand.start ?? '', now()), [natSharesTag], endMs)
   }
 
   /**

@@ -13,7 +13,7 @@ import { MalformedError } from '../packet/bytes.ts'
 import { composeFrame } from '../packet/compose.ts'
 import type { Story } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import type { Tag } from '../simulator/table/tag.ts'
+import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 import type { Change, ChangeBatch } from '../topology/store.ts'
 import { adoptFlows } from './adoption.ts'
@@ -26,6 +26,7 @@ import { Shortage } from './handover/shortage.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
+import { NatBlocks } from './nat-blocks.ts'
 import type { DeliveryCounters } from './packet-in-hand.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
 import type { Refusal } from './refusals.ts'
@@ -124,6 +125,7 @@ export class Forwarder {
   readonly #shortage = new Shortage()
   readonly #delivery: Delivery
   readonly #sharing: Sharing
+  readonly #blocks: NatBlocks
   readonly #gratuitousArp: GratuitousArp
   #wasSharing = false
   readonly #healthWorld: HealthWorld
@@ -155,6 +157,7 @@ export class Forwarder {
     })
     this.topology = topology
     this.#sharing = sharing
+    this.#blocks = new NatBlocks(topology, sharing, () => this.#states.isExpecting)
     this.#datapath = datapath
     this.#now = now
     this.#flows = flows
@@ -187,6 +190,7 @@ export class Forwarder {
       flows,
       learning,
       states,
+      blocks: this.#blocks,
       sim: this.#sim,
       now,
     })
@@ -220,6 +224,8 @@ export class Forwarder {
     this.#states.apply(changes)
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
+    if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))
+    if (tags.includes(natSharesTag)) this.#follow([natSharesTag])
     this.#delivery.retryParked()
   }
 
@@ -248,6 +254,7 @@ export class Forwarder {
     )
     this.#isSettled = true
     this.#states.meet()
+    this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
 
@@ -354,6 +361,7 @@ export class Forwarder {
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
     this.#follow(this.topology.zones.waypoints.sweep())
+    if (this.#isSettled) this.#follow(this.#blocks.tick(nowMs))
     this.#delivery.tick(nowMs)
     this.#gratuitousArp.tick((port, frame) => this.#delivery.send(port, frame))
     this.#delivery.announce(nowMs)

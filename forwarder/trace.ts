@@ -192,6 +192,8 @@ function describeEffect(effect: Effect): string {
       return 'would have the datapath forget the connection'
     case 'addFragment':
       return 'would remember: the datagram, for its later fragments'
+    case 'wantPorts':
+      return `would ask for more ports to translate to: this host has ${effect.held.size}`
     case 'probeAnswer':
       return `would note: member ${effect.probe.monitored.member.id} is well`
     case 'stick':

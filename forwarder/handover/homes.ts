@@ -26,7 +26,7 @@ export function findHomes(topology: VirtualTopology, translates: boolean): Homes
     else if (translates && isUplink(port) && isPlannable(port)) homes.translated.add(port.zone)
   }
   // With other hosts an answer is walked where it enters, and must find its state there.
-  if (translates && topology.isAlone)
+  if (translates && topology.natShares.isAlone)
     for (const device of sharedTranslators(topology))
       if ('kind' in device ? isPlannable(device) : device.balancer?.fitsDatapath)
         homes.translated.add(device.zone)

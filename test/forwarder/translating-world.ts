@@ -11,7 +11,7 @@ import { readField } from '../../packet/flow-key.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import { frame } from '../packet/frame.ts'
 import { runLine } from '../simulator/script/script.ts'
-import { keyOf, put, World, type WorldOptions } from './world.ts'
+import { host, keyOf, put, World, type WorldOptions } from './world.ts'
 import { wrap } from './wrapper.ts'
 
 export type Protocol = 'tcp' | 'udp'
@@ -73,6 +73,7 @@ export class TranslatingWorld {
     const { capabilities } = this
     const between = (datapath: Datapath) => wrap(datapath, { capabilities })
     this.world = new World({ ...options, between })
+    this.world.put(put('host', { id: host, name: host }))
     this.run(...lines)
     const chains = uplinkChains('up')
     const place = {
