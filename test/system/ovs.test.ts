@@ -37,24 +37,18 @@ const passedFiles = process.env.MIDONET_LONG === undefined ? undefined : new Pas
 
 const files: readonly GuestFile[] = [
   {
-    names: [
-      'datapath-ovs',
-      'datapath-ovs-kernel',
-      'datapath-ovs-conntrack',
-      'datapath-ovs-track',
-      'datapath-ovs-netfilter',
-      'fairness-ovs',
-    ],
-    tests: 118,
+    names: ['datapath-ovs', 'datapath-ovs-kernel', 'datapath-ovs-conntrack', 'fairness-ovs'],
+    tests: 73,
     processors: 2,
   },
+  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 45, kernels: oneKernel },
   { names: ['agent-ovs', 'hosts-ovs', 'tunnel-ovs'], tests: 12, kernels: oneKernel },
-  { names: ['group-ovs'], tests: 3, kernels: oneKernel },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
     ? []
     : [
         { names: ['policy-ovs'], tests: 7 },
+        { names: ['group-ovs'], tests: 3 },
         { names: ['service-ovs'], tests: 4 },
         { names: ['balance-ovs'], tests: 6 },
         { names: ['six-ovs'], tests: 5 },
