@@ -2,7 +2,8 @@
  * One host of `tunnel-ovs.test.ts`, run in its network namespace; it is told what to do line by
  * line, and says when it is done. `KIND run` takes in a tunnel interface and the station's veth and
  * installs the flows between them. `KIND listen` installs none of the way back, and says the key of
- * the first packet out of the tunnel, and its key when it has been sent through `ct`. It ends with its input; the kernel goes on.
+ * the first packet out of the tunnel, and its key when it has been sent through `ct`. It ends
+ * with its input; the kernel goes on.
  */
 import { createInterface } from 'node:readline'
 import { NetlinkSocket } from '../../datapath/netlink.ts'

@@ -42,7 +42,9 @@ const files: readonly GuestFile[] = [
     processors: 2,
   },
   { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 45, kernels: oneKernel },
-  { names: ['agent-ovs', 'hosts-ovs', 'tunnel-ovs'], tests: 12, kernels: oneKernel },
+  // In one guest they would pass its limit on a busy machine.
+  { names: ['agent-ovs'], tests: 6, kernels: oneKernel },
+  { names: ['hosts-ovs', 'tunnel-ovs'], tests: 6, kernels: oneKernel },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
     ? []
