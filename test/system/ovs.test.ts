@@ -42,13 +42,12 @@ const files: readonly GuestFile[] = [
     processors: 2,
   },
   { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 45, kernels: oneKernel },
-  // In one guest they would pass its limit on a busy machine.
-  { names: ['agent-ovs'], tests: 6, kernels: oneKernel },
-  { names: ['hosts-ovs', 'tunnel-ovs'], tests: 6, kernels: oneKernel },
+  { names: ['agent-ovs', 'tunnel-ovs'], tests: 9, kernels: oneKernel },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
     ? []
     : [
+        { names: ['hosts-ovs'], tests: 3 },
         { names: ['policy-ovs'], tests: 7 },
         { names: ['group-ovs'], tests: 3 },
         { names: ['service-ovs'], tests: 4 },
