@@ -63,7 +63,8 @@ function fetchKernel(wanted: Series, home: string): void {
     unpackModules(modules)
     // Only busybox writes modules.dep where no kmod is installed; the guest reads it by busybox too.
     run('busybox', ['depmod', '-b', made, release])
-    renameSync(made, home)
+    // Another guest may have fetched it meanwhile.
+    if (!existsSync(home)) renameSync(made, home)
   } finally {
     rmSync(work, { recursive: true, force: true })
   }

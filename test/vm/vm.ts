@@ -129,7 +129,9 @@ function machine(
     ...(icount
       ? ['-accel', 'tcg,thread=single', '-icount', 'shift=0,sleep=off', '-smp', '1']
       : ['-accel', 'tcg,thread=multi', '-smp', String(processors ?? 2)]),
-    ...['-cpu', 'max', '-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
+    // Offered more, a guest copies by string and vector instructions, which are the slowest to emulate.
+    ...['-cpu', 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
+    ...['-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
     // The emulator translates a program anew for each address that it is loaded at.
     ...[
