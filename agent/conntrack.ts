@@ -1,8 +1,9 @@
 /**
  * `midonet dpctl dump-conntrack`: the connections that this host remembers, as Open vSwitch lists
- * them, and whose chains asked: the datapath's own, and those of flow state.
+ * them, and whose chains asked: the datapath's own, those of flow state, and those of the fast path.
  */
 import type { Datapath, TrackedConnection } from '../datapath/datapath.ts'
+import type { FastPath, SocketAddress } from '../datapath/fast-path.ts'
 import { originOf } from '../forwarder/handover/convert.ts'
 import { formatIp } from '../packet/address.ts'
 import { formatWords6 } from '../packet/address6.ts'
@@ -12,6 +13,7 @@ import { word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
 import { reportLimits, type Talk, type Talks } from '../topology/schema/report.ts'
+import type { Reader } from '../topology/store.ts'
 
 interface Way {
   readonly src: string
@@ -52,6 +54,31 @@ export function listConnections(
       lines.push(`${tellEntry(entry, nowMs)},kept=agent,${zone.kind}=${zone.id}`)
   }
   return lines.sort().join('\n')
+}
+
+/** One line each, ordered; `port` is the container's, where one alone has the address. */
+export function listFastConnections(path: FastPath, store: Reader): readonly string[] {
+  const owners = new Map<string | undefined, string | undefined>()
+  for (const { id, address } of store.list('endpoint')) {
+    const ip = address?.split('/')[0]
+    owners.set(ip, owners.has(ip) ? undefined : id)
+  }
+  const between = (from: SocketAddress, to: SocketAddress): Way => ({
+    ...{ src: formatIp(from.address), dst: formatIp(to.address) },
+    ports: (from.port | (to.port << 16)) >>> 0,
+  })
+  return Array.from(
+    path.connections(),
+    ({ kind, protocol, inside, outside, far, state, leftMs }) => {
+      const [there, back] =
+        kind === 'published'
+          ? [between(far, outside), between(inside, far)]
+          : [between(inside, far), between(far, outside)]
+      const owner = owners.get(formatIp(inside.address))
+      const place = owner === undefined ? '' : `,port=${owner}`
+      return `${tell(protocol, there, back, state, leftMs)},kept=fast-path${place}`
+    },
+  ).sort()
 }
 
 /** Who has connections of TCP or UDP to which port, each once and in order; of many only the first. */

@@ -6,6 +6,8 @@ import createDebug from 'debug'
 import type { WaitingSocket } from '../api/waiting-socket.ts'
 import { openConnections } from '../datapath/conntrack.ts'
 import { openContainer } from '../datapath/container-link.ts'
+import { openFastPath } from '../datapath/fast-path/kernel-fast-path.ts'
+import type { FastPath } from '../datapath/fast-path.ts'
 import { holdFile } from '../datapath/file-lease.ts'
 import { giveAllBack } from '../datapath/lending.ts'
 import type { Link } from '../datapath/link.ts'
@@ -24,6 +26,7 @@ import { StoreError } from '../topology/error.ts'
 import { HeldRemovals } from '../topology/held-removals.ts'
 import type { Store } from '../topology/store.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
+import { listFastConnections } from './conntrack.ts'
 import { Console } from './console/console.ts'
 import { describeReady, EventLog } from './event-log.ts'
 import { chooseFlows, passedFlows } from './flow-list.ts'
@@ -152,9 +155,11 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
       return { ...answer, text: nameIds(text, await namesFromDocker(parts)) }
     },
     dpctl: async (command, words) => {
-      const text = await (await opening).forwarding.dpctl(command, words)
+      const { forwarding, fastPath, store } = await opening
+      const text = await forwarding.dpctl(command, words)
       if (command !== 'dump-conntrack') return { text }
-      return { text: nameIds(text, await namesFromDocker(parts)) }
+      const all = [text, ...listFastConnections(fastPath, store)].join('\n').trimStart()
+      return { text: nameIds(all, await namesFromDocker(parts)) }
     },
   })
   process.on('SIGHUP', () => {
@@ -234,6 +239,7 @@ interface Opened {
   readonly vteps: VtepControllers
   readonly openStack: OpenStack
   readonly stopFollowing: () => void
+  readonly fastPath: FastPath
 }
 
 async function openParts(
@@ -269,11 +275,15 @@ async function openParts(
     },
     listener,
   )
-  const gateway = startGateway({ store, links, hostId, held, connections: openConnections() })
+  const fastPath = openFastPath()
+  const gateway = startGateway({
+    ...{ store, links, hostId, held, connections: openConnections() },
+    fastPath: { path: fastPath, isWanted: settings.fastPath === 'on' },
+  })
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings
   const vteps = new VtepControllers(store, hostId, { ca, cert, key })
   const openStack = new OpenStack(settings, { store, hostId, links, held, forwarding })
-  return { hostId, store, forwarding, gateway, speakers, vteps, openStack, stopFollowing }
+  return { hostId, store, forwarding, gateway, fastPath, speakers, vteps, openStack, stopFollowing }
 }
 
 function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
@@ -316,6 +326,7 @@ export async function clean(): Promise<void> {
     runDir: bgpFolder(settings),
   })
   removeTunnels()
+  openFastPath().remove()
   await removeAll({ links: openLinks() })
   rmSync(stateFileOf(settings), { force: true })
   const attached = openLinks().list().filter(isContainerLink).length

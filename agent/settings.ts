@@ -72,6 +72,11 @@ const schema = z.strictObject({
     .describe(
       'MIDONET_DATAPATH: what forwards packets: ebpf, embedded; ovs, the kernel module; auto, ovs where it loads',
     ),
+  fastPath: choice(['off', 'on'])
+    .default('off')
+    .describe(
+      'MIDONET_FAST_PATH: on: containers reach the outside past the host’s stack while no firewall needs to see them',
+    ),
   underlay: z
     .string()
     .refine(isUnderlay, 'must be an address, or a network such as 192.0.2.0/24')

@@ -6,6 +6,7 @@
 import {
   duration,
   type EndpointStatus,
+  formatFastPath,
   formatSessions,
   formatVteps,
   type NetworkStatus,
@@ -27,6 +28,7 @@ export function formatBrief(status: Status, isAll = false): string {
     `${host.name}: ${wellOf(status.ready, problems.length)}`,
     ...problems.map((problem) => `PROBLEM ${problem}`),
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
+    ...formatFastPath(status),
   ]
   const networkTable = table(
     ['NETWORK', 'SUBNET', 'WAY OUT', 'CONTAINERS'],

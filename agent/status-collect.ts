@@ -80,6 +80,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     networks: networksOf(store, seen),
     endpoints: endpointsOf(store, seen, parts.driver?.containers.names),
     uplinks: uplinksOf(store),
+    fastPath: parts.gateway?.fastPath,
     sessions: parts.speakers?.sessions() ?? [],
     vteps: parts.vteps?.status() ?? [],
     forwarding,

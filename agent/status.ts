@@ -1,5 +1,6 @@
 /** What `midonet status` tells: put together from store, worker, gateway and driver; `--verbose` prints it all. */
 import type { SessionStatus } from '../gateway/bgp/speakers.ts'
+import type { FastPathStatus } from '../gateway/fast-path/keeper.ts'
 import type { VtepStatus } from '../gateway/vtep/controllers.ts'
 import type { DatapathStatus, ForwardingStatus } from './forwarding.ts'
 
@@ -56,6 +57,8 @@ export interface Status {
     readonly interface: string
     readonly address: string
   }[]
+  /** Where it is on, or has connections left. */
+  readonly fastPath?: FastPathStatus | undefined
   /** Of BGP. */
   readonly sessions: readonly SessionStatus[]
   /** Hardware switches; an agent of an earlier version tells none. */
@@ -102,6 +105,7 @@ export function formatStatus(status: Status): string {
     ...formatConnections(status),
     ...formatSessions(status.sessions),
     ...formatVteps(status.vteps),
+    ...formatFastPath(status),
     ...(forwarder?.tunnels ?? []).map(
       ({ interface: name, problem }) => `tunnel ${name}: ${problem ?? 'up'}`,
     ),
@@ -142,6 +146,15 @@ export function networkRows(networks: readonly NetworkStatus[]): readonly (reado
     ...facts,
     String(endpoints),
   ])
+}
+
+/** A line; none where it is off. */
+export function formatFastPath({ fastPath }: Status): readonly string[] {
+  if (fastPath === undefined) return []
+  const { devices, obstacle, connections } = fastPath
+  const state =
+    obstacle === undefined ? `by ${devices.join(', ')}` : `takes no new connections: ${obstacle}`
+  return [`fast path ${state} (${connections} open)`]
 }
 
 /** A table of BGP's sessions, after an empty line; nothing without any. */

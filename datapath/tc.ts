@@ -24,6 +24,7 @@ export interface Filter {
 
 const newQdisc = 36
 const delQdisc = 37
+const getQdisc = 38
 const newFilter = 44
 const delFilter = 45
 const getFilter = 46
@@ -98,18 +99,8 @@ export function findFilter(
   index: number,
   direction: Direction,
 ): Filter | undefined {
-  const payload = tcHeader(index, 0, parents[direction], 0).finish()
-  let replies: readonly { readonly payload: Uint8Array }[]
-  try {
-    replies = socket.dump(`filters of interface ${index}`, getFilter, payload)
-  } catch (error) {
-    // Without clsact, or without the interface, there are no filters.
-    if (error instanceof NetlinkError) return undefined
-    throw error
-  }
-  for (const { payload: reply } of replies) {
-    const view = new DataView(reply.buffer, reply.byteOffset, reply.byteLength)
-    if (reply.length < 20 || view.getUint32(16, true) !== info) continue
+  for (const reply of listFilters(socket, index, direction)) {
+    if (readWord(reply, 16) !== info) continue
     const attributes = decodeAttributes(reply.subarray(20))
     const options = findAttribute(attributes, tca.options)
     if (payloadText(findAttribute(attributes, tca.kind)) !== 'bpf' || !options) continue
@@ -119,6 +110,43 @@ export function findFilter(
     if (programId !== undefined && name !== undefined) return { name, programId }
   }
   return undefined
+}
+
+/**
+ * Whether an interface has filters besides ours of that name, or the `ingress` discipline, which stands where
+ * `clsact` would. @throws NetlinkError
+ */
+export function hasOtherFilters(socket: NetlinkSocket, index: number, name: string): boolean {
+  const hasOthers = (direction: Direction) =>
+    listFilters(socket, index, direction).some((reply) => readWord(reply, 16) !== info) ||
+    (findFilter(socket, index, direction)?.name ?? name) !== name
+  const isIngress = ({ payload }: { readonly payload: Uint8Array }) =>
+    readWord(payload, 4) === index &&
+    payloadText(findAttribute(decodeAttributes(payload.subarray(20)), tca.kind)) === 'ingress'
+  const disciplines = socket.dump('list disciplines', getQdisc, tcHeader(index, 0, 0, 0).finish())
+  return disciplines.some(isIngress) || hasOthers('ingress') || hasOthers('egress')
+}
+
+function listFilters(
+  socket: NetlinkSocket,
+  index: number,
+  direction: Direction,
+): readonly Uint8Array[] {
+  const payload = tcHeader(index, 0, parents[direction], 0).finish()
+  try {
+    return socket
+      .dump(`filters of interface ${index}`, getFilter, payload)
+      .map((one) => one.payload)
+  } catch (error) {
+    // Without clsact, or without the interface, there are no filters.
+    if (error instanceof NetlinkError) return []
+    throw error
+  }
+}
+
+/** A field of struct tcmsg; undefined when the message is cut. */
+function readWord(message: Uint8Array, offset: number): number | undefined {
+  return message.length < 20 ? undefined : payloadU32(message.subarray(offset, offset + 4))
 }
 
 /** struct tcmsg, linux/rtnetlink.h */

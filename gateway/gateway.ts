@@ -16,6 +16,7 @@ import { uplinkRoute } from '../topology/uplink.ts'
 import { Departures } from './departure.ts'
 import { changedUdpPorts, type DesiredState, desiredState, wayTo, withKept } from './desired.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
+import { FastPathKeeper, type FastPathParts, type FastPathStatus } from './fast-path/keeper.ts'
 import { Firewalls } from './firewall.ts'
 import { closeFirewalld } from './firewalld.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host.ts'
@@ -42,6 +43,7 @@ export interface GatewaySettings {
   readonly hostId: string
   /** Without it, UDP clients of a published port that never pause stay with who had it before. */
   readonly connections?: Connections
+  readonly fastPath?: FastPathParts
   /** Where removals wait that are more than usual. */
   readonly held?: HeldRemovals
   /** How commands are run; for tests. */
@@ -77,6 +79,8 @@ export interface Gateway {
   /** Where this host's rules lead a TCP port that is published on [::1]. */
   wayTo(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
+  /** Undefined where it is off. Counts its connections, which takes milliseconds. */
+  readonly fastPath: FastPathStatus | undefined
   /** Stops watching and repairing; links and rules stay and go on working. */
   close(): Promise<void>
 }
@@ -116,6 +120,7 @@ class HostGateway implements Gateway {
   readonly #moved = new Set<number>()
   readonly #nftables: Nftables
   readonly #firewalls: Firewalls
+  readonly #fastPath: FastPathKeeper | undefined
   readonly #stopWatch: () => void
   readonly #repairs: Repair[] = []
   readonly #waiting = new Set<Waiting>()
@@ -140,6 +145,8 @@ class HostGateway implements Gateway {
     this.#connections = settings.connections
     this.#nftables = new Nftables(this.#run)
     this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
+    this.#fastPath =
+      settings.fastPath && new FastPathKeeper(settings.fastPath, this.#links, this.#store)
     this.#departures = new Departures(this.#host, settings.held ?? new HeldRemovals())
     this.#relevant = this.#store.revision
     this.#stopWatch = this.#store.watch((batch) => this.#hear(batch))
@@ -148,6 +155,10 @@ class HostGateway implements Gateway {
 
   get repairs(): readonly Repair[] {
     return this.#repairs
+  }
+
+  get fastPath(): FastPathStatus | undefined {
+    return this.#fastPath?.status
   }
 
   settled(revision: Revision): Promise<void> {
@@ -360,6 +371,7 @@ class HostGateway implements Gateway {
       this.#repaired('nftables: table inet midonet written again')
     // What our table closes is closed before others let all through to it.
     noted(await this.#firewalls.open(families))
+    await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
   }
 
   #repaired(what: string): void {

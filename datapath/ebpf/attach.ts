@@ -125,7 +125,8 @@ function canFindTcx(index: number, { id }: Loaded): boolean {
   return fd !== undefined
 }
 
-function attachFilter(
+/** Makes an interface run a program by a filter of that name. @throws DatapathError */
+export function attachFilter(
   links: NetlinkSocket,
   index: number,
   direction: Direction,

@@ -23,10 +23,10 @@ const command = {
   lookupBatch: 24,
 } as const
 const programTypeTc = 3 // BPF_PROG_TYPE_SCHED_CLS
-/** BPF_MAP_TYPE_HASH, _ARRAY, _LRU_HASH */
-const mapTypes = { hash: 1, array: 2, recent: 9 } as const
-/** BPF_F_NO_PREALLOC for hashes, BPF_F_MMAPABLE for arrays. */
-const mapFlags = { hash: 1, array: 1024, recent: 0 } as const
+/** BPF_MAP_TYPE_HASH, _ARRAY, _LRU_HASH, _LPM_TRIE */
+const mapTypes = { hash: 1, array: 2, recent: 9, prefix: 11 } as const
+/** BPF_F_NO_PREALLOC for hashes and tries, BPF_F_MMAPABLE for arrays. */
+const mapFlags = { hash: 1, array: 1024, recent: 0, prefix: 1 } as const
 const noExist = 1
 /** Entries read at once. */
 const batchSize = 4_096

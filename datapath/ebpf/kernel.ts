@@ -4,11 +4,14 @@ import { type Assembler, r2 } from './assembler.ts'
 /** Bytes from the start of struct __sk_buff, linux/bpf.h. */
 export const context = {
   len: 0,
+  packetType: 4,
   mark: 8,
+  protocol: 16,
   vlanPresent: 20,
   vlanTci: 24,
   vlanProto: 28,
   ifindex: 40,
+  tcIndex: 44,
   data: 76,
   dataEnd: 80,
   /** What each segment carries of a packet still to be cut; 0 for others. */
@@ -36,6 +39,7 @@ export const helper = {
   changeTail: 38,
   pullData: 39,
   changeHead: 43,
+  redirectNeighbor: 152,
   redirectPeer: 155,
   ktimeCoarse: 160,
 } as const

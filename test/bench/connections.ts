@@ -10,9 +10,29 @@ import type { Row } from './row.ts'
 
 const vip = '203.0.113.7'
 
-/** Measures the rows of `conn`, but for those with a flood. */
-export async function benchConnections(): Promise<Row[]> {
-  const engine = await Engine.start()
+/** Measures the rows of `conn` within a host, as an agent comes. */
+export function benchConnections(): Promise<Row[]> {
+  return onEngine({}, async (engine, same, peer) =>
+    measureWays(engine, await waysInside(engine, same, peer), 'conn-upcalls'),
+  )
+}
+
+/** Measures the rows of the way out and in; those with the fast path end in `-fast`. */
+export async function benchOutside(fastPath: 'off' | 'on'): Promise<Row[]> {
+  const rows = await onEngine({ MIDONET_FAST_PATH: fastPath }, async (engine, same, peer) => {
+    const outside = serveOutside(engine, same, peer)
+    const ways = await waysOutside(engine, ...outside)
+    const standing = await benchStanding(engine, ...outside)
+    return [...standing, ...(await measureWays(engine, ways, 'conn-upcalls-outside'))]
+  })
+  return fastPath === 'on' ? rows.map((one) => ({ ...one, name: `${one.name}-fast` })) : rows
+}
+
+async function onEngine(
+  settings: Readonly<Record<string, string>>,
+  measure: (engine: Engine, same: Pair, peer: Pair) => Promise<Row[]>,
+): Promise<Row[]> {
+  const engine = await Engine.start([], settings)
   try {
     const network = ['network', 'create', '--driver']
     const router = ['-o', 'org.midonet.router=bench']
@@ -21,22 +41,22 @@ export async function benchConnections(): Promise<Row[]> {
     await engine.mustDocker(...network, 'bridge', '--subnet', '10.3.0.0/24', 'plain')
     const same = await pairTo(engine, await start(engine, 'bench-a', 'bench1'), 'same', 'bench1')
     const peer = await pairTo(engine, await start(engine, 'bench-p', 'plain'), 'peer', 'plain')
-    const outside = serveOutside(engine, same, peer)
-    const ways = [
-      ...(await waysInside(engine, same, peer)),
-      ...(await waysOutside(engine, ...outside)),
-    ]
-    const rows = await benchStanding(engine, ...outside)
-    const upcalls = new Map<string, number>()
-    for (const way of ways) {
-      const { name, measure, ours, goal } = way
-      rows.push(row(name, '1/s', await compare(measure, [ours, way.peer]), ours, way.peer, goal))
-      upcalls.set(name, await countUpcalls(engine, way))
-    }
-    return [...rows, worstOf(upcalls)]
+    return await measure(engine, same, peer)
   } finally {
     await engine.close()
   }
+}
+
+/** A row for each way, and one of that name for the most upcalls that any has cost. */
+async function measureWays(engine: Engine, ways: readonly Way[], name: string): Promise<Row[]> {
+  const rows: Row[] = []
+  const upcalls = new Map<string, number>()
+  for (const way of ways) {
+    const { measure, ours, peer, goal } = way
+    rows.push(row(way.name, '1/s', await compare(measure, [ours, peer]), ours, peer, goal))
+    upcalls.set(way.name, await countUpcalls(engine, way))
+  }
+  return [...rows, worstOf(name, upcalls)]
 }
 
 async function waysInside(engine: Engine, same: Pair, peer: Pair): Promise<Way[]> {
@@ -75,9 +95,9 @@ async function countUpcalls(engine: Engine, { measure, ours }: Way): Promise<num
   return (((await upcalls()) - before) * 10_000) / made
 }
 
-function worstOf(upcalls: ReadonlyMap<string, number>): Row {
-  const each = [...upcalls].map(([name, count]) => `${name} ${count.toFixed()}`)
-  console.log(`conn-upcalls: ${each.join(', ')}`)
+function worstOf(name: string, upcalls: ReadonlyMap<string, number>): Row {
+  const each = [...upcalls].map(([way, count]) => `${way} ${count.toFixed()}`)
+  console.log(`${name}: ${each.join(', ')}`)
   const ours = Math.max(...upcalls.values())
-  return { name: 'conn-upcalls', unit: 'of 10000', ours, peer: null, goal: 20, better: 'lower' }
+  return { name, unit: 'of 10000', ours, peer: null, goal: 20, better: 'lower' }
 }

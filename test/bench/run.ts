@@ -1,7 +1,7 @@
 /**
- * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|flood|trace|hosts|commit|plugin|
+ * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
  * swarm|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes
- * and is measured only when it is named.
+ * and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts of `conn`.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { browserPackages } from '../system/lab/browser.ts'
@@ -12,7 +12,7 @@ import { benchBgp } from './bgp.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchCli } from './cli.ts'
 import { benchCommit } from './commit.ts'
-import { benchConnections } from './connections.ts'
+import { benchConnections, benchOutside } from './connections.ts'
 import { benchConsole } from './console.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
@@ -49,7 +49,9 @@ const benches: readonly Bench[] = [
   { names: ['bgp'], packages: ['frr'], run: benchBgp },
   { names: ['bgp-hosts'], packages: ['frr'], run: benchBgpHosts },
   { names: ['docker'], packages: [], run: benchDocker },
-  { names: ['conn'], packages: [], run: benchConnections },
+  { names: ['conn', 'inside'], packages: [], run: benchConnections },
+  { names: ['conn', 'outside'], packages: [], run: () => benchOutside('off') },
+  { names: ['conn', 'fast-path'], packages: [], run: () => benchOutside('on') },
   { names: ['conn', 'flood'], packages: [], run: benchFlood },
   { names: ['trace'], packages: [], run: benchTrace },
   { names: ['hosts'], packages: [], run: benchHosts },

@@ -11,7 +11,9 @@ const timeoutS = 1_200
 for (const kernel of allSeries)
   each(`connections are tracked and translated on Linux ${kernel}`, async (t) => {
     t.timeout((timeoutS + 120) * 1000)
-    const files = ['ct', 'program'].map((name) => `${built}system/datapath-${name}.test.js`)
+    const files = ['ct', 'program', 'fast-path'].map(
+      (name) => `${built}system/datapath-${name}.test.js`,
+    )
     // Millions of packets would take an emulated machine an hour.
     const matches = "--match='!*a million*' --match='!*any number of short ones*'"
     const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${matches} ${files.join(' ')}`

@@ -31,7 +31,14 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['forwarder', ...forwarder, 'forwarder/flow', 'forwarder/sync'],
   ['api', 'packet', 'text', 'topology'],
   ['driver', 'packet', 'text', 'topology', 'datapath/link.ts', 'api'],
-  ['gateway', 'packet', 'topology', 'datapath/link.ts', 'datapath/sysctl.ts'],
+  [
+    'gateway',
+    'packet',
+    'topology',
+    'datapath/link.ts',
+    'datapath/sysctl.ts',
+    'datapath/fast-path.ts',
+  ],
   ['cli', 'text'],
   ['console', 'api/console-view.ts'],
   // Wires, as the files at the root do.

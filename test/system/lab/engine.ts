@@ -174,8 +174,9 @@ export class Engine {
     await this.#end('/run/docker.pid', signal, this.#dockerd)
   }
 
-  /** `umask` is that of whoever starts it, in octal digits. */
-  async startAgent(umask = '022'): Promise<void> {
+  /** `umask` is that of whoever starts it, in octal digits; `settings` stay for later ones. */
+  async startAgent(umask = '022', settings = this.#settings): Promise<void> {
+    this.#settings = settings
     const script = `umask ${umask}; exec "$0" "$@"`
     const name = process.execPath.split('/').at(-1) ?? ''
     const words = ['-c', script, process.execPath, main]

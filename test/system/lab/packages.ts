@@ -8,6 +8,7 @@ const packages = [
   'docker.io',
   'etcd-client',
   'etcd-server',
+  'ethtool',
   'iperf3',
   'iproute2',
   'iptables',

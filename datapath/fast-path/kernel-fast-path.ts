@@ -1,0 +1,150 @@
+/** The fast path of this network namespace: its programs on interfaces. They stay when the agent ends. */
+import type { Program } from '../ebpf/assembler.ts'
+import { attachFilter, type Loaded } from '../ebpf/attach.ts'
+import { describeProgramFd, loadProgram } from '../ebpf/bpf.ts'
+import { raiseMemoryLimit } from '../ebpf/load.ts'
+import { listTcx } from '../ebpf/tcx.ts'
+import { type FastPath, type FastPlan, fastLimits } from '../fast-path.ts'
+import { isOwn } from '../lending.ts'
+import { NetlinkSocket } from '../netlink.ts'
+import { listLinks, routeProtocol } from '../rtnetlink.ts'
+import { type Direction, findFilter, hasOtherFilters, removeClsact, removeFilter } from '../tc.ts'
+import { FastMaps } from './maps.ts'
+import { enterProgram, leaveProgram, shareProgram } from './program.ts'
+import { readRouting } from './routing.ts'
+
+const filterName = 'midonet-fast'
+
+/** In the order in which they begin: nothing is sent whose answer could not come back. */
+const programs = {
+  share: { emit: shareProgram, on: 'device', direction: 'egress' },
+  enter: { emit: enterProgram, on: 'device', direction: 'ingress' },
+  leave: { emit: leaveProgram, on: 'uplink', direction: 'egress' },
+} as const satisfies Record<string, Role>
+
+interface Role {
+  readonly emit: () => Program
+  readonly on: 'device' | 'uplink'
+  readonly direction: Direction
+}
+
+interface Filter {
+  readonly link: number
+  readonly interfaceName: string
+  readonly direction: Direction
+  readonly programId: number
+}
+
+/** Takes over what an agent before has left. @throws SystemCallError */
+export function openFastPath(): FastPath {
+  return new KernelFastPath()
+}
+
+class KernelFastPath implements FastPath {
+  readonly #socket = new NetlinkSocket(routeProtocol)
+  readonly #loaded = new Map<Role, Loaded>()
+  #maps: FastMaps | undefined
+  #filters: readonly Filter[]
+
+  constructor() {
+    this.#filters = this.#findFilters()
+    for (const { programId } of this.#filters) this.#maps ??= FastMaps.of(programId)
+  }
+
+  get isInstalled(): boolean {
+    return this.#filters.length > 0
+  }
+
+  readRouting() {
+    return readRouting(this.#socket)
+  }
+
+  isFiltered(link: number): boolean {
+    const hasTcx = (direction: Direction) => (listTcx(link, direction) ?? []).length > 0
+    return hasTcx('ingress') || hasTcx('egress') || hasOtherFilters(this.#socket, link, filterName)
+  }
+
+  install(plan: FastPlan): void {
+    if (this.#maps === undefined) raiseMemoryLimit()
+    this.#maps ??= new FastMaps()
+    const wanted: Filter[] = []
+    const names = new Map(listLinks(this.#socket).map(({ index, name }) => [index, name]))
+    try {
+      for (const role of Object.values(programs)) {
+        const links = plan.ways.flatMap((one) => (one.kind === role.on ? [one.link] : []))
+        for (const link of new Set(links))
+          wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
+      }
+      this.#maps.write(plan)
+    } finally {
+      const before = this.#filters.filter((one) => !wanted.some((other) => isAt(one, other)))
+      this.#filters = [...wanted, ...before]
+    }
+    this.#detach(this.#filters.slice(wanted.length))
+    this.#filters = wanted
+  }
+
+  open(): void {
+    this.#maps?.openFor(fastLimits.openS)
+  }
+
+  shut(): void {
+    this.#maps?.openFor(0)
+  }
+
+  countConnections(): number {
+    return this.#maps?.count() ?? 0
+  }
+
+  connections() {
+    return this.#maps?.connections() ?? []
+  }
+
+  remove(): void {
+    this.shut()
+    this.#detach(this.#filters.toReversed())
+    this.#filters = []
+    this.#maps?.forgetConnections()
+  }
+
+  #findFilters(): readonly Filter[] {
+    // Of our own links only uplinks have one, and those stay on the host.
+    const links = listLinks(this.#socket).filter((one) => !(isOwn(one.name) && one.peerElsewhere))
+    return links.flatMap(({ index: link, name: interfaceName }) =>
+      (['egress', 'ingress'] as const).flatMap((direction) => {
+        const found = findFilter(this.#socket, link, direction)
+        if (found?.name !== filterName) return []
+        return [{ link, interfaceName, direction, programId: found.programId }]
+      }),
+    )
+  }
+
+  #attach(role: Role, link: number, interfaceName: string, maps: FastMaps): Filter {
+    const [{ direction }, { fd, id }] = [role, this.#programOf(role, maps)]
+    if (findFilter(this.#socket, link, direction)?.programId !== id)
+      attachFilter(this.#socket, link, direction, filterName, fd)
+    return { link, interfaceName, direction, programId: id }
+  }
+
+  #detach(filters: readonly Filter[]): void {
+    for (const { link, direction } of filters)
+      if (findFilter(this.#socket, link, direction)?.name === filterName)
+        removeFilter(this.#socket, link, direction)
+    for (const { link, interfaceName } of filters)
+      if (!isOwn(interfaceName) && !hasOtherFilters(this.#socket, link, filterName))
+        removeClsact(this.#socket, link)
+  }
+
+  #programOf(role: Role, maps: FastMaps): Loaded {
+    const known = this.#loaded.get(role)
+    if (known !== undefined) return known
+    const fd = loadProgram('midonet_fast', role.emit(), maps.byName)
+    const loaded = { fd, id: describeProgramFd(fd).id }
+    this.#loaded.set(role, loaded)
+    return loaded
+  }
+}
+
+function isAt(one: Filter, other: Filter): boolean {
+  return one.link === other.link && one.direction === other.direction
+}

@@ -1,0 +1,174 @@
+/** The agent's side of the fast path's maps: plans are written into them, connections read. */
+import type { Cidr } from '../../packet/address.ts'
+import { protoTcp, protoUdp } from '../../packet/extract.ts'
+import { type BpfMap, createMap, describeProgram, openMap } from '../ebpf/bpf.ts'
+import type { FastConnection, FastPlan, SocketAddress, Way } from '../fast-path.ts'
+import type { Arena } from '../syscall.ts'
+import {
+  connection,
+  control,
+  kinds,
+  type MapName,
+  type Side,
+  shapes,
+  sides,
+  target,
+  tcp,
+  tickBits,
+  tuple,
+  way,
+} from './layout.ts'
+
+type Entry = readonly [key: Buffer, value: Buffer]
+
+const msPerTick = 2 ** tickBits / 1e6
+
+export class FastMaps {
+  readonly byName: Readonly<Record<MapName, BpfMap>>
+  readonly #control: Arena
+  readonly #slots: Arena
+  /** What was last written. */
+  #plan = ''
+
+  /** @throws DatapathError */
+  constructor(make: (name: MapName) => BpfMap = (name) => createMap(shapes[name])) {
+    this.byName = {
+      ...{ control: make('control'), slots: make('slots'), tuples: make('tuples') },
+      ...{ left: make('left'), fragments: make('fragments') },
+      ...{ ways: make('ways'), published: make('published') },
+    }
+    this.#control = this.byName.control.share()
+    this.#slots = this.byName.slots.share()
+  }
+
+  /** Those of a program that uses all of them as this version makes them. */
+  static of(programId: number): FastMaps | undefined {
+    const wanted = Object.values(shapes)
+    const ids = describeProgram(programId)?.mapIds ?? []
+    const maps = ids.flatMap((id) => openMap(id, wanted) ?? [])
+    const find = (name: MapName) => maps.find(({ shape }) => shape.name === name)
+    if (maps.length === wanted.length)
+      return new FastMaps((name) => find(name) ?? createMap(shapes[name]))
+    for (const map of maps) map.close()
+    return undefined
+  }
+
+  /** @throws DatapathError */
+  write(plan: FastPlan): void {
+    const text = JSON.stringify(plan)
+    if (text === this.#plan) return
+    this.#plan = ''
+    replaceAll(this.byName.ways, plan.ways.map(wayEntry))
+    replaceAll(this.byName.published, [
+      ...plan.published.map(({ at, to }) => publishedEntry(at, protoTcp, 'outside', to)),
+      ...plan.answering.map((one) => publishedEntry(one, protoUdp, 'inside', one)),
+    ])
+    this.#plan = text
+  }
+
+  /** New connections are taken for so many seconds from now. */
+  openFor(seconds: number): void {
+    this.#control.view.setUint32(control.openUntil, seconds === 0 ? 0 : now() + seconds, true)
+  }
+
+  /** Those that are not over. */
+  count(): number {
+    const [{ view, bytes }, time] = [this.#slots, now()]
+    let count = 0
+    for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size)
+      if (view.getUint32(at + connection.expiresAt, true) > time && !bytes[at + connection.isOver])
+        count++
+    return count
+  }
+
+  *connections(): Iterable<FastConnection> {
+    const [{ view }, time] = [this.#slots, now()]
+    for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size) {
+      const left = view.getUint32(at + connection.expiresAt, true) - time
+      if (left > 0) yield readConnection(view, at, left * msPerTick)
+    }
+  }
+
+  /** Shared memory is never given back: one who needs maps again keeps these. */
+  forgetConnections(): void {
+    for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size)
+      this.#slots.view.setUint32(at + connection.expiresAt, 0, true)
+  }
+}
+
+/** In ticks; Node reads the same clock as the programs. */
+function now(): number {
+  return Number(process.hrtime.bigint() >> BigInt(tickBits))
+}
+
+/** What stays is there all the while. */
+function replaceAll(map: BpfMap, entries: readonly Entry[]): void {
+  const textOf = (key: Uint32Array) => Buffer.from(key.buffer).toString('hex')
+  const stale = new Map(Array.from(map.keys(), (key) => [textOf(key), key]))
+  for (const [key, value] of entries) {
+    stale.delete(key.toString('hex'))
+    for (let at = 0; at < key.length; at += 4) map.keyWords[at / 4] = key.readUInt32LE(at)
+    for (const [at, byte] of value.entries()) map.valueView.setUint8(at, byte)
+    map.update()
+  }
+  for (const key of stale.values()) {
+    map.keyWords.set(key)
+    map.remove()
+  }
+}
+
+/** struct bpf_lpm_trie_key, linux/bpf.h. */
+function prefixKey({ address, prefixLength }: Cidr): Buffer {
+  const key = Buffer.alloc(shapes.ways.keySize)
+  key.writeUInt32LE(prefixLength, 0)
+  key.writeUInt32BE(address, 4)
+  return key
+}
+
+function wayEntry(one: Way): Entry {
+  const value = Buffer.alloc(way.size)
+  if (one.kind !== 'host') {
+    value.writeUInt32LE(one.link, way.link)
+    value.writeUInt32LE(one.mtu, way.mtu)
+  }
+  if (one.kind === 'device') {
+    value.writeUInt32BE(one.source, way.source)
+    value.writeUInt8(one.isAstray ? 1 : 0, way.isAstray)
+  }
+  if (one.kind === 'uplink') {
+    value.writeUInt8(1, way.isUplink)
+    value.writeUIntBE(one.routerMac, way.macs, 6)
+    value.writeUIntBE(one.hostMac, way.macs + 6, 6)
+  }
+  return [prefixKey(one.dst), value]
+}
+
+function publishedEntry(at: SocketAddress, protocol: number, side: Side, to: SocketAddress): Entry {
+  const [key, value] = [Buffer.alloc(tuple.size), Buffer.alloc(target.size)]
+  key.writeUInt32BE(at.address, tuple.near)
+  key.writeUInt16BE(at.port, tuple.nearPort)
+  key.set([protocol, sides[side]], tuple.protocol)
+  value.writeUInt32BE(to.address, target.address)
+  value.writeUInt16BE(to.port, target.port)
+  return [key, value]
+}
+
+function readConnection(view: DataView, at: number, leftMs: number): FastConnection {
+  const end = (side: Side, address: number, port: number): SocketAddress => ({
+    address: view.getUint32(at + connection[side] + address),
+    port: view.getUint16(at + connection[side] + port),
+  })
+  const byte = (offset: number) => view.getUint8(at + offset)
+  const protocol = byte(connection.inside + tuple.protocol)
+  const both = byte(connection.said.inside) & byte(connection.said.outside)
+  const isAnswered = (both & tcp.ack) !== 0
+  return {
+    kind: kinds[byte(connection.kind)] ?? 'out',
+    protocol,
+    inside: end('inside', tuple.near, tuple.nearPort),
+    outside: end('outside', tuple.near, tuple.nearPort),
+    far: end('inside', tuple.far, tuple.farPort),
+    state: byte(connection.isOver) !== 0 ? 'closing' : isAnswered ? 'established' : 'new',
+    leftMs,
+  }
+}

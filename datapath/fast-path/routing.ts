@@ -1,0 +1,79 @@
+/** How the host routes IPv4, as far as the fast path must follow it or keep out. Of linux/rtnetlink.h. */
+import { readU32 } from '../../packet/bytes.ts'
+import type { HostRouting, RouteInUse } from '../fast-path.ts'
+import { families } from '../kernel-route.ts'
+import {
+  decodeAttributes,
+  findAttribute,
+  NetlinkError,
+  NetlinkSocket,
+  PayloadWriter,
+  payloadU32,
+} from '../netlink.ts'
+import { SystemCallError } from '../syscall.ts'
+
+const [getRoute, getRule] = [26, 34]
+const tables = { default: 253, main: 254, local: 255 } as const
+const routeUnicast = 1
+const rta = { dst: 1, outInterface: 4, gateway: 5, table: 15 } as const
+/** RTA_METRICS, RTA_MULTIPATH, RTA_VIA, RTA_ENCAP */
+const specials: readonly number[] = [8, 9, 18, 22]
+/** NETLINK_XFRM, XFRM_MSG_GETPOLICY of linux/xfrm.h. */
+const [xfrmProtocol, getPolicy] = [6, 0x15]
+
+/** @throws NetlinkError */
+export function readRouting(socket: NetlinkSocket): HostRouting {
+  // struct rtmsg and struct fib_rule_hdr have one size, and their table in one place.
+  const all = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
+  const found = socket.dump('list routes', getRoute, all).map(({ payload }) => decode(payload))
+  const routes = [tables.local, tables.main].flatMap((table) =>
+    found.flatMap((one) => (one.table === table ? [one.route] : [])),
+  )
+  return { routes, hasRules: hasRules(socket, all), hasIpsec: hasIpsec() }
+}
+
+function decode(payload: Uint8Array): { table: number | undefined; route: RouteInUse } {
+  const attributes = decodeAttributes(payload.subarray(12))
+  const addressOf = (type: number) => {
+    const bytes = findAttribute(attributes, type)
+    return bytes?.length === 4 ? readU32(bytes, 0) : undefined
+  }
+  const [, prefixLength = 0, , tos, table, , , type] = payload
+  const isSpecial = specials.some((one) => findAttribute(attributes, one) !== undefined)
+  const isPlain = type === routeUnicast && tos === 0 && !isSpecial
+  return {
+    table: payloadU32(findAttribute(attributes, rta.table)) ?? table,
+    route: {
+      dst: { address: addressOf(rta.dst) ?? 0, prefixLength },
+      device: isPlain ? payloadU32(findAttribute(attributes, rta.outInterface)) : undefined,
+      gateway: addressOf(rta.gateway),
+    },
+  }
+}
+
+function hasRules(socket: NetlinkSocket, all: Uint8Array): boolean {
+  try {
+    const found = socket.dump('list rules', getRule, all).map(({ payload }) => payload[4])
+    return found.length > 0 && found.join() !== [tables.local, tables.main, tables.default].join()
+  } catch (error) {
+    // A kernel that has no rules at all.
+    if (error instanceof NetlinkError && error.code === 'EOPNOTSUPP') return false
+    throw error
+  }
+}
+
+function hasIpsec(): boolean {
+  let socket: NetlinkSocket
+  try {
+    socket = new NetlinkSocket(xfrmProtocol)
+  } catch (error) {
+    // Nobody can have set a policy without such a socket.
+    if (error instanceof SystemCallError) return false
+    throw error
+  }
+  try {
+    return socket.dump('list IPsec policies', getPolicy, new Uint8Array(0)).length > 0
+  } finally {
+    socket.close()
+  }
+}

@@ -1,0 +1,122 @@
+/** What the fast path may take, so that it does as the host would have. Pure. */
+import type { FastPlan, RouteInUse, Way } from '../../datapath/fast-path.ts'
+import type { Link } from '../../datapath/link.ts'
+import { type Cidr, contains, formatCidr, parseIp, parseMac } from '../../packet/address.ts'
+import { everyAddress, reachOf } from '../../topology/published.ts'
+import { macOf } from '../addressing.ts'
+import type { DesiredState, DesiredUplink } from '../desired.ts'
+import { hostCidr, isIpv6, toCidr } from '../link.ts'
+
+/** Ethernet that has no rules or ports of its own below it; a network card has no kind. */
+const deviceKinds: readonly (string | undefined)[] = [undefined, 'veth', 'bond', 'vlan', 'macvlan']
+/** RFC 1812, section 5.3.7: no router forwards to these. */
+const martians = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3'].map(toCidr)
+
+export interface HostNow {
+  readonly links: readonly Link[]
+  /** Of IPv4, each interface's first one first. */
+  readonly addresses: readonly { readonly interface: string; readonly cidr: string }[]
+  readonly routes: readonly RouteInUse[]
+}
+
+export interface Device {
+  readonly link: Link
+  readonly addresses: readonly Cidr[]
+}
+
+/** Where default routes lead. */
+export function devicesOf({ links, addresses, routes }: HostNow): readonly Device[] {
+  return links.flatMap((link) => {
+    const isWayOut = routes.some(
+      ({ dst, device }) => dst.prefixLength === 0 && device === link.index,
+    )
+    if (!isWayOut || link.mac === '' || !deviceKinds.includes(link.kind)) return []
+    const own = addresses.flatMap((one) => (one.interface === link.name ? [toCidr(one.cidr)] : []))
+    return own.length === 0 || link.name === 'lo' ? [] : [{ link, addresses: own }]
+  })
+}
+
+export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
+  const devices = devicesOf(host)
+  const ways = new Map<string, Way>()
+  for (const way of [
+    ...martians.map((dst): Way => ({ dst, kind: 'host' })),
+    ...state.uplinks.flatMap((uplink) => waysInto(uplink, host.links)),
+    ...host.routes.flatMap((route) => wayOf(route, devices, state, host.links)),
+  ])
+    if (!ways.has(formatCidr(way.dst))) ways.set(formatCidr(way.dst), way)
+  const answering = state.publications.flatMap(({ protocol, address = '', port }) => {
+    const inside = parseIp(address)
+    return protocol === 'udp' && inside !== undefined ? [{ address: inside, port }] : []
+  })
+  const published = publishedOn(devices, state)
+  return { ways: withAstray([...ways.values()], state), published, answering }
+}
+
+/** Clients whom a router takes for its own need the gateway's address, which only the host gives them. */
+function withAstray(ways: readonly Way[], { uplinks, publications }: DesiredState): readonly Way[] {
+  const publishing = new Set(publications.map((one) => one.interface))
+  const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.astray : []))
+  const astray = [...new Set(texts)].filter((one) => !isIpv6(one)).map(toCidr)
+  const covers = (wide: Cidr, narrow: Cidr) =>
+    wide.prefixLength <= narrow.prefixLength && contains(wide, narrow.address)
+  const longestFirst = ways.toSorted((a, b) => b.dst.prefixLength - a.dst.prefixLength)
+  const parts = astray.flatMap((dst) => {
+    const around = longestFirst.find((way) => covers(way.dst, dst))
+    const isPart = around?.kind === 'device' && around.dst.prefixLength < dst.prefixLength
+    return isPart ? [{ ...around, dst }] : []
+  })
+  return [...ways, ...parts].map((way) =>
+    way.kind === 'device' && astray.some((one) => covers(one, way.dst))
+      ? { ...way, isAstray: true }
+      : way,
+  )
+}
+
+/** What the host's guard lets come from an uplink, and masquerades. */
+function waysInto(uplink: DesiredUplink, links: readonly Link[]): readonly Way[] {
+  const link = links.find(({ name }) => name === uplink.datapathInterface)?.index
+  if (link === undefined) return []
+  const macs = {
+    hostMac: parseMac(uplink.hostMac) ?? 0,
+    routerMac: parseMac(macOf(uplink.id, 1)) ?? 0,
+  }
+  const subnets = uplink.subnets.flatMap(({ subnet }) => (isIpv6(subnet) ? [] : [subnet]))
+  return [...subnets, hostCidr(uplink.routerAddress)].map((subnet) => ({
+    ...{ dst: toCidr(subnet), kind: 'uplink' as const },
+    ...{ link, mtu: uplink.mtu, ...macs },
+  }))
+}
+
+function wayOf(
+  { dst, device: index, gateway }: RouteInUse,
+  devices: readonly Device[],
+  { uplinks }: DesiredState,
+  links: readonly Link[],
+): readonly Way[] {
+  const device = devices.find(({ link }) => link.index === index)
+  if (device === undefined) {
+    const name = links.find((link) => link.index === index)?.name
+    // Our own, to single containers of a subnet that is planned.
+    return uplinks.some((uplink) => uplink.interface === name) ? [] : [{ dst, kind: 'host' }]
+  }
+  // As `masquerade` chooses: the address on the next hop's network, else the first.
+  const { link, addresses } = device
+  const source = addresses.find((one) => contains(one, gateway ?? dst.address)) ?? addresses[0]
+  return [{ dst, kind: 'device', link: link.index, mtu: link.mtu, source: source?.address ?? 0 }]
+}
+
+/** The first publication that has an address and a port takes it, as in the host's chain. */
+function publishedOn(devices: readonly Device[], state: DesiredState): FastPlan['published'] {
+  const all = devices.flatMap(({ addresses }) => addresses.map(({ address }) => address))
+  const seen = new Set<string>()
+  return state.publications.flatMap((one) => {
+    const [reach, inside] = [reachOf(one.hostAddress ?? everyAddress), parseIp(one.address ?? '')]
+    if (one.protocol !== 'tcp' || !reach.ipv4 || inside === undefined) return []
+    const only = parseIp(reach.address ?? '')
+    const own = all.filter((at) => (only ?? at) === at && !seen.has(`${at}:${one.hostPort}`))
+    for (const at of own) seen.add(`${at}:${one.hostPort}`)
+    const to = { address: inside, port: one.port }
+    return own.map((address) => ({ at: { address, port: one.hostPort }, to }))
+  })
+}
