@@ -105,8 +105,8 @@ export class ConnectionTable implements Connections {
     this.#limit = limit
   }
 
-  /** Remembers the packet's connection, or that it goes on. False when its zone has no room. */
-  track(frame: Uint8Array, zone: number, mark: number): boolean {
+  /** Remembers the packet's connection, or that it goes on. False when its owner has no room. */
+  track(frame: Uint8Array, zone: number, mark: number, owner = zone): boolean {
     const flowKey = keyOfFrame(frame)
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined || packet.kind === 'error') return true
@@ -116,7 +116,7 @@ export class ConnectionTable implements Connections {
       if (!isReply) known.mark = mark
       this.#note(known, packet, isReply)
     } else if (mayBegin(packet)) {
-      if (!this.#hasRoom(zone)) return false
+      if (!this.#hasRoom(owner)) return false
       const flags = packet.isLow ? connectionFlags.lowBegan : 0
       this.put({
         zone,
@@ -124,6 +124,7 @@ export class ConnectionTable implements Connections {
         mark,
         flags,
         leftMs: lifetimeOf(protocolOf(packet), flags),
+        ...(owner !== zone && { owner }),
       })
     }
     this.#noteFragment(frame, flowKey, zone)

@@ -177,7 +177,7 @@ export interface TrackedConnection {
   readonly leftMs: number
   /** The ends of its first packet as `ct` has left them; undefined of those of `track`. */
   readonly translated?: Ends
-  /** As `ct` was told. */
+  /** As `ct` or `track` was told. */
   readonly owner?: number
 }
 
@@ -194,8 +194,8 @@ export interface ZoneUse {
 /** The datapath's own table of connections, for the agent. */
 export interface Connections {
   /**
-   * How many open connections a zone may have, those that it owns included; undefined for as many as
-   * there are.
+   * How many open connections a zone may have: those that it owns, and those in it that nobody owns.
+   * Undefined for as many as there are.
    */
   limit(zone: number, limit: number | undefined): void
   /** Undefined for a zone without a limit. */

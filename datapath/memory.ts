@@ -364,7 +364,7 @@ export class MemoryDatapath implements Datapath {
   ): 'pass' | 'drop' | 'userspace' {
     const { zone, mark } = action
     if (action.kind === 'track') {
-      return this.connections?.track(packet, zone, mark) === false ? 'drop' : 'pass'
+      return this.connections?.track(packet, zone, mark, action.owner) === false ? 'drop' : 'pass'
     }
     const verdict = this.connections?.checkReply(packet, zone, mark)
     if (verdict === 'reply') return 'pass'

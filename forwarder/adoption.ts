@@ -180,6 +180,7 @@ function equalLists(a: readonly Action[], b: readonly Action[]): boolean {
 function equalActions(a: Action, b: Action | undefined): boolean {
   if (b === undefined || a.kind !== b.kind) return false
   if (a.kind === 'output' && b.kind === 'output') return a.port === b.port
+  if (a.kind === 'track' && b.kind === 'track' && a.owner !== b.owner) return false
   if (a.kind === 'ct' && b.kind === 'ct') return formatCt(a) === formatCt(b)
   if (a.kind === 'checkPacketLength' && b.kind === 'checkPacketLength')
     return (

@@ -63,7 +63,13 @@ export type Action =
    * Remembers the packet's connection in a zone of the datapath's own table, or that it goes on.
    * `mark` stands for the rules that let it pass.
    */
-  | { readonly kind: 'track'; readonly zone: number; readonly mark: number }
+  | {
+      readonly kind: 'track'
+      readonly zone: number
+      readonly mark: number
+      /** As that of `ct`; not 0. */
+      readonly owner?: number
+    }
   /**
    * Lets pass only what answers a connection that the zone remembers: an ICMP error about it, and a
    * later fragment whose first one passed, too. All else is dropped, or goes to the agent where it

@@ -77,8 +77,10 @@ function formatAction(action: Action): string {
       return formatCt(action)
     case 'hash':
       return 'hash(l4)'
-    case 'track':
-      return `track(zone=${action.zone},mark=${formatHex(action.mark)})`
+    case 'track': {
+      const owner = action.owner === undefined ? '' : `,owner=${action.owner}`
+      return `track(zone=${action.zone},mark=${formatHex(action.mark)}${owner})`
+    }
     case 'checkReply': {
       const otherwise = action.isRefused ? 'userspace' : 'drop'
       return `check_reply(zone=${action.zone},mark=${formatHex(action.mark)},else=${otherwise})`
@@ -169,7 +171,7 @@ function parseAction(scanner: Scanner, depth: number): readonly Action[] {
     case 'recirc':
       return [parseRecirculation(scanner)]
     case 'track':
-      return [{ kind: 'track', ...endAt(scanner, ')', parseZone(scanner)) }]
+      return [parseTrack(scanner)]
     case 'check_reply':
       return [parseCheckReply(scanner)]
     default:
@@ -194,6 +196,12 @@ function parseZone(scanner: Scanner): { readonly zone: number; readonly mark: nu
   const zone = parseNumber(scanner, 'decimal', 32)
   scanner.expect(',mark=')
   return { zone, mark: parseNumber(scanner, 'hex', 32) }
+}
+
+function parseTrack(scanner: Scanner): Action {
+  const given = parseZone(scanner)
+  const owned = scanner.takes(',owner=') && { owner: parseNumber(scanner, 'decimal', 32) }
+  return endAt(scanner, ')', { kind: 'track', ...given, ...owned })
 }
 
 function parseCheckReply(scanner: Scanner): Action {

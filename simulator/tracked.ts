@@ -76,7 +76,10 @@ export function judgeTracked(
       seeOpening(sim)
       if (sim.answers?.(zone, mark) === true) sim.isObserved = false
     }
-    sim.connect({ kind: 'track', zone, mark })
+    const owner = senderOf(sim, port)
+    sim.connect(
+      owner === undefined ? { kind: 'track', zone, mark } : { kind: 'track', zone, mark, owner },
+    )
     return 'accept'
   }
   if (!isAllowed && answer !== 'accept') return forward
@@ -92,6 +95,17 @@ export function judgeTracked(
   sim.story?.push('passes if it answers a connection that the datapath tracks')
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })
   return 'accept'
+}
+
+/**
+ * The zone of another container or machine of this host that has sent the packet: what it begins counts
+ * against its own limit, or its flood would shut others out of the port. Not of a port that leads to a
+ * whole network: a flood from there would shut that network out of all ports.
+ */
+function senderOf({ context }: Simulation, port: VirtualPort): number | undefined {
+  const first = context.firstPort
+  if (first === port || first?.kind !== 'bridge' || first.output === undefined) return undefined
+  return first.hasStations ? first.zone.tracked : undefined
 }
 
 /**

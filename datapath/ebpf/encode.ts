@@ -138,7 +138,8 @@ export class SlotList {
       case 'checkReply':
         this.#view.setUint32(at, action.zone, true)
         this.#view.setUint32(at + 4, action.mark, true)
-        if (action.kind === 'checkReply') bytes[at - slotPayload + 1] = action.isRefused ? 1 : 0
+        if (action.kind === 'track') this.#view.setUint32(at + 8, action.owner ?? 0, true)
+        else bytes[at - slotPayload + 1] = action.isRefused ? 1 : 0
         break
       case 'popVlan':
         break
@@ -278,7 +279,9 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     case slot.userspace:
       return [{ kind: 'userspace', reason: word(0) }]
     case slot.track:
-      return [{ kind: 'track', zone: word(0), mark: word(1) }]
+      return [
+        { kind: 'track', zone: word(0), mark: word(1), ...(word(2) !== 0 && { owner: word(2) }) },
+      ]
     case slot.checkReply:
       return [{ kind: 'checkReply', zone: word(0), mark: word(1), isRefused: bytes[1] === 1 }]
     default:

@@ -111,9 +111,9 @@ export const slot = {
   /** The source of the tunnel header that the slot behind, `setTunnel6`, completes. */
   tunnelSrc6: 21,
   setTunnel6: 22,
-  /** Zone and mark. */
+  /** Zone, mark, and owner or 0. */
   track: 23,
-  /** Likewise; what is no answer goes to the agent when the second byte is 1, else nowhere. */
+  /** Zone and mark; what is no answer goes to the agent when the second byte is 1, else nowhere. */
   checkReply: 24,
   /** `natRange`, for the slot behind. */
   natRange: 25,
@@ -194,8 +194,8 @@ export const connectionKey = {
   isDirected: 1 << 17,
 } as const
 /**
- * Bytes from the start of a connection's value; `flags` are `connectionFlags`. Under a directed key,
- * `owner` is the zone whose limit counts, and `other` the ports and ends of the other direction's key.
+ * Bytes from the start of a connection's value; `flags` are `connectionFlags`. `owner` is the zone whose
+ * limit counts, or 0 for its own. Under a directed key `other` is the ports and ends of the other direction's.
  */
 export const connection = {
   expiresAt: 0,

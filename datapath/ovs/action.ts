@@ -242,7 +242,7 @@ function writeAction(
       return
     }
     case 'track':
-      if (tags.showsIp) writeTrack(out, action.zone, action.mark, key)
+      if (tags.showsIp) writeTrack(out, action, key)
       return
     case 'ct':
       if (tags.showsIp) writeCt(out, action, key)

@@ -106,7 +106,13 @@ export function compileBridgePort(
   bridge: VirtualBridge,
   zone: Zone,
 ): VirtualBridgePort {
-  return { kind: 'bridge', ...portState(port, zone), bridge, vlan: port.vlan ?? 0 }
+  return {
+    kind: 'bridge',
+    ...portState(port, zone),
+    bridge,
+    vlan: port.vlan ?? 0,
+    hasStations: false,
+  }
 }
 
 export function compileRouterPort(

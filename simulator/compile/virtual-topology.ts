@@ -381,6 +381,9 @@ export class VirtualTopology {
 
   #addStations(port: VirtualBridgePort, config: BridgePort): void {
     if (port.machine !== undefined || config.machine !== undefined) this.#tags.push(port.tag)
+    const hasStations = (config.stations?.length ?? 0) > 0
+    if (hasStations !== port.hasStations && port.vport !== 0) this.#tags.push(port.tag)
+    port.hasStations = hasStations
     port.machine = compileMachine(config)
     this.servesMachines ||= port.machine !== undefined
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {

@@ -70,6 +70,8 @@ export interface VirtualBridgePort extends PortState {
   readonly bridge: VirtualBridge
   /** Of an access port; 0 of a trunk, and where the bridge tells no VLANs apart. */
   readonly vlan: number
+  /** The topology says who is behind it, as of a container's or a machine's. */
+  hasStations: boolean
 }
 
 export type VirtualPort = VirtualBridgePort | VirtualRouterPort

@@ -278,6 +278,29 @@ test.serial('an owner that was found full gets no more, until some have gone', (
   connections.limit(owner, undefined)
 })
 
+test.serial('in a crowded zone a connection counts against who began it', (t) => {
+  const tracked = new TrackedNet(restoreForAllKinds(), 930)
+  const { net, zone } = tracked
+  const connections = tableOf(net.world)
+  const all = [zone, 931, 932] as const
+  const opens = (port: number): boolean => tracked.passes('there', udp(from(port)))
+  const isCounted = (counts: string): boolean =>
+    countUntil(net.world, () => all.map((one) => connections.use(one)?.live).join() === counts)
+  tracked.allowBoth(931, 932)
+  for (const one of all) connections.limit(one, 2)
+  t.deepEqual([1, 2].map(opens), [true, true])
+  t.true(isCounted('2,0,0'))
+  t.true(opens(3), 'the zone is full, the owner is not')
+  const track = net.actions(`track(zone=${zone},mark=7,owner=931),$c`)
+  net.world.datapath.execute(udp(from(4)), undefined, net.port(a), track)
+  t.is(net.take().length, 1)
+  for (const port of [1, 3, 4, 5]) t.true(tracked.passes('back', udp(turned(from(port)))))
+  t.true(isCounted('2,2,1'), 'answers change no owner')
+  t.deepEqual([6, 3].map(opens), [false, true])
+  t.true(tracked.passes('back', udp(turned(from(7)))))
+  for (const one of all) connections.limit(one, undefined)
+})
+
 test.serial('a large table is counted, and a zone forgotten, a part at a time', (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 915)
   const { world } = tracked.net

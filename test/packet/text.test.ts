@@ -117,6 +117,8 @@ test('actions within actions print as they were read, and so does connection tra
   const text =
     'meter(3),clone(push_vlan(vid=5,pcp=0),2,check_pkt_len(size=100,gt(drop),le(7))),ct,ct(zone=5),ct(commit,zone=5,mark=0x1/0xff),recirc(0x7)'
   t.is(formatActions(parseActions(text)), text)
+  const tracks = 'track(zone=5,mark=0x7),track(zone=5,mark=0x7,owner=9)'
+  t.is(formatActions(parseActions(tracks)), tracks)
   const nat =
     'ct(zone=5,nat),hash(l4),ct(commit,owner=7,nat(src=10.0.0.1-10.0.0.9:1024-65535)),ct(commit,nat(dst=[fd00::1]:80)),ct(commit,nat(dst=10.0.0.1))'
   t.is(formatActions(parseActions(nat)), nat)

@@ -177,7 +177,8 @@ function readConnection(
   nowMs: number,
 ): TrackedConnection {
   const { expiresMs, mark, flags } = readValue(view, at)
-  const known = { zone, mark, leftMs: expiresMs - nowMs }
+  const owner = view.getUint32(at + connection.owner, true) || zone
+  const known = { zone, mark, leftMs: expiresMs - nowMs, ...(owner !== zone && { owner }) }
   if (!isDirected(key)) return { ...known, key, flags }
   const otherKey = key.map((value, index) =>
     index === 0 ? value : view.getUint32(at + connection.other + 4 * (index - 1), true),
@@ -187,12 +188,10 @@ function readConnection(
   const kind = word(key, 0)
   const asks = isEchoKey(key) ? ((kind & connectionKey.firstAsks) !== 0) === isOfOrigin : undefined
   const keyed = keyOf(kind & 0xff, ((kind >>> 8) & 0xff) === 6, endsOf(there, true), asks)
-  const owner = view.getUint32(at + connection.owner, true)
   return {
     ...known,
     key: keyed.key,
     flags: (flags & ~isOrigin) | (keyed.isLow ? connectionFlags.lowBegan : 0),
     translated: turnEnds(endsOf(back, true)),
-    ...(owner !== zone && { owner }),
   }
 }

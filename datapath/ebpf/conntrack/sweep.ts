@@ -94,7 +94,7 @@ export class Sweep {
       const zone = keys.view.getUint32(key, true)
       const kind = keys.view.getUint32(key + connectionKey.kind, true)
       const isDirected = (kind & connectionKey.isDirected) !== 0
-      const counted = isDirected ? values.view.getUint32(value + connection.owner, true) : zone
+      const counted = values.view.getUint32(value + connection.owner, true) || zone
       const isGone = this.forgotten.has(zone) || this.forgotten.has(counted)
       if (isGone || expiryOf(values.view, value) < nowMs) {
         this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)

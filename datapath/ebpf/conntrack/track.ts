@@ -7,7 +7,7 @@ import { type Assembler, r1, r2, r3, r5 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import { connection, connectionKey, slot, slotPayload } from '../layout.ts'
 import { emitEnds } from './ends.ts'
-import { begin, copy, join, known, loadKnown, own, turnPorts } from './frame.ts'
+import { begin, copy, join, known, loadKnown, own, type Place, turnPorts } from './frame.ts'
 import {
   emitClose,
   emitCount,
@@ -23,7 +23,7 @@ import {
 
 export const trackResult = { pass: 0, other: 1, stale: 2, refused: 3 } as const
 
-const [zoneAt, markAt] = [slotPayload, slotPayload + 4]
+const [zoneAt, markAt, ownerAt] = [slotPayload, slotPayload + 4, slotPayload + 8]
 
 export function emitTrack(a: Assembler): void {
   begin(a, 'trackConnection')
@@ -45,7 +45,7 @@ export function emitTrack(a: Assembler): void {
 function emitKey(a: Assembler): void {
   const [kind, ports, ends] = [connectionKey.kind, connectionKey.ports, connectionKey.ends]
   a.store(32, 10, own.other + kind, r1).load(32, 1, 8, zoneAt)
-  a.store(32, 10, own.other, r1).store(32, 10, own.counted, r1)
+  a.store(32, 10, own.other, r1)
   for (const at of [0, 8]) {
     a.load(64, 1, 10, own.ends + at).load(64, 2, 10, own.ends + 16 + at)
     a.when(1, 'lt', r2, '.low').when(1, 'gt', r2, '.high')
@@ -84,6 +84,7 @@ function emitKnown(a: Assembler): void {
   loadKnown(a, 1, known.isError).when(1, 'ne', 0, '.pass').when(3, 'ne', 0, '.note')
   a.load(32, 1, 8, markAt).store(32, 9, connection.mark, r1).label('.note')
   emitNote(a)
+  emitCounted(a, [9, connection.owner])
   emitClose(a, [own.other])
   a.jump('.passed')
 }
@@ -93,16 +94,25 @@ function emitNew(a: Assembler): void {
   a.label('.new')
   loadKnown(a, 1, known.mustAnswer | known.isError).when(1, 'ne', 0, '.other')
   unlessBeginning(a, '.passed')
+  emitCounted(a, [8, ownerAt])
   emitCount(a)
   loadKnown(a, 5, known.isLow).op('shr', 5, 4)
   emitLifetime(a)
   a.store(64, 10, own.buffer + connection.expiresAt, r2)
   a.load(32, 1, 8, markAt).store(32, 10, own.buffer + connection.mark, r1)
   a.store(32, 10, own.buffer + connection.flags, r5).op('xor', 1, r1)
-  for (let at = connection.owner; at < connection.size; at += 4)
+  for (let at = connection.other; at < connection.size; at += 4)
     a.store(32, 10, own.buffer + at, r1)
+  copy(a, [8, ownerAt], [10, own.buffer + connection.owner], 4)
   a.map(1, 'connections').pointAt(2, own.other).pointAt(3, own.buffer).mov(4, 0)
   a.helper(helper.mapUpdate)
+}
+
+/** Notes whose limit counts: the owner that stands at a place, or where that is 0 the zone. Uses r1. */
+function emitCounted(a: Assembler, [base, at]: Place): void {
+  const owned = a.unique('owned')
+  a.load(32, 1, base, at).when(1, 'ne', 0, owned).load(32, 1, 8, zoneAt)
+  a.label(owned).store(32, 10, own.counted, r1)
 }
 
 function emitFragments(a: Assembler): void {

@@ -1,4 +1,5 @@
 /** The module's action `ct` (linux/openvswitch.h, enum ovs_ct_attr and ovs_nat_attr). */
+import type { Action } from '../../../packet/action.ts'
 import { wordsOf6 } from '../../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../../packet/ct.ts'
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
@@ -7,19 +8,22 @@ import { isIcmpErrorType } from '../../../packet/icmp.ts'
 import { isIcmp } from '../match.ts'
 import type { Output } from '../output.ts'
 import { actionAttr, ctAttr, natAttr } from '../protocol.ts'
-import { labelOf } from './entry.ts'
+import { labelBits, labelOf } from './entry.ts'
 import { policyOf } from './timeouts.ts'
+
+/** The action that remembers a connection without translating it. */
+export type Track = Extract<Action, { kind: 'track' }>
 
 const all = 0xffff_ffff
 /** ICMPv6 types below it are errors: RFC 4443 section 2.1. */
 const firstInformational6 = 128
 
-/** Writes `track` for packets of a key; the zone is the kernel's. */
-export function writeTrack(out: Output, zone: number, mark: number, key: FlowKey): void {
+/** Writes `track` for packets of a key; the zone is the kernel's, the owner the agent's. */
+export function writeTrack(out: Output, { zone, mark, owner }: Track, key: FlowKey): void {
   // It would give its connection the mark of rules that have not looked at that.
   if (isIcmpError(key)) return
   const start = begin(out, zone, key)
-  writeCommit(out, { value: mark, mask: all }, labelOf(false, undefined), 0)
+  writeCommit(out, { value: mark, mask: all }, labelOf(false, owner), owner)
   out.close(start)
 }
 
@@ -31,7 +35,7 @@ export function writeCt(out: Output, action: CtAction, key: FlowKey): void {
   // An error begins no connection, but one of who began it is translated only with `commit`:
   // net/openvswitch/conntrack.c, ovs_ct_nat.
   if (isError && nat !== undefined) out.close(out.open(ctAttr.commit))
-  if (commit && !isError) writeCommit(out, mark, labelOf(true, owner), owner ?? 0)
+  if (commit && !isError) writeCommit(out, mark, labelOf(true, owner), owner)
   if (nat !== undefined) {
     const nest = out.nest(ctAttr.nat)
     if (nat !== 'known' && commit && !isError) writeRange(out, nat, key)
@@ -49,11 +53,18 @@ function begin(out: Output, zone: number, key: FlowKey): number {
   return start
 }
 
-function writeCommit(out: Output, mark: CtAction['mark'], label: number, owner: number): void {
+/** Without an owner a connection keeps the one that it has. */
+function writeCommit(
+  out: Output,
+  mark: CtAction['mark'],
+  label: number,
+  owner: number | undefined,
+): void {
   out.close(out.open(ctAttr.commit))
   if (mark !== undefined && mark.mask !== 0)
     writeWords(out, ctAttr.mark, [mark.value & mark.mask, mark.mask])
-  writeWords(out, ctAttr.labels, [label, owner, 0, 0, all, all, 0, 0])
+  const masks = owner === undefined ? [all - labelBits.owned, 0] : [all, all]
+  writeWords(out, ctAttr.labels, [label, owner ?? 0, 0, 0, ...masks, 0, 0])
 }
 
 function writeWords(out: Output, type: number, words: readonly number[]): void {

@@ -20,7 +20,7 @@ export const limits = {
 export class Count {
   /** Our entries. */
   total = 0
-  /** By the agent's zones: connections that are not over, those that it owns included. */
+  /** Connections that are not over, by the agent's zone whose limit counts. */
   readonly open = new Map<number, number>()
   /** The kernel's zones that have entries. */
   readonly numbers = new Set<number>()
@@ -29,8 +29,8 @@ export class Count {
     this.total++
     this.numbers.add(number)
     if (isOver(flags)) return
-    this.open.set(zone, (this.open.get(zone) ?? 0) + 1)
-    if (owner !== undefined && owner !== zone) this.open.set(owner, (this.open.get(owner) ?? 0) + 1)
+    const counted = owner ?? zone
+    this.open.set(counted, (this.open.get(counted) ?? 0) + 1)
   }
 }
 

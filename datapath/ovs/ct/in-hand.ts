@@ -10,7 +10,7 @@ import { applyActions } from '../../../packet/apply.ts'
 import { fragNone, word } from '../../../packet/flow-key.ts'
 import { keyOfFrame } from '../../connection-table.ts'
 import type { KernelConnections } from './connections.ts'
-import { type Commit, limitedBy } from './lowering.ts'
+import { type Commit, forStanding, limitedBy } from './lowering.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
@@ -88,14 +88,16 @@ export class InHand {
 
   #commit(action: Commit, frame: () => Uint8Array, done: Action[]): boolean {
     const { connections, zones, zoneLimits } = this.#parts
-    const full = limitedBy(action).find((zone) => zoneLimits.isFull(zone))
-    if (full !== undefined && connections.begins(frame(), action.zone)) {
-      zoneLimits.refuse(full, 1)
+    const counted = limitedBy(action)
+    const begins = (): boolean => connections.begins(frame(), action.zone)
+    if (counted !== undefined && zoneLimits.isFull(counted) && begins()) {
+      zoneLimits.refuse(counted, 1)
       return false
     }
+    const isOwned = action.owner !== undefined && zoneLimits.isCrowded(action.zone) && begins()
     if (action.kind === 'track' && this.#isFragment)
       connections.noteFragment(frame(), action.zone, action.mark)
-    else done.push({ ...action, zone: zones.use(action.zone) })
+    else done.push({ ...(isOwned ? action : forStanding(action)), zone: zones.use(action.zone) })
     return true
   }
 }

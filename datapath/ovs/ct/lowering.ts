@@ -10,6 +10,10 @@
  *
  *   commit, rest       ─▶  ct, recirculate ─┬─ would begin a connection ─▶ dropped, and counted
  *                                           └─ all else ─▶ commit, rest
+ *
+ * The module writes a label with each commit, also for an answer, which would make its sender the owner.
+ * So `track` names its owner only in such a fork, on the first branch. That costs each packet a look-up,
+ * and is done only while the zone is crowded; until then connections count against the zone itself.
  */
 import type { Action } from '../../../packet/action.ts'
 import { type CtAction, ctStates } from '../../../packet/ct.ts'
@@ -18,27 +22,31 @@ import { formatActions } from '../../../packet/text.ts'
 import { Tags } from '../action.ts'
 import { canonize, createMatch, type KernelMatch, need } from '../match.ts'
 import { tagPresent } from '../protocol.ts'
+import type { Track } from './action.ts'
 import type { ForkPlan, Forks } from './forks.ts'
 import type { Branch, Onward } from './hidden-flows.ts'
+import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
 /** What lowering draws on. */
 export interface LoweringParts {
   readonly zones: Zones
   readonly forks: Forks
-  /** Whether a zone takes no more connections. */
-  readonly isFull: (zone: number) => boolean
+  readonly zoneLimits: Pick<ZoneLimits, 'isFull' | 'isCrowded'>
 }
 
 /** An action that may begin a connection. */
-export type Commit = CtAction | Extract<Action, { kind: 'track' }>
+export type Commit = CtAction | Track
 type Check = Extract<Action, { kind: 'checkReply' }>
 
-/** The zones whose limits a connection counts against that an action begins. */
-export function limitedBy(action: Commit): readonly number[] {
-  if (action.kind === 'track') return [action.zone]
-  if (!action.commit) return []
-  return action.owner === undefined ? [action.zone] : [action.zone, action.owner]
+/** The zone whose limit refuses the connections that an action begins; undefined where it begins none. */
+export function limitedBy(action: Commit): number | undefined {
+  return action.kind === 'track' || action.commit ? (action.owner ?? action.zone) : undefined
+}
+
+/** An action as it is for packets that may be of a connection that stands. */
+export function forStanding(action: Commit): Commit {
+  return action.kind === 'track' ? { kind: 'track', zone: action.zone, mark: action.mark } : action
 }
 
 /** The actions of one flow, and what they hold in the kernel. */
@@ -46,7 +54,7 @@ export class Lowering {
   /** As they were given. */
   readonly asked: readonly Action[]
   readonly actions: readonly Action[]
-  /** When one of these becomes full, or is so no longer, the actions must be made anew. */
+  /** When one of these becomes crowded or full, or is so no longer, the actions must be made anew. */
   readonly limitedBy = new Set<number>()
   readonly #parts: LoweringParts
   readonly #key: FlowKey
@@ -94,11 +102,10 @@ export class Lowering {
         case 'track':
         case 'ct': {
           if (!tags.showsIp) break
-          for (const zone of limitedBy(action)) this.limitedBy.add(zone)
-          const full = limitedBy(action).find(this.#parts.isFull)
           const numbered = { ...action, zone: this.#number(action.zone) }
-          if (full !== undefined) return [...done, ...this.#gate(full, numbered, rest(), tags)]
-          done.push(numbered)
+          const gate = this.#gate(action, numbered, rest, tags)
+          if (gate !== undefined) return [...done, ...gate]
+          done.push(forStanding(numbered))
           break
         }
         default:
@@ -117,15 +124,30 @@ export class Lowering {
     return this.#fork(this.#number(zone), plan)
   }
 
-  #gate(full: number, commit: Commit, rest: readonly Action[], tags: Tags): Action[] {
-    const onward = this.#onward([commit], rest, tags)
+  /** `commit` is what was `asked`, in the kernel's zone. Undefined where new connections fare as others. */
+  #gate(
+    asked: Commit,
+    commit: Commit,
+    rest: () => readonly Action[],
+    tags: Tags,
+  ): Action[] | undefined {
+    const { zoneLimits } = this.#parts
+    const counted = limitedBy(asked)
+    if (counted === undefined) return undefined
+    const isOwned = asked.kind === 'track' && asked.owner !== undefined
+    this.limitedBy.add(counted)
+    if (isOwned) this.limitedBy.add(asked.zone)
+    const isFull = zoneLimits.isFull(counted)
+    if (!isFull && !(isOwned && zoneLimits.isCrowded(asked.zone))) return undefined
+    const onward = this.#onward([forStanding(commit)], rest(), tags)
+    const first = isFull ? {} : { onward: this.#onward([commit], rest(), tags) }
     const branches: Branch[] = [
-      { states: [ctStates.new, ctStates.new], isKnown: false },
+      { states: [ctStates.new, ctStates.new], isKnown: false, ...first },
       { states: [ctStates.new, ctStates.new], isKnown: true, onward },
       { states: [ctStates.new, 0], onward },
     ]
-    const plan = { ...this.#plan(`gate ${full}`, branches, onward), refusesFor: full }
-    return this.#fork(commit.zone, plan)
+    const plan = this.#plan(`${isFull ? 'gate' : 'own'} ${counted}`, branches, onward)
+    return this.#fork(commit.zone, isFull ? { ...plan, refusesFor: counted } : plan)
   }
 
   #onward(first: readonly Action[], rest: readonly Action[], tags: Tags): Onward {

@@ -67,8 +67,7 @@ export class Tracking {
     this.connections = connections
     this.#table = table
     this.#census = census
-    const isFull = (zone: number): boolean => zoneLimits.isFull(zone)
-    this.#parts = { zones, forks, zoneLimits, connections, isFull }
+    this.#parts = { zones, forks, zoneLimits, connections }
   }
 
   /** Takes over the hidden flows of an agent before; its other flows are to be renewed then. */

@@ -39,7 +39,7 @@ export class ZoneLimits {
   readonly #limited = new Map<number, Limited>()
   readonly #onChange: (zone: number) => void
 
-  /** `onChange` hears of a zone that has become full, or is so no longer. */
+  /** `onChange` hears of a zone that has become crowded or full, or is so no longer. */
   constructor(module: Module, zones: Zones, onChange: (zone: number) => void) {
     this.#module = module
     this.#zones = zones
@@ -71,11 +71,18 @@ export class ZoneLimits {
     return limited !== undefined && limited.live >= limited.limit
   }
 
-  /** Whether a zone may have become full, now that the table has so many entries more. */
+  /** Whether a zone has half of what it may: from then on it matters who begins its connections. */
+  isCrowded(zone: number): boolean {
+    const limited = this.#limited.get(zone)
+    return limited !== undefined && limited.live >= limited.limit / 2
+  }
+
+  /** Whether a zone may have become crowded or full, now that the table has so many entries more. */
   mayBeReached(growth: number): boolean {
-    for (const limited of this.#limited.values()) {
+    for (const [zone, limited] of this.#limited) {
       if (limited.live >= limited.limit) continue
-      if (Math.max(limited.live + growth, this.#live(limited)) >= limited.limit) return true
+      const next = this.isCrowded(zone) ? limited.limit : limited.limit / 2
+      if (Math.max(limited.live + growth, this.#live(limited)) >= next) return true
     }
     return false
   }
@@ -99,13 +106,13 @@ export class ZoneLimits {
   }
 
   #update(zone: number, limited: Limited, limit: number, live: number): void {
-    const wasFull = this.isFull(zone)
+    const [wasCrowded, wasFull] = [this.isCrowded(zone), this.isFull(zone)]
     limited.limit = limit
     limited.live = live
     const room = limit - live
     const isGuarded = room > 0 && room <= limits.near && this.#module.families.limit !== 0
     if (isGuarded) this.#guard(zone, limited, room)
-    if (this.isFull(zone) !== wasFull) this.#onChange(zone)
+    if (this.isCrowded(zone) !== wasCrowded || this.isFull(zone) !== wasFull) this.#onChange(zone)
     if (isGuarded || limited.guard === undefined) return
     this.#remove(limited.guard.number)
     limited.guard.release()
