@@ -2,6 +2,7 @@
  * Keeps a processor busy, with or without a flood of SYNs from its own address, each of another pair of ports.
  *
  *     node flood-load.js flood SOURCE TARGET PORT COUNT     to COUNT ports from PORT on
+ *     node flood-load.js flood SOURCE TARGET 1 65535        a scan of all ports
  *     node flood-load.js spin
  *
  * It prints a line when it begins. At the end of its input it prints how many it has sent in a second;

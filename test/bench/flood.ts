@@ -1,11 +1,11 @@
 /**
- * What one container's flood of SYNs takes from others. All four are members of one security group:
+ * What one container's flood of SYNs, or its port scan, takes from others. All four are members of one security group:
  *
  *    processor 0:  a ── connections, round trips ── b
  *    processor 1:  flooder ── SYNs ──> target
  *
  * Without the flood the flooder spins, so that only the network differs. Half of its SYNs are let in, and
- * stay half open; the others the group refuses.
+ * stay half open; the others the group refuses. The scan goes through all ports, again and again.
  */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
@@ -13,12 +13,21 @@ import { createInterface } from 'node:readline'
 import { Engine } from '../system/lab/engine.ts'
 import { portCount } from './connection-load.ts'
 import { command, firstPort, makeGroup, newConnections, pairTo, start } from './connection-pairs.ts'
-import { client, compare, type Measure, median, oneCpu, roundTrips, row } from './docker.ts'
+import {
+  client,
+  compare,
+  type Measure,
+  median,
+  oneCpu,
+  type Pair,
+  roundTrips,
+  row,
+} from './docker.ts'
 import type { Row } from './row.ts'
 
 const load = new URL('flood-load.js', import.meta.url).pathname
 
-/** Measures the rows `flood-others-…`. */
+/** Measures the rows `flood-others-…` and `scan-others-…`. */
 export async function benchFlood(): Promise<Row[]> {
   const engine = await Engine.start()
   try {
@@ -28,32 +37,50 @@ export async function benchFlood(): Promise<Row[]> {
     const calm = await pairTo(engine, await start(engine, 'asker', member), 'b', member, [], oneCpu)
     const server = ['nsenter', '-t', String(calm.server), '-n', '--'] as const
     engine.spawn(...server, ...oneCpu, 'sockperf', 'server', '-p', '11111')
-    const flooded = { ...calm, name: 'flooded' }
     const attack = await pairTo(engine, await start(engine, 'flooder', member), 'target', member)
     // Its kernel would reset what the target answers.
     await client(engine, attack, 'iptables', '-A', 'INPUT', '-p', 'tcp', '-j', 'DROP')
     const addresses = [await engine.address('flooder', 'one'), attack.address]
-    const flood = ['flood', ...addresses, String(firstPort), String(2 * portCount)]
-    const rates: number[] = []
-    const beside =
-      (measure: Measure): Measure =>
-      async (pair) => {
-        const stop = await startLoad(engine, attack.client, pair === flooded ? flood : ['spin'])
-        const figure = await measure(pair)
-        const rate = await stop()
-        if (pair === flooded) rates.push(rate)
-        return figure
-      }
-    const made = await compare(beside(newConnections(engine, 1, oneCpu)), [flooded, calm])
-    const trips = await compare(beside(roundTrips(engine)), [flooded, calm])
-    console.log(`flood-others: beside ${median(rates).toFixed()} SYNs a second`)
-    return [
-      row('flood-others-conn', '1/s', made, flooded, calm, 0.9),
-      row('flood-others-rr', '1/s', trips, flooded, calm, 0.9),
-    ]
+    const measure = (name: string, first: number, count: number) =>
+      measureBeside(engine, calm, attack.client, name, [...addresses, `${first}`, `${count}`])
+    // The scan first: after the flood the flooder has used up its limit.
+    const scan = await measure('scan', 1, 65_535)
+    return [...(await measure('flood', firstPort, 2 * portCount)), ...scan]
   } finally {
     await engine.close()
   }
+}
+
+/** The rows of one kind of load; `flooder` is a process, `words` are for flood-load.ts. */
+async function measureBeside(
+  engine: Engine,
+  calm: Pair,
+  flooder: number,
+  name: string,
+  words: readonly string[],
+): Promise<Row[]> {
+  const troubled = { ...calm, name: `beside a ${name}` }
+  const rates: number[] = []
+  const beside =
+    (measure: Measure): Measure =>
+    async (pair) => {
+      const stop = await startLoad(
+        engine,
+        flooder,
+        pair === troubled ? ['flood', ...words] : ['spin'],
+      )
+      const figure = await measure(pair)
+      const rate = await stop()
+      if (pair === troubled) rates.push(rate)
+      return figure
+    }
+  const made = await compare(beside(newConnections(engine, 1, oneCpu)), [troubled, calm])
+  const trips = await compare(beside(roundTrips(engine)), [troubled, calm])
+  console.log(`${name}-others: beside ${median(rates).toFixed()} SYNs a second`)
+  return [
+    row(`${name}-others-conn`, '1/s', made, troubled, calm, 0.9),
+    row(`${name}-others-rr`, '1/s', trips, troubled, calm, 0.9),
+  ]
 }
 
 /** Runs flood-load.ts in the network of a process. Returns what ends it and tells its rate. */
