@@ -2,11 +2,14 @@
  * The managed plugin on a real Docker Engine, from the folder that `npm run plugin` makes through a
  * registry to containers; disabled, upgraded, and with a Docker that is killed.
  */
+import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { command, start } from '../bench/connection-pairs.ts'
 import { Engine, hostAddress, image, outsideAddress } from './lab/engine.ts'
 import { ensurePackages } from './lab/packages.ts'
 import {
@@ -30,6 +33,9 @@ const returning = ['--restart', 'always', '--stop-timeout', '1'] as const
 let engine: Engine
 let folder: string
 let built: string
+/** What stands through the upgrade. */
+let standing: Standing
+let standingBefore: readonly string[]
 
 test.before(async () => {
   ensurePackages(pluginPackages)
@@ -62,6 +68,64 @@ async function reachesBoth(): Promise<boolean> {
   return (await engine.reaches('plain1', plain)) && (await engine.reaches('tag1', tag))
 }
 
+interface Standing {
+  /** Has the server send a word, which the client sends back; whether it has come. */
+  readonly goesOn: () => Promise<boolean>
+  /** The datapath's connections to the server, without the time that they have left. */
+  readonly listed: () => Promise<readonly string[]>
+  readonly end: () => Promise<void>
+}
+
+/**
+ * A connection from a member of a group that lets nothing in, by a VIP, to plain2 beside it. It is silent
+ * until its server speaks: a packet of the client would make anew what was lost.
+ */
+async function openStanding(): Promise<Standing> {
+  const [vip, member] = ['203.0.113.7', await engine.address('plain2', 'plain')]
+  await command(engine, [
+    ...['chain create name closed', 'load-balancer create name front router plain'],
+    'load-balancer front create pool name all',
+    `load-balancer front pool all create member address ${member} protocol-port 7100`,
+    `load-balancer front pool all create vip address ${vip} protocol-port 7100`,
+  ])
+  const client = await start(
+    engine,
+    'client',
+    'name=plain,driver-opt=org.midonet.security-groups=closed',
+  )
+  const inside = (pid: number | string, code: string) =>
+    engine.spawn('nsenter', '-t', `${pid}`, '-n', '--', process.execPath, '-e', code)
+  const server = inside(
+    await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', 'plain2'),
+    `const server = require('node:net').createServer((one) => {
+      server.close()
+      process.stdin.pipe(one).pipe(process.stdout)
+    }).listen(7100, () => console.log('listens'))`,
+  )
+  assert(server.stdout !== null)
+  const lines = createInterface(server.stdout)[Symbol.asyncIterator]()
+  await lines.next()
+  inside(client, `const one = require('node:net').connect(7100, '${vip}'); one.pipe(one)`)
+  return {
+    async goesOn() {
+      server.stdin?.write('word\n')
+      const heard = await Promise.race([lines.next(), sleep(20_000, undefined, { ref: false })])
+      return heard?.value === 'word'
+    },
+    async listed() {
+      const { stdout } = await engine.midonet('dpctl', 'dump-conntrack')
+      return (stdout.match(/^tcp.*dport=7100.*$/gm) ?? []).map((one) =>
+        one.replace(/timeout=\d+/, ''),
+      )
+    },
+    async end() {
+      server.stdin?.end()
+      await engine.mustDocker('rm', '-f', 'client')
+      await command(engine, ['delete load-balancer front', 'delete chain closed'])
+    },
+  }
+}
+
 test.serial('what is built is the same every time', (t) => {
   const first = builtPlugin()
   built = first.folder
@@ -88,7 +152,8 @@ test.serial('containers talk on networks of its own name and of the plain one', 
     ['plain', 'midonet', '10.1.0.0/24'],
     ['tag', name, '10.2.0.0/24'],
   ] as const) {
-    await engine.mustDocker('network', 'create', '--driver', driver, '--subnet', subnet, network)
+    const options = ['--driver', driver, '--subnet', subnet, '-o', `org.midonet.router=${network}`]
+    await engine.mustDocker('network', 'create', ...options, network)
     for (const number of ['1', '2'])
       await engine.sleeper(`${network}${number}`, network, ...returning)
   }
@@ -96,8 +161,8 @@ test.serial('containers talk on networks of its own name and of the plain one', 
   t.true(await engine.reaches('plain1', outsideAddress))
   const { origin } = new URL((await engine.midonet('console', '--no-open')).stdout)
   t.regex((await engine.run('busybox', 'wget', '-qO-', origin)).stdout, /<title>MidoNet/)
-  const command = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
-  t.regex(command.stdout, /Node\.js 24\..*plain1/s, command.stderr)
+  const status = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
+  t.regex(status.stdout, /Node\.js 24\..*plain1/s, status.stderr)
   const cleaned = await engine.midonet('agent', '--clean')
   t.regex(cleaned.stderr, /an agent runs .* docker plugin disable/)
   await engine.mustDocker(
@@ -134,6 +199,17 @@ test.serial('while it is disabled traffic goes on, and after it all is as before
   await engine.mustDocker('rm', '-f', 'plain3')
 })
 
+test.serial(
+  'the datapath tracks a connection of a group’s member, and translates it',
+  async (t) => {
+    standing = await openStanding()
+    t.true(await standing.goesOn())
+    standingBefore = await standing.listed()
+    const keepers = standingBefore.map((one) => /established,,kept=(\w+,\w+)=/.exec(one)?.[1])
+    t.deepEqual(keepers.sort(), ['datapath,port', 'datapath,router', 'datapath,router'])
+  },
+)
+
 test.serial('it is upgraded while containers talk', async (t) => {
   await publish(otherVersion(built, join(folder, 'next'), '0.99.0'), '2')
   const pings = await Pings.begin(engine, 'plain1', await engine.address('plain2', 'plain'))
@@ -148,6 +224,12 @@ test.serial('it is upgraded while containers talk', async (t) => {
   const { version } = (await engine.status()) as { version?: string }
   t.is(version, '0.99.0')
   t.true(await reachesBoth())
+})
+
+test.serial('that connection has stood through the upgrade', async (t) => {
+  t.deepEqual(await standing.listed(), standingBefore)
+  t.true(await standing.goesOn())
+  await standing.end()
 })
 
 test.serial(
