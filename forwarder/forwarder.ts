@@ -174,15 +174,7 @@ export class Forwarder {
       send: (to, message) => this.#link.send(to, message),
       found: (to, mtu) => this.#follow(topology.setProbedMtu(to, mtu)),
     })
-    const states = new StateSync({
-      taken: (entry) => this.#handover?.take(entry) ?? false,
-      topology,
-      link: this.#link,
-      epoch: options.epoch,
-      now,
-      follow: (changed) => this.#delivery.invalidate(changed),
-      settled: () => this.#delivery.retryAwaiting(),
-    })
+    const states = this.#makeStates(options.epoch)
     this.#states = states
     this.#delivery = new Delivery({
       datapath,
@@ -203,12 +195,28 @@ export class Forwarder {
     }
   }
 
+  #makeStates(epoch: number): StateSync {
+    return new StateSync({
+      ...{ epoch, topology: this.topology, link: this.#link, now: this.#now },
+      taken: (entry) => this.#handover?.take(entry) ?? false,
+      leaves: (port) => this.#handover?.leave(port),
+      arrives: (port) => this.#handover?.expect(port),
+      follow: (changed) => this.#delivery.invalidate(changed),
+      settled: () => {
+        this.#handover?.settle()
+        this.#delivery.retryAwaiting()
+      },
+    })
+  }
+
   #makeHandover(portLimit: number | undefined): Handover | undefined {
     const { connections, capabilities } = this.#datapath
     if (connections === undefined) return undefined
     return new Handover({
       ...{ connections, portLimit, topology: this.topology, now: this.#now },
       translates: capabilities.ct,
+      isShared: (port) => this.#states.isSharedPort(port),
+      share: (entry, ingress, egress) => this.#states.share(entry, ingress, egress),
       invalidate: (tags) => this.#flows.invalidate(tags),
     })
   }
@@ -222,6 +230,8 @@ export class Forwarder {
     this.#flows.invalidate(this.#meters.sync())
     if (changes.some(({ kind }) => decideHomes.has(kind))) this.#handover?.follow()
     this.#states.apply(changes)
+    if (changes.some(({ kind }) => decideNear.has(kind))) this.#handover?.followNear(changes)
+    this.#states.flush()
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
     if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))
@@ -487,6 +497,12 @@ export class Forwarder {
 const decideHomes: ReadonlySet<Change['kind']> = new Set([
   ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
   ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
+])
+
+/** Likewise of a balancer's connections within this host. */
+const decideNear: ReadonlySet<Change['kind']> = new Set([
+  ...decideHomes,
+  ...(['bridge', 'portGroup', 'route', 'learnedRoute'] as const),
 ])
 
 const noHealth: readonly MemberHealth[] = []

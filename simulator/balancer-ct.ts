@@ -13,13 +13,57 @@ import { fields, fragNone, readField, word } from '../packet/flow-key.ts'
 import { type BalanceOutcome, chooseSticky, limits, mayKeep } from './balancer.ts'
 import { hasAddress, sourceFor } from './device/address.ts'
 import type { VirtualBalancer, VirtualMember, VirtualVip } from './device/balancer.ts'
-import type { VirtualRouterPort } from './device/device.ts'
-import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
+import type { VirtualRouter, VirtualRouterPort } from './device/device.ts'
+import {
+  hasState,
+  isInDatapath,
+  mayRecirculate,
+  ownerOf,
+  recirculate,
+  renew,
+} from './recirculate.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
+import { addressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { stray } from './walk/spent.ts'
 import { isIcmpError } from './walk/walk.ts'
+
+/** Whether the datapath keeps the connection that a packet may be of; else flow state does. */
+export function isBalancedInDatapath(
+  sim: Simulation,
+  balancer: VirtualBalancer,
+  router: VirtualRouter,
+): boolean {
+  const { near } = router.zone
+  if (near === undefined) return isInDatapath(sim, router.zone)
+  const [src, dst] = [word(sim.work, 10), word(sim.work, 14)]
+  sim.seeIpDst(balancer.listening.bitsFor(dst))
+  const isQuestion = balancer.listens(dst)
+  if (!isQuestion) sim.seeIpSrc(balancer.serving.bitsFor(src))
+  if (!isQuestion && !balancer.serves(src)) return false
+  const [client, service] = isQuestion ? [src, dst] : [dst, src]
+  if (!near.services.has(service | 0)) return false
+  // Far clients are many: of them no more is read than that they are on none of the router's links.
+  const bits = bitsOutside(router, client)
+  if (isQuestion) sim.seeIpSrc(bits ?? 32)
+  else sim.seeIpDst(bits ?? 32)
+  if (bits !== undefined) return false
+  sim.tag(addressTag(router.id, client))
+  return near.has(client, service) && mayRecirculate(sim)
+}
+
+/** How many of its first bits tell an address from the networks of a router; undefined when it is in one. */
+function bitsOutside({ ports }: VirtualRouter, other: number): number | undefined {
+  let bits = 0
+  for (const { addresses } of ports)
+    for (const { address, prefixLength } of addresses) {
+      const common = Math.clz32(address ^ other)
+      if (common >= prefixLength) return undefined
+      bits = Math.max(bits, (common + 8) & ~7)
+    }
+  return bits
+}
 
 /** Takes a packet that came to a router; `ended` also when it is recirculated. */
 export function balanceInDatapath(
@@ -75,7 +119,8 @@ export function leaveBalancedInDatapath(
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
 ): boolean {
-  if (ingress !== egress) return true
+  // A near client is behind another port, wherever its packet has come from.
+  if (ingress !== egress || !ingress.router.zone.isInDatapath) return true
   sim.seeIpDst(32)
   const address = sourceFor(egress, word(sim.work, 14))?.address
   if (address === undefined) return true

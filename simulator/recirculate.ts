@@ -20,7 +20,11 @@ const hash = Object.freeze({ kind: 'hash' })
 
 /** Whether the translations of a zone are the datapath's to make, for this walk. */
 export function isInDatapath(sim: Simulation, zone: Zone): boolean {
-  if (!zone.isInDatapath) return false
+  return zone.isInDatapath && mayRecirculate(sim)
+}
+
+/** For a walk that would: false where flow state is to stand in. */
+export function mayRecirculate(sim: Simulation): boolean {
   if (sim.isWhole) sim.standsInForDatapath = true
   return !sim.isWhole
 }

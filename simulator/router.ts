@@ -20,7 +20,12 @@ import { fields, fragLater, fragNone, word } from '../packet/flow-key.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { noteNeighbor } from './arp.ts'
 import { type BalanceOutcome, balance, leaveBalanced, wayBack } from './balancer.ts'
-import { balanceInDatapath, leaveBalancedInDatapath, resumeBalancing } from './balancer-ct.ts'
+import {
+  balanceInDatapath,
+  isBalancedInDatapath,
+  leaveBalancedInDatapath,
+  resumeBalancing,
+} from './balancer-ct.ts'
 import { isOrphan } from './chain/orphan.ts'
 import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
 import type { VirtualBalancer } from './device/balancer.ts'
@@ -29,7 +34,6 @@ import { resolveNextHop } from './device/neighbor.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
 import { isProbed, noteAnswer } from './probe.ts'
-import { isInDatapath } from './recirculate.ts'
 import { wayOf } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
 import type { Waypoint } from './state/waypoints.ts'
@@ -110,7 +114,7 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router port is down')
   const { balancer, zone } = router
   if (balancer === undefined) return routeIpv4(sim, ingress, 'none')
-  const balanced = isInDatapath(sim, zone)
+  const balanced = isBalancedInDatapath(sim, balancer, router)
     ? balanceInDatapath(sim, balancer, ingress)
     : balance(sim, balancer, zone)
   return routeIpv4(sim, ingress, balanced)
@@ -123,7 +127,8 @@ export function resumeRouter(
   waypoint: Waypoint,
 ): VirtualRouterPort | undefined {
   const { balancer, zone } = ingress.router
-  if (balancer === undefined || !zone.isInDatapath) return sim.drop('the balancer has changed')
+  const isKept = zone.isInDatapath || zone.near !== undefined
+  if (balancer === undefined || !isKept) return sim.drop('the balancer has changed')
   sim.seeEthType()
   if (sim.work[8] !== etherTypeIpv4) return sim.drop('only IPv4 is balanced')
   // What refuses a packet reads this.

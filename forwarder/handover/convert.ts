@@ -1,8 +1,10 @@
 /** One connection in the terms of flow state, and in those of the datapath. */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
+import { composeFrame } from '../../packet/compose.ts'
 import { type Ends, endsOf, keyOf, turnEnds } from '../../packet/connection.ts'
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
-import { word } from '../../packet/flow-key.ts'
+import { etherTypeIpv4 } from '../../packet/extract.ts'
+import { createKey, word } from '../../packet/flow-key.ts'
 import {
   type KeyKind,
   type Side,
@@ -37,6 +39,15 @@ export function connectionOf(
     (entry.resetMs === undefined ? 0 : connectionFlags.reset)
   const idleMs = Math.max(0, nowMs - entry.lastSeenMs)
   return { key, flags, leftMs: Math.max(0, lifetimeOf(entry.protocol, flags) - idleMs) }
+}
+
+/** A packet as the first of an entry of IPv4 was. */
+export function questionOf({ protocol, forward }: StateEntry): Uint8Array {
+  const key = createKey()
+  key.set([etherTypeIpv4, protocol, forward.src], 8)
+  key[14] = forward.dst
+  key[18] = forward.ports
+  return composeFrame(key)
 }
 
 /** The ends of a connection's first packet, as it came. */

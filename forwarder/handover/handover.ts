@@ -13,8 +13,10 @@ import { isIcmpProtocol } from '../../simulator/state/tuple.ts'
 import { ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import { markOf } from '../../simulator/tracked.ts'
-import { connectionOf, endsOfKey, entryOf } from './convert.ts'
+import type { Change } from '../../topology/store.ts'
+import { connectionOf, endsOfKey, entryOf, originOf, questionOf } from './convert.ts'
 import { findHomes, type Homes, sharedTranslators } from './homes.ts'
+import { compareNear, findNear, stationOf } from './near.ts'
 import { entriesOf, type Placed, translationsOf } from './translation.ts'
 
 export const limits = {
@@ -31,6 +33,10 @@ export interface HandoverWorld {
   readonly now: () => number
   /** Removes the flows that rest on facts. */
   readonly invalidate: (tags: readonly Tag[]) => void
+  /** Whether other hosts are to know the connections of a port of this one. */
+  readonly isShared: (port: string) => boolean
+  /** Tells the hosts of two ports of an entry between them, now or when they ask. */
+  readonly share: (entry: StateEntry, ingress: string, egress: string) => void
   readonly portLimit?: number | undefined
 }
 
@@ -48,6 +54,11 @@ export class Handover {
   readonly #portLimit: number
   /** Of ports that were this host's. */
   readonly #unbound = new Set<Zone>()
+  /** Those of balancers that have near ends. */
+  readonly #near = new Set<Zone>()
+  /** Ports that another host says it has, before the store does; and those whose state is on its way here. */
+  readonly #leaving = new Set<string>()
+  readonly #arriving = new Set<string>()
   #homes: Homes = { limited: new Set(), tracked: new Set(), translated: new Set() }
 
   constructor(world: HandoverWorld) {
@@ -75,6 +86,59 @@ export class Handover {
     if (come.tracked.length + come.translated.length > 0) this.toDatapath()
   }
 
+  /** Follows which clients and members of balancers are on this host; after `follow`. */
+  followNear(changes: readonly Change[] = []): void {
+    const { topology, connections, translates, isShared } = this.#world
+    for (const { kind, id } of changes) if (kind === 'binding') this.#leaving.delete(id)
+    const isHere = (id: string) =>
+      topology.bindings.has(id) &&
+      !this.#leaving.has(id) &&
+      !this.#arriving.has(id) &&
+      !isShared(id)
+    for (const zone of this.#near) {
+      if (topology.zones.at(zone.number) === zone) continue
+      this.#near.delete(zone)
+      connections.forget(ctZoneOf(zone, 'balance'))
+    }
+    const left = new Set<Zone>()
+    let hasGrown = false
+    for (const router of translates ? topology.routers.values() : []) {
+      const { zone } = router
+      const [before, near] = [zone.near, zone.isInDatapath ? undefined : findNear(router, isHere)]
+      if (before === undefined && near === undefined) continue
+      const { tags, come, gone } = compareNear(router, before, near)
+      zone.near = near
+      this.#world.invalidate(tags)
+      // What is still to be forgotten of an earlier time must not take the new with it.
+      if (before === undefined) connections.limit(ctZoneOf(zone, 'balance'), undefined)
+      if (near === undefined) this.#near.delete(zone)
+      else this.#near.add(zone)
+      hasGrown ||= come
+      if (gone && !zone.isInDatapath) left.add(zone)
+    }
+    if (left.size > 0) this.#toFlowState(left)
+    if (hasGrown) this.toDatapath()
+  }
+
+  /** Another host asks for the connections of a port: they must be in flow state for that. */
+  leave(port: string): void {
+    if (!this.#world.topology.bindings.has(port)) return
+    this.#leaving.add(port)
+    this.followNear()
+  }
+
+  /** A port has come from another host. Until `settle` the datapath would take its connections for new ones. */
+  expect(port: string): void {
+    this.#arriving.add(port)
+  }
+
+  /** Other hosts have told what they know. */
+  settle(): void {
+    if (this.#arriving.size === 0) return
+    this.#arriving.clear()
+    this.followNear()
+  }
+
   /** Takes over what an agent before has left in the datapath, and is flow state's to keep by now. */
   inherit(): void {
     const others = [...sharedTranslators(this.#world.topology)].map(({ zone }) => zone)
@@ -92,7 +156,7 @@ export class Handover {
 
   /** Gives the datapath what flow state has of its zones. */
   toDatapath(): void {
-    if (this.#homes.tracked.size + this.#homes.translated.size === 0) return
+    if (this.#homes.tracked.size + this.#homes.translated.size + this.#near.size === 0) return
     for (const entry of this.#world.topology.state.snapshot()) this.take(entry)
   }
 
@@ -113,8 +177,12 @@ export class Handover {
       })
     } else {
       // A router's chains keep their own in flow state, and so does the way back by an uplink.
-      if (!zone.isInDatapath || (port === undefined && kind !== keyKinds.balance)) return false
-      for (const one of translationsOf(entry, zone, port, now())) connections.put(one)
+      const isNear = zone.near?.has(entry.forward.src, entry.forward.dst) === true
+      if (!(zone.isInDatapath || isNear)) return false
+      if (port === undefined && kind !== keyKinds.balance) return false
+      // Where the client was before, a copy lingers; that host sends it to each new agent here.
+      const isKnown = isNear && connections.find(questionOf(entry), ctZoneOf(zone, 'balance'))
+      if (!isKnown) for (const one of translationsOf(entry, zone, port, now())) connections.put(one)
       if (kind === keyKinds.track) return false
     }
     topology.state.remove(entry, [])
@@ -123,7 +191,7 @@ export class Handover {
 
   /** What the datapath has translated for a packet's connection, as flow state would have it. */
   entriesFor(frame: Uint8Array): readonly StateEntry[] {
-    const found = [...this.#homes.translated].flatMap((zone) =>
+    const found = [...this.#homes.translated, ...this.#near].flatMap((zone) =>
       ctZones[zone.kind].flatMap((which): Placed[] => {
         const connection = this.#world.connections.find(frame, ctZoneOf(zone, which))
         return connection === undefined ? [] : [{ connection, zone, which }]
@@ -170,16 +238,30 @@ export class Handover {
     for (const connection of connections.list()) {
       const { zone, which } = topology.zones.ofDatapath(connection.zone) ?? {}
       if (zone === undefined || !left.has(zone)) continue
+      const { src, dst } = originOf(connection)
+      if (zone.near?.has(word(src, 0), word(dst, 0)) === true) continue
       moved.push(connection)
       if (isIcmpProtocol(word(connection.key, 0) & 0xff)) continue
       if (which !== undefined) placed.push({ connection, zone, which })
       else entries.push(entryOf(connection, zone, [keyKinds.track, keyKinds.track], now()))
     }
     const tags: Tag[] = []
-    for (const entry of [...entries, ...entriesOf(placed, now())])
+    for (const entry of [...entries, ...entriesOf(placed, now())]) {
       topology.state.add(entry, entry.lastSeenMs, tags)
+      this.#share(entry)
+    }
     this.#world.invalidate(tags)
     for (const connection of moved) connections.remove(connection)
+  }
+
+  /** No other host could work out which member the datapath has chosen. */
+  #share(entry: StateEntry): void {
+    const { zones, routers } = this.#world.topology
+    const zone = zones.at(entry.zoneNumber)
+    const router = zone?.kind === 'router' ? routers.get(zone.id) : undefined
+    if (router === undefined || entry.place < 0) return
+    const portOf = (address: number) => stationOf(router, address)?.id ?? ''
+    this.#world.share(entry, portOf(entry.forward.src), portOf(entry.backward.src))
   }
 }
 

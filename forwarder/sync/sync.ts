@@ -14,7 +14,7 @@ import { protoTcp } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { keyKinds, StateEntry } from '../../simulator/state/entry.ts'
+import { keyKinds, type Share, StateEntry } from '../../simulator/state/entry.ts'
 import { renewalMs } from '../../simulator/state/flow-state.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -46,6 +46,10 @@ export interface SyncWorld {
   now(): number
   /** Somebody else keeps an entry that another host has sent: it is out of flow state again. */
   taken?(entry: StateEntry): boolean
+  /** Another host has a port now, and is about to get what flow state has of it. */
+  leaves?(port: string): void
+  /** A port has come here, and its former host is asked for its state. */
+  arrives?(port: string): void
   /** Facts have changed. */
   follow(tags: readonly Tag[]): void
   /** Nothing more is expected that packets might wait for. */
@@ -118,8 +122,11 @@ export class StateSync {
   /** Follows the store. Asks for the connections of ports that move to this host from another. */
   apply(changes: readonly Change[]): void {
     const ports = this.#peers.apply(changes)
-    for (const [port, from] of ports)
-      if (this.#world.link.hosts.has(from)) this.#fetch.ask(from, port, this.#world.now())
+    for (const [port, from] of ports) {
+      if (!this.#world.link.hosts.has(from)) continue
+      this.#fetch.ask(from, port, this.#world.now())
+      this.#world.arrives?.(port)
+    }
     if (ports.length > 0) this.flush()
   }
 
@@ -149,6 +156,18 @@ export class StateSync {
       isTold = true
     }
     if (isTold) this.flush()
+  }
+
+  /** The same of an entry that no walk has made. Also a host that gets one of its ports later has it then. */
+  share(entry: StateEntry, ingress: string, egress: string): void {
+    const hosts = this.#peers.of(ingress, [egress])
+    entry.share = firstShare(entry, hosts, ingress, egress)
+    this.#tellAll(entry, hosts)
+  }
+
+  /** Whether other hosts are to know of what comes in by a port. */
+  isSharedPort(port: string): boolean {
+    return this.#peers.of(port, none).length > 0
   }
 
   /** Tells the hosts that have an entry that it is still in use, when that is due. */
@@ -270,10 +289,10 @@ export class StateSync {
   ): boolean {
     const { share } = entry
     if (share === undefined) {
-      if (hosts.length === 0) return false
-      const [version, seenMs] = [entry.version, entry.lastSeenMs]
-      entry.share = { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
-      return this.#tellAll(entry, hosts)
+      // A member that moves away must find its connections, also those of this host's clients.
+      if (hosts.length === 0 && keyKindOf(entry.forward) !== keyKinds.balance) return false
+      entry.share = firstShare(entry, hosts, ingress, egress)
+      return hosts.length > 0 && this.#tellAll(entry, hosts)
     }
     share.ingress = ingress
     share.egress = egress
@@ -315,8 +334,8 @@ export class StateSync {
         if (zone === undefined) return false
         const merge = mergeEntry(record, zone, { from, ...name }, nowMs, this.#tags)
         if (merge.kind === 'kept') this.#tellBack(merge.entry, from)
-        else if (merge.kind === 'taken' && this.isPrivate(zone)) {
-          merge.entry.share = undefined
+        else if (merge.kind === 'taken' && (this.isPrivate(zone) || zone.near !== undefined)) {
+          if (this.isPrivate(zone)) merge.entry.share = undefined
           this.#world.taken?.(merge.entry)
         }
         return true
@@ -324,6 +343,7 @@ export class StateSync {
       case 'stick':
         return mergeStick(record, this.#world.topology.balancers, nowMs, this.#tags)
       case 'fetch':
+        this.#world.leaves?.(record.port)
         this.#fetch.answer(from, record.port, record.request)
         return true
       case 'done':
@@ -352,6 +372,16 @@ export class StateSync {
     for (let at = 0; at < sim.actionCount; at++) look(sim.actions[at])
     return [...exits]
   }
+}
+
+function firstShare(
+  entry: StateEntry,
+  hosts: readonly string[],
+  ingress: string,
+  egress: string,
+): Share {
+  const [version, seenMs] = [entry.version, entry.lastSeenMs]
+  return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
 }
 
 /** Whether a walk gives a source of its own choice to a connection. */

@@ -7,6 +7,7 @@ import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
+import type { NearEnds } from './near-ends.ts'
 import { Waypoints } from './waypoints.ts'
 
 export type ZoneKind = 'port' | 'bridge' | 'router'
@@ -23,6 +24,8 @@ export interface Zone {
   readonly tracked: number
   /** Whether the datapath keeps its translations: those of an uplink's chains, or of a router's balancer. */
   isInDatapath: boolean
+  /** Of a balancer that is not: between whom the datapath keeps them all the same. */
+  near: NearEnds | undefined
   readonly state: FlowState
   readonly memberships: Memberships
   readonly zones: Zones
@@ -110,6 +113,7 @@ export class Zones {
       vlan,
       tracked,
       isInDatapath: false,
+      near: undefined,
       ...shared,
       vlans: new Map<number, Zone>(),
     }
