@@ -120,7 +120,8 @@ export class Refusals {
     const known = this.#know(key, sim, reason, isAlone, nowMs)
     this.#count(known, 1, nowMs)
     if (isAlone) seeConversation(key, sim)
-    const isCounted = isAlone || sim.check === undefined
+    // Answers may pass by a wide flow that looks for them, unless it is for openings alone.
+    const isCounted = isAlone || sim.check === undefined || isTcpOpening(key, sim.mask)
     return { known, endsMs: isAlone ? undefined : nowMs + limits.wideMs, isCounted }
   }
 
