@@ -134,6 +134,11 @@ export class Forwarder {
   #foundHealth: MemberHealth[] = []
   /** What an agent before this one left has been looked at. */
   #isSettled = false
+  /**
+   * Until then what that agent knew to be over stays: other hosts may still take it for open, and
+   * would have this one keep it, and its source port, for hours.
+   */
+  #sweepFromMs = 0
   #nextTickMs = 0
   #nextCheckMs = 0
 
@@ -264,6 +269,7 @@ export class Forwarder {
     )
     this.#isSettled = true
     this.#states.meet()
+    if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
@@ -367,7 +373,8 @@ export class Forwarder {
     }
     this.#wasSharing = this.#sharing.isOn
     if (this.#isSettled) this.#states.meet()
-    this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
+    if (nowMs >= this.#sweepFromMs)
+      this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
     this.#follow(this.topology.zones.waypoints.sweep())

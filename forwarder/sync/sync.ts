@@ -14,7 +14,7 @@ import { protoTcp } from '../../packet/extract.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { keyKinds, type Share, StateEntry } from '../../simulator/state/entry.ts'
+import { isClosing, keyKinds, type Share, StateEntry } from '../../simulator/state/entry.ts'
 import { renewalMs } from '../../simulator/state/flow-state.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -25,7 +25,7 @@ import { type ChannelCounters, createCounters, type MessageName, StateChannel } 
 import { StateFetch } from './fetch.ts'
 import { messageOf, type StateLink } from './link.ts'
 import { mergeEntry, mergeStick } from './merge.ts'
-import type { StateRecord } from './message.ts'
+import type { EntryRecord, StateRecord } from './message.ts'
 import { StatePeers } from './peers.ts'
 import { keyKindOf, recordOf } from './record.ts'
 
@@ -333,11 +333,12 @@ export class StateSync {
         const zone = this.#world.topology.zones.find(record.zoneKind, record.zone)
         if (zone === undefined) return false
         const merge = mergeEntry(record, zone, { from, ...name }, nowMs, this.#tags)
-        if (merge.kind === 'kept') this.#tellBack(merge.entry, from)
-        else if (merge.kind === 'taken' && (this.isPrivate(zone) || zone.near !== undefined)) {
-          if (this.isPrivate(zone)) merge.entry.share = undefined
-          this.#world.taken?.(merge.entry)
-        }
+        if (merge.kind === 'ignored') return true
+        const { kind, entry } = merge
+        if (kind === 'kept' || hasMissedEnd(record, entry)) this.#tellBack(entry, from)
+        if (kind === 'kept') return true
+        if (this.isPrivate(zone)) entry.share = undefined
+        if (this.isPrivate(zone) || zone.near !== undefined) this.#world.taken?.(entry)
         return true
       }
       case 'stick':
@@ -382,6 +383,11 @@ function firstShare(
 ): Share {
   const [version, seenMs] = [entry.version, entry.lastSeenMs]
   return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
+}
+
+/** An agent before this one may have stopped before it had told of the end; nobody else would. */
+function hasMissedEnd({ version }: EntryRecord, entry: StateEntry): boolean {
+  return version < entry.version && isClosing(entry)
 }
 
 /** Whether a walk gives a source of its own choice to a connection. */

@@ -98,16 +98,20 @@ export class Cluster {
     this.put(put('binding', { id: port, host, interface: port, tunnelKey }))
   }
 
-  /** As if the agent had died and, after a while, another had started over the same datapath. */
-  restart(name: string, meanwhile: () => void = () => undefined): void {
+  /**
+   * As if the agent had died and, after a while, another had started over the same datapath; with
+   * `isRemembered` after it had written down what it knew of connections.
+   */
+  restart(name: string, meanwhile: () => void = () => undefined, isRemembered = false): void {
     const host = this.host(name)
+    const [thenMs, pages] = [this.nowMs, isRemembered ? [...host.forwarder.statePages()] : []]
     host.isDead = true
     meanwhile()
     host.isDead = false
     host.forwarder = this.#start(name, host.datapath)
     this.store.restart(name)
     host.forwarder.apply(this.store.snapshotOf(name) ?? this.topology.snapshot())
-    host.forwarder.adopt()
+    host.forwarder.adopt(isRemembered ? { pages, agoMs: this.nowMs - thenMs } : undefined)
   }
 
   /** The host hears nothing of the store and gets nothing done there, until `reconnect`. */

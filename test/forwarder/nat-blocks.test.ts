@@ -225,6 +225,22 @@ test('a new agent keeps flows, connections and blocks', (t) => {
   t.true(isDistinct(before, open(made, 'in1', 11_000, 20)))
 })
 
+for (const awayMs of [0, 20_000])
+  test(`blocks come back when an agent stops for ${awayMs} ms before it has told of the ends`, (t) => {
+    const made = natCluster({ ports: narrow })
+    for (const port of open(made, 'in1', 10_000, 20)) answer(made, port)
+    made.isCut = (from, _, isState) => isState && from === 'h1'
+    close(made, 'in1', 10_000, 20)
+    made.restart('h1', () => made.run(awayMs, 1_000), true)
+    // The other host's answer comes after the first look at what has ended.
+    made.run(20)
+    made.isCut = () => false
+    made.run(500, 10)
+    made.run(2 * minuteMs, 1_000)
+    t.deepEqual(zoneShares(made), [])
+    t.is(made.host('h2').forwarder.topology.state.size, 0)
+  })
+
 test('a block stays while its connection lives on another host', (t) => {
   const made = natCluster({ ports: narrow })
   const [port = 0] = open(made, 'in1', 10_000, 1)

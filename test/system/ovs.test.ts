@@ -41,7 +41,7 @@ const files: readonly GuestFile[] = [
     tests: 73,
     processors: 2,
   },
-  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 45, kernels: oneKernel },
+  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 47, kernels: oneKernel },
   { names: ['agent-ovs', 'tunnel-ovs'], tests: 9, kernels: oneKernel },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
