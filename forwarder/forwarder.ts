@@ -134,6 +134,11 @@ export class Forwarder {
   #foundHealth: MemberHealth[] = []
   /** What an agent before this one left has been looked at. */
   #isSettled = false
+  /**
+   * Until then what that agent knew to be over stays: other hosts may still take it for open, and
+   * would have this one keep it, and its source port, for hours.
+   */
+  #sweepFromMs = 0
   #nextTickMs = 0
   #nextCheckMs = 0
 
@@ -174,15 +179,7 @@ export class Forwarder {
       send: (to, message) => this.#link.send(to, message),
       found: (to, mtu) => this.#follow(topology.setProbedMtu(to, mtu)),
     })
-    const states = new StateSync({
-      taken: (entry) => this.#handover?.take(entry) ?? false,
-      topology,
-      link: this.#link,
-      epoch: options.epoch,
-      now,
-      follow: (changed) => this.#delivery.invalidate(changed),
-      settled: () => this.#delivery.retryAwaiting(),
-    })
+    const states = this.#makeStates(options.epoch)
     this.#states = states
     this.#delivery = new Delivery({
       datapath,
@@ -203,12 +200,28 @@ export class Forwarder {
     }
   }
 
+  #makeStates(epoch: number): StateSync {
+    return new StateSync({
+      ...{ epoch, topology: this.topology, link: this.#link, now: this.#now },
+      taken: (entry) => this.#handover?.take(entry) ?? false,
+      leaves: (port) => this.#handover?.leave(port),
+      arrives: (port) => this.#handover?.expect(port),
+      follow: (changed) => this.#delivery.invalidate(changed),
+      settled: () => {
+        this.#handover?.settle()
+        this.#delivery.retryAwaiting()
+      },
+    })
+  }
+
   #makeHandover(portLimit: number | undefined): Handover | undefined {
     const { connections, capabilities } = this.#datapath
     if (connections === undefined) return undefined
     return new Handover({
       ...{ connections, portLimit, topology: this.topology, now: this.#now },
       translates: capabilities.ct,
+      isShared: (port) => this.#states.isSharedPort(port),
+      share: (entry, ingress, egress) => this.#states.share(entry, ingress, egress),
       invalidate: (tags) => this.#flows.invalidate(tags),
     })
   }
@@ -222,6 +235,8 @@ export class Forwarder {
     this.#flows.invalidate(this.#meters.sync())
     if (changes.some(({ kind }) => decideHomes.has(kind))) this.#handover?.follow()
     this.#states.apply(changes)
+    if (changes.some(({ kind }) => decideNear.has(kind))) this.#handover?.followNear(changes)
+    this.#states.flush()
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
     if (this.#isSettled) this.#states.meet()
     if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))
@@ -254,6 +269,7 @@ export class Forwarder {
     )
     this.#isSettled = true
     this.#states.meet()
+    if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
   }
@@ -357,7 +373,8 @@ export class Forwarder {
     }
     this.#wasSharing = this.#sharing.isOn
     if (this.#isSettled) this.#states.meet()
-    this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
+    if (nowMs >= this.#sweepFromMs)
+      this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
     this.topology.balancers.sweep(nowMs)
     this.#follow(this.topology.zones.waypoints.sweep())
@@ -487,6 +504,12 @@ export class Forwarder {
 const decideHomes: ReadonlySet<Change['kind']> = new Set([
   ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
   ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
+])
+
+/** Likewise of a balancer's connections within this host. */
+const decideNear: ReadonlySet<Change['kind']> = new Set([
+  ...decideHomes,
+  ...(['bridge', 'portGroup', 'route', 'learnedRoute'] as const),
 ])
 
 const noHealth: readonly MemberHealth[] = []
