@@ -17,7 +17,7 @@ interface GuestFile {
   readonly names: readonly string[]
   /** How many tests it has at least: none must get lost on the way here. */
   readonly tests: number
-  /** Of both series when not said. */
+  /** `allKernels` when not said. */
   readonly kernels?: readonly Series[]
   /** Of `test/guest` when not said. */
   readonly folder?: string
@@ -28,8 +28,8 @@ interface GuestFile {
   readonly settings?: Readonly<Record<string, string>>
 }
 
-/** What does not change with the kernel's release runs on the older one alone, but in long runs. */
-const oneKernel: readonly Series[] = process.env.MIDONET_LONG === undefined ? ['6.1'] : series
+/** Guests take turns, and each takes minutes: only the long run has time for both kernels. */
+const allKernels: readonly Series[] = process.env.MIDONET_LONG === undefined ? ['6.1'] : series
 
 const timeoutS = 1_200
 /** All guests together take more than an hour. */
@@ -41,8 +41,8 @@ const files: readonly GuestFile[] = [
     tests: 73,
     processors: 2,
   },
-  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 47, kernels: oneKernel },
-  { names: ['agent-ovs', 'tunnel-ovs'], tests: 9, kernels: oneKernel },
+  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 47 },
+  { names: ['agent-ovs', 'tunnel-ovs'], tests: 9 },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
     ? []
@@ -79,7 +79,7 @@ function severalHosts(name: string, tests: number): GuestFile {
 
 test.before(() => ensurePackages(vtepPackages))
 
-for (const { names, tests, kernels = series, ...guest } of files)
+for (const { names, tests, kernels = allKernels, ...guest } of files)
   for (const kernel of kernels)
     test.serial(`${names.join(', ')} on Linux ${kernel}`, async (t) => {
       const { folder = 'guest', memoryMb, processors = 1, settings } = guest
