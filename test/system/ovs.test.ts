@@ -54,6 +54,7 @@ const files: readonly GuestFile[] = [
         { names: ['balance-ovs'], tests: 6 },
         { names: ['six-ovs'], tests: 5 },
         { names: ['l2-ovs'], tests: 7 },
+        { names: ['fast-path-ovs'], tests: 1, kernels: ['6.1'] as const },
         { names: ['vtep-ovs'], tests: 2, kernels: ['6.1'] as const },
         // These keep two processors busy: last, when other files have ended.
         { names: ['docker-ovs'], tests: 3, processors: 2, kernels: ['6.1'] as const },

@@ -1,0 +1,35 @@
+/** Runs in a guest (test/vm): the fast path between the kernel module's datapath and a device. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import test from 'ava'
+import { dockerId } from '../driver/agent.ts'
+import { Sockets } from '../system/lab/sockets.ts'
+import { GuestHost, run } from './guest-host.ts'
+
+const host = new GuestHost()
+const [web, outside] = [new Sockets('/run/netns/web'), new Sockets('/run/netns/outside')]
+
+test.after.always(async () => {
+  for (const one of [web, outside]) one.close()
+  await host.stop('SIGTERM')
+})
+
+test.serial('a container of the module reaches the outside by the fast path', async (t) => {
+  t.timeout(600_000)
+  const made = `ip netns add outside; ip link add eth0 up type veth peer name eth0 netns outside
+    ip address add 192.0.2.1/24 dev eth0; ip route add default via 192.0.2.2
+    ip -n outside address add 192.0.2.2/24 dev eth0; ip -n outside link set eth0 up`
+  t.is(run('sh', '-ec', made), '')
+  process.env.MIDONET_FAST_PATH = 'on'
+  await host.start()
+  t.is((await host.status()).datapath.kind, 'ovs')
+  await host.network(dockerId(1), '10.1.0.0/24')
+  await host.container('web', dockerId(1), 0x11, '10.1.0.2/24')
+  while (!run('tc', 'filter', 'show', 'dev', 'eth0', 'ingress').includes('midonet-fast'))
+    await sleep(2_000)
+  await sleep(5_000)
+
+  await outside.serve(443)
+  const talk = await web.connect('192.0.2.2', 443)
+  t.true(await talk.echoes(Buffer.alloc(200_000, 'midonet')))
+  t.regex(host.midonet('dpctl', 'dump-conntrack'), /dport=443.*established.*kept=fast-path/)
+})
