@@ -11,7 +11,7 @@ import test, { type ExecutionContext } from 'ava'
 import { eventually, Hosts, HostsError } from './lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from './lab/hosts-world.ts'
 import { ensurePackages } from './lab/packages.ts'
-import { slowness } from './lab/stage.ts'
+import { slowness } from './lab/slowness.ts'
 
 const mtu = 1450
 const stationChild = new URL('./lab/station-child.js', import.meta.url).pathname

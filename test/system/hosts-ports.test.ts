@@ -7,7 +7,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import test from 'ava'
 import { eventually, Hosts } from './lab/hosts.ts'
 import { ensurePackages } from './lab/packages.ts'
-import { slowness } from './lab/stage.ts'
+import { slowness } from './lab/slowness.ts'
 
 const crowdChild = new URL('./lab/crowd-child.js', import.meta.url).pathname
 const outside = '203.0.113.2'

@@ -10,7 +10,7 @@ import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { eventually, Hosts, hostName } from './lab/hosts.ts'
 import { ensurePackages } from './lab/packages.ts'
-import { slowness } from './lab/stage.ts'
+import { slowness } from './lab/slowness.ts'
 
 const talkChild = new URL('./lab/talk-child.js', import.meta.url).pathname
 const outside = '198.18.0.1'

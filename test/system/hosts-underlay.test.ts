@@ -3,7 +3,7 @@ import test from 'ava'
 import { eventually, Hosts } from './lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from './lab/hosts-world.ts'
 import { ensurePackages } from './lab/packages.ts'
-import { slowness } from './lab/stage.ts'
+import { slowness } from './lab/slowness.ts'
 
 /** 9000 less IPv6, UDP, VXLAN and the inner Ethernet header. */
 const mtu = 8930

@@ -6,7 +6,7 @@ import { events } from '../api/client.ts'
 import { eventually, Hosts, hostName, underlayOf } from './lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, stationOf, stations } from './lab/hosts-world.ts'
 import { ensurePackages } from './lab/packages.ts'
-import { slowness } from './lab/stage.ts'
+import { slowness } from './lab/slowness.ts'
 
 const mtu = 1450
 const child = new URL('./lab/hosts-child.js', import.meta.url).pathname

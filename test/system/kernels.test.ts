@@ -17,7 +17,7 @@ for (const kernel of allSeries)
     // Millions of packets would take an emulated machine an hour.
     const matches = "--match='!*a million*' --match='!*any number of short ones*'"
     const command = `node node_modules/ava/entrypoints/cli.mjs --tap --serial --timeout=10m ${matches} ${files.join(' ')}`
-    const env = { BUILD: built.split('/')[0] ?? 'build', RUNS: '0.1' }
+    const env = { BUILD: built.split('/')[0] ?? 'build' }
     const { status, output } = await runInVm(command, { kernel, timeoutS, env, processors: 1 })
     if (status !== 0) t.log(output)
     t.is(status, 0)

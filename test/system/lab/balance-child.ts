@@ -13,8 +13,11 @@ import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { slowness } from './slowness.ts'
 
-const patienceMs = 3000
+const patienceMs = 3000 * slowness
+/** Of an emulated machine a dozen talkers would leave nothing to the agent. */
+const pauseMs = 100 * slowness
 /** Messages of one socket, so that none talks for ever. */
 const limitTalk = 600
 const [what = '', ...rest] = process.argv.slice(2)
@@ -116,7 +119,7 @@ function lineOf(send: () => unknown, heard: () => string, forget: () => void): L
 async function talk(line: Line, stopFile: string): Promise<void> {
   for (let left = limitTalk; left > 0 && !existsSync(stopFile); left--) {
     line.send()
-    await sleep(100)
+    await sleep(pauseMs)
     const heard = line.take()
     process.stdout.write(`${heard} `)
     if (heard.startsWith('error')) break

@@ -8,6 +8,7 @@ import { once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { ExecutionContext, TestFn } from 'ava'
+import { slowness } from './slowness.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
 import { ask, ping, serve } from './station.ts'
@@ -204,10 +205,10 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
     await stage.status('b', 'inactive')
     const startMs = Date.now()
     t.deepEqual(await stage.poll('c', 1), ['error ECONNREFUSED'])
-    t.true(Date.now() - startMs < 10_000, 'refused, not given up')
+    t.true(Date.now() - startMs < 10_000 * slowness, 'refused, not given up')
     const asked = await stage.talk('udp', 1)
     // Another host might know of the connection: its packet waits a quarter of a second for that.
-    await sleep(500)
+    await sleep(500 * slowness)
     const [words] = await stage.hush(asked)
     t.deepEqual(words?.slice(-2), ['error', 'ECONNREFUSED'])
     await stage.status('b', 'active')
@@ -225,13 +226,13 @@ async function withPort(stage: Stage, port: number, work: () => Promise<unknown>
 }
 
 async function testDeath(t: ExecutionContext, stage: BalanceStage): Promise<void> {
-  t.timeout(120_000)
+  t.timeout(120_000 * slowness)
   const talks = await stage.talk('tcp', 8)
   const datagrams = await stage.talk('udp', 6)
-  await sleep(1000)
+  await sleep(1000 * slowness)
   await stage.kill('a')
   await stage.status('a', 'inactive')
-  await sleep(5000)
+  await sleep(5000 * slowness)
   const said = await stage.hush(talks)
   const answers = await stage.hush(datagrams)
   const [lost, kept] = [said.filter((one) => one.includes('a')), said.filter(isKept)]

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { root, Secrets, user } from './etcd-secure.ts'
 import { canonical } from './fault-call.ts'
-import { slowness } from './stage.ts'
+import { slowness } from './slowness.ts'
 
 /** The tests' etcd did not do what it should. */
 export class ClusterError extends Error {

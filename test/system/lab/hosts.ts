@@ -9,7 +9,8 @@ import { execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { EtcdCluster } from './etcd-cluster.ts'
-import { type Machine, type Named, Stage, slowness } from './stage.ts'
+import { slowness } from './slowness.ts'
+import { type Machine, type Named, Stage } from './stage.ts'
 import { WallClock } from './wall-clock.ts'
 
 export interface HostsOptions {

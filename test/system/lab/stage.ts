@@ -8,15 +8,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { send } from '../../driver/agent.ts'
+import { slowness } from './slowness.ts'
 
 /** An object of the topology, as the API takes it. */
 export interface Named {
   readonly id: string
   readonly [field: string]: unknown
 }
-
-/** How much longer things take in an emulated machine. */
-export const slowness = process.env.MIDONET_VM === undefined ? 1 : 6
 
 /** Where it all happens. */
 export interface Machine {
