@@ -309,6 +309,9 @@ export function loadProgram(
   if (typed >= 0) return typed
   const first = load(name, program.code.length / 8, codeArena, 0)
   if (first >= 0) return first
+  // The log of a million steps says no more than that.
+  if (errnoName(-first) === 'E2BIG')
+    throw new DatapathError('E2BIG', `program ${name} is too complex for this kernel's verifier`)
   // Again with a log: written always, it would cost more than the check itself.
   const second = load(name, program.code.length / 8, codeArena, 1)
   if (second >= 0) return second

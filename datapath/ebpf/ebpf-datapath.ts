@@ -126,15 +126,8 @@ const pollIn = 1
 
 class KernelDatapath implements EbpfDatapath {
   readonly kind = 'ebpf'
-  /** A clone of outputs only is taken, since it needs no copy. */
-  readonly capabilities = {
-    meter: true,
-    clone: false,
-    checkPacketLength: true,
-    ct: true,
-    track: true,
-  }
-  readonly features = ['meters', 'check_pkt_len', 'no clone', 'ct', 'tracked connections']
+  readonly capabilities: Datapath['capabilities']
+  readonly features: readonly string[]
   readonly connections: ConnectionMap
   readonly wakeFd: number
 
@@ -151,6 +144,16 @@ class KernelDatapath implements EbpfDatapath {
   constructor(parts: Parts) {
     this.#parts = parts
     const { maps, links, name, promoteAfterMs, programs, left, upcalls, execute } = parts
+    const ct = programs.recirculates
+    // A clone of outputs only is taken, since it needs no copy.
+    this.capabilities = { meter: true, clone: false, checkPacketLength: true, ct, track: true }
+    this.features = [
+      'meters',
+      'check_pkt_len',
+      'no clone',
+      ct ? 'ct' : 'no ct',
+      'tracked connections',
+    ]
     this.#flows = new FlowStore(maps, monotonicMs)
     this.connections = new ConnectionMap(maps, monotonicMs)
     this.#ports = new PortTable({ links, name, promoteAfterMs, programs, ports: maps.byName.ports })

@@ -4,7 +4,8 @@
  * there is one.
  */
 import { createHash } from 'node:crypto'
-import { DatapathError } from '../datapath.ts'
+import { existsSync } from 'node:fs'
+import { DatapathError, passesMax } from '../datapath.ts'
 import { close, setLimit } from '../syscall.ts'
 import type { Left } from './adopt.ts'
 import type { Program } from './assembler.ts'
@@ -27,23 +28,49 @@ export class Programs {
   /** Numbers of those that run already, with the same maps. */
   readonly #running: readonly number[]
   readonly #loaded = new Map<string, Loaded>()
+  readonly #hasTypes: boolean
+  #recirculates: boolean | undefined
 
-  /** `name` is the datapath's. */
-  constructor(name: string, { byName }: Maps, left: Left['ports'] = []) {
+  /** `name` is the datapath's; `hasTypes` says whether the kernel takes the types of functions (btf.ts). */
+  constructor(
+    name: string,
+    { byName }: Maps,
+    left: Left['ports'] = [],
+    hasTypes = existsSync('/sys/kernel/btf/vmlinux'),
+  ) {
+    this.#hasTypes = hasTypes
     this.#name = name
     this.#maps = byName
     const isRunning = left.flatMap(({ isOurs, programId }) => (isOurs ? [programId] : []))
     this.#running = [...new Set(isRunning)]
   }
 
+  /**
+   * Whether a packet may have more than one pass. Without types the verifier checks each, and an old one gives
+   * up; the largest program tells. @throws DatapathError with the verifier's words
+   */
+  get recirculates(): boolean {
+    try {
+      if (!this.#hasTypes && this.#recirculates === undefined)
+        this.#get('tun', () => this.#loadPort(true, passesMax))
+      this.#recirculates ??= true
+    } catch (error) {
+      if (!(error instanceof DatapathError) || error.code !== 'E2BIG') throw error
+      this.#recirculates = false
+    }
+    return this.#recirculates
+  }
+
   /** @throws DatapathError with the verifier's words */
   get port(): Loaded {
-    return this.#get('port', () => this.#loadPort(false))
+    const passes = this.recirculates ? passesMax : 1
+    return this.#get('port', () => this.#loadPort(false, passes))
   }
 
   /** The port program of tunnel vports. @throws DatapathError with the verifier's words */
   get tunnel(): Loaded {
-    return this.#get('tun', () => this.#loadPort(true))
+    const passes = this.recirculates ? passesMax : 1
+    return this.#get('tun', () => this.#loadPort(true, passes))
   }
 
   /** @throws DatapathError with the verifier's words */
@@ -64,14 +91,14 @@ export class Programs {
     return loaded
   }
 
-  #loadPort(isTunnel: boolean): Loaded {
+  #loadPort(isTunnel: boolean, passes: number): Loaded {
     try {
-      return this.#load(portProgram({ coarseClock: true, isTunnel }))
+      return this.#load(portProgram({ coarseClock: true, isTunnel, passes }))
     } catch (error) {
       // Kernels before 5.11 do not know the cheap clock.
       if (!(error instanceof DatapathError) || !/(unknown|invalid) func/.test(error.message))
         throw error
-      return this.#load(portProgram({ coarseClock: false, isTunnel }))
+      return this.#load(portProgram({ coarseClock: false, isTunnel, passes }))
     }
   }
 
@@ -83,7 +110,8 @@ export class Programs {
       if (describeProgramFd(fd).name === name) return { fd, id }
       close(fd)
     }
-    const fd = loadProgram(name, program, this.#maps)
+    const functions = this.#hasTypes ? program.functions : []
+    const fd = loadProgram(name, { ...program, functions }, this.#maps)
     return { fd, id: describeProgramFd(fd).id }
   }
 }

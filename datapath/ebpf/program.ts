@@ -28,6 +28,8 @@ export interface ProgramOptions {
   readonly coarseClock: boolean
   /** Whether the vport is a tunnel's: its packets say whence and for whom they came. */
   readonly isTunnel: boolean
+  /** `passesMax` when not said. */
+  readonly passes?: number
 }
 
 /** The program on the ingress of every vport. */
@@ -35,7 +37,9 @@ export function portProgram(options: ProgramOptions): Program {
   const a = new Assembler()
   a.mov(6, r1).mov(7, 0).mov(0, 0)
   a.label('again').mov(1, { r: 6 }).mov(2, r0).call('pass').op32('mov', 0, r0)
-  a.when(0, 'lt', leastAgain, 'done').op('add', 7, 1).when(7, 'lt', passesMax, 'again')
+  a.when(0, 'lt', leastAgain, 'done')
+    .op('add', 7, 1)
+    .when(7, 'lt', options.passes ?? passesMax, 'again')
   count(a, table.failures)
   a.mov(0, shot).label('done').exit()
 

@@ -6,7 +6,6 @@ import { FlowStore } from '../../datapath/ebpf/flow-store.ts'
 import { masksMax } from '../../datapath/ebpf/layout.ts'
 import { Programs, raiseMemoryLimit } from '../../datapath/ebpf/load.ts'
 import { createMaps } from '../../datapath/ebpf/maps.ts'
-import { portProgram } from '../../datapath/ebpf/program.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import { exact } from '../datapath/net.ts'
 import { captures, fromHex } from '../packet/captures.ts'
@@ -66,8 +65,9 @@ test('a program that the kernel refuses is reported in the words of the verifier
 test('all programs load, also where the kernel takes no types of functions', (t) => {
   t.timeout(600_000)
   const maps = createMaps(1024)
-  const programs = new Programs('test', maps)
-  for (const { fd } of [programs.tunnel, programs.execute]) t.true(fd > 0)
-  const program = portProgram({ coarseClock: false, isTunnel: true })
-  t.true(loadProgram('untyped', { ...program, functions: [] }, maps.byName) > 0)
+  const [typed, untyped] = [new Programs('test', maps), new Programs('test', maps, [], false)]
+  for (const { port, tunnel, execute } of [typed, untyped])
+    for (const { fd } of [port, tunnel, execute]) t.true(fd > 0)
+  t.true(typed.recirculates)
+  t.log(`without types a packet has ${untyped.recirculates ? 'all its passes' : 'one pass'}`)
 })
