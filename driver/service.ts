@@ -89,6 +89,7 @@ export function needsServices(
       delete: write,
       isClaimed: () => false,
       holders: () => [],
+      recordsWith: () => [],
     },
     services,
     kept,

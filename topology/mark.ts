@@ -6,7 +6,6 @@ import type {
   Condition,
   Kind,
   LoadBalancer,
-  NeutronRecord,
   PoolMember,
   RouterPort,
   Rule,
@@ -59,34 +58,13 @@ export function natZoneMark(zone: string | undefined): string {
   return `nat zone ${zone ?? ''}`
 }
 
-const neutronLists = ['keys', 'reads', 'made'] as const
-
-/** The mark of Neutron's objects that have a word in one of their lists. */
-export function neutronMark(list: (typeof neutronLists)[number], word: string): string {
-  return `neutron ${list} ${word}`
-}
-
-/** A record has some twenty, and is indexed three times on its way into the store. */
-const neutronMarks = new WeakMap<NeutronRecord, ReadonlySet<string>>()
-
-function neutronMarksOf(record: NeutronRecord): ReadonlySet<string> {
-  const known = neutronMarks.get(record)
-  if (known !== undefined) return known
-  const marks = new Set<string>()
-  for (const list of neutronLists)
-    for (const word of record[list]) marks.add(neutronMark(list, word))
-  neutronMarks.set(record, marks)
+/** Everything an object is indexed by; a mark may come twice. */
+export function marksOf(entry: Entry): readonly string[] {
+  const marks: string[] = []
+  for (const { kind, id } of referencesOf(entry)) marks.push(referenceMark(kind, id))
+  for (const { mark } of claimsOf(entry)) marks.push(mark)
+  for (const mark of plainMarksOf(entry)) marks.push(mark)
   return marks
-}
-
-/** Everything an object is indexed by, each once. */
-export function marksOf(entry: Entry): ReadonlySet<string> {
-  if (entry.kind === 'neutron') return neutronMarksOf(entry.value)
-  return new Set([
-    ...referencesOf(entry).map(({ kind, id }) => referenceMark(kind, id)),
-    ...claimsOf(entry).map(({ mark }) => mark),
-    ...plainMarksOf(entry),
-  ])
 }
 
 /** The objects that must stand for this one to stand. */

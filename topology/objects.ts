@@ -7,10 +7,13 @@
 import { marksOf } from './mark.ts'
 import type { Kind, ObjectOf } from './model.ts'
 import type { Change, Entry, Reader } from './store.ts'
+import { WordIndex, type WordList } from './word-index.ts'
 
 /** A reader that also finds objects by mark: those that stand, or would after a transaction. */
 export interface Indexed extends Reader {
   holders(mark: string): Iterable<Entry>
+  /** Ids of Neutron's records that have a word in a list. */
+  recordsWith(list: WordList, word: string): Iterable<string>
 }
 
 /** The objects of one kind; `list` is made anew only after a change. */
@@ -29,8 +32,9 @@ class Table<K extends Kind> {
     return this.#entries.get(id)
   }
 
-  set(entry: Entry<K>): void {
-    if (!this.#entries.has(entry.id)) this.#fresh.push(entry.id)
+  /** One whose id is not there yet. */
+  add(entry: Entry<K>): void {
+    this.#fresh.push(entry.id)
     this.#entries.set(entry.id, entry)
     this.#list = undefined
   }
@@ -88,6 +92,7 @@ export class Objects implements Indexed {
   readonly #tables = new Map<Kind, Table<Kind>>()
   /** By mark. Most marks have one holder, for which a set would take several times its space. */
   readonly #index = new Map<string, Entry | Set<Entry>>()
+  readonly #words = new Map<WordList, WordIndex>()
 
   get count(): number {
     let sum = 0
@@ -108,16 +113,30 @@ export class Objects implements Indexed {
     return found instanceof Set ? found : found === undefined ? none : [found]
   }
 
+  recordsWith(list: WordList, word: string): Iterable<string> {
+    let index = this.#words.get(list)
+    if (index === undefined) {
+      index = new WordIndex(list, this.list('neutron'))
+      this.#words.set(list, index)
+    }
+    return index.idsOf(word)
+  }
+
   set<K extends Kind>(kind: K, value: ObjectOf<K>): void {
     const standing = this.#entry(kind, value.id)
-    if (standing === undefined) this.#add(kind, value)
-    else this.#replace(standing, value)
+    const before = standing?.kind === 'neutron' ? standing.value : undefined
+    if (standing !== undefined) this.#replace(standing, value)
+    const entry = standing ?? this.#add(kind, value)
+    if (entry.kind === 'neutron')
+      for (const index of this.#words.values()) index.change(before, entry.value)
   }
 
   delete(kind: Kind, id: string): void {
     const entry = this.#entry(kind, id)
     if (entry === undefined) return
     for (const mark of marksOf(entry)) this.#unmark(entry, mark)
+    if (entry.kind === 'neutron')
+      for (const index of this.#words.values()) index.change(entry.value, undefined)
     this.#table(kind)?.delete(id)
   }
 
@@ -134,30 +153,33 @@ export class Objects implements Indexed {
     return this.#tables.get(kind)?.entry(id)
   }
 
-  #add<K extends Kind>(kind: K, value: ObjectOf<K>): void {
-    let table = this.#table(kind)
+  #add<K extends Kind>(kind: K, value: ObjectOf<K>): Entry {
+    let table = this.#tables.get(kind)
     if (table === undefined) {
       table = new Table()
       this.#tables.set(kind, table)
     }
-    table.set({ kind, id: value.id, value })
-    const entry = this.#entry(kind, value.id)
-    if (entry !== undefined) for (const mark of marksOf(entry)) this.#mark(entry, mark)
+    // Kind and value belong together; the type system cannot see it.
+    const entry = { kind, id: value.id, value } as Entry
+    table.add(entry)
+    for (const mark of marksOf(entry)) this.#mark(entry, mark)
+    return entry
   }
 
   /** Most changes leave the marks as they are, of which some have thousands of holders. */
   #replace(entry: Entry, value: ObjectOf<Kind>): void {
-    const before = marksOf(entry)
+    const before = new Set(marksOf(entry))
     this.#tables.get(entry.kind)?.replace(entry, value)
-    const after = marksOf(entry)
+    const after = new Set(marksOf(entry))
     for (const mark of before) if (!after.has(mark)) this.#unmark(entry, mark)
     for (const mark of after) if (!before.has(mark)) this.#mark(entry, mark)
   }
 
   #mark(entry: Entry, mark: string): void {
     const found = this.#index.get(mark)
-    if (found instanceof Set) found.add(entry)
-    else this.#index.set(mark, found === undefined ? entry : new Set([found, entry]))
+    if (found === undefined) this.#index.set(mark, entry)
+    else if (found instanceof Set) found.add(entry)
+    else if (found !== entry) this.#index.set(mark, new Set([found, entry]))
   }
 
   #unmark(entry: Entry, mark: string): void {

@@ -5,6 +5,7 @@ import type { Kind, ObjectOf } from './model.ts'
 import { type Indexed, Objects } from './objects.ts'
 import { parseObject } from './parse.ts'
 import type { Change, Draft, Entry } from './store.ts'
+import type { WordList } from './word-index.ts'
 
 interface Place {
   readonly kind: Kind
@@ -22,8 +23,9 @@ export class Overlay implements Draft, Indexed {
   /** What stands in place of the base's objects. */
   readonly #own = new Objects()
   /** Everything written, in the order of the first writes. */
-  readonly #touched = new Map<string, Place>()
-  readonly #kinds = new Set<Kind>()
+  readonly #places: Place[] = []
+  /** Their ids by kind. */
+  readonly #touched = new Map<Kind, Set<string>>()
   #sealed = false
   readonly #missed = new Set<string>()
 
@@ -37,7 +39,7 @@ export class Overlay implements Draft, Indexed {
 
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
     const below = this.#base.list(kind)
-    if (!this.#kinds.has(kind)) return below
+    if (!this.#touched.has(kind)) return below
     const kept = below.filter(({ id }) => !this.#isTouched(kind, id))
     // Two runs in order: the sort merges them in linear time.
     const values = [...kept, ...this.#own.list(kind)]
@@ -49,6 +51,13 @@ export class Overlay implements Draft, Indexed {
       if (!this.#isTouched(entry.kind, entry.id)) yield entry
     }
     yield* this.#own.holders(mark)
+  }
+
+  recordsWith(list: WordList, word: string): Iterable<string> {
+    const below = this.#base.recordsWith(list, word)
+    const touched = this.#touched.get('neutron')
+    if (touched === undefined) return below
+    return this.#recordsOver(below, touched, this.#own.recordsWith(list, word))
   }
 
   isClaimed(mark: string): boolean {
@@ -79,7 +88,7 @@ export class Overlay implements Draft, Indexed {
   /** What the writes come to; writing what stood there already is no change. */
   changes(): readonly Change[] {
     const changes: Change[] = []
-    for (const { kind, id } of this.#touched.values()) {
+    for (const { kind, id } of this.#places) {
       const change = this.#change(kind, id)
       if (!isDeepStrictEqual(change.value, change.before)) changes.push(change)
     }
@@ -89,6 +98,11 @@ export class Overlay implements Draft, Indexed {
   /** Ends the draft: a write that comes late would be lost. */
   seal(): void {
     this.#sealed = true
+  }
+
+  *#recordsOver(below: Iterable<string>, touched: ReadonlySet<string>, own: Iterable<string>) {
+    for (const id of below) if (!touched.has(id)) yield id
+    yield* own
   }
 
   #change<K extends Kind>(kind: K, id: string): Change<K> {
@@ -108,11 +122,14 @@ export class Overlay implements Draft, Indexed {
   }
 
   #touch(kind: Kind, id: string): void {
-    this.#touched.set(nameOf({ kind, id }), { kind, id })
-    this.#kinds.add(kind)
+    const ids = this.#touched.get(kind)
+    if (ids?.has(id)) return
+    if (ids === undefined) this.#touched.set(kind, new Set([id]))
+    else ids.add(id)
+    this.#places.push({ kind, id })
   }
 
   #isTouched(kind: Kind, id: string): boolean {
-    return this.#kinds.has(kind) && this.#touched.has(nameOf({ kind, id }))
+    return this.#touched.get(kind)?.has(id) === true
   }
 }

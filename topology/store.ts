@@ -6,6 +6,7 @@
  * durable before its promise resolves.
  */
 import type { Kind, ObjectOf } from './model.ts'
+import type { WordList } from './word-index.ts'
 
 /** Counts commits; strictly rising over the life of a store. */
 export type Revision = number
@@ -48,6 +49,8 @@ export interface Draft extends Reader {
   isClaimed(mark: string): boolean
   /** The objects that have it, at a cost that does not grow with the topology. */
   holders(mark: string): Iterable<{ readonly kind: Kind; readonly id: string }>
+  /** Ids of Neutron's records that have a word in a list, at such a cost too. */
+  recordsWith(list: WordList, word: string): Iterable<string>
 }
 
 export interface Store extends Reader {

@@ -32,14 +32,16 @@ export interface Group {
 
 /** Runs each job on the outcome of those before it; one that throws leaves nothing behind. */
 export function stageJobs(base: Indexed, jobs: readonly Job[]): Group {
-  const group = new Overlay(base)
+  /** The first draft that holds takes in the others, so a job that is alone is not indexed again. */
+  let group: Overlay | undefined
   const staged = jobs.map((job): Staged => {
-    const draft = new Overlay(group)
+    const draft = new Overlay(group ?? base)
     try {
       job.run(draft)
       const changes = draft.changes()
       checkRules(changes, draft)
-      group.absorb(changes)
+      if (group === undefined) group = draft
+      else group.absorb(changes)
       return { job, changes, missed: draft.missed }
     } catch (reason) {
       return { job, changes: [], failure: { reason }, missed: new Set() }
@@ -47,7 +49,8 @@ export function stageJobs(base: Indexed, jobs: readonly Job[]): Group {
       draft.seal()
     }
   })
-  return { staged, changes: group.changes() }
+  const alone = staged.length === 1 ? staged[0] : undefined
+  return { staged, changes: alone?.changes ?? group?.changes() ?? [] }
 }
 
 /** Those who are told each commit. */

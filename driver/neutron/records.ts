@@ -2,7 +2,6 @@
  * The records of one transaction. Those that were just taken wait here for their translation, so that
  * each is checked and indexed by the store once.
  */
-import { neutronMark } from '../../topology/mark.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store.ts'
 
@@ -40,8 +39,7 @@ export class Records {
   #idsOf(key: string): Set<string> {
     let ids = this.#byKey.get(key)
     if (ids !== undefined) return ids
-    ids = new Set()
-    for (const { id } of this.#draft.holders(neutronMark('keys', key))) ids.add(id)
+    ids = new Set(this.#draft.recordsWith('keys', key))
     this.#byKey.set(key, ids)
     return ids
   }

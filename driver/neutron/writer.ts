@@ -1,6 +1,5 @@
 /** Writes Neutron's objects, and what they and those that have read them come to, on one draft. */
 import { isDeepStrictEqual } from 'node:util'
-import { neutronMark } from '../../topology/mark.ts'
 import { type Kind, kinds, type NeutronRecord, type ObjectOf } from '../../topology/model.ts'
 import { nameOf } from '../../topology/overlay.ts'
 import type { Draft, Entry } from '../../topology/store.ts'
@@ -67,7 +66,7 @@ export class Writer {
   /** Translates what is due. Returns the records that are left for another transaction. */
   finish(): readonly string[] {
     for (const read of this.#touched)
-      for (const { id } of this.#draft.holders(neutronMark('reads', read))) this.#due.add(id)
+      for (const id of this.#draft.recordsWith('reads', read)) this.#due.add(id)
     for (const id of this.#due) {
       const record = this.#records.get(id)
       if (this.#writes + this.#dropped.size <= writesMax) {
@@ -75,8 +74,10 @@ export class Writer {
         if (record !== undefined) this.#translate(record)
       } else if (record !== undefined) this.#put('neutron', record)
     }
-    for (const name of this.#dropped)
-      if (!this.#draft.isClaimed(neutronMark('made', name))) this.#remove(name)
+    for (const name of this.#dropped) {
+      const [maker] = this.#draft.recordsWith('made', name)
+      if (maker === undefined) this.#remove(name)
+    }
     return [...this.#due]
   }
 
