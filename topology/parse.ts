@@ -1,5 +1,5 @@
 /** From any value to an object of the model: checked by its schema, copied and frozen. */
-import type { z } from 'zod'
+import { z } from 'zod'
 import { InvalidObjectError } from './error.ts'
 import { type Kind, type ObjectOf, schemas } from './model.ts'
 
@@ -62,8 +62,11 @@ export function parseObject<K extends Kind>(kind: K, value: unknown): ObjectOf<K
 }
 
 function parser<T>(kind: Kind, schema: z.ZodType<T>): (value: unknown) => T {
+  // Code made for the one schema is several times as quick; most programs meet few of the kinds.
+  let compiled: z.ZodType<T> | undefined
   return (value) => {
-    const result = schema.safeParse(value)
+    compiled ??= z.compile(schema)
+    const result = compiled.safeParse(value)
     if (result.success) return freezeDeep(result.data)
     const [issue] = result.error.issues
     const field = issue?.path.join('.') || 'object'

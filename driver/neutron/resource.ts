@@ -188,7 +188,11 @@ export type Resource = (typeof neutronResources)[number]
 /** What is read of the objects of each. */
 export type Neutron = { readonly [R in Resource]: z.output<(typeof schemas)[R]> }
 
-const readers: { readonly [R in Resource]: z.ZodType<Neutron[R]> } = schemas
+const readers: { readonly [R in Resource]: z.ZodType<Neutron[R]> } = {
+  ...schemas,
+  // They come by the thousand.
+  ports: z.compile(schemas.ports),
+}
 
 /** @throws DriverError code `INVALID_REQUEST` that names the field */
 export function readObject<R extends Resource>(resource: R, given: unknown): Neutron[R] {
@@ -211,7 +215,9 @@ export type NeutronChange = z.output<typeof change>
 
 /** Bodies of the calls below `/neutron`. */
 export const requests = {
-  changes: z.object({ changes: z.array(change).max(1_000), repair: z.boolean().optional() }),
+  changes: z.compile(
+    z.object({ changes: z.array(change).max(1_000), repair: z.boolean().optional() }),
+  ),
   compare: z.object({ revisions: z.partialRecord(resource, z.record(id, revision)) }),
   news: z.object({ known: z.string().max(64).optional() }),
   plug: z.object({ port: z.string().min(1).max(192), interface: z.string().min(1).max(15) }),
