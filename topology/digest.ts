@@ -2,7 +2,7 @@
  * One number over a set of keys and values, kept up to date change by change: the exclusive or of
  * a hash of each pair, in whatever order they came.
  */
-import { createHash } from 'node:crypto'
+import { hash } from 'node:crypto'
 
 /** Tells whether a set of keys and values is the one it was. */
 export class Digest {
@@ -20,13 +20,13 @@ export class Digest {
       this.#hashes.delete(key)
       return
     }
-    const hash = hashOf(key, value)
-    this.#hashes.set(key, hash)
-    this.#sum ^= hash
+    const own = hashOf(key, value)
+    this.#hashes.set(key, own)
+    this.#sum ^= own
   }
 }
 
 function hashOf(key: string, value: string): bigint {
-  const hex = createHash('sha256').update(`${key}\0${value}`).digest('hex')
+  const hex = hash('sha256', `${key}\0${value}`)
   return BigInt(`0x${hex.slice(0, 32)}`)
 }

@@ -46,6 +46,9 @@ interface Meta {
   readonly digest: Digest
 }
 
+/** A change with its value as JSON, where that has been made already. */
+export type Written = Change & { readonly text?: string | undefined }
+
 /** Opens the store in folder `dir`, made when it is not there; one process at a time. */
 export async function openLevelDbStore(dir: string, steps?: readonly Migration[]): Promise<Store> {
   const { journal, snapshot } = await openJournal(dir, steps)
@@ -57,7 +60,7 @@ export interface LevelReplica {
   readonly snapshot: Snapshot
   /** What was written with the last batch; undefined when it is new. */
   readonly origin: string | undefined
-  write(revision: Revision, changes: readonly Change[], origin: string): Promise<void>
+  write(revision: Revision, changes: readonly Written[], origin: string): Promise<void>
   /** Makes the disk what memory is, which `now` tells once the disk can be written. */
   mend(now: () => State): Promise<void>
   close(): Promise<void>
@@ -129,13 +132,13 @@ class LevelJournal implements Journal {
   }
 
   /** With `origin` everything is written, and the system may lose the last batches in a crash. */
-  async write(revision: Revision, changes: readonly Change[], origin?: string): Promise<void> {
+  async write(revision: Revision, changes: readonly Written[], origin?: string): Promise<void> {
     const { level, digest } = this.#whole()
     const batch = level.batch()
-    for (const { kind, id, value } of changes) {
+    for (const { kind, id, value, text: known } of changes) {
       if (isEphemeral(kind) && origin === undefined) continue
       const key = objectKey(kind, id)
-      const text = value === undefined ? undefined : JSON.stringify(value)
+      const text = value === undefined ? undefined : (known ?? JSON.stringify(value))
       digest.set(key, text)
       if (text === undefined) batch.del(key)
       else batch.put(key, text)

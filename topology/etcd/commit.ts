@@ -6,7 +6,7 @@
  * late (it was sent again meanwhile) finds that changed and does nothing.
  */
 import { StoreError } from '../error.ts'
-import { objectKey } from '../leveldb.ts'
+import { objectKey, type Written } from '../leveldb.ts'
 import { referencesOf } from '../mark.ts'
 import type { Kind } from '../model.ts'
 import { isEphemeral } from '../schema/host.ts'
@@ -24,6 +24,8 @@ export interface CommitPlan {
   readonly compare: readonly Comparison[]
   readonly operations: readonly Operation[]
   readonly needsLease: boolean
+  /** The changes as they are sent, which is how the replica keeps them. */
+  readonly written: readonly Written[]
 }
 
 interface Place {
@@ -44,10 +46,12 @@ export function planCommit(id: string, changes: readonly Change[], place: Place)
   const facts = changes.every(({ kind }) => isEphemeral(kind)) ? factKeys(changes, place) : []
   const isFacts = facts.length > 0 && facts.length <= comparisonsMax
   const guard: Operation = isFacts ? { put: writer, value: id, lease } : { put: headKey, value: id }
+  const written = changes.map(withText)
   return {
     compare: isFacts ? facts : [{ key: headKey, modifiedBy }],
-    operations: [guard, ...changes.map((change) => operationOf(change, lease))],
+    operations: [guard, ...written.map((change) => operationOf(change, lease))],
     needsLease: changes.some(({ kind }) => isEphemeral(kind)),
+    written,
   }
 }
 
@@ -66,10 +70,15 @@ function factKeys(changes: readonly Change[], place: Place): readonly Comparison
   return [...compare.values()]
 }
 
-function operationOf({ kind, id, value }: Change, lease: bigint): Operation {
+function withText({ kind, id, value, before }: Change): Written {
+  // Kind and values belong together; the type system cannot see it.
+  return { kind, id, value, before, text: value && JSON.stringify(value) } as Written
+}
+
+function operationOf({ kind, id, text }: Written, lease: bigint): Operation {
   const key = objectKey(kind, id)
-  if (value === undefined) return { delete: key }
-  return { put: key, value: JSON.stringify(value), ...(isEphemeral(kind) && { lease }) }
+  if (text === undefined) return { delete: key }
+  return isEphemeral(kind) ? { put: key, value: text, lease } : { put: key, value: text }
 }
 
 /** Kind and value belong together; the type system cannot see it. */

@@ -89,18 +89,22 @@ export function encodeTxn(
   compare: readonly Comparison[],
   operations: readonly Operation[],
 ): Buffer {
+  return writeTxn(compare, operations).finish()
+}
+
+function writeTxn(compare: readonly Comparison[], operations: readonly Operation[]): MessageWriter {
   const writer = new MessageWriter()
   for (const one of compare) writer.message(1, encodeComparison(one))
   const [direct, nested] =
     operations.length <= levelMax ? [operations, []] : [operations.slice(0, 1), operations.slice(1)]
-  for (const one of direct) writer.message(2, encodeOperation(one))
+  for (const one of direct) writer.message(2, writeOperation(one))
   for (let at = 0; at < nested.length; at += levelMax) {
-    const inner = encodeTxn([], nested.slice(at, at + levelMax))
-    writer.message(2, new MessageWriter().message(4, inner).finish())
+    const inner = writeTxn([], nested.slice(at, at + levelMax))
+    writer.message(2, new MessageWriter().message(4, inner))
   }
   for (const { key } of compare)
-    writer.message(3, new MessageWriter().message(1, encodeRange({ key })).finish())
-  return writer.finish()
+    writer.message(3, new MessageWriter().message(1, encodeRange({ key })))
+  return writer
 }
 
 export function decodeTxn(message: Buffer): TxnAnswer {
@@ -203,11 +207,9 @@ function encodeComparison(comparison: Comparison): Buffer {
     .finish()
 }
 
-function encodeOperation(operation: Operation): Buffer {
-  if ('delete' in operation) {
-    const key = new MessageWriter().bytes(1, operation.delete).finish()
-    return new MessageWriter().message(3, key).finish()
-  }
+function writeOperation(operation: Operation): MessageWriter {
+  if ('delete' in operation)
+    return new MessageWriter().message(3, new MessageWriter().bytes(1, operation.delete))
   const put = new MessageWriter().bytes(1, operation.put).bytes(2, operation.value)
-  return new MessageWriter().message(2, put.number(3, operation.lease).finish()).finish()
+  return new MessageWriter().message(2, put.number(3, operation.lease))
 }

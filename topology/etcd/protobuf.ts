@@ -1,15 +1,24 @@
 /** Protocol Buffers on the wire, as far as etcd's API needs it: varints, bytes, messages. */
+import assert from 'node:assert/strict'
 import { StoreError } from '../error.ts'
 
-/** Writes the fields of one message. Zero and empty values are left out, as the format has it. */
+/** A varint, or what follows a length. */
+type Part = number | string | Uint8Array | MessageWriter
+
+/**
+ * Writes the fields of one message. Zero and empty values are left out, as the format has it. Nothing
+ * is copied before `finish`: an object lies five messages deep in a transaction.
+ */
 export class MessageWriter {
-  readonly #parts: Uint8Array[] = []
+  readonly #parts: Part[] = []
+  #size = 0
 
   /** A number up to 2^53, or a 64-bit one as bigint. */
   number(field: number, value: number | bigint | boolean | undefined): this {
-    const number = BigInt(value ?? 0)
-    if (number === 0n) return this
-    this.#parts.push(varint(BigInt(field << 3)), varint(BigInt.asUintN(64, number)))
+    if (!value) return this
+    const bytes = wideVarint(BigInt.asUintN(64, BigInt(value)))
+    this.#parts.push(field << 3, bytes)
+    this.#size += varintSize(field << 3) + bytes.length
     return this
   }
 
@@ -17,15 +26,36 @@ export class MessageWriter {
     return value === undefined || value.length === 0 ? this : this.message(field, value)
   }
 
-  /** As `bytes`, but written also when it is empty: that a message is there says something. */
-  message(field: number, value: string | Uint8Array): this {
-    const bytes = typeof value === 'string' ? Buffer.from(value) : value
-    this.#parts.push(varint(BigInt((field << 3) | 2)), varint(BigInt(bytes.length)), bytes)
+  /**
+   * As `bytes`, but written also when it is empty: that a message is there says something. A writer
+   * must have all its fields by now.
+   */
+  message(field: number, value: string | Uint8Array | MessageWriter): this {
+    const tag = (field << 3) | 2
+    const size = value instanceof MessageWriter ? value.#size : Buffer.byteLength(value)
+    this.#parts.push(tag, size, value)
+    this.#size += varintSize(tag) + varintSize(size) + size
     return this
   }
 
   finish(): Buffer {
-    return Buffer.concat(this.#parts)
+    const message = Buffer.allocUnsafe(this.#size)
+    assert.equal(this.#write(message, 0), message.length)
+    return message
+  }
+
+  /** Returns where it ends. */
+  #write(message: Buffer, start: number): number {
+    let at = start
+    for (const part of this.#parts)
+      if (typeof part === 'number') at = writeVarint(message, at, part)
+      else if (typeof part === 'string') at += message.write(part, at)
+      else if (part instanceof MessageWriter) at = part.#write(message, at)
+      else {
+        message.set(part, at)
+        at += part.length
+      }
+    return at
   }
 }
 
@@ -84,7 +114,21 @@ export function toNumber(field: Field | undefined): number {
   return field === undefined ? 0 : Number(BigInt.asIntN(64, field.value))
 }
 
-function varint(value: bigint): Uint8Array {
+/** Of a tag or a length, which have 32 bits at most. */
+function varintSize(value: number): number {
+  return Math.ceil((32 - Math.clz32(value | 1)) / 7)
+}
+
+/** Returns where it ends. */
+function writeVarint(message: Buffer, start: number, value: number): number {
+  let at = start
+  let rest = value
+  for (; rest >= 0x80; rest >>>= 7) message[at++] = (rest & 0x7f) | 0x80
+  message[at] = rest
+  return at + 1
+}
+
+function wideVarint(value: bigint): Uint8Array {
   const bytes: number[] = []
   let rest = value
   for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80)

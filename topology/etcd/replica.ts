@@ -6,10 +6,16 @@
 import { rename, rm } from 'node:fs/promises'
 import debug from 'debug'
 import { StoreError } from '../error.ts'
-import { type LevelReplica, openLevelReplica, type State, unopenedReplica } from '../leveldb.ts'
+import {
+  type LevelReplica,
+  openLevelReplica,
+  type State,
+  unopenedReplica,
+  type Written,
+} from '../leveldb.ts'
 import { Objects } from '../objects.ts'
 import type { Snapshot } from '../replica.ts'
-import type { Change, Revision } from '../store.ts'
+import type { Revision } from '../store.ts'
 import type { Origin } from './history.ts'
 
 const log = debug('midonet:etcd')
@@ -35,7 +41,7 @@ export class ReplicaFile {
   readonly #objects: Objects
   #last: Place | undefined
   /** What is not yet handed to the disk. */
-  #waiting: Change[] = []
+  #waiting: Written[] = []
   #isDue = false
   /** The disk has failed: it is to get all, whatever has changed. */
   #isBehind = false
@@ -51,7 +57,7 @@ export class ReplicaFile {
   }
 
   /** In order, a moment later; nobody waits for it. */
-  write(revision: Revision, changes: readonly Change[], origin: Origin | undefined): void {
+  write(revision: Revision, changes: readonly Written[], origin: Origin | undefined): void {
     if (this.#level === undefined) return
     this.#last = { revision: Math.max(revision, 1), origin }
     this.#isDue = true
@@ -109,7 +115,7 @@ export class ReplicaFile {
     }
   }
 
-  #take(): readonly Change[] {
+  #take(): readonly Written[] {
     const changes = this.#waiting
     this.#waiting = []
     return changes

@@ -213,7 +213,7 @@ export class EtcdStore implements Store {
     let changes: readonly Change[]
     if (commit !== undefined && events.some(({ value }) => value === commit.id)) {
       commit.landed = true
-      changes = commit.group.changes
+      changes = commit.written
       // They may have gone with the lease before.
       this.#facts.forget(withdrawnBy(commit.group))
       for (const one of commit.group.staged) {

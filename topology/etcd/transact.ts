@@ -5,6 +5,7 @@
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
 import { StoreError } from '../error.ts'
+import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'
 import { type Group, type Job, type Staged, stageJobs } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
@@ -33,6 +34,8 @@ const doubtful: ReadonlySet<string> = new Set(['CONFLICT', 'IN_USE', 'PRECONDITI
 export interface Commit {
   readonly id: string
   readonly group: Group
+  /** The group's changes. */
+  readonly written: readonly Written[]
   landed: boolean
 }
 
@@ -151,12 +154,13 @@ export class EtcdTransactions {
 
   /** Commits; false when another transaction came between. @throws StoreError */
   async #try(group: Group, deadline: number): Promise<boolean> {
-    const commit: Commit = { id: randomUUID(), group, landed: false }
-    const { compare, operations, needsLease } = planCommit(commit.id, group.changes, {
+    const id = randomUUID()
+    const { compare, operations, needsLease, written } = planCommit(id, group.changes, {
       writer: writerKey(this.#parts.host),
       modifiedBy: this.#ground.etcdRevision,
       lease: this.#parts.lease.id,
     })
+    const commit: Commit = { id, group, written, landed: false }
     if (needsLease) await this.#parts.lease.take()
     this.#commit = commit
     try {
