@@ -94,9 +94,10 @@ export function serveEarlierAgents(store: Store, hostId: () => string): () => vo
   let isOver = false
   const isNeeded = () =>
     !isOver &&
-    store.list('groupedAddress').length > 0 &&
     !isReadByAll(store, format) &&
-    readersOf(store, format)[0] === hostId()
+    readersOf(store, format)[0] === hostId() &&
+    // Last: the list is made anew after each change of a member.
+    store.list('groupedAddress').length > 0
   const write = async () => {
     if (isWriting) return
     isWriting = true
