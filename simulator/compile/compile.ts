@@ -106,7 +106,8 @@ export function compileBridgePort(
   bridge: VirtualBridge,
   zone: Zone,
 ): VirtualBridgePort {
-  return { kind: 'bridge', ...portState(port, zone), bridge, vlan: port.vlan ?? 0 }
+  // A field that follows a spread is added by V8's slow path, for each of thousands of ports.
+  return { kind: 'bridge', bridge, vlan: port.vlan ?? 0, ...portState(port, zone) }
 }
 
 export function compileRouterPort(
@@ -173,7 +174,9 @@ const noGroups: ReadonlySet<string> = new Set()
 
 function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Zone) {
   return {
-    ...unfiltered,
+    inbound: undefined,
+    outbound: undefined,
+    mirrors: undefined,
     zone,
     groups: portGroups === undefined ? noGroups : new Set(portGroups),
     id,

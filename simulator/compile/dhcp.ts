@@ -12,6 +12,8 @@ const daySeconds = 86_400
 
 export class DhcpServices {
   readonly #subnets = new Map<string, DhcpSubnet>()
+  /** By subnet. */
+  readonly #offers = new Map<string, Offer | undefined>()
   readonly #hosts = new Map<string, DhcpHost>()
   /** Hosts' ids by subnet, and by MAC address. */
   readonly #bySubnet = new Map<string, Set<string>>()
@@ -35,8 +37,7 @@ export class DhcpServices {
       if (change.kind === 'dhcpSubnet') {
         for (const subnet of [this.#subnets.get(change.id), change.value])
           if (subnet !== undefined) renewed.add(subnet.bridge)
-        if (change.value === undefined) this.#subnets.delete(change.id)
-        else this.#subnets.set(change.id, change.value)
+        this.#changeSubnet(change.id, change.value)
       }
       if (change.kind === 'dhcpHost') this.#changeHost(change.id, change.value, hosts)
     }
@@ -46,6 +47,16 @@ export class DhcpServices {
       const bridge = bridges.get(this.#subnets.get(subnet)?.bridge ?? '')
       if (bridge !== undefined && !renewed.has(bridge.id)) this.#lease(bridge, mac, tags)
     }
+  }
+
+  #changeSubnet(id: string, value: DhcpSubnet | undefined): void {
+    if (value === undefined) {
+      this.#subnets.delete(id)
+      this.#offers.delete(id)
+      return
+    }
+    this.#subnets.set(id, value)
+    this.#offers.set(id, compileOffer(value))
   }
 
   #changeHost(id: string, value: DhcpHost | undefined, changed: DhcpHost[]): void {
@@ -102,7 +113,7 @@ export class DhcpServices {
     )) {
       const subnet = this.#subnets.get(host.subnet)
       if (subnet?.enabled !== true || subnet.bridge !== bridge.id) continue
-      lease = compileLease(subnet, host, bridge.clientMtu)
+      lease = compileLease(this.#offers.get(subnet.id), host, bridge.clientMtu)
       break
     }
     if (lease === undefined) dhcp.leases.delete(mac)
@@ -115,30 +126,47 @@ function serverOf({ server, gateway }: DhcpSubnet): number | undefined {
   return parseIp(server ?? gateway ?? '')
 }
 
-function compileLease(
-  subnet: DhcpSubnet,
-  host: DhcpHost,
-  clientMtu: number,
-): DhcpLease | undefined {
-  const [mac, address, cidr] = [parseMac(host.mac), parseIp(host.address), parseCidr(subnet.subnet)]
-  const server = serverOf(subnet)
-  if (mac === undefined || address === undefined || cidr === undefined || server === undefined)
-    return undefined
-  const mtus = [subnet.mtu ?? 0, clientMtu].filter((mtu) => mtu !== 0)
+/** What a subnet tells all its hosts alike. */
+type Offer = Omit<DhcpLease, 'mac' | 'address' | 'name' | 'extra'>
+
+function compileOffer(subnet: DhcpSubnet): Offer | undefined {
+  const [cidr, server] = [parseCidr(subnet.subnet), serverOf(subnet)]
+  if (cidr === undefined || server === undefined) return undefined
   return {
-    mac,
-    address,
     prefixLength: cidr.prefixLength,
     server,
     gateway: subnet.gateway === undefined ? undefined : parseIp(subnet.gateway),
     dnsServers: (subnet.dnsServers ?? []).flatMap((text) => parseIp(text) ?? []),
-    mtu: mtus.length === 0 ? undefined : Math.min(...mtus),
+    mtu: subnet.mtu,
     routes: (subnet.routes ?? []).flatMap(({ dst, gateway }) => {
       const [network, via] = [parseCidr(dst), parseIp(gateway)]
       return network === undefined || via === undefined ? [] : [{ dst: network, gateway: via }]
     }),
     leaseSeconds: subnet.leaseSeconds ?? daySeconds,
     domain: subnet.domain,
+  }
+}
+
+function compileLease(
+  offer: Offer | undefined,
+  host: DhcpHost,
+  clientMtu: number,
+): DhcpLease | undefined {
+  const [mac, address] = [parseMac(host.mac), parseIp(host.address)]
+  if (offer === undefined || mac === undefined || address === undefined) return undefined
+  const { prefixLength, server, gateway, dnsServers, routes, leaseSeconds, domain } = offer
+  const mtus = [offer.mtu ?? 0, clientMtu].filter((mtu) => mtu !== 0)
+  return {
+    mac,
+    address,
+    prefixLength,
+    server,
+    gateway,
+    dnsServers,
+    mtu: mtus.length === 0 ? undefined : Math.min(...mtus),
+    routes,
+    leaseSeconds,
+    domain,
     name: host.name,
     extra: (host.options ?? []).map(({ option, value }) => encodeNamedOption(option, value)),
   }

@@ -149,7 +149,7 @@ export class VirtualTopology {
     this.natShares.apply(changes, this.#tags)
     const renewed = changes
       .filter((change) => change.kind === 'port')
-      .filter(({ id, value }) => JSON.stringify(this.#configs.get(id)) !== JSON.stringify(value))
+      .filter(({ id, value }) => !isSameConfig(this.#configs.get(id), value))
     for (const change of renewed) this.#removePort(change)
     for (const change of changes) {
       if (change.kind === 'bridge') this.#changeBridge(change)
@@ -443,6 +443,10 @@ export class VirtualTopology {
     const port = value.port === undefined ? undefined : this.ports.get(value.port)
     this.#routes.add(value, router, port?.kind === 'router' ? port : undefined, this.#tags)
   }
+}
+
+function isSameConfig(a: Port | undefined, b: Port | undefined): boolean {
+  return a === undefined || b === undefined ? a === b : JSON.stringify(a) === JSON.stringify(b)
 }
 
 /** No configured route's id has this form. */
