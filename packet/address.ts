@@ -31,8 +31,22 @@ export function joinMac(high: number, low: number): number {
 
 /** `02:00:00:00:00:0a` in either case; undefined when it is not a MAC address. */
 export function parseMac(text: string): number | undefined {
-  if (!/^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(text)) return undefined
-  return Number.parseInt(text.replaceAll(':', ''), 16)
+  if (text.length !== 17) return undefined
+  let mac = 0
+  for (let at = 0; at < 17; at += 3) {
+    const octet = (hexDigitAt(text, at) << 4) | hexDigitAt(text, at + 1)
+    if (octet < 0 || (at < 15 && text[at + 2] !== ':')) return undefined
+    mac = mac * 256 + octet
+  }
+  return mac
+}
+
+/** -1 where there is none. Text is read by hand: a port's addresses are read some twenty times. */
+function hexDigitAt(text: string, at: number): number {
+  const code = at < text.length ? text.charCodeAt(at) : 0
+  if (code >= 0x30 && code <= 0x39) return code - 0x30
+  const lower = code | 0x20
+  return lower >= 0x61 && lower <= 0x66 ? lower - 0x61 + 10 : -1
 }
 
 /** Two hexadecimal digits of each octet: names of facts are made of addresses for every packet. */
@@ -47,14 +61,20 @@ export function formatMac(mac: number): string {
 
 /** Dotted quad without leading zeros (they would be octal elsewhere); undefined when it is none. */
 export function parseIp(text: string): number | undefined {
-  if (!/^(0|[1-9]\d{0,2})(\.(0|[1-9]\d{0,2})){3}$/.test(text)) return undefined
-  let value = 0
-  for (const part of text.split('.')) {
-    const octet = Number(part)
+  let address = 0
+  let dots = 0
+  /** -1 before its first digit. */
+  let octet = -1
+  for (let at = 0; at < text.length; at++) {
+    const digit = text.charCodeAt(at) - 0x30
+    if (digit >= 0 && digit <= 9 && octet !== 0) octet = Math.max(octet, 0) * 10 + digit
+    else if (text[at] === '.' && octet >= 0 && dots++ < 3) {
+      address = address * 256 + octet
+      octet = -1
+    } else return undefined
     if (octet > 255) return undefined
-    value = value * 256 + octet
   }
-  return value
+  return dots === 3 && octet >= 0 ? address * 256 + octet : undefined
 }
 
 export function formatIp(address: number): string {
@@ -100,29 +120,35 @@ export function overlaps(a: Cidr, b: Cidr): boolean {
 
 /** Any form of RFC 4291 section 2.2 without a zone; undefined when it is not an IPv6 address. */
 export function parseIpv6(text: string): bigint | undefined {
-  const halves = text.split('::')
-  if (halves.length > 2) return undefined
-  const head = parseGroups(halves[0] ?? '', halves.length === 1)
-  const tail = parseGroups(halves[1] ?? '', true)
+  const gap = text.indexOf('::')
+  const head = gap < 0 ? parseGroups(text, true) : parseGroups(text.slice(0, gap), false)
+  const tail = gap < 0 ? [] : parseGroups(text.slice(gap + 2), true)
   if (head === undefined || tail === undefined) return undefined
   const missing = 8 - head.length - tail.length
-  if (halves.length === 1 ? missing !== 0 : missing < 1) return undefined
-  const groups = [...head, ...new Array<number>(missing).fill(0), ...tail]
-  return groups.reduce((value, group) => (value << 16n) | BigInt(group), 0n)
+  if (gap < 0 ? missing !== 0 : missing < 1) return undefined
+  let address = 0n
+  for (const group of head) address = (address << 16n) | BigInt(group)
+  address <<= BigInt(16 * missing)
+  for (const group of tail) address = (address << 16n) | BigInt(group)
+  return address
 }
 
 /** Groups of 16 bits; the last two may be a dotted quad where `quad` says so. */
 function parseGroups(text: string, quad: boolean): number[] | undefined {
-  if (text === '') return []
   const groups: number[] = []
-  const parts = text.split(':')
-  for (const [at, part] of parts.entries()) {
-    const ipv4 = quad && at === parts.length - 1 ? parseIp(part) : undefined
-    if (ipv4 !== undefined) groups.push(ipv4 >>> 16, ipv4 & 0xffff)
-    else if (/^[0-9a-f]{1,4}$/i.test(part)) groups.push(Number.parseInt(part, 16))
-    else return undefined
+  if (text === '') return groups
+  for (let start = 0, at = 0; ; start = ++at) {
+    let group = 0
+    for (; at < start + 4 && hexDigitAt(text, at) >= 0; at++)
+      group = group * 16 + hexDigitAt(text, at)
+    if (at === start) return undefined
+    if (at < text.length && text[at] !== ':') {
+      const ipv4 = quad ? parseIp(text.slice(start)) : undefined
+      return ipv4 === undefined ? undefined : [...groups, ipv4 >>> 16, ipv4 & 0xffff]
+    }
+    groups.push(group)
+    if (at === text.length) return groups
   }
-  return groups
 }
 
 /** The canonical form of RFC 5952, always in hex. */

@@ -1,3 +1,4 @@
+import { isIPv4, isIPv6 } from 'node:net'
 import test from 'ava'
 import fc from 'fast-check'
 import {
@@ -75,6 +76,40 @@ for (const text of ['', '1.2.3', '1.2.3.4.5', '01.2.3.4', '256.0.0.1', '1.2.3.-4
   test(`"${text}" is not an IPv4 address`, (t) => {
     t.is(parseIp(text), undefined)
   })
+
+/** An address with some characters put in, taken out or replaced. */
+function near(...texts: readonly string[]) {
+  const edit = fc.tuple(fc.nat(45), fc.nat(2), fc.constantFrom('', ...'0019afFg:.:./@` \nİ'))
+  return fc
+    .tuple(fc.constantFrom(...texts), fc.array(edit, { maxLength: 3 }))
+    .map(([text, edits]) =>
+      edits.reduce((now, [place, count, put]) => {
+        const at = place % (now.length + 1)
+        return now.slice(0, at) + put + now.slice(at + count)
+      }, text),
+    )
+}
+
+test('text that is nearly an address is read as Node.js reads it', (t) => {
+  const six = near(
+    '::',
+    'fe80::f816:3eff:fe00:1',
+    '1:2:3:4:5:6:7:8',
+    '1:2:3:4:5:6:10.0.0.1',
+    '::1.2.3.4',
+  )
+  const hostOf = (text: string) => new URL(`http://[${text}]`).hostname.slice(1, -1)
+  fc.assert(
+    fc.property(near('10.0.25.255'), six, near('fa:16:3E:00:9b:01'), (ip, ip6, mac) => {
+      const [address, address6, station] = [parseIp(ip), parseIpv6(ip6), parseMac(mac)]
+      t.is(address === undefined ? undefined : formatIp(address), isIPv4(ip) ? ip : undefined)
+      t.is(address6 === undefined ? '' : formatIpv6(address6), isIPv6(ip6) ? hostOf(ip6) : '', ip6)
+      const isMac = /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i.test(mac)
+      t.is(station === undefined ? '' : formatMac(station), isMac ? mac.toLowerCase() : '')
+    }),
+    { numRuns: scaled(3000) },
+  )
+})
 
 test('networks', (t) => {
   const network = { address: 0x0a01_0203, prefixLength: 24 }
