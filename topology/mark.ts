@@ -299,10 +299,12 @@ function keyClaims({ tunnelKey }: { tunnelKey?: number | undefined }): readonly 
 
 /** The MACs and addresses of the stations behind a bridge port. */
 export function stationNamesOf({ stations }: BridgePort): readonly string[] {
-  return (stations ?? []).flatMap(({ mac, addresses, addresses6 }) => [
-    mac,
-    ...[...addresses, ...(addresses6 ?? [])].map(canonicalAddress),
-  ])
+  const names: string[] = []
+  for (const { mac, addresses, addresses6 } of stations ?? []) {
+    names.push(mac, ...addresses)
+    for (const address of addresses6 ?? []) names.push(canonicalAddress(address))
+  }
+  return names
 }
 
 /** The router's own addresses on a port, without prefix lengths. */

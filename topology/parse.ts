@@ -78,6 +78,7 @@ function parser<T>(kind: Kind, schema: z.ZodType<T>): (value: unknown) => T {
 
 function freezeDeep<T>(value: T): T {
   if (typeof value !== 'object' || value === null) return value
-  for (const part of Object.values(value)) freezeDeep(part)
+  if (Array.isArray(value)) for (const part of value) freezeDeep(part)
+  else for (const name in value) freezeDeep(value[name])
   return Object.freeze(value)
 }

@@ -86,7 +86,15 @@ export class Cloud {
    */
   holderOf(network: string, address: string): string | undefined {
     const key = keys.address(network, address)
-    return [...this.find('ports', key), ...this.find('floatingips', key)].sort(byAge).at(-1)?.id
+    this.reads.add(key)
+    let newest: Dated | undefined
+    for (const id of this.#records.withKey(key)) {
+      const record = this.#records.get(id)
+      const holder = objectOf('ports', record) ?? objectOf('floatingips', record)
+      if (holder !== undefined && (newest === undefined || byAge(newest, holder) < 0))
+        newest = holder
+    }
+    return newest?.id
   }
 }
 

@@ -33,8 +33,10 @@ export function roleOf({
 
 /** The networks, rather than single addresses, among a port's allowed address pairs. */
 export function widePairsOf(port: Neutron['ports']): readonly string[] {
-  const cidrs = port.allowed_address_pairs.map((pair) => pair.ip_address)
-  return cidrs.filter((cidr) => cidr !== hostCidr(cidr.replace(/\/.*/, '')))
+  const wide: string[] = []
+  for (const { ip_address: cidr } of port.allowed_address_pairs)
+    if (cidr !== hostCidr(cidr.replace(/\/.*/, ''))) wide.push(cidr)
+  return wide
 }
 
 const finders: { readonly [R in Resource]?: (object: Neutron[R]) => readonly string[] } = {
@@ -59,11 +61,10 @@ export function keysOf<R extends Resource>(resource: R, object: Neutron[R]): str
 function keysOfPort(port: Neutron['ports']): readonly string[] {
   const role = roleOf(port)
   if (role === 'reservation') return []
-  const addresses = [port.mac_address, ...port.fixed_ips.map((one) => one.ip_address)]
-  return [
-    ...addresses.map((address) => keys.address(port.network_id, address)),
-    ...(role === 'machine' ? [] : [keys.router(port.device_id)]),
-    ...(role === 'interface' ? port.fixed_ips.map((one) => keys.routed(one.subnet_id)) : []),
-    ...(widePairsOf(port).length > 0 ? port.security_groups.map(keys.wide) : []),
-  ]
+  const found = [keys.address(port.network_id, port.mac_address)]
+  for (const one of port.fixed_ips) found.push(keys.address(port.network_id, one.ip_address))
+  if (role !== 'machine') found.push(keys.router(port.device_id))
+  if (role === 'interface') for (const one of port.fixed_ips) found.push(keys.routed(one.subnet_id))
+  if (widePairsOf(port).length > 0) for (const id of port.security_groups) found.push(keys.wide(id))
+  return found
 }

@@ -51,10 +51,9 @@ export class Writer {
         ? { deletedAt: now }
         : { given: given.id === own ? given : { ...given, id: own } }
     const { reads = [], made = [] } = before ?? {}
-    const record = { id, resource, revision, reads, made, ...content }
-    const object = objectOf(resource, record)
+    const object = objectOf(resource, { resource, ...content })
     const keys = object === undefined ? [] : keysOf(resource, object)
-    this.#records.take({ ...record, keys })
+    this.#records.take({ id, resource, revision, keys, reads, made, ...content })
     this.changed.add(id)
     this.#due.add(id)
     const old = objectOf(resource, before)

@@ -48,11 +48,15 @@ export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): voi
       continue
     }
     served.add(id)
-    plan.add('dhcpHost', {
-      ...{ id: `${port.id}:${served.size}`, subnet: id, mac: port.mac_address, address },
-      ...(name !== undefined && { name }),
-      ...(options.length > 0 && { options }),
-    })
+    const host: DhcpHost = {
+      id: `${port.id}:${served.size}`,
+      subnet: id,
+      mac: port.mac_address,
+      address,
+    }
+    if (name !== undefined) host.name = name
+    if (options.length > 0) host.options = options
+    plan.add('dhcpHost', host)
   }
 }
 

@@ -12,14 +12,17 @@ import type { Plan } from './plan.ts'
 import { joinSecurityGroups } from './security-group.ts'
 import { addSubport, parentOf, withSubports } from './trunk.ts'
 
+interface Source {
+  readonly mac: string
+  readonly cidr: string
+}
+
 export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports']): void {
   const port = machinePort(cloud, livePort(cloud, given))
   if (port === undefined) return
   const parent = parentOf(cloud, port.id)
   // A port that no host has may reserve an address which others use by their allowed address pairs.
   const isUsed = parent !== undefined || port['binding:host_id'] !== ''
-  const addresses = isUsed ? port.fixed_ips.map((one) => one.ip_address) : []
-  const addresses6 = addresses.filter((one) => !isIpv4(one)).slice(0, 64)
   const qosPolicy = port.qos_policy_id ?? cloud.get('networks', port.network_id)?.qos_policy_id
   const isSecure = port.port_security_enabled ?? !port.device_owner.startsWith('network:')
   const value: BridgePort = {
@@ -27,34 +30,41 @@ export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports'])
     kind: 'bridge',
     bridge: port.network_id,
     adminUp: port.admin_state_up,
-    stations: [
-      {
-        mac: port.mac_address,
-        addresses: addresses.filter(isIpv4).slice(0, 64),
-        ...(addresses6.length > 0 && { addresses6 }),
-      },
-    ],
+    stations: [stationOf(port.mac_address, isUsed ? port.fixed_ips : [])],
     machine: isSecure ? { sources: plan.atMost(sourcesMax, 'addresses', sourcesOf(port)) } : {},
-    ...(isSecure && joinSecurityGroups(plan, cloud, port)),
-    ...(qosPolicy !== undefined && cloud.has('qos_policies', qosPolicy) && { qosPolicy }),
   }
+  if (isSecure) Object.assign(value, joinSecurityGroups(plan, cloud, port))
+  if (qosPolicy !== undefined && cloud.has('qos_policies', qosPolicy)) value.qosPolicy = qosPolicy
   if (parent === undefined) plan.add('port', withSubports(plan, cloud, value))
   else addSubport(plan, value, parent)
   addLeases(plan, cloud, port)
 }
 
-function sourcesOf(port: Neutron['ports']): readonly { mac: string; cidr: string }[] {
+// These run for each port. V8 compiles a function again for each `map` in it whose result it goes
+// through, which in a full sync costs more than running them; so they are loops.
+
+function stationOf(mac: string, fixed: Neutron['ports']['fixed_ips']) {
+  const addresses: string[] = []
+  const addresses6: string[] = []
+  for (const { ip_address: address } of fixed) {
+    const own = isIpv4(address) ? addresses : addresses6
+    if (own.length < 64) own.push(address)
+  }
+  return addresses6.length > 0 ? { mac, addresses, addresses6 } : { mac, addresses }
+}
+
+function sourcesOf(port: Neutron['ports']): readonly Source[] {
   const own = port.mac_address
-  const pairs = port.allowed_address_pairs
-    .map((pair) => ({ mac: pair.mac_address ?? own, cidr: pair.ip_address }))
-    .filter(({ mac }) => macSchema.safeParse(mac).success)
-  const linkLocal = (mac: string) => hostCidr(formatIpv6(linkLocalOf(parseMac(mac) ?? 0)))
-  return [
-    ...port.fixed_ips.map((one) => ({ mac: own, cidr: hostCidr(one.ip_address) })),
-    ...[...new Set([own, ...pairs.map(({ mac }) => mac)])].map((mac) => ({
-      mac,
-      cidr: linkLocal(mac),
-    })),
-    ...pairs,
-  ]
+  const sources: Source[] = []
+  const pairs: Source[] = []
+  const macs = new Set([own])
+  for (const one of port.fixed_ips) sources.push({ mac: own, cidr: hostCidr(one.ip_address) })
+  for (const { mac_address: mac = own, ip_address: cidr } of port.allowed_address_pairs) {
+    if (!macSchema.safeParse(mac).success) continue
+    pairs.push({ mac, cidr })
+    macs.add(mac)
+  }
+  for (const mac of macs)
+    sources.push({ mac, cidr: hostCidr(formatIpv6(linkLocalOf(parseMac(mac) ?? 0))) })
+  return sources.concat(pairs)
 }
