@@ -28,6 +28,18 @@ test('what is written is read again, whatever its size', (t) => {
   )
 })
 
+test('a message within another is the same whether it was finished before or not', (t) => {
+  const size = fc.constantFrom(0, 1, 60, 125, 126, 127, 128, 16_380, 16_383, 16_384)
+  fc.assert(
+    fc.property(size, fc.string({ unit: 'binary', maxLength: 3 }), (count, end) => {
+      const inner = new MessageWriter().bytes(1, 'x'.repeat(count) + end)
+      const outer = new MessageWriter().message(16, inner).number(2, 7).finish()
+      t.deepEqual(outer, new MessageWriter().message(16, inner.finish()).number(2, 7).finish())
+      t.deepEqual([...readFields(outer)][0]?.bytes, inner.finish())
+    }),
+  )
+})
+
 test('a message that is cut is refused, wherever', (t) => {
   const whole = new MessageWriter()
     .number(3, (1n << 63n) + 5n)
