@@ -55,6 +55,9 @@ const limits = {
   /** Until an endpoint has taken a connection, and the first attempt; doubled with each round. */
   connectMs: 400,
   attemptMs: 600,
+  /** An attempt has a millisecond more for so many: sending much again slows a busy etcd further. */
+  bytesPerMs: 1_000,
+  sizeMsMax: 1_500,
   /** The whole of a call. */
   callMs: 5_000,
   keepMs: 1_500,
@@ -209,6 +212,7 @@ export class EtcdClient {
 
   async #call(path: string, request: Buffer): Promise<Buffer> {
     const deadline = performance.now() + limits.callMs
+    const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
     let refusals = 0
     for (let attempt = 0; performance.now() < deadline; attempt++) {
@@ -219,7 +223,7 @@ export class EtcdClient {
         await this.#connected(limits.connectMs * factor)
         const metadata = await this.#metadata()
         token = this.#token
-        return await this.#unary(path, request, metadata, limits.attemptMs * factor)
+        return await this.#unary(path, request, metadata, limits.attemptMs * factor + sizeMs)
       } catch (error) {
         if (!(error instanceof StoreError)) throw error
         last = error
