@@ -106,12 +106,13 @@ export function compileBridgePort(
   bridge: VirtualBridge,
   zone: Zone,
 ): VirtualBridgePort {
+  // A field that follows a spread is added by V8's slow path, for each of thousands of ports.
   return {
     kind: 'bridge',
-    ...portState(port, zone),
     bridge,
     vlan: port.vlan ?? 0,
     hasStations: false,
+    ...portState(port, zone),
   }
 }
 
@@ -179,7 +180,9 @@ const noGroups: ReadonlySet<string> = new Set()
 
 function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Zone) {
   return {
-    ...unfiltered,
+    inbound: undefined,
+    outbound: undefined,
+    mirrors: undefined,
     zone,
     groups: portGroups === undefined ? noGroups : new Set(portGroups),
     id,
