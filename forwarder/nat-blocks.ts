@@ -57,6 +57,7 @@ export class NatBlocks {
   #renewedMs = 0
   #phase: Phase | undefined
   #nextLookMs = 0
+  #wasExpecting = false
 
   /** `isExpecting`: whether other hosts are still to say what connections they know. */
   constructor(topology: VirtualTopology, sharing: Sharing, isExpecting: () => boolean) {
@@ -123,10 +124,13 @@ export class NatBlocks {
     this.#renewals = renewals
     const [before, phase] = [this.#phase, this.#findPhase()]
     this.#phase = phase
-    if (phase !== 'unknown' && (phase !== before || nowMs >= this.#nextLookMs)) {
+    const hasInherited = this.#wasExpecting && !this.#isExpecting() && natShares.hasUnreserved
+    this.#wasExpecting = this.#isExpecting()
+    if (phase !== 'unknown' && (phase !== before || hasInherited || nowMs >= this.#nextLookMs)) {
       this.#nextLookMs = nowMs + limits.lookMs
       // What is kept goes first: with the reserve, others no longer stay out of this host's part.
-      this.#return.look(nowMs, phase !== 'taking' || (before !== undefined && before !== 'taking'))
+      const isFirst = phase !== 'taking' || (before !== undefined && before !== 'taking')
+      this.#return.look(nowMs, isFirst || hasInherited)
       // How old the renewal is that a new agent finds, it cannot know.
       const isDue = before === undefined || nowMs - this.#renewedMs >= limits.renewMs
       if (phase === 'new' || (phase === 'taking' && isDue))

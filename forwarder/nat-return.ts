@@ -40,7 +40,7 @@ export class NatReturn {
     this.#ask = ask
   }
 
-  /** With `isFirst`, connections may have any port: it was given before this host took blocks. */
+  /** With `isFirst`, connections may have any port: it was given before this host, or theirs, took blocks. */
   look(nowMs: number, isFirst: boolean): void {
     const { natShares, host } = this.#topology
     const zones = new Set(this.#held.keys())

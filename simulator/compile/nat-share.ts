@@ -75,6 +75,11 @@ export class NatShares implements PortSource {
     return this.#equal.flatMap((place) => this.#hosts[place] ?? [])
   }
 
+  /** Whether another host has no reserve: connections that come from there have ports of no block. */
+  get hasUnreserved(): boolean {
+    return this.#hosts.some((host) => host !== this.#host && !this.#reserves.has(host))
+  }
+
   /** Whether this host has been without the store for so long that its blocks may be others'. */
   get isLapsed(): boolean {
     return this.#isLapsed
@@ -190,14 +195,18 @@ export class NatShares implements PortSource {
 
   /**
    * Returns whether they are others than before. An agent that seems dead may only have lost the
-   * store; but where no port is bound, nothing is translated.
+   * store; but where no port is bound, nothing is translated. Connections may have moved away from
+   * there: who takes blocks keeps their ports, but an earlier version cannot say that it has them.
    */
   #findEqual(): boolean {
     const peers = this.#peers
     const before = this.#equal
+    const isGiving = (host: string) =>
+      (peers.isAlive(host) && !peers.reads(host, natShareFormat)) ||
+      (!this.#reserves.has(host) && peers.hasPorts(host))
+    const hasHeirs = this.#hosts.some((host) => host !== this.#host && isGiving(host))
     this.#equal = this.#hosts.flatMap((host, place) => {
-      const isEarlier = peers.isAlive(host) && !peers.reads(host, natShareFormat)
-      const isEqual = isEarlier || (!this.#reserves.has(host) && peers.hasPorts(host))
+      const isEqual = isGiving(host) || (hasHeirs && !this.#reserves.has(host))
       return isEqual && host !== this.#host ? [place] : []
     })
     return String(before) !== String(this.#equal)

@@ -127,6 +127,21 @@ function checkBlocks(made: Cluster): void {
   assert.equal(countPorts(joined(blocks)), countPorts(blocks), 'blocks overlap')
 }
 
+for (const earlier of [['h1'], ['h1', 'h2']])
+  test(`a connection keeps its port when it has outlived its host, of earlier ${earlier}`, (t) => {
+    const upgraded = hosts.filter((name) => !earlier.includes(name))
+    const made = natCluster({ ports: [2000, 2008], upgraded })
+    const clients = new Clients(made)
+    const steps: readonly Step[] = [
+      { kind: 'open', from: 'in1', count: 1 },
+      { kind: 'move', from: 'in1', host: 'h2' },
+      { kind: 'disconnect', host: 'h1' },
+      { kind: 'open', from: 'in4', count: 2 },
+    ]
+    for (const one of steps) take(made, clients, one)
+    t.is(clients.opened, 3)
+  })
+
 test('no two hosts give out one port, and all blocks come back', (t) => {
   let opened = 0
   const property = fc.property(
