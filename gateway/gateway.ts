@@ -364,6 +364,8 @@ class HostGateway implements Gateway {
     }
     noted(await this.#firewalls.look(families, checking))
     const { surroundings } = this.#firewalls
+    // First: it must know of a published UDP port before the host leads questions there.
+    await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
     await this.#nftables.apply(needed ? renderRuleset(state, surroundings) : undefined)
     if (this.#moved.size > 0) this.#connections?.forget(protoUdp, this.#moved)
     this.#moved.clear()
@@ -371,7 +373,6 @@ class HostGateway implements Gateway {
       this.#repaired('nftables: table inet midonet written again')
     // What our table closes is closed before others let all through to it.
     noted(await this.#firewalls.open(families))
-    await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
   }
 
   #repaired(what: string): void {

@@ -107,6 +107,8 @@ test.serial('what the host does not route there does not leave by it', async (t)
   await sleep(5_000)
   await t.throwsAsync(web.connect('198.51.100.9', 443), { code: 'EHOSTUNREACH' })
   await engine.mustDocker('rm', '-f', 'other')
+  // Docker does not wait for that; the fast path is told before nftables.
+  await onHost(`while nft list table inet midonet | grep -q 'dport 8082'; do sleep 0.2; done`)
   await t.throwsAsync(outside.connect(hostAddress, 8082), { code: 'ECONNREFUSED' })
 })
 
