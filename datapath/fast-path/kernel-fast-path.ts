@@ -73,7 +73,8 @@ class KernelFastPath implements FastPath {
       for (const role of Object.values(programs)) {
         const links = plan.ways.flatMap((one) => (one.kind === role.on ? [one.link] : []))
         for (const link of new Set(links))
-          wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
+          if (this.#mayAttach(role, link))
+            wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
       }
       this.#maps.write(plan)
     } finally {
@@ -117,6 +118,13 @@ class KernelFastPath implements FastPath {
         return [{ link, interfaceName, direction, programId: found.programId }]
       }),
     )
+  }
+
+  /** Not where others were first: under their `ingress` discipline both programs would land in one place. */
+  #mayAttach({ on, direction }: Role, link: number): boolean {
+    if (on === 'uplink' || findFilter(this.#socket, link, direction)?.name === filterName)
+      return true
+    return !this.isFiltered(link)
   }
 
   #attach(role: Role, link: number, interfaceName: string, maps: FastMaps): Filter {

@@ -231,10 +231,14 @@ test.serial('it sees who else has the packets, and leaves nothing behind', (t) =
   t.notRegex(shell('tc qdisc show dev eth0'), /clsact/)
   shell('tc qdisc add dev eth0 ingress')
   t.true(path.isFiltered(eth0))
-
-  shell(`tc qdisc del dev eth0 ingress; tc qdisc add dev eth0 clsact
-    tc filter add dev eth0 egress prio 1 u32 match u32 0 0`)
   path.install(plan())
+  t.is(shell('tc filter show dev eth0 ingress'), '', 'it keeps out of what others have')
+
+  shell('tc qdisc del dev eth0 ingress')
+  path.install(plan())
+  shell('tc filter add dev eth0 egress prio 1 u32 match u32 0 0')
+  path.install(plan())
+  t.regex(shell('tc filter show dev eth0 ingress'), /midonet-fast/, 'but stays where it was first')
   t.true(path.isFiltered(eth0))
   path.remove()
   t.regex(shell('tc filter show dev eth0 egress'), /u32/)
