@@ -14,7 +14,7 @@ test.before(async (t) => {
   ensurePackages()
   etcd = await startStore()
   const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
-  engines = await Promise.all(
+  engines = await Engine.all(
     [0, 1, 2].map((index) =>
       Engine.start([], settings, async (engine) => {
         joinUnderlay(String(engine.pid), index)

@@ -95,6 +95,16 @@ export class Engine {
     })
   }
 
+  /** Machines that start side by side. When one does not, the others are closed: they would keep the test alive. */
+  static async all(starting: readonly Promise<Engine>[]): Promise<Engine[]> {
+    const results = await Promise.allSettled(starting)
+    const started = results.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
+    const failed = results.find((one) => one.status === 'rejected')
+    if (failed === undefined) return started
+    await Promise.all(started.map((one) => one.close()))
+    throw failed.reason
+  }
+
   /** A machine with Docker and the image: the agent comes as a managed plugin, or not at all. */
   static startBare(flags: readonly string[] = []): Promise<Engine> {
     return Engine.#boot((engine) => engine.startDocker(flags))
