@@ -13,6 +13,7 @@ export interface RouteInUse {
   readonly gateway: number | undefined
 }
 
+/** What decides where the host sends IPv4. */
 export interface HostRouting {
   /** Of several to one destination the kernel takes the first. */
   readonly routes: readonly RouteInUse[]
@@ -43,11 +44,13 @@ export type Way = { readonly dst: Cidr } & (
     }
 )
 
+/** An IPv4 address and a port, as numbers. */
 export interface SocketAddress {
   readonly address: number
   readonly port: number
 }
 
+/** All that the programs are told. */
 export interface FastPlan {
   /** The longest prefix counts. */
   readonly ways: readonly Way[]
@@ -57,6 +60,7 @@ export interface FastPlan {
   readonly answering: readonly SocketAddress[]
 }
 
+/** `inside` is translated to `outside`; `protocol` is IP's number. */
 export interface FastConnection {
   /** `out` and `published` are containers'; `host` is one of the host's that had to take another port. */
   readonly kind: 'out' | 'published' | 'host'
@@ -68,6 +72,7 @@ export interface FastConnection {
   readonly leftMs: number
 }
 
+/** How many of each the maps hold. */
 export const fastLimits = {
   /** Further ones go the host's way. A power of 2. */
   connections: 262_144,
@@ -77,6 +82,7 @@ export const fastLimits = {
   openS: 10,
 } as const
 
+/** The programs and maps of one network namespace. */
 export interface FastPath {
   /** Whether programs are there, of this agent or of one before. */
   readonly isInstalled: boolean

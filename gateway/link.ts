@@ -77,6 +77,11 @@ export function hostCidr(address: string): string {
   return `${address}/${isIpv6(address) ? 128 : 32}`
 }
 
+/** The prefix length of a network of either family. */
+export function lengthOf(subnet: string): number {
+  return Number(subnet.split('/')[1])
+}
+
 /** Whether two networks share an address; of two families never. */
 export function meets(a: string, b: string): boolean {
   if (isIpv6(a) !== isIpv6(b)) return false

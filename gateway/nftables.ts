@@ -7,7 +7,7 @@ import { everyAddress, loopback6, reachOf } from '../topology/published.ts'
 import type { DesiredPublication, DesiredState, DesiredUplink } from './desired.ts'
 import { GatewayError } from './error.ts'
 import type { CommandResult, Run } from './host.ts'
-import { isIpv6, meets } from './link.ts'
+import { isIpv6, lengthOf, meets } from './link.ts'
 
 /** Every uplink's host end, as nft matches it. */
 const anyUplink = '"mu*"'
@@ -224,7 +224,6 @@ function directly(uplink: DesiredUplink): readonly string[] {
 
 /** Addresses or networks of IPv4, and those of IPv6, as sets take them: none within another. */
 function byFamily(all: readonly string[]): readonly [readonly string[], readonly string[]] {
-  const lengthOf = (subnet: string) => Number(subnet.split('/')[1])
   const outermost = all.filter(
     (one) => !all.some((other) => lengthOf(other) < lengthOf(one) && meets(other, one)),
   )

@@ -311,7 +311,10 @@ export function loadProgram(
   if (first >= 0) return first
   // The log of a million steps says no more than that.
   if (errnoName(-first) === 'E2BIG')
-    throw new DatapathError('E2BIG', `program ${name} is too complex for this kernel's verifier`)
+    throw new DatapathError(
+      'E2BIG',
+      `program ${name} is too complex for this kernel: use a newer one, or one with CONFIG_DEBUG_INFO_BTF`,
+    )
   // Again with a log: written always, it would cost more than the check itself.
   const second = load(name, program.code.length / 8, codeArena, 1)
   if (second >= 0) return second

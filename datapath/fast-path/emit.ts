@@ -28,6 +28,7 @@ export function insert(a: Assembler, map: MapName, key: Place, how: 'any' | 'fre
   return a.map(1, map).helper(helper.mapUpdate)
 }
 
+/** No such key is no error. */
 export function remove(a: Assembler, map: MapName, key: Place): Assembler {
   point(a, 2, key)
   return a.map(1, map).helper(helper.mapDelete)
@@ -38,6 +39,7 @@ export function copy(a: Assembler, width: 8 | 16 | 32 | 64, to: Place, from: Pla
   a.load(width, 1, ...partsOf(from)).store(width, ...partsOf(to), r1)
 }
 
+/** Uses r1. */
 export function copyTuple(a: Assembler, to: Place, from: Place): void {
   const [[toBase, toOffset], [fromBase, fromOffset]] = [partsOf(to), partsOf(from)]
   for (let at = 0; at < tuple.size; at += 8)

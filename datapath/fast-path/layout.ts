@@ -18,6 +18,7 @@ export const tuple = {
 
 /** Values of `tuple.side`. A `lock` is no tuple: it is in `tuples` while a slot is being taken. */
 export const sides = { inside: 0, outside: 1, lock: 2 } as const
+/** The containers' side of the translation, or the network's. */
 export type Side = 'inside' | 'outside'
 
 /** A slot of `slots`. Times are ticks. */
@@ -32,6 +33,7 @@ export const connection = {
   kind: 43,
   size: 48,
 } as const
+/** `connection.kind` is an index of these. */
 export const kinds = ['out', 'published', 'host'] as const
 
 /** A tick is 2^30 ns of the monotonic clock, a little over a second. */
@@ -78,6 +80,7 @@ export const tcp = { fin: 0x01, syn: 0x02, rst: 0x04, ack: 0x10 } as const
 
 const byTuple = { keySize: tuple.size, valueSize: 4 } as const
 
+/** Each map, by the name under which programs ask for it. */
 export const shapes = {
   control: { name: 'control', type: 'array', keySize: 4, valueSize: control.size, count: 1 },
   slots: {
@@ -104,6 +107,7 @@ export const shapes = {
     count: 2 * fastLimits.publications,
   },
 } as const satisfies Record<string, MapShape>
+/** A key of `shapes`. */
 export type MapName = keyof typeof shapes
 
 /** Bytes below r10. */

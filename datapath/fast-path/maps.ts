@@ -23,6 +23,7 @@ type Entry = readonly [key: Buffer, value: Buffer]
 
 const msPerTick = 2 ** tickBits / 1e6
 
+/** One set of the maps: made anew, or taken over by `of`. */
 export class FastMaps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
   readonly #control: Arena

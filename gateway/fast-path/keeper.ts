@@ -13,6 +13,7 @@ import { findWatcher, type Host } from './watchers.ts'
 /** Changes of the store may come faster than firewalls should be listed. */
 const lookAgainMs = 2_000
 
+/** What `midonet status` tells; `connections` are those that are not over. */
 export interface FastPathStatus {
   /** Interfaces by which new connections take it; none when they go the host's way. */
   readonly devices: readonly string[]
@@ -21,12 +22,14 @@ export interface FastPathStatus {
   readonly connections: number
 }
 
+/** What the agent gives its gateway for it. */
 export interface FastPathParts {
   readonly path: FastPath
   /** Whether the operator has turned it on. */
   readonly isWanted: boolean
 }
 
+/** Opens, shuts and removes the fast path; `follow` is called in each of the gateway's rounds. */
 export class FastPathKeeper {
   readonly #path: FastPath
   readonly #isWanted: boolean
@@ -87,7 +90,10 @@ export class FastPathKeeper {
           [hasRules, 'the host routes by policy (ip rule)'],
           [hasIpsec, 'the host has IPsec policies'],
           [filtered !== undefined, `${filtered?.name} has tc filters or eBPF programs of others`],
-          [isTooLarge(plan), 'the host has too many routes or published ports'],
+          [
+            isTooLarge(plan),
+            `the host has over ${fastLimits.ways} routes or ${fastLimits.publications} published ports`,
+          ],
           [this.#mixesSizes(state), 'networks of one router differ in their MTU'],
           [this.#watcher !== undefined, this.#watcher],
         ] as const

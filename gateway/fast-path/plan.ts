@@ -12,6 +12,7 @@ const deviceKinds: readonly (string | undefined)[] = [undefined, 'veth', 'bond',
 /** RFC 1812, section 5.3.7: no router forwards to these. */
 const martians = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3'].map(toCidr)
 
+/** The host's links, addresses and routes, as the kernel has just listed them. */
 export interface HostNow {
   readonly links: readonly Link[]
   /** Of IPv4, each interface's first one first. */
@@ -19,6 +20,7 @@ export interface HostNow {
   readonly routes: readonly RouteInUse[]
 }
 
+/** An interface that the fast path may send by, with its IPv4 addresses. */
 export interface Device {
   readonly link: Link
   readonly addresses: readonly Cidr[]
@@ -36,6 +38,7 @@ export function devicesOf({ links, addresses, routes }: HostNow): readonly Devic
   })
 }
 
+/** Of two ways to one prefix the first counts: martians, then uplinks, then the host's routes. */
 export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
   const devices = devicesOf(host)
   const ways = new Map<string, Way>()

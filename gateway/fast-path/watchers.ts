@@ -3,13 +3,14 @@
  * so whatever is not known to leave ours alone counts, and what cannot be read.
  */
 import type { Run, Settings } from '../host.ts'
-import { meets } from '../link.ts'
+import { lengthOf, meets } from '../link.ts'
 import type { Surroundings } from '../nftables.ts'
 
 const hooks = /^type \S+ hook (prerouting|forward|postrouting|ingress|egress)\b/
 const ownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
 const ofIptables = /^ip (raw|mangle|nat|filter|security) (PREROUTING|FORWARD|POSTROUTING)$/
 
+/** How the host is asked, and which of its networks are Docker's. */
 export interface Host {
   readonly run: Run
   readonly settings: Settings
@@ -78,8 +79,4 @@ function watches(line: string, table: string, around: Surroundings): boolean {
       ? closed.includes(value)
       : /\/\d+$/.test(value) && isOthers(value),
   )
-}
-
-function lengthOf(subnet: string): number {
-  return Number(subnet.split('/')[1])
 }
