@@ -5,6 +5,7 @@
  */
 import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
+import { isHandshake } from '../packet/connection.ts'
 import { type FlowKey, isRecirculated, word } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
@@ -260,11 +261,12 @@ export class Delivery {
           return
         }
         const isLong = sim.lengthMax !== 0 && lengthOf(hand.packet, hand.offload) > sim.lengthMax
-        // The packet first, so that its receiver does not wait for the flow, too.
+        // The packet first, so that its receiver does not wait for the flow, too. But data follows a
+        // handshake at once: without the flow it would wait here, and a reset could overtake it.
+        const isFlowFirst = isHandshake(hand.key)
+        if (isFlowFirst) this.#installForwarding(hand)
         if (!isLong) this.#executor.forward(sim, hand)
-        if (sim.isObserved) this.#installRefusing(hand)
-        else if (hand.installable && !sim.context.unkeyed)
-          this.#install(hand.key, flowActions(sim), undefined)
+        if (!isFlowFirst) this.#installForwarding(hand)
         if (isLong) this.#settleLong(hand)
         if (hand.installable && !isRecirculated(hand.key)) this.#expectProbe(hand.key)
       }
@@ -335,6 +337,13 @@ export class Delivery {
     const { sim, flows } = this.#world
     const { mask, tags, tagCount, sources } = sim
     return flows.install({ key, mask, actions, tags, tagCount, sources, endsMs })
+  }
+
+  #installForwarding(hand: PacketInHand): void {
+    const { sim } = this.#world
+    if (sim.isObserved) this.#installRefusing(hand)
+    else if (hand.installable && !sim.context.unkeyed)
+      this.#install(hand.key, flowActions(sim), undefined)
   }
 
   /** Remembers that a packet is refused, and has those that follow counted by its flow. */

@@ -24,6 +24,7 @@ import {
 } from './extract.ts'
 import { type FlowKey, fragLater, word } from './flow-key.ts'
 import { icmpEchoReply, icmpEchoRequest, isIcmpErrorType } from './icmp.ts'
+import { tcpSyn } from './tcp.ts'
 
 export const connectionWords = 10
 
@@ -219,4 +220,9 @@ export function directedKeyOf(
   const asks = isEchoKey(key) && ((word(key, 0) & (1 << 16)) !== 0) === isLow
   const kind = (word(key, 0) & 0xffff) | (asks ? 1 << 16 : 0) | (1 << 17)
   return Uint32Array.of(kind, ports, ...src, ...dst)
+}
+
+/** Whether a packet is one of the two that open a TCP connection: it has SYN set (RFC 9293, 3.5). */
+export function isHandshake(key: FlowKey): boolean {
+  return (word(key, 19) & tcpSyn) !== 0 && (word(key, 9) & 0xff) === protoTcp
 }

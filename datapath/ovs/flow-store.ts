@@ -7,6 +7,7 @@ import { availableParallelism } from 'node:os'
 import createDebug from 'debug'
 import type { Action } from '../../packet/action.ts'
 import { applyActions } from '../../packet/apply.ts'
+import { isHandshake } from '../../packet/connection.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey, keyWords, maskKey } from '../../packet/flow-key.ts'
 import { ipLength } from '../../packet/fragment.ts'
@@ -100,6 +101,8 @@ export class FlowStore {
   /** The kernel's key of it, unless that is a plain one. */
   heldKey: Uint8Array | undefined
   #batching = false
+  /** The flow of a handshake is among the requests: its packet must not leave before them. */
+  #areFlowsFirst = false
   /** What adoption has read, while nothing has changed since. */
   #found: { readonly flows: readonly ModuleFlow[]; readonly atMs: number } | undefined
   /** The install that is waited for, outside of batches, and its errno. */
@@ -158,6 +161,7 @@ export class FlowStore {
       // The kernel masks the key of a new flow; that of one it has must be as it holds it.
       if (!isNew) maskKey(key, shape.mask, this.#key)
       this.#requests.create(sequence, id, isNew ? key : this.#key, shape, actions, doing)
+      this.#areFlowsFirst ||= isHandshake(key)
       this.#settle(id)
     } catch (error) {
       lowering?.release()
@@ -322,19 +326,25 @@ export class FlowStore {
     const address = packet === this.#held ? this.#heldAt : 0
     for (let index = 0; index < actions.length; index++)
       wire.add(wireFor(actions[index], wireOf), packet, address)
-    if (!this.#batching || (this.isUrgent && !this.#isAlone)) wire.flush()
+    if (!this.#batching || (this.isUrgent && !this.#isAlone)) this.sendReceived()
     return true
   }
 
   /** Sends the packets that stand where others will be received. */
   sendReceived(): void {
+    if (this.#areFlowsFirst) this.#sendRequests()
     this.#parts.wire.flush()
   }
 
   /** Brings what was asked for to the kernel: packets first, whoever waits for one waits no longer. */
   flush(): void {
-    this.#parts.wire.flush()
+    this.sendReceived()
+    this.#sendRequests()
+  }
+
+  #sendRequests(): void {
     const out = this.#out
+    this.#areFlowsFirst = false
     if (out.size === 0) return
     this.#parts.sender.send(out.arena.address, out.size)
     out.clear()

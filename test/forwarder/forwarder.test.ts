@@ -3,6 +3,7 @@ import test from 'ava'
 import { DatapathError, type Upcall } from '../../datapath/datapath.ts'
 import { formatMac } from '../../packet/address.ts'
 import { createKey, equalKeys } from '../../packet/flow-key.ts'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { frame } from '../packet/frame.ts'
 import { host, type Item, put, World } from './world.ts'
 import { wrap } from './wrapper.ts'
@@ -60,6 +61,29 @@ test('a burst that comes before its flow is simulated once', (t) => {
   world.forwarder.round(64)
   t.is(world.takeSent().length, 50)
   t.is(world.forwarder.status().simulations, 1)
+})
+
+test('what follows a handshake at once finds its flow, so that no reset overtakes data', (t) => {
+  const segment = (flags: number) =>
+    frame(
+      `eth(src=${mac(1)},dst=${mac(2)}),eth_type(0x0800),ipv4(src=10.0.0.1,dst=10.0.0.2,` +
+        `proto=6,tos=0,ttl=64,frag=no),tcp(src=80,dst=40000),tcp_flags(0x${flags.toString(16)})`,
+    )
+  for (const flags of [tcpSyn, tcpSyn | tcpAck]) {
+    const world = new World({
+      between: (inner) =>
+        wrap(inner, {
+          // The receiver is woken, and the two ends talk before the agent runs again.
+          execute: (...call) => {
+            inner.execute(...call)
+            if (inner.counters().upcalls === 1) inner.inject('if0', segment(tcpAck))
+          },
+        }),
+    })
+    world.put(...bridgeOf(2))
+    t.is(world.send('if0', segment(flags)).length, 2)
+    t.is(world.forwarder.status().packets, 1)
+  }
 })
 
 test('a packet with a field that the key cannot say is sent on, but makes no flow', (t) => {
