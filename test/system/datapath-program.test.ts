@@ -62,12 +62,16 @@ test('a program that the kernel refuses is reported in the words of the verifier
   )
 })
 
-test('all programs load, also where the kernel takes no types of functions', (t) => {
+test('all programs load and forward, also where the kernel takes no types of functions', (t) => {
   t.timeout(600_000)
   const maps = createMaps(1024)
   const [typed, untyped] = [new Programs('test', maps), new Programs('test', maps, [], false)]
   for (const { port, tunnel, execute } of [typed, untyped])
     for (const { fd } of [port, tunnel, execute]) t.true(fd > 0)
   t.true(typed.recirculates)
+  const hello = fromHex(captures.udpHello)
+  const flows = new FlowStore(maps, () => performance.now())
+  flows.install(exact(hello, loopback), [{ kind: 'output', port: loopback }], () => undefined)
+  for (const { port } of [typed, untyped]) t.is(testRun(port.fd, hello).result, redirected)
   t.log(`without types a packet has ${untyped.recirculates ? 'all its passes' : 'one pass'}`)
 })
