@@ -191,7 +191,12 @@ ip netns add ${name} && touch ${mark}`)
   }
 
   async close(): Promise<void> {
-    for (const child of this.#children) child.kill()
+    for (const child of this.#children) {
+      child.kill()
+      // What a shell has started outlives it, and would keep this process waiting for its output.
+      child.stdout?.destroy()
+      child.stderr?.destroy()
+    }
     await this.stopAgent('TERM')
     for (const name of this.#stations)
       await this.sh(`ip netns del ${name} && rm /run/midonet-stations/${name}`)
