@@ -125,7 +125,8 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
     t.timeout(120_000)
     // So that b does not ask for small segments itself.
     await stage.sh('ip -n b link set eth0 mtu 1500')
-    const bulk = await stage.in('a', 'iperf3 -J -c 10.2.0.10 -p 7001 -t 1')
+    // However long it takes. What is still in the sender's buffer at the end is not counted.
+    const bulk = await stage.in('a', 'iperf3 -J -c 10.2.0.10 -p 7001 -n 16M')
     t.true(JSON.parse(bulk).end.sum_received.bytes >= 3_000_000, bulk)
     t.regex(await stage.sh('ip -n a route get 10.2.0.10'), /mtu 1400/)
     await stage.sh('ip -n a route flush cache')
