@@ -173,6 +173,7 @@ export class Forwarder {
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)
     this.#handover = this.#makeHandover(options.portConnectionLimit)
+    this.#sim.admits = (sender) => this.#handover?.senders.admit(sender) ?? false
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -367,6 +368,7 @@ export class Forwarder {
     this.#follow(this.topology.findUnplugged(nowMs))
     this.#follow(this.#meters.sync())
     this.#follow(this.#learning.sweep(nowMs))
+    this.#follow(this.#handover?.senders.tick(nowMs) ?? [])
     if (this.#sharing.isOn && !this.#wasSharing) {
       this.#learning.shareAll()
       this.#vports.shareAll()

@@ -13,6 +13,7 @@ import { tcpAck } from '../packet/tcp.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from './device/device.ts'
 import { mayRefuse } from './refusal.ts'
+import { senderOf } from './sender.ts'
 import { echo4, echo6 } from './state/tuple.ts'
 import { hashText } from './table/text-hash.ts'
 import { isVlanAware } from './vlan.ts'
@@ -95,17 +96,6 @@ export function judgeTracked(
   sim.story?.push('passes if it answers a connection that the datapath tracks')
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })
   return 'accept'
-}
-
-/**
- * The zone of another container or machine of this host that has sent the packet: what it begins counts
- * against its own limit, or its flood would shut others out of the port. Not of a port that leads to a
- * whole network: a flood from there would shut that network out of all ports.
- */
-function senderOf({ context }: Simulation, port: VirtualPort): number | undefined {
-  const first = context.firstPort
-  if (first === port || first?.kind !== 'bridge' || first.output === undefined) return undefined
-  return first.hasStations ? first.zone.tracked : undefined
 }
 
 /**

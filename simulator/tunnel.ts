@@ -99,6 +99,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     errand = found.errand
   }
   sim.tunnels = errand === errands.again ? 2 : 1
+  sim.fromHost = host
   if (id === key) {
     sim.story?.push(`from host ${host} by tunnel key ${key ^ errand}: for port ${port.id}`)
     traceArrival(sim, port)

@@ -17,6 +17,7 @@ import type { Change } from '../../topology/store.ts'
 import { connectionOf, endsOfKey, entryOf, originOf, questionOf } from './convert.ts'
 import { findHomes, type Homes, sharedTranslators } from './homes.ts'
 import { compareNear, findNear, stationOf } from './near.ts'
+import { RemoteSenders } from './remote-senders.ts'
 import { entriesOf, type Placed, translationsOf } from './translation.ts'
 
 export const limits = {
@@ -50,6 +51,7 @@ export interface PortUse {
 }
 
 export class Handover {
+  readonly senders: RemoteSenders
   readonly #world: HandoverWorld
   readonly #portLimit: number
   /** Of ports that were this host's. */
@@ -64,6 +66,7 @@ export class Handover {
   constructor(world: HandoverWorld) {
     this.#world = world
     this.#portLimit = world.portLimit ?? limits.ofPort
+    this.senders = new RemoteSenders(world.connections, world.topology, this.#portLimit)
   }
 
   /** Follows what ports, their chains and balancers are now. */
@@ -77,6 +80,7 @@ export class Handover {
     const left = [...gone.tracked, ...gone.translated].filter((zone) => this.#isNeeded(zone))
     if (left.length > 0) this.#toFlowState(new Set(left))
     this.#release(gone.limited)
+    this.senders.follow(homes.limited)
     for (const zone of gone.translated)
       for (const which of ctZones[zone.kind]) connections.forget(ctZoneOf(zone, which))
     for (const zone of come.limited) connections.limit(zone.tracked, this.#portLimit)
@@ -146,9 +150,9 @@ export class Handover {
     if (left.length > 0) this.#toFlowState(new Set(left))
   }
 
-  /** Ports that have connections, or were refused some. */
+  /** Ports that have connections here, or were refused some; those of other hosts last. */
   uses(): readonly PortUse[] {
-    return [...this.#homes.limited].flatMap(({ id, tracked }) => {
+    return [...this.#homes.limited, ...this.senders.zones].flatMap(({ id, tracked }) => {
       const { live = 0, refused = 0 } = this.#world.connections.use(tracked) ?? {}
       return live + refused === 0 ? [] : [{ port: id, open: live, limit: this.#portLimit, refused }]
     })

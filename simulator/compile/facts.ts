@@ -17,7 +17,15 @@ import {
   type VirtualRouterPort,
 } from '../device/device.ts'
 import { scopedHigh } from '../table/mac-table.ts'
-import { addressTag, macTag, neighborTag, portTag, solicitedTag, type Tag } from '../table/tag.ts'
+import {
+  addressTag,
+  linksTag,
+  macTag,
+  neighborTag,
+  portTag,
+  solicitedTag,
+  type Tag,
+} from '../table/tag.ts'
 import { invalidateExit } from './exit.ts'
 
 export const limits = {
@@ -213,6 +221,7 @@ export function unlinkPorts(a: VirtualPort, b: VirtualPort, tags: Tag[]): void {
 function introduce(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
   port.bridge.routerPorts.add(peer)
+  tags.push(linksTag(peer.router.id))
   addStation(port, peer.mac, tags)
   // A bridge answers for untagged frames only, so it must not know addresses of VLANs.
   if (port.vlan !== 0) return
@@ -225,6 +234,7 @@ function retire(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
   removeStation(port, peer.mac, tags)
   port.bridge.routerPorts.delete(peer)
+  tags.push(linksTag(peer.router.id))
   if (port.vlan !== 0) return
   for (const { address } of peer.addresses) removeAddress(port.bridge, address, tags)
   for (const { words } of peer.ipv6?.addresses ?? []) removeAddress6(port.bridge, words, tags)

@@ -65,6 +65,11 @@ export function routeTag(router: string, prefix: string): Tag {
   return named(`route:${router}:${prefix}`)
 }
 
+/** Which bridges a router is linked to. */
+export function linksTag(router: string): Tag {
+  return named(`links:${router}`)
+}
+
 /** Which MAC address a next hop has on the link of a router's port. */
 export function neighborTag(port: string, address: AnyAddress): Tag {
   return named(`neighbor:${port}:${formatAny(address)}`)
@@ -138,6 +143,9 @@ export const waypointsTag: Tag = named('waypoints')
 export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
 }
+
+/** Whether one more port of another host could get a limit of connections here. */
+export const sendersTag: Tag = named('senders')
 
 /** Which source ports are this host's, where hosts share them. */
 export const natSharesTag: Tag = named('nat-shares')

@@ -12,6 +12,7 @@ import type { Words6 } from '../../packet/address6.ts'
 import { copyKey, createKey, type FlowKey, fields, word } from '../../packet/flow-key.ts'
 import type { VirtualPort, VirtualTrace } from '../device/device.ts'
 import { type Errand, errands, withErrand } from '../device/tunnel-key.ts'
+import type { Zone } from '../state/zones.ts'
 import { ActionLists, empty } from './action-lists.ts'
 import { ChainContext } from './chain-context.ts'
 import { Choices } from './choices.ts'
@@ -45,6 +46,8 @@ export class Simulation extends Walk {
   readonly hosts: string[] = []
   /** Tunnels that the packet has come through. */
   tunnels = 0
+  /** The host that the last of them came from. */
+  fromHost: string | undefined
   /** The port of the hardware switch that sent the packet to this host. */
   vtepPort: VirtualPort | undefined
   /** Devices on the path so far, and on all paths. */
@@ -85,6 +88,8 @@ export class Simulation extends Walk {
   isFlood = false
   /** Whether the packet at hand answers a connection that the datapath tracks; for the caller. */
   answers: ((zone: number, mark: number) => boolean) | undefined
+  /** Whether a port of another host has a limit of connections here, or gets one now; for the caller. */
+  admits: ((sender: Zone) => boolean) | undefined
   /**
    * The walk is not to end where the datapath translates: flow state stands in for it. For the caller to
    * set, who wants the whole way told, or reads the flows of an agent that did not recirculate.
@@ -128,6 +133,7 @@ export class Simulation extends Walk {
     empty(this.hosts)
     if (this.story !== undefined) empty(this.story)
     this.tunnels = 0
+    this.fromHost = undefined
     this.vtepPort = undefined
     this.devices = 0
     this.steps = 0

@@ -43,8 +43,14 @@ export class Cluster {
   stateFrames = 0
   tunneled = 0
   #epoch = 1
+  readonly #portConnectionLimit: number | undefined
 
-  constructor(names: readonly string[], options: Partial<LossyOptions> = {}) {
+  constructor(
+    names: readonly string[],
+    options: Partial<LossyOptions> = {},
+    portConnectionLimit?: number,
+  ) {
+    this.#portConnectionLimit = portConnectionLimit
     this.network = new LossyNetwork({ seed: 1, loss: 0, repeat: 0, delayMs: 0, ...options })
     this.hosts = names.map((name, at) => {
       const datapath = new MemoryDatapath({ now: () => this.nowMs })
@@ -150,7 +156,10 @@ export class Cluster {
   }
 
   #start(name: string, datapath: MemoryDatapath): Forwarder {
-    return new Forwarder({ datapath, host: name, now: () => this.nowMs, epoch: this.#epoch++ })
+    return new Forwarder({
+      ...{ datapath, host: name, now: () => this.nowMs, epoch: this.#epoch++ },
+      portConnectionLimit: this.#portConnectionLimit,
+    })
   }
 
   /** Writes what a host has learned, for the others, and what it has found of members of pools. */

@@ -1,0 +1,222 @@
+/**
+ * What the flood of a container on another host costs the others.
+ *
+ *   target (h1), beside (h2) ─ red ─ router ─ blue ─ routed (h2)       the same with a 2: their neighbours
+ */
+import test from 'ava'
+import { listConnections } from '../../agent/conntrack.ts'
+import { limits } from '../../forwarder/handover/remote-senders.ts'
+import { formatIp, formatMac } from '../../packet/address.ts'
+import { tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import { frame } from '../packet/frame.ts'
+import { Cluster } from './cluster.ts'
+import { type Item, put } from './world.ts'
+
+const limit = 6
+
+interface Station {
+  readonly id: string
+  /** 1 is red, 2 is blue. */
+  readonly network: 1 | 2
+  readonly number: number
+}
+
+const target = { id: 'target', network: 1, number: 2 } as const
+const beside = { id: 'beside', network: 1, number: 3 } as const
+const beside2 = { id: 'beside2', network: 1, number: 4 } as const
+const routed = { id: 'routed', network: 2, number: 3 } as const
+const routed2 = { id: 'routed2', network: 2, number: 4 } as const
+
+const bridges = { 1: 'red', 2: 'blue' } as const
+const routerOn = (network: 1 | 2): Station => ({ id: `r-${network}`, network, number: 1 })
+const macOf = ({ network, number }: Station) => formatMac(2 ** 41 + network * 2 ** 16 + number)
+const ipOf = ({ network, number }: Station) => formatIp((10 * 256 + network) * 2 ** 16 + number)
+const ip6Of = ({ network, number }: Station) => `fd00:${network}::${number.toString(16)}`
+
+function portOf(station: Station, more: object = {}): Item {
+  const own = { mac: macOf(station), addresses: [ipOf(station)], addresses6: [ip6Of(station)] }
+  const { id, network } = station
+  const place = { kind: 'bridge', bridge: bridges[network], adminUp: true } as const
+  return put('port', { id, ...place, stations: [own], ...more })
+}
+
+function linkOf(network: 1 | 2): Item[] {
+  const [own, bridge] = [routerOn(network), bridges[network]]
+  return [
+    put('bridge', { id: bridge, adminUp: true }),
+    put('port', { id: `${bridge}-r`, kind: 'bridge', bridge, adminUp: true, peer: own.id }),
+    put('port', {
+      ...{ id: own.id, kind: 'router', router: 'r', adminUp: true, peer: `${bridge}-r` },
+      ...{ mac: macOf(own), addresses: [`${ipOf(own)}/16`], addresses6: [`${ip6Of(own)}/64`] },
+    }),
+  ]
+}
+
+/** The target is in a group that lets all in and out; nobody else is in any. */
+function world(): Cluster {
+  const cluster = new Cluster(['h1', 'h2', 'h3'], {}, limit)
+  cluster.put(
+    put('router', { id: 'r', adminUp: true }),
+    ...[...linkOf(1), ...linkOf(2), put('chain', { id: 'group' })],
+    put('rule', {
+      ...{ id: 'all', chain: 'group', position: 1 },
+      ...{ condition: { flow: { is: 'forward' } }, action: { kind: 'accept' } },
+    }),
+    portOf(target, { inboundChain: 'group', outboundChain: 'group' }),
+  )
+  cluster.bind(target.id, 'h1')
+  for (const station of [beside, beside2, routed, routed2]) plug(cluster, station)
+  cluster.run(50)
+  return cluster
+}
+
+function plug(cluster: Cluster, station: Station, host = 'h2'): void {
+  cluster.put(portOf(station))
+  cluster.bind(station.id, host)
+}
+
+interface Segment {
+  readonly port?: number
+  readonly family?: 4 | 6
+  readonly flags?: number
+  readonly to?: Station
+  /** Another source address than the sender's own. */
+  readonly src?: string
+}
+
+/** Whether a segment, by default a SYN to the target, gets there. */
+function reaches(cluster: Cluster, from: Station, segment: Segment = {}): boolean {
+  const { port = 50_000, family = 4, flags = tcpSyn, to = target } = segment
+  const { src = family === 4 ? ipOf(from) : ip6Of(from) } = segment
+  const next = from.network === to.network ? to : routerOn(from.network)
+  const ip =
+    family === 4
+      ? `eth_type(0x0800),ipv4(src=${src},dst=${ipOf(to)},proto=6,tos=0,ttl=64,frag=no)`
+      : `eth_type(0x86dd),ipv6(src=${src},dst=${ip6Of(to)},proto=6,tclass=0,hlimit=64,frag=no)`
+  const tcp = `tcp(src=${port},dst=80),tcp_flags(${flags})`
+  const bytes = frame(`eth(src=${macOf(from)},dst=${macOf(next)}),${ip},${tcp}`)
+  return cluster.exchange(from.id, bytes, 5).some((one) => one.interface === to.id)
+}
+
+/** How many of twenty SYNs get to the target. */
+function flood(cluster: Cluster, from: Station, segment: Segment = {}): number {
+  const ports = Array.from({ length: 20 }, (_, at) => 40_000 + at)
+  return ports.filter((port) => reaches(cluster, from, { ...segment, port })).length
+}
+
+/** Open and refused connections on the target's host, by whose they are. */
+function counts(cluster: Cluster): Record<string, readonly number[]> {
+  const { portConnections } = cluster.host('h1').forwarder.status()
+  return Object.fromEntries(portConnections.map((one) => [one.port, [one.open, one.refused]]))
+}
+
+for (const family of [4, 6] as const)
+  for (const [flooder, other] of [
+    [beside, beside2],
+    [routed, routed2],
+  ] as const)
+    test(`a flooder on another host uses up its own limit: ${flooder.id}, IPv${family}`, (t) => {
+      const cluster = world()
+      t.is(flood(cluster, flooder, { family }), limit)
+      t.true(reaches(cluster, other, { family }))
+      t.true(reaches(cluster, target, { family, to: other }))
+      t.deepEqual(counts(cluster), { target: [1, 0], [flooder.id]: [6, 14], [other.id]: [1, 0] })
+      const { datapath, forwarder } = cluster.host('h1')
+      const listed = listConnections(datapath, forwarder.topology, cluster.nowMs)
+      t.regex(listed, new RegExp(`port=target,from=${flooder.id}$`, 'm'))
+      t.is(forwarder.status().simulations, 3, 'one for each sender')
+    })
+
+test('nobody uses up the limit of a container of a third host by its address', (t) => {
+  const cluster = world()
+  cluster.bind(routed2.id, 'h3')
+  t.is(flood(cluster, routed, { src: ipOf(routed2) }), limit)
+  t.deepEqual(counts(cluster), { target: [6, 14] })
+  t.true(reaches(cluster, routed2))
+})
+
+test('clients that are on no network of the router share flows, and the target’s limit', (t) => {
+  const cluster = world()
+  for (let at = 0; at < 20; at++) reaches(cluster, routed, { src: `203.0.${at}.9` })
+  t.deepEqual(counts(cluster), { target: [6, 14] })
+  t.is(cluster.host('h1').forwarder.status().flows, 1)
+})
+
+test('an address that becomes a container’s is counted as that from then on', (t) => {
+  const cluster = world()
+  const late = { id: 'late', network: 2, number: 9 } as const
+  t.true(reaches(cluster, routed, { src: ipOf(late), port: 1 }))
+  plug(cluster, late)
+  t.true(reaches(cluster, late))
+  t.deepEqual(counts(cluster), { target: [1, 0], late: [1, 0] })
+})
+
+test('and so is one whose network joins the router', (t) => {
+  const cluster = world()
+  for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
+  const onRouter = { kind: 'router', router: 'r', adminUp: true } as const
+  cluster.put(
+    put('port', { ...onRouter, id: 'up', mac: macOf(routerOn(2)), addresses: ['192.0.2.1/24'] }),
+  )
+  cluster.bind('up', 'h2')
+  t.true(reaches(cluster, { ...routed, id: 'up' }, { port: 1 }))
+  cluster.put(...linkOf(2))
+  t.true(reaches(cluster, routed))
+  t.deepEqual(counts(cluster), { target: [1, 0], routed: [1, 0] })
+})
+
+test('the limit holds after a restart, with the flows that there were', (t) => {
+  const cluster = world()
+  t.true(reaches(cluster, routed))
+  cluster.restart('h1')
+  t.is(flood(cluster, routed), limit - 1)
+  t.deepEqual(counts(cluster), { routed: [6, 15] })
+  t.is(cluster.host('h1').forwarder.status().simulations, 0)
+})
+
+test('the limit goes with a container that moves here, and away again', (t) => {
+  const cluster = world()
+  t.is(flood(cluster, beside), limit)
+  for (const host of ['h1', 'h3']) {
+    cluster.bind(beside.id, host)
+    cluster.run(1_500)
+    t.false(reaches(cluster, beside), host)
+    t.is(counts(cluster).beside?.[0], limit)
+  }
+})
+
+test('a container that is gone takes its connections on other hosts with it', (t) => {
+  const cluster = world()
+  flood(cluster, beside)
+  t.true(reaches(cluster, beside2))
+  for (const kind of ['binding', 'port'] as const) cluster.remove(kind, beside.id)
+  cluster.run(500)
+  t.deepEqual(counts(cluster), { beside2: [1, 0] })
+  t.is(cluster.host('h1').forwarder.status().connections, 1)
+})
+
+test('senders beyond the bound count against the target, until idle ones have made room', (t) => {
+  const cluster = world()
+  const many = Array.from(
+    { length: limits.senders - 1 },
+    (_, at): Station => ({ id: `s${at}`, network: 1, number: 100 + at }),
+  )
+  cluster.put(
+    ...many.flatMap((one, at) => [
+      portOf(one),
+      put('binding', { id: one.id, host: 'h2', interface: one.id, tunnelKey: 100 + at }),
+    ]),
+  )
+  t.true(many.every((one) => reaches(cluster, one, { flags: tcpRst })))
+  t.true(reaches(cluster, beside))
+  t.true(reaches(cluster, beside2))
+  t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0] })
+  // Its flow stays in use.
+  for (let ms = 0; ms <= limits.releaseMs; ms += 1_000) {
+    reaches(cluster, beside2)
+    cluster.run(1_000, 1_000)
+  }
+  t.is(flood(cluster, beside2), limit)
+  t.is(flood(cluster, many[0] ?? beside), limit)
+  t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0], beside2: [6, 14], s0: [6, 14] })
+})
