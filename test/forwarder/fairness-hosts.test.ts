@@ -3,11 +3,18 @@
  *
  *   target (h1), beside (h2) ─ red ─ router ─ blue ─ routed (h2)       the same with a 2: their neighbours
  */
+import assert from 'node:assert/strict'
 import test from 'ava'
+import fc from 'fast-check'
 import { listConnections } from '../../agent/conntrack.ts'
+import { flowActions } from '../../forwarder/flow/actions.ts'
 import { limits } from '../../forwarder/handover/remote-senders.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import { formatFlow } from '../../packet/text.ts'
+import { simulate } from '../../simulator/simulate.ts'
+import { Simulation } from '../../simulator/walk/simulation.ts'
+import { scaled } from '../effort.ts'
 import { frame } from '../packet/frame.ts'
 import { Cluster } from './cluster.ts'
 import { type Item, put } from './world.ts'
@@ -219,4 +226,55 @@ test('senders beyond the bound count against the target, until idle ones have ma
   t.is(flood(cluster, beside2), limit)
   t.is(flood(cluster, many[0] ?? beside), limit)
   t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0], beside2: [6, 14], s0: [6, 14] })
+})
+
+const anyStation = fc.constantFrom<Station>(beside, beside2, routed, routed2)
+const anyHost = fc.constantFrom('h1', 'h2', 'h3')
+const anyFamily = fc.constantFrom(4, 6)
+
+/** Ports move, lose and get their addresses; blue leaves the router and joins it; packets, some forged. */
+const anyHappening = fc.oneof(
+  fc.record({ kind: fc.constant('move'), station: anyStation, host: anyHost }),
+  fc.record({ kind: fc.constantFrom('declare', 'forget'), station: anyStation }),
+  fc.record({ kind: fc.constantFrom('link', 'unlink') }),
+  {
+    weight: 4,
+    arbitrary: fc.record({
+      ...{ kind: fc.constant('send'), family: anyFamily },
+      ...{ station: anyStation, claimed: anyStation },
+    }),
+  },
+)
+type Happening = typeof anyHappening extends fc.Arbitrary<infer T> ? T : never
+
+function happen(cluster: Cluster, one: Happening): void {
+  if (one.kind === 'move') cluster.bind(one.station.id, one.host)
+  if (one.kind === 'declare') cluster.put(portOf(one.station))
+  if (one.kind === 'forget') cluster.put(portOf(one.station, { stations: [] }))
+  if (one.kind === 'link') cluster.put(...linkOf(2))
+  if (one.kind === 'unlink') for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
+  if (one.kind !== 'send') return
+  const { station, claimed, family } = one
+  reaches(cluster, station, { family, src: (family === 4 ? ipOf : ip6Of)(claimed) })
+}
+
+test('after any change each flow counts against whom a fresh simulation names', (t) => {
+  const sim = new Simulation()
+  const property = fc.property(fc.array(anyHappening, { maxLength: 30, size: 'max' }), (all) => {
+    const cluster = world()
+    const { datapath, forwarder } = cluster.host('h1')
+    for (const one of all) {
+      happen(cluster, one)
+      for (const flow of datapath.flows()) {
+        const text = formatFlow(flow, flow.actions ?? [])
+        const now = simulate(forwarder.topology, flow.key, sim) === 'drop' ? [] : flowActions(sim)
+        assert.equal(formatFlow(flow, now), text)
+        assert(
+          sim.mask.every((bits, at) => (bits & ~(flow.mask[at] ?? 0)) === 0),
+          text,
+        )
+      }
+    }
+  })
+  t.notThrows(() => fc.assert(property, { numRuns: scaled(200) }))
 })

@@ -24,6 +24,8 @@ export interface HostsOptions {
   readonly isSecure?: boolean
   /** Each agent has a wall clock of its own. */
   readonly hasClocks?: boolean
+  /** Of all agents. */
+  readonly settings?: Readonly<Record<string, string>>
 }
 
 /** What the hosts of a test were to do did not happen. */
@@ -102,6 +104,7 @@ export class Hosts {
       const settings = {
         ...etcd.settings,
         ...clocks[index]?.settings,
+        ...options.settings,
         MIDONET_UNDERLAY: family === 4 ? '192.168.77.0/24' : 'fd77::/64',
         MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock',
       }
