@@ -269,7 +269,8 @@ export interface Datapath {
   /**
    * Sends one packet through actions. `userspace` among them is ignored. `inPort` is the key's, 0 for
    * a packet that the agent has made. After `recirculate` it meets a flow or comes up as a miss; it may
-   * come up although there is a flow.
+   * come up although there is a flow. The flow of a TCP handshake that was installed before is in place
+   * when the packet leaves; other flows may follow it.
    */
   execute(
     packet: Uint8Array,

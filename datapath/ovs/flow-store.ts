@@ -324,19 +324,21 @@ export class FlowStore {
     for (let index = 0; index < actions.length; index++)
       if (wireFor(actions[index], wireOf) === 0) return false
     const address = packet === this.#held ? this.#heldAt : 0
-    for (let index = 0; index < actions.length; index++)
+    for (let index = 0; index < actions.length; index++) {
+      if (!wire.hasRoom(packet, address)) this.sendReceived()
       wire.add(wireFor(actions[index], wireOf), packet, address)
+    }
     if (!this.#batching || (this.isUrgent && !this.#isAlone)) this.sendReceived()
     return true
   }
 
-  /** Sends the packets that stand where others will be received. */
+  /** Sends the packets that stand where others will be received; before them the flow of a handshake. */
   sendReceived(): void {
     if (this.#areFlowsFirst) this.#sendRequests()
     this.#parts.wire.flush()
   }
 
-  /** Brings what was asked for to the kernel: packets first, whoever waits for one waits no longer. */
+  /** Brings what was asked for to the kernel. Packets go before other flows: somebody waits for them. */
   flush(): void {
     this.sendReceived()
     this.#sendRequests()

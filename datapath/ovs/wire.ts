@@ -85,17 +85,21 @@ export class WireSender {
     }
   }
 
+  /** Whether `add` would take a frame without sending those that wait. */
+  hasRoom(frame: Uint8Array, address: number): boolean {
+    if (this.#count === limits.frames) return false
+    return address !== 0 || this.#copied + frame.length <= limits.copies
+  }
+
   /** Takes a frame for an interface; `address` is where the kernel can read it, 0 for nowhere. */
   add(ifindex: number, frame: Uint8Array, address: number): void {
-    const size = frame.length
-    const isFull = address === 0 && this.#copied + size > limits.copies
-    if (isFull || this.#count === limits.frames) this.flush()
+    if (!this.hasRoom(frame, address)) this.flush()
     const at = address === 0 ? this.#copy(frame) : address
     const words = this.#words
     const vector = (this.#vectors + this.#count * vectorSize) >>> 2
     words[vector] = at
     words[vector + 1] = at / 0x1_0000_0000
-    words[vector + 2] = size
+    words[vector + 2] = frame.length
     words[(this.#addresses + this.#count * addressSize + 4) >>> 2] = ifindex
     this.#count++
   }

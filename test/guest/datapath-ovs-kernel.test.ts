@@ -6,6 +6,7 @@ import fc from 'fast-check'
 import { DatapathError } from '../../datapath/datapath.ts'
 import { Module, removeDatapath } from '../../datapath/ovs/module.ts'
 import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
+import { limits as wireLimits } from '../../datapath/ovs/wire.ts'
 import { arena, write } from '../../datapath/syscall.ts'
 import type { Action } from '../../packet/action.ts'
 import { applyActions } from '../../packet/apply.ts'
@@ -14,6 +15,7 @@ import { formatActions } from '../../packet/text.ts'
 import { exact } from '../datapath/net.ts'
 import { anyAction, anySoundFrame, mutated } from '../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../packet/captures.ts'
+import { frame } from '../packet/frame.ts'
 import { enterFreshNetwork, TapPort } from '../system/lab/tap-port.ts'
 
 const hello = fromHex(captures.udpHello)
@@ -87,6 +89,32 @@ test.serial('a packet that an interface does not take keeps no other back', (t) 
   t.is(out.length, 102)
   t.is(back.length, 100)
   t.true([...out, ...back].every(({ frame }) => hexOf(frame) === hexOf(hello)))
+})
+
+test.serial('a handshake’s flow is in place before its packet leaves, also in a burst', (t) => {
+  const { a, b } = connect()
+  // What leaves by one end comes in by the other, before the call that sent it returns.
+  const pair = 'ip link add mdc type veth peer name mdd; ip link set mdc up; ip link set mdd up'
+  t.is(spawnSync('sh', ['-ec', pair]).status, 0)
+  const [out, back] = [current.addPort('mdc').number, current.addPort('mdd').number]
+  for (const [srcPort, copies] of [
+    [1, 1],
+    [2, 2 * wireLimits.frames],
+  ] as const) {
+    const syn = frame(
+      'eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02),eth_type(0x0800),ipv4(src=10.0.0.1,' +
+        `dst=10.0.0.2,proto=6,tos=0,ttl=64,frag=no),tcp(src=${srcPort},dst=80),tcp_flags(0x2)`,
+    )
+    // Of two that come together neither is sent on at once.
+    for (const packet of [syn, hello]) tapA.send(packet)
+    current.receive(256, ({ packet }) => {
+      if (hexOf(packet) !== hexOf(syn)) return
+      current.install(exact(syn, back), [{ kind: 'output', port: b }])
+      for (let count = 0; count < copies; count++)
+        current.execute(syn, undefined, a, [{ kind: 'output', port: out }])
+    })
+    t.is(tapB.take().length, copies)
+  }
 })
 
 test.serial('waiting ends when the wake descriptor is written to, and not before', (t) => {

@@ -38,7 +38,7 @@ const passedFiles = process.env.MIDONET_LONG === undefined ? undefined : new Pas
 const files: readonly GuestFile[] = [
   {
     names: ['datapath-ovs', 'datapath-ovs-kernel', 'datapath-ovs-conntrack', 'fairness-ovs'],
-    tests: 73,
+    tests: 75,
     processors: 2,
   },
   { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 47 },
@@ -60,6 +60,7 @@ const files: readonly GuestFile[] = [
         { names: ['docker-ovs'], tests: 3, processors: 2, kernels: ['6.1'] as const },
         severalHosts('hosts', 11),
         severalHosts('hosts-state', 4),
+        severalHosts('hosts-fairness', 3),
         severalHosts('hosts-underlay', 3),
         severalHosts('hosts-narrow', 6),
       ]),
