@@ -6,12 +6,13 @@ import { memoryWorld } from './memory-world.ts'
 import { exact } from './net.ts'
 import { testDatapath } from './suite.ts'
 import { testCt } from './suite-ct.ts'
-import { testTracking } from './suite-track.ts'
+import { testOwners, testTracking } from './suite-track.ts'
 
 const hello = fromHex(captures.udpHello)
 
 testDatapath(test, () => memoryWorld(new MemoryDatapath()))
 testTracking(test, () => memoryWorld(new MemoryDatapath()))
+testOwners(test, () => memoryWorld(new MemoryDatapath()))
 testCt(test, () => memoryWorld(new MemoryDatapath()))
 
 test('idle time follows the clock that was given', (t) => {

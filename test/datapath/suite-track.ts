@@ -113,6 +113,33 @@ export class TrackedNet {
   }
 }
 
+/** Open vSwitch’s module names owners only in a crowded zone: datapath-ovs-netfilter.test.ts. */
+export function testOwners(test: TestFn, open: () => World): void {
+  test.serial('a connection counts against the owner of its first packet, until it ends', (t) => {
+    const world = open()
+    const { connections } = world.datapath
+    const tracked = new TrackedNet(world)
+    const all = [tracked.zone, ++zones, ++zones] as const
+    const from = (srcPort: number) => ({ ...there, srcPort })
+    tracked.allowBoth(all[1], all[2])
+    for (const zone of all) connections?.limit(zone, 2)
+    connections?.count()
+    const opens = (port: number) => tracked.passes('there', tcp(from(port), tcpSyn))
+    t.deepEqual([1, 2, 3].map(opens), [true, true, false])
+    t.true(tracked.passes('back', tcp(turned(from(1)), tcpSyn | tcpAck)))
+    t.true(tracked.passes('back', tcp(turned(from(4)), tcpSyn)), 'another owner')
+    const live = () => all.map((zone) => connections?.use(zone)?.live)
+    t.deepEqual(live(), [0, 2, 1])
+    t.true(tracked.passes('back', tcp(turned(from(1)), tcpRst)))
+    t.deepEqual(live(), [0, 1, 1])
+    connections?.forget(all[1])
+    connections?.limit(all[1], undefined)
+    const left = [...(connections?.list() ?? [])].filter(({ zone }) => zone === tracked.zone)
+    t.deepEqual([left.map(({ owner }) => owner), live()], [[all[2]], [0, undefined, 1]])
+    for (const zone of all) connections?.limit(zone, undefined)
+  })
+}
+
 export function testTracking(test: TestFn, open: () => World): void {
   test.serial('answers pass, and nothing else', (t) => {
     const tracked = new TrackedNet(open())
@@ -212,32 +239,6 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.is(connections?.use(full.zone), undefined)
     full.allow(7)
     t.true(full.passes('there', from(4)))
-  })
-
-  test.serial('a connection counts against the owner of its first packet, until it ends', (t) => {
-    const world = open()
-    const { connections, kind } = world.datapath
-    if (kind === 'ovs') return t.pass('only in a crowded zone: datapath-ovs-netfilter.test.ts')
-    const tracked = new TrackedNet(world)
-    const all = [tracked.zone, ++zones, ++zones] as const
-    const from = (srcPort: number) => ({ ...there, srcPort })
-    tracked.allowBoth(all[1], all[2])
-    for (const zone of all) connections?.limit(zone, 2)
-    connections?.count()
-    const opens = (port: number) => tracked.passes('there', tcp(from(port), tcpSyn))
-    t.deepEqual([1, 2, 3].map(opens), [true, true, false])
-    t.true(tracked.passes('back', tcp(turned(from(1)), tcpSyn | tcpAck)))
-    t.true(tracked.passes('back', tcp(turned(from(4)), tcpSyn)), 'another owner')
-    const live = () => all.map((zone) => connections?.use(zone)?.live)
-    t.deepEqual(live(), [0, 2, 1])
-    t.true(tracked.passes('back', tcp(turned(from(1)), tcpRst)))
-    t.deepEqual(live(), [0, 1, 1])
-    connections?.forget(all[1])
-    connections?.limit(all[1], undefined)
-    const left = [...(connections?.list() ?? [])].filter(({ zone }) => zone === tracked.zone)
-    t.deepEqual([left.map(({ owner }) => owner), live()], [[all[2]], [0, undefined, 1]])
-    for (const zone of all) connections?.limit(zone, undefined)
-    return undefined
   })
 
   test.serial('the agent is told what the datapath would find', (t) => {

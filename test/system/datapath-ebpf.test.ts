@@ -18,7 +18,7 @@ import { formatActions, parseActions } from '../../packet/text.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { exact, keyOf, type World } from '../datapath/net.ts'
 import { testDatapath } from '../datapath/suite.ts'
-import { anyTraffic, TrackedNet, testTracking, udp } from '../datapath/suite-track.ts'
+import { anyTraffic, TrackedNet, testOwners, testTracking, udp } from '../datapath/suite-track.ts'
 import { anyAction, anySoundFrame, mutated } from '../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../packet/captures.ts'
 import { enterFreshNetwork, type TapFrame, TapPort } from './lab/tap-port.ts'
@@ -65,6 +65,7 @@ function restore(): World {
 
 testDatapath(test, restore)
 testTracking(test, restore)
+testOwners(test, restore)
 
 /** A fresh start with two ports: what `tapA` receives, `tapB` sends, changed by `actions`. */
 function connect(): { readonly a: number; readonly b: number } {

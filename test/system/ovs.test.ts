@@ -41,7 +41,7 @@ const files: readonly GuestFile[] = [
     tests: 75,
     processors: 2,
   },
-  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 47 },
+  { names: ['datapath-ovs-track', 'datapath-ovs-netfilter'], tests: 46 },
   { names: ['agent-ovs', 'tunnel-ovs'], tests: 9 },
   // Many seconds of waiting in an emulated machine: the same cases run on eBPF each time.
   ...(process.env.MIDONET_LONG === undefined
