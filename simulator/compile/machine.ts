@@ -6,13 +6,41 @@ import type { BridgePort } from '../../topology/model.ts'
 import type { Sources, VirtualMachine } from '../device/machine.ts'
 
 /** Undefined for a port without one. */
-export function compileMachine({ machine, stations }: BridgePort): VirtualMachine | undefined {
-  if (machine === undefined) return undefined
-  const { mac = '', addresses = [] } = stations?.[0] ?? {}
-  return {
-    mac: parseMac(mac) ?? 0,
-    addresses: addresses.slice(0, aliasesMax).flatMap((text) => parseIp(text) ?? []),
-    sources: machine.sources && compileSources(machine.sources),
+export function compileMachine(port: BridgePort): VirtualMachine | undefined {
+  return port.machine && new Machine(port)
+}
+
+/** Compiled when a packet asks: every host has all machines of a cloud, and checks those of its own. */
+class Machine implements VirtualMachine {
+  readonly #port: BridgePort
+  #compiled: VirtualMachine | undefined
+
+  constructor(port: BridgePort) {
+    this.#port = port
+  }
+
+  get mac(): number {
+    return this.#compile().mac
+  }
+
+  get addresses(): readonly number[] {
+    return this.#compile().addresses
+  }
+
+  get sources(): VirtualMachine['sources'] {
+    return this.#compile().sources
+  }
+
+  #compile(): VirtualMachine {
+    if (this.#compiled !== undefined) return this.#compiled
+    const { machine, stations } = this.#port
+    const { mac = '', addresses = [] } = stations?.[0] ?? {}
+    this.#compiled = {
+      mac: parseMac(mac) ?? 0,
+      addresses: addresses.slice(0, aliasesMax).flatMap((text) => parseIp(text) ?? []),
+      sources: machine?.sources && compileSources(machine.sources),
+    }
+    return this.#compiled
   }
 }
 
