@@ -153,9 +153,10 @@ function parseGroups(text: string, quad: boolean): number[] | undefined {
 
 /** The canonical form of RFC 5952, always in hex. */
 export function formatIpv6(address: bigint): string {
-  const groups = Array.from({ length: 8 }, (_, at) =>
-    Number((address >> BigInt(112 - 16 * at)) & 0xffffn),
-  )
+  // Each shift of a BigInt would make another.
+  const digits = BigInt.asUintN(128, address).toString(16).padStart(32, '0')
+  const groups: number[] = []
+  for (let at = 0; at < 32; at += 4) groups.push(Number.parseInt(digits.slice(at, at + 4), 16))
   const { start, length } = longestZeroRun(groups)
   const hex = groups.map((group) => group.toString(16))
   if (length < 2) return hex.join(':')
