@@ -55,7 +55,7 @@ def read_ports(context: Any, ids: list[str]) -> list[Json]:
         for field, (model, names) in LISTS.items() if found else ():
             columns = [getattr(model, name) for name in names]
             query = context.session.query(model.port_id, *columns).order_by(*columns)
-            for port_id, *values in query.filter(model.port_id.in_(list(found))):
+            for port_id, *values in _rows(query.filter(model.port_id.in_(list(found)))):
                 item = values[0] if len(names) == 1 else dict(zip(names, values))
                 found[port_id][field].append(item)
     return list(found.values())
@@ -76,8 +76,13 @@ def _read_fields(session: Any, ids: list[str]) -> dict[str, Json]:
             query = (query.outerjoin(column.class_, column.class_.port_id == Port.id)
                      .add_columns(func.coalesce(column, default)))
     found = {}
-    for row in query.filter(Port.id.in_(ids)):
+    for row in _rows(query.filter(Port.id.in_(ids))):
         port = dict(zip(names, row), **{field: [] for field in LISTS})
         port['updated_at'] = port['updated_at'] and f"{port['updated_at']:%Y-%m-%dT%H:%M:%SZ}"
         found[port['id']] = port
     return found
+
+
+def _rows(query: Any) -> Any:
+    """Past the ORM, which would build each row a second time."""
+    return query.session.connection().execute(query.statement).all()
