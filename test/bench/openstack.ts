@@ -17,15 +17,7 @@ export async function benchOpenStack(): Promise<Row[]> {
       ...{ network_id, cidr: '10.8.0.0/16', ip_version: 4 },
       allocation_pools: [{ start: '10.8.200.0', end: '10.8.254.0' }],
     })
-    const ours = await createPorts(cloud, network_id, (id) => plug(cloud, id))
-    const synced = await fullSync(cloud, network_id, subnet.id)
-    await muteDriver(cloud)
-    const own = await createPorts(cloud, network_id, async () => {})
-    console.log(`port-bind: ${ours.toFixed()} ms, of which Neutron's own are ${own.toFixed()}`)
-    return [
-      { name: 'port-bind', unit: 'ms', ours: ours - own, peer: null, goal: 300, better: 'lower' },
-      synced,
-    ]
+    return [await portBind(cloud, network_id), await fullSync(cloud, network_id, subnet.id)]
   } catch (error) {
     console.error(await cloud.controller.log())
     throw error
@@ -34,26 +26,33 @@ export async function benchOpenStack(): Promise<Row[]> {
   }
 }
 
-/** Milliseconds from the request for a bound port to the end of `then`. */
-async function createPorts(
-  cloud: Cloud,
-  network_id: string,
-  then: (port: string) => Promise<void>,
-): Promise<number> {
-  const times: number[] = []
+/** Ports of ours and ports that no agent hears of take turns: a machine's speed changes by the minute. */
+async function portBind(cloud: Cloud, network: string): Promise<Row> {
+  await muteDriver(cloud)
+  const [told, untold]: [number[], number[]] = [[], []]
   for (let round = 0; round < rounds; round++) {
-    const startMs = performance.now()
-    const { id } = await cloud.create('ports', {
-      network_id,
-      device_owner: 'compute:nova',
-      'binding:host_id': 'compute0',
-    })
-    await then(id)
-    times.push(performance.now() - startMs)
-    await cloud.call('DELETE', `ports/${id}`)
-    await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
+    untold.push(await createPort(cloud, network, false))
+    told.push(await createPort(cloud, network, true))
   }
-  return median(times)
+  const [all, own] = [median(told), median(untold)]
+  console.log(`port-bind: ${all.toFixed()} ms, of which Neutron's own are ${own.toFixed()}`)
+  return { name: 'port-bind', unit: 'ms', ours: all - own, peer: null, goal: 300, better: 'lower' }
+}
+
+/** Milliseconds from the request for a bound port until it forwards; of an untold one, until the answer. */
+async function createPort(cloud: Cloud, network_id: string, isTold: boolean): Promise<number> {
+  const startMs = performance.now()
+  const { id } = await cloud.create('ports', {
+    ...{ network_id, name: isTold ? 'told' : 'untold' },
+    ...{ device_owner: 'compute:nova', 'binding:host_id': 'compute0' },
+  })
+  if (isTold) await plug(cloud, id)
+  const tookMs = performance.now() - startMs
+  // What Neutron still does for this port must not slow the next.
+  if (isTold) assert(await cloud.becomes(`ports/${id}`, 'ACTIVE'))
+  await cloud.call('DELETE', `ports/${id}`)
+  if (isTold) await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
+  return tookMs
 }
 
 const tapOf = (port: string) => `tap${port.slice(0, 11)}`
@@ -87,9 +86,11 @@ mariadb neutron -e 'delete from standardattributes where id > 1000000'`)
   return { name: 'full-sync', unit: 's', ours, peer: null, goal: 10, better: 'lower' }
 }
 
-/** Neutron's own time is that with a driver which binds, and tells nobody. */
+/** Neutron's own time is that with a driver which binds, and tells nobody: so it is for ports named `untold`. */
 async function muteDriver(cloud: Cloud): Promise<void> {
-  await cloud.controller.sh(`echo 'tell = lambda *_: None' >>/usr/lib/python3/dist-packages/midonet_openstack/neutron/changes.py
+  await cloud.controller.sh(`cd /usr/lib/python3/dist-packages/midonet_openstack/neutron
+sed -i "/def _tell_port/a\\        if context.current['name'] == 'untold': return" mechanism.py
+grep -q untold mechanism.py
 systemctl restart neutron-api`)
   await eventually(() => cloud.list('agents').then(Boolean, () => false), 120_000)
 }
