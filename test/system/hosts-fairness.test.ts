@@ -105,9 +105,15 @@ test.serial('the next agent holds the flooder to its limit, too', async (t) => {
   t.timeout(90_000 * slowness)
   await hosts.stage(0).stopAgent('KILL')
   await hosts.stage(0).startAgent()
-  t.true(await eventually(async () => (await useOf('routed')).open >= limit))
-  const before = await useOf('routed')
+  // Its flow may have ended meanwhile, and it has a limit here from its first packet on.
   t.is(await flood('routed'), '')
-  t.true(await eventually(async () => (await useOf('routed')).refused > before.refused))
-  t.true(await isAnswered('routed2', 'target'))
+  await eventually(async () => (await useOf('routed')).open >= limit)
+  const before = await useOf('routed')
+  t.true(before.open >= limit, `${before.open} are counted`)
+  t.is(await flood('routed'), '')
+  t.true(
+    await eventually(async () => (await useOf('routed')).refused > before.refused),
+    'more are refused',
+  )
+  t.true(await isAnswered('routed2', 'target'), 'its neighbour is answered')
 })
