@@ -86,6 +86,17 @@ async function useOf(port: Station): Promise<{ open: number; refused: number }> 
   return uses.find((one) => one.port === port) ?? { open: 0, refused: 0 }
 }
 
+/** Floods until the flooder has its limit, and more of its connections are refused than were. */
+async function isStopped(flooder: Station): Promise<boolean> {
+  let before: number | undefined
+  return eventually(async () => {
+    await flood(flooder)
+    const { open, refused } = await useOf(flooder)
+    if (open >= limit) before ??= refused
+    return before !== undefined && refused > before
+  }, 30_000)
+}
+
 for (const [flooder, other] of [
   ['beside', 'beside2'],
   ['routed', 'routed2'],
@@ -93,10 +104,7 @@ for (const [flooder, other] of [
   test.serial(`a flooder on another host shuts out only itself: ${flooder}`, async (t) => {
     t.timeout(90_000 * slowness)
     t.true(await eventually(() => isAnswered(flooder, 'target'), 30_000), 'it begins to work')
-    const isStopped = async () =>
-      (await flood(flooder)) === '' && (await useOf(flooder)).refused > 0
-    t.true(await eventually(isStopped, 30_000))
-    t.true((await useOf(flooder)).open >= limit)
+    t.true(await isStopped(flooder))
     t.true(await isAnswered(other, 'target'))
     t.true(await isAnswered('target', 'beside2'))
   })
@@ -105,15 +113,7 @@ test.serial('the next agent holds the flooder to its limit, too', async (t) => {
   t.timeout(90_000 * slowness)
   await hosts.stage(0).stopAgent('KILL')
   await hosts.stage(0).startAgent()
-  // Its flow may have ended meanwhile, and it has a limit here from its first packet on.
-  t.is(await flood('routed'), '')
-  await eventually(async () => (await useOf('routed')).open >= limit)
-  const before = await useOf('routed')
-  t.true(before.open >= limit, `${before.open} are counted`)
-  t.is(await flood('routed'), '')
-  t.true(
-    await eventually(async () => (await useOf('routed')).refused > before.refused),
-    'more are refused',
-  )
+  // Of the datagrams before, any number may have been forgotten meanwhile.
+  t.true(await isStopped('routed'))
   t.true(await isAnswered('routed2', 'target'), 'its neighbour is answered')
 })
