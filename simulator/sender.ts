@@ -5,7 +5,7 @@
  * One of this host is known by the port that the packet came in by. A tunnel tells only the host: there the
  * source says who it is, the MAC address on the same bridge, or the IP address behind that bridge's router.
  */
-import { macHigh, macLow } from '../packet/address.ts'
+import { joinMac, macHigh, macLow } from '../packet/address.ts'
 import { addressAt, commonBits } from '../packet/address6.ts'
 import { etherTypeIpv6 } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
@@ -40,7 +40,7 @@ export function senderOf(sim: Simulation, port: VirtualPort): number | undefined
 
 function findSource(sim: Simulation, bridge: VirtualBridge): VirtualBridgePort | undefined {
   sim.seeEthSrc()
-  const port = stationOf(sim, bridge, word(sim.work, 5) * 2 ** 32 + word(sim.work, 6))
+  const port = stationOf(sim, bridge, joinMac(word(sim.work, 5), word(sim.work, 6)))
   return port?.peer?.kind === 'router' ? findRouted(sim, port.peer.router) : port
 }
 

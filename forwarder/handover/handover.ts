@@ -51,6 +51,7 @@ export interface PortUse {
 }
 
 export class Handover {
+  /** Ports of other hosts that have a limit here. */
   readonly senders: RemoteSenders
   readonly #world: HandoverWorld
   readonly #portLimit: number

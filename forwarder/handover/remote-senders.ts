@@ -14,6 +14,7 @@ export const limits = {
   releaseMs: 60_000,
 } as const
 
+/** Which of them have a limit on this host. */
 export class RemoteSenders {
   readonly #connections: Connections
   readonly #topology: VirtualTopology
