@@ -1,8 +1,9 @@
 /** ProgramExternalConnectivity and its revocation: published ports, kept with the endpoint. */
 
-import { DriverError } from '../api/error.ts'
+import { DriverError, within } from '../api/error.ts'
 import { readRequest } from '../api/request.ts'
 import type { Endpoint, Publication } from '../topology/model.ts'
+import type { Revision } from '../topology/store.ts'
 import { type DriverContext, settle } from './context.ts'
 import { bindingOf } from './docker-option.ts'
 import { publish, requireEndpoint } from './endpoint.ts'
@@ -13,6 +14,9 @@ import { type PortRequest, readHasOtherGateway6, readPortMap, requests } from '.
 
 /** The turn of those who choose host ports; no id of Docker's looks like it. */
 const publishing = '/publications'
+
+/** A container stops also on a host whose rules cannot be changed. */
+const revokeMs = 2_000
 
 /** Answers ProgramExternalConnectivity. */
 export async function publishCall(context: DriverContext, body: unknown): Promise<object> {
@@ -79,25 +83,35 @@ function leaveOut({ report }: DriverContext, endpoint: Endpoint, request: PortRe
   report(`port ${port} leads nowhere here: its network gives the container no IPv4 address`)
 }
 
-/** Answers RevokeExternalConnectivity. */
+/**
+ * Answers RevokeExternalConnectivity, once the host's rules are changed: a client that they still led to
+ * the container would wait in vain instead of being refused, however often it tries.
+ */
 export async function revokeCall(context: DriverContext, body: unknown): Promise<object> {
   const call = 'RevokeExternalConnectivity'
   const { EndpointID } = readRequest(call, requests.endpointRef, body)
-  await context.turns.take(EndpointID, () => withdraw(context, EndpointID, []))
+  const revision = await context.turns.take(EndpointID, () => withdraw(context, EndpointID, []))
+  if (revision !== undefined)
+    await within(revokeMs, 'the host is busy', context.settled(revision)).catch((error) => {
+      const reason = error instanceof Error ? error.message : String(error)
+      context.report(`ports may still lead to endpoint ${EndpointID.slice(0, 12)}: ${reason}`)
+    })
   return {}
 }
 
+/** Returns the revision of the change; undefined when there was nothing to withdraw. */
 async function withdraw(
   context: DriverContext,
   id: string,
   rest: readonly Publication[],
-): Promise<void> {
+): Promise<Revision | undefined> {
   const { store } = context
   const endpoint = store.get('endpoint', id)
-  if (endpoint === undefined || endpoint.publications.length + rest.length === 0) return
-  await store.transact((draft) => publish(draft, id, rest))
+  if (endpoint === undefined || endpoint.publications.length + rest.length === 0) return undefined
+  const { revision } = await store.transact((draft) => publish(draft, id, rest))
   // Who is given the port next may bind it as soon as Docker has our answer.
   await letGoOfPorts(context)
+  return revision
 }
 
 /** Lets go of ports that no container of this host publishes any more. */

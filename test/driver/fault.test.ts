@@ -1,3 +1,4 @@
+import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { DriverError } from '../../api/error.ts'
 import {
@@ -60,6 +61,28 @@ test('published ports that the gateway does not take are taken back', async (t) 
   const answer = await call('NetworkDriver.ProgramExternalConnectivity', body)
   t.is(answer.body?.Err, 'install nftables')
   t.deepEqual(store.get('endpoint', first)?.publications, [])
+})
+
+test('ports are revoked when the host leads nothing there, or cannot be made to', async (t) => {
+  let gateway = async () => {}
+  const { call, store, driver } = await startAgent(t, { settled: () => gateway() })
+  await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
+  await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
+  const revokeWith = async (slow: () => Promise<void>) => {
+    gateway = async () => {}
+    await call('NetworkDriver.ProgramExternalConnectivity', portsBody(red, first, [[0, 80]]))
+    gateway = slow
+    const { body } = await call('NetworkDriver.RevokeExternalConnectivity', refBody(red, first))
+    t.deepEqual([body, store.get('endpoint', first)?.publications], [{}, []])
+  }
+  let isTaken = false
+  await revokeWith(async () => {
+    await sleep(50)
+    isTaken = true
+  })
+  t.true(isTaken)
+  await revokeWith(() => Promise.reject(new DriverError('TIMEOUT', 'install nftables')))
+  t.regex(driver.reconciler.repairs[0]?.what ?? '', /may still lead to .*: install nftables/)
 })
 
 test('a link left from before does not stop a Join', async (t) => {
