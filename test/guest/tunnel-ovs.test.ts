@@ -52,10 +52,12 @@ let [hostA, hostB]: Host[] = []
 
 test.before(async (t) => {
   t.timeout(300_000)
+  // Without IPv6: the first packet that arrives is looked at, and a station looks for routers by itself.
   for (const { host: name, station, address } of sides)
     t.is(
       sh(`ip netns add ${name}; ip netns add ${station}
 ip link add station netns ${name} type veth peer name eth0 netns ${station}
+ip -n ${station} link set eth0 addrgenmode none
 ip -n ${name} link set station up; ip -n ${name} link set lo up
 ip -n ${station} addr add ${address}/24 dev eth0; ip -n ${station} link set eth0 mtu 1400 up`),
       '',
