@@ -21,7 +21,7 @@ export interface VmOptions {
   readonly processors?: number
   readonly memoryMb?: number
   readonly timeoutS?: number
-  /** For the command; besides, the host's PATH is the guest's. */
+  /** For the command; besides, the host's PATH is the guest's, but for npm's programs. */
   readonly env?: Readonly<Record<string, string>>
   /** Gets the command's output, both streams together, as it comes. */
   readonly output?: (chunk: Buffer) => void
@@ -80,7 +80,11 @@ function readIfThere(file: string): string | undefined {
 
 /** The guest's first process once it has its root. */
 function bootScript(modules: string, release: string): string {
-  return `export PATH=${quote(process.env.PATH ?? '/usr/sbin:/usr/bin:/sbin:/bin')} HOME=/root LC_ALL=C.UTF-8
+  // npm puts packages' programs first, and one that ava brings is called `nft`.
+  const path = (process.env.PATH ?? '/usr/sbin:/usr/bin:/sbin:/bin')
+    .split(':')
+    .filter((folder) => !folder.endsWith('node_modules/.bin'))
+  return `export PATH=${quote(path.join(':'))} HOME=/root LC_ALL=C.UTF-8
 mkdir -p /lib/modules /dev/pts /dev/shm /run/netns
 ln -sfn ${quote(modules)} /lib/modules/${release}
 printf '#!/bin/sh\\nexec ${busybox()} modprobe "$@"\\n' > /run/modprobe
