@@ -81,7 +81,11 @@ export class Turns {
 }
 
 /** Waits until packets and the host see a revision. @throws DriverError code `TIMEOUT` */
-export function settle({ settled }: DriverContext, revision: Revision): Promise<void> {
+export function settle(
+  { settled }: DriverContext,
+  revision: Revision,
+  ms: number = limits.settleMs,
+): Promise<void> {
   const late = 'midonet: forwarding did not take the change in time; see midonet status'
-  return within(limits.settleMs, late, settled(revision))
+  return within(ms, late, settled(revision))
 }

@@ -1,6 +1,6 @@
 /** ProgramExternalConnectivity and its revocation: published ports, kept with the endpoint. */
 
-import { DriverError, within } from '../api/error.ts'
+import { DriverError } from '../api/error.ts'
 import { readRequest } from '../api/request.ts'
 import type { Endpoint, Publication } from '../topology/model.ts'
 import type { Revision } from '../topology/store.ts'
@@ -92,7 +92,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   const { EndpointID } = readRequest(call, requests.endpointRef, body)
   const revision = await context.turns.take(EndpointID, () => withdraw(context, EndpointID, []))
   if (revision !== undefined)
-    await within(revokeMs, 'the host is busy', context.settled(revision)).catch((error) => {
+    await settle(context, revision, revokeMs).catch((error) => {
       const reason = error instanceof Error ? error.message : String(error)
       context.report(`ports may still lead to endpoint ${EndpointID.slice(0, 12)}: ${reason}`)
     })
