@@ -7,7 +7,7 @@
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { type Assembler, r0, r1, r2, r3, r4, r5, r7 } from './assembler.ts'
 import { emitCt } from './conntrack/ct.ts'
-import { callForSlot } from './conntrack/frame.ts'
+import { callForSlot, copy } from './conntrack/frame.ts'
 import { emitTrack, trackResult } from './conntrack/track.ts'
 import {
   checksumFlags,
@@ -19,7 +19,7 @@ import {
   stack,
   wireVlan,
 } from './kernel.ts'
-import { chainMax, entry, outputsMax, slot, slotPayload, table } from './layout.ts'
+import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload, table } from './layout.ts'
 import { callLocate, emitLocate } from './locate.ts'
 import { emitMeter } from './meter.ts'
 import { emitRecirculate } from './recirculate.ts'
@@ -44,8 +44,9 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   // Read only where `tunnelSrc6` has written them; older verifiers do not see that.
   clearBlock(a, 24)
   a.label('loop').load(8, 1, 7, 0)
-  for (const [label, kind] of Object.entries(slot))
-    if (label !== 'end') a.when(1, 'eq', kind, label)
+  const { end, lastPeer, last, hop, checkLength, recirculate, ...rarer } = slot
+  const byUse = { lastPeer, last, hop, checkLength, recirculate, ...rarer }
+  for (const [label, kind] of Object.entries(byUse)) a.when(1, 'eq', kind, label)
   a.jump('drop')
 
   a.label('advance')
@@ -55,6 +56,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   emitNext(a)
   emitOutputs(a)
   emitEthernet(a)
+  emitHop(a)
   emitIpBytes(a)
   emitIpv6Bytes(a)
   emitAddresses(a)
@@ -119,12 +121,11 @@ function emitOutputs(a: Assembler): void {
 
   // On the direct way nobody asks again whether the packet is for the peer: the kernel takes the
   // type that it gave the packet at the port, or from 6.13 on takes it to be for the peer always.
-  a.label('lastPeer').mov(1, { r: 6 }).mov(2, 0).mov(3, { r: 10 }).op('add', 3, scratch).mov(4, 6)
-  a.helper(helper.loadBytes).when(0, 'ne', 0, 'last')
-  a.load(32, 1, 10, scratch)
+  pointAtFrame(a.label('lastPeer'), 6, 'last')
+  a.load(32, 1, 3, 0)
     .load(32, 2, 7, slotPayload + 4)
     .when(1, 'ne', r2, 'last')
-  a.load(16, 1, 10, scratch + 4)
+  a.load(16, 1, 3, 4)
     .load(16, 2, 7, slotPayload + 8)
     .when(1, 'ne', r2, 'last')
   a.mov(1, { r: 6 }).mov(2, packetHost).helper(helper.changeType).when(0, 'ne', 0, 'last')
@@ -168,6 +169,41 @@ function emitEthernet(a: Assembler): void {
   storeFromSlot(a, 22, recomputeChecksum)
 }
 
+/** With one store where IPv4 stands right behind the addresses: a helper's call costs more than its work. */
+function emitHop(a: Assembler): void {
+  const [ttlAt, size] = [14 + 8, 14 + 12]
+  // The look-up is over.
+  const header = stack.maskedKey
+  require(a.label('hop'), etherTypeIpv4, 'hopInTwo')
+  a.load(32, 1, 10, place.l3).when(1, 'ne', 14, 'hopInTwo')
+  pointAtFrame(a, size, 'hopInTwo')
+  copy(a, [7, hopAddresses], [10, header], 12)
+  copy(a, [3, 12], [10, header + 12], 12)
+  a.load(16, 1, 3, 24).store(16, 10, header + 24, r1)
+  changeTtl(a, header + ttlAt)
+  a.mov(2, 0).pointAt(3, header).mov(4, size)
+  storeBytes(a, 0)
+  a.jump('advance')
+
+  a.label('hopInTwo').mov(2, 0).mov(3, r7).op('add', 3, hopAddresses).mov(4, 12)
+  storeBytes(a, 0)
+  a.jump('setTtl')
+}
+
+/** Gives the slot's time to live to a copy on the stack of TTL, protocol and checksum. */
+function changeTtl(a: Assembler, at: number): void {
+  a.load(16, 1, 10, at).load(8, 2, 7, slotPayload).store(8, 10, at, r2)
+  a.load(8, 3, 10, at + 1)
+    .op('shl', 3, 8)
+    .op('or', 2, r3)
+    .load(16, 3, 10, at + 2)
+  // RFC 1624, equation 3: HC' = ~(~HC + ~m + m'). The order of bytes does not matter to it.
+  a.op('xor', 1, 0xffff).op('xor', 3, 0xffff).op('add', 3, r1).op('add', 3, r2)
+  for (let fold = 0; fold < 2; fold++)
+    a.mov(1, r3).op('shr', 1, 16).op('and', 3, 0xffff).op('add', 3, r1)
+  a.op('xor', 3, 0xffff).store(16, 10, at + 2, r3)
+}
+
 /** Time to live and type of service; the header's checksum follows. */
 function emitIpBytes(a: Assembler): void {
   a.label('setTtl')
@@ -175,13 +211,7 @@ function emitIpBytes(a: Assembler): void {
   // The word of TTL and protocol stands right before the checksum: one load, one store.
   a.load(32, 2, 10, place.l3).op('add', 2, 8)
   loadToScratch(a, 4)
-  a.load(16, 1, 10, scratch).load(8, 2, 7, slotPayload).store(8, 10, scratch, r2)
-  a.load(16, 2, 10, scratch).load(16, 3, 10, scratch + 2)
-  // RFC 1624, equation 3: HC' = ~(~HC + ~m + m'). The order of bytes does not matter to it.
-  a.op('xor', 1, 0xffff).op('xor', 3, 0xffff).op('add', 3, r1).op('add', 3, r2)
-  for (let fold = 0; fold < 2; fold++)
-    a.mov(1, r3).op('shr', 1, 16).op('and', 3, 0xffff).op('add', 3, r1)
-  a.op('xor', 3, 0xffff).store(16, 10, scratch + 2, r3)
+  changeTtl(a, scratch)
   a.load(32, 2, 10, place.l3).op('add', 2, 8).mov(3, { r: 10 }).op('add', 3, scratch).mov(4, 4)
   storeBytes(a, 0)
   a.jump('advance')
@@ -379,6 +409,12 @@ function findChecksum(a: Assembler, otherwise: string, withIcmp = false): void {
   a.label(udp).mov(1, r2).op('add', 1, 8).when(1, 'gt', r4, otherwise)
   a.op('add', 2, 6).mov(5, zeroIsNone)
   a.label(found)
+}
+
+/** r3 = the frame's start, where so many bytes can be read in place; else to a label. Uses r1 and r2. */
+function pointAtFrame(a: Assembler, size: number, otherwise: string): void {
+  a.load(32, 3, 6, context.data).load(32, 2, 6, context.dataEnd)
+  a.mov(1, r3).op('add', 1, size).when(1, 'gt', r2, otherwise)
 }
 
 /** Loads up to 8 bytes at offset r2 to the scratch and to r1. */

@@ -8,7 +8,7 @@ import { readU16, readU32, writeU32, writeU48 } from '../../packet/bytes.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { DatapathError } from '../datapath.ts'
 import { decodeRecirculation, encodeRecirculation, splitRecirculation } from './encode-ct.ts'
-import { chainMax, entry, outputsMax, slot, slotPayload } from './layout.ts'
+import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload } from './layout.ts'
 
 /** Slots that a chain of entries holds: one in each entry but the last is for the way on. */
 export const slotsMax = (chainMax - 1) * (entry.slotCount - 1) + entry.slotCount
@@ -93,6 +93,7 @@ export class SlotList {
       this.#setTunnel(action)
       return
     }
+    if (action.kind === 'setTtl' && this.#joinHop(action.ttl)) return
     const at = this.#add(slot[action.kind])
     const { bytes } = this
     switch (action.kind) {
@@ -144,6 +145,16 @@ export class SlotList {
       case 'popVlan':
         break
     }
+  }
+
+  /** Makes a `hop` of the last slot, if that is a `setEth`. */
+  #joinHop(ttl: number): boolean {
+    const start = (this.#count - 1) * entry.slotSize
+    if (this.bytes[start] !== slot.setEth) return false
+    this.bytes.copyWithin(start + hopAddresses, start + slotPayload, start + slotPayload + 12)
+    this.bytes[start] = slot.hop
+    this.#view.setUint32(start + slotPayload, ttl, true)
+    return true
   }
 
   #setTunnel({ id, dst, src }: Extract<Action, { kind: 'setTunnel' }>): void {
@@ -249,7 +260,9 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     case slot.lastPeer:
       return [{ kind: 'output', port: word(0) }]
     case slot.setEth:
-      return [{ kind: 'setEth', dst: readU48(bytes, at), src: readU48(bytes, at + 6) }]
+      return [decodeEthernet(bytes, at)]
+    case slot.hop:
+      return [decodeEthernet(bytes, hopAddresses), { kind: 'setTtl', ttl: view.getUint8(at) }]
     case slot.setTtl:
       return [{ kind: 'setTtl', ttl: view.getUint8(at) }]
     case slot.setTos:
@@ -287,6 +300,10 @@ function decodeSlot(kind: number, bytes: Uint8Array): readonly Action[] | undefi
     default:
       return undefined
   }
+}
+
+function decodeEthernet(bytes: Uint8Array, at: number): Action {
+  return { kind: 'setEth', dst: readU48(bytes, at), src: readU48(bytes, at + 6) }
 }
 
 function decodeTunnel6(bytes: Uint8Array, src: bigint | undefined): readonly Action[] | undefined {

@@ -119,6 +119,8 @@ export const slot = {
   natRange: 25,
   /** `ctSlot`; nothing comes after. */
   recirculate: 26,
+  /** What a router does: `setEth` and `setTtl`, whose payload it has. The addresses are at `hopAddresses`. */
+  hop: 27,
 } as const
 
 /**
@@ -148,6 +150,7 @@ export const natRange = {
 } as const
 
 export const slotPayload = 4
+export const hopAddresses = slotPayload + 4
 /** Interfaces in one slot of outputs. */
 export const outputsMax = 7
 

@@ -51,6 +51,15 @@ test('an output that is the same object as the last one is not taken for it', (t
   t.is(bytes[96], slot.last)
 })
 
+test('what a router does takes one slot, and is read back as it was', (t) => {
+  const addresses = 'set(eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02))'
+  const routed = `${addresses},set(ipv4(ttl=63)),5`
+  t.deepEqual(kinds(routed), [slot.hop, slot.last])
+  t.is(formatActions(decodeSlots(encode(parseActions(routed))) ?? []), routed)
+  const copied = `${addresses},4,set(ipv4(ttl=63)),5`
+  t.deepEqual(kinds(copied), [slot.setEth, slot.outputs, slot.setTtl, slot.last])
+})
+
 test('seven copies share a slot', (t) => {
   t.deepEqual(kinds('1,2,3,4,5,6,7,8'), [slot.outputs, slot.last])
   t.deepEqual(kinds('1,2,3,4,5,6,7,8,9'), [slot.outputs, slot.outputs, slot.last])

@@ -10,12 +10,18 @@ const [a, b, c] = [0, 1, 2]
 const hello = fromHex(captures.udpHello)
 const syn = fromHex(captures.tcpSyn)
 
+const newAddresses = 'set(eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02))'
+
 /** Frames and what is done to them; `$a` to `$c` are the vports. */
 const cases: readonly (readonly [keyof typeof captures, string])[] = [
   ['udpHello', '$b'],
   ['udpHello', '$b,$c'],
   ['udpHello', '$c,set(ipv4(ttl=9)),$b'],
-  ['udpHello', 'set(eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02)),set(ipv4(ttl=63)),$b'],
+  ['udpHello', `${newAddresses},set(ipv4(ttl=63)),$b`],
+  ['tcpSyn', `$c,${newAddresses},set(ipv4(ttl=255)),$b`],
+  ['udpHelloV6', `${newAddresses},set(ipv6(hlimit=63)),$b`],
+  ['arpRequest', `${newAddresses},set(ipv4(ttl=63)),$b`],
+  ['udpHello', `push_vlan(vid=5,pcp=3),${newAddresses},set(ipv4(ttl=63)),$b`],
   ['udpHello', 'set(ipv4(src=1.2.3.4,dst=9.8.7.6,ttl=200,tos=0xb8)),set(tp(src=1,dst=65535)),$b'],
   ['udpUnchecked', 'set(ipv4(src=1.2.3.4)),set(tp(dst=1)),$b'],
   ['tcpSyn', 'set(ipv4(src=1.2.3.4,dst=9.8.7.6)),set(tp(src=1,dst=2)),$b'],
