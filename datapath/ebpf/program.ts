@@ -8,7 +8,7 @@
  * mode, where the result says what becomes of the packet.
  *
  * Registers over the whole of a program: r6 the context (struct __sk_buff). While a key is read:
- * r7 the frame's start, r8 its end, r9 the header being read. While masks are tried: r8 the hint,
+ * r7 the frame's start, r8 its end, r9 the header being read. While masks are tried: r7 and r8 the hints,
  * r9 the mask's id. While actions are carried out: r7 the slot, r8 its index in the entry, r9 the
  * count of entries so far.
  */
@@ -73,28 +73,41 @@ export function executeProgram(): Program {
 }
 
 /**
- * Looks for the flow: jumps to `found` with r0 at its value, or to `miss`. The mask that fitted the
- * last packet alike is tried first; only then all of them, in order.
+ * Looks for the flow: jumps to `found` with r0 at its value, or to `miss`. Two hints are tried first: the mask
+ * that fitted this connection last, and the one that fitted any between the same two machines, which serves a
+ * new connection. Only then all of them, in order.
  */
 function emitLookup(a: Assembler): void {
-  const word = (index: number): number => stack.key + 4 * index
-  // A hash of what tells connections apart: MAC and IP addresses, ports, protocol, the vport.
-  a.load(32, 1, 10, word(4)).load(32, 2, 10, word(0)).op32('add', 1, r2)
-  for (const index of [18, 14, 10, 9, 6]) {
-    a.op32('mul', 1, 0x9e37_79b1 | 0)
-    a.load(32, 2, 10, word(index)).op32('add', 1, r2)
-  }
-  a.op32('mul', 1, 0x9e37_79b1 | 0).op32('shr', 1, 32 - table.hintBits)
-  a.mapValue(8, 'table', table.hints).op('add', 8, r1)
-  a.load(8, 9, 8, 0).when(9, 'ge', masksMax, 'scan')
-  emitTryMask(a, 'scan')
+  const mix = (index: number): Assembler =>
+    a
+      .load(32, 2, 10, stack.key + 4 * index)
+      .op32('add', 1, r2)
+      .op32('mul', 1, 0x9e37_79b1 | 0)
+  const hint = (to: 7 | 8): Assembler =>
+    a
+      .mov(2, r1)
+      .op32('shr', 2, 32 - table.hintBits)
+      .mapValue(to, 'table', table.hints)
+      .op('add', to, r2)
+  // The vport and the recirculation; MAC and IP addresses and the protocol; then the ports.
+  a.load(32, 1, 10, stack.key)
+  for (const index of [3, 4, 6, 9, 10, 14]) mix(index)
+  hint(7)
+  mix(18)
+  hint(8)
+  a.load(8, 9, 8, 0).when(9, 'ge', masksMax, 'pair')
+  emitTryMask(a, 'pair')
   a.jump('found')
+
+  a.label('pair').load(8, 9, 7, 0).when(9, 'ge', masksMax, 'scan')
+  emitTryMask(a, 'scan')
+  a.store(8, 8, 0, r9).jump('found')
 
   a.label('scan').mov(9, 0)
   a.label('nextMask').mapValue(1, 'table', table.maskCount).load(32, 1, 1, 0)
   a.when(9, 'ge', r1, 'miss')
   emitTryMask(a, 'notThis')
-  a.store(8, 8, 0, r9).jump('found')
+  a.store(8, 7, 0, r9).store(8, 8, 0, r9).jump('found')
   a.label('notThis').op('add', 9, 1).when(9, 'lt', masksMax, 'nextMask').jump('miss')
 }
 
