@@ -204,11 +204,13 @@ export const connection = {
   expiresAt: 0,
   mark: 8,
   flags: 12,
+  /** 16 bits, as `flags`: its place in `closed` plus `closedMax`, or 0. A word written to `flags` clears it. */
+  closedAt: 14,
   owner: 16,
   other: 20,
   size: 56,
 } as const
-/** Keys of connections that are over and still remembered; a power of two. */
+/** Keys of connections that are over and still remembered; a power of two, of 15 bits at most. */
 export const closedMax = 32_768
 /** A count of the table that is older than this says nothing. */
 export const countStaleMs = 120_000

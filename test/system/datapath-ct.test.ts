@@ -6,7 +6,7 @@ import { type EbpfDatapath, openEbpfDatapath } from '../../datapath/ebpf/ebpf-da
 import { closedMax, portsMax } from '../../datapath/ebpf/layout.ts'
 import { MemoryDatapath } from '../../datapath/memory.ts'
 import { writeU16, writeU32 } from '../../packet/bytes.ts'
-import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { parseKey } from '../../packet/text.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import type { Net, World } from '../datapath/net.ts'
@@ -107,6 +107,39 @@ test.serial('a silent connection outlasts any number of short ones, without the 
   t.is(net.stats(passed)[0], 2 * count, 'none was refused')
   const answer = udp(turned({ ...there, src: '10.0.9.9' }))
   t.is(ct.through('nat', answer)?.state, 'established reply dstNat')
+})
+
+test.serial('a connection that ends is not removed in the turn of one that had its ports', (t) => {
+  t.timeout(120_000)
+  const ct = withTable(2 * closedMax)
+  const { net, zone } = ct
+  const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
+  const back = turned({ ...there, src: '10.0.9.9' })
+  const openAndClose = (): void => {
+    ct.through(snat, tcp(there, tcpSyn))
+    ct.through('nat', tcp(back, tcpFin | tcpAck))
+    ct.through(snat, tcp(there, tcpFin | tcpAck))
+  }
+  /** Each takes two places among the closed ones. */
+  const closeOthers = (count: number): void => {
+    for (const { id } of [...current.flows()]) current.remove(id)
+    install(net, 1, '', `ct(${snat},zone=${zone}),recirc(1)`)
+    install(net, 1, ',recirc_id(1)', 'drop')
+    const packets = [tcpSyn, tcpAck | tcpRst].map((flags) => tcp({ ...there, dstPort: 80 }, flags))
+    for (let index = 0; index < count; index++)
+      for (const packet of packets) {
+        writeU16(packet, 34, 1024 + index)
+        net.send(1, packet)
+      }
+    for (const { id } of [...current.flows()]) current.remove(id)
+  }
+  const lastAck = () => ct.through('nat', tcp(back, tcpAck))?.state
+  openAndClose()
+  closeOthers(closedMax / 2 - 1)
+  openAndClose()
+  t.is(lastAck(), 'established reply dstNat')
+  closeOthers(closedMax / 2)
+  t.is(lastAck(), 'new', 'in its own turn it goes')
 })
 
 test.serial('a million connections are held, and none is lost', (t) => {

@@ -108,7 +108,7 @@ function emitSearch(a: Assembler): void {
   compare(a, [0, connection.other], [10, own.ports], connectionKey.size - connectionKey.ports)
   a.when(3, 'eq', 0, '.chosen')
     .when(9, 'lt', probes.fresh, '.taken')
-    .load(32, 5, 0, connection.flags)
+    .load(16, 5, 0, connection.flags)
   whenOver(a, 5, '.chosen')
   a.label('.taken').op('add', 9, 1).when(9, 'ge', probes.all, '.portless')
   a.mov(3, r9).op('mul', 3, portStep).load(32, 1, 10, search.hash).op('add', 3, r1).jump('.probe')

@@ -164,7 +164,7 @@ function readValue(view: DataView, at: number): KnownConnection {
   return {
     expiresMs: expiryOf(view, at),
     mark: view.getUint32(at + connection.mark, true),
-    flags: view.getUint32(at + connection.flags, true),
+    flags: view.getUint16(at + connection.flags, true),
   }
 }
 

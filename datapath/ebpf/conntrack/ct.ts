@@ -99,16 +99,16 @@ function emitKnown(a: Assembler): void {
 
 /** Tells the entry of the other direction; the buffer has when this one was to end before. */
 function emitTell(a: Assembler): void {
-  a.load(32, 1, 9, connection.flags).load(32, 2, 10, own.before).when(1, 'ne', r2, '.tell')
+  a.load(16, 1, 9, connection.flags).load(32, 2, 10, own.before).when(1, 'ne', r2, '.tell')
   a.load(64, 1, 9, connection.expiresAt).load(64, 2, 10, own.buffer).op('xor', 1, r2)
   a.op('shr', 1, secondBits).when(1, 'eq', 0, '.agreed').label('.tell')
   lookUp(a, 'connections', own.other).when(0, 'eq', 0, '.agreed')
   compare(a, [0, connection.other], [10, own.ports], endsSize)
   a.when(3, 'ne', 0, '.agreed')
   // Joined, since another processor may have noted a packet there meanwhile.
-  a.load(32, 1, 9, connection.flags).op('and', 1, ~isOrigin)
-  a.load(32, 2, 0, connection.flags).op('and', 2, ~reset).op('or', 1, r2)
-  a.store(32, 0, connection.flags, r1).load(64, 1, 9, connection.expiresAt)
+  a.load(16, 1, 9, connection.flags).op('and', 1, ~isOrigin)
+  a.load(16, 2, 0, connection.flags).op('and', 2, ~reset).op('or', 1, r2)
+  a.store(16, 0, connection.flags, r1).load(64, 1, 9, connection.expiresAt)
   a.store(64, 0, connection.expiresAt, r1).label('.agreed')
 }
 

@@ -43,7 +43,7 @@ export function whenExpired(a: Assembler, value: Register, label: string): Assem
 /** r9 = the packet's connection under a key, r5 its flags; to `.new` where there is none. */
 export function emitFind(a: Assembler, key: number): void {
   lookUp(a, 'connections', key).mov(9, r0).when(9, 'eq', 0, '.new')
-  whenExpired(a, 9, '.new').load(32, 5, 9, connection.flags)
+  whenExpired(a, 9, '.new').load(16, 5, 9, connection.flags)
   // One that is over makes room for the next between the same ports.
   unlessOpening(a, '.goesOn')
   whenOver(a, 5, '.new').label('.goesOn')
@@ -65,11 +65,11 @@ export function emitNote(a: Assembler): void {
   a.op('or', 5, reset).jump('.lives')
   a.label('.revive').mov(1, r5).op('and', 1, reset).when(1, 'eq', 0, '.lives')
   // Traffic that goes on shows that the reset was false.
-  a.store(32, 9, connection.flags, r5).when(4, 'set', tcpFin | tcpSyn, '.noted')
+  a.store(16, 9, connection.flags, r5).when(4, 'set', tcpFin | tcpSyn, '.noted')
   a.load(64, 1, 9, connection.expiresAt).load(64, 2, 10, own.now)
   nanoseconds(a, 4, idleMs.tcpReset - reviveMs)
   a.op('add', 2, r4).when(2, 'lt', r1, '.noted').op('and', 5, ~reset)
-  a.label('.lives').store(32, 9, connection.flags, r5)
+  a.label('.lives').store(16, 9, connection.flags, r5)
   emitLifetime(a)
   a.store(64, 9, connection.expiresAt, r2).label('.noted')
 }
@@ -114,7 +114,7 @@ export function emitCount(a: Assembler): void {
  */
 export function emitClose(a: Assembler, keys: readonly number[]): void {
   a.load(32, 5, 10, own.before)
-  whenOver(a, 5, '.closed').load(32, 5, 9, connection.flags)
+  whenOver(a, 5, '.closed').load(16, 5, 9, connection.flags)
   whenOver(a, 5, '.closes').jump('.closed').label('.closes')
   lookUp(a, 'zones', own.counted).when(0, 'eq', 0, '.uncounted').load(32, 1, 0, zone.live)
   a.when(1, 'eq', 0, '.uncounted').op('sub', 1, 1).store(32, 0, zone.live, r1).label('.uncounted')
@@ -128,16 +128,19 @@ export function emitClose(a: Assembler, keys: readonly number[]): void {
  */
 function emitRetire(a: Assembler, key: number): void {
   const [over, keep, done] = [a.unique('over'), a.unique('keep'), a.unique('retired')]
+  const loadPlace = (): Assembler => a.load(32, 2, 10, own.buffer).op('add', 2, closedMax)
   a.mapValue(2, 'table', table.closedCount).load(32, 1, 2, 0).op('add', 1, 1).store(32, 2, 0, r1)
   a.op('and', 1, closedMax - 1).store(32, 10, own.buffer, r1)
   lookUp(a, 'closed', own.buffer).when(0, 'eq', 0, done).mov(9, r0)
   a.map(1, 'connections').mov(2, r9).helper(helper.mapLookup).when(0, 'eq', 0, keep)
-  // Another connection may have its key by now.
-  a.load(32, 5, 0, connection.flags)
+  // Another connection may have its key by now, also one that waits for its last ACK.
+  loadPlace().load(16, 1, 0, connection.closedAt).when(1, 'ne', r2, keep)
+  a.load(16, 5, 0, connection.flags)
   whenOver(a, 5, over).jump(keep)
   a.label(over).map(1, 'connections').mov(2, r9).helper(helper.mapDelete).label(keep)
   copy(a, [10, key], [9, 0], connectionKey.size)
-  a.label(done)
+  lookUp(a, 'connections', key).when(0, 'eq', 0, done)
+  loadPlace().store(16, 0, connection.closedAt, r2).label(done)
 }
 
 /** Where a key of `datagrams` stands once `emitDatagramKey` has made it of the packet's own. */

@@ -100,7 +100,7 @@ export class Sweep {
         this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)
         continue
       }
-      const flags = values.view.getUint32(value + connection.flags, true)
+      const flags = values.view.getUint16(value + connection.flags, true)
       if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
       round.connections++
       if (!isOver(flags)) round.open.set(counted, (round.open.get(counted) ?? 0) + 1)
