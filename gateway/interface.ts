@@ -90,7 +90,7 @@ function ensureUplink(links: Links, settings: Settings, uplink: DesiredUplink): 
   }
   if (ensurePair(links, uplink)) note('made')
   ensureMtu(links, uplink, note)
-  for (const [setting, value] of interfaceSettings(uplink))
+  for (const [setting, value] of interfaceSettings(uplink, settings))
     changes.push(...ensureSetting(settings, setting, value))
   for (const end of [name, uplink.datapathInterface]) {
     if (links.find(end)?.up === true) continue
@@ -154,13 +154,16 @@ function ensureRoutes(links: Links, uplink: DesiredUplink, note: (what: string) 
   }
 }
 
-function interfaceSettings({
-  interface: name,
-  link6,
-}: DesiredUplink): readonly (readonly [string, string])[] {
+function interfaceSettings(
+  { interface: name, link6 }: DesiredUplink,
+  settings: Settings,
+): readonly (readonly [string, string])[] {
+  // The kernel takes the higher of this one and the interface's.
+  const filtersAll = settings.read('net/ipv4/conf/all/rp_filter') !== '0'
   return [
-    // Loose: answers may leave by another interface than the one the question came by.
-    [`net/ipv4/conf/${name}/rp_filter`, '2'],
+    // Never strict: answers may leave by another interface than the one the question came by. Loose costs each
+    // packet a look at the routes, and adds nothing to the table's guard.
+    [`net/ipv4/conf/${name}/rp_filter`, filtersAll ? '2' : '0'],
     // For 127.0.0.1 on a published port; the table's guard keeps containers from the host's loopback.
     [`net/ipv4/conf/${name}/route_localnet`, '1'],
     // The router answers nobody who asks for it from an address that is not the link's.

@@ -7,10 +7,12 @@ import { everyAddress, loopback6, reachOf } from '../topology/published.ts'
 import type { DesiredPublication, DesiredState, DesiredUplink } from './desired.ts'
 import { GatewayError } from './error.ts'
 import type { CommandResult, Run } from './host.ts'
-import { isIpv6, lengthOf, meets } from './link.ts'
+import { hostCidr, isIpv6, lengthOf, meets } from './link.ts'
 
 /** Every uplink's host end, as nft matches it. */
 const anyUplink = '"mu*"'
+/** Of one field in one rule; beyond that a set. */
+const comparisonsMax = 4
 
 /** An address of the host on a network where others broadcast. */
 export interface LanAddress {
@@ -35,10 +37,12 @@ export function renderRuleset(
 ): string {
   const chains = [
     chain('guard', 'type filter hook prerouting priority raw', [
-      ...toGuards(state.uplinks),
+      ...byUplink('iifname', 'from', state.uplinks),
       ...broadcastRules(state.publications, lan),
     ]),
-    ...state.uplinks.map((uplink) => chain(guardOf(uplink), undefined, guardRules(uplink))),
+    ...state.uplinks.map((uplink) =>
+      chain(`from_${uplink.interface}`, undefined, guardRules(uplink)),
+    ),
     // Before Docker's, which would give published ports of Swarm's services to its own balancer.
     chain('prerouting', 'type nat hook prerouting priority dstnat - 10', [
       'fib daddr type local jump publish',
@@ -50,12 +54,12 @@ export function renderRuleset(
     ]),
     chain('publish', undefined, state.publications.flatMap(publicationRules)),
     chain('forward', 'type filter hook forward priority filter', forwardRules(closed)),
-    ...(closedSubnets.length === 0 ? [] : [neighborsChain(state.uplinks, closedSubnets)]),
-    chain(
-      'postrouting',
-      'type nat hook postrouting priority srcnat',
-      state.uplinks.flatMap(masqueradeRules),
-    ),
+    ...(closedSubnets.length === 0 ? [] : neighborChains(state.uplinks, closedSubnets)),
+    chain('postrouting', 'type nat hook postrouting priority srcnat', [
+      ...byUplink('oifname', 'to', state.uplinks),
+      ...masqueradeRules(state.uplinks),
+    ]),
+    ...state.uplinks.map((uplink) => chain(`to_${uplink.interface}`, undefined, hostRules(uplink))),
   ].join('')
   const digest = createHash('sha256').update(chains).digest('hex').slice(0, 32)
   return `table inet midonet {\n\tcomment "${digest}"\n${chains}}\n`
@@ -66,14 +70,14 @@ function chain(name: string, hook: string | undefined, rules: readonly string[])
   return `\tchain ${name} {\n${lines.map((line) => `\t\t${line}\n`).join('')}\t}\n`
 }
 
-/** Every packet that the host receives comes by here: one look-up, however many routers there are. */
-function toGuards(uplinks: readonly DesiredUplink[]): readonly string[] {
-  const jumps = uplinks.map((uplink) => `"${uplink.interface}" : jump ${guardOf(uplink)}`)
-  return jumps.length === 0 ? [] : [`iifname vmap { ${jumps.join(', ')} }`]
-}
-
-function guardOf(uplink: DesiredUplink): string {
-  return `from_${uplink.interface}`
+/** All of the host's traffic comes by here: one look-up finds an uplink's chain, however many there are. */
+function byUplink(
+  match: 'iifname' | 'oifname',
+  chainPrefix: 'from' | 'to' | 'neighbors',
+  uplinks: readonly DesiredUplink[],
+): readonly string[] {
+  const jumps = uplinks.map(({ interface: name }) => `"${name}" : jump ${chainPrefix}_${name}`)
+  return jumps.length === 0 ? [] : [`${match} vmap { ${jumps.join(', ')} }`]
 }
 
 /**
@@ -82,10 +86,15 @@ function guardOf(uplink: DesiredUplink): string {
  */
 function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): readonly string[] {
   const [ipv4, ipv6] = byFamily(subnets.map(({ subnet }) => subnet))
-  const sources = [...ipv4, routerAddress].join(', ')
+  const sources = [...ipv4, routerAddress]
+  // For each packet: a few comparisons cost less than a look-up in a set of ranges.
+  const isForeign =
+    sources.length <= comparisonsMax
+      ? sources.map((one) => `ip saddr != ${one}`).join(' ')
+      : `ip saddr != { ${sources.join(', ')} }`
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
-    `ip saddr != { ${sources} } ${foreign}`,
+    `${isForeign} ${foreign}`,
     `ip daddr 127.0.0.0/8 counter drop ${comment('loopback is not for containers')}`,
     link6 === undefined
       ? `meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
@@ -145,15 +154,26 @@ function forwardRules(closed: readonly string[]): readonly string[] {
   ]
 }
 
+/** Containers leave by an address of the host: only it knows by which. One rule serves all routers. */
+function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
+  const all = uplinks.flatMap(({ subnets, routerAddress, link6 }) => [
+    ...subnets.map(({ subnet }) => subnet),
+    hostCidr(routerAddress),
+    ...(link6 === undefined ? [] : [hostCidr(link6.inside)]),
+  ])
+  const [ip, ip6] = byFamily([...new Set(all)])
+  const out = `counter masquerade ${comment('way out')}`
+  return Object.entries({ ip, ip6 }).flatMap(([word, own]) =>
+    own.length === 0 ? [] : [`oifname != ${anyUplink} ${word} saddr { ${own.join(', ')} } ${out}`],
+  )
+}
+
 /**
- * Containers leave by an address of the host: only it knows by which. Where its own address would not
- * do for a container, it takes that of the gateway, or of the link for what the link translates.
+ * For what goes into an uplink. Where the host's own address would not do for a container, it takes that of
+ * the gateway, or of the link for what the link translates.
  */
-function masqueradeRules(uplink: DesiredUplink): readonly string[] {
-  const { router, routerAddress, link6, subnets, isShared, astray } = uplink
-  const leaving = `oifname != ${anyUplink}`
-  const out = `counter masquerade ${comment(`out of ${router}`)}`
-  const [own4, own6] = byFamily(subnets.map(({ subnet }) => subnet))
+function hostRules(uplink: DesiredUplink): readonly string[] {
+  const { link6, isShared, astray } = uplink
   const [astray4, astray6] = byFamily(astray)
   return [
     ...underGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
@@ -165,10 +185,6 @@ function masqueradeRules(uplink: DesiredUplink): readonly string[] {
     ...(astray6.length === 0 || link6 === undefined
       ? []
       : underGateway(uplink, 6, `ct status dnat ip6 saddr { ${astray6.join(', ')} }`)),
-    `${leaving} ip saddr ${routerAddress} ${out}`,
-    ...(link6 === undefined ? [] : [`${leaving} ip6 saddr ${link6.inside} ${out}`]),
-    ...(own4.length === 0 ? [] : [`${leaving} ip saddr { ${own4.join(', ')} } ${out}`]),
-    ...(own6.length === 0 ? [] : [`${leaving} ip6 saddr { ${own6.join(', ')} } ${out}`]),
   ]
 }
 
@@ -176,25 +192,27 @@ function masqueradeRules(uplink: DesiredUplink): readonly string[] {
  * Containers of Docker's other networks ask for published ports: before their own network's NAT, which
  * would give them the link's address.
  */
-function neighborsChain(uplinks: readonly DesiredUplink[], subnets: readonly string[]): string {
+function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly string[]): string[] {
   const asked = `ct status dnat ip saddr { ${byFamily(subnets)[0].join(', ')} }`
-  return chain(
-    'neighbors',
-    'type nat hook postrouting priority srcnat - 5',
-    uplinks.flatMap((uplink) => underGateway(uplink, 4, asked)),
-  )
+  const hook = 'type nat hook postrouting priority srcnat - 5'
+  return [
+    chain('neighbors', hook, byUplink('oifname', 'neighbors', uplinks)),
+    ...uplinks.map((uplink) =>
+      chain(`neighbors_${uplink.interface}`, undefined, underGateway(uplink, 4, asked)),
+    ),
+  ]
 }
 
 /** Gives what meets a condition the gateway's address towards own addresses, else the link's. */
 function underGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): readonly string[] {
-  const { interface: name, router, subnets } = uplink
+  const { router, subnets } = uplink
   const word = family === 4 ? 'ip' : 'ip6'
   const rules = subnets.flatMap(({ subnet, gateway }) => {
     if (gateway === undefined || isIpv6(subnet) !== (family === 6)) return []
     const action = `counter snat ${word} to ${gateway} ${comment(`host to ${router}`)}`
-    return [`oifname "${name}" ${condition} ${word} daddr ${subnet} ${action}`]
+    return [`${condition} ${word} daddr ${subnet} ${action}`]
   })
-  return [...rules, `oifname "${name}" ${condition} ${underLink(uplink, family)}`]
+  return [...rules, `${condition} ${underLink(uplink, family)}`]
 }
 
 /** Of IPv6 the kernel would take the address that is nearest to the container's: the gateway's. */
@@ -208,7 +226,7 @@ function underLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
  * host would answer that host.
  */
 function directly(uplink: DesiredUplink): readonly string[] {
-  const { interface: name, subnets, link6 } = uplink
+  const { subnets, link6 } = uplink
   const [ipv4, ipv6] = byFamily([...new Set(subnets.flatMap(({ gateway }) => gateway ?? []))])
   const families: readonly (4 | 6)[] = link6 === undefined ? [4] : [4, 6]
   return families.map((family) => {
@@ -218,14 +236,15 @@ function directly(uplink: DesiredUplink): readonly string[] {
         ? `meta nfproto ipv${family}`
         : `${word} saddr != { ${gateways.join(', ')} }`
     const asked = 'fib saddr type local ct status & dnat != dnat'
-    return `oifname "${name}" ${others} ${asked} ${underLink(uplink, family)}`
+    return `${others} ${asked} ${underLink(uplink, family)}`
   })
 }
 
 /** Addresses or networks of IPv4, and those of IPv6, as sets take them: none within another. */
 function byFamily(all: readonly string[]): readonly [readonly string[], readonly string[]] {
-  const outermost = all.filter(
-    (one) => !all.some((other) => lengthOf(other) < lengthOf(one) && meets(other, one)),
+  const sized = all.map((text) => ({ text, length: lengthOf(text) }))
+  const outermost = sized.flatMap(({ text, length }) =>
+    sized.some((other) => other.length < length && meets(other.text, text)) ? [] : [text],
   )
   return [outermost.filter((one) => !isIpv6(one)), outermost.filter(isIpv6)]
 }

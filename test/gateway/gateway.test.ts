@@ -47,10 +47,27 @@ test('a network that leads out gets link, address, route and rules before it is 
   t.true(host.links.find(name)?.up)
   t.like(host.links.addresses()[0], { interface: name, cidr: `${uplink?.hostAddress}/30` })
   t.like(host.links.routes()[0], { dst: '10.1.0.0/24', interface: name })
-  t.true(host.table.includes('masquerade comment "out of r1"'))
+  t.true(host.table.includes('masquerade comment "host to r1"'))
   t.is(host.kernel.get('net/ipv4/ip_forward'), '1')
   t.deepEqual(gateway.repairs, [])
   t.deepEqual(gateway.status().problems, [])
+})
+
+test('an uplink checks return paths only where the host does, and never strictly', async (t) => {
+  for (const [all, own] of [
+    ['0', '0'],
+    ['1', '2'],
+    ['2', '2'],
+  ] as const) {
+    const host = new FakeHost()
+    const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
+    const gateway = start(t, store, host)
+    await gateway.settled(store.revision)
+    const setting = `net/ipv4/conf/${gateway.status().uplinks[0]?.interface}/rp_filter`
+    host.kernel.set('net/ipv4/conf/all/rp_filter', all).set(setting, '1')
+    await commit(store, gateway, (draft) => putNetwork(draft, 'blue', 'r1', '10.2.0.0/24'))
+    t.is(host.kernel.get(setting), own)
+  }
 })
 
 test('everything goes with the last network', async (t) => {

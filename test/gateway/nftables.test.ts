@@ -53,8 +53,32 @@ test('a subnet within another stands in no set beside it', (t) => {
     gateway: undefined,
   }))
   const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], publications: [] }, alone)
-  t.regex(text, /ip saddr != \{ 10\.8\.0\.0\/16, 10\.9\.0\.0\/24, 169\.254\.1\.2 \}/)
+  t.true(text.includes('ip saddr { 10.8.0.0/16, 10.9.0.0/24, 169.254.1.2/32 }'))
   t.notRegex(text, /10\.8\.5\.0/)
+})
+
+test('many subnets are guarded by a set', (t) => {
+  const subnets = [1, 2, 3, 4].map((n) => ({ subnet: `10.${n}.0.0/24`, gateway: undefined }))
+  const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], publications: [] }, alone)
+  const all = '10.1.0.0/24, 10.2.0.0/24, 10.3.0.0/24, 10.4.0.0/24, 169.254.1.2'
+  t.true(text.includes(`ip saddr != { ${all} } counter drop`))
+})
+
+test('a new connection of the host meets no more rules for a hundred routers than for one', (t) => {
+  const rulesInHooks = (count: number) => {
+    const uplinks = Array.from({ length: count }, (_, n) => ({
+      ...uplink,
+      interface: `mu${String(n).padStart(11, '0')}`,
+      routerAddress: `169.254.${n + 1}.2`,
+      subnets: [{ subnet: `10.${n}.0.0/24`, gateway: `10.${n}.0.1` }],
+    }))
+    const others = { ...alone, closed: ['docker0'], closedSubnets: ['172.17.0.0/16'] }
+    const chains = renderRuleset({ uplinks, publications: [] }, others).split('\tchain ')
+    return chains.filter((text) => text.includes(' hook ')).map((text) => text.split('\n').length)
+  }
+  const one = rulesInHooks(1)
+  t.is(one.length, 6)
+  t.deepEqual(rulesInHooks(100), one)
 })
 
 test('the table guards, publishes, isolates and masquerades', (t) => {
@@ -71,7 +95,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 		iifname vmap { "mu00000000001" : jump from_mu00000000001 }
 	}
 	chain from_mu00000000001 {
-		ip saddr != { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2 } counter drop comment "not a source of quickstart"
+		ip saddr != 10.1.0.0/24 ip saddr != 10.2.0.0/24 ip saddr != 169.254.1.2 counter drop comment "not a source of quickstart"
 		ip daddr 127.0.0.0/8 counter drop comment "loopback is not for containers"
 		meta nfproto ipv6 counter drop comment "no network has IPv6"
 	}
@@ -99,14 +123,16 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain postrouting {
 		type nat hook postrouting priority srcnat; policy accept;
-		oifname "mu00000000001" ip saddr 127.0.0.0/8 ip daddr 10.1.0.0/24 counter snat ip to 10.1.0.1 comment "host to quickstart"
-		oifname "mu00000000001" ip saddr 127.0.0.0/8 ip daddr 10.2.0.0/24 counter snat ip to 10.2.0.1 comment "host to quickstart"
-		oifname "mu00000000001" ip saddr 127.0.0.0/8 counter masquerade comment "host to quickstart"
-		oifname "mu00000000001" ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } ip daddr 10.1.0.0/24 counter snat ip to 10.1.0.1 comment "host to quickstart"
-		oifname "mu00000000001" ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } ip daddr 10.2.0.0/24 counter snat ip to 10.2.0.1 comment "host to quickstart"
-		oifname "mu00000000001" ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } counter masquerade comment "host to quickstart"
-		oifname != "mu*" ip saddr 169.254.1.2 counter masquerade comment "out of quickstart"
-		oifname != "mu*" ip saddr { 10.1.0.0/24, 10.2.0.0/24 } counter masquerade comment "out of quickstart"
+		oifname vmap { "mu00000000001" : jump to_mu00000000001 }
+		oifname != "mu*" ip saddr { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2/32 } counter masquerade comment "way out"
+	}
+	chain to_mu00000000001 {
+		ip saddr 127.0.0.0/8 ip daddr 10.1.0.0/24 counter snat ip to 10.1.0.1 comment "host to quickstart"
+		ip saddr 127.0.0.0/8 ip daddr 10.2.0.0/24 counter snat ip to 10.2.0.1 comment "host to quickstart"
+		ip saddr 127.0.0.0/8 counter masquerade comment "host to quickstart"
+		ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } ip daddr 10.1.0.0/24 counter snat ip to 10.1.0.1 comment "host to quickstart"
+		ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } ip daddr 10.2.0.0/24 counter snat ip to 10.2.0.1 comment "host to quickstart"
+		ct status dnat ip saddr { 10.1.0.0/24, 10.2.0.0/24 } counter masquerade comment "host to quickstart"
 	}
 }
 `,
@@ -139,7 +165,7 @@ test('a name cannot break out of its comment', (t) => {
   const evil = { ...uplink, router: 'a" ; flush ruleset ; #\n' }
   const text = renderRuleset({ uplinks: [evil], publications: [] }, alone)
   t.false(/["\n] ; flush/.test(text))
-  t.true(text.includes('comment "out of a  flush ruleset  "'))
+  t.true(text.includes('comment "host to a  flush ruleset  "'))
 })
 
 test('a table that stands is adopted, a changed one is written again', async (t) => {

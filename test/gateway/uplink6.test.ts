@@ -175,6 +175,6 @@ test('the host forwards IPv6 only for such an uplink, and goes on hearing its ro
     ['link', 'fd00:1::1/128'],
   )
   t.true(links.routes6().some(({ dst }) => dst === 'fd00:1::/64'))
-  t.regex(fake.table, /ip6 saddr fd6d:6964:6fff::\S+ counter masquerade/)
+  t.regex(fake.table, /ip6 saddr \{ .*fd6d:6964:6fff::\S+ \} counter masquerade/)
   t.true(fake.commands.some((command) => command.startsWith('ip6tables')))
 })
