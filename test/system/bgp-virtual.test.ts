@@ -95,10 +95,12 @@ test.serial('two virtual routers tell each other their networks, and packets fol
   for (const port of ['east-up', 'west-up'])
     t.notRegex(await type('host', hosts.ids[0] ?? '', 'add', 'binding', 'port', port), /rror/)
   t.is(await until(learned, (text) => text === both, 30_000), both)
-  const session = /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 /
+  // BFD comes up seconds later. Only then does it tell of the move that follows.
+  const session = /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m
   const seen = await until(
     () => status(0),
     (text) => session.test(text),
+    30_000,
   )
   t.regex(seen, session)
   t.notRegex(seen, /PROBLEM BGP/)
