@@ -4,7 +4,9 @@
  *    bench1 ─ a, b        bench2 ─ c        plain (Docker's bridge) ─ p, q
  *        └─── router ───────┘
  *
- * And against the physical line: two namespaces with one veth pair between them, and nothing else.
+ * And against the physical line: two namespaces with one veth pair between them, and nothing else (`limit`).
+ * In containers of a network Docker's name server turns connection tracking on, which no driver can save: so
+ * also against such a pair between a and b themselves (`line`).
  *
  * Each figure is the median of eleven, after a warm-up. The tools run in the containers' network
  * namespaces, so that nothing of Docker but its network is measured.
@@ -36,10 +38,10 @@ export type Measure = (pair: Pair) => Promise<number>
 export async function benchDocker(): Promise<Row[]> {
   const engine = await Engine.start()
   try {
-    const { ours, routed, peer, bare } = await makePairs(engine)
-    const tcp = await compare(tcpStream(engine), [ours, routed, peer, bare])
-    const udp = await compare(smallUdp(engine), [ours, peer, bare])
-    const rr = await compare(roundTrips(engine), [ours, routed, peer, bare])
+    const { ours, routed, peer, bare, line } = await makePairs(engine)
+    const tcp = await compare(tcpStream(engine), [ours, routed, peer, bare, line])
+    const udp = await compare(smallUdp(engine), [ours, peer, bare, line])
+    const rr = await compare(roundTrips(engine), [ours, routed, peer, bare, line])
     const attach = await compareAttach('attach', engine, 'bench1', 'plain')
     return [
       row('tcp-stream', 'Gbit/s', tcp, ours, peer, 1),
@@ -48,9 +50,11 @@ export async function benchDocker(): Promise<Row[]> {
       row('tcp-stream-routed', 'Gbit/s', tcp, routed, peer, 0.95),
       row('rr-routed', '1/s', rr, routed, peer, 0.95),
       attach,
-      row('limit-stream', 'Gbit/s', tcp, ours, bare, 0.95),
-      row('limit-rr', '1/s', rr, ours, bare, 0.95),
-      row('limit-udp', 'packet/s', udp, ours, bare, 0.95),
+      ...Object.entries({ limit: bare, line }).flatMap(([name, other]) => [
+        row(`${name}-stream`, 'Gbit/s', tcp, ours, other, 0.95),
+        row(`${name}-rr`, '1/s', rr, ours, other, 0.95),
+        row(`${name}-udp`, 'packet/s', udp, ours, other, 0.95),
+      ]),
     ]
   } finally {
     await engine.close()
@@ -80,21 +84,23 @@ async function makePairs(engine: Engine) {
   const c = await makeContainer(engine, 'bench-c', 'bench2')
   const p = await makeContainer(engine, 'bench-p', 'plain')
   const q = await makeContainer(engine, 'bench-q', 'plain')
+  const x = await makeContainer(engine, 'bench-x', 'none')
+  const y = await makeContainer(engine, 'bench-y', 'none')
   return {
     ours: { name: 'ours', client: a.pid, server: b.pid, address: b.address },
     routed: { name: 'routed', client: a.pid, server: c.pid, address: c.address },
     peer: { name: 'peer', client: p.pid, server: q.pid, address: q.address },
-    bare: await makeBarePair(engine),
+    bare: await wire(engine, 'bare', x.pid, y.pid),
+    line: await wire(engine, 'line', a.pid, b.pid),
   } satisfies Record<string, Pair>
 }
 
-async function makeBarePair(engine: Engine): Promise<Pair> {
-  const x = await makeContainer(engine, 'bench-x', 'none')
-  const y = await makeContainer(engine, 'bench-y', 'none')
-  const pair = { name: 'bare', client: x.pid, server: y.pid, address: '10.4.0.2' }
-  const script = `ip link add eth0 type veth peer name eth0 netns ${y.pid}
-ip address add 10.4.0.1/24 dev eth0; ip link set eth0 up
-nsenter -t ${y.pid} -n sh -ec 'ip address add ${pair.address}/24 dev eth0; ip link set eth0 up'`
+/** Joins the networks of two processes by a veth pair. */
+async function wire(engine: Engine, name: string, asks: number, server: number): Promise<Pair> {
+  const pair = { name, client: asks, server, address: '10.4.0.2' }
+  const script = `ip link add wire type veth peer name wire netns ${server}
+ip address add 10.4.0.1/24 dev wire; ip link set wire up
+nsenter -t ${server} -n sh -ec 'ip address add ${pair.address}/24 dev wire; ip link set wire up'`
   await client(engine, pair, 'sh', '-ec', script)
   return pair
 }

@@ -46,19 +46,21 @@ export async function benchOvs(): Promise<Row[]> {
   ]
 }
 
-/** New TCP connections into a security group: ours, ovs-vswitchd's and OVN's, each in a guest. */
+/**
+ * New connections into a security group: ours, ovs-vswitchd's and OVN's, each in a guest. `-conn` are those of
+ * real TCP, `-echo` a frame each way.
+ */
 export async function benchGroupOnModule(): Promise<Row[]> {
   ensurePackages(['openvswitch-switch', 'ovn-central', 'ovn-host'])
-  const rates: number[] = []
-  for (const side of ['ours', 'peer', 'ovn']) {
-    const [line] = await jsonLines(`node build/test/guest/group-load.js ${side}`)
-    rates.push(numberOf(line, 'connectionsPerSecond'))
-  }
-  const [ours = 0, peer = 0, ovn = 0] = rates
-  return [
-    versus('ct-ovs-conn', '1/s', ours, peer, 1, 'higher'),
-    versus('ct-ovn-conn', '1/s', ours, ovn, 2.2, 'higher'),
+  const lines: unknown[] = []
+  for (const side of ['ours', 'peer', 'ovn'])
+    lines.push((await jsonLines(`node build/test/guest/group-load.js ${side}`))[0])
+  const [ours, ovs, ovn] = lines
+  const rows = (kind: string, figure: string): Row[] => [
+    versus(`ct-ovs-${kind}`, '1/s', numberOf(ours, figure), numberOf(ovs, figure), 1, 'higher'),
+    versus(`ct-ovn-${kind}`, '1/s', numberOf(ours, figure), numberOf(ovn, figure), 2.2, 'higher'),
   ]
+  return [...rows('conn', 'connectionsPerSecond'), ...rows('echo', 'echoesPerSecond')]
 }
 
 /** A TCP stream and round trips whose flows are all there. */

@@ -1,6 +1,6 @@
 /**
  * What all sides forward in group-load.ts: station b is behind a group of 100 rules, of which the last
- * lets the load in. Answers pass, b may ask anybody, and all else to it is dropped.
+ * two let the loads in. Answers pass, b may ask anybody, and all else to it is dropped.
  */
 import { type Item, put } from '../forwarder/world.ts'
 import { stationMac } from './flow-world.ts'
@@ -16,12 +16,18 @@ export const groupStations = [
 ] as const
 
 const allowed = [
-  ...Array.from({ length: 99 }, (_, at) => ({
+  ...Array.from({ length: 98 }, (_, at) => ({
+    protocol: 'tcp',
     src: `10.9.${at}.0/24`,
     first: at + 1,
     last: at + 1,
   })),
-  { src: '10.1.0.0/24', first: firstPort, last: lastPort },
+  ...['udp', 'tcp'].map((protocol) => ({
+    protocol,
+    src: '10.1.0.0/24',
+    first: firstPort,
+    last: lastPort,
+  })),
 ]
 
 /** Those of b's port. */
@@ -36,8 +42,12 @@ export function groupItems(): Item[] {
     ...Object.values(groupChains).map((id) => put('chain', { id })),
     put('rule', { ...from, condition: { flow: { is: 'forward' } }, ...accept }),
     put('rule', { ...to(1), condition: { flow: { is: 'return' } }, ...accept }),
-    ...allowed.map(({ src, first, last }, at) => {
-      const condition = { src: { is: src }, protocol: { is: 6 }, dstPorts: { is: { first, last } } }
+    ...allowed.map(({ protocol, src, first, last }, at) => {
+      const condition = {
+        src: { is: src },
+        protocol: { is: protocol === 'tcp' ? 6 : 17 },
+        dstPorts: { is: { first, last } },
+      }
       return put('rule', { ...to(2 + at), condition, ...accept })
     }),
     put('rule', { ...to(200), condition: { ethType: { is: 0x0800 } }, action: { kind: 'drop' } }),
@@ -52,9 +62,9 @@ export function groupFlows(): string {
     'table=0,priority=1,actions=NORMAL',
     ...['est', 'rel'].map((state) => `table=1,priority=200,ct_state=+trk+${state},actions=NORMAL`),
     `table=1,priority=150,ip,in_port=mdb,${opens}`,
-    ...allowed.map(({ src, first, last }) => {
+    ...allowed.map(({ protocol, src, first, last }) => {
       const ports = `${first}/${0xffff - (last - first)}`
-      return `table=1,priority=100,tcp,nw_src=${src},tp_dst=${ports},${opens}`
+      return `table=1,priority=100,${protocol},nw_src=${src},tp_dst=${ports},${opens}`
     }),
     'table=1,priority=1,actions=drop',
   ].join('\n')
@@ -64,8 +74,9 @@ export function groupFlows(): string {
 export function groupAcls(): readonly (readonly string[])[] {
   const to = 'outport == "pb"'
   return [
-    ...allowed.map(({ src, first, last }) => {
-      const ports = first === last ? `tcp.dst == ${first}` : `${first} <= tcp.dst <= ${last}`
+    ...allowed.map(({ protocol, src, first, last }) => {
+      const dst = `${protocol}.dst`
+      const ports = first === last ? `${dst} == ${first}` : `${first} <= ${dst} <= ${last}`
       return ['to-lport', '1002', `${to} && ip4.src == ${src} && ${ports}`, 'allow-related']
     }),
     ['to-lport', '1001', `${to} && ip4`, 'drop'],
