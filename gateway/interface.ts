@@ -158,12 +158,13 @@ function interfaceSettings(
   { interface: name, link6 }: DesiredUplink,
   settings: Settings,
 ): readonly (readonly [string, string])[] {
-  // The kernel takes the higher of this one and the interface's.
-  const filtersAll = settings.read('net/ipv4/conf/all/rp_filter') !== '0'
+  const filterOf = (what: string) => `net/ipv4/conf/${what}/rp_filter`
+  // The kernel takes the higher of the two.
+  const isFiltered = ['all', name].some((what) => settings.read(filterOf(what)) !== '0')
   return [
-    // Never strict: answers may leave by another interface than the one the question came by. Loose costs each
-    // packet a look at the routes, and adds nothing to the table's guard.
-    [`net/ipv4/conf/${name}/rp_filter`, filtersAll ? '2' : '0'],
+    // Loose, if at all: answers may leave by another interface than the one the question came by. Even that
+    // costs each packet a look at the routes, and adds nothing to the table's guard.
+    [filterOf(name), isFiltered ? '2' : '0'],
     // For 127.0.0.1 on a published port; the table's guard keeps containers from the host's loopback.
     [`net/ipv4/conf/${name}/route_localnet`, '1'],
     // The router answers nobody who asks for it from an address that is not the link's.

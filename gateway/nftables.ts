@@ -7,7 +7,7 @@ import { everyAddress, loopback6, reachOf } from '../topology/published.ts'
 import type { DesiredPublication, DesiredState, DesiredUplink } from './desired.ts'
 import { GatewayError } from './error.ts'
 import type { CommandResult, Run } from './host.ts'
-import { hostCidr, isIpv6, lengthOf, meets } from './link.ts'
+import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from './link.ts'
 
 /** Every uplink's host end, as nft matches it. */
 const anyUplink = '"mu*"'
@@ -161,7 +161,7 @@ function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
     hostCidr(routerAddress),
     ...(link6 === undefined ? [] : [hostCidr(link6.inside)]),
   ])
-  const [ip, ip6] = byFamily([...new Set(all)])
+  const [ip, ip6] = byFamily(all)
   const out = `counter masquerade ${comment('way out')}`
   return Object.entries({ ip, ip6 }).flatMap(([word, own]) =>
     own.length === 0 ? [] : [`oifname != ${anyUplink} ${word} saddr { ${own.join(', ')} } ${out}`],
@@ -227,7 +227,7 @@ function underLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
  */
 function directly(uplink: DesiredUplink): readonly string[] {
   const { subnets, link6 } = uplink
-  const [ipv4, ipv6] = byFamily([...new Set(subnets.flatMap(({ gateway }) => gateway ?? []))])
+  const [ipv4, ipv6] = byFamily(subnets.flatMap(({ gateway }) => gateway ?? []).map(hostCidr))
   const families: readonly (4 | 6)[] = link6 === undefined ? [4] : [4, 6]
   return families.map((family) => {
     const [word, gateways] = family === 4 ? ['ip', ipv4] : ['ip6', [...ipv6, 'fe80::/10']]
@@ -240,12 +240,16 @@ function directly(uplink: DesiredUplink): readonly string[] {
   })
 }
 
-/** Addresses or networks of IPv4, and those of IPv6, as sets take them: none within another. */
+/** Networks of IPv4, and those of IPv6, as sets take them: none twice, and none within another. */
 function byFamily(all: readonly string[]): readonly [readonly string[], readonly string[]] {
-  const sized = all.map((text) => ({ text, length: lengthOf(text) }))
-  const outermost = sized.flatMap(({ text, length }) =>
-    sized.some((other) => other.length < length && meets(other.text, text)) ? [] : [text],
-  )
+  const networks = new Set(all.map(subnetOf))
+  // There may be thousands, but of few lengths.
+  const lengths = [...new Set(all.map(lengthOf))]
+  const isInner = (one: string): boolean =>
+    lengths.some(
+      (length) => length < lengthOf(one) && networks.has(subnetOf(`${addressOf(one)}/${length}`)),
+    )
+  const outermost = [...networks].filter((one) => !isInner(one))
   return [outermost.filter((one) => !isIpv6(one)), outermost.filter(isIpv6)]
 }
 

@@ -54,19 +54,20 @@ test('a network that leads out gets link, address, route and rules before it is 
 })
 
 test('an uplink checks return paths only where the host does, and never strictly', async (t) => {
-  for (const [all, own] of [
-    ['0', '0'],
-    ['1', '2'],
-    ['2', '2'],
+  for (const [all, found, wanted] of [
+    ['0', '0', '0'],
+    ['0', '1', '2'],
+    ['0', '2', '2'],
+    ['1', '0', '2'],
   ] as const) {
     const host = new FakeHost()
     const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
     const gateway = start(t, store, host)
     await gateway.settled(store.revision)
     const setting = `net/ipv4/conf/${gateway.status().uplinks[0]?.interface}/rp_filter`
-    host.kernel.set('net/ipv4/conf/all/rp_filter', all).set(setting, '1')
+    host.kernel.set('net/ipv4/conf/all/rp_filter', all).set(setting, found)
     await commit(store, gateway, (draft) => putNetwork(draft, 'blue', 'r1', '10.2.0.0/24'))
-    t.is(host.kernel.get(setting), own)
+    t.is(host.kernel.get(setting), wanted)
   }
 })
 

@@ -123,7 +123,10 @@ test('to containers of other hosts a host speaks from its link, by IPv6 too', as
     ],
   )
   const text = renderRuleset(state, { closed: [], lan: [] })
-  t.regex(text, new RegExp(`ip6 saddr != \\{ fd00:1::1, fe80::/10 \\} .* snat ip6 to ${outside} `))
+  t.regex(
+    text,
+    new RegExp(`ip6 saddr != \\{ fd00:1::1/128, fe80::/10 \\} .* snat ip6 to ${outside} `),
+  )
 })
 
 test('one port of a container on two networks: each family has its own rule first', async (t) => {
