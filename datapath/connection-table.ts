@@ -164,7 +164,9 @@ export class ConnectionTable implements Connections {
       const answers = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
       const holder = this.#connections.get(answers)
       if (holder === undefined || holder.expiresMs < this.#now()) return true
-      const isOwn = namesOf(holder).find((one) => one !== answers) === name
+      // Of a connection from an end to itself both names are the same.
+      const [there, back] = namesOf(holder)
+      const isOwn = (there === answers ? back : there) === name
       return isOwn || (tried >= probes.fresh && isOver(holder.flags))
     })
     if (translated === undefined) this.portless++

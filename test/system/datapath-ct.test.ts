@@ -77,6 +77,15 @@ test.serial(`ct does to random packets what the plain table does (SEED=${seed})`
     t.true(states.has(state), `no packet was ${state}`)
 })
 
+test.serial('a connection from an end to itself gets its port again, in both tables', (t) => {
+  const self = { src: '10.0.0.1', dst: '10.0.0.1', srcPort: 2, dstPort: 2 }
+  for (const ct of [new CtNet(restore()), new CtNet(memoryWorld(new MemoryDatapath()))]) {
+    ct.through('commit', tcp(self, tcpSyn))
+    ct.through('', tcp(self, tcpAck | tcpRst))
+    t.is(ct.through('commit,nat(src=10.0.0.1:1-2)', tcp(self, tcpSyn))?.state, 'new')
+  }
+})
+
 test.serial('limits of ports that went while no agent ran make room for new ones', (t) => {
   for (let zone = 1; zone <= portsMax + 1; zone++) current.connections.limit(zone, 5)
   t.is(current.connections.use(portsMax + 1), undefined)
