@@ -44,6 +44,7 @@ export function emitActions(a: Assembler, { withMiss, isTunnel }: ActionOptions)
   // Read only where `tunnelSrc6` has written them; older verifiers do not see that.
   clearBlock(a, 24)
   a.label('loop').load(8, 1, 7, 0)
+  // The commonest kinds are asked for first; `end` drops, as unknown ones do.
   const { end, lastPeer, last, hop, checkLength, recirculate, ...rarer } = slot
   const byUse = { lastPeer, last, hop, checkLength, recirculate, ...rarer }
   for (const [label, kind] of Object.entries(byUse)) a.when(1, 'eq', kind, label)

@@ -150,6 +150,7 @@ export const natRange = {
 } as const
 
 export const slotPayload = 4
+/** Bytes from the start of a slot `hop` to its two MAC addresses. */
 export const hopAddresses = slotPayload + 4
 /** Interfaces in one slot of outputs. */
 export const outputsMax = 7
