@@ -47,7 +47,7 @@ test('a network that leads out gets link, address, route and rules before it is 
   t.true(host.links.find(name)?.up)
   t.like(host.links.addresses()[0], { interface: name, cidr: `${uplink?.hostAddress}/30` })
   t.like(host.links.routes()[0], { dst: '10.1.0.0/24', interface: name })
-  t.true(host.table.includes('masquerade comment "host to r1"'))
+  t.regex(host.table, /ip saddr \{ 10\.1\.0\.0\/24, \S+ \} counter masquerade comment "way out"/)
   t.is(host.kernel.get('net/ipv4/ip_forward'), '1')
   t.deepEqual(gateway.repairs, [])
   t.deepEqual(gateway.status().problems, [])
