@@ -2,8 +2,8 @@
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { built, project } from '../packaging/project.ts'
-import { Engine, image } from './system/lab/engine.ts'
-import { ensurePackages } from './system/lab/packages.ts'
+import { Engine, image } from './lab/engine.ts'
+import { ensurePackages } from './lab/packages.ts'
 
 if (process.getuid?.() !== 0) {
   console.error('the machine is made of namespaces; try: sudo npm run machine')

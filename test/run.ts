@@ -8,11 +8,11 @@ import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { basename } from 'node:path'
 import { createInterface } from 'node:readline'
+import { ensurePackages } from './lab/packages.ts'
 import { bundle } from './runner/bundles.ts'
 import { type Command, isolated } from './runner/isolation.ts'
 import { PassedFiles } from './runner/passed.ts'
 import { runSideBySide } from './runner/side-by-side.ts'
-import { ensurePackages } from './system/lab/packages.ts'
 
 interface Count {
   passed: number

@@ -4,9 +4,9 @@
  *   host 2     host 1 (gateway) ─ up1 ═ eth0 in hs-r1 (AS 3)
  */
 import { readdirSync, readFileSync } from 'node:fs'
-import { startRouter } from '../system/lab/bgp-world.ts'
-import { Hosts, hostName } from '../system/lab/hosts.ts'
-import { guest, type Stage } from '../system/lab/stage.ts'
+import { startRouter } from '../lab/bgp-world.ts'
+import { Hosts, hostName } from '../lab/hosts.ts'
+import { guest, type Stage } from '../lab/stage.ts'
 import { BenchError, countLearned, measureLearning, until } from './bgp-learn.ts'
 import type { Row } from './row.ts'
 

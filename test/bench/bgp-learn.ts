@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { openRouteMonitor } from '../../datapath/route-monitor.ts'
 import { bgpProtocol } from '../../gateway/bgp/learned.ts'
-import type { Stage } from '../system/lab/stage.ts'
+import type { Stage } from '../lab/stage.ts'
 
 const rounds = 3
 const many = 10_000

@@ -5,9 +5,9 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { openRouteMonitor } from '../../datapath/route-monitor.ts'
 import { bgpProtocol } from '../../gateway/bgp/learned.ts'
-import { layCables, startRouters } from '../system/lab/bgp-world.ts'
-import { Engine } from '../system/lab/engine.ts'
-import { Stage } from '../system/lab/stage.ts'
+import { layCables, startRouters } from '../lab/bgp-world.ts'
+import { Engine } from '../lab/engine.ts'
+import { Stage } from '../lab/stage.ts'
 import { BenchError, countLearned, measureLearning, median, until } from './bgp-learn.ts'
 import type { Row } from './row.ts'
 

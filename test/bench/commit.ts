@@ -9,7 +9,7 @@
  */
 import { Agent, request } from 'node:http'
 import { EtcdClient } from '../../topology/etcd/client.ts'
-import { Hosts, HostsError } from '../system/lab/hosts.ts'
+import { Hosts, HostsError } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
 
 const rounds = 500

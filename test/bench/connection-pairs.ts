@@ -1,5 +1,5 @@
 /** Containers that ask and answer by connection-load.ts, and what stands between them. */
-import { type Engine, EngineError } from '../system/lab/engine.ts'
+import { type Engine, EngineError } from '../lab/engine.ts'
 import { portCount } from './connection-load.ts'
 import { client, type Measure, type Pair } from './docker.ts'
 

@@ -2,7 +2,7 @@
  * Containers and the world outside, through our way out and that of Docker's own bridge: streams, round
  * trips, and new connections, also those that come to published ports.
  */
-import { type Engine, EngineError, hostAddress, outsideAddress } from '../system/lab/engine.ts'
+import { type Engine, EngineError, hostAddress, outsideAddress } from '../lab/engine.ts'
 import { portCount } from './connection-load.ts'
 import { firstPort, load, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
 import { client, compare, type Measure, type Pair, roundTrips, row, tcpStream } from './docker.ts'

@@ -2,7 +2,7 @@
  * New connections and what they cost the agent, against Docker's own bridge without any rule: on one
  * network, by a router, into a security group, to a load balancer, and out and in (connections-outside.ts).
  */
-import { Engine } from '../system/lab/engine.ts'
+import { Engine } from '../lab/engine.ts'
 import { command, makeGroup, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
 import { benchStanding, serveOutside, waysOutside } from './connections-outside.ts'
 import { compare, type Pair, row } from './docker.ts'

@@ -12,7 +12,7 @@
  * namespaces, so that nothing of Docker but its network is measured.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Engine, EngineError, image } from '../system/lab/engine.ts'
+import { Engine, EngineError, image } from '../lab/engine.ts'
 import type { Row } from './row.ts'
 
 /** Many and short: what else the machine does meets both sides alike, and a median leaves it out. */

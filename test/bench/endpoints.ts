@@ -17,7 +17,7 @@ import { networkCalls } from '../../driver/network-driver.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { openEtcdStore } from '../../topology/etcd/open.ts'
 import { dockerId, endpointBody, joinBody, networkBody } from '../driver/agent.ts'
-import { EtcdCluster } from '../system/lab/etcd-cluster.ts'
+import { EtcdCluster } from '../lab/etcd-cluster.ts'
 import type { Row } from './row.ts'
 
 const part = 1_000

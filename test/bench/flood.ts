@@ -10,7 +10,7 @@
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
-import { Engine } from '../system/lab/engine.ts'
+import { Engine } from '../lab/engine.ts'
 import { portCount } from './connection-load.ts'
 import { command, firstPort, makeGroup, newConnections, pairTo, start } from './connection-pairs.ts'
 import {

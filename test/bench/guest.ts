@@ -2,7 +2,7 @@
  * What is measured in a guest that counts instructions: a nanosecond there is one, so that figures
  * repeat on any machine. The kernel module's flows against ovs-vswitchd, and simulations alone.
  */
-import { ensurePackages } from '../system/lab/packages.ts'
+import { ensurePackages } from '../lab/packages.ts'
 import { runInVm } from '../vm/vm.ts'
 import type { Row } from './row.ts'
 import { BenchError } from './sim-world.ts'

@@ -9,7 +9,7 @@
 import { type ChildProcess, type ExecFileException, execFile, spawn } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
-import { Hosts, HostsError, hostName, underlayOf } from '../system/lab/hosts.ts'
+import { Hosts, HostsError, hostName, underlayOf } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
 
 const rounds = 11

@@ -1,8 +1,8 @@
 /** How soon a new port of Neutron's forwards, and how long an agent takes to be told ten thousand. */
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { eventually } from '../system/lab/hosts.ts'
-import { Cloud } from '../system/lab/openstack/cloud.ts'
+import { eventually } from '../lab/hosts.ts'
+import { Cloud } from '../lab/openstack/cloud.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
 

@@ -4,10 +4,10 @@
  * and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts of `conn`.
  */
 import { mkdirSync, writeFileSync } from 'node:fs'
-import { browserPackages } from '../system/lab/browser.ts'
-import { vtepPackages } from '../system/lab/ovsdb-server.ts'
-import { ensurePackages } from '../system/lab/packages.ts'
-import { pluginPackages } from '../system/lab/plugin-machine.ts'
+import { browserPackages } from '../lab/browser.ts'
+import { vtepPackages } from '../lab/ovsdb-server.ts'
+import { ensurePackages } from '../lab/packages.ts'
+import { pluginPackages } from '../lab/plugin-machine.ts'
 import { benchBgp } from './bgp.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchCli } from './cli.ts'

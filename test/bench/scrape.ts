@@ -10,7 +10,7 @@ import { readFileSync } from 'node:fs'
 import { get } from 'node:http'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Engine } from '../system/lab/engine.ts'
+import { Engine } from '../lab/engine.ts'
 import { newConnections, pairTo, start } from './connection-pairs.ts'
 import type { Row } from './row.ts'
 

@@ -9,7 +9,7 @@
  * A rule looks at ports, so that the first packet of either kind goes by the agent. From sending to
  * arrival; the answer, by the same way back, is waited for, and says that the state was there.
  */
-import { Hosts, HostsError } from '../system/lab/hosts.ts'
+import { Hosts, HostsError } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
 
 const child = new URL('first-packet.js', import.meta.url).pathname

@@ -7,9 +7,9 @@
  * Each figure is the median of eleven (of three: convergence), after a warm-up.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Engine, image } from '../system/lab/engine.ts'
-import { builtPlugin } from '../system/lab/plugin-machine.ts'
-import { driver, SwarmMachines, until } from '../system/lab/swarm-machines.ts'
+import { Engine, image } from '../lab/engine.ts'
+import { builtPlugin } from '../lab/plugin-machine.ts'
+import { driver, SwarmMachines, until } from '../lab/swarm-machines.ts'
 import {
   compare,
   compareAttach,

@@ -5,8 +5,8 @@ import type { FlowMatch, Upcall } from '../../datapath/datapath.ts'
 import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { formatActions, parseActions, parseKey } from '../../packet/text.ts'
+import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
 import { frame } from '../packet/frame.ts'
-import { enterFreshNetwork, TapPort } from '../system/lab/tap-port.ts'
 
 enterFreshNetwork()
 const [tapA, tapB] = [new TapPort('mda'), new TapPort('mdb')]

@@ -13,10 +13,10 @@ import { applyActions } from '../../packet/apply.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import { formatActions } from '../../packet/text.ts'
 import { exact } from '../datapath/net.ts'
+import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../packet/captures.ts'
 import { frame } from '../packet/frame.ts'
-import { enterFreshNetwork, TapPort } from '../system/lab/tap-port.ts'
 
 const hello = fromHex(captures.udpHello)
 const seed = Number(process.env.SEED ?? randomInt(2 ** 31))

@@ -1,7 +1,7 @@
 /** Runs in a guest (test/vm): a Docker Engine and our agent on the kernel module's datapath. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { Engine, outsideAddress } from '../system/lab/engine.ts'
+import { Engine, outsideAddress } from '../lab/engine.ts'
 
 let engine: Engine
 

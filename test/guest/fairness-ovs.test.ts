@@ -3,8 +3,8 @@ import test from 'ava'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { host, put, Topology } from '../forwarder/world.ts'
+import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
 import { frame } from '../packet/frame.ts'
-import { enterFreshNetwork, TapPort } from '../system/lab/tap-port.ts'
 
 enterFreshNetwork()
 const [noisy, quiet, server] = [new TapPort('mda'), new TapPort('mdb'), new TapPort('mdc')]

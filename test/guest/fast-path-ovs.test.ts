@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { dockerId } from '../driver/agent.ts'
-import { Sockets } from '../system/lab/sockets.ts'
+import { Sockets } from '../lab/sockets.ts'
 import { GuestHost, run } from './guest-host.ts'
 
 const host = new GuestHost()

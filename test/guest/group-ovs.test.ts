@@ -2,9 +2,9 @@
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { guest, Stage } from '../system/lab/stage.ts'
-import { furnishWorld, type WorldRule, type WorldSpec } from '../system/lab/stage-world.ts'
-import { ask, ping, serve } from '../system/lab/station.ts'
+import { guest, Stage } from '../lab/stage.ts'
+import { furnishWorld, type WorldRule, type WorldSpec } from '../lab/stage-world.ts'
+import { ask, ping, serve } from '../lab/station.ts'
 
 const load = new URL('../bench/connection-load.js', import.meta.url).pathname
 const [atA, atB] = ['10.1.0.2', '10.1.0.3']

@@ -1,6 +1,6 @@
 /** Runs in a guest (test/vm): IPv6 on the kernel module, with real sockets. */
 import test from 'ava'
-import { testSix } from '../system/lab/six-suite.ts'
-import { guest } from '../system/lab/stage.ts'
+import { testSix } from '../lab/six-suite.ts'
+import { guest } from '../lab/stage.ts'
 
 testSix(test, { datapath: 'ovs', open: async () => guest })

@@ -3,7 +3,7 @@
  * round trips between two namespaces on a bridge of the kernel module, all of whose flows are there:
  * what they cost then is the module's, and what our flows ask of it. Prints one line of JSON.
  */
-import { enterFreshNetwork } from '../system/lab/tap-port.ts'
+import { enterFreshNetwork } from '../lab/tap-port.ts'
 import { LoadError, startOurs, startPeer } from './flow-sides.ts'
 import { client, furnish, inside } from './flow-stations.ts'
 import { stationMac } from './flow-world.ts'

@@ -1,9 +1,9 @@
 /** Runs in a guest (test/vm): a server behind a switch, on the kernel module, with real sockets. */
 import test from 'ava'
-import { eventually } from '../system/lab/hosts.ts'
-import type { OvsdbServer } from '../system/lab/ovsdb-server.ts'
-import { guest, Stage } from '../system/lab/stage.ts'
-import { fastSwitch, joinFastSwitch } from '../system/lab/vtep-switch.ts'
+import { eventually } from '../lab/hosts.ts'
+import type { OvsdbServer } from '../lab/ovsdb-server.ts'
+import { guest, Stage } from '../lab/stage.ts'
+import { fastSwitch, joinFastSwitch } from '../lab/vtep-switch.ts'
 
 const stage = new Stage(guest, 'ovs')
 let database: OvsdbServer | undefined

@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { existsSync, mkdirSync, readdirSync, renameSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { packageRoot } from '../system/lab/package-root.ts'
+import { packageRoot } from '../lab/package-root.ts'
 
 /** The series that Debian 12 has. */
 export const series = ['6.1', '6.12'] as const

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import type { Link } from '../../../datapath/link.ts'
 import { Plugging } from '../../../driver/neutron/plugging.ts'
-import { eventually } from '../../system/lab/hosts.ts'
+import { eventually } from '../../lab/hosts.ts'
 import { gone, network, openSync, port } from './world.ts'
 
 const tap = 'tapp1'

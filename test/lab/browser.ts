@@ -1,0 +1,32 @@
+/** The distribution's Chromium, without a window. */
+import { execFileSync } from 'node:child_process'
+import { once } from 'node:events'
+import { connect, createServer, type Server } from 'node:net'
+import { type Browser, chromium } from 'playwright-core'
+import { inNamespace } from '../../datapath/namespace.ts'
+
+export const browserPackages = ['chromium', 'fonts-dejavu-core']
+
+export function openBrowser(): Promise<Browser> {
+  const executablePath = execFileSync('which', ['chromium'], { encoding: 'utf8' }).trim()
+  return chromium.launch({ executablePath, args: ['--disable-gpu', '--disable-quic'] })
+}
+
+/** As `ssh -L`: a port of the loopback here leads to the same one in the network of a process. */
+export async function forwardPort(pid: number, port: number): Promise<Server> {
+  const server = createServer((near) => {
+    const far = inNamespace(`/proc/${pid}/ns/net`, () =>
+      // With a name Node makes its socket when that is looked up; with an address only later.
+      connect({
+        port,
+        host: 'localhost',
+        family: 4,
+        lookup: (_, __, found) => found(null, '127.0.0.1', 4),
+      }),
+    )
+    for (const one of [near, far]) one.on('error', () => near.destroy())
+    near.pipe(far).pipe(near)
+  })
+  await once(server.listen(port, '127.0.0.1'), 'listening')
+  return server.unref()
+}

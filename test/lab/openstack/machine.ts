@@ -1,0 +1,131 @@
+/** Machines of a cloud: a network namespace each, behind a TAP device that nova's own code plugs. */
+import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { project } from '../../../packaging/project.ts'
+import { namespace } from '../hosts.ts'
+import type { Cloud, Resource } from './cloud.ts'
+
+const relay = new URL('./relay-child.js', import.meta.url).pathname
+const sockets = new URL('../station-child.js', import.meta.url).pathname
+
+/** Plugs or unplugs ports on a host as nova-compute does. Returns what nova logs. */
+export function nova(
+  cloud: Cloud,
+  host: number,
+  action: 'plug' | 'unplug',
+  ...ports: readonly Resource[]
+): Promise<string> {
+  const { pid } = cloud.host(host)
+  const command = `python3 /project/test/openstack/plug.py ${action} ${ports.map(({ id }) => id).join(' ')}`
+  return cloud.controller.sh(
+    `export MIDONET_RUN_DIR=/outer/${pid}/root/run/midonet
+unshare --mount sh -c 'mount -t sysfs none /sys; ${command} 2>&1'`,
+    pid,
+  )
+}
+
+async function startRelay(...words: readonly string[]): Promise<ChildProcess> {
+  const child = spawn(process.execPath, [relay, ...words], { stdio: ['ignore', 'pipe', 'inherit'] })
+  await once(child.stdout, 'data')
+  return child
+}
+
+/** A network namespace `hs-<name>` that talks. */
+export class Station {
+  readonly name: string
+  readonly #servers: ChildProcess[] = []
+
+  constructor(name: string) {
+    this.name = `hs-${name}`
+  }
+
+  /** All that a script prints. */
+  async sh(script: string): Promise<string> {
+    const { stdout, stderr } = await namespace(this.name).run('sh', '-ec', script)
+    return `${stdout}${stderr}`
+  }
+
+  /** `options` are those of busybox's ping. */
+  async reaches(address: string, options = ''): Promise<boolean> {
+    const ping = `busybox ping -c 1 -W 1 ${options} ${address}`
+    return (await this.sh(`${ping} || ${ping} || ${ping}`)).includes('1 packets received')
+  }
+
+  /** Serves TCP and UDP. */
+  async serve(port: number): Promise<ChildProcess> {
+    const server = namespace(this.name).spawn(process.execPath, sockets, 'serve', `${port}`)
+    this.#servers.push(server)
+    if (server.stdout !== null) await once(server.stdout, 'data')
+    return server
+  }
+
+  /** Makes interface `v<vlan>`; eth0 is a bridge. */
+  async addVlan(vlan: number, mac: string): Promise<void> {
+    await this.sh(`ip tuntap add t${vlan} mode tap; ip link set t${vlan} master eth0 up
+ip tuntap add v${vlan} mode tap; ip link set v${vlan} address ${mac} up`)
+    const own = `/run/netns/${this.name}`
+    this.#servers.push(await startRelay(own, `t${vlan}`, own, `v${vlan}`, `${vlan}`))
+  }
+
+  /** The address that a server sees, or what went wrong. */
+  async seenBy(
+    address: string,
+    port: number,
+    over: 'tcp' | 'udp' = 'tcp',
+    bytes = 5,
+  ): Promise<string> {
+    const said = await this.sh(`${process.execPath} ${sockets} ${over} ${address} ${port} ${bytes}`)
+    return new RegExp(`^from (\\S+) got ${bytes}\n`).exec(said)?.[1] ?? said.trim()
+  }
+
+  close(): void {
+    for (const server of this.#servers) server.kill()
+  }
+}
+
+export class Machine extends Station {
+  readonly port: Resource
+  #relay: ChildProcess | undefined
+
+  constructor(port: Resource) {
+    super(String(port.name))
+    this.port = port
+    execFileSync('sh', [
+      '-ec',
+      `ip netns add ${this.name}; ip -n ${this.name} tuntap add wire mode tap
+ip -n ${this.name} link add eth0 address ${port.mac_address} up type bridge mcast_snooping 0
+ip -n ${this.name} link set wire addrgenmode none
+ip -n ${this.name} link set wire master eth0 up; ip -n ${this.name} link set lo up`,
+    ])
+  }
+
+  get tap(): string {
+    return `tap${this.port.id.slice(0, 11)}`
+  }
+
+  /** Runs on the host of process `pid` from now on, where it is plugged. As libvirt does, it makes its own device. */
+  async runOn({ pid }: { readonly pid: number }): Promise<void> {
+    if (this.#relay?.kill()) await once(this.#relay, 'exit')
+    const script = `ip tuntap add ${this.tap} mode tap; ip link set ${this.tap} up`
+    execFileSync('nsenter', ['-t', `${pid}`, '-n', 'sh', '-ec', script])
+    this.#relay = await startRelay(
+      `/proc/${pid}/ns/net`,
+      this.tap,
+      `/run/netns/${this.name}`,
+      'wire',
+    )
+  }
+
+  /** Sets an interface up by DHCP. Returns its addresses. */
+  lease(link = 'eth0'): Promise<string> {
+    const script = `${project}test/openstack/lease`
+    return this.sh(
+      `busybox udhcpc -i ${link} -nq -t 10 -T 1 -O mtu -O staticroutes -s ${script}; ip address show ${link}`,
+    )
+  }
+
+  override close(): void {
+    super.close()
+    this.#relay?.kill()
+  }
+}

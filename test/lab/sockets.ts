@@ -1,0 +1,132 @@
+/** Sockets of Node's in network namespaces, for tests that play several machines in one process. */
+import { createSocket, type Socket as Datagrams } from 'node:dgram'
+import { once } from 'node:events'
+import { createServer, type Server, Socket } from 'node:net'
+import { inNamespace } from '../../datapath/namespace.ts'
+import { bind, check, setSocketOption, socket } from '../../datapath/syscall.ts'
+import { socketAddress } from '../bench/socket-address.ts'
+
+const [afInet, sockStream, sockDgram] = [2, 1, 2]
+const [solSocket, soReuseAddress] = [1, 2]
+
+/** A machine, by the file of its network namespace. What it opens ends with `close`. */
+export class Sockets {
+  readonly #path: string
+  readonly #closers: (() => void)[] = []
+
+  constructor(path: string) {
+    this.#path = path
+  }
+
+  /** A server that says whom it sees, in one line, and then sends back all that it gets. */
+  async serve(port: number): Promise<Server> {
+    const server = createServer((client) => {
+      this.#keep(client).write(`${client.remoteAddress}:${client.remotePort}\n`)
+      client.pipe(client)
+    })
+    this.#closers.push(() => server.close())
+    await once(server.listen({ fd: this.#open(sockStream, port) }), 'listening')
+    return server
+  }
+
+  /** Connects to such a server. Rejects when it has said nothing after `withinMs`. */
+  async connect(host: string, port: number, from = 0, withinMs = 30_000): Promise<Talk> {
+    // Node would read at once what it takes for connected.
+    const options = { fd: this.#open(sockStream, from), manualStart: true }
+    const client = this.#keep(new Socket(options)).connect({ host, port })
+    try {
+      const [line] = await once(client, 'data', { signal: AbortSignal.timeout(withinMs) })
+      return new Talk(client, String(line).trim())
+    } catch (error) {
+      client.destroy()
+      throw error
+    }
+  }
+
+  async datagrams(port = 0): Promise<Datagrams> {
+    const made = createSocket('udp4')
+    this.#closers.push(() => made.close())
+    const listening = once(made, 'listening')
+    made.bind({ fd: this.#open(sockDgram, port) })
+    await listening
+    return made
+  }
+
+  /** Answers each datagram with whom it sees, in one line, and the datagram. */
+  async serveDatagrams(port: number): Promise<void> {
+    const server = await this.datagrams(port)
+    server.on('message', (message, from) =>
+      server.send([`${from.address}:${from.port}\n`, message], from.port, from.address),
+    )
+  }
+
+  close(): void {
+    for (const close of this.#closers.splice(0)) close()
+  }
+
+  #keep(one: Socket): Socket {
+    this.#closers.push(() => one.destroy())
+    return one.on('error', () => one.destroy())
+  }
+
+  #open(type: number, port: number): number {
+    const fd = inNamespace(this.#path, () => check('socket', socket(afInet, type, 0)))
+    setSocketOption(fd, solSocket, soReuseAddress, 1)
+    check('bind', bind(fd, socketAddress(0, port)))
+    return fd
+  }
+}
+
+/** A connection to a server of `Sockets`. */
+export class Talk {
+  readonly socket: Socket
+  /** `ADDRESS:PORT`, as the server sees this end. */
+  readonly seenAs: string
+
+  constructor(client: Socket, seenAs: string) {
+    this.socket = client
+    this.seenAs = seenAs
+  }
+
+  /** Whether the bytes come back as they are, in time. */
+  echoes(bytes = Buffer.from('still there'), withinMs = 60_000): Promise<boolean> {
+    return new Promise((resolve) => {
+      const parts: Buffer[] = []
+      let size = 0
+      const end = () => {
+        clearTimeout(timer)
+        this.socket.off('data', take).off('close', end)
+        resolve(Buffer.concat(parts).equals(bytes))
+      }
+      const take = (part: Buffer) => {
+        parts.push(part)
+        size += part.length
+        if (size >= bytes.length) end()
+      }
+      const timer = setTimeout(end, withinMs)
+      this.socket.on('data', take).on('close', end).write(bytes)
+    })
+  }
+
+  async end(): Promise<void> {
+    await once(this.socket.end().resume(), 'close')
+  }
+}
+
+/** Asks a server of `serveDatagrams`: how it sees the asker, what comes back, and from which port. */
+export async function askDatagram(
+  from: Datagrams,
+  host: string,
+  port: number,
+  bytes = Buffer.from('?'),
+): Promise<{ readonly seenAs: string; readonly bytes: Buffer; readonly port: number }> {
+  const answered = once(from, 'message', { signal: AbortSignal.timeout(10_000) })
+  from.send(bytes, port, host)
+  const [message, sender] = await answered
+  const end = message.indexOf('\n')
+  return {
+    seenAs: String(message.subarray(0, end)),
+    bytes: message.subarray(end + 1),
+    port: sender.port,
+  }
+}

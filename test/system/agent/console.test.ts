@@ -1,0 +1,388 @@
+/**
+ * The console in Chromium, and the metrics in Prometheus, with containers on two hosts. Pictures of all
+ * pages are left in the folder that `PICTURES` names.
+ */
+import { spawn, spawnSync } from 'node:child_process'
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import test from 'ava'
+import axe from 'axe-core'
+import type { Browser, Page } from 'playwright-core'
+import { freePort } from '../../driver/free-port.ts'
+import { browserPackages, forwardPort, openBrowser } from '../../lab/browser.ts'
+import { Engine, hostAddress } from '../../lab/engine.ts'
+import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { Secrets } from '../../lab/etcd-secure.ts'
+import {
+  eventually,
+  joinUnderlay,
+  startStore,
+  stopStore,
+  storeAddress,
+  underlayOf,
+} from '../../lab/hosts.ts'
+import { OvsdbServer, vtepPackages } from '../../lab/ovsdb-server.ts'
+import { ensurePackages } from '../../lab/packages.ts'
+
+const examples = new URL('../../../../examples/monitoring/', import.meta.url).pathname
+const dir = mkdtempSync(join(tmpdir(), 'midonet-console-'))
+const secrets = new Secrets(dir, underlayOf(1))
+const [readToken, markup] = ['r'.repeat(32), '<img src=x>']
+const rack = new OvsdbServer({ remote: `ptcp:6640:${storeAddress}`, tunnelIp: underlayOf(20) })
+/** Origins that the page has asked, and what it has thrown. */
+const [asked, thrown] = [new Set<string>(), new Set<string>()]
+
+let etcd: EtcdCluster
+let m1: Engine
+let m2: Engine
+let browser: Browser
+let page: Page
+let url: URL
+
+async function startHost(index: number): Promise<Engine> {
+  const settings = {
+    ...{ MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' },
+    ...{ MIDONET_API_LISTEN: `${underlayOf(index)}:8443`, MIDONET_API_TOKENS: `${dir}/tokens` },
+    ...{ MIDONET_API_CERTIFICATE: secrets.cert, MIDONET_API_KEY: secrets.key },
+  }
+  const engine = await Engine.start([], settings, async (machine) => {
+    joinUnderlay(String(machine.pid), index)
+    await machine.run('hostname', `m${index + 1}`)
+  })
+  for (const [name, subnet] of Object.entries({ front: '10.7.0.0/24', back: '10.8.0.0/24' })) {
+    const options = ['-o', `org.midonet.bridge=${name}`, '-o', 'org.midonet.router=shop']
+    await engine.mustDocker(
+      'network',
+      'create',
+      '-d',
+      'midonet',
+      '--ipam-driver',
+      'midonet',
+      '--subnet',
+      subnet,
+      ...options,
+      name,
+    )
+  }
+  return engine
+}
+
+const cli = (...commands: string[]) => m2.midonet('cli', ...commands.flatMap((one) => ['-e', one]))
+const answers = async (place: string) =>
+  (
+    await m1.docker('exec', 'web', 'timeout', '2', 'wget', '-qO-', `http://${place}`)
+  ).stdout.includes('hello')
+const go = (name: string) => page.getByRole('navigation').getByRole('link', { name }).click()
+const press = (name: string) => page.getByRole('button', { name, exact: true }).click()
+const shows = (pattern: RegExp, where = 'main') =>
+  eventually(async () => pattern.test(await page.locator(where).innerText()), 30_000)
+
+async function submit(name: string, fields: Readonly<Record<string, string>>): Promise<void> {
+  const form = page.getByRole('form', { name, exact: true })
+  for (const [label, text] of Object.entries(fields))
+    await form.getByLabel(label, { exact: true }).fill(text)
+  await page.keyboard.press('Enter')
+}
+
+async function apply(): Promise<void> {
+  await press('Apply')
+  await page.locator('dialog').waitFor({ state: 'detached' })
+}
+
+/** Presses a button until its preview says so: other hosts tell of their connections every few seconds. */
+function previews(button: string, pattern: RegExp): Promise<boolean> {
+  return eventually(async () => {
+    if (await page.locator('dialog').isVisible()) await press('Cancel')
+    await press(button)
+    await page.getByRole('status').waitFor()
+    return pattern.test(await page.locator('dialog').innerText())
+  }, 20_000)
+}
+
+test.before(async (t) => {
+  t.timeout(600_000)
+  ensurePackages([...browserPackages, ...vtepPackages, 'prometheus'])
+  writeFileSync(`${dir}/tokens`, `read ${readToken}\n`, { mode: 0o600 })
+  etcd = await startStore()
+  m1 = await startHost(0)
+  m2 = await startHost(1)
+  await cli('chain create name store', 'chain store add rule proto tcp dst-port 80 type accept')
+  await m1.sleeper('web', 'front', '--ip', '10.7.0.10', '-p', '8080:80')
+  await m2.sleeper(
+    'db',
+    'name=back,driver-opt=org.midonet.security-groups=store',
+    '--ip',
+    '10.8.0.10',
+  )
+  await m2.mustDocker(
+    'exec',
+    'db',
+    'sh',
+    '-c',
+    'echo hello >/www/index.html; httpd -p 80 -h /www; httpd -p 81 -h /www',
+  )
+  url = new URL(
+    (await m1.midonet('console', '--no-open', '--port', String(await freePort()))).stdout,
+  )
+  await forwardPort(m1.pid, Number(url.port))
+  browser = await openBrowser()
+  page = await (await browser.newContext({ ignoreHTTPSErrors: true })).newPage()
+  page.on('request', (request) => asked.add(new URL(request.url()).origin))
+  page.on('pageerror', ({ message }) => thrown.add(message))
+})
+
+test.afterEach.always(async (t) => {
+  if (!t.passed) t.log(await page.locator('body').innerText(), ...thrown)
+})
+
+test.after.always(async () => {
+  await Promise.all([browser, rack, m1, m2].map((one) => one?.close()))
+  await stopStore(etcd)
+  rmSync(dir, { recursive: true })
+})
+
+test.serial(
+  'nothing is told without the token, and no host reports while nobody looks',
+  async (t) => {
+    await page.goto(url.origin)
+    t.true(await shows(/Sign in/))
+    t.deepEqual(await m1.objects('hostReport'), [])
+    const headers = { authorization: `Bearer ${url.hash.split('=')[1]}` }
+    t.is((await fetch(`${url.origin}/topology`, { headers })).status, 403)
+    await page.goto(url.href)
+    t.true(await shows(/All well.*2 of 2.*Nothing was refused in the last hour/s))
+    t.notRegex(page.url(), /token/)
+  },
+)
+
+test.serial('what another host refused is explained by one click from the overview', async (t) => {
+  t.false(await answers('10.8.0.10:5432'))
+  t.true(
+    await shows(/web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/),
+  )
+  await page.getByRole('link', { name: 'Why?' }).click()
+  t.true(await shows(/web cannot reach db:5432/))
+  await page.reload()
+  t.true(await shows(/front.*shop.*back.*m2.*not reached/s, '.path'))
+  t.true(await shows(/security group store accepts only tcp 80/, '.path .bad'))
+  await submit('Trace', { To: 'db:80' })
+  t.true(await shows(/answers come back.*The way back/s))
+  await submit('Trace', { To: markup })
+  t.true(await shows(/is called <img src=x>/))
+})
+
+test.serial('tables are filtered by anything, and lead to the map', async (t) => {
+  await go('Refused')
+  await page.getByLabel('In the last').selectOption('5m')
+  await page.getByLabel('Filter').fill('udp')
+  t.true(await shows(/Nothing that matches “udp” was refused in the last 5 minutes/))
+  await go('Networks')
+  t.true(await shows(/2 networks.*2 containers/s))
+  for (const [filter, name] of [
+    ['m2', 'db'],
+    ['8080', 'web'],
+    ['store 10.8', 'db'],
+  ] as const) {
+    await page.getByLabel('Filter').fill(filter)
+    t.true(await shows(new RegExp(`1 container\\n.*\\s${name}\\s`, 's')), filter)
+  }
+  await page.getByRole('link', { name: 'db' }).click()
+  await page.locator('svg').waitFor()
+  t.deepEqual(await page.locator('svg text:not(.note)').allTextContents(), [
+    'db',
+    'back',
+    'shop',
+    'front',
+    'Outside',
+  ])
+})
+
+test.serial('a change by the command line is seen within a second, unless paused', async (t) => {
+  await go('Networks')
+  await cli('bridge create name lab')
+  await page.getByRole('link', { name: 'lab' }).waitFor({ timeout: 1_000 })
+  await press('Pause')
+  await cli('delete bridge lab')
+  await sleep(1_200)
+  t.true(await shows(/Shown as of.*3 networks/s))
+  await press('Resume')
+  t.true(await shows(/2 networks/))
+})
+
+test.serial('hosts, tunnels and switches; problems come first, and names stay text', async (t) => {
+  await rack.start()
+  await cli(
+    `vtep add name rack1 management-ip ${storeAddress} tunnel-zone default`,
+    'vtep rack1 add binding physical-port swp9 vlan 0 network-id front',
+  )
+  await m2.sleeper('odd', 'front', '--label', `org.midonet.security-groups=${markup}`)
+  await go('Hosts')
+  t.true(await shows(/m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s))
+  t.true(await shows(/rack1\s+connected to m\d\s+1\s+0 learned, 3 told\s+it has no port swp9/))
+  await go('Overview')
+  t.true(await shows(/2 problems.*m2: container odd: label/s))
+  t.is(await page.locator('img').count(), 0)
+  const port = (await cli('bridge back add port')).stdout.trim()
+  await m2.midonet('ctl', '--bind-port', port, '<img>')
+  await go('Networks')
+  t.true(await shows(/<img>\s+back\s+m2/))
+  t.is(await page.locator('img').count(), 0)
+})
+
+test.serial(
+  'a group is changed after a preview of whom that cuts off; bad input is refused',
+  async (t) => {
+    await go('Groups')
+    await submit('Add a rule to store', { Ports: 'http' })
+    t.is(await page.locator('input[name=Ports]:invalid').count(), 1)
+    await submit('Add a rule to store', { Ports: '81', From: '10.7.0.300' })
+    t.true(await shows(/must be an IPv4 or IPv6 network/, 'dialog'))
+    t.true(await page.getByRole('button', { name: 'Apply' }).isDisabled())
+    await page.keyboard.press('Escape')
+    await submit('Add a rule to store', { From: '10.7.0.10' })
+    t.true(await shows(/cuts off none/, 'dialog'))
+    await apply()
+    for (const port of [80, 81]) t.true(await eventually(() => answers(`10.8.0.10:${port}`)))
+    t.true(
+      await previews(
+        'Remove accept tcp 81 from 10.7.0.10/32',
+        /cuts off 1 of 2 .*web\s+db\s+tcp 81/s,
+      ),
+    )
+    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/review.png` })
+    t.true(await answers('10.8.0.10:81'), 'a preview changes nothing')
+    await apply()
+    t.true(await eventually(async () => !(await answers('10.8.0.10:81'))))
+  },
+)
+
+test.serial('a load balancer is made and published, with the same preview', async (t) => {
+  await go('Balancers')
+  await submit('Create', { Name: 'site', Address: '203.0.113.7', Port: '80' })
+  await apply()
+  await submit('Add a member to site', { Address: '10.8.0.10', Port: '80' })
+  await apply()
+  t.true(await eventually(() => answers('203.0.113.7')))
+  t.true(await previews('Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/))
+  await press('Cancel')
+  await submit('Publish tcp 203.0.113.7:80', { 'Port of the hosts': '8088' })
+  await apply()
+  t.true(
+    await eventually(async () =>
+      (await m2.fetch(hostAddress, 8088, 'ip', 'netns', 'exec', 'outside')).stdout.includes(
+        'hello',
+      ),
+    ),
+  )
+  t.true(
+    await previews(
+      'Unpublish',
+      /192.0.2.2\s+203.0.113.7\s+tcp 80\s+port 8088 is no longer published/,
+    ),
+  )
+  await press('Cancel')
+})
+
+test.serial(
+  'each page fits three widths and passes axe in both themes; no other host is asked',
+  async (t) => {
+    const [bridge] = (await m1.objects('bridge')).filter(({ name }) => name === 'front')
+    const pages = [
+      'overview',
+      'why?from=web&to=db:5432',
+      'refused',
+      'networks',
+      `map?network=${bridge?.id}`,
+      'hosts',
+      'groups',
+      'balancers',
+    ]
+    await page.evaluate(axe.source)
+    for (const address of pages) {
+      await page.goto(`${url.origin}/#/${address}`)
+      if (address.startsWith('why')) await page.getByRole('status').waitFor()
+      for (const width of [375, 800, 1280])
+        for (const colorScheme of ['light', 'dark'] as const) {
+          const name = `${width}-${colorScheme}-${address.split('?')[0]}`
+          await page.setViewportSize({ width, height: 700 })
+          await page.emulateMedia({ colorScheme })
+          t.is(await page.evaluate('document.documentElement.scrollWidth'), width, name)
+          const violations =
+            'axe.run().then((all) => all.violations.map((one) => [one.id, one.nodes[0].html]))'
+          if (process.env.PICTURES)
+            await page.screenshot({ path: `${process.env.PICTURES}/${name}.png`, fullPage: true })
+          if (width !== 800) t.deepEqual(await page.evaluate(violations), [], name)
+        }
+    }
+    t.deepEqual([[...asked], [...thrown]], [[url.origin], []])
+  },
+)
+
+test.serial('over the network it takes TLS and a token; one to read changes nothing', async (t) => {
+  await page.goto(`https://${underlayOf(1)}:8443/#/groups`)
+  await submit('Sign in', { Token: 'w'.repeat(32) })
+  t.true(await shows(/does not know that token/))
+  await submit('Sign in', { Token: readToken })
+  await press('Remove accept tcp 80')
+  await press('Apply')
+  t.true(await shows(/this token may only read/, 'dialog'))
+  await page.goto('about:blank')
+})
+
+test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) => {
+  const job = {
+    ...{ job_name: 'midonet', scrape_interval: '2s', scheme: 'https' },
+    ...{ authorization: { credentials: readToken }, tls_config: { ca_file: secrets.ca } },
+    static_configs: [{ targets: [`${underlayOf(1)}:8443`] }],
+  }
+  writeFileSync(`${dir}/prometheus.yml`, JSON.stringify({ scrape_configs: [job] }))
+  const listen = `127.0.0.1:${await freePort()}`
+  const words = [
+    `--config.file=${dir}/prometheus.yml`,
+    `--storage.tsdb.path=${dir}/data`,
+    `--web.listen-address=${listen}`,
+  ]
+  const prometheus = spawn('prometheus', words, { stdio: 'ignore' })
+  t.teardown(() => prometheus.kill('SIGKILL'))
+  const count = (query: string) =>
+    fetch(`http://${listen}/api/v1/query?${new URLSearchParams({ query })}`)
+      .then(async (answer) => Object(await answer.json()).data.result.length)
+      .catch(() => undefined)
+  const ofContainer = 'midonet_container_refused_packets_total{container="db"}'
+  const { panels } = JSON.parse(readFileSync(`${examples}grafana.json`, 'utf8'))
+  const drawn: string[] = panels.map(
+    (panel: { targets: [{ expr: string }] }) => panel.targets[0].expr,
+  )
+  for (const query of [
+    ...[ofContainer, 'midonet_refused_packets_total{group="store",network="back"} > 0'],
+    ...[
+      'midonet_tunnel_up{from="m2",to="m1"} == 1',
+      'midonet_free_addresses{network="back"} == 252',
+    ],
+    ...['midonet_upcall_duration_seconds_count > 0', 'midonet_switch_connected == 1'],
+    ...drawn.filter((one) => !one.includes('bgp')),
+  ])
+    t.true(await eventually(async () => (await count(query)) > 0, 40_000), query)
+  const headers = { authorization: `Bearer ${readToken}` }
+  const input = await (
+    await page.request.get(`https://${underlayOf(1)}:8443/metrics`, { headers })
+  ).text()
+  for (const what of [['metrics'], ['rules', `${examples}alerts.yml`]]) {
+    const { status, stderr } = spawnSync('promtool', ['check', ...what], {
+      input,
+      encoding: 'utf8',
+    })
+    t.is(status, 0, stderr)
+  }
+  await m2.mustDocker('rm', '-f', 'db')
+  t.true(
+    await eventually(async () => (await count(ofContainer)) === 0),
+    'a series goes with its container',
+  )
+})
+
+test.serial('reports end when nobody looks any more', async (t) => {
+  t.true(await eventually(async () => (await m1.objects('hostReport')).length === 0, 45_000))
+})

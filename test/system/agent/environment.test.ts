@@ -1,0 +1,98 @@
+/**
+ * What the agent is started with: variables of other programs, another language, a PATH without the
+ * system's commands, odd file modes, a full or read-only file system. It does what its own settings
+ * say.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { eventually } from '../../lab/hosts.ts'
+
+/** As people have them in their shells and units. */
+const variables = {
+  DOCKER_HOST: 'tcp://127.0.0.1:9',
+  DOCKER_TLS_VERIFY: '1',
+  DOCKER_CERT_PATH: '/nonexistent',
+  DOCKER_CLIENT_TIMEOUT: '1',
+  DOCKER_CONTEXT: 'elsewhere',
+  http_proxy: 'http://127.0.0.1:9',
+  https_proxy: 'http://127.0.0.1:9',
+  HTTP_PROXY: 'http://127.0.0.1:9',
+  ALL_PROXY: 'socks5://127.0.0.1:9',
+  NODE_ENV: 'production',
+  NODE_OPTIONS: '--max-old-space-size=512 --enable-source-maps --throw-deprecation',
+  LANG: 'tr_TR.UTF-8',
+  LC_ALL: 'de_DE.UTF-8',
+  LANGUAGE: 'de',
+  TZ: 'Asia/Kathmandu',
+  TMPDIR: '/nonexistent',
+  HOME: '/nonexistent',
+  PATH: '/usr/local/bin:/usr/bin:/bin',
+  IFS: '/',
+} as const
+
+let engine: Engine
+
+test.before(async () => {
+  engine = await Engine.start([], variables)
+})
+test.after.always('the machine is taken down', async () => {
+  await engine?.close()
+})
+test.afterEach.always('what the agent said', (t) => {
+  if (!t.passed) t.log(engine?.log('node'))
+})
+
+async function sh(t: ExecutionContext, script: string): Promise<string> {
+  const { code, stdout, stderr } = await engine.run('sh', '-c', script)
+  t.is(code, 0, `${script}: ${stderr}`)
+  return stdout.trim()
+}
+
+test.serial('variables of other programs change nothing', async (t) => {
+  t.timeout(120_000)
+  const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.5.0.0/24', 'net']
+  await engine.mustDocker(...create)
+  await engine.sleeper('one', 'net')
+  const serve = ['run', '-d', '--name', 'web', '--network', 'net', '-p', '8080:80', image]
+  await engine.mustDocker(...serve, 'httpd', '-f', '-p', '80', '-h', '/www')
+  t.true(await engine.reaches('one', await engine.address('web', 'net')))
+  t.true(await engine.reaches('one', outsideAddress))
+  const isServed = async () =>
+    (await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')).stdout !== ''
+  t.true(await eventually(isServed), 'the port is published')
+  // It asks its own Docker: twice the time after which something missing would be removed.
+  await sleep(8_000)
+  const { problems, networks } = await engine.status()
+  t.deepEqual([problems, Array.isArray(networks) && networks.length], [[], 1])
+  t.true(await engine.reaches('one', outsideAddress))
+})
+
+for (const mask of ['000', '077'])
+  test.serial(`files and sockets have their modes with umask ${mask}`, async (t) => {
+    t.timeout(120_000)
+    await engine.stopAgent()
+    await engine.startAgent(mask)
+    const modes = await sh(
+      t,
+      `cd /run/midonet; stat -c '%a %n' . agent.sock agent.pid ../docker/plugins/midonet.sock
+       find /run/midonet /var/lib/midonet -perm /022 ! -type l`,
+    )
+    t.is(modes, '755 .\n600 agent.sock\n644 agent.pid\n600 ../docker/plugins/midonet.sock')
+    t.true(await engine.reaches('one', outsideAddress))
+  })
+
+test.serial('a read-only /etc, and no room in /run/midonet for a while', async (t) => {
+  t.timeout(120_000)
+  await engine.stopAgent()
+  await sh(t, 'mount --bind /etc /etc; mount -o remount,bind,ro /etc')
+  const fill = 'dd if=/dev/zero of=/run/midonet/full bs=1k 2>/dev/null || true'
+  await sh(t, `mount -t tmpfs -o size=64k,mode=755 full /run/midonet; ${fill}`)
+  await engine.startAgent()
+  const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.6.0.0/24', 'more']
+  await engine.mustDocker(...create)
+  await engine.sleeper('two', 'more')
+  t.true(await engine.reaches('two', outsideAddress))
+  await sh(t, 'rm /run/midonet/full')
+  t.deepEqual((await engine.status()).problems, [])
+})

@@ -1,0 +1,5 @@
+import test from 'ava'
+import { testBalance } from '../../lab/balance-suite.ts'
+import { openSpread } from '../../lab/spread.ts'
+
+testBalance(test, { datapath: 'ebpf', open: () => openSpread('ebpf') })

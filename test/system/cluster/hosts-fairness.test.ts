@@ -1,0 +1,119 @@
+/**
+ * A container opens connections without end to a member of a security group on another host.
+ *
+ *   target (host 1), beside, beside2 (host 2) ─ red ─ router ─ blue ─ routed, routed2 (host 2)
+ */
+import test from 'ava'
+import { eventually, Hosts } from '../../lab/hosts.ts'
+import { ensurePackages } from '../../lab/packages.ts'
+import { slowness } from '../../lab/slowness.ts'
+
+const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
+const limit = 100
+const networks = { red: 1, blue: 2 } as const
+const stations = {
+  target: ['red', 2],
+  beside: ['red', 3],
+  beside2: ['red', 4],
+  routed: ['blue', 3],
+  routed2: ['blue', 4],
+} as const
+type Station = keyof typeof stations
+const names = ['target', 'beside', 'beside2', 'routed', 'routed2'] as const
+let hosts: Hosts
+
+const macOf = (network: number, last: number) => `02:00:00:00:0${network}:0${last}`
+const ipOf = (name: Station) => `10.${networks[stations[name][0]]}.0.${stations[name][1]}`
+
+test.before(async (t) => {
+  t.timeout(120_000 * slowness)
+  ensurePackages()
+  hosts = await Hosts.open({ count: 2, settings: { MIDONET_PORT_CONNECTION_LIMIT: `${limit}` } })
+  const all = { condition: { flow: { is: 'forward' } }, action: { kind: 'accept' } }
+  await hosts.put(
+    ['router', { id: 'r', adminUp: true }],
+    ['chain', { id: 'group' }],
+    ['rule', { id: 'all', chain: 'group', position: 1, ...all }],
+    ...Object.entries(networks).flatMap(([bridge, network]) => linkOf(bridge, network)),
+  )
+  for (const name of names) await addStation(name)
+  for (const name of ['target', 'beside2'] as const)
+    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+})
+
+test.after.always(() => hosts?.close())
+
+function linkOf(bridge: string, network: number) {
+  const [inner, outer] = [`${bridge}-r`, `r-${bridge}`]
+  const own = { mac: macOf(network, 1), addresses: [`10.${network}.0.1/24`] }
+  return [
+    ['bridge', { id: bridge, adminUp: true, mtu: 1450 }],
+    ['port', { id: inner, kind: 'bridge', bridge, adminUp: true, peer: outer }],
+    ['port', { id: outer, kind: 'router', router: 'r', adminUp: true, peer: inner, ...own }],
+  ] as const
+}
+
+async function addStation(id: Station): Promise<void> {
+  const [bridge, last] = stations[id]
+  const [mac, host] = [macOf(networks[bridge], last), id === 'target' ? 0 : 1]
+  hosts.addStation(id, host, [
+    `link set eth0 address ${mac}`,
+    `addr add ${ipOf(id)}/24 dev eth0`,
+    `route add default via 10.${networks[bridge]}.0.1`,
+  ])
+  const port = { id, kind: 'bridge', bridge, adminUp: true }
+  const chains = id === 'target' ? { inboundChain: 'group', outboundChain: 'group' } : {}
+  await hosts.put(['port', { ...port, ...chains, stations: [{ mac, addresses: [ipOf(id)] }] }])
+  await hosts.bind(id, host)
+}
+
+async function isAnswered(from: Station, to: Station): Promise<boolean> {
+  const said = await hosts.in(from, `${process.execPath} ${stationChild} tcp ${ipOf(to)} 80 5`)
+  return said === `from ${ipOf(from)} got 5\n`
+}
+
+/** Datagrams, each from a new port. Few at a time: the counts of Open vSwitch’s module lag. */
+function flood(from: Station): Promise<string> {
+  const send = `echo >/dev/udp/${ipOf('target')}/80`
+  return hosts.in(from, `bash -c 'for _ in {1..${limit / 5}}; do ${send}; done'`)
+}
+
+/** What the target's host counts against a port. */
+async function useOf(port: Station): Promise<{ open: number; refused: number }> {
+  const { forwarding } = Object(await hosts.stage(0).ask('GET', '/status'))
+  const uses: { port: string; open: number; refused: number }[] =
+    forwarding.forwarder.portConnections
+  return uses.find((one) => one.port === port) ?? { open: 0, refused: 0 }
+}
+
+/** Floods until the flooder has its limit, and more of its connections are refused than were. */
+async function isStopped(flooder: Station): Promise<boolean> {
+  let before: number | undefined
+  return eventually(async () => {
+    await flood(flooder)
+    const { open, refused } = await useOf(flooder)
+    if (open >= limit) before ??= refused
+    return before !== undefined && refused > before
+  }, 30_000)
+}
+
+for (const [flooder, other] of [
+  ['beside', 'beside2'],
+  ['routed', 'routed2'],
+] as const)
+  test.serial(`a flooder on another host shuts out only itself: ${flooder}`, async (t) => {
+    t.timeout(90_000 * slowness)
+    t.true(await eventually(() => isAnswered(flooder, 'target'), 30_000), 'it begins to work')
+    t.true(await isStopped(flooder))
+    t.true(await isAnswered(other, 'target'))
+    t.true(await isAnswered('target', 'beside2'))
+  })
+
+test.serial('the next agent holds the flooder to its limit, too', async (t) => {
+  t.timeout(90_000 * slowness)
+  await hosts.stage(0).stopAgent('KILL')
+  await hosts.stage(0).startAgent()
+  // Of the datagrams before, any number may have been forgotten meanwhile.
+  t.true(await isStopped('routed'))
+  t.true(await isAnswered('routed2', 'target'), 'its neighbour is answered')
+})

@@ -1,0 +1,171 @@
+/** The embedded datapath's table of connections with `ct`, on the kernel that runs. */
+import { randomInt } from 'node:crypto'
+import test from 'ava'
+import fc from 'fast-check'
+import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
+import { closedMax, portsMax } from '../../../datapath/ebpf/layout.ts'
+import { MemoryDatapath } from '../../../datapath/memory.ts'
+import { writeU16, writeU32 } from '../../../packet/bytes.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
+import { parseKey } from '../../../packet/text.ts'
+import { memoryWorld } from '../../datapath/memory-world.ts'
+import type { Net, World } from '../../datapath/net.ts'
+import { anyCtTraffic, CtNet, testCt } from '../../datapath/suite-ct.ts'
+import { tcp, turned, udp } from '../../datapath/suite-track.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+
+const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
+const numRuns = Math.ceil(100 * Number(process.env.RUNS ?? 1))
+const there = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
+
+enterFreshNetwork()
+const names = ['mda', 'mdb', 'mdc']
+const taps = names.map((name) => new TapPort(name))
+let current: EbpfDatapath = openEbpfDatapath()
+
+function worldOf(datapath: EbpfDatapath): World {
+  return {
+    datapath,
+    interfaces: names,
+    send: (name, frame) => taps.find((tap) => tap.name === name)?.send(frame),
+    take: () => taps.flatMap((tap) => tap.take().map(({ frame }) => ({ name: tap.name, frame }))),
+    reopen() {
+      current = openEbpfDatapath()
+      return worldOf(current)
+    },
+  }
+}
+
+/** The one datapath, without flows and packets under way. */
+function restore(): World {
+  for (const { id } of [...current.flows()]) current.remove(id)
+  while (current.receive(1000, () => {}) > 0);
+  return worldOf(current)
+}
+
+/** The same with an empty table of this size. */
+function withTable(connectionLimit: number): CtNet {
+  for (const { number } of current.ports()) current.removePort(number)
+  current.close()
+  current = openEbpfDatapath({ connectionLimit })
+  return new CtNet(worldOf(current))
+}
+
+function install(net: Net, port: number, match: string, actions: string): number {
+  return net.install(parseKey(`in_port(${net.port(port)})${match}`), net.actions(actions))
+}
+
+testCt(test, restore)
+
+test.serial(`ct does to random packets what the plain table does (SEED=${seed})`, (t) => {
+  t.timeout(600_000)
+  const states = new Set<string | undefined>()
+  fc.assert(
+    fc.property(anyCtTraffic, (steps) => {
+      const ours = new CtNet(restore())
+      const plain = new CtNet(memoryWorld(new MemoryDatapath()))
+      for (const { words, packet } of steps) {
+        const [got, expected] = [ours, plain].map((one) => one.through(words, packet))
+        if (JSON.stringify(got) !== JSON.stringify(expected))
+          throw new Error(`${words}: ${JSON.stringify({ got, expected })}`)
+        states.add(got?.state)
+      }
+    }),
+    { seed, numRuns },
+  )
+  for (const state of [undefined, 'established reply dstNat', 'related reply srcNat'])
+    t.true(states.has(state), `no packet was ${state}`)
+})
+
+test.serial('a connection from an end to itself gets its port again, in both tables', (t) => {
+  const self = { src: '10.0.0.1', dst: '10.0.0.1', srcPort: 2, dstPort: 2 }
+  for (const ct of [new CtNet(restore()), new CtNet(memoryWorld(new MemoryDatapath()))]) {
+    ct.through('commit', tcp(self, tcpSyn))
+    ct.through('', tcp(self, tcpAck | tcpRst))
+    t.is(ct.through('commit,nat(src=10.0.0.1:1-2)', tcp(self, tcpSyn))?.state, 'new')
+  }
+})
+
+test.serial('limits of ports that went while no agent ran make room for new ones', (t) => {
+  for (let zone = 1; zone <= portsMax + 1; zone++) current.connections.limit(zone, 5)
+  t.is(current.connections.use(portsMax + 1), undefined)
+  current.close()
+  worldOf(current).reopen()
+  current.connections.limit(portsMax + 1, 5)
+  t.deepEqual(current.connections.use(portsMax + 1), { live: 0, refused: 0 })
+})
+
+test.serial('a silent connection outlasts any number of short ones, without the agent', (t) => {
+  t.timeout(600_000)
+  const ct = withTable(2 * closedMax)
+  const { net, zone } = ct
+  const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
+  ct.through(snat, udp(there))
+  for (const { id } of [...current.flows()]) current.remove(id)
+  install(net, 1, '', `ct(${snat},zone=${zone}),recirc(1)`)
+  const passed = install(net, 1, ',recirc_id(1),ct_state(0x40/0x50)', 'drop')
+  const packets = [tcp(there, tcpSyn), tcp(there, tcpAck | tcpRst)]
+  // Three times as many as the server's port has sources.
+  const count = 200_000
+  for (let index = 0; index < count; index++)
+    for (const packet of packets) {
+      writeU16(packet, 28, index >>> 15)
+      writeU16(packet, 34, 1024 + (index & 0x7fff))
+      net.send(1, packet)
+    }
+  t.is(net.stats(passed)[0], 2 * count, 'none was refused')
+  const answer = udp(turned({ ...there, src: '10.0.9.9' }))
+  t.is(ct.through('nat', answer)?.state, 'established reply dstNat')
+})
+
+test.serial('a connection that ends is not removed in the turn of one that had its ports', (t) => {
+  t.timeout(120_000)
+  const ct = withTable(2 * closedMax)
+  const { net, zone } = ct
+  const snat = 'commit,nat(src=10.0.9.9:1024-65535)'
+  const back = turned({ ...there, src: '10.0.9.9' })
+  const openAndClose = (): void => {
+    ct.through(snat, tcp(there, tcpSyn))
+    ct.through('nat', tcp(back, tcpFin | tcpAck))
+    ct.through(snat, tcp(there, tcpFin | tcpAck))
+  }
+  /** Each takes two places among the closed ones. */
+  const closeOthers = (count: number): void => {
+    for (const { id } of [...current.flows()]) current.remove(id)
+    install(net, 1, '', `ct(${snat},zone=${zone}),recirc(1)`)
+    install(net, 1, ',recirc_id(1)', 'drop')
+    const packets = [tcpSyn, tcpAck | tcpRst].map((flags) => tcp({ ...there, dstPort: 80 }, flags))
+    for (let index = 0; index < count; index++)
+      for (const packet of packets) {
+        writeU16(packet, 34, 1024 + index)
+        net.send(1, packet)
+      }
+    for (const { id } of [...current.flows()]) current.remove(id)
+  }
+  const lastAck = () => ct.through('nat', tcp(back, tcpAck))?.state
+  openAndClose()
+  closeOthers(closedMax / 2 - 1)
+  openAndClose()
+  t.is(lastAck(), 'established reply dstNat')
+  closeOthers(closedMax / 2)
+  t.is(lastAck(), 'new', 'in its own turn it goes')
+})
+
+test.serial('a million connections are held, and none is lost', (t) => {
+  t.timeout(900_000)
+  const count = 1_000_000
+  // Each is translated, and so takes two places.
+  const { net, zone } = withTable(2 * count)
+  install(net, 0, '', `ct(commit,zone=${zone},nat(dst=10.0.9.9)),recirc(1)`)
+  install(net, 1, '', `ct(zone=${zone},nat),recirc(1)`)
+  const asked = install(net, 0, ',recirc_id(1),ct_state(0x81/0x91)', 'drop')
+  const answered = install(net, 1, ',recirc_id(1),ct_state(0x4a/0x5a)', 'drop')
+  const packets = [tcp(there, tcpSyn), tcp(turned({ ...there, dst: '10.0.9.9' }), tcpSyn | tcpAck)]
+  for (const [port, packet] of packets.entries())
+    for (let index = 0; index < count; index++) {
+      writeU32(packet, port === 0 ? 26 : 30, 0x0b00_0000 + index)
+      net.send(port, packet)
+    }
+  t.deepEqual([net.stats(asked)[0], net.stats(answered)[0]], [count, count])
+  t.is(current.connections.count(), count)
+})

@@ -1,0 +1,110 @@
+/**
+ * Connections that the datapath keeps, with a real Docker Engine: a tenant's, whose subnet a second one has
+ * too, so that its uplink translates. Its client is in a security group.
+ */
+import { once } from 'node:events'
+import test from 'ava'
+import { command, makeGroup, pairTo, start } from '../../bench/connection-pairs.ts'
+import { Engine, outsideAddress } from '../../lab/engine.ts'
+import { eventually } from '../../lab/hosts.ts'
+
+const load = new URL('../../bench/connection-load.js', import.meta.url).pathname
+const [port, vip] = ['7000', '203.0.113.7']
+/** The shorter run still uses each of a client's 28 232 ports, and some twice. */
+const inARow = process.env.MIDONET_LONG === undefined ? 30_000 : 200_000
+
+let engine: Engine
+let client: readonly string[]
+
+test.before(async (t) => {
+  engine = await Engine.start()
+  for (const tenant of ['red', 'blue'])
+    await engine.mustDocker(
+      ...['network', 'create', '--driver', 'midonet', '--subnet', '10.1.0.0/24'],
+      ...['--ipam-driver', 'midonet', '--ipam-opt', `org.midonet.space=${tenant}`],
+      ...['-o', `org.midonet.router=${tenant}`, tenant],
+    )
+  const pid = await start(engine, 'client', await makeGroup(engine, 'red'))
+  client = ['-t', String(pid), '-n', '--', process.execPath]
+  const members = [await pairTo(engine, pid, 'one', 'red'), await pairTo(engine, pid, 'two', 'red')]
+  await command(engine, [
+    'load-balancer create name front router red',
+    'load-balancer front create pool name all',
+    ...members.map(
+      ({ address }) =>
+        `load-balancer front pool all create member address ${address} protocol-port 0`,
+    ),
+    `load-balancer front pool all create vip address ${vip} protocol-port ${port}`,
+  ])
+  engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, load, 'answer', port)
+  for (const address of [outsideAddress, vip])
+    t.true(await eventually(() => opens(address, 300), 60_000))
+})
+
+test.after.always('the machine is taken down', async () => {
+  await engine?.close()
+})
+
+test.afterEach.always('what the agent said', (t) => {
+  if (!t.passed) t.log(engine?.log('node'))
+})
+
+/** Whether so many connections in a row to one port are all answered. */
+async function opens(address: string, count: number): Promise<boolean> {
+  return (
+    (await engine.run('nsenter', ...client, load, 'open', address, port, `${count}`)).code === 0
+  )
+}
+
+async function upcalls(): Promise<number> {
+  return Number(/upcalls:(\d+)/.exec((await engine.midonet('dpctl', 'show')).stdout)?.[1])
+}
+
+async function listed(): Promise<string> {
+  return (await engine.midonet('dpctl', 'dump-conntrack')).stdout
+}
+
+test.serial(`${inARow} connections in a row to one server: none is refused or seen`, async (t) => {
+  t.timeout(900_000)
+  const before = await upcalls()
+  for (let left = inARow; left > 0; left -= 10_000) t.true(await opens(outsideAddress, 10_000))
+  t.true(await opens(vip, 5_000))
+  const seen = (await upcalls()) - before
+  t.true(seen <= (20 * inARow) / 10_000, `${seen} upcalls`)
+})
+
+test.serial(
+  'a connection stands through the agent’s death, and new ones need no agent',
+  async (t) => {
+    const echo =
+      "require('node:net').createServer((one) => one.pipe(one)).listen(7100, () => console.log())"
+    const server = engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, '-e', echo)
+    await once(server.stdout ?? server, 'data')
+    // It counts its round trips, and ends when one fails.
+    const talk = `const socket = require('node:net').connect(7100, '${outsideAddress}')
+    socket.on('data', () => { console.log(); setTimeout(() => socket.write('x'), 100) }).write('x')`
+    const talker = engine.spawn('nsenter', ...client, '-e', talk)
+    const goesOn = async () => {
+      for (let trips = 0; trips < 3; trips++) await once(talker.stdout ?? talker, 'data')
+      t.is(talker.exitCode, null)
+    }
+    await goesOn()
+    t.regex(
+      await listed(),
+      /dport=7100\),reply=\(.*dst=169\.254\..*established.*kept=datapath.*from=client$/m,
+    )
+    for (const address of [outsideAddress, vip]) t.true(await opens(address, 300))
+    await engine.stopAgent('KILL')
+    await goesOn()
+    for (const address of [outsideAddress, vip]) t.true(await opens(address, 300), address)
+    await engine.startAgent()
+    await goesOn()
+    t.regex((await engine.midonet('status', '--verbose')).stdout, /^client +\d+ +65536 +0$/m)
+  },
+)
+
+test.serial('a container that is removed takes its connections along', async (t) => {
+  t.regex(await listed(), /dport=7100/)
+  await engine.mustDocker('rm', '-f', 'client')
+  t.true(await eventually(async () => !(await listed()).includes('dport=7100'), 20_000))
+})

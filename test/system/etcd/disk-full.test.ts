@@ -1,0 +1,147 @@
+/** A disk that fills up under the store, or under a replica of etcd, and is given room again. */
+import { spawnSync } from 'node:child_process'
+import { mkdirSync, mkdtempSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import { openReplicaFile } from '../../../topology/etcd/replica.ts'
+import { openLevelDbStore } from '../../../topology/leveldb.ts'
+import { Objects } from '../../../topology/objects.ts'
+import type { Change, Reader } from '../../../topology/store.ts'
+
+/** A file system of its own, of 6 MB. */
+class Disk {
+  readonly dir = mkdtempSync(join(tmpdir(), 'midonet-disk-'))
+
+  constructor(t: ExecutionContext) {
+    this.#mount('-t', 'tmpfs', '-o', 'size=6m', 'tmpfs', this.dir)
+    t.teardown(() => {
+      spawnSync('umount', ['-l', this.dir])
+      rmSync(this.dir, { recursive: true, force: true })
+    })
+  }
+
+  /** Takes all room but so many bytes, in whole pages. */
+  fill(left: number): void {
+    const { bavail, bsize } = statfsSync(this.dir)
+    writeFileSync(join(this.dir, 'ballast'), Buffer.alloc(Math.max(0, bavail * bsize - left)))
+  }
+
+  free(): void {
+    rmSync(join(this.dir, 'ballast'), { force: true })
+  }
+
+  readOnly(): void {
+    this.#mount('-o', 'remount,ro', this.dir)
+  }
+
+  #mount(...words: readonly string[]): void {
+    const { status, stderr } = spawnSync('mount', words, { encoding: 'utf8' })
+    if (status !== 0) throw new RangeError(stderr)
+  }
+}
+
+async function eventually(holds: () => boolean, ms = 20_000): Promise<boolean> {
+  for (const end = performance.now() + ms; !holds(); await delay(20))
+    if (performance.now() > end) return false
+  return true
+}
+
+const group = (n: number) => ({
+  id: `g${n % 7}`,
+  addresses: Array.from({ length: 500 + n }, (_, at) => `10.${n & 255}.${at >> 8}.${at & 255}`),
+})
+
+const dump = (reader: Reader) => JSON.stringify(reader.list('addressGroup'))
+
+test.serial(
+  'a store on a disk that is full for a while says so, and goes on by itself',
+  async (t) => {
+    t.timeout(180_000)
+    const disk = new Disk(t)
+    const dir = join(disk.dir, 'store')
+    let store = await openLevelDbStore(dir)
+    t.teardown(() => store.close())
+    let made = 0
+    const write = () => store.transact((draft) => draft.put('addressGroup', group(made++)))
+    for (const left of [0, 4_096, 20_480, 69_632, 200_704]) {
+      await write()
+      disk.fill(left)
+      let before = dump(store)
+      let refusal: unknown
+      for (let n = 0; refusal === undefined && n < 1_000; n++)
+        await write().then(
+          () => {
+            before = dump(store)
+          },
+          (error) => {
+            refusal = error
+          },
+        )
+      t.is(Object(refusal).code, 'WRITE_FAILED')
+      t.regex(String(refusal), /make room/)
+      t.regex(store.problem ?? '', /make room/)
+      await delay(2_500)
+      t.is(dump(store), before, 'nothing of what was refused is there')
+      disk.free()
+      t.true(await eventually(() => store.problem === undefined), store.problem)
+      await write()
+      const after = dump(store)
+      await store.close()
+      store = await openLevelDbStore(dir)
+      t.is(dump(store), after, `with ${left} bytes left`)
+    }
+  },
+)
+
+test.serial('a replica on a disk that is full for a while has all again afterwards', async (t) => {
+  t.timeout(180_000)
+  const disk = new Disk(t)
+  const dir = join(disk.dir, 'replica')
+  const { file, snapshot } = await openReplicaFile(dir)
+  const { objects } = snapshot
+  let made = 0
+  const write = () => {
+    const value = group(made++)
+    const before = objects.get('addressGroup', value.id)
+    const change: Change = { kind: 'addressGroup', id: value.id, value, before }
+    objects.apply([change])
+    file.write(made, [change], { cluster: 'c1', revision: made })
+  }
+  write()
+  await delay(200)
+  disk.fill(8_192)
+  t.true(
+    await eventually(() => {
+      write()
+      return file.problem !== undefined
+    }),
+  )
+  t.regex(file.problem ?? '', /make room/)
+  for (let n = 0; n < 20; n++) write()
+  disk.free()
+  t.true(await eventually(() => file.problem === undefined), file.problem)
+  write()
+  await file.close()
+  const again = await openReplicaFile(dir)
+  t.deepEqual(again.origin, { cluster: 'c1', revision: made })
+  t.is(dump(again.snapshot.objects), dump(objects))
+  await again.file.close()
+})
+
+test.serial('a disk that cannot be written at the start is told in a sentence', async (t) => {
+  const disk = new Disk(t)
+  const [store, replica] = [join(disk.dir, 'store'), join(disk.dir, 'replica')]
+  await (await openLevelDbStore(store)).close()
+  mkdirSync(replica)
+  disk.readOnly()
+  const message = /cannot be opened: .*read-only.*MIDONET_STATE_DIR/i
+  await t.throwsAsync(openLevelDbStore(store), { code: 'OPEN_FAILED', message })
+  await t.throwsAsync(openLevelDbStore(join(disk.dir, 'new')), { code: 'OPEN_FAILED', message })
+  // With etcd the agent can do without.
+  const { file, snapshot } = await openReplicaFile(replica)
+  t.regex(file.problem ?? '', /read-only.*goes on from memory/i)
+  t.deepEqual(snapshot.objects, new Objects())
+  await file.close()
+})

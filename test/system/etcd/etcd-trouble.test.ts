@@ -1,0 +1,203 @@
+/** What etcd refuses, and for what reason: size, space, users that change, a proxy in between. */
+import { spawnSync } from 'node:child_process'
+import { mkdtempSync, rmSync } from 'node:fs'
+import { createServer, type Socket } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { setTimeout as delay } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import { EtcdClient } from '../../../topology/etcd/client.ts'
+import { importToEtcd } from '../../../topology/etcd/import.ts'
+import { type EtcdOptions, openEtcdStore } from '../../../topology/etcd/open.ts'
+import type { EtcdStore } from '../../../topology/etcd/store.ts'
+import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { newestEtcd } from '../../lab/etcd-root.ts'
+
+process.env.MIDONET_ETCD_ROOT = newestEtcd()
+
+/** An etcd of one member, and a store on it. */
+async function begin(
+  t: ExecutionContext,
+  words: readonly string[] = [],
+  options: EtcdOptions = {},
+): Promise<{ readonly cluster: EtcdCluster; readonly store: EtcdStore }> {
+  t.timeout(120_000)
+  const cluster = await EtcdCluster.start(1, '127.0.0.1', false, words)
+  t.teardown(() => cluster.stop())
+  const store = await openEtcdStore(cluster.url, { host: 'h1', ...options })
+  t.teardown(() => store.close())
+  return { cluster, store }
+}
+
+async function eventually(holds: () => boolean, ms = 15_000): Promise<boolean> {
+  for (const end = performance.now() + ms; !holds(); await delay(20))
+    if (performance.now() > end) return false
+  return true
+}
+
+const bridge = (store: EtcdStore, id: string) =>
+  store.transact((draft) => draft.put('bridge', { id, adminUp: true }))
+
+const addresses = (count: number) =>
+  Array.from({ length: count }, (_, at) => `10.${at >> 16}.${(at >> 8) & 255}.${at & 255}`)
+
+const addresses6 = (count: number) =>
+  Array.from({ length: count }, (_, at) => `2001:db8:1111:2222:3333:4444:5555:${at.toString(16)}`)
+
+const codesOf = (done: readonly PromiseSettledResult<unknown>[]) =>
+  done.map((one) => (one.status === 'rejected' ? String(Object(one.reason).code) : 'done'))
+
+test.serial('transactions asked for at once are not refused for their sum', async (t) => {
+  const { store } = await begin(t)
+  const many = (of: number) =>
+    store.transact((draft) => {
+      for (let n = 0; n < 1_000; n++) draft.put('bridge', { id: `b${of}-${n}`, adminUp: true })
+    })
+  const counts = await Promise.allSettled([0, 1, 2, 3, 4].map(many))
+  t.deepEqual(
+    codesOf(counts),
+    Array.from({ length: 5 }, () => 'done'),
+  )
+  const large = Array.from({ length: 8 }, (_, n) =>
+    store.transact((draft) =>
+      draft.put('addressGroup', { id: `g${n}`, addresses: addresses(20_000) }),
+    ),
+  )
+  t.deepEqual(
+    codesOf(await Promise.allSettled(large)),
+    Array.from({ length: 8 }, () => 'done'),
+  )
+  t.is(store.list('bridge').length, 5_000)
+})
+
+test.serial('an object that etcd does not take is refused alone, and by name', async (t) => {
+  const { store } = await begin(t)
+  const huge = { id: 'huge', addresses: addresses6(65_536) }
+  const began = performance.now()
+  const done = await Promise.allSettled([
+    bridge(store, 'before'),
+    store.transact((draft) => draft.put('addressGroup', huge)),
+    bridge(store, 'after'),
+  ])
+  t.deepEqual(codesOf(done), ['done', 'TOO_LARGE', 'done'])
+  const [, refused] = done
+  t.regex(
+    String(refused?.status === 'rejected' && refused.reason),
+    /addressGroup huge has 2\.\d MB/,
+  )
+  t.true(performance.now() - began < 5_000)
+  t.is(store.problem, undefined)
+})
+
+test.serial(
+  'an import of large objects is done, and one of a larger one holds nobody up',
+  async (t) => {
+    const { cluster, store } = await begin(t)
+    const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
+    t.teardown(() => client.close())
+    const textOf = (groups: readonly object[]) =>
+      [
+        '{"midonet":"topology","format":1}',
+        ...groups.map((value) => JSON.stringify({ kind: 'addressGroup', value })),
+        '',
+      ].join('\n')
+    const huge = textOf([{ id: 'huge', addresses: addresses6(65_536) }])
+    await t.throwsAsync(importToEtcd(client, huge), {
+      code: 'TOO_LARGE',
+      message: /^addressGroup\/huge is more than etcd takes/,
+    })
+    await delay(500)
+    t.is(store.problem, undefined)
+    const groups = Array.from({ length: 30 }, (_, n) => ({
+      id: `g${n}`,
+      addresses: addresses(5_000),
+    }))
+    t.is(await importToEtcd(client, textOf(groups)), 30)
+    t.true(await eventually(() => store.list('addressGroup').length === 30))
+  },
+)
+
+test.serial(
+  'etcd without space says so at once, and takes changes again when it has some',
+  async (t) => {
+    const { cluster, store } = await begin(t, ['--quota-backend-bytes', '8000000'])
+    await bridge(store, 'a')
+    const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
+    t.teardown(() => client.close())
+    let revision = 0
+    const fill = async () => {
+      for (let n = 0; n < 40; n++)
+        revision = (await client.txn([], [{ put: 'filler', value: 'v'.repeat(500_000) }])).revision
+    }
+    await t.throwsAsync(fill(), { code: 'NO_SPACE' })
+    const began = performance.now()
+    await t.throwsAsync(bridge(store, 'b'), { code: 'NO_SPACE', message: /quota.*alarm disarm/ })
+    t.true(performance.now() - began < 2_000)
+    t.regex(store.problem ?? '', /quota/)
+    cluster.ctl('compact', String(revision))
+    cluster.ctl('defrag')
+    cluster.ctl('alarm', 'disarm')
+    t.true(await eventually(() => store.problem === undefined), store.problem)
+    await bridge(store, 'b')
+  },
+)
+
+test.serial('users may change, and authentication begin, while agents run', async (t) => {
+  const dir = mkdtempSync(join(tmpdir(), 'midonet-token-'))
+  t.teardown(() => rmSync(dir, { recursive: true, force: true }))
+  const [key, pub] = [join(dir, 'key.pem'), join(dir, 'pub.pem')]
+  for (const words of [
+    ['genrsa', '-out', key, '2048'],
+    ['rsa', '-in', key, '-pubout', '-out', pub],
+  ])
+    t.is(spawnSync('openssl', words).status, 0)
+  const token = `jwt,pub-key=${pub},priv-key=${key},sign-method=RS256,ttl=5m`
+  const login = { user: 'midonet', password: 'correct-horse' }
+  const words = ['--auth-token', token, '--bcrypt-cost', '4']
+  const { cluster, store } = await begin(t, words, login)
+  await bridge(store, 'open')
+  const root = ['--user', 'root:battery-staple']
+  cluster.ctl('user', 'add', 'root:battery-staple')
+  cluster.ctl('user', 'grant-role', 'root', 'root')
+  cluster.ctl('role', 'add', 'midonet')
+  cluster.ctl('role', 'grant-permission', 'midonet', '--prefix=true', 'readwrite', '/midonet/')
+  cluster.ctl('user', 'add', 'midonet:correct-horse')
+  cluster.ctl('user', 'grant-role', 'midonet', 'midonet')
+  cluster.ctl('auth', 'enable')
+  await bridge(store, 'with-a-token')
+  cluster.ctl(...root, 'user', 'add', 'somebody:else')
+  await bridge(store, 'with-a-new-token')
+  // Facts need the lease, which is kept by calls of their own.
+  await store.transact((draft) => {
+    draft.put('host', { id: 'h1', name: 'one' })
+    draft.put('hostAlive', { id: 'h1', since: '2020-01-01T00:00:00Z' })
+  })
+  cluster.ctl(...root, 'user', 'add', 'another:one')
+  await delay(12_000)
+  t.truthy(store.get('hostAlive', 'h1'), 'the lease was kept')
+  await bridge(store, 'later')
+  t.is(store.problem, undefined)
+})
+
+const proxies = ['http_proxy', 'https_proxy', 'grpc_proxy']
+
+test.serial('a proxy that the environment names is not for etcd', async (t) => {
+  const sockets = new Set<Socket>()
+  const asked: string[] = []
+  const proxy = createServer((socket) => {
+    sockets.add(socket.on('error', () => {}))
+    socket.on('data', (data) => asked.push(data.toString()))
+  })
+  await new Promise<void>((resolve) => proxy.listen(0, '127.0.0.1', resolve))
+  t.teardown(() => {
+    for (const name of proxies) delete process.env[name]
+    for (const socket of sockets) socket.destroy()
+    proxy.close()
+  })
+  const address = proxy.address()
+  const url = `http://127.0.0.1:${typeof address === 'object' ? address?.port : 0}`
+  for (const name of proxies) process.env[name] = url
+  const { store } = await begin(t)
+  await bridge(store, 'a')
+  t.deepEqual(asked, [])
+})

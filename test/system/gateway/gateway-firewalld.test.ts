@@ -1,0 +1,47 @@
+/** Containers on a host whose firewall is firewalld: Debian 12's, and Debian 13's in the long run. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import test, { type ExecutionContext } from 'ava'
+import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import { startFirewalld } from '../../lab/firewalld.ts'
+
+const suites = process.env.MIDONET_LONG === '1' ? ['bookworm', 'trixie'] : ['bookworm']
+
+for (const suite of suites)
+  test.serial(`firewalld of Debian ${suite} lets containers out, and ports in`, async (t) => {
+    t.timeout(5 * 60_000)
+    const engine = await Engine.start([], {}, (machine) => startFirewalld(machine, suite))
+    t.teardown(() => engine.close())
+    const web = 'echo web > /www/index.html; exec httpd -f -p 80 -h /www'
+    const create = ['network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red']
+    await engine.mustDocker(...create)
+    const run = ['run', '-d', '--name', 'web', '--network', 'red', '-p', '8080:80']
+    await engine.mustDocker(...run, image, 'sh', '-c', web)
+
+    t.true(await engine.reaches('web', outsideAddress))
+    const seen = await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
+    t.is(seen.stdout.trim(), 'web')
+
+    // It forgets what it was not told for good; the next look at the host finds that.
+    t.is((await engine.run('firewall-cmd', '--reload')).code, 0)
+    await until(t, 'out again', () => engine.reaches('web', outsideAddress))
+
+    await engine.mustDocker('rm', '-f', 'web')
+    await engine.mustDocker('network', 'rm', 'red')
+    await until(t, 'nothing of ours is left', async () => {
+      const { stdout } = await engine.run('nft', 'list', 'table', 'inet', 'firewalld')
+      return !stdout.includes('"mu*"')
+    })
+  })
+
+/** Its command is slow: each call starts Python. */
+async function until(
+  t: ExecutionContext,
+  what: string,
+  condition: () => Promise<boolean>,
+): Promise<void> {
+  for (let tries = 0; tries < 30; tries++) {
+    if (await condition()) return
+    await sleep(1_000)
+  }
+  t.fail(`not within 30 s: ${what}`)
+}

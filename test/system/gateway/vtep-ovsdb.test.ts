@@ -1,0 +1,248 @@
+/** Controllers and a real ovsdb-server on the loopback. What it holds is read by vtep-ctl. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { connect, createServer, type Socket } from 'node:net'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { VtepControllers } from '../../../gateway/vtep/controllers.ts'
+import type { VtepKeys } from '../../../gateway/vtep/transport.ts'
+import { wantedSwitches } from '../../../gateway/vtep/wanted.ts'
+import type { Vtep } from '../../../topology/model.ts'
+import type { Store } from '../../../topology/store.ts'
+import { freePort } from '../../driver/free-port.ts'
+import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from '../../gateway/vtep-world.ts'
+import { Secrets } from '../../lab/etcd-secure.ts'
+import { eventually } from '../../lab/hosts.ts'
+import { type OvsdbOptions, OvsdbServer, vtepPackages } from '../../lab/ovsdb-server.ts'
+import { ensurePackages } from '../../lab/packages.ts'
+import { randomOf } from '../../lab/random.ts'
+
+const patienceMs = 40_000
+
+test.before(() => ensurePackages(vtepPackages))
+
+async function open(
+  t: ExecutionContext,
+  vtep: Partial<Vtep> = {},
+  options: Partial<OvsdbOptions> = {},
+) {
+  const [port, protocol] = [await freePort(), vtep.tls ? 'ssl' : 'tcp']
+  const remote =
+    vtep.connect === 'from' ? `${protocol}:127.0.0.1:${port}` : `p${protocol}:${port}:127.0.0.1`
+  const server = new OvsdbServer({ remote, tunnelIp, ...options })
+  t.teardown(() => server.close())
+  await server.start()
+  const store = await vtepWorld({ managementPort: port, ...vtep })
+  const control = (host = 'h1', keys?: VtepKeys) => {
+    const controllers = new VtepControllers(store, host, keys)
+    t.teardown(() => controllers.close())
+    return controllers
+  }
+  const agrees = async () => {
+    const wanted = () => wantedRows(store, options.isOld !== true)
+    await eventually(async () => (await rowsOf(server).catch(() => '')) === wanted(), patienceMs)
+    t.is(await rowsOf(server), wanted())
+  }
+  return { server, store, port, control, agrees }
+}
+
+async function rowsOf(server: OvsdbServer): Promise<string> {
+  const text = await server.sh(`for name in $(vtep-ctl list-ls | grep -x 'mn-red\\|mn-blue'); do
+vtep-ctl list-remote-macs $name | sed -n "s|  \\(.*\\) -> .*/|$name \\1 |p"; done
+for port in swp1 swp2; do vtep-ctl list-bindings br0 $port | sed -n "/mn-red\\|mn-blue/s/^/$port /p"; done`)
+  return text.split('\n').sort().join('\n')
+}
+
+function wantedRows(store: Store, hasReplicationMode: boolean): string {
+  const all = store
+    .list('vtep')
+    .flatMap((vtep) => wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode }))
+  const lines = all.flatMap(({ name, macs, floodTo, bindings }) => [
+    ...[...macs].map(([mac, address]) => `${name} ${mac} ${address}`),
+    ...floodTo.map((address) => `${name} unknown-dst ${address}`),
+    ...bindings.map(
+      ({ physicalPort, vlan }) => `${physicalPort} ${String(vlan).padStart(4, '0')} ${name}`,
+    ),
+  ])
+  return lines.sort().join('\n')
+}
+
+async function says(
+  t: ExecutionContext,
+  controllers: VtepControllers,
+  pattern: RegExp,
+): Promise<void> {
+  await eventually(() => pattern.test(controllers.problems.join('\n')), patienceMs)
+  t.regex(controllers.problems.join('\n'), pattern)
+}
+
+const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
+test.serial(
+  `after any change the tables are as wanted, and others’ rows stay (seed ${seed})`,
+  async (t) => {
+    const { server, store, control, agrees } = await open(t)
+    await server.sh(
+      `vtep-ctl add-ls mn-theirs -- bind-ls br0 swp2 99 mn-theirs -- add-ucast-remote mn-theirs ${macOf(1)} 192.0.2.1`,
+    )
+    const theirs = () =>
+      server.sh('vtep-ctl list-remote-macs mn-theirs; vtep-ctl list-bindings br0 swp2 | grep 0099')
+    const before = await theirs()
+    control()
+    const random = randomOf(seed)
+    const bridge = () => random.pick(['red', 'blue']) ?? ''
+    const remove = async (kind: 'binding' | 'vtepBinding') => {
+      const id = random.pick(store.list(kind))?.id
+      if (id !== undefined) await change(store, kind === 'binding' ? 'port' : kind, id)
+    }
+    const meddle = (words: string) => server.sh(`vtep-ctl ${words} || true`)
+    const changes: readonly (() => Promise<unknown>)[] = [
+      () => addStations(store, `h${1 + random.below(3)}`, 1 + random.below(6), 2, bridge()),
+      () => bind(store, `swp${1 + random.below(2)}`, random.below(2), bridge()),
+      () => remove('binding'),
+      () => remove('vtepBinding'),
+      () => meddle(`clear-remote-macs mn-${bridge()}`),
+      () => meddle(`add-ucast-local mn-${bridge()} ${macOf(100 + random.below(3))} ${tunnelIp}`),
+    ]
+    for (let round = 0; round < 40; round++) {
+      for (let left = 3; left > 0; left--) await random.pick(changes)?.()
+      await agrees()
+    }
+    await change(store, 'vtep', 'sw')
+    await agrees()
+    t.is(await theirs(), before)
+    t.true(
+      await eventually(
+        () => store.list('learnedMac').length + store.list('vtepState').length === 0,
+      ),
+    )
+  },
+)
+
+test.serial('a switch that comes back empty gets its 10 000 addresses again', async (t) => {
+  const { server, store, control, agrees } = await open(t)
+  await addStations(store, 'h2', 1, 10_000)
+  const controllers = control()
+  await says(t, controllers, /^$/)
+  await server.stop()
+  await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
+  t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts go on forwarding')
+  await server.start()
+  await says(t, controllers, /^$/)
+  await agrees()
+  t.is(controllers.status()[0]?.remoteMacs, 10_000)
+})
+
+test.serial(
+  'of two controllers one writes; the other takes over, and changes nothing',
+  async (t) => {
+    const { server, store, control, agrees } = await open(t)
+    await addStations(store, 'h3', 1)
+    const first = control('h1')
+    await agrees()
+    control('h2')
+    await server.sh(`vtep-ctl add-ucast-local mn-red ${macOf(7)} ${tunnelIp}`)
+    const writers = () =>
+      [...store.list('vtepState'), ...store.list('learnedMac')].map(({ host }) => host).join()
+    t.true(await eventually(() => writers() === 'h1,h1'))
+    const log = await server.sh('cat vtep.db')
+    await first.close()
+    t.true(await eventually(() => writers() === 'h2,h2'))
+    t.is(await server.sh('cat vtep.db'), log)
+    await server.sh('vtep-ctl clear-local-macs mn-red')
+    t.true(await eventually(() => writers() === 'h2'))
+  },
+)
+
+test.serial('an old switch without locks and replication modes has one owner, too', async (t) => {
+  const managementPort = await freePort()
+  const { store, port, control, agrees } = await open(t, { managementPort }, { isOld: true })
+  const monitoring = new Set<Socket>()
+  const relay = createServer((client) => {
+    const server = connect(port, '127.0.0.1')
+    for (const one of [client, server]) one.on('error', () => {})
+    server.pipe(client).on('close', () => server.destroy())
+    client.on('data', (chunk) => {
+      if (chunk.includes('"monitor"')) monitoring.add(client)
+      server.write(String(chunk).replace('"lock"', '"unknown"'))
+    })
+  }).listen(managementPort, '127.0.0.1')
+  t.teardown(() => void relay.close())
+  for (const n of [1, 2]) await addStations(store, `h${n}`, n)
+  for (const host of ['h1', 'h2']) control(host)
+  await agrees()
+  t.deepEqual(
+    [monitoring.size, store.list('vtepPort')[0]?.tunnel?.replication],
+    [1, 'service_node'],
+  )
+})
+
+function secrets(t: ExecutionContext): Secrets {
+  const dir = mkdtempSync(join(tmpdir(), 'midonet-keys-'))
+  t.teardown(() => rmSync(dir, { recursive: true }))
+  return new Secrets(dir, tunnelIp)
+}
+
+for (const direction of ['to', 'from'] as const)
+  test.serial(`TLS ${direction} a switch takes certificates of our authority only`, async (t) => {
+    const { ca, cert, key } = secrets(t)
+    const words = [`--ca-cert=${ca}`, `--certificate=${cert}`, `--private-key=${key}`]
+    const { server, control, agrees } = await open(t, { connect: direction, tls: true }, { words })
+    const keyless = control()
+    await says(t, keyless, /TLS needs the settings MIDONET_VTEP_CA/)
+    await keyless.close()
+    const doubting = control('h1', { ca: secrets(t).ca, cert, key })
+    await says(t, doubting, /cert|TLS: /i)
+    await doubting.close()
+    t.is(await server.sh('vtep-ctl list-ls'), '')
+    control('h1', { ca, cert, key })
+    await agrees()
+  })
+
+test.serial('a switch may connect by TCP, from its own address', async (t) => {
+  const { store, control, agrees } = await open(t, { connect: 'from', managementIp: '127.0.0.2' })
+  await says(t, control(), /has not connected from 127.0.0.2; give it the manager tcp:HOST:/)
+  await change(store, 'vtep', 'sw', { ...store.get('vtep', 'sw'), managementIp: '127.0.0.1' })
+  await agrees()
+})
+
+test.serial('each fault is a sentence, until it is over', async (t) => {
+  const { server, store, control, agrees } = await open(t)
+  await server.sh(`vtep-ctl clear Physical_Switch br0 tunnel_ips -- add-ls theirs -- bind-ls br0 swp1 0 theirs \
+-- set Logical_Switch theirs tunnel_key=10000`)
+  const controllers = control()
+  const after = async (words: string, pattern: RegExp) => {
+    await server.sh(`vtep-ctl ${words}`)
+    await says(t, controllers, pattern)
+  }
+  await says(t, controllers, /set tunnel_ips at the switch/)
+  await after(
+    'set Physical_Switch br0 tunnel_ips=192.0.2.2',
+    /a host or another switch has its tunnel address/,
+  )
+  await after(
+    `set Physical_Switch br0 tunnel_ips=${tunnelIp}`,
+    /VNI 10000 is taken by its logical switch theirs/,
+  )
+  t.is(store.list('vtepPort')[0]?.tunnel, undefined)
+  await after(
+    'set Logical_Switch theirs tunnel_key=5',
+    /VLAN 0 of port swp1 is bound to logical switch theirs/,
+  )
+  await after('del-port br0 swp1', /it has no port swp1/)
+  await after(
+    'add-port br0 swp1 -- set Physical_Port swp1 port_fault_status=invalid_vlan_map',
+    /invalid_vlan_map of port swp1/,
+  )
+  await after(
+    'set Physical_Switch br0 switch_fault_status=unsupported_source_node_replication',
+    /unsupported/,
+  )
+  await after(
+    'clear Physical_Switch br0 switch_fault_status -- clear Physical_Port swp1 port_fault_status',
+    /^$/,
+  )
+  t.is(await server.sh('vtep-ctl get-replication-mode mn-red'), 'service_node')
+  await agrees()
+  await change(store, 'bridge', 'red', { adminUp: true, mtu: 1500 })
+  await says(t, controllers, /bridge red has an MTU of 1500/)
+})

@@ -1,0 +1,71 @@
+/** The npm package and the plugin, each on a bare Debian 13, by the manual's commands. Part of the long run. */
+import test, { type ExecutionContext } from 'ava'
+import { BareMachine } from '../../lab/bare-machine.ts'
+import { cloneTree, run } from '../../lab/clone.ts'
+import { commandsOf } from '../../lab/manual.ts'
+import { builtPlugin, registry } from '../../lab/plugin-machine.ts'
+
+const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
+const traces = `find /etc /run /usr /var -xdev -iname '*midonet*'; ls /sys/class/net
+nft list ruleset 2>&1 | grep midonet || true`
+
+/** A way to install, as scripts. */
+type Way = Readonly<Record<'install' | 'upgrade' | 'remove', string | undefined>>
+
+async function startMachine(t: ExecutionContext, packages: string): Promise<BareMachine> {
+  t.timeout(25 * 60_000)
+  const machine = new BareMachine()
+  t.teardown(() => machine.close())
+  await machine.start('trixie', 'systemd')
+  const said = await machine.sh(`apt-get update
+apt-get install -y --no-install-recommends busybox-static docker.io docker-cli nftables ${packages}
+tar -C /bin -c busybox | docker import - box`)
+  t.regex(said, /sha256:\w+\n$/)
+  return machine
+}
+
+async function goesAllTheWay(t: ExecutionContext, machine: BareMachine, way: Way): Promise<void> {
+  const ready = "timeout 60 sh -c 'until midonet status --ready; do sleep 1; done'"
+  const ping = 'docker run --rm --network blue box /busybox ping -c 2 10.2.0.9'
+  const before = await machine.sh(traces)
+  const installed = await machine.sh(`${way.install}
+${ready}; docker network create -d midonet --subnet 10.2.0.0/24 blue
+docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 9999; ${ping}
+docker run -d --name two --network blue box /busybox ping -i 0.1 10.2.0.9; sleep 2`)
+  t.regex(installed, /2 packets received/)
+  t.regex(await machine.sh(`${way.upgrade}\n${ready}; ${ping}`), /2 packets received/)
+  const counts = await machine.sh(
+    'docker kill -s INT two; docker wait two; docker logs --tail 3 two',
+  )
+  t.regex(counts, /^(\d+) packets transmitted, \1 packets received/m)
+  const removed = await machine.sh(`docker rm -f one two; docker network prune -f; ${way.remove}`)
+  t.is(await machine.sh(traces), before, removed)
+}
+
+onlyLong('the npm package is installed, upgraded under traffic, and leaves nothing', async (t) => {
+  const machine = await startMachine(t, 'nodejs npm')
+  const clone = `${machine.root}/root/tree`
+  cloneTree(clone)
+  const [pack, install, upgrade, remove] = commandsOf('docs/install.md', 'The npm package')
+  await goesAllTheWay(t, machine, {
+    install: `cd tree; ${pack}${install}`,
+    upgrade: `cd tree; ${upgrade}`,
+    remove,
+  })
+})
+
+onlyLong('the plugin is installed, upgraded under traffic, and leaves nothing', async (t) => {
+  const machine = await startMachine(t, 'docker-registry')
+  await machine.sh(`mkdir build; sed -i '/^auth:/,+3d; s,/var/lib/docker-registry,/tmp/registry,' /etc/docker/registry/config.yml
+systemctl restart docker-registry`)
+  run(machine.root, 'cp', '-a', builtPlugin().folder, 'root/build/plugin')
+  const next = `${registry}/midonet:0.2.0`
+  const [upgrade = ''] = commandsOf('docs/plugin.md', 'Disabled, upgraded, killed')
+  // Without the lines that build it, and that need a Swarm.
+  const install = commandsOf('README.md', 'Install')[0]?.split('\n').slice(1, 4).join('\n')
+  await goesAllTheWay(t, machine, {
+    install: `docker plugin create ${next} build/plugin; docker plugin push ${next}; docker plugin rm ${next}\n${install}`,
+    upgrade: `yes | (${upgrade.replace('REGISTRY', registry)})`,
+    remove: commandsOf('docs/plugin.md', 'Remove')[0],
+  })
+})

@@ -1,0 +1,102 @@
+/** The Debian package on a bare Debian 12 under systemd, with CNI, Docker and FRR. Part of the long run. */
+import { execFileSync } from 'node:child_process'
+import { copyFileSync, readFileSync } from 'node:fs'
+import test from 'ava'
+import { BareMachine } from '../../lab/bare-machine.ts'
+import { startRouter } from '../../lab/bgp-world.ts'
+import { eventually } from '../../lab/hosts.ts'
+import { downloading } from '../../runner/isolation.ts'
+
+const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
+const builder = new URL('../../../packaging/deb.js', import.meta.url).pathname
+const build = () =>
+  execFileSync(...downloading([process.execPath, [builder, process.arch]]), {
+    encoding: 'utf8',
+  }).trim()
+
+let machine: BareMachine
+const sh = (script: string) => machine.sh(script)
+
+const cni = (command: string, name: string) =>
+  `echo '{"cniVersion":"1.0.0","name":"red","type":"midonet-cni","ipam":{"type":"midonet","subnet":"10.1.0.0/24"}}' |
+CNI_COMMAND=${command} CNI_CONTAINERID=${name} CNI_NETNS=/run/netns/${name} CNI_IFNAME=eth0 \
+CNI_PATH=/usr/lib/cni /usr/lib/cni/midonet-cni`
+
+test.after.always(() => machine?.close())
+
+onlyLong('it is the same each time, installs, and starts its agent before Docker', async (t) => {
+  t.timeout(25 * 60_000)
+  machine = new BareMachine()
+  await machine.start('bookworm', 'systemd')
+  copyFileSync(build(), `${machine.root}/package.deb`)
+  t.true(readFileSync(build()).equals(readFileSync(`${machine.root}/package.deb`)))
+  const install = 'apt-get install -y --no-install-recommends'
+  t.regex(await sh(`apt-get update; ${install} /package.deb; midonet status`), /all well/)
+  t.regex(
+    await sh('systemctl is-enabled midonet; systemctl show -p Before midonet'),
+    /^enabled\n.*docker.service/,
+  )
+  t.notRegex(
+    await sh(`${install} iproute2 busybox-static procps docker.io frr zsh fish`),
+    /\(failed\)$/,
+  )
+})
+
+onlyLong('it has the console, completion and a manual', async (t) => {
+  t.regex(await sh('busybox wget -qO- $(midonet console | cut -d# -f1)'), /<title>MidoNet/)
+  const complete =
+    '. /usr/share/bash-completion/completions/midonet; COMP_WORDS=(midonet doc) COMP_CWORD=1'
+  t.is(await sh(`bash --norc -c '${complete}; _midonet; echo $COMPREPLY'`), 'doctor\n')
+  t.regex(await sh(`fish -c 'complete -C "midonet doc"'`), /^doctor$/m)
+  const typed = String.raw`zmodload zsh/zpty; zpty z zsh -f; zpty -w z "autoload compinit; compinit"
+zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $said`
+  t.regex(await sh(`TERM=xterm timeout 60 zsh -c '${typed}'`), /midonet doctor/)
+  t.regex(
+    await sh('zcat /usr/share/man/man1/midonet.1.gz'),
+    /MIDONET_UNDERLAY.*MIDONET STORE EXPORT/s,
+  )
+})
+
+onlyLong("hardened, it serves Docker's containers and speaks BGP", async (t) => {
+  const said = await sh(`tar -C /bin -c busybox | docker import - box
+docker network create -d midonet --subnet 10.2.0.0/24 blue
+docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
+docker run --rm --network blue box /busybox ping -c 2 10.2.0.9; docker rm -f one; docker network rm blue`)
+  t.regex(said, /2 packets received/)
+  await sh(`ip netns add peer; ip link add up0 up type veth peer name eth0 netns peer
+ip -n peer address add 192.0.2.1/30 dev eth0; ip -n peer link set eth0 up`)
+  const peers = [{ address: '192.0.2.2', asn: 100 }]
+  t.is(
+    await startRouter(machine, 'peer', { asn: 3, routerId: '192.0.2.1', peers, networks: [] }),
+    '',
+  )
+  const made = await sh(`midonet cli -e 'router create name edge' -e 'router edge set asn 100' \
+-e 'router edge add port address 192.0.2.2 net 192.0.2.0/30' -e 'host list' \
+-e 'host host0 add binding port router0:port0 interface up0' -e 'router edge add bgp-peer asn 3 address 192.0.2.1'`)
+  t.true(
+    await eventually(async () => /Established/.test(await sh('sleep 1; midonet status')), 60_000),
+    `${made}${await sh('midonet status')}`,
+  )
+})
+
+onlyLong('installed again under traffic, it loses no packet, session or setting', async (t) => {
+  for (const name of ['a', 'b'])
+    t.regex(await sh(`ip netns add ${name}; ${cni('ADD', name)}`), /10\.1\.0\.[23]/)
+  const pid = () => sh('systemctl show -p MainPID midonet')
+  const [before, daemons] = [await pid(), await sh('pgrep bgpd')]
+  const said = await sh(`echo '{ "flowLimit": 20000 }' >/etc/midonet/midonet.json
+ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /package.deb; wait`)
+  t.regex(said, /250 packets transmitted, 250 packets received/)
+  t.not(await pid(), before)
+  t.is(await sh('pgrep bgpd'), daemons)
+  t.regex(await sh('midonet status --verbose'), /flow limit: 20000/)
+})
+
+onlyLong('purged, it leaves nothing', async (t) => {
+  t.regex(await sh(`${cni('DEL', 'a')}; ${cni('DEL', 'b')}; apt-get purge -y midonet`), /Purging/)
+  t.is(
+    await sh("find /etc /run /usr /var -xdev -iname '*midonet*'; echo $(ls /sys/class/net)"),
+    'docker0 lo outer0 up0\n',
+  )
+  t.notRegex(await sh('nft list ruleset'), /midonet/)
+})

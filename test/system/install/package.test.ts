@@ -1,0 +1,89 @@
+/**
+ * The package as others install it, in an empty folder: from `npm pack` in a clone, and from a git
+ * address. Its programs run there, away from the checkout. npm asks its registry.
+ */
+import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { about } from '../../../packaging/project.ts'
+import { cloneTree, run } from '../../lab/clone.ts'
+import { Engine } from '../../lab/engine.ts'
+
+const checkout = new URL('../../../../', import.meta.url).pathname
+const folder = mkdtempSync(join(tmpdir(), 'midonet-package-'))
+const clone = join(folder, 'clone')
+const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
+
+test.before(() => cloneTree(clone))
+test.after.always('the folder goes', () => rmSync(folder, { recursive: true, force: true }))
+
+/** Installs the package in an empty folder, and starts its agent on a machine of its own. */
+async function runsWhenInstalled(
+  t: ExecutionContext,
+  name: string,
+  ...words: string[]
+): Promise<void> {
+  const home = join(folder, name)
+  mkdirSync(home)
+  run(
+    home,
+    'npm',
+    'install',
+    '--no-audit',
+    '--no-fund',
+    '--prefer-offline',
+    '--prefix',
+    home,
+    ...words,
+  )
+  const programs = join(home, words.includes('--global') ? 'bin' : 'node_modules/.bin')
+  t.regex(
+    run(home, 'sh', '-c', `echo {} | CNI_COMMAND=VERSION ${programs}/midonet-cni`),
+    /supportedVersions/,
+  )
+  t.regex(run(home, join(programs, 'midonet'), '--version'), /^\d+\.\d+\.\d+$/m)
+  t.false(run(home, 'find', '-path', '*/midonet-docker/build/*', '-name', '*.test.*').length > 0)
+  const machine = await Engine.open()
+  try {
+    const script = `midonet agent >agent.log 2>&1 &
+      for n in $(seq 100); do midonet status --ready && break; sleep 0.2; done
+      midonet cli -e 'bridge create name b0' && midonet cli -e 'list bridge'
+      busybox wget -qO- $(midonet console --no-open | cut -d# -f1)`
+    const path = `PATH=${programs}:${process.env.PATH}`
+    const { stdout, stderr } = await machine.run('env', path, 'sh', '-c', `cd ${home}; ${script}`)
+    t.regex(stdout, /name b0.*<title>MidoNet/s, stderr)
+  } finally {
+    await machine.close()
+  }
+}
+
+test.serial('what npm packs in a clone holds the program, and no tests', async (t) => {
+  t.timeout(600_000)
+  // A clone that was never built; packages that are here need not be fetched again.
+  run(folder, 'cp', '-al', join(checkout, 'node_modules'), join(clone, 'node_modules'))
+  run(clone, 'npm', 'pack', '--silent', '--pack-destination', folder)
+  // Libraries that some packages would compile for speed are of no use here.
+  await runsWhenInstalled(
+    t,
+    'packed',
+    '--ignore-scripts',
+    `${folder}/midonet-docker-${about().version}.tgz`,
+  )
+})
+
+onlyLong('npm installs from a git address', async (t) => {
+  t.timeout(600_000)
+  await runsWhenInstalled(t, 'git', `git+file://${clone}`)
+})
+
+onlyLong('npm installs either globally', async (t) => {
+  t.timeout(900_000)
+  await runsWhenInstalled(
+    t,
+    'global',
+    '--global',
+    `${folder}/midonet-docker-${about().version}.tgz`,
+  )
+  await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
+})

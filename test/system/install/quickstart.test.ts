@@ -1,0 +1,104 @@
+/**
+ * `./quickstart` and `--down` on a machine of their own: what it made goes, what users made stays.
+ * The packages that it would install are there.
+ */
+import { cpSync, mkdtempSync, rmSync, utimesSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { Engine } from '../../lab/engine.ts'
+
+const checkout = new URL('../../../../', import.meta.url).pathname
+const copy = mkdtempSync(join(tmpdir(), 'midonet-quickstart-'))
+let engine: Engine
+
+test.before(async () => {
+  const isSource = (path: string) => !/^(build|\.git|\.ci)/.test(path.slice(checkout.length))
+  cpSync(checkout, copy, { recursive: true, preserveTimestamps: true, filter: isSource })
+  // As if npm had just installed them.
+  utimesSync(join(copy, 'node_modules/.package-lock.json'), new Date(), new Date())
+  engine = await Engine.open()
+  await engine.run(
+    'sh',
+    '-ec',
+    `mkdir -p /run/bin/upper /run/bin/work /run/log
+     mount -t overlay -o lowerdir=/usr/local/bin,upperdir=/run/bin/upper,workdir=/run/bin/work o /usr/local/bin
+     mount --bind /run/log /var/log
+     # No registry answers, and that at once.
+     echo nameserver 127.0.0.1 >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf`,
+  )
+})
+test.after.always('the machine is taken down', async () => {
+  await engine?.close()
+  rmSync(copy, { recursive: true, force: true })
+})
+
+/** As somebody's shell may have them: none of it is for this machine's Docker, npm or commands. */
+const variables = [
+  ...['DOCKER_HOST=tcp://127.0.0.1:9', 'DOCKER_TLS_VERIFY=1', 'DOCKER_CONTEXT=elsewhere'],
+  ...['NODE_ENV=production', 'NODE_OPTIONS=--throw-deprecation', 'CDPATH=/tmp:/usr'],
+  ...['LANG=de_DE.UTF-8', 'TMPDIR=/nonexistent', 'PATH=/usr/local/bin:/usr/bin:/bin'],
+]
+
+/** Runs the script and gives what it says. */
+async function quickstart(t: ExecutionContext, ...args: string[]): Promise<string> {
+  const command = ['env', ...variables, `${copy}/quickstart`, ...args]
+  const { code, stdout, stderr } = await engine.run('sh', '-c', 'umask 077; "$@"', 'sh', ...command)
+  t.is(code, 0, `${stdout}${stderr}`)
+  return stdout
+}
+
+const names = async (...args: string[]) => (await engine.mustDocker(...args)).split('\n').sort()
+
+test.serial('up twice: the same networks and containers', async (t) => {
+  t.timeout(300_000)
+  t.regex(await quickstart(t), /across the router: midonet-red1 -> 10\.2\./)
+  const before = await names('ps', '--no-trunc', '-q')
+  t.regex(await quickstart(t), /across the router/)
+  t.deepEqual(await names('ps', '--no-trunc', '-q'), before)
+  t.is(before.length, 3)
+})
+
+test.serial('down leaves the agent to the networks of others', async (t) => {
+  t.timeout(300_000)
+  await engine.mustDocker('network', 'create', '--driver', 'midonet', '--internal', 'mine')
+  t.regex(await quickstart(t, '--down'), /the agent goes on: 1 other midonet networks/)
+  t.deepEqual(await names('network', 'ls', '--format', '{{.Name}}', '--filter', 'type=custom'), [
+    'mine',
+  ])
+  await engine.mustDocker('network', 'rm', 'mine')
+})
+
+test.serial('down leaves the agent to what was made by midonet cli', async (t) => {
+  t.timeout(300_000)
+  t.is((await engine.midonet('cli', '-e', 'bridge create name lan')).code, 0)
+  t.regex(await quickstart(t, '--down'), /the agent goes on: its topology has more .*bridge: 1/)
+  t.is((await engine.midonet('cli', '-e', 'bridge lan delete')).code, 0)
+})
+
+test.serial(
+  'down leaves Docker to the volumes of others, and takes all the next time',
+  async (t) => {
+    t.timeout(300_000)
+    await engine.mustDocker('volume', 'create', 'data')
+    t.regex(await quickstart(t, '--down'), /Docker goes on: .*volumes: 1/)
+    t.deepEqual(await names('volume', 'ls', '-q'), ['data'])
+    t.not((await engine.midonet('status')).code, 0)
+    await engine.mustDocker('volume', 'rm', 'data')
+    t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+    const { stdout } = await engine.run(
+      'sh',
+      '-c',
+      `find /var/lib/midonet /run -name '*midonet*' -not -path /var/lib/midonet; ip -o link; nft list tables; iptables -S; pgrep -a 'dockerd|node'`,
+    )
+    t.notRegex(stdout, /docker|midonet|mu[0-9a-f]{11}/)
+    t.regex(await quickstart(t, '--down'), /nothing here was made/)
+  },
+)
+
+test.serial('down asks Docker, also when Docker has ended', async (t) => {
+  t.timeout(300_000)
+  await quickstart(t)
+  await engine.run('sh', '-c', 'kill -KILL $(cat /run/docker.pid); rm /run/docker.pid; sleep 1')
+  t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+})

@@ -1,0 +1,16 @@
+/** Neutron's own tests of its API, with our drivers. Part of the long run. */
+import test from 'ava'
+import { Controller } from '../../lab/openstack/controller.ts'
+import { passes } from '../../lab/openstack/pytest.ts'
+
+const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
+
+onlyLong("Neutron's own API tests pass", async (t) => {
+  const controller = await Controller.open()
+  t.teardown(() => controller.close())
+  await controller.sh(
+    'dpkg -i python3-midonet-openstack_*_all.deb; echo 127.0.0.1 localhost $(hostname) >>/etc/hosts',
+  )
+  const pytest = 'python3 -m pytest -q -rfEs --tb=line --disable-warnings -p no:cacheprovider'
+  await passes(t, controller, 590, `${pytest} /project/test/openstack/test_neutron_api.py`)
+})

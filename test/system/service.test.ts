@@ -1,5 +1,0 @@
-import test from 'ava'
-import { Engine } from './lab/engine.ts'
-import { testServices } from './lab/service-suite.ts'
-
-testServices(test, { datapath: 'ebpf', open: () => Engine.open(), meters: true })

@@ -1,5 +1,0 @@
-import test from 'ava'
-import { Engine } from './lab/engine.ts'
-import { testSix } from './lab/six-suite.ts'
-
-testSix(test, { datapath: 'ebpf', open: () => Engine.open() })
