@@ -36,7 +36,7 @@ export function buildDeb(target: Target, to: string = built): string {
   rmSync(root, { recursive: true, force: true })
   const modules = installModules(project, join(work, 'npm'), target)
   putAgent(join(root, home), { project, built, modules, target })
-  const node = fetchNode(target, work)
+  const node = fetchNode(target)
   copyFile(node, join(root, home, 'node'))
   copyFile(join(node, '../../LICENSE'), join(root, documents, 'copyright.node'))
   for (const [path, from] of Object.entries(copied)) copyFile(join(project, from), join(root, path))

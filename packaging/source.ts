@@ -2,11 +2,19 @@
  * Where the root filesystem's files that are not ours come from: Node from npm; the rest from this machine,
  * or from Debian's packages, unpacked into a folder.
  */
-import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+} from 'node:fs'
 import { join } from 'node:path'
 import { run } from './command.ts'
 import { PackagingError } from './error.ts'
-import { built, project } from './project.ts'
+import { built, cache, project } from './project.ts'
 import type { Target } from './target.ts'
 
 export interface Source {
@@ -46,7 +54,7 @@ export function openSource(target: Target, work: string, isLocal: boolean): Sour
   mkdirSync(work, { recursive: true })
   return {
     root: isLocal ? '/' : fetchDebian(target, work),
-    node: fetchNode(target, work),
+    node: fetchNode(target),
   }
 }
 
@@ -78,18 +86,24 @@ function fetchDebian(target: Target, work: string): string {
   return root
 }
 
-/** The program; `work` keeps it for the next time. @throws PackagingError */
-export function fetchNode(target: Target, work: string): string {
+/** The Node program, downloaded once into the cache. @throws PackagingError */
+export function fetchNode(target: Target): string {
   const name = `node-linux-${target.node}@${nodeRelease.version}`
-  const integrity = nodeRelease.integrity[target.node]
-  const folder = join(work, name)
+  const folder = join(cache, name)
   const node = join(folder, 'package/bin/node')
   if (existsSync(node)) return node
-  mkdirSync(folder, { recursive: true })
-  const [packed] = JSON.parse(run('npm', ['pack', name, '--json'], { cwd: folder }))
-  if (packed?.integrity !== integrity)
-    throw new PackagingError('INVALID', `${name} is ${packed?.integrity}, not the one known here`)
-  run('tar', ['-xf', packed.filename, '--no-same-owner'], { cwd: folder })
-  rmSync(join(folder, packed.filename))
+  mkdirSync(cache, { recursive: true })
+  // The rename keeps a partial download from other builds, which may run at the same time.
+  const work = mkdtempSync(`${folder}.`)
+  try {
+    const [packed] = JSON.parse(run('npm', ['pack', name, '--json'], { cwd: work }))
+    if (packed?.integrity !== nodeRelease.integrity[target.node])
+      throw new PackagingError('INVALID', `${name} is ${packed?.integrity}, not the one known here`)
+    run('tar', ['-xf', packed.filename, '--no-same-owner'], { cwd: work })
+    rmSync(join(work, packed.filename))
+    if (!existsSync(node)) renameSync(work, folder)
+  } finally {
+    rmSync(work, { recursive: true, force: true })
+  }
   return node
 }

@@ -1,15 +1,16 @@
 /** `npm run machine [-- COMMAND…]`: a shell on a throw-away machine with Docker, this tree's agent, and an image. */
+
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { built, project } from '../packaging/project.ts'
+import { fetchDownloads } from './downloads/fetch.ts'
 import { Engine, image } from './lab/engine.ts'
-import { ensurePackages } from './lab/packages.ts'
 
 if (process.getuid?.() !== 0) {
   console.error('the machine is made of namespaces; try: sudo npm run machine')
   process.exit(1)
 }
-ensurePackages()
+fetchDownloads(['packages'])
 const engine = await Engine.start()
 try {
   await engine.run(

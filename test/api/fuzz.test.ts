@@ -2,18 +2,18 @@
  * Requests made from the API's own description of itself, right and nearly right: none is answered
  * with a fault of ours, and one that is refused has changed nothing.
  */
+
 import test from 'ava'
-import fc from 'fast-check'
 import { kinds } from '../../topology/model.ts'
 import type { Store } from '../../topology/store.ts'
 import { startAgent } from '../driver/agent.ts'
-import { isOften, scaled } from '../effort.ts'
+import { isLong, isOften, scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { rest } from './client.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
-const numRuns = scaled(process.env.MIDONET_LONG === undefined ? 300 : 10_000)
+const numRuns = scaled(isLong ? 10_000 : 300)
 
 /** Few ids, so that objects find each other. */
 const ids = fc.constantFrom('a', 'b', 'c', 'a', 'b', 'nobody', '../x', '', '__proto__')

@@ -2,7 +2,6 @@
  * What is measured in a guest that counts instructions: a nanosecond there is one, so that figures
  * repeat on any machine. The kernel module's flows against ovs-vswitchd, and simulations alone.
  */
-import { ensurePackages } from '../lab/packages.ts'
 import { runInVm } from '../vm/vm.ts'
 import type { Row } from './row.ts'
 import { BenchError } from './sim-world.ts'
@@ -19,7 +18,6 @@ interface FlowLoad {
 
 /** New flows, their first packets, memory and adoption, ours and ovs-vswitchd in one guest. */
 export async function benchOvs(): Promise<Row[]> {
-  ensurePackages(['openvswitch-switch'])
   const loads: FlowLoad[] = []
   for (const args of ['ours', 'peer', 'ours acl', 'peer acl', 'ours adopt']) {
     const [line] = await jsonLines(`node build/test/guest/flow-load.js ${args}`)
@@ -51,7 +49,6 @@ export async function benchOvs(): Promise<Row[]> {
  * real TCP, `-echo` a frame each way.
  */
 export async function benchGroupOnModule(): Promise<Row[]> {
-  ensurePackages(['openvswitch-switch', 'ovn-central', 'ovn-host'])
   const lines: unknown[] = []
   for (const side of ['ours', 'peer', 'ovn'])
     lines.push((await jsonLines(`node build/test/guest/group-load.js ${side}`))[0])

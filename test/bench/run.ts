@@ -3,11 +3,10 @@
  * swarm|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes
  * and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts of `conn`.
  */
+
 import { mkdirSync, writeFileSync } from 'node:fs'
-import { browserPackages } from '../lab/browser.ts'
-import { vtepPackages } from '../lab/ovsdb-server.ts'
-import { ensurePackages } from '../lab/packages.ts'
-import { pluginPackages } from '../lab/plugin-machine.ts'
+import type { Download } from '../downloads/catalog.ts'
+import { fetchDownloads } from '../downloads/fetch.ts'
 import { benchBgp } from './bgp.ts'
 import { benchBgpHosts } from './bgp-hosts.ts'
 import { benchCli } from './cli.ts'
@@ -32,35 +31,38 @@ import { benchVtep } from './vtep.ts'
 interface Bench {
   /** Those it is run by, besides by none. */
   readonly names: readonly string[]
-  /** Debian's packages besides those of all. */
-  readonly packages?: readonly string[]
+  readonly needs?: readonly Download[]
   readonly run: () => readonly Row[] | Promise<readonly Row[]>
 }
 
 const benches: readonly Bench[] = [
   { names: ['sim'], run: benchSim },
   { names: ['sim', 'flows'], run: benchFlows },
-  { names: ['state'], packages: [], run: benchStatePush },
+  { names: ['state'], needs: ['packages'], run: benchStatePush },
   { names: ['guest'], run: benchSimCost },
   { names: ['ovs'], run: benchOvs },
-  { names: ['ovs', 'ct'], run: benchGroupOnModule },
-  { names: ['endpoints'], packages: [], run: benchEndpoints },
+  { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
+  { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },
   { names: ['cli'], run: benchCli },
-  { names: ['bgp'], packages: ['frr'], run: benchBgp },
-  { names: ['bgp-hosts'], packages: ['frr'], run: benchBgpHosts },
-  { names: ['docker'], packages: [], run: benchDocker },
-  { names: ['conn', 'inside'], packages: [], run: benchConnections },
-  { names: ['conn', 'outside'], packages: [], run: () => benchOutside('off') },
-  { names: ['conn', 'fast-path'], packages: [], run: () => benchOutside('on') },
-  { names: ['conn', 'flood'], packages: [], run: benchFlood },
-  { names: ['trace'], packages: [], run: benchTrace },
-  { names: ['hosts'], packages: [], run: benchHosts },
-  { names: ['swarm', 'plugin'], run: benchPlugin },
-  { names: ['swarm'], packages: pluginPackages, run: benchSwarm },
-  { names: ['vtep'], packages: vtepPackages, run: benchVtep },
-  { names: ['console'], packages: browserPackages, run: benchConsole },
-  { names: ['openstack'], packages: [], run: benchOpenStack },
-  { names: ['commit'], packages: [], run: benchCommit },
+  { names: ['bgp'], needs: ['packages'], run: benchBgp },
+  { names: ['bgp-hosts'], needs: ['packages'], run: benchBgpHosts },
+  { names: ['docker'], needs: ['packages'], run: benchDocker },
+  { names: ['conn', 'inside'], needs: ['packages'], run: benchConnections },
+  { names: ['conn', 'outside'], needs: ['packages'], run: () => benchOutside('off') },
+  { names: ['conn', 'fast-path'], needs: ['packages'], run: () => benchOutside('on') },
+  { names: ['conn', 'flood'], needs: ['packages'], run: benchFlood },
+  { names: ['trace'], needs: ['packages'], run: benchTrace },
+  { names: ['hosts'], needs: ['packages'], run: benchHosts },
+  { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },
+  { names: ['swarm'], needs: ['packages', 'plugin'], run: benchSwarm },
+  { names: ['vtep'], needs: ['packages'], run: benchVtep },
+  { names: ['console'], needs: ['packages', 'console-packages'], run: benchConsole },
+  {
+    names: ['openstack'],
+    needs: ['packages', 'wheel-packages', 'openstack-bookworm'],
+    run: benchOpenStack,
+  },
+  { names: ['commit'], needs: ['packages'], run: benchCommit },
 ]
 
 const asked = process.argv.slice(2)
@@ -75,9 +77,9 @@ const chosen =
     ? benches
     : known.filter(({ names }) => names.some((one) => asked.includes(one)))
 const rows: Row[] = []
-for (const { names, packages, run } of chosen) {
+for (const { names, needs = [], run } of chosen) {
   try {
-    if (packages !== undefined) ensurePackages(packages)
+    fetchDownloads(needs)
     rows.push(...(await run()))
   } catch (error) {
     // What others have measured is not lost with it.

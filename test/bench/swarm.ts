@@ -6,9 +6,10 @@
  *
  * Each figure is the median of eleven (of three: convergence), after a warm-up.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
+import { builtPlugin } from '../lab/built-plugin.ts'
 import { Engine, image } from '../lab/engine.ts'
-import { builtPlugin } from '../lab/plugin-machine.ts'
 import { driver, SwarmMachines, until } from '../lab/swarm-machines.ts'
 import {
   compare,
@@ -29,7 +30,7 @@ const patienceMs = 300_000
 const networks = ['ours', 'overlay'] as const
 
 export async function benchSwarm(): Promise<Row[]> {
-  const swarm = await SwarmMachines.open(builtPlugin().folder)
+  const swarm = await SwarmMachines.open(builtPlugin())
   try {
     const { leader } = swarm
     const create = ['network', 'create', '--attachable', '--driver']
@@ -53,7 +54,7 @@ export async function benchSwarm(): Promise<Row[]> {
 export async function benchPlugin(): Promise<Row[]> {
   const engine = await Engine.startBare()
   try {
-    await engine.mustDocker('plugin', 'create', driver, builtPlugin().folder)
+    await engine.mustDocker('plugin', 'create', driver, builtPlugin())
     await engine.mustDocker('plugin', 'set', driver, 'MIDONET_SCOPE=local')
     await engine.mustDocker('plugin', 'enable', driver)
     const create = ['network', 'create', '--driver']

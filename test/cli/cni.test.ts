@@ -1,4 +1,5 @@
 /** The program `midonet-cni` beside a runtime: its table of errors, its forms, and nonsense. */
+
 import { spawn } from 'node:child_process'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -7,12 +8,11 @@ import { join } from 'node:path'
 import { Writable } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { runCni } from '../../cli/cni/command.ts'
 import { readResult, versions, writeResult } from '../../cli/cni/result.ts'
-import { scaled } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 
-const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 2 ** 31))
 const config = { cniVersion: '1.1.0', name: 'blue', type: 'midonet-cni' }
 const result = {
   interfaces: [

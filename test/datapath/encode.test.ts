@@ -1,10 +1,10 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { DatapathError } from '../../datapath/datapath.ts'
 import { decodePeer, decodeSlots, SlotList, slotsMax } from '../../datapath/ebpf/encode.ts'
 import { slot } from '../../datapath/ebpf/layout.ts'
 import type { Action } from '../../packet/action.ts'
 import { formatActions, parseActions } from '../../packet/text.ts'
+import fc from '../fast-check.ts'
 import { anyAction } from '../packet/arbitrary.ts'
 
 function encode(actions: readonly Action[], peer?: number): Uint8Array {

@@ -1,6 +1,6 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { decodeKernelRoute } from '../../datapath/kernel-route.ts'
+import fc from '../fast-check.ts'
 import { fromHex } from '../packet/captures.ts'
 
 /** `20.0.0.0/8 proto bgp metric 20`, and what leads there, as the kernel writes it. */

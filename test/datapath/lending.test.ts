@@ -1,6 +1,6 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { readNote } from '../../datapath/lending.ts'
+import fc from '../fast-check.ts'
 
 const before = {
   up: true,

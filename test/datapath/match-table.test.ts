@@ -1,9 +1,9 @@
 /** The table of flows by match against a plain list, and how evenly it spreads them. */
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { MatchTable } from '../../datapath/match-table.ts'
 import { createKey, equalKeys, type FlowKey, maskKey, matches } from '../../packet/flow-key.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 /** Few values and few masks, so that matches meet. */
 const keys = fc

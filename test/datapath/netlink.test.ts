@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   formatAttribute,
   formatMessage,
@@ -19,6 +18,7 @@ import {
   payloadU32,
 } from '../../datapath/netlink.ts'
 import { errnoName } from '../../datapath/syscall.ts'
+import fc from '../fast-check.ts'
 import { fromHex, hexOf } from '../packet/captures.ts'
 
 const u16 = fc.integer({ min: 0, max: 0xffff })

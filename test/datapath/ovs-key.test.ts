@@ -1,6 +1,4 @@
-import { randomInt } from 'node:crypto'
 import test from 'ava'
-import fc from 'fast-check'
 import { planActions, writeActions } from '../../datapath/ovs/action.ts'
 import { readActions } from '../../datapath/ovs/action-read.ts'
 import { readKey, writeKey } from '../../datapath/ovs/key.ts'
@@ -12,11 +10,10 @@ import { keyAttr } from '../../datapath/ovs/protocol.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, keyWords } from '../../packet/flow-key.ts'
 import { formatKey, parseActions } from '../../packet/text.ts'
-import { isOften, scaled } from '../effort.ts'
+import { isOften, scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { anySoundFrame } from '../packet/arbitrary.ts'
 import { captures, fromHex } from '../packet/captures.ts'
-
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 
 /** An upcall as Linux 6.1.192 sent it for an ARP request: attributes behind the headers. */
 const upcallKey = fromHex(

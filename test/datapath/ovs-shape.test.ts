@@ -1,7 +1,6 @@
 /** What is worked out once for a kind of flow is what each flow of it would have had. */
-import { randomInt } from 'node:crypto'
+
 import test from 'ava'
-import fc from 'fast-check'
 import { writeKey } from '../../datapath/ovs/key.ts'
 import { canonize, createMatch, need } from '../../datapath/ovs/match.ts'
 import { Output } from '../../datapath/ovs/output.ts'
@@ -10,10 +9,9 @@ import { flowAttr } from '../../datapath/ovs/protocol.ts'
 import { limits, Shapes } from '../../datapath/ovs/shape.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey, keyWords, maskKey } from '../../packet/flow-key.ts'
-import { isOften, scaled } from '../effort.ts'
+import { isOften, scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { anySoundFrame } from '../packet/arbitrary.ts'
-
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 
 /** Words are matched wholly, in part or not at all, and mostly nothing of the kernel's own. */
 const anyMask = fc

@@ -1,12 +1,12 @@
 /** The datapath's own table of connections: what is tracked, and what counts as an answer. */
 import type { TestFn } from 'ava'
-import fc from 'fast-check'
 import { buildIcmpError } from '../../packet/build.ts'
 import { buildIcmpv6Error } from '../../packet/build6.ts'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { checksum, updateChecksum } from '../../packet/checksum.ts'
 import { fragmentFrame } from '../../packet/fragment.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
+import fc from '../fast-check.ts'
 import { frame } from '../packet/frame.ts'
 import { Net, some, type World } from './net.ts'
 

@@ -1,10 +1,11 @@
 /** Random bytes, random JSON, random orders of calls. SEED=<seed in the title> runs one again. */
+
 import { connect } from 'node:net'
 import test from 'ava'
-import fc from 'fast-check'
 import { ipamCalls } from '../../driver/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from '../../driver/network-driver.ts'
-import { scaled } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 import {
   type Agent,
   contents,
@@ -18,7 +19,6 @@ import {
 } from './agent.ts'
 import { linksLeft } from './fake-links.ts'
 
-const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 2 ** 31))
 const names = [
   ...Object.keys(networkCalls),
   ...Object.keys(lenientNetworkCalls),

@@ -13,7 +13,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { holdFile } from '../../datapath/file-lease.ts'
 import {
   type HostEntry,
@@ -22,6 +21,7 @@ import {
   type Wanted,
   withEntries,
 } from '../../driver/hosts-file.ts'
+import fc from '../fast-check.ts'
 
 const docker = '127.0.0.1\tlocalhost\n10.3.0.2\t4f5e6a7b8c9d\n'
 const web = { address: '10.3.0.3', names: ['web1', 'db'] }

@@ -1,9 +1,9 @@
 import test from 'ava'
 import dns from 'dns-packet'
-import fc from 'fast-check'
 import { nameFilter } from '../../driver/name-filter.ts'
 import { answerQuestion } from '../../driver/name-server.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 const names = new Map([
   ['db', ['10.3.0.2', 'fd00:3::2']],

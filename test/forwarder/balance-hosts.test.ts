@@ -5,11 +5,11 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
-import fc from 'fast-check'
 import { formatIp } from '../../packet/address.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { frame } from '../packet/frame.ts'
 import { Cluster } from './cluster.ts'
 import { answerTo, type Packet } from './translating-world.ts'

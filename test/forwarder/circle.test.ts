@@ -3,10 +3,10 @@
  * same as with all ports on one host. A failure prints its seed: SEED=<seed> runs it again.
  */
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { parseKey } from '../../packet/text.ts'
 import type { RuleAction } from '../../topology/model.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { frameOf } from '../packet/frame.ts'
 import { Cluster } from './cluster.ts'
 import { type Item, keyOf, put } from './world.ts'

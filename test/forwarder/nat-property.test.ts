@@ -4,9 +4,9 @@
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
-import fc from 'fast-check'
 import { countPorts, joined } from '../../topology/port-span.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import type { Cluster } from './cluster.ts'
 import { describe, sourceOf } from './cluster-world.ts'
 import { ack, announce, expire, natCluster, rst, segment, syn, zoneShares } from './nat-world.ts'

@@ -1,6 +1,5 @@
 /** The protocol between two hosts over a network that loses, repeats and reorders. */
 import test from 'ava'
-import fc from 'fast-check'
 import {
   type ChannelCounters,
   createCounters,
@@ -10,6 +9,7 @@ import {
 } from '../../forwarder/sync/channel.ts'
 import type { StateRecord } from '../../forwarder/sync/message.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { LossyNetwork } from './lossy-network.ts'
 
 class Host {

@@ -2,7 +2,6 @@
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import fc from 'fast-check'
 import { commitState } from '../../forwarder/commit.ts'
 import { mergeEntry } from '../../forwarder/sync/merge.ts'
 import type { EntryRecord } from '../../forwarder/sync/message.ts'
@@ -12,6 +11,7 @@ import { FlowState } from '../../simulator/state/flow-state.ts'
 import { type Zone, Zones, zoneName } from '../../simulator/state/zones.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 class Host {
   readonly state = new FlowState()

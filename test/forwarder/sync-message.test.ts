@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   type EntryRecord,
   limits,
@@ -11,6 +10,7 @@ import {
 } from '../../forwarder/sync/message.ts'
 import { decode, encode } from '../../packet/bytes.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { check, decodeAnything } from '../packet/check.ts'
 
 const snat: EntryRecord = {

@@ -3,9 +3,10 @@
  * repeated and late, agents start again, ports move and the way out changes. A failure prints its
  * seed: SEED=<seed> runs it again.
  */
+
 import test from 'ava'
-import fc from 'fast-check'
-import { scaled } from '../effort.ts'
+import { isLong, scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import {
   addresses,
   cluster,
@@ -147,7 +148,7 @@ test('there and back over hosts is identity, and no two connections share a tupl
       all.given += given
     },
   )
-  const numRuns = scaled(process.env.MIDONET_LONG === undefined ? 40 : 1_000)
+  const numRuns = scaled(isLong ? 1_000 : 40)
   const found = fc.check(property, { numRuns, ...seed })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)

@@ -1,10 +1,10 @@
 /** Connections that the datapath translates: what they cost the agent, and that nothing ends them. */
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
-import fc from 'fast-check'
 import { listConnections } from '../../agent/conntrack.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { answerTo, type Packet, TranslatingWorld, ways } from './translating-world.ts'
 import { put } from './world.ts'
 

@@ -1,10 +1,10 @@
 /** Two switches on a bridge over three hosts: who gets a frame how often, whoever their proxies are. */
 import test from 'ava'
-import fc from 'fast-check'
 import { formatIp } from '../../packet/address.ts'
 import type { Replication } from '../../topology/schema/vtep.ts'
 import { vtepPortId } from '../../topology/vtep.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { frame } from '../packet/frame.ts'
 import { gateway, mac, machineWorld, plug } from './machine-world.ts'
 import { put } from './world.ts'

@@ -1,6 +1,5 @@
 /** BGP of gateways as far as it is pure: who speaks where, configuration, answers, learned routes. */
 import test from 'ava'
-import fc from 'fast-check'
 import type { KernelRoute } from '../../datapath/link.ts'
 import type { PeerConfig, SpeakerConfig } from '../../gateway/bgp/daemon.ts'
 import { changesBetween, renderFile } from '../../gateway/bgp/frr-config.ts'
@@ -10,6 +9,7 @@ import { learnedRoutes, writeLearned } from '../../gateway/bgp/learned.ts'
 import { planRouters, unspokenPeers } from '../../gateway/bgp/plan.ts'
 import { speakerInterface } from '../../topology/bgp.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
+import fc from '../fast-check.ts'
 
 const peerOf = (address: string, more: Partial<PeerConfig> = {}): PeerConfig => ({
   address,

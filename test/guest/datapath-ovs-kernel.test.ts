@@ -1,8 +1,7 @@
 /** Runs in a guest (test/vm): what is peculiar to the kernel module. */
+
 import { spawnSync } from 'node:child_process'
-import { randomInt } from 'node:crypto'
 import test from 'ava'
-import fc from 'fast-check'
 import { DatapathError } from '../../datapath/datapath.ts'
 import { Module, removeDatapath } from '../../datapath/ovs/module.ts'
 import { type OvsDatapath, openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
@@ -13,13 +12,14 @@ import { applyActions } from '../../packet/apply.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import { formatActions } from '../../packet/text.ts'
 import { exact } from '../datapath/net.ts'
+import { seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../packet/captures.ts'
 import { frame } from '../packet/frame.ts'
 
 const hello = fromHex(captures.udpHello)
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 const runs = Number(process.env.RUNS ?? 300)
 
 enterFreshNetwork()

@@ -2,16 +2,16 @@
  * A Debian with little but apt, in a container with a network of its own. While it is online it reaches
  * the package registries by this machine's network, with this machine's settings for them.
  */
+
 import assert from 'node:assert/strict'
 import { type ChildProcess, execFile, execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
+import { downloaded, type Suite } from '../downloads/catalog.ts'
 import { removeCgroups } from './engine-machine.ts'
 import { eventually } from './hosts.ts'
-import { installedRoot } from './package-root.ts'
-import { ensurePackages } from './packages.ts'
 
 const authorities = '/usr/local/share/outer-authorities.pem'
 /** Two systemds in one control group would end each other's services. */
@@ -32,10 +32,12 @@ export class BareMachine {
   #network: ChildProcess | undefined
 
   /** Boots it, online. */
-  async start(suite: string, init: 'systemd' | 'none'): Promise<void> {
-    ensurePackages(['systemd-container', 'slirp4netns'])
-    const packages = ['ca-certificates', ...(init === 'systemd' ? ['systemd-sysv'] : [])]
-    execFileSync('cp', ['-aT', installedRoot(`bare-${suite}-${init}`, suite, packages), this.root])
+  async start(suite: Suite, init: 'systemd' | 'none'): Promise<void> {
+    execFileSync('cp', [
+      '-aT',
+      downloaded(`${init === 'none' ? 'bare' : init}-${suite}`),
+      this.root,
+    ])
     cpSync('/etc/ssl/certs/ca-certificates.crt', `${this.root}${authorities}`)
     writeFileSync(
       `${this.root}/etc/apt/apt.conf.d/outer`,

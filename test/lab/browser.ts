@@ -5,8 +5,6 @@ import { connect, createServer, type Server } from 'node:net'
 import { type Browser, chromium } from 'playwright-core'
 import { inNamespace } from '../../datapath/namespace.ts'
 
-export const browserPackages = ['chromium', 'fonts-dejavu-core']
-
 export function openBrowser(): Promise<Browser> {
   const executablePath = execFileSync('which', ['chromium'], { encoding: 'utf8' }).trim()
   return chromium.launch({ executablePath, args: ['--disable-gpu', '--disable-quic'] })

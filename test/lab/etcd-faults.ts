@@ -1,5 +1,7 @@
 /** What befalls a cluster of etcd while stores are at work. */
+
 import { setTimeout as delay } from 'node:timers/promises'
+import { isLong } from '../effort.ts'
 import type { EtcdCluster } from './etcd-cluster.ts'
 
 export interface ClusterFault {
@@ -31,7 +33,7 @@ export const clusterFaults: readonly ClusterFault[] = [
     async befall(cluster) {
       const leader = cluster.leader()
       cluster.signal(leader, 'SIGSTOP')
-      await delay(process.env.MIDONET_LONG === undefined ? 2_500 : 30_000)
+      await delay(isLong ? 30_000 : 2_500)
       cluster.signal(leader, 'SIGCONT')
     },
   },

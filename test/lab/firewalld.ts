@@ -1,9 +1,8 @@
 /** A real firewalld of a Debian release in a test's machine, before Docker and the agent. */
-import { setTimeout as sleep } from 'node:timers/promises'
-import { type Engine, EngineError } from './engine.ts'
-import { packageRoot } from './package-root.ts'
 
-const packages = ['firewalld', 'dbus', 'python3', 'nftables', 'iptables']
+import { setTimeout as sleep } from 'node:timers/promises'
+import { downloaded, type Suite } from '../downloads/catalog.ts'
+import { type Engine, EngineError } from './engine.ts'
 
 /** Its bus lets everybody talk to everybody. */
 const bus = `<!DOCTYPE busconfig PUBLIC "-//freedesktop//DTD D-Bus Bus Configuration 1.0//EN"
@@ -14,8 +13,8 @@ const bus = `<!DOCTYPE busconfig PUBLIC "-//freedesktop//DTD D-Bus Bus Configura
 <allow send_type="method_call"/></policy></busconfig>`
 
 /** Starts firewalld and puts its command where everybody finds it. @throws EngineError */
-export async function startFirewalld(machine: Engine, suite: string): Promise<void> {
-  const root = packageRoot(`firewalld-${suite}`, suite, packages)
+export async function startFirewalld(machine: Engine, suite: Suite): Promise<void> {
+  const root = downloaded(`firewalld-${suite}`)
   const { code, stderr } = await machine.run(
     'sh',
     '-c',

@@ -1,7 +1,9 @@
 /** What befalls hosts that share a store: each ends with everything running and reachable again. */
+
 import { spawnSync } from 'node:child_process'
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { isLong } from '../effort.ts'
 import { call } from './fault-call.ts'
 import type { FaultWorld } from './fault-world.ts'
 import { eventually, HostsError, hostName, storeAddress, underlayOf } from './hosts.ts'
@@ -18,7 +20,6 @@ export interface HostFault {
   befall(world: FaultWorld, random: Random): Promise<void>
 }
 
-const isLong = process.env.MIDONET_LONG !== undefined
 /** Pauses: longer than a lease (10 s) lives in the long run. */
 const pauseMs = isLong ? 30_000 : 2_500
 const cutMs = isLong ? 15_000 : 3_000

@@ -7,12 +7,6 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { env, eventually, HostsError } from './hosts.ts'
 
-export const vtepPackages = [
-  'openvswitch-switch',
-  'openvswitch-vtep',
-  'python3-openvswitch',
-  'ethtool',
-]
 export const ovsShare = '/usr/share/openvswitch'
 
 export interface OvsdbOptions {

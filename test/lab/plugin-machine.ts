@@ -1,47 +1,11 @@
-/** What tests of the managed plugin do on a machine: a registry on its loopback, pings counted. */
-
-import { execFileSync } from 'node:child_process'
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { cpSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { BuiltPlugin } from '../../packaging/build.ts'
-import { downloading } from '../runner/isolation.ts'
 import { type Engine, EngineError, limits } from './engine.ts'
 import { eventually } from './hosts.ts'
 
 /** The registry that a machine runs for itself; Docker trusts the loopback without TLS. */
 export const registry = '127.0.0.1:5000'
-
-/** The packages that the tests of the managed plugin need besides. */
-export const pluginPackages = ['docker-registry'] as const
-
-/** The plugin as `npm run plugin` builds it. */
-export function builtPlugin(): BuiltPlugin {
-  // A folder of its own: other files of tests build and read theirs meanwhile.
-  const to = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
-  process.once('exit', () => rmSync(to, { recursive: true, force: true }))
-  const child = new URL('./plugin-child.js', import.meta.url).pathname
-  const said = execFileSync(...downloading([process.execPath, [child, to]]), { encoding: 'utf8' })
-  const built: BuiltPlugin = JSON.parse(said)
-  fitPlugin(join(built.folder, 'config.json'))
-  return built
-}
-
-/**
- * Where this machine is a container without CAP_SYS_RESOURCE, no plugin could start that asks for it; only
- * Linux before 5.11 needs it.
- */
-export function fitPlugin(config: string): void {
-  if (!mayRaiseLimits())
-    writeFileSync(config, readFileSync(config, 'utf8').replace(', "CAP_SYS_RESOURCE"', ''))
-}
-
-/** Whether processes of this machine can have CAP_SYS_RESOURCE, number 24 of linux/capability.h. */
-function mayRaiseLimits(): boolean {
-  const bounding = /^CapBnd:\s*([0-9a-f]+)/m.exec(readFileSync('/proc/self/status', 'utf8'))?.[1]
-  return ((BigInt(`0x${bounding ?? '0'}`) >> 24n) & 1n) === 1n
-}
 
 /** A copy of the built plugin that says it is another version. */
 export function otherVersion(folder: string, to: string, version: string): string {

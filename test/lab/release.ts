@@ -1,33 +1,29 @@
 /**
- * Programs of other Debian releases in a test's machine: `MIDONET_TEST_FRR=trixie` for the agent's
- * routing daemons (the real routers around it stay with this release's, as in any network that is
- * older than a host of it), `MIDONET_TEST_FIREWALL=trixie` for nft and iptables.
+ * Programs of other Debian releases in a test's machine. `MIDONET_FRR_ROOT` names a root with the agent's
+ * routing daemons; the routers around it keep this release's. `MIDONET_FIREWALL_ROOT` names one with nft
+ * and iptables.
  */
-import { packageRoot } from './package-root.ts'
 
-const frr = process.env.MIDONET_TEST_FRR ?? ''
-const firewall = process.env.MIDONET_TEST_FIREWALL ?? ''
+const frr = process.env.MIDONET_FRR_ROOT ?? ''
+const firewall = process.env.MIDONET_FIREWALL_ROOT ?? ''
 
 /** Where the agent finds FRR's daemons in the machine. */
 export const frrDir = frr === '' ? '/usr/lib/frr' : '/run/frr-daemons'
 
 /** Scripts that the machine must run first; they print nothing when all is well. */
 export const prepareFrr =
-  frr === ''
-    ? 'true'
-    : borrow(packageRoot(`frr-${frr}`, frr, ['frr']), frrDir, '/usr/lib/frr', [
-        ...['zebra', 'bgpd', 'bfdd'],
-      ])
+  frr === '' ? 'true' : borrow(frr, frrDir, '/usr/lib/frr', [...['zebra', 'bgpd', 'bfdd']])
 export const prepareFirewall =
   firewall === ''
     ? 'true'
     : // Before the installed ones in everybody's PATH.
-      borrow(
-        packageRoot(`net-${firewall}`, firewall, ['nftables', 'iptables']),
-        '/usr/local/sbin',
-        '/usr/sbin',
-        ['nft', 'iptables', 'ip6tables', 'iptables-legacy', 'ip6tables-legacy'],
-      )
+      borrow(firewall, '/usr/local/sbin', '/usr/sbin', [
+        'nft',
+        'iptables',
+        'ip6tables',
+        'iptables-legacy',
+        'ip6tables-legacy',
+      ])
 
 /** Has programs of `root` run from there, with this machine's processes and files. */
 function borrow(root: string, to: string, from: string, names: readonly string[]): string {

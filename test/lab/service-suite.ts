@@ -5,8 +5,10 @@
  *   a: eth0 ═ va ── bridge red ── router ── bridge blue ── vb ═ eth0 :b
  *                   MTU 1500                MTU 1400
  */
+
 import { writeFileSync } from 'node:fs'
 import type { TestFn } from 'ava'
+import { isLong } from '../effort.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
 
 export interface SuiteOptions {
@@ -173,7 +175,7 @@ function testLimits(test: TestFn, stageOf: () => ServiceStage): void {
     const adopted = await rate('')
     t.log(`Mbit/s of 50: UDP ${udp}, TCP ${tcp}, without agent ${orphaned}, after ${adopted}`)
     // A burst of 300 ms in five seconds makes six parts in a hundred.
-    const [least, most] = process.env.MIDONET_LONG === undefined ? [25, 57] : [40, 55]
+    const [least, most] = isLong ? [40, 55] : [25, 57]
     for (const one of [udp, tcp, orphaned, adopted]) t.true(one < most, `${one} Mbit/s`)
     t.true(udp > 42, `${udp} Mbit/s`)
     for (const one of [tcp, orphaned, adopted]) t.true(one > least, `${one} Mbit/s`)

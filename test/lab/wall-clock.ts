@@ -7,9 +7,6 @@ import { request } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 
-/** The Debian package it needs. */
-export const wallClockPackage = 'libfaketime'
-
 export class WallClock {
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-clock-'))
   readonly #file = join(this.#dir, 'offset')

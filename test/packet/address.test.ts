@@ -1,6 +1,5 @@
 import { isIPv4, isIPv6 } from 'node:net'
 import test from 'ava'
-import fc from 'fast-check'
 import {
   broadcastOf,
   contains,
@@ -18,6 +17,7 @@ import {
   prefixMask,
 } from '../../packet/address.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 test('addresses come back from their text', (t) => {
   fc.assert(

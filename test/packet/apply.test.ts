@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import type { Action } from '../../packet/action.ts'
 import { applyActions } from '../../packet/apply.ts'
 import { type Arp, arp } from '../../packet/arp.ts'
@@ -16,6 +15,7 @@ import { type Tcp, tcp } from '../../packet/tcp.ts'
 import { formatKey, parseActions } from '../../packet/text.ts'
 import { type Udp, udp } from '../../packet/udp.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { anyAction, anySoundFrame, mutated } from './arbitrary.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 

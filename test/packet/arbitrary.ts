@@ -1,5 +1,5 @@
 /** Random keys, masks, actions and frames for property tests. */
-import fc from 'fast-check'
+
 import type { Action } from '../../packet/action.ts'
 import { arp } from '../../packet/arp.ts'
 import { encode } from '../../packet/bytes.ts'
@@ -11,6 +11,7 @@ import { ipv4 } from '../../packet/ipv4.ts'
 import { ipv6 } from '../../packet/ipv6.ts'
 import { tcp } from '../../packet/tcp.ts'
 import { udp } from '../../packet/udp.ts'
+import fc from '../fast-check.ts'
 import { frames } from './captures.ts'
 
 const u8 = fc.integer({ min: 0, max: 0xff })

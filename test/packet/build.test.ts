@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   buildArpReply,
   buildArpRequest,
@@ -12,6 +11,7 @@ import { ethernet } from '../../packet/ethernet.ts'
 import { icmp } from '../../packet/icmp.ts'
 import { ipv4 } from '../../packet/ipv4.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { mutated } from './arbitrary.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 

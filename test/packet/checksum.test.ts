@@ -1,8 +1,8 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { writeU16 } from '../../packet/bytes.ts'
 import { checksum, updateChecksum } from '../../packet/checksum.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { fromHex } from './captures.ts'
 
 test('the example of RFC 1071 section 3', (t) => {

@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { Reader } from '../../packet/bytes.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { ethernet } from '../../packet/ethernet.ts'
@@ -8,6 +7,7 @@ import { createKey, equalKeys, readField } from '../../packet/flow-key.ts'
 import { ipv4 } from '../../packet/ipv4.ts'
 import { formatKey, parseKey } from '../../packet/text.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { mutated } from './arbitrary.ts'
 
 test('a composed frame has the key it was composed from', (t) => {

@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { networkOf } from '../../packet/address.ts'
 import { decode, MalformedError, TruncatedError } from '../../packet/bytes.ts'
 import { dhcp } from '../../packet/dhcp.ts'
@@ -16,6 +15,7 @@ import {
   readAddresses,
   readRoutes,
 } from '../../packet/dhcp-option.ts'
+import fc from '../fast-check.ts'
 import { capture, fromHex, hexOf } from './captures.ts'
 
 const offer = decode(dhcp, fromHex(capture('dhcpOffer', 42)))

@@ -1,10 +1,10 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { readU16 } from '../../packet/bytes.ts'
 import { encodeNamedOption, optionNames } from '../../packet/dhcp-named-option.ts'
 import { buildDhcpReply, type DhcpLease } from '../../packet/dhcp-reply.ts'
 import { fragmentFrame, ipLength, mayFragment } from '../../packet/fragment.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { clientFrame } from '../simulator/script/service.ts'
 import { captures, fromHex, hexOf } from './captures.ts'
 

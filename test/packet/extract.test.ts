@@ -1,9 +1,9 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, equalKeys } from '../../packet/flow-key.ts'
 import { formatKey } from '../../packet/text.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { mutated } from './arbitrary.ts'
 import { type CaptureName, captures, fromHex } from './captures.ts'
 

@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   createKey,
   equalKeys,
@@ -12,6 +11,7 @@ import {
   writeField,
 } from '../../packet/flow-key.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { anyKey, anyMask } from './arbitrary.ts'
 
 type Narrow = Exclude<FieldName, 'ipv6Src' | 'ipv6Dst'>

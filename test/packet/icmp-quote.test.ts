@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { buildFrame, buildIcmpError } from '../../packet/build.ts'
 import { decode, encode, Reader } from '../../packet/bytes.ts'
 import { checksum, transportChecksum } from '../../packet/checksum.ts'
@@ -9,6 +8,7 @@ import { type Ipv4, ipv4 } from '../../packet/ipv4.ts'
 import { buildRefusal } from '../../packet/refusal.ts'
 import { tcp } from '../../packet/tcp.ts'
 import { udp } from '../../packet/udp.ts'
+import fc from '../fast-check.ts'
 
 const ethernet = {
   dst: 0x0200_0000_0001,

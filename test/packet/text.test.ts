@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import type { Action } from '../../packet/action.ts'
 import { createKey, maskKey, readField, writeField } from '../../packet/flow-key.ts'
 import {
@@ -12,6 +11,7 @@ import {
   TextError,
 } from '../../packet/text.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { anyDeepAction, anyKey, anyMask } from './arbitrary.ts'
 
 const texts = [

@@ -1,9 +1,4 @@
-/**
- * Files of system tests run side by side, each in a network namespace and with names of namespaces of
- * its own. What they download needs the machine's network, one download at a time.
- */
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+/** System tests run side by side, each job in a network namespace and with namespace names of its own. */
 
 /** A program and its arguments. */
 export type Command = readonly [program: string, args: readonly string[]]
@@ -22,9 +17,10 @@ export function isolated([program, args]: Command): Command {
   return ['unshare', ['--net', '--mount', ...inside]]
 }
 
-/** The command where package registries are reached, when no other such command runs. */
-export function downloading([program, args]: Command): Command {
+/** The command in this machine's network, for tests of installations that need package registries. */
+export function online([program, args]: Command): Command {
   const network = process.env.TEST_MACHINE_NETWORK
-  const enter = network === undefined ? [] : ['nsenter', `--net=${network}`]
-  return ['flock', [join(tmpdir(), 'midonet-downloads.lock'), ...enter, program, ...args]]
+  return network === undefined
+    ? [program, args]
+    : ['nsenter', [`--net=${network}`, program, ...args]]
 }

@@ -1,35 +1,35 @@
-/** Runs jobs side by side while the machine has processors to spare: system tests mostly wait. */
-import { availableParallelism, cpus } from 'node:os'
+/** Runs jobs side by side while the machine has idle processors, because system tests often wait. */
+import { cpus } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 
 const limits = {
-  /** A job shows within this time what it needs. */
-  lookMs: 8_000,
-  /** Processors that must have been idle for that long before one more job begins. */
-  spareMin: 0.4,
+  /** The time over which idleness is measured. A new job shows its load within it. */
+  sampleMs: 2_000,
+  /** The processors that must have been idle during the sample before one more job starts. */
+  idleMin: 0.25,
 } as const
 
-/** Begins the jobs in their order, `countMax` at a time at most; resolves when all have ended. */
+/** Starts the jobs in order. At least `least` and at most `most` run at a time. */
 export async function runSideBySide(
   jobs: readonly (() => Promise<void>)[],
-  countMax = 2 * availableParallelism() + 1,
+  least: number,
+  most = 3 * least,
 ): Promise<void> {
   const running = new Set<Promise<void>>()
-  const countMin = Math.min(availableParallelism(), countMax)
   for (const job of jobs) {
-    while (running.size >= countMin) {
-      const spare = await Promise.race([spareProcessors(), ...running])
-      if (running.size < countMax && (spare ?? 0) >= limits.spareMin) break
+    while (running.size >= Math.min(least, most)) {
+      const idle = await Promise.race([idleProcessors(), ...running])
+      if (running.size < most && (idle ?? 0) >= limits.idleMin) break
     }
-    const begun: Promise<void> = job().finally(() => running.delete(begun))
-    running.add(begun)
+    const started: Promise<void> = job().finally(() => running.delete(started))
+    running.add(started)
   }
   await Promise.all(running)
 }
 
-async function spareProcessors(): Promise<number> {
+async function idleProcessors(): Promise<number> {
   const idleMs = () => cpus().reduce((sum, { times }) => sum + times.idle, 0)
   const before = idleMs()
-  await sleep(limits.lookMs, undefined, { ref: false })
-  return (idleMs() - before) / limits.lookMs
+  await sleep(limits.sampleMs, undefined, { ref: false })
+  return (idleMs() - before) / limits.sampleMs
 }

@@ -1,6 +1,7 @@
 /** Random packets out of a small universe of addresses, so that they meet what is there. */
-import fc from 'fast-check'
+
 import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
+import fc from '../fast-check.ts'
 
 export const hostMacs = [1, 2, 3, 4, 5].map((n) => 0x0200_0000_0000 + n)
 export const routerMacs = [0xf0, 0xf1, 0xf2, 0xf3, 0xf4, 0xf5].map((n) => 0x0200_0000_0000 + n)

@@ -4,10 +4,10 @@
  * its seed: SEED=<seed> runs it again.
  */
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { formatIp } from '../../packet/address.ts'
 import { createKey, type FlowKey, readField, writeField } from '../../packet/flow-key.ts'
 import { isOften, scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 

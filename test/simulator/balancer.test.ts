@@ -1,6 +1,5 @@
 /** Whom connections go to: shares by weight, and what a change of the members moves. */
 import test from 'ava'
-import fc from 'fast-check'
 import {
   hashOf,
   limits,
@@ -11,6 +10,7 @@ import {
 import { Distinguisher } from '../../simulator/table/distinguisher.ts'
 import { poolTag, serverTag } from '../../simulator/table/tag.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 function member(n: number, share: number): VirtualMember {
   const id = `member-${n}`

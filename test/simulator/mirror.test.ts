@@ -1,13 +1,14 @@
 /** A mirror changes nothing for the packets that it copies. A failure prints its seed. */
+
 import test from 'ava'
-import fc from 'fast-check'
 import type { Action } from '../../packet/action.ts'
 import { applyActions, type Output } from '../../packet/apply.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { formatKey } from '../../packet/text.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
-import { isOften, scaled } from '../effort.ts'
+import { isLong, isOften, scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
@@ -82,7 +83,7 @@ test('a packet fares the same with mirrors and without', (t) => {
       },
     ),
     {
-      numRuns: scaled(process.env.MIDONET_LONG === '1' ? 2_000 : 100),
+      numRuns: scaled(isLong ? 2_000 : 100),
       // A smaller case may take many minutes to find: whoever is there to wait gets it.
       endOnFailure: process.env.CI !== undefined,
       ...(process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }),

@@ -3,7 +3,6 @@
  * SEED=<seed> runs it again.
  */
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { commitState } from '../../forwarder/commit.ts'
 import { formatIp } from '../../packet/address.ts'
 import { createKey, type FlowKey, readField, writeField } from '../../packet/flow-key.ts'
@@ -11,6 +10,7 @@ import { keyKinds, StateEntry } from '../../simulator/state/entry.ts'
 import { FlowState } from '../../simulator/state/flow-state.ts'
 import { fullTag } from '../../simulator/table/tag.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 

@@ -2,8 +2,8 @@
  * What must hold of every topology and every packet. A failure prints its seed: SEED=<seed> runs it
  * again, STORY=1 tells what led to it. RUNS=<n> looks n times as long.
  */
+
 import test, { type ExecutionContext } from 'ava'
-import fc from 'fast-check'
 import { flowActions } from '../../forwarder/flow/actions.ts'
 import type { Action } from '../../packet/action.ts'
 import { createKey, type FlowKey, keyWords } from '../../packet/flow-key.ts'
@@ -11,7 +11,8 @@ import { formatFlow, formatKey } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
-import { isOften, scaled } from '../effort.ts'
+import { isLong, isOften, scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import { World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
@@ -32,7 +33,7 @@ import { furnishPolicy, policyChange } from './happening/policy.ts'
 import { redirectChange } from './happening/redirect.ts'
 import { furnishServices, serviceChange } from './happening/service.ts'
 
-const times = process.env.MIDONET_LONG === '1' ? 20 : 1
+const times = isLong ? 20 : 1
 
 /** Runs a property; a failure says the seed, the smallest case's fault and what led to it. */
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {

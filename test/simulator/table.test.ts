@@ -2,7 +2,6 @@
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import fc from 'fast-check'
 import { type Basis, FlowTable } from '../../forwarder/flow/table.ts'
 import { formatCidr, joinMac, parseCidr, prefixMask } from '../../packet/address.ts'
 import type { VirtualRoute } from '../../simulator/device/device.ts'
@@ -11,6 +10,7 @@ import { type RouteObserver, RouteTable } from '../../simulator/table/route-tabl
 import { routeTag, type Tag } from '../../simulator/table/tag.ts'
 import { type Tuple, TupleTable } from '../../simulator/table/tuple-table.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
   const given = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }

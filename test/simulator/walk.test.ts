@@ -1,12 +1,10 @@
 /** The mask of what a walk has read is the sum of it, and one list for all walks that read the same. */
-import { randomInt } from 'node:crypto'
+
 import test from 'ava'
-import fc from 'fast-check'
 import { createKey, type FlowKey, fields, joinPrefix } from '../../packet/flow-key.ts'
 import { limits, tcpEnd, Walk } from '../../simulator/walk/walk.ts'
-import { scaled } from '../effort.ts'
-
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
+import { scaled, seed } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 type Reading = readonly [see: (one: Walk) => void, join: (mask: FlowKey) => void]
 

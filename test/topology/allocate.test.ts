@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   type PoolRequest,
   releaseAddress,
@@ -12,6 +11,7 @@ import { openMemoryStore } from '../../topology/memory.ts'
 import type { Pool } from '../../topology/model.ts'
 import type { Store } from '../../topology/store.ts'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 
 const space = 'local'
 

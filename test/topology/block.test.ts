@@ -1,5 +1,4 @@
 import test from 'ava'
-import fc from 'fast-check'
 import {
   blockCovers,
   blockHas,
@@ -11,6 +10,7 @@ import {
   parseAddress,
   parseBlock,
 } from '../../topology/block.ts'
+import fc from '../fast-check.ts'
 
 test('a block is known by either family’s text', (t) => {
   t.deepEqual(parseBlock('10.1.0.7/24'), {

@@ -1,6 +1,6 @@
 import test from 'ava'
-import fc from 'fast-check'
 import { scaled } from '../effort.ts'
+import fc from '../fast-check.ts'
 import {
   checkHistory,
   comparedRegister,

@@ -1,7 +1,6 @@
 /** Sets of ports, and what the store makes of hosts' requests for them. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import fc from 'fast-check'
 import { NatWriter } from '../../agent/nat-writer.ts'
 import { StoreError } from '../../topology/error.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
@@ -9,6 +8,7 @@ import { type NatRequest, natShareId, writeNatRequest } from '../../topology/nat
 import { countPorts, covering, joined, type Span, without } from '../../topology/port-span.ts'
 import type { Store } from '../../topology/store.ts'
 import { exportText } from '../../topology/transfer.ts'
+import fc from '../fast-check.ts'
 
 const zone = 'router/r'
 

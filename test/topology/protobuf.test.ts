@@ -1,7 +1,7 @@
 /** Numbers and bytes on the wire, against a slow reading of the same. */
 import test from 'ava'
-import fc from 'fast-check'
 import { MessageWriter, readFields } from '../../topology/etcd/protobuf.ts'
+import fc from '../fast-check.ts'
 
 /** Around where a varint gets longer, and where numbers end. */
 const number = fc.oneof(

@@ -1,10 +1,10 @@
 /** Groups of transactions and what their drafts find, against going through all objects. */
 import test from 'ava'
-import fc from 'fast-check'
 import type { NeutronRecord } from '../../topology/model.ts'
 import { Objects } from '../../topology/objects.ts'
 import type { Draft } from '../../topology/store.ts'
 import { type Job, stageJobs } from '../../topology/transaction.ts'
+import fc from '../fast-check.ts'
 
 const words = ['a', 'b', 'c']
 const list = fc.array(fc.constantFrom(...words), { maxLength: 3 })

@@ -5,7 +5,9 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { gzipSync } from 'node:zlib'
-import { BedError, type Kernel, run } from './kernel.ts'
+import { run } from '../../packaging/command.ts'
+import type { Kernel } from '../downloads/kernel.ts'
+import { GuestError } from './error.ts'
 
 const modules = ['virtio_pci', '9pnet_virtio', '9p', 'overlay', 'virtio_rng']
 
@@ -60,7 +62,7 @@ function inOrder({ modules: folder }: Kernel): readonly string[] {
     loaded.add(entry.path)
   }
   for (const name of modules) visit(name.replaceAll('-', '_'))
-  if (loaded.size === 0) throw new BedError(`${folder}/modules.dep names none of ${modules}`)
+  if (loaded.size === 0) throw new GuestError(`${folder}/modules.dep names none of ${modules}`)
   return [...loaded].map((path) => join(folder, path.replace(/^.*?(?=kernel\/)/, '')))
 }
 

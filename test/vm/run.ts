@@ -2,7 +2,9 @@
  * `npm run vm -- [--kernel 5.10|6.1|6.12] [--icount] [--timeout S] COMMAND…`: runs a command in a guest
  * with Open vSwitch's kernel module, prints its output and ends with its exit status.
  */
-import { allSeries, BedError, type Series } from './kernel.ts'
+import { PackagingError } from '../../packaging/error.ts'
+import { allSeries, type Series } from '../downloads/kernel.ts'
+import { GuestError } from './error.ts'
 import { runInVm, type VmOptions } from './vm.ts'
 
 const usage =
@@ -13,7 +15,7 @@ interface Request {
   readonly options: VmOptions
 }
 
-/** Options end with the first word that is none. @throws BedError */
+/** Options end with the first word that is none. @throws GuestError */
 function readArguments(args: readonly string[]): Request {
   const words = [...args]
   let options: VmOptions = {}
@@ -24,21 +26,21 @@ function readArguments(args: readonly string[]): Request {
     else if (name === '--timeout') options = { ...options, timeoutS: readNumber(words.shift()) }
     else if (name === '--cpus') options = { ...options, processors: readNumber(words.shift()) }
     else if (name === '--memory') options = { ...options, memoryMb: readNumber(words.shift()) }
-    else throw new BedError(usage)
+    else throw new GuestError(usage)
   }
-  if (words.length === 0) throw new BedError(usage)
+  if (words.length === 0) throw new GuestError(usage)
   return { command: words.join(' '), options }
 }
 
 function readSeries(text: string | undefined): Series {
   const found = allSeries.find((name) => name === text)
-  if (found === undefined) throw new BedError(`--kernel is one of ${allSeries.join(', ')}`)
+  if (found === undefined) throw new GuestError(`--kernel is one of ${allSeries.join(', ')}`)
   return found
 }
 
 function readNumber(text: string | undefined): number {
   const value = Number(text)
-  if (!(value > 0)) throw new BedError(usage)
+  if (!(value > 0)) throw new GuestError(usage)
   return value
 }
 
@@ -48,7 +50,7 @@ try {
   const { status } = await runInVm(command, { ...options, output })
   process.exitCode = status
 } catch (error) {
-  if (!(error instanceof BedError)) throw error
+  if (!(error instanceof GuestError || error instanceof PackagingError)) throw error
   console.error(`vm: ${error.message}`)
   process.exitCode = 125
 }

@@ -9,10 +9,14 @@
  *   build/vm/run-<pid> ──9p────── /run/vm                          serial port 1: the kernel's words
  */
 import { spawn } from 'node:child_process'
-import { existsSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { existsSync, mkdirSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { built, cache, project } from '../../packaging/project.ts'
+import { downloaded } from '../downloads/catalog.ts'
+import { fetchDownloads } from '../downloads/fetch.ts'
+import { kernelIn, type Series } from '../downloads/kernel.ts'
+import { GuestError } from './error.ts'
 import { busybox, writeInitrd } from './initrd.ts'
-import { BedError, ensureEmulator, kernelOf, type Series } from './kernel.ts'
 
 export interface VmOptions {
   readonly kernel?: Series
@@ -37,16 +41,13 @@ export interface VmResult {
   readonly files: (name: string) => string | undefined
 }
 
-const root = new URL('../../..', import.meta.url).pathname
-const folder = join(root, 'build/vm')
+const folder = join(built, 'vm')
 
 /** Runs a command (as a shell reads it) as root in a fresh guest, in this working tree. */
 export async function runInVm(command: string, options: VmOptions = {}): Promise<VmResult> {
   const { kernel: series = '6.1', timeoutS = 600 } = options
-  if (root.startsWith('/tmp/'))
-    throw new BedError(`the guest has a /tmp of its own and cannot see ${root}: move the tree`)
-  ensureEmulator()
-  const kernel = kernelOf(series, folder)
+  fetchDownloads(['packages', `linux-${series}`])
+  const kernel = kernelIn(downloaded(`linux-${series}`))
   const share = join(folder, `run-${process.pid}-${counter++}`)
   mkdirSync(share, { recursive: true })
   try {
@@ -57,12 +58,16 @@ export async function runInVm(command: string, options: VmOptions = {}): Promise
     const args = machine(options, kernel.image, initrd, share)
     const files = (name: string) => readIfThere(join(share, name))
     let output = await emulate(args, timeoutS, options.output)
-    // The emulator's processors may meet kernel code that is being patched at boot: then it panics.
-    if (files('begun') === undefined) output = await emulate(args, timeoutS, options.output)
+    // QEMU's processors can run into kernel code that is being patched at boot, and the kernel panics.
+    // The command has not started then, so this repeats no test.
+    if (files('begun') === undefined) {
+      process.stderr.write('vm: the kernel did not boot; booting again\n')
+      output = await emulate(args, timeoutS, options.output)
+    }
     const console = files('console.log') ?? ''
     const status = files('status')?.trim()
     if (status === undefined || status === '')
-      throw new BedError(
+      throw new GuestError(
         `the guest ended before the command did (limit ${timeoutS} s):\n${output.slice(-2000)}\n${console.slice(-2000)}`,
       )
     const kept = new Map(['result.json'].map((name) => [name, files(name)]))
@@ -92,13 +97,13 @@ chmod 755 /run/modprobe
 echo /run/modprobe > /proc/sys/kernel/modprobe
 mount -t devpts devpts /dev/pts
 mount -t tmpfs shm /dev/shm
-mount -t tmpfs tmp /tmp
+${emptyTmp()}
 mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
 ${busybox()} modprobe tun
 ip link set lo up
 stty -F /dev/ttyS1 raw -echo 115200
-cd ${quote(root)}
+cd ${quote(project)}
 : > /run/vm/begun
 setsid sh /run/vm/command.sh > /dev/ttyS1 2>&1 < /dev/null
 echo $? > /run/vm/status
@@ -108,12 +113,27 @@ sleep 10
 `
 }
 
+/** /tmp becomes an empty file system in memory, except for the folders there that the tests run from. */
+function emptyTmp(): string {
+  const kept = [project, cache, dirname(process.execPath)]
+    .filter(existsSync)
+    .map((path) => realpathSync(path))
+    .filter((path) => path.startsWith('/tmp/'))
+    .map((path) => quote(path.slice('/tmp/'.length)))
+  return `mkdir /run/host-tmp
+mount --bind /tmp /run/host-tmp
+mount -t tmpfs tmp /tmp
+for path in ${kept.join(' ')}; do mkdir -p "/tmp/$path"; mount --bind "/run/host-tmp/$path" "/tmp/$path"; done
+umount /run/host-tmp`
+}
+
 function commandScript(command: string, env: Readonly<Record<string, string>>): string {
   const settings = Object.entries(env).map(([name, value]) => `export ${name}=${quote(value)}\n`)
   return `${settings.join('')}export MIDONET_VM=1\n${command}\n`
 }
 
-function quote(text: string): string {
+/** The text as one word of a shell. */
+export function quote(text: string): string {
   return `'${text.replaceAll("'", "'\\''")}'`
 }
 
@@ -169,12 +189,12 @@ function emulate(
       show?.(chunk)
     })
     child.stderr.on('data', (chunk: Buffer) => errors.push(chunk))
-    child.on('error', (error) => reject(new BedError(`qemu-system-x86_64: ${error.message}`)))
+    child.on('error', (error) => reject(new GuestError(`qemu-system-x86_64: ${error.message}`)))
     child.on('close', (status) => {
       clearTimeout(timer)
       const output = Buffer.concat(parts).toString()
       if (status === 0 || late) resolve(output)
-      else reject(new BedError(`qemu-system-x86_64: ${Buffer.concat(errors).toString().trim()}`))
+      else reject(new GuestError(`qemu-system-x86_64: ${Buffer.concat(errors).toString().trim()}`))
     })
   })
 }

@@ -1,11 +1,12 @@
 /** Random objects out of a small universe, which miss and contradict each other as old and new ones do. */
+
 import assert from 'node:assert/strict'
 import test from 'ava'
-import fc from 'fast-check'
 import type { NeutronChange, Resource } from '../../../driver/neutron/resource.ts'
 import { kinds } from '../../../topology/model.ts'
 import type { Reader } from '../../../topology/store.ts'
-import { scaled } from '../../effort.ts'
+import { isLong, scaled } from '../../effort.ts'
+import fc from '../../fast-check.ts'
 import { given, gone, mac, openSync } from './world.ts'
 
 const oneOf = fc.constantFrom
@@ -145,7 +146,7 @@ const history = fc.array(
 const topologyOf = (reader: Reader) =>
   kinds.flatMap((kind) => (kind === 'neutron' ? [] : reader.list(kind)))
 const parameters = {
-  numRuns: scaled(process.env.MIDONET_LONG === '1' ? 1_500 : 60),
+  numRuns: scaled(isLong ? 1_500 : 60),
   ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
 }
 

@@ -2,34 +2,21 @@
  * Debian's OpenStack packages in a root of their own, in the test's network. What is written there, and
  * every process, ends with the test. `MIDONET_TEST_OPENSTACK=trixie` takes another release's.
  */
+
 import { type ChildProcess, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { buildOpenStack, wheelPackages } from '../../../packaging/openstack.ts'
+import { buildOpenStack } from '../../../packaging/openstack.ts'
 import { built, project } from '../../../packaging/project.ts'
-import { installedRoot } from '../package-root.ts'
-import { ensurePackages } from '../packages.ts'
+import { downloaded, type Suite } from '../../downloads/catalog.ts'
 import { servicesUrl } from './services.ts'
 
-export const suite = process.env.MIDONET_TEST_OPENSTACK ?? 'bookworm'
+export const suite = (process.env.MIDONET_TEST_OPENSTACK ?? 'bookworm') as Suite
 /** The longest that a script may take. */
 export const commandMs = 90 * 60_000
-const packages = [
-  ...[
-    'neutron-api',
-    'neutron-rpc-server',
-    'python3-nova',
-    'python3-octavia',
-    'python3-openstackclient',
-  ],
-  ...['mariadb-server', 'python3-pymysql', 'crudini', 'openssl', 'iproute2', 'procps'],
-  ...(suite === 'bookworm'
-    ? ['python3-tempest', 'neutron-tempest-plugin', 'python3-pytest', 'mypy', 'flake8']
-    : []),
-]
 
 const env = {
   ...{ PATH: '/usr/local/bin:/usr/sbin:/usr/bin', HOME: '/root', LANG: 'C.UTF-8' },
@@ -75,8 +62,7 @@ export class Controller {
 
   /** With our package in /root, not yet installed; nothing runs. */
   static async open(): Promise<Controller> {
-    ensurePackages(wheelPackages)
-    const root = installedRoot(`openstack-${suite}`, suite, packages)
+    const root = downloaded(`openstack-${suite}`)
     const dir = mkdtempSync(join(tmpdir(), 'midonet-controller-'))
     buildOpenStack(dir)
     const words = [

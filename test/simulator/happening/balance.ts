@@ -1,6 +1,7 @@
 /** Random load balancing: one balancer a router, two pools of each, six members, four VIPs. */
-import fc from 'fast-check'
+
 import { formatIp } from '../../../packet/address.ts'
+import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, subnet } from '../arbitrary.ts'
 import { type Happening, happening } from './happening.ts'

@@ -1,7 +1,8 @@
 /** Random BGP: AS numbers and peers of routers with exterior ports, routes that daemons learn. */
-import fc from 'fast-check'
+
 import { formatIp } from '../../../packet/address.ts'
 import { writeField } from '../../../packet/flow-key.ts'
+import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
 import { address, packetKey } from '../arbitrary.ts'

@@ -2,13 +2,14 @@
  * Random ways out, as the gateway makes them: the chains of an uplink's port, and of a tenant's link
  * to its provider, with what is published and the subnets that the host reaches.
  */
-import fc from 'fast-check'
+
 import type { LinkPublication } from '../../../gateway/publication.ts'
 import { ownRules, uplinkRules } from '../../../gateway/uplink-rule.ts'
 import { uplinkRules6 } from '../../../gateway/uplink6.ts'
 import { formatIp, parseCidr } from '../../../packet/address.ts'
 import type { Rule } from '../../../topology/model.ts'
 import { uplinkChains } from '../../../topology/uplink.ts'
+import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, address6, subnet } from '../arbitrary.ts'
 import { type Happening, happening } from './happening.ts'

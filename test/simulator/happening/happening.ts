@@ -2,11 +2,12 @@
  * Random happenings in a world: three bridges, two routers, eight exterior bridge ports, four
  * links, two exterior router ports, six routes; interfaces that come and go, time, restarts.
  */
-import fc from 'fast-check'
+
 import { formatIp, formatMac, parseMac } from '../../../packet/address.ts'
 import { type FlowKey, writeField } from '../../../packet/flow-key.ts'
 import { speakerInterface } from '../../../topology/bgp.ts'
 import type { BridgePort, RouterPort } from '../../../topology/model.ts'
+import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
 import {

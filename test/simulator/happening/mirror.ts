@@ -1,5 +1,5 @@
 /** Random mirrors. */
-import fc from 'fast-check'
+import fc from '../../fast-check.ts'
 import { put } from '../../forwarder/world.ts'
 import { type Happening, happening } from './happening.ts'
 import { condition } from './policy.ts'

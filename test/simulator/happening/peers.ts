@@ -1,7 +1,8 @@
 /** Random happenings to other hosts: ports that move, zones, what hosts tell, packets from them. */
-import fc from 'fast-check'
+
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import { learnedMacId, learnedNeighborId, zoneMemberId } from '../../../topology/schema/host.ts'
+import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
 import { address, address6, hostMac, hostMacs, packetKey, subnet } from '../arbitrary.ts'

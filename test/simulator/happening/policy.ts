@@ -1,7 +1,8 @@
 /** Random chains, rules, groups and filters: four chains, sixteen rules, two groups of each kind. */
-import fc from 'fast-check'
+
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import type { Condition, RuleAction } from '../../../topology/model.ts'
+import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, address6, hostMac, subnet } from '../arbitrary.ts'
 import type { Happening } from './happening.ts'

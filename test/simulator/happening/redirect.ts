@@ -1,6 +1,7 @@
 /** Random services on the way of ports: rules that redirect, and services' ports that go down. */
-import fc from 'fast-check'
+
 import type { RuleAction } from '../../../topology/model.ts'
+import fc from '../../fast-check.ts'
 import { put } from '../../forwarder/world.ts'
 import { arrival, type Happening, happening } from './happening.ts'
 

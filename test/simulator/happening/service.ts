@@ -1,7 +1,8 @@
 /** Random DHCP subnets and hosts, policies, MTUs, port security and trace requests. */
-import fc from 'fast-check'
+
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import { schemas } from '../../../topology/model.ts'
+import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, hostMacs } from '../arbitrary.ts'
 import { clientFrame } from '../script/service.ts'

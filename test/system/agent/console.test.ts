@@ -11,7 +11,7 @@ import test from 'ava'
 import axe from 'axe-core'
 import type { Browser, Page } from 'playwright-core'
 import { freePort } from '../../driver/free-port.ts'
-import { browserPackages, forwardPort, openBrowser } from '../../lab/browser.ts'
+import { forwardPort, openBrowser } from '../../lab/browser.ts'
 import { Engine, hostAddress } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
@@ -23,8 +23,7 @@ import {
   storeAddress,
   underlayOf,
 } from '../../lab/hosts.ts'
-import { OvsdbServer, vtepPackages } from '../../lab/ovsdb-server.ts'
-import { ensurePackages } from '../../lab/packages.ts'
+import { OvsdbServer } from '../../lab/ovsdb-server.ts'
 
 const examples = new URL('../../../../examples/monitoring/', import.meta.url).pathname
 const dir = mkdtempSync(join(tmpdir(), 'midonet-console-'))
@@ -103,7 +102,6 @@ function previews(button: string, pattern: RegExp): Promise<boolean> {
 
 test.before(async (t) => {
   t.timeout(600_000)
-  ensurePackages([...browserPackages, ...vtepPackages, 'prometheus'])
   writeFileSync(`${dir}/tokens`, `read ${readToken}\n`, { mode: 0o600 })
   etcd = await startStore()
   m1 = await startHost(0)

@@ -6,12 +6,10 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { startRouter, until } from '../../lab/bgp-world.ts'
 import { Engine, image } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
 let engine: Engine
 
 test.before(async () => {
-  ensurePackages(['frr'])
   engine = await Engine.start()
   const made = ['network', 'create', '--driver', 'midonet', '--subnet', '10.5.0.0/24']
   await engine.mustDocker(...made, '--ip-range', '10.5.0.0/25', 'net')

@@ -4,14 +4,12 @@ import test from 'ava'
 import { Engine } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { eventually, joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
 let etcd: EtcdCluster
 let engines: readonly Engine[] = []
 
 test.before(async (t) => {
   t.timeout(240_000)
-  ensurePackages()
   etcd = await startStore()
   const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
   engines = await Engine.all(

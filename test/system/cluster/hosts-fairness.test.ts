@@ -5,7 +5,6 @@
  */
 import test from 'ava'
 import { eventually, Hosts } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
@@ -27,7 +26,6 @@ const ipOf = (name: Station) => `10.${networks[stations[name][0]]}.0.${stations[
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open({ count: 2, settings: { MIDONET_PORT_CONNECTION_LIMIT: `${limit}` } })
   const all = { condition: { flow: { is: 'forward' } }, action: { kind: 'accept' } }
   await hosts.put(

@@ -2,17 +2,16 @@
  * Three hosts on the eBPF datapath over three members of etcd, which need TLS, user and password,
  * under faults, while writers go on at all of them. After each fault the world settles in bounded time. Seeded: SEED=<seed> again.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { isLong } from '../../effort.ts'
 import { user } from '../../lab/etcd-secure.ts'
 import { FaultWorld } from '../../lab/fault-world.ts'
 import { Writers } from '../../lab/fault-writer.ts'
 import { hostFaults } from '../../lab/host-faults.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { randomOf } from '../../lab/random.ts'
-import { wallClockPackage } from '../../lab/wall-clock.ts'
 
-const isLong = process.env.MIDONET_LONG !== undefined
 const first = Number(process.env.SEED ?? Math.floor(Math.random() * 1e9))
 const seeds = isLong ? [first, first + 1, first + 2] : [first]
 /**
@@ -27,7 +26,6 @@ let world: FaultWorld
 
 test.before(async (t) => {
   t.timeout(120_000)
-  ensurePackages(isLong ? [wallClockPackage] : [])
   world = await FaultWorld.open({ isSecure: true, hasClocks: isLong })
 })
 

@@ -10,7 +10,6 @@ import { spawnSync } from 'node:child_process'
 import test, { type ExecutionContext } from 'ava'
 import { eventually, Hosts, HostsError } from '../../lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 const mtu = 1450
@@ -22,7 +21,6 @@ let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open({ count: 2 })
   await furnishHosts(hosts, mtu, [a, b, e])
   narrow()

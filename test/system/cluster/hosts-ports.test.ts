@@ -6,7 +6,6 @@
 import { setTimeout as delay } from 'node:timers/promises'
 import test from 'ava'
 import { eventually, Hosts } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 const crowdChild = new URL('../../lab/crowd-child.js', import.meta.url).pathname
@@ -20,7 +19,6 @@ let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open()
   for (let at = 0; at < 97; at++) {
     const id = `other-${at}`

@@ -9,7 +9,6 @@ import { once } from 'node:events'
 import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { eventually, Hosts, hostName } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
@@ -22,7 +21,6 @@ let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open()
   hosts.addStation('a', 0, [
     'link set eth0 address 02:00:00:00:e1:0a',

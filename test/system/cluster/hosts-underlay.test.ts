@@ -2,7 +2,6 @@
 import test from 'ava'
 import { eventually, Hosts } from '../../lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 /** 9000 less IPv6, UDP, VXLAN and the inner Ethernet header. */
@@ -18,7 +17,6 @@ let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open({ count: 2, mtu: 9000, family: 6 })
   await furnishHosts(hosts, mtu, stations)
 })

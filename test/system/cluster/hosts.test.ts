@@ -5,7 +5,6 @@ import test from 'ava'
 import { events } from '../../api/client.ts'
 import { eventually, Hosts, hostName, underlayOf } from '../../lab/hosts.ts'
 import { address6Of, addressOf, furnishHosts, stationOf, stations } from '../../lab/hosts-world.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { slowness } from '../../lab/slowness.ts'
 
 const mtu = 1450
@@ -17,7 +16,6 @@ let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(120_000 * slowness)
-  ensurePackages()
   hosts = await Hosts.open()
   await furnishHosts(hosts, mtu)
 })

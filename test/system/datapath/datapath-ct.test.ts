@@ -1,7 +1,6 @@
 /** The embedded datapath's table of connections with `ct`, on the kernel that runs. */
-import { randomInt } from 'node:crypto'
+
 import test from 'ava'
-import fc from 'fast-check'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
 import { closedMax, portsMax } from '../../../datapath/ebpf/layout.ts'
 import { MemoryDatapath } from '../../../datapath/memory.ts'
@@ -12,9 +11,10 @@ import { memoryWorld } from '../../datapath/memory-world.ts'
 import type { Net, World } from '../../datapath/net.ts'
 import { anyCtTraffic, CtNet, testCt } from '../../datapath/suite-ct.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
+import { seed } from '../../effort.ts'
+import fc from '../../fast-check.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 const numRuns = Math.ceil(100 * Number(process.env.RUNS ?? 1))
 const there = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
 

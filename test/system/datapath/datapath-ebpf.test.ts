@@ -1,6 +1,4 @@
-import { randomInt } from 'node:crypto'
 import test from 'ava'
-import fc from 'fast-check'
 import { DatapathError, type FlowId } from '../../../datapath/datapath.ts'
 import { findAttached } from '../../../datapath/ebpf/attach.ts'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
@@ -25,12 +23,13 @@ import {
   testTracking,
   udp,
 } from '../../datapath/suite-track.ts'
+import { seed } from '../../effort.ts'
+import fc from '../../fast-check.ts'
 import { enterFreshNetwork, type TapFrame, TapPort } from '../../lab/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../../packet/captures.ts'
 
 const hello = fromHex(captures.udpHello)
-const seed = Number(process.env.SEED ?? randomInt(2 ** 31))
 const runs = Number(process.env.RUNS ?? 2000)
 const tunOffloads = 0x0f // linux/if_tun.h: TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6, TUN_F_TSO_ECN
 

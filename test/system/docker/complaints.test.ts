@@ -1,15 +1,9 @@
-/**
- * What users of other network drivers complain of most, each as a test by its name: two Docker Engines
- * that share a store, on an underlay of 1400 bytes. Part of the long run.
- */
 import { text } from 'node:stream/consumers'
 import test from 'ava'
 import { Engine, image } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { eventually, joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const underlayMtu = 1400
 
 let etcd: EtcdCluster
@@ -23,8 +17,6 @@ function engine(index: number): Engine {
 
 test.before(async (t) => {
   t.timeout(240_000)
-  if (process.env.MIDONET_LONG !== '1') return
-  ensurePackages()
   etcd = await startStore(underlayMtu)
   const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
   engines = await Engine.all(
@@ -87,32 +79,35 @@ async function inside(index: number, container: string, script: string): Promise
   return child.stdout === null ? '' : text(child.stdout)
 }
 
-onlyLong('has active endpoints: none after Docker, agent and containers were killed', async (t) => {
-  const one = engine(0)
-  await network(one, 'crash', '10.11.0.0/24')
-  const create = ['create', '--network', 'crash', '--ip', '10.11.0.9', '--name', 'crash0']
-  for (let round = 0; round < 2; round++) {
-    await one.mustDocker(...create, image, 'sleep', '100000')
-    await one.mustDocker('start', 'crash0')
-    const pid = await one.mustDocker('inspect', '-f', '{{.State.Pid}}', 'crash0')
-    await Promise.all([one.stopDocker('KILL'), one.stopAgent('KILL')])
-    await one.run('kill', '-9', pid)
-    await Promise.all([one.startAgent(), one.startDocker()])
-    // Neither "endpoint with name crash0 already exists" nor an address that is in use.
-    await one.mustDocker('start', 'crash0')
-    await one.mustDocker('rm', '-f', 'crash0')
-  }
-  await one.mustDocker('network', 'rm', 'crash')
-  const rest = () => one.objects('network').then((all) => all.filter(isOf('10.11.0.0/24')))
-  t.true(await eventually(async () => (await rest()).length === 0))
-  // Nobody starts it again.
-  await one.mustDocker('start', 'shop0')
-})
+test.serial(
+  'has active endpoints: none after Docker, agent and containers were killed',
+  async (t) => {
+    const one = engine(0)
+    await network(one, 'crash', '10.11.0.0/24')
+    const create = ['create', '--network', 'crash', '--ip', '10.11.0.9', '--name', 'crash0']
+    for (let round = 0; round < 2; round++) {
+      await one.mustDocker(...create, image, 'sleep', '100000')
+      await one.mustDocker('start', 'crash0')
+      const pid = await one.mustDocker('inspect', '-f', '{{.State.Pid}}', 'crash0')
+      await Promise.all([one.stopDocker('KILL'), one.stopAgent('KILL')])
+      await one.run('kill', '-9', pid)
+      await Promise.all([one.startAgent(), one.startDocker()])
+      // Neither "endpoint with name crash0 already exists" nor an address that is in use.
+      await one.mustDocker('start', 'crash0')
+      await one.mustDocker('rm', '-f', 'crash0')
+    }
+    await one.mustDocker('network', 'rm', 'crash')
+    const rest = () => one.objects('network').then((all) => all.filter(isOf('10.11.0.0/24')))
+    t.true(await eventually(async () => (await rest()).length === 0))
+    // Nobody starts it again.
+    await one.mustDocker('start', 'shop0')
+  },
+)
 
 const isOf = (subnet: string) => (one: Record<string, unknown>) =>
   JSON.stringify(one).includes(subnet)
 
-onlyLong(
+test.serial(
   'duplicate address: none over two hosts, while daemons and agents are killed',
   async (t) => {
     t.timeout(240_000)
@@ -152,7 +147,7 @@ onlyLong(
   },
 )
 
-onlyLong(
+test.serial(
   'address pools that overlap are refused, and none is chosen that the host uses',
   async (t) => {
     const one = engine(0)
@@ -189,7 +184,7 @@ onlyLong(
   },
 )
 
-onlyLong(
+test.serial(
   'MTU black hole: large transfers pass where links are smaller than senders think',
   async (t) => {
     const script = 'head -c 2000000 /dev/zero >/www/big; exec httpd -f -p 80 -h /www'
@@ -214,7 +209,7 @@ onlyLong(
   },
 )
 
-onlyLong(
+test.serial(
   'stale ARP: a container that has moved is reached at once, also by another MAC',
   async (t) => {
     const where = ['--ip', '10.7.0.77']
@@ -246,7 +241,7 @@ onlyLong(
 /** Says what it hears, to each connection alone. */
 const echo = 'exec nc -llp 7000 -e cat'
 
-onlyLong('15 idle minutes behind a VIP: a connection goes on', async (t) => {
+test.serial('15 idle minutes behind a VIP: a connection goes on', async (t) => {
   t.timeout(20 * 60_000)
   const idleMs = Number(process.env.MIDONET_IDLE_S ?? 905) * 1000
   const members: string[] = []

@@ -1,12 +1,8 @@
-/** examples/compose.yaml with both generations of Docker Compose: part of the long run. */
 import test from 'ava'
+import { downloaded } from '../../downloads/catalog.ts'
 import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { engineRoot } from '../../lab/engine-root.ts'
 import { eventually } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
-const isLong = process.env.MIDONET_LONG === '1'
-const onlyLong = isLong ? test.serial : test.serial.skip
 const checkout = new URL('../../../../', import.meta.url).pathname
 
 /** The program of each, and what joins the parts of its containers' names. */
@@ -14,18 +10,17 @@ const composes = {
   1: {
     joint: '_',
     find() {
-      ensurePackages(['docker-compose'])
       return '/usr/bin/docker-compose'
     },
   },
   2: {
     joint: '-',
-    find: () => `${engineRoot('sid')}/usr/libexec/docker/cli-plugins/docker-compose`,
+    find: () => `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`,
   },
 }
 
 for (const [version, { joint, find }] of Object.entries(composes))
-  onlyLong(
+  test.serial(
     `the example with Compose ${version}: two networks, groups, a published service`,
     async (t) => {
       const program = find()

@@ -2,16 +2,18 @@
  * Connections that the datapath keeps, with a real Docker Engine: a tenant's, whose subnet a second one has
  * too, so that its uplink translates. Its client is in a security group.
  */
+
 import { once } from 'node:events'
 import test from 'ava'
 import { command, makeGroup, pairTo, start } from '../../bench/connection-pairs.ts'
+import { isLong } from '../../effort.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
 import { eventually } from '../../lab/hosts.ts'
 
 const load = new URL('../../bench/connection-load.js', import.meta.url).pathname
 const [port, vip] = ['7000', '203.0.113.7']
 /** The shorter run still uses each of a client's 28 232 ports, and some twice. */
-const inARow = process.env.MIDONET_LONG === undefined ? 30_000 : 200_000
+const inARow = isLong ? 200_000 : 30_000
 
 let engine: Engine
 let client: readonly string[]

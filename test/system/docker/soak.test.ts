@@ -1,12 +1,12 @@
 /** Random operations, eighty or a thousand, as a seed decides: what was there before is there after, no more. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { isLong, seed } from '../../effort.ts'
 import { Engine, image, type Leftovers } from '../../lab/engine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
 
-/** Set MIDONET_SEED to run a failed run again. */
-const seed = Number(process.env.MIDONET_SEED ?? Date.now() % 1_000_000)
-const operations = process.env.MIDONET_LONG === '1' ? 1000 : 80
+const operations = isLong ? 1000 : 80
 /** Operations under way at one time. */
 const width = 4
 const names = Array.from({ length: 8 }, (_, at) => `soak${at}`)

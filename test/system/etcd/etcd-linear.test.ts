@@ -2,12 +2,14 @@
  * The history of what several hosts wrote at once, under faults of a real etcd, is that of one store
  * that did one transaction after the other. Seeded: SEED=<seed> makes the same choices again.
  */
+
 import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { releaseAddress, requestAddress, requestPool } from '../../../topology/allocate.ts'
 import { InvalidObjectError, TopologyError } from '../../../topology/error.ts'
 import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
+import { isLong, seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { clusterFaults } from '../../lab/etcd-faults.ts'
 import { randomOf } from '../../lab/random.ts'
@@ -22,7 +24,6 @@ import {
 const hosts = 3
 const workersPerHost = 2
 const registers = ['r0', 'r1', 'r2']
-const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 1e9))
 
 let cluster: EtcdCluster
 
@@ -102,7 +103,7 @@ function checkAll<S, I, O>(t: ExecutionContext, model: Model<S, I, O>, recorder:
   }
 }
 
-const chosen = process.env.MIDONET_LONG === undefined ? clusterFaults.slice(1, 4) : clusterFaults
+const chosen = isLong ? clusterFaults : clusterFaults.slice(1, 4)
 
 for (const { what, befall } of chosen)
   test.serial(`objects and addresses have one history while ${what}`, async (t) => {

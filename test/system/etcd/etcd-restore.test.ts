@@ -1,4 +1,5 @@
 /** etcd restored from its snapshot, or far ahead, while hosts are there, away, or come and go. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -8,13 +9,10 @@ import { EtcdClient } from '../../../topology/etcd/client.ts'
 import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
 import { HeldRemovals } from '../../../topology/held-removals.ts'
+import { isLong, seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { newestEtcd } from '../../lab/etcd-root.ts'
-
-process.env.MIDONET_ETCD_ROOT = newestEtcd()
 
 const hostCount = 3
-const seed = Number(process.env.SEED ?? Math.floor(Math.random() * 2 ** 31))
 
 /** Hosts that come and go, each with its replica. */
 class Hosts {
@@ -118,7 +116,7 @@ test.serial('restored again and again, all hosts agree, whoever was away', async
   const hosts = new Hosts(t, cluster)
   const below = dice(seed)
   t.log({ seed })
-  const rounds = process.env.MIDONET_LONG === '1' ? 20 : 4
+  const rounds = isLong ? 20 : 4
   let made = 0
   const work = async (count: number) => {
     for (let n = 0; n < count; n++) {
@@ -178,42 +176,44 @@ test.serial(
   },
 )
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
-
 // Etcd reads all that a watch has missed for each thousand revisions of it, and is silent meanwhile.
 for (const revisions of [4_900, 20_000])
-  onlyLong(`a host that missed ${60 * revisions} keys can change something soon`, async (t) => {
-    t.timeout(10 * 60_000)
-    const cluster = await EtcdCluster.start(1, '127.0.0.1', false, [
-      ...['--quota-backend-bytes', '8000000000'],
-    ])
-    t.teardown(() => cluster.stop())
-    const hosts = new Hosts(t, cluster)
-    await put(await hosts.come(0), 'a')
-    await hosts.leave(0)
-    const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
-    t.teardown(() => client.close())
-    let left = revisions
-    const write = async () => {
-      for (; left > 0; left--) {
-        const keys = Array.from({ length: 60 }, (_, n) => `/other/${left % 100}/${n}`)
-        const value = 'v'.repeat(300)
-        await client.txn(
-          [],
-          keys.map((key) => ({ put: key, value })),
-        )
-      }
-    }
-    await Promise.all(Array.from({ length: 32 }, write))
-    const began = performance.now()
-    const store = await hosts.come(0)
-    let isDone = false
-    while (!isDone && performance.now() - began < 60_000)
-      isDone = await put(store, 'b').then(
-        () => true,
-        () => false,
-      )
-    const tookMs = performance.now() - began
-    t.log({ tookMs })
-    t.true(isDone && tookMs < 20_000, `${tookMs} ms`)
-  })
+  if (isLong)
+    test.serial(
+      `a host that missed ${60 * revisions} keys can change something soon`,
+      async (t) => {
+        t.timeout(10 * 60_000)
+        const cluster = await EtcdCluster.start(1, '127.0.0.1', false, [
+          ...['--quota-backend-bytes', '8000000000'],
+        ])
+        t.teardown(() => cluster.stop())
+        const hosts = new Hosts(t, cluster)
+        await put(await hosts.come(0), 'a')
+        await hosts.leave(0)
+        const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
+        t.teardown(() => client.close())
+        let left = revisions
+        const write = async () => {
+          for (; left > 0; left--) {
+            const keys = Array.from({ length: 60 }, (_, n) => `/other/${left % 100}/${n}`)
+            const value = 'v'.repeat(300)
+            await client.txn(
+              [],
+              keys.map((key) => ({ put: key, value })),
+            )
+          }
+        }
+        await Promise.all(Array.from({ length: 32 }, write))
+        const began = performance.now()
+        const store = await hosts.come(0)
+        let isDone = false
+        while (!isDone && performance.now() - began < 60_000)
+          isDone = await put(store, 'b').then(
+            () => true,
+            () => false,
+          )
+        const tookMs = performance.now() - began
+        t.log({ tookMs })
+        t.true(isDone && tookMs < 20_000, `${tookMs} ms`)
+      },
+    )

@@ -11,9 +11,6 @@ import { importToEtcd } from '../../../topology/etcd/import.ts'
 import { type EtcdOptions, openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { newestEtcd } from '../../lab/etcd-root.ts'
-
-process.env.MIDONET_ETCD_ROOT = newestEtcd()
 
 /** An etcd of one member, and a store on it. */
 async function begin(

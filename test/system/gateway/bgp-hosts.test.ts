@@ -1,20 +1,11 @@
-/**
- * Two gateways of one router on hosts of their own, each with a real router outside, and a machine
- * on a third host that uses what both have learned:
- *
- *   a (host 3) ─ inside ─ edge (AS 100) ─┬─ up1 (host 1) ═ r1 (AS 3) ┬ lan ─ o
- *                                        └─ up2 (host 2) ═ r2 (AS 4) ┘ answers by r1 only
- */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { startRouter, until } from '../../lab/bgp-world.ts'
 import { eventually, Hosts, hostName } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { guest } from '../../lab/stage.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
 const [world, outside, publicNet] = ['198.51.100.0/24', '198.51.100.9', '203.0.113.0/24']
 const connections = 10
@@ -36,9 +27,7 @@ const [first, second] = [`${world} via 10.0.1.2`, `${world} via 10.0.2.2`]
 const both = `${first}, ${second}`
 
 test.before(async (t) => {
-  if (process.env.MIDONET_LONG !== '1') return
   t.timeout(180_000)
-  ensurePackages(['frr'])
   hosts = await Hosts.open()
   for (const { dir } of hosts.stages) await ground.sh(`chmod 711 ${dir}`)
   hosts.addStation('a', 2, ['addr add 172.16.0.2/24 dev eth0', 'route add default via 172.16.0.1'])
@@ -200,19 +189,22 @@ async function given(name: string): Promise<number> {
   return Number(await ground.sh(`ip netns exec hs-${name} cat ${path}`))
 }
 
-onlyLong('a third host uses what two gateways have learned, and answers come by one', async (t) => {
-  t.timeout(120_000)
-  await waitLearned(t, both, 30_000)
-  for (const { name } of gateways) await waitTold(t, name, true)
-  t.true(await eventually(async () => / 1 packets received/.test(await ping('a', outside))))
-  const before = await Promise.all(gateways.map(({ name }) => given(name)))
-  await talkAll(t, 5)
-  for (const [index, { name }] of gateways.entries()) {
-    const packets = (await given(name)) - (before[index] ?? 0)
-    t.log(`${packets} packets by ${name}`)
-    t.true(packets > 200, `${packets} packets by ${name}`)
-  }
-})
+test.serial(
+  'a third host uses what two gateways have learned, and answers come by one',
+  async (t) => {
+    t.timeout(120_000)
+    await waitLearned(t, both, 30_000)
+    for (const { name } of gateways) await waitTold(t, name, true)
+    t.true(await eventually(async () => / 1 packets received/.test(await ping('a', outside))))
+    const before = await Promise.all(gateways.map(({ name }) => given(name)))
+    await talkAll(t, 5)
+    for (const [index, { name }] of gateways.entries()) {
+      const packets = (await given(name)) - (before[index] ?? 0)
+      t.log(`${packets} packets by ${name}`)
+      t.true(packets > 200, `${packets} packets by ${name}`)
+    }
+  },
+)
 
 function ping(station: string, address: string): Promise<string> {
   return hosts.in(station, `busybox ping -c 1 -W 1 ${address}`)
@@ -224,7 +216,7 @@ async function killDaemons(host: number): Promise<void> {
   await hosts.stage(host).sh(`kill -KILL $(cat ${dir}/run/bgp/*/*.pid)`)
 }
 
-onlyLong('a gateway dies, agent and daemons: its routes leave, connections stay', async (t) => {
+test.serial('a gateway dies, agent and daemons: its routes leave, connections stay', async (t) => {
   t.timeout(180_000)
   const talks = talkAll(t, 20)
   await sleep(2_000)
@@ -238,36 +230,42 @@ onlyLong('a gateway dies, agent and daemons: its routes leave, connections stay'
   await waitTold(t, 'r2', true)
 })
 
-onlyLong('an agent dies alone: outside nothing changes, and the next one takes over', async (t) => {
-  t.timeout(120_000)
-  const show = 'vtysh --vty_socket /run/router-hs-r2 -c "show ip bgp neighbors json"'
-  const dropped = () => ground.sh(`ip netns exec hs-r2 ${show} | grep connectionsDropped`)
-  const before = await dropped()
-  const talks = talkAll(t, 10)
-  await sleep(1_000)
-  await hosts.stage(1).stopAgent('KILL')
-  await sleep(1_000)
-  await hosts.stage(1).startAgent()
-  await talks
-  await waitLearned(t, both)
-  t.is(await dropped(), before)
-})
+test.serial(
+  'an agent dies alone: outside nothing changes, and the next one takes over',
+  async (t) => {
+    t.timeout(120_000)
+    const show = 'vtysh --vty_socket /run/router-hs-r2 -c "show ip bgp neighbors json"'
+    const dropped = () => ground.sh(`ip netns exec hs-r2 ${show} | grep connectionsDropped`)
+    const before = await dropped()
+    const talks = talkAll(t, 10)
+    await sleep(1_000)
+    await hosts.stage(1).stopAgent('KILL')
+    await sleep(1_000)
+    await hosts.stage(1).startAgent()
+    await talks
+    await waitLearned(t, both)
+    t.is(await dropped(), before)
+  },
+)
 
-onlyLong('a gateway loses the store and all tunnels: it draws no traffic any more', async (t) => {
-  t.timeout(240_000)
-  const talks = talkAll(t, 45)
-  await sleep(2_000)
-  await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)
-  const [used, advertisedMs] = await Promise.all([
-    waitLearned(t, first, 40_000),
-    waitTold(t, 'r2', false, 40_000),
-  ])
-  t.log(`its routes were used for ${used} ms, its networks were told for ${advertisedMs} ms`)
-  t.true(advertisedMs < 30_000)
-  t.regex(await hosts.stage(1).cli('status'), /BGP networks are withdrawn/)
-  await talks
-  await ground.sh(`ip -n hs-net link set ${hostName(1)} up`)
-  t.log(`told again after ${await waitTold(t, 'r2', true, 30_000)} ms`)
-  await waitLearned(t, both, 30_000)
-  await talkAll(t, 2)
-})
+test.serial(
+  'a gateway loses the store and all tunnels: it draws no traffic any more',
+  async (t) => {
+    t.timeout(240_000)
+    const talks = talkAll(t, 45)
+    await sleep(2_000)
+    await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)
+    const [used, advertisedMs] = await Promise.all([
+      waitLearned(t, first, 40_000),
+      waitTold(t, 'r2', false, 40_000),
+    ])
+    t.log(`its routes were used for ${used} ms, its networks were told for ${advertisedMs} ms`)
+    t.true(advertisedMs < 30_000)
+    t.regex(await hosts.stage(1).cli('status'), /BGP networks are withdrawn/)
+    await talks
+    await ground.sh(`ip -n hs-net link set ${hostName(1)} up`)
+    t.log(`told again after ${await waitTold(t, 'r2', true, 30_000)} ms`)
+    await waitLearned(t, both, 30_000)
+    await talkAll(t, 2)
+  },
+)

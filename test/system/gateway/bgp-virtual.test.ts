@@ -7,13 +7,11 @@
 import test from 'ava'
 import { until } from '../../lab/bgp-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
 let hosts: Hosts
 
 test.before(async (t) => {
   t.timeout(180_000)
-  ensurePackages(['frr'])
   hosts = await Hosts.open({ count: 2 })
   // FRR's user goes through it.
   for (const stage of hosts.stages) await stage.sh(`chmod 711 ${stage.dir}`)

@@ -2,11 +2,12 @@
  * The walk-through: a router port bound to a veth, an AS number, peers and networks, typed as they
  * stand in it; real routers outside. Then uplinks fail while a connection runs both ways.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { isLong } from '../../effort.ts'
 import { layCables, startRouters, until } from '../../lab/bgp-world.ts'
 import { Engine } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 import { frrDir, prepareFrr } from '../../lab/release.ts'
 import { Stage } from '../../lab/stage.ts'
 import { ping } from '../../lab/station.ts'
@@ -15,7 +16,6 @@ const cli = new URL('../../../cli.js', import.meta.url).pathname
 let stage: Stage
 
 test.before(async () => {
-  ensurePackages(['frr'])
   const settings = { MIDONET_BGP_ROUTES: '50', MIDONET_FRR_DIR: frrDir }
   stage = new Stage(await Engine.open(), 'ebpf', settings)
 })
@@ -223,7 +223,7 @@ test.serial('more routes than may be are left out; a flood of them ends sessions
   t.regex(await until(status, (text) => ended.test(text)), ended)
   t.is(await routesOfR1('del', 250), '')
   // After a minute it is tried again.
-  if (process.env.MIDONET_LONG !== '1') return
+  if (!isLong) return
   t.timeout(120_000)
   const both = `${first}, ${second}`
   t.is(await until(learned, (text) => text === both, 90_000), both)

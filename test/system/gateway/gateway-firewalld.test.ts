@@ -1,10 +1,12 @@
 /** Containers on a host whose firewall is firewalld: Debian 12's, and Debian 13's in the long run. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { startFirewalld } from '../../lab/firewalld.ts'
 
-const suites = process.env.MIDONET_LONG === '1' ? ['bookworm', 'trixie'] : ['bookworm']
+const suites = isLong ? (['trixie'] as const) : (['bookworm'] as const)
 
 for (const suite of suites)
   test.serial(`firewalld of Debian ${suite} lets containers out, and ports in`, async (t) => {

@@ -1,4 +1,5 @@
 /** Controllers and a real ovsdb-server on the loopback. What it holds is read by vtep-ctl. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -10,16 +11,14 @@ import { wantedSwitches } from '../../../gateway/vtep/wanted.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store.ts'
 import { freePort } from '../../driver/free-port.ts'
+import { seed } from '../../effort.ts'
 import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from '../../gateway/vtep-world.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
 import { eventually } from '../../lab/hosts.ts'
-import { type OvsdbOptions, OvsdbServer, vtepPackages } from '../../lab/ovsdb-server.ts'
-import { ensurePackages } from '../../lab/packages.ts'
+import { type OvsdbOptions, OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { randomOf } from '../../lab/random.ts'
 
 const patienceMs = 40_000
-
-test.before(() => ensurePackages(vtepPackages))
 
 async function open(
   t: ExecutionContext,
@@ -76,7 +75,6 @@ async function says(
   t.regex(controllers.problems.join('\n'), pattern)
 }
 
-const seed = Number(process.env.SEED ?? Date.now() % 1_000_000)
 test.serial(
   `after any change the tables are as wanted, and others’ rows stay (seed ${seed})`,
   async (t) => {

@@ -16,8 +16,7 @@ import {
   stopStore,
   underlayOf,
 } from '../../lab/hosts.ts'
-import { type OvsdbServer, vtepPackages } from '../../lab/ovsdb-server.ts'
-import { ensurePackages } from '../../lab/packages.ts'
+import type { OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { startEmulator } from '../../lab/vtep-switch.ts'
 
 const onBridge = {
@@ -38,7 +37,6 @@ let b: OvsdbServer
 
 test.before(async (t) => {
   t.timeout(400_000)
-  ensurePackages(vtepPackages)
   etcd = await startStore()
   const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
   const start = (index: number) =>

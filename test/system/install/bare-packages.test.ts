@@ -1,11 +1,12 @@
 /** The npm package and the plugin, each on a bare Debian 13, by the manual's commands. Part of the long run. */
+
 import test, { type ExecutionContext } from 'ava'
 import { BareMachine } from '../../lab/bare-machine.ts'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { commandsOf } from '../../lab/manual.ts'
-import { builtPlugin, registry } from '../../lab/plugin-machine.ts'
+import { registry } from '../../lab/plugin-machine.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const traces = `find /etc /run /usr /var -xdev -iname '*midonet*'; ls /sys/class/net
 nft list ruleset 2>&1 | grep midonet || true`
 
@@ -42,23 +43,26 @@ docker run -d --name two --network blue box /busybox ping -i 0.1 10.2.0.9; sleep
   t.is(await machine.sh(traces), before, removed)
 }
 
-onlyLong('the npm package is installed, upgraded under traffic, and leaves nothing', async (t) => {
-  const machine = await startMachine(t, 'nodejs npm')
-  const clone = `${machine.root}/root/tree`
-  cloneTree(clone)
-  const [pack, install, upgrade, remove] = commandsOf('docs/install.md', 'The npm package')
-  await goesAllTheWay(t, machine, {
-    install: `cd tree; ${pack}${install}`,
-    upgrade: `cd tree; ${upgrade}`,
-    remove,
-  })
-})
+test.serial(
+  'the npm package is installed, upgraded under traffic, and leaves nothing',
+  async (t) => {
+    const machine = await startMachine(t, 'nodejs npm')
+    const clone = `${machine.root}/root/tree`
+    cloneTree(clone)
+    const [pack, install, upgrade, remove] = commandsOf('docs/install.md', 'The npm package')
+    await goesAllTheWay(t, machine, {
+      install: `cd tree; ${pack}${install}`,
+      upgrade: `cd tree; ${upgrade}`,
+      remove,
+    })
+  },
+)
 
-onlyLong('the plugin is installed, upgraded under traffic, and leaves nothing', async (t) => {
+test.serial('the plugin is installed, upgraded under traffic, and leaves nothing', async (t) => {
   const machine = await startMachine(t, 'docker-registry')
   await machine.sh(`mkdir build; sed -i '/^auth:/,+3d; s,/var/lib/docker-registry,/tmp/registry,' /etc/docker/registry/config.yml
 systemctl restart docker-registry`)
-  run(machine.root, 'cp', '-a', builtPlugin().folder, 'root/build/plugin')
+  run(machine.root, 'cp', '-a', builtPlugin(), 'root/build/plugin')
   const next = `${registry}/midonet:0.2.0`
   const [upgrade = ''] = commandsOf('docs/plugin.md', 'Disabled, upgraded, killed')
   // Without the lines that build it, and that need a Swarm.

@@ -1,10 +1,8 @@
-/** `./quickstart` on machines that have neither Node.js nor Docker. Part of the long run. */
 import test from 'ava'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { cloneTree } from '../../lab/clone.ts'
 import { commandsOf } from '../../lab/manual.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const [up, down] = commandsOf('README.md', 'Start')[0]?.split('\n') ?? []
 const traces = `dpkg-query -W -f '\${Package}\\n'; find /etc /run /usr /var -xdev -iname '*midonet*'
 ls -A tree; ls /sys/class/net | grep -v outer0`
@@ -13,7 +11,7 @@ for (const [suite, init, bringsNode] of [
   ['bookworm', 'none', true],
   ['trixie', 'systemd', false],
 ] as const)
-  onlyLong(
+  test.serial(
     `Debian ${suite}, init ${init}: up, up again offline, down, and nothing is left`,
     async (t) => {
       t.timeout(29 * 60_000)

@@ -1,16 +1,14 @@
-/** The Debian package on a bare Debian 12 under systemd, with CNI, Docker and FRR. Part of the long run. */
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, readFileSync } from 'node:fs'
 import test from 'ava'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { startRouter } from '../../lab/bgp-world.ts'
 import { eventually } from '../../lab/hosts.ts'
-import { downloading } from '../../runner/isolation.ts'
+import { online } from '../../runner/isolation.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const builder = new URL('../../../packaging/deb.js', import.meta.url).pathname
 const build = () =>
-  execFileSync(...downloading([process.execPath, [builder, process.arch]]), {
+  execFileSync(...online([process.execPath, [builder, process.arch]]), {
     encoding: 'utf8',
   }).trim()
 
@@ -24,7 +22,7 @@ CNI_PATH=/usr/lib/cni /usr/lib/cni/midonet-cni`
 
 test.after.always(() => machine?.close())
 
-onlyLong('it is the same each time, installs, and starts its agent before Docker', async (t) => {
+test.serial('it is the same each time, installs, and starts its agent before Docker', async (t) => {
   t.timeout(25 * 60_000)
   machine = new BareMachine()
   await machine.start('bookworm', 'systemd')
@@ -42,7 +40,7 @@ onlyLong('it is the same each time, installs, and starts its agent before Docker
   )
 })
 
-onlyLong('it has the console, completion and a manual', async (t) => {
+test.serial('it has the console, completion and a manual', async (t) => {
   t.regex(await sh('busybox wget -qO- $(midonet console | cut -d# -f1)'), /<title>MidoNet/)
   const complete =
     '. /usr/share/bash-completion/completions/midonet; COMP_WORDS=(midonet doc) COMP_CWORD=1'
@@ -57,7 +55,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
   )
 })
 
-onlyLong("hardened, it serves Docker's containers and speaks BGP", async (t) => {
+test.serial("hardened, it serves Docker's containers and speaks BGP", async (t) => {
   const said = await sh(`tar -C /bin -c busybox | docker import - box
 docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
@@ -79,7 +77,7 @@ ip -n peer address add 192.0.2.1/30 dev eth0; ip -n peer link set eth0 up`)
   )
 })
 
-onlyLong('installed again under traffic, it loses no packet, session or setting', async (t) => {
+test.serial('installed again under traffic, it loses no packet, session or setting', async (t) => {
   for (const name of ['a', 'b'])
     t.regex(await sh(`ip netns add ${name}; ${cni('ADD', name)}`), /10\.1\.0\.[23]/)
   const pid = () => sh('systemctl show -p MainPID midonet')
@@ -92,7 +90,7 @@ ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /packa
   t.regex(await sh('midonet status --verbose'), /flow limit: 20000/)
 })
 
-onlyLong('purged, it leaves nothing', async (t) => {
+test.serial('purged, it leaves nothing', async (t) => {
   t.regex(await sh(`${cni('DEL', 'a')}; ${cni('DEL', 'b')}; apt-get purge -y midonet`), /Purging/)
   t.is(
     await sh("find /etc /run /usr /var -xdev -iname '*midonet*'; echo $(ls /sys/class/net)"),

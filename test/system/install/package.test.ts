@@ -2,18 +2,19 @@
  * The package as others install it, in an empty folder: from `npm pack` in a clone, and from a git
  * address. Its programs run there, away from the checkout. npm asks its registry.
  */
+
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { about } from '../../../packaging/project.ts'
+import { isLong } from '../../effort.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine } from '../../lab/engine.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname
 const folder = mkdtempSync(join(tmpdir(), 'midonet-package-'))
 const clone = join(folder, 'clone')
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 
 test.before(() => cloneTree(clone))
 test.after.always('the folder goes', () => rmSync(folder, { recursive: true, force: true }))
@@ -72,18 +73,20 @@ test.serial('what npm packs in a clone holds the program, and no tests', async (
   )
 })
 
-onlyLong('npm installs from a git address', async (t) => {
-  t.timeout(600_000)
-  await runsWhenInstalled(t, 'git', `git+file://${clone}`)
-})
+if (isLong)
+  test.serial('npm installs from a git address', async (t) => {
+    t.timeout(600_000)
+    await runsWhenInstalled(t, 'git', `git+file://${clone}`)
+  })
 
-onlyLong('npm installs either globally', async (t) => {
-  t.timeout(900_000)
-  await runsWhenInstalled(
-    t,
-    'global',
-    '--global',
-    `${folder}/midonet-docker-${about().version}.tgz`,
-  )
-  await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
-})
+if (isLong)
+  test.serial('npm installs either globally', async (t) => {
+    t.timeout(900_000)
+    await runsWhenInstalled(
+      t,
+      'global',
+      '--global',
+      `${folder}/midonet-docker-${about().version}.tgz`,
+    )
+    await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
+  })

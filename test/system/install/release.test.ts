@@ -1,47 +1,42 @@
 /** `npm run release` in a clone, and its plugin in place of the last released one. Part of the long run. */
+
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { wheelPackages } from '../../../packaging/openstack.ts'
 import { project } from '../../../packaging/project.ts'
+import { fitPlugin } from '../../lab/built-plugin.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
-import {
-  fitPlugin,
-  Pings,
-  pluginPackages,
-  registry,
-  startRegistry,
-} from '../../lab/plugin-machine.ts'
-import { downloading } from '../../runner/isolation.ts'
+import { Pings, registry, startRegistry } from '../../lab/plugin-machine.ts'
+import { online } from '../../runner/isolation.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const [released, version, name] = ['544a776', '99.0.0', 'midonet:swarm']
 const folder = join(tmpdir(), `midonet-release-${process.pid}`)
 const tree = join(folder, 'tree')
 
-function online(cwd: string, script: string): string {
-  const [program, args] = downloading(['sh', ['-ec', script]])
+function runOnline(cwd: string, script: string): string {
+  const [program, args] = online(['sh', ['-ec', script]])
   return run(cwd, program, ...args)
 }
 
 test.after.always(() => rmSync(folder, { recursive: true, force: true }))
 
-onlyLong(
+test.serial(
   'a release is tagged, has its checksums and its bill, and is the same when built again elsewhere',
   (t) => {
     t.timeout(29 * 60_000)
-    ensurePackages([...wheelPackages, ...pluginPackages, 'qemu-user-static'])
     const first = join(folder, 'first')
     cloneTree(first)
     writeFileSync(`${first}/CHANGELOG.md`, '# Changelog\n\n## Unreleased\n')
-    fitPlugin(`${first}/plugin.json`)
+    fitPlugin(first, 'plugin.json')
     const release = `npm run --silent release ${version}`
     const install = `cp -al ${project}node_modules .`
-    t.regex(online(first, `${install}; ${release} 2>&1 || true`), /has changes; commit them first/)
-    const sums = online(first, `git commit -qam changes; ${release}`)
+    t.regex(
+      runOnline(first, `${install}; ${release} 2>&1 || true`),
+      /has changes; commit them first/,
+    )
+    const sums = runOnline(first, `git commit -qam changes; ${release}`)
     t.is(run(first, 'git', 'describe'), `v${version}\n`)
     t.regex(readFileSync(`${first}/CHANGELOG.md`, 'utf8'), /^## 99\.0\.0 — 2\d{3}-/m)
     t.is(
@@ -55,11 +50,11 @@ onlyLong(
     t.false(bill.includes('pkg:npm/ava@'))
     // With what was downloaded: Debian's packages may change at any moment.
     const again = `git clone -q first tree; cd tree; mkdir build; mv ../first/build/plugin-work build; ${install}; ${release}`
-    t.is(online(folder, again), sums)
+    t.is(runOnline(folder, again), sums)
   },
 )
 
-onlyLong("on arm64 the plugin's programs and native packages are those for it", (t) => {
+test.serial("on arm64 the plugin's programs and native packages are those for it", (t) => {
   const root = `${tree}/build/plugin-universal/rootfs`
   run(root, 'cp', '/usr/bin/qemu-aarch64-static', 'qemu')
   const emulated = (...words: string[]) => run(root, 'chroot', '.', '/qemu', ...words)
@@ -69,12 +64,12 @@ onlyLong("on arm64 the plugin's programs and native packages are those for it", 
   t.regex(emulated('/usr/sbin/iptables-legacy', '--version'), /^iptables v1/)
 })
 
-onlyLong(
+test.serial(
   `the plugin of ${released} is upgraded to it under traffic, by one tag for both architectures`,
   async (t) => {
     t.timeout(29 * 60_000)
     const old = mkdtempSync(join(folder, 'released-'))
-    online(
+    runOnline(
       old,
       `git -C ${project} archive ${released} | tar -x; npm ci --ignore-scripts; npm run plugin -- ${process.arch}`,
     )

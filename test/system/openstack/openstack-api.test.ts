@@ -1,11 +1,8 @@
-/** Neutron's own tests of its API, with our drivers. Part of the long run. */
 import test from 'ava'
 import { Controller } from '../../lab/openstack/controller.ts'
 import { passes } from '../../lab/openstack/pytest.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
-
-onlyLong("Neutron's own API tests pass", async (t) => {
+test.serial("Neutron's own API tests pass", async (t) => {
   const controller = await Controller.open()
   t.teardown(() => controller.close())
   await controller.sh(

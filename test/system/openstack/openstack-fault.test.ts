@@ -1,14 +1,10 @@
-/** Faults between Neutron and the agents. Of the long run. */
 import test, { type ExecutionContext } from 'ava'
 import { eventually, storeAddress } from '../../lab/hosts.ts'
 import { Cloud, manual } from '../../lab/openstack/cloud.ts'
 
-const isLong = process.env.MIDONET_LONG === '1'
-const onlyLong = isLong ? test.serial : test.serial.skip
 let cloud: Cloud
 
 test.before(async (t) => {
-  if (!isLong) return
   t.timeout(25 * 60_000)
   cloud = await Cloud.open(1)
   await cloud.controller.sh(manual('Networks'))
@@ -36,7 +32,7 @@ async function restartApi(): Promise<void> {
   await eventually(() => cloud.list('agents').then(Boolean, () => false), 180_000)
 }
 
-onlyLong('requests succeed while the agent is away, and their repair is shown', async (t) => {
+test.serial('requests succeed while the agent is away, and their repair is shown', async (t) => {
   const old = await cloud.create('networks', {})
   await cloud.host(0).stopAgent('KILL')
   const { id } = await cloud.create('networks', { mtu: 1400 })
@@ -52,7 +48,7 @@ onlyLong('requests succeed while the agent is away, and their repair is shown', 
   )
 })
 
-onlyLong('a server that is killed between commit and postcommit loses nothing', async (t) => {
+test.serial('a server that is killed between commit and postcommit loses nothing', async (t) => {
   // It waits in the postcommit for an agent that does not answer.
   await cloud.host(0).signalAgent('STOP')
   const query = `mariadb -N neutron -e "select id from networks where name = 'cut'" | grep .`
@@ -66,7 +62,7 @@ onlyLong('a server that is killed between commit and postcommit loses nothing', 
   await Promise.all([isRepaired(t, id.trim(), 1300), restartApi()])
 })
 
-onlyLong('two servers, each with its worker, change one network at once', async (t) => {
+test.serial('two servers, each with its worker, change one network at once', async (t) => {
   const url = `http://${storeAddress}:9697`
   await cloud.controller.sh(`printf '[DEFAULT]\\nbind_port = 9697\\nstate_path = /root\\napi_workers = 1\\n' >second.conf
 setsid -f sh -c 'echo $$ >/run/second.session; exec neutron-server --config-file /etc/neutron/neutron.conf \
@@ -92,7 +88,7 @@ setsid -f sh -c 'echo $$ >/run/second.session; exec neutron-server --config-file
   await cloud.controller.sh('systemctl kill second; systemctl restart neutron-rpc-server')
 })
 
-onlyLong('a store restored from yesterday gets what has happened since', async (t) => {
+test.serial('a store restored from yesterday gets what has happened since', async (t) => {
   const [kept, deleted] = [await cloud.create('networks', {}), await cloud.create('networks', {})]
   const snapshot = cloud.etcd.save()
   await cloud.update('networks', kept.id, { mtu: 1350 })

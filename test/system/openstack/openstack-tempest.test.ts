@@ -1,11 +1,8 @@
-/** Tempest against a Neutron with our drivers and an agent. Part of the long run. */
 import test from 'ava'
 import { Cloud, manual } from '../../lab/openstack/cloud.ts'
 import { passes } from '../../lab/openstack/pytest.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
-
-onlyLong(
+test.serial(
   "tempest's tests of the network API pass, and the topology takes all that they make",
   async (t) => {
     const cloud = await Cloud.open(1)

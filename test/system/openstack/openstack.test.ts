@@ -1,20 +1,11 @@
-/**
- * The whole way: Debian's Neutron with our drivers, two hosts, machines that nova's own code plugs.
- *
- *   wan 203.0.113.1 ── public ── router edge ─┬─ red  10.1.0.0/24: one (host 0), two (host 1)
- *                                             └─ blue 10.2.0.0/24, fd00:2::/64: three (host 1)
- */
 import { randomUUID } from 'node:crypto'
 import test, { type ExecutionContext } from 'ava'
 import { startRouter } from '../../lab/bgp-world.ts'
 import { image } from '../../lab/engine.ts'
 import { eventually } from '../../lab/hosts.ts'
 import { Cloud, manual, type Resource } from '../../lab/openstack/cloud.ts'
-import { suite } from '../../lab/openstack/controller.ts'
 import { Machine, nova, Station } from '../../lab/openstack/machine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const mmCtl = new URL('../../../cli/mm-ctl.js', import.meta.url).pathname
 const cli = new URL('../../../cli.js', import.meta.url).pathname
 const wan = new Station('wan')
@@ -166,7 +157,7 @@ test.serial(
   },
 )
 
-onlyLong('ports and ranges of a floating IP are forwarded', async (t) => {
+test.serial('ports and ranges of a floating IP are forwarded', async (t) => {
   const path = `floatingips/${(await createFloating('203.0.113.20')).id}/port_forwardings`
   const to = { internal_port_id: two.port.id, internal_ip_address: '10.1.0.12' }
   const { id } = await cloud.create(path, {
@@ -188,7 +179,7 @@ onlyLong('ports and ranges of a floating IP are forwarded', async (t) => {
   t.regex(await wan.seenBy('203.0.113.20', 80), /ECONNREFUSED/)
 })
 
-onlyLong(
+test.serial(
   'a pair lets a machine use another MAC and IP address, and a route leads there',
   async (t) => {
     await createPort('reserved', ids.red, '10.1.0.50')
@@ -211,7 +202,7 @@ sysctl -q net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2`)
   },
 )
 
-onlyLong(
+test.serial(
   'a stateless group lets answers in only by a rule, here of an address group',
   async (t) => {
     const { id } = await cloud.create('security-groups', { name: 'stateless', stateful: false })
@@ -225,7 +216,7 @@ onlyLong(
   },
 )
 
-onlyLong('without SNAT the outside sees, and reaches, the addresses inside', async (t) => {
+test.serial('without SNAT the outside sees, and reaches, the addresses inside', async (t) => {
   const snat = (enable_snat: boolean) =>
     cloud.update('routers', ids.edge, {
       external_gateway_info: { network_id: ids.public, enable_snat },
@@ -238,7 +229,7 @@ onlyLong('without SNAT the outside sees, and reaches, the addresses inside', asy
   await snat(true)
 })
 
-onlyLong('a subport has its own DHCP, and reaches a VLAN of the physical network', async (t) => {
+test.serial('a subport has its own DHCP, and reaches a VLAN of the physical network', async (t) => {
   const provider = {
     'provider:network_type': 'vlan',
     'provider:physical_network': 'external',
@@ -263,35 +254,41 @@ onlyLong('a subport has its own DHCP, and reaches a VLAN of the physical network
   await three.sh('ip link delete v7')
 })
 
-onlyLong('a QoS policy limits what a machine sends; a rule that we lack is refused', async (t) => {
-  const burst = async () =>
-    Number(
-      /(\d+) packets received/.exec(
-        await two.sh('busybox ping -q -c 100 -i 0.005 -W 2 -s 1400 10.1.0.11'),
-      )?.[1],
-    )
-  t.true((await burst()) > 90)
-  const { id } = await cloud.create('qos/policies', { name: 'slow' })
-  await cloud.update('ports', two.port.id, { qos_policy_id: id })
-  const rules = `qos/policies/${id}/bandwidth_limit_rules`
-  await cloud.create(rules, { max_kbps: 50, max_burst_kbps: 100 })
-  t.true(await eventually(async () => (await burst()) < 50))
-  await t.throwsAsync(cloud.create(rules, { max_kbps: 50, direction: 'ingress' }), {
-    message: /not supported/,
-  })
-  await cloud.update('ports', two.port.id, { qos_policy_id: null })
-})
+test.serial(
+  'a QoS policy limits what a machine sends; a rule that we lack is refused',
+  async (t) => {
+    const burst = async () =>
+      Number(
+        /(\d+) packets received/.exec(
+          await two.sh('busybox ping -q -c 100 -i 0.005 -W 2 -s 1400 10.1.0.11'),
+        )?.[1],
+      )
+    t.true((await burst()) > 90)
+    const { id } = await cloud.create('qos/policies', { name: 'slow' })
+    await cloud.update('ports', two.port.id, { qos_policy_id: id })
+    const rules = `qos/policies/${id}/bandwidth_limit_rules`
+    await cloud.create(rules, { max_kbps: 50, max_burst_kbps: 100 })
+    t.true(await eventually(async () => (await burst()) < 50))
+    await t.throwsAsync(cloud.create(rules, { max_kbps: 50, direction: 'ingress' }), {
+      message: /not supported/,
+    })
+    await cloud.update('ports', two.port.id, { qos_policy_id: null })
+  },
+)
 
-onlyLong('when its cable is pulled, another gateway host takes the physical network', async (t) => {
-  const before = await hostOf('physical-external')
-  await wan.sh(`ip link set ${before} down`)
-  t.true(await eventually(() => wan.reaches('203.0.113.11'), 20_000))
-  t.not(await hostOf('physical-external'), before)
-  t.is(await three.seenBy('203.0.113.1', 7000), '203.0.113.2')
-  await wan.sh(`ip link set ${before} up`)
-})
+test.serial(
+  'when its cable is pulled, another gateway host takes the physical network',
+  async (t) => {
+    const before = await hostOf('physical-external')
+    await wan.sh(`ip link set ${before} down`)
+    t.true(await eventually(() => wan.reaches('203.0.113.11'), 20_000))
+    t.not(await hostOf('physical-external'), before)
+    t.is(await three.seenBy('203.0.113.1', 7000), '203.0.113.2')
+    await wan.sh(`ip link set ${before} up`)
+  },
+)
 
-onlyLong('a floating IP that moves to another router is announced', async (t) => {
+test.serial('a floating IP that moves to another router is announced', async (t) => {
   const known = () => wan.sh('ip neighbor show 203.0.113.11')
   const external_gateway_info = {
     network_id: ids.public,
@@ -314,8 +311,7 @@ onlyLong('a floating IP that moves to another router is announced', async (t) =>
   t.true(await eventually(() => wan.reaches('203.0.113.11')))
 })
 
-onlyLong('a floating IP of an external network is reached by BGP', async (t) => {
-  ensurePackages(['frr'])
+test.serial('a floating IP of an external network is reached by BGP', async (t) => {
   const host = cloud.host(0)
   const sh = async (script: string) => {
     const midonet = `midonet() { ${process.execPath} ${cli} "$@"; }`
@@ -377,7 +373,7 @@ test.serial('containers stand beside machines, and no address is given twice', a
   t.true(await eventually(async () => (await reserved()).length === 0, 30_000))
 })
 
-onlyLong("Octavia's load balancers balance, tell their members' health, and go", async (t) => {
+test.serial("Octavia's load balancers balance, tell their members' health, and go", async (t) => {
   t.timeout(12 * 60_000)
   await cloud.controller.sh(
     `sh /project/test/openstack/set-up-octavia; ${manual('Load balancers')}`,
@@ -419,7 +415,7 @@ onlyLong("Octavia's load balancers balance, tell their members' health, and go",
   t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
 })
 
-onlyLong(
+test.serial(
   'in a live migration the source serves until the machine runs on the target',
   async (t) => {
     // Its answers come unasked, and no rule lets them in: the connection must move with the machine.
@@ -491,10 +487,3 @@ test.serial('unplugged, a port is DOWN and its TAP is gone; all is well', async 
   t.deepEqual((await cloud.host(0).status()).problems, [])
   t.notRegex(await cloud.controller.log(), /ERROR midonet/)
 })
-
-if (suite === 'bookworm')
-  test.serial('the Python is typed and linted', async (t) => {
-    const script = `cd /project; flake8 --max-line-length 100 openstack test/openstack || true
-mypy --cache-dir /tmp/mypy --config-file openstack/pyproject.toml openstack test/openstack || true`
-    t.regex(await cloud.controller.sh(script), /^Success/)
-  })

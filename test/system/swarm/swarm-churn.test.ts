@@ -3,19 +3,17 @@
  * while its daemons and agents die: at the end services work as at the beginning, and when all is
  * removed nothing is left. Part of the long run.
  */
+
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { seed } from '../../effort.ts'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { type Engine, EngineError, image, type Result } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
-import { builtPlugin, pluginPackages } from '../../lab/plugin-machine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
 import { driver, SwarmMachines, until } from '../../lab/swarm-machines.ts'
 import { askWeb, serversOf, vipOf, web } from '../../lab/swarm-web.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
-/** Set MIDONET_SEED to run a failed run again. */
-const seed = Number(process.env.MIDONET_SEED ?? Date.now() % 1_000_000)
 const operations = Number(process.env.MIDONET_OPERATIONS ?? 1000)
 /** Operations under way at one time. */
 const width = 8
@@ -39,8 +37,7 @@ let swarm: SwarmMachines
 
 test.before(async (t) => {
   t.timeout(240_000)
-  ensurePackages(pluginPackages)
-  swarm = await SwarmMachines.open(builtPlugin().folder)
+  swarm = await SwarmMachines.open(builtPlugin())
 })
 
 test.after.always(async () => {
@@ -316,7 +313,7 @@ async function serves(tasks: number): Promise<void> {
   }
 }
 
-onlyLong(`nothing is left of ${operations} random operations (seed ${seed})`, async (t) => {
+test.serial(`nothing is left of ${operations} random operations (seed ${seed})`, async (t) => {
   t.timeout(90 * 60_000)
   t.deepEqual(await rest(), [])
   const reports = await churn(randomOf(seed))

@@ -2,11 +2,11 @@
  * A Swarm of three engines with the managed plugin whose hosts are drained, lose their leader, and are
  * lost; and what its services publish on every host.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
-import { builtPlugin, pluginPackages } from '../../lab/plugin-machine.ts'
 import { driver, SwarmMachines, until } from '../../lab/swarm-machines.ts'
 import {
   askWeb,
@@ -19,7 +19,6 @@ import {
 } from '../../lab/swarm-web.ts'
 
 /** Three engines, each with its plugin, take minutes. */
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const outside = ['ip', 'netns', 'exec', 'outside'] as const
 const update = ['--detach', '--quiet', '--no-resolve-image'] as const
 
@@ -29,9 +28,7 @@ let home: Engine
 
 test.before(async (t) => {
   t.timeout(240_000)
-  if (process.env.MIDONET_LONG !== '1') return
-  ensurePackages(pluginPackages)
-  swarm = await SwarmMachines.open(builtPlugin().folder)
+  swarm = await SwarmMachines.open(builtPlugin())
   home = swarm.machine(1)
   const create = ['network', 'create', '--driver', driver, '--attachable', '--subnet']
   await swarm.leader.mustDocker(...create, '10.110.0.0/24', 'net')
@@ -78,7 +75,7 @@ async function endpointsOn(engine: Engine): Promise<readonly string[]> {
   )
 }
 
-onlyLong("published in host mode: the client's own address, on the task's host", async (t) => {
+test.serial("published in host mode: the client's own address, on the task's host", async (t) => {
   const where = [
     '--constraint',
     'node.hostname==m3',
@@ -92,7 +89,7 @@ onlyLong("published in host mode: the client's own address, on the task's host",
   await swarm.leader.mustDocker('service', 'rm', 'near')
 })
 
-onlyLong("published in mode ingress: the client's own address, on all hosts", async (t) => {
+test.serial("published in mode ingress: the client's own address, on all hosts", async (t) => {
   const where = ['--replicas', '2', '--publish', '8082:80']
   await createService(swarm.leader, 'all', mirror, '--network', 'net', ...where)
   await swarm.converged('all')
@@ -117,7 +114,7 @@ onlyLong("published in mode ingress: the client's own address, on all hosts", as
   await swarm.leader.mustDocker('service', 'rm', 'all')
 })
 
-onlyLong('a VIP of an internal network', async (t) => {
+test.serial('a VIP of an internal network', async (t) => {
   await createService(swarm.leader, 'inner', mirror, '--network', 'hidden', '--replicas', '3')
   await swarm.converged('inner')
   await home.mustDocker('network', 'connect', 'hidden', 'client')
@@ -128,7 +125,7 @@ onlyLong('a VIP of an internal network', async (t) => {
   t.pass()
 })
 
-onlyLong(
+test.serial(
   'drained: no connection is refused, since tasks leave the VIP before they end',
   async (t) => {
     await createWeb(swarm, 'web', '--replicas', '4', '--stop-grace-period', '5s')
@@ -152,7 +149,7 @@ onlyLong(
   },
 )
 
-onlyLong('the leader is killed: the next goes on with VIPs', async (t) => {
+test.serial('the leader is killed: the next goes on with VIPs', async (t) => {
   const address = await vipOf(swarm.leader, 'web')
   const before = await leaderNow()
   await before.engine.stopDocker('KILL')
@@ -183,7 +180,7 @@ onlyLong('the leader is killed: the next goes on with VIPs', async (t) => {
   t.pass()
 })
 
-onlyLong(
+test.serial(
   'without a quorum for a while: networks and VIPs stay, and serve afterwards',
   async (t) => {
     t.timeout(300_000)
@@ -222,7 +219,7 @@ onlyLong(
   },
 )
 
-onlyLong(
+test.serial(
   'a machine is lost: its tasks leave the VIP in bounded time, others take their place',
   async (t) => {
     t.timeout(180_000)

@@ -2,11 +2,11 @@
  * A Swarm of three Docker Engines with the managed plugin: services on all of them, found by name,
  * by their own address, scaled, updated, drained; and nothing left of them.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { image, outsideAddress } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
-import { builtPlugin, pluginPackages } from '../../lab/plugin-machine.ts'
 import { driver, SwarmMachines, until } from '../../lab/swarm-machines.ts'
 import {
   askWeb,
@@ -18,13 +18,11 @@ import {
 } from '../../lab/swarm-web.ts'
 
 /** Three engines, each with its plugin, take minutes. */
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 
 let swarm: SwarmMachines
 
 test.before(async () => {
-  ensurePackages(pluginPackages)
-  swarm = await SwarmMachines.open(builtPlugin().folder)
+  swarm = await SwarmMachines.open(builtPlugin())
 })
 
 test.afterEach.always((t) => {
@@ -39,7 +37,7 @@ const ask = (address: string) => askWeb(swarm.leader, address)
 const lookUp = (name: string) => lookUpName(swarm.leader, name)
 const serversAt = (address: string, count: number) => serversOf(swarm.leader, address, count)
 
-onlyLong(
+test.serial(
   'a network of the Swarm has its subnet, and one container of each host meets all',
   async (t) => {
     const options = ['--driver', driver, '--attachable', '--subnet', '10.110.0.0/24']
@@ -68,7 +66,7 @@ onlyLong(
   },
 )
 
-onlyLong('dnsrr: the name is the address of each task, on all hosts', async (t) => {
+test.serial('dnsrr: the name is the address of each task, on all hosts', async (t) => {
   await createWeb(swarm, 'round', '--replicas', '3', '--endpoint-mode', 'dnsrr')
   const addresses = await lookUp('round')
   t.is(addresses.length, 3)
@@ -86,7 +84,7 @@ onlyLong('dnsrr: the name is the address of each task, on all hosts', async (t) 
   t.is(new Set(placed.split('\n')).size, 3, placed)
 })
 
-onlyLong('dnsrr: a host is drained, and the name leads to tasks elsewhere', async (t) => {
+test.serial('dnsrr: a host is drained, and the name leads to tasks elsewhere', async (t) => {
   await swarm.leader.mustDocker('node', 'update', '--availability', 'drain', 'm3')
   await until('nobody on m3', async () => {
     const words = ['node', 'ps', '-f', 'desired-state=running', '-q', 'm3']
@@ -100,7 +98,7 @@ onlyLong('dnsrr: a host is drained, and the name leads to tasks elsewhere', asyn
   await swarm.leader.mustDocker('service', 'rm', 'round')
 })
 
-onlyLong("vip: the service's own address leads to each task that is healthy", async (t) => {
+test.serial("vip: the service's own address leads to each task that is healthy", async (t) => {
   await createWeb(swarm, 'vip', '--replicas', '3')
   const [address = '', ...more] = await lookUp('vip')
   t.deepEqual(more, [])
@@ -112,7 +110,7 @@ onlyLong("vip: the service's own address leads to each task that is healthy", as
   t.is((await serversAt(address, 5)).size, 5)
 })
 
-onlyLong('vip: connections go on while the service is updated', async (t) => {
+test.serial('vip: connections go on while the service is updated', async (t) => {
   const [address = ''] = await lookUp('vip')
   const update = ['service', 'update', '--detach', '--quiet', '--force', '--no-resolve-image']
   const order = [
@@ -143,7 +141,7 @@ function tell(t: ExecutionContext, when: string, count: { asked: number; failed:
   t.true(count.failed <= count.asked / 4, `${count.failed} of ${count.asked}`)
 }
 
-onlyLong('vip: a task takes connections when its health check says that it may', async (t) => {
+test.serial('vip: a task takes connections when its health check says that it may', async (t) => {
   const check = ['--health-cmd', 'test -f /tmp/well', '--health-interval', '1s']
   const patience = ['--health-retries', '100', '--health-start-period', '100s', '--detach']
   const where = [
@@ -171,7 +169,7 @@ onlyLong('vip: a task takes connections when its health check says that it may',
   t.pass()
 })
 
-onlyLong('a group that refuses a service is named, whichever host is asked', async (t) => {
+test.serial('a group that refuses a service is named, whichever host is asked', async (t) => {
   const { engines, leader } = swarm
   await leader.midonet('cli', '-e', 'chain create name store')
   const label = ['--container-label', 'org.midonet.security-groups=store']
@@ -195,7 +193,7 @@ onlyLong('a group that refuses a service is named, whichever host is asked', asy
   t.pass()
 })
 
-onlyLong(
+test.serial(
   'the plugin answers for names on a network that engines share without Swarm',
   async (t) => {
     const engines = swarm.engines.slice(0, 2)
@@ -224,7 +222,7 @@ onlyLong(
   },
 )
 
-onlyLong('nothing is left of services and networks that are removed', async (t) => {
+test.serial('nothing is left of services and networks that are removed', async (t) => {
   await swarm.leader.mustDocker('service', 'rm', 'vip')
   await Promise.all(
     swarm.engines.map((engine, index) =>

@@ -2,6 +2,7 @@
  * The managed plugin on a real Docker Engine, from the folder that `npm run plugin` makes through a
  * registry to containers; disabled, upgraded, and with a Docker that is killed.
  */
+
 import assert from 'node:assert/strict'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -10,19 +11,11 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { command, start } from '../../bench/connection-pairs.ts'
+import { isLong } from '../../effort.ts'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { ensurePackages } from '../../lab/packages.ts'
-import {
-  builtPlugin,
-  otherVersion,
-  Pings,
-  pluginPackages,
-  reboot,
-  registry,
-  startRegistry,
-} from '../../lab/plugin-machine.ts'
+import { otherVersion, Pings, reboot, registry, startRegistry } from '../../lab/plugin-machine.ts'
 
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 /** Not `latest`: then Docker finds the plain name by its socket at any time. */
 const name = 'midonet:swarm'
 const reference = `${registry}/midonet/midonet`
@@ -32,13 +25,11 @@ const returning = ['--restart', 'always', '--stop-timeout', '1'] as const
 
 let engine: Engine
 let folder: string
-let built: string
 /** What stands through the upgrade. */
 let standing: Standing
 let standingBefore: readonly string[]
 
 test.before(async () => {
-  ensurePackages(pluginPackages)
   folder = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
   engine = await Engine.startBare()
   await startRegistry(engine)
@@ -126,15 +117,8 @@ async function openStanding(): Promise<Standing> {
   }
 }
 
-test.serial('what is built is the same every time', (t) => {
-  const first = builtPlugin()
-  built = first.folder
-  t.is(builtPlugin().digest, first.digest)
-  t.true(first.archiveSize < 145e6, `${first.archiveSize} bytes`)
-})
-
 test.serial('a plugin from a registry asks for what it needs, and is enabled', async (t) => {
-  await publish(built, '1')
+  await publish(builtPlugin(), '1')
   const refused = await engine.docker('plugin', 'install', `${reference}:1`)
   const asked = refused.stdout + refused.stderr
   for (const what of ['network: [host]', 'mount: [/run]', 'mount: [/proc/sys/net]'])
@@ -211,7 +195,7 @@ test.serial(
 )
 
 test.serial('it is upgraded while containers talk', async (t) => {
-  await publish(otherVersion(built, join(folder, 'next'), '0.99.0'), '2')
+  await publish(otherVersion(builtPlugin(), join(folder, 'next'), '0.99.0'), '2')
   const pings = await Pings.begin(engine, 'plain1', await engine.address('plain2', 'plain'))
   await sleep(500)
   await plugin('disable', '--force', name)
@@ -248,20 +232,24 @@ test.serial(
   },
 )
 
-onlyLong('plugin deadlock at daemon start: none when the machine was switched off', async (t) => {
-  for (let round = 0; round < 2; round++) {
-    const waits = engine.waitsForPlugins
-    const took = await reboot(engine)
-    t.log(`Docker answered after ${Math.round(took)} ms`)
-    // It waits 15 s for a plugin that waits for it.
-    t.is(engine.waitsForPlugins, waits)
-    t.is(await plugin('inspect', '-f', '{{.Enabled}}', name), 'true')
-    const running = async () => (await engine.mustDocker('ps', '-q')).split('\n').length
-    for (let tries = 0; tries < 300 && (await running()) < 4; tries++) await sleep(100)
-    t.true(await reachesBoth())
-    t.true(await engine.reaches('plain1', outsideAddress))
-  }
-})
+if (isLong)
+  test.serial(
+    'plugin deadlock at daemon start: none when the machine was switched off',
+    async (t) => {
+      for (let round = 0; round < 2; round++) {
+        const waits = engine.waitsForPlugins
+        const took = await reboot(engine)
+        t.log(`Docker answered after ${Math.round(took)} ms`)
+        // It waits 15 s for a plugin that waits for it.
+        t.is(engine.waitsForPlugins, waits)
+        t.is(await plugin('inspect', '-f', '{{.Enabled}}', name), 'true')
+        const running = async () => (await engine.mustDocker('ps', '-q')).split('\n').length
+        for (let tries = 0; tries < 300 && (await running()) < 4; tries++) await sleep(100)
+        t.true(await reachesBoth())
+        t.true(await engine.reaches('plain1', outsideAddress))
+      }
+    },
+  )
 
 test.serial('nothing is left when all is removed', async (t) => {
   await engine.mustDocker('rm', '-f', 'plain1', 'plain2', 'tag1', 'tag2')

@@ -1,19 +1,19 @@
 /** The managed plugin as it comes, whose networks are a Swarm's, on an engine that is in none. */
+
 import test from 'ava'
+import { builtPlugin } from '../../lab/built-plugin.ts'
 import { Engine } from '../../lab/engine.ts'
-import { builtPlugin } from '../../lab/plugin-machine.ts'
 
 /** `engines.test.ts` runs it with engines of other releases. */
-const onlyLong = process.env.MIDONET_LONG === '1' ? test.serial : test.serial.skip
 const name = 'midonet:swarm'
 
-onlyLong(
+test.serial(
   'without a Swarm a network is refused, or of this host and gone when it is removed',
   async (t) => {
     t.timeout(5 * 60_000)
     const engine = await Engine.startBare()
     try {
-      await engine.mustDocker('plugin', 'create', name, builtPlugin().folder)
+      await engine.mustDocker('plugin', 'create', name, builtPlugin())
       await engine.mustDocker('plugin', 'enable', name)
       const major = Number.parseInt(
         await engine.mustDocker('version', '-f', '{{.Server.Version}}'),

@@ -1,0 +1,77 @@
+/** Everything that tests download, by name, and its folder in the cache. */
+import { createHash } from 'node:crypto'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { PackagingError } from '../../packaging/error.ts'
+import { cache } from '../../packaging/project.ts'
+import type { Series } from './kernel.ts'
+import type { packageSets } from './packages.ts'
+
+/** Debian 12, Debian 13 and unstable. Only the long run follows unstable. */
+export type Suite = 'bookworm' | 'trixie' | 'sid'
+
+/** The commits that count as released. */
+export const releases = ['544a776', '472bb45'] as const
+export type Release = (typeof releases)[number]
+
+/** Roots whose packages are only unpacked. */
+export const unpackedRoots = {
+  docker: ['docker.io', 'docker-cli', 'docker-compose', 'iptables', 'ca-certificates'],
+  etcd: ['etcd-server', 'etcd-client'],
+  frr: ['frr'],
+  firewall: ['nftables', 'iptables'],
+  firewalld: ['firewalld', 'dbus', 'python3', 'nftables', 'iptables'],
+} as const
+
+/** Roots whose packages are installed. */
+export const installedRoots = {
+  bare: ['ca-certificates'],
+  systemd: ['ca-certificates', 'systemd-sysv'],
+  openstack: [
+    'crudini',
+    'iproute2',
+    'mariadb-server',
+    'neutron-api',
+    'neutron-rpc-server',
+    'openssl',
+    'procps',
+    'python3-nova',
+    'python3-octavia',
+    'python3-openstackclient',
+    'python3-pymysql',
+  ],
+} as const
+
+/** Only Debian 12's OpenStack runs OpenStack's own tests. */
+const tempestPackages = ['python3-tempest', 'neutron-tempest-plugin', 'python3-pytest']
+
+type RootKind = keyof typeof unpackedRoots | keyof typeof installedRoots
+
+/** A download that is a folder in the cache. `plugin-COMMIT` is the managed plugin of a release. */
+export type Cached = `${RootKind}-${Suite}` | `linux-${Series}` | `plugin-${Release}`
+
+/** `plugin` is the managed plugin of this tree; building it downloads Node and npm packages. */
+export type Download = Cached | keyof typeof packageSets | 'plugin'
+
+/** The Debian packages of a root; empty for other downloads. */
+export function packagesOf(name: Cached): readonly string[] {
+  const roots: Readonly<Record<string, readonly string[]>> = { ...unpackedRoots, ...installedRoots }
+  const packages = roots[name.slice(0, name.indexOf('-'))] ?? []
+  return name === 'openstack-bookworm' ? [...packages, ...tempestPackages] : packages
+}
+
+/** The folder of a download, which may not exist yet. A changed package list gives a new folder. */
+export function cachePathOf(name: Cached): string {
+  const digest = createHash('sha256').update(packagesOf(name).join()).digest('hex')
+  return join(cache, `${name}.${digest.slice(0, 8)}`)
+}
+
+/** The folder of a download that the job names in its `needs`. @throws PackagingError */
+export function downloaded(name: Cached): string {
+  const path = cachePathOf(name)
+  if (existsSync(path)) return path
+  throw new PackagingError(
+    'MISSING',
+    `${name} is not downloaded; add it to the needs of the job, and run the job by npm test`,
+  )
+}

@@ -1,0 +1,8 @@
+/** fast-check with the seed of this run. Tests import it from here, so that none draws its own seed. */
+import fc from 'fast-check'
+import { isLong, seed, soakMs } from './effort.ts'
+
+// A long run has dozens of properties, so each gets a tenth of the time of a soak.
+fc.configureGlobal({ seed, ...(isLong && { interruptAfterTimeLimit: soakMs / 10 }) })
+
+export default fc

@@ -1,0 +1,82 @@
+/** All jobs. The folders of system tests list theirs in `jobs.ts`; unit tests are found by their names. */
+import { readdirSync, readFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { project } from '../../packaging/project.ts'
+import { jobs as guest } from '../guest/jobs.ts'
+import { jobs as agent } from '../system/agent/jobs.ts'
+import { jobs as cluster } from '../system/cluster/jobs.ts'
+import { jobs as datapath } from '../system/datapath/jobs.ts'
+import { jobs as docker } from '../system/docker/jobs.ts'
+import { jobs as etcd } from '../system/etcd/jobs.ts'
+import { jobs as gateway } from '../system/gateway/jobs.ts'
+import { jobs as install } from '../system/install/jobs.ts'
+import { jobs as openstack } from '../system/openstack/jobs.ts'
+import { jobs as plugin } from '../system/plugin/jobs.ts'
+import { jobs as swarm } from '../system/swarm/jobs.ts'
+import type { Job } from './job.ts'
+
+/** Every test file, as jobs name it. */
+export const testFiles: readonly string[] = readdirSync(join(project, 'test'), {
+  recursive: true,
+  encoding: 'utf8',
+})
+  .filter((name) => name.endsWith('.test.ts'))
+  .map((name) => name.slice(0, -'.test.ts'.length))
+  .sort()
+
+/** Unit tests need neither root nor downloads. */
+export function isUnit(file: string): boolean {
+  return !/^(system|guest)\//.test(file)
+}
+
+export function sourceOf(file: string): string {
+  return readFileSync(join(project, 'test', `${file}.test.ts`), 'utf8')
+}
+
+/** Whether a file does more in a long run. */
+export function hasLongForm(file: string): boolean {
+  return /\bisLong\b/.test(sourceOf(file))
+}
+
+/** These wait for timeouts, which would delay the rest of their folder. */
+const waiting = ['topology/etcd-open', 'driver/server']
+
+/** Most unit test files take longer to load than to run, so the files of a folder share a process. */
+function unitJobs(): readonly Job[] {
+  const units = testFiles.filter(isUnit)
+  const groups = new Map<string, string[]>()
+  for (const file of units) {
+    // In a bundle, a hook would also run for the tests of the other files.
+    const hasHooks = /\.(before|after)(Each)?[(.]/.test(sourceOf(file))
+    const name = hasHooks || waiting.includes(file) ? file : dirname(file)
+    groups.set(name, [...(groups.get(name) ?? []), file])
+  }
+  return [
+    ...[...groups].map(
+      ([name, files]): Job => ({
+        name: `unit/${name}`,
+        files,
+        shards: ['default'],
+        isBundled: true,
+      }),
+    ),
+    ...units
+      .filter(hasLongForm)
+      .map((file): Job => ({ name: `unit/${file}`, files: [file], shards: ['soaks'] })),
+  ]
+}
+
+export const plan: readonly Job[] = [
+  unitJobs(),
+  agent,
+  cluster,
+  datapath,
+  docker,
+  etcd,
+  gateway,
+  guest,
+  install,
+  openstack,
+  plugin,
+  swarm,
+].flat()

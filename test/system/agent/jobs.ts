@@ -1,0 +1,12 @@
+/** The jobs that test the agent's commands, CNI, console and diagnostics. */
+import type { Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/agent/cli'], shards: ['default'] },
+  { files: ['system/agent/cni'], shards: ['default'] },
+  { files: ['system/agent/console'], shards: ['default'], needs: ['console-packages'] },
+  { files: ['system/agent/environment'], shards: ['default'] },
+  { files: ['system/agent/vanilla'], shards: ['default'] },
+  { files: ['system/agent/why'], shards: ['default'] },
+  { files: ['system/agent/why-hosts'], shards: ['default'] },
+]

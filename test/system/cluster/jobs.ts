@@ -1,0 +1,25 @@
+/** The jobs that test several hosts with one etcd. */
+import type { Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/cluster/balance-hosts'], shards: ['default'] },
+  { files: ['system/cluster/hosts'], shards: ['default'] },
+  { files: ['system/cluster/hosts-fairness'], shards: ['default'] },
+  { files: ['system/cluster/hosts-fault'], shards: ['default', 'faults'] },
+  { files: ['system/cluster/hosts-narrow'], shards: ['default'] },
+  { files: ['system/cluster/hosts-ports'], shards: ['default'] },
+  { files: ['system/cluster/hosts-state'], shards: ['default'] },
+  { files: ['system/cluster/hosts-underlay'], shards: ['default'] },
+  { files: ['system/cluster/l2-hosts'], shards: ['faults'] },
+  { files: ['system/cluster/policy-hosts'], shards: ['default'] },
+  { files: ['system/cluster/service-hosts'], shards: ['faults'] },
+  { files: ['system/cluster/six-hosts'], shards: ['faults'] },
+  ...['hosts', 'hosts-state', 'hosts-fairness', 'hosts-underlay', 'hosts-narrow'].map(
+    (file): Job => ({
+      files: [`system/cluster/${file}`],
+      shards: ['ovs-cluster'],
+      guest: { kernel: '6.1', processors: 2, memoryMb: 3_072 },
+      env: { MIDONET_TEST_DATAPATH: 'ovs' },
+    }),
+  ),
+]

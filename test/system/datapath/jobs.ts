@@ -1,0 +1,27 @@
+/** The jobs that test the eBPF datapath on one host. */
+import type { Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/datapath/balance'], shards: ['default'] },
+  { files: ['system/datapath/datapath-agent'], shards: ['default'] },
+  { files: ['system/datapath/datapath-ct'], shards: ['default'] },
+  { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
+  { files: ['system/datapath/datapath-fast-path'], shards: ['default'] },
+  { files: ['system/datapath/datapath-links'], shards: ['default'] },
+  { files: ['system/datapath/datapath-program'], shards: ['default'] },
+  { files: ['system/datapath/l2'], shards: ['default'] },
+  { files: ['system/datapath/policy'], shards: ['default'] },
+  { files: ['system/datapath/service'], shards: ['default'] },
+  { files: ['system/datapath/six'], shards: ['default'] },
+  // The verifiers and helper functions of these kernels differ.
+  ...(['5.10', '6.1', '6.12'] as const).map(
+    (kernel): Job => ({
+      name: 'ebpf',
+      files: ['ct', 'program', 'fast-path'].map((file) => `system/datapath/datapath-${file}`),
+      shards: ['kernels'],
+      guest: { kernel },
+      // Millions of packets would take an emulated machine an hour.
+      match: ['!*a million*', '!*any number of short ones*'],
+    }),
+  ),
+]

@@ -1,0 +1,24 @@
+/** The jobs that test the host gateway, BGP and VTEPs. */
+import { against, type Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
+  { files: ['system/gateway/bgp-hosts'], shards: ['faults'] },
+  { files: ['system/gateway/bgp-virtual'], shards: ['default'] },
+  { files: ['system/gateway/gateway'], shards: ['default'] },
+  {
+    files: ['system/gateway/gateway-firewalld'],
+    shards: ['default'],
+    needs: ['firewalld-bookworm'],
+  },
+  {
+    files: ['system/gateway/gateway-firewalld'],
+    shards: ['versions'],
+    needs: ['firewalld-trixie'],
+  },
+  { files: ['system/gateway/vtep'], shards: ['default'] },
+  { files: ['system/gateway/vtep-ovsdb'], shards: ['default'] },
+  { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'trixie') },
+  { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'sid') },
+  { files: ['system/gateway/gateway'], shards: ['versions'], ...against('firewall', 'trixie') },
+]

@@ -1,0 +1,28 @@
+/** The jobs that test the quick start, the packages and the release. */
+import type { Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/install/quickstart'], shards: ['default'] },
+  { files: ['system/install/plugin-build'], shards: ['default'], needs: ['plugin'] },
+  { files: ['system/install/package'], shards: ['default', 'install'], isOnline: true },
+  {
+    files: ['system/install/bare'],
+    shards: ['install'],
+    needs: ['container-packages', 'bare-bookworm', 'systemd-trixie'],
+  },
+  {
+    files: ['system/install/bare-packages'],
+    shards: ['install'],
+    needs: ['container-packages', 'systemd-trixie', 'plugin'],
+  },
+  {
+    files: ['system/install/deb'],
+    shards: ['install'],
+    needs: ['container-packages', 'systemd-bookworm'],
+  },
+  {
+    files: ['system/install/release'],
+    shards: ['install'],
+    needs: ['wheel-packages', 'arm64-emulator'],
+  },
+]

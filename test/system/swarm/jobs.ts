@@ -1,0 +1,16 @@
+/** The jobs that test Swarms with the managed plugin. */
+import { against, type Job } from '../../runner/job.ts'
+
+export const jobs: readonly Job[] = [
+  { files: ['system/swarm/swarm'], shards: ['faults'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm-churn'], shards: ['soaks'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm-fault'], shards: ['faults'], needs: ['plugin'] },
+  ...(['trixie', 'sid'] as const).map(
+    (suite): Job => ({
+      files: ['system/swarm/swarm-fault'],
+      shards: ['versions'],
+      match: ['published in mode ingress*'],
+      ...against('docker', suite, ['plugin']),
+    }),
+  ),
+]
