@@ -50,7 +50,7 @@ class Heard {
 }
 
 export async function benchCommit(): Promise<Row[]> {
-  const hosts = await Hosts.open()
+  const hosts = await Hosts.open({ members: 3 })
   const closing: (() => void)[] = []
   try {
     hosts.addStation('a', 0, ['addr add 10.1.0.2/24 dev eth0'])

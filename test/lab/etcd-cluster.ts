@@ -1,13 +1,12 @@
 /** A real etcd of some members on the loopback, whose members can be killed, paused and restarted. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync } from 'node:fs'
-import { createServer } from 'node:net'
+import { connect, createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
+import { waitFor } from '../wait.ts'
 import { root, Secrets, user } from './etcd-secure.ts'
 import { canonical } from './fault-call.ts'
-import { slowness } from './slowness.ts'
 
 /** The tests' etcd did not do what it should. */
 export class ClusterError extends Error {
@@ -140,7 +139,7 @@ export class EtcdCluster {
     const access = [...(this.#secrets?.words ?? []), ...login]
     const { status, stdout, stderr } = spawnSync(
       program('etcdctl'),
-      ['--endpoints', endpoints, '--command-timeout', '3s', ...access, ...words],
+      ['--endpoints', endpoints, '--command-timeout', '10s', ...access, ...words],
       { encoding: 'utf8', env: { ...process.env, ETCDCTL_API: '3' } },
     )
     if (status === 0) return stdout
@@ -170,18 +169,20 @@ export class EtcdCluster {
     ]
   }
 
-  /** Waits until all members answer. @throws ClusterError when they do not in 20 s */
+  /** Waits until all members answer. @throws WaitError */
   async healthy(): Promise<void> {
-    const end = performance.now() + 20_000 * slowness
-    for (let last = ''; performance.now() < end; await delay(100)) {
+    const health = async (): Promise<string> => {
+      // etcdctl blocks this process, and waits a second before it tries a closed port again.
+      for (const port of this.ports)
+        if (!(await isListening(this.#address, port))) return `port ${port} is closed`
       try {
         this.ctl('endpoint', 'health')
-        return
+        return 'healthy'
       } catch (error) {
-        last = String(error)
-        if (performance.now() + 200 > end) throw new ClusterError(last)
+        return String(error)
       }
     }
+    await waitFor('etcd', health, 'healthy', 60_000)
   }
 
   /** Saves a snapshot, as an operator does. Returns its file. */
@@ -250,6 +251,16 @@ export class EtcdCluster {
 function program(name: string): string {
   const root = process.env.MIDONET_ETCD_ROOT ?? ''
   return root === '' ? name : `${root}/usr/bin/${name}`
+}
+
+function isListening(host: string, port: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect({ host, port }, () => {
+      socket.destroy()
+      resolve(true)
+    })
+    socket.once('error', () => resolve(false))
+  })
 }
 
 async function freePorts(count: number): Promise<readonly number[]> {

@@ -33,7 +33,7 @@ export class FaultWorld {
   }
 
   static async open(options: HostsOptions = {}, all = stations): Promise<FaultWorld> {
-    const hosts = await Hosts.open(options)
+    const hosts = await Hosts.open({ members: 3, ...options })
     await furnishHosts(hosts, mtu, all)
     const mesh = await Mesh.start(all)
     // Whoever has not spoken yet is not known to the others.

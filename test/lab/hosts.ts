@@ -8,6 +8,7 @@
 import { execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { waitFor } from '../wait.ts'
 import { EtcdCluster } from './etcd-cluster.ts'
 import { slowness } from './slowness.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
@@ -20,6 +21,8 @@ export interface HostsOptions {
   /** Of the underlay. */
   readonly mtu?: number
   readonly family?: 4 | 6
+  /** Members of etcd. Default 1: only tests of etcd's own faults need more. */
+  readonly members?: number
   /** etcd needs TLS, user and password. */
   readonly isSecure?: boolean
   /** Each agent has a wall clock of its own. */
@@ -97,7 +100,7 @@ export class Hosts {
       family = 4,
       hasClocks = false,
     } = options
-    const etcd = await startStore(options.mtu, options.isSecure)
+    const etcd = await startStore(options.mtu, options.isSecure, options.members)
     makeHosts(options)
     const clocks = hasClocks ? Array.from({ length: count }, () => new WallClock()) : []
     const stages = Array.from({ length: count }, (_, index) => {
@@ -112,7 +115,7 @@ export class Hosts {
     })
     const hosts = new Hosts(etcd, stages, clocks)
     await Promise.all(stages.map((stage) => stage.startAgent()))
-    hosts.ids = await Promise.all(stages.map(idOf))
+    hosts.ids = await Promise.all(stages.map((stage) => stage.id()))
     return hosts
   }
 
@@ -167,12 +170,12 @@ ip -n ${hostName(host)} link set v-${name} up`)
 
   /** Tries again after the errors with the codes `retried`. */
   async transact(operations: readonly object[], retried = ['UNREACHABLE']): Promise<void> {
-    let answer: unknown
-    await eventually(async () => {
-      answer = await this.stage(0).ask('POST', '/v1/transaction', { operations })
+    const answer = await waitFor(
+      'etcd to take a transaction',
+      () => this.stage(0).ask('POST', '/v1/transaction', { operations }),
       // A machine with much else to do takes no connection at times, an emulated one above all.
-      return !retried.includes(Reflect.get(Object(answer), 'code'))
-    })
+      (one) => !retried.includes(Object(one).code),
+    )
     if (typeof answer === 'object' && answer !== null && 'code' in answer)
       throw new HostsError(JSON.stringify(answer))
   }
@@ -190,13 +193,6 @@ ip -n ${hostName(host)} link set v-${name} up`)
   }
 }
 
-/** The id that the agent on a stage has. */
-async function idOf(stage: Stage): Promise<string> {
-  const status = await stage.ask('GET', '/status')
-  const host = Reflect.get(Object(status), 'host')
-  return String(Reflect.get(Object(host), 'id'))
-}
-
 /** Tries until it holds. */
 export async function eventually(
   holds: () => boolean | Promise<boolean>,
@@ -208,11 +204,9 @@ export async function eventually(
 }
 
 /** Makes the network that joins hosts, and etcd at it. */
-export function startStore(mtu = 1500, isSecure = false): Promise<EtcdCluster> {
+export function startStore(mtu = 1500, isSecure = false, members = 1): Promise<EtcdCluster> {
   removeNamespaces()
   makeCore(mtu)
-  // An emulated machine has enough to do with one.
-  const members = process.env.MIDONET_VM === undefined ? 3 : 1
   return EtcdCluster.start(members, storeAddress, isSecure)
 }
 

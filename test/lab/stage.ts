@@ -6,9 +6,8 @@ import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { send } from '../driver/agent.ts'
-import { slowness } from './slowness.ts'
+import { waitFor } from '../wait.ts'
 
 /** An object of the topology, as the API takes it. */
 export interface Named {
@@ -46,6 +45,8 @@ const main = new URL('../../main.js', import.meta.url).pathname
 const cli = new URL('../../cli.js', import.meta.url).pathname
 
 const saidMax = 1 << 16
+/** Several agents often start at once on a busy machine. */
+const startMs = 90_000
 
 /** What a test needs of its hosts cannot be made. */
 export class StageError extends Error {
@@ -127,16 +128,26 @@ ip netns add ${name} && touch ${mark}`)
     return this.sh(`ip netns exec ${station} sh -c '${script}'`)
   }
 
-  /** As a service manager does it: an agent that gives up, since etcd is slow to come, is started again. */
+  /** Starts an agent and waits until it forwards. @throws StageError, WaitError */
   async startAgent(): Promise<void> {
     this.#spawnAgent()
-    for (let tries = 0; tries < 300 * slowness; tries++) {
-      await sleep(100)
-      if (this.#agent?.exitCode === 1) this.#spawnAgent()
-      const status = Object(await this.ask('GET', '/status').catch(() => undefined))
-      if (status.forwarding?.forwarder !== undefined) return
+    await waitFor('the agent to forward', () => this.#startState(), 'forwarding', startMs)
+  }
+
+  async #startState(): Promise<string> {
+    if (!this.#isAgentRunning) {
+      // Like a service manager, restart an agent that gave up on etcd, which is slow in a guest.
+      const lastLine = this.said.trimEnd().split('\n').at(-1) ?? ''
+      if (!lastLine.includes('the store cannot be reached'))
+        throw new StageError(`the agent exited:\n${this.said}`)
+      this.#spawnAgent()
     }
-    throw new Error(`the agent does not forward:\n${this.said}`)
+    const status = Object(await this.ask('GET', '/status').catch(() => undefined))
+    return status.forwarding?.forwarder === undefined ? `starting:\n${this.said}` : 'forwarding'
+  }
+
+  get #isAgentRunning(): boolean {
+    return this.#agent?.exitCode === null && this.#agent.signalCode === null
   }
 
   #spawnAgent(): void {
@@ -165,11 +176,14 @@ ip netns add ${name} && touch ${mark}`)
     ]
   }
 
+  /** Ends the agent, if one runs, and waits until it has exited. @throws WaitError */
   async stopAgent(signal: 'TERM' | 'KILL'): Promise<void> {
-    await this.sh(
-      `kill -${signal} $(cat ${this.dir}/run/agent.pid); rm -f ${this.dir}/run/agent.pid`,
-    )
-    await sleep(300)
+    if (!this.#isAgentRunning) return
+    // The machine may have its own process ids, so the signal is sent from inside.
+    const pidFile = `${this.dir}/run/agent.pid`
+    await this.sh(`kill -${signal} $(cat ${pidFile})`)
+    await waitFor('the agent to exit', () => this.#isAgentRunning, false)
+    rmSync(pidFile, { force: true })
   }
 
   async ask(method: string, path: string, body?: unknown): Promise<unknown> {
