@@ -26,6 +26,8 @@ export interface Events {
   /** Oldest first. */
   readonly repairs: () => readonly Repair[]
   readonly print?: (line: string) => void
+  /** Replaces `limits.lookMs`; for tests. */
+  readonly lookMs?: number | undefined
 }
 
 export class EventLog {
@@ -90,7 +92,7 @@ export class EventLog {
         const next = () => this.#again((performance.now() - begun) * limits.pause)
         this.look().then(next, next)
       },
-      Math.max(limits.lookMs, pauseMs),
+      Math.max(this.#events.lookMs ?? limits.lookMs, pauseMs),
     )
   }
 }

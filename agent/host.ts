@@ -38,10 +38,12 @@ export function openHostStore(
   settings: Settings,
   host: string | undefined,
   held?: HeldRemovals,
+  leaseMs?: number,
 ): Promise<Store> {
   return openStore(settings.store, {
     host,
     held,
+    leaseMs,
     ...etcdAccessOf(settings),
     ...(host !== undefined && { replicaDir: `${settings.stateDir}/replica` }),
   })

@@ -48,6 +48,7 @@ import {
   type Parts,
   repairsOf,
 } from './status-collect.ts'
+import { readTimers, type Timers } from './timers.ts'
 import { traceBetween } from './trace-between.ts'
 import { findTraceRequest, formatStories, listTraces } from './trace-list.ts'
 import { expandTracePacket, findTracePort } from './trace-packet.ts'
@@ -69,6 +70,7 @@ export class AgentError extends Error {
 /** Runs the agent until SIGTERM or SIGINT; `waiting` is the managed plugin's socket, open already. */
 export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   const settings = readSettings(process.env)
+  const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
   mkdirSync(settings.runDir, { recursive: true, mode: 0o755 })
   const links = openLinks()
@@ -85,7 +87,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   })
   const metrics = new Metrics(() => parts)
   let pages: Console | undefined
-  const opening = openParts(settings, links, held, {
+  const opening = openParts(settings, timers, links, held, {
     refused(refusals) {
       refused.hear(refusals)
       metrics.countRefused(refusals)
@@ -107,6 +109,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     links,
     held,
     docker,
+    timers,
     engineFile: join(settings.stateDir, 'docker-engine'),
     openContainer,
     ...containerAccessOf(settings),
@@ -173,6 +176,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   const events = new EventLog({
     problems: () => findProblems(parts),
     repairs: () => repairsOf(parts),
+    lookMs: timers.eventLog,
   })
   const stop = stopper(async () => {
     events.close()
@@ -244,13 +248,14 @@ interface Opened {
 
 async function openParts(
   settings: Settings,
+  timers: Timers,
   links: ReturnType<typeof openLinks>,
   held: HeldRemovals,
   listener: ForwardingListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
   if (settings.managedSocket !== undefined) offerHostCommand(settings.stateDir)
-  const store = await openHostStore(settings, hostId, held)
+  const store = await openHostStore(settings, hostId, held, timers.lease)
   // While the store takes no changes the host is what it was; it says so anew when that is over.
   const { underlay } = settings
   const describe = () => thisHost(hostId, links)
@@ -270,7 +275,7 @@ async function openParts(
   const forwarding = new Forwarding(
     store,
     {
-      ...{ hostId, flowLimit, connectionLimit, portConnectionLimit, datapath },
+      ...{ hostId, flowLimit, connectionLimit, portConnectionLimit, datapath, timers },
       stateFile: stateFileOf(settings),
     },
     listener,
@@ -278,6 +283,7 @@ async function openParts(
   const fastPath = openFastPath()
   const gateway = startGateway({
     ...{ store, links, hostId, held, connections: openConnections() },
+    checkMs: timers.gatewayCheck,
     fastPath: { path: fastPath, isWanted: settings.fastPath === 'on' },
   })
   const { vtepCa: ca, vtepCert: cert, vtepKey: key } = settings

@@ -59,6 +59,7 @@ function* pagesIn(bytes: Buffer): IterableIterator<Uint8Array> {
 export class StateFile {
   readonly #path: string
   readonly #known: Knowing
+  readonly #intervalMs: number
   #fd: number | undefined
   #pages: Iterator<Uint8Array> | undefined
   /** At once: what an agent has just read off flows may soon be in none. */
@@ -66,7 +67,8 @@ export class StateFile {
   #isEmpty = false
   #problem = ''
 
-  constructor(path: string, known: Knowing) {
+  constructor(path: string, known: Knowing, intervalMs: number = limits.intervalMs) {
+    this.#intervalMs = intervalMs
     this.#path = path
     this.#known = known
   }
@@ -80,7 +82,7 @@ export class StateFile {
   tick(nowMs: number): void {
     if (nowMs < this.#nextMs) return
     const isDone = this.#attempt(() => this.#goOn(limits.pages))
-    this.#nextMs = nowMs + (isDone ? limits.intervalMs : limits.pauseMs)
+    this.#nextMs = nowMs + (isDone ? this.#intervalMs : limits.pauseMs)
   }
 
   /** Writes all that is known now. */

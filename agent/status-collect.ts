@@ -85,6 +85,10 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     vteps: parts.vteps?.status() ?? [],
     forwarding,
     repairs: repairsOf(parts),
+    passes: {
+      reconciler: parts.driver?.reconciler.passes ?? 0,
+      gateway: parts.gateway?.passes ?? 0,
+    },
   }
 }
 

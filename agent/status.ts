@@ -65,6 +65,8 @@ export interface Status {
   readonly vteps?: readonly VtepStatus[]
   readonly forwarding: ForwardingStatus | undefined
   readonly repairs: readonly { readonly time: string; readonly what: string }[]
+  /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
+  readonly passes?: { readonly reconciler: number; readonly gateway: number }
 }
 
 /** For people: problems first, then networks, endpoints, counters, the last repairs. */

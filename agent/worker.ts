@@ -29,6 +29,7 @@ import { runDpctl } from './dpctl.ts'
 import { type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import type { Settings } from './settings.ts'
 import { readStateFile, StateFile } from './state-file.ts'
+import type { Timers } from './timers.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
 
@@ -40,6 +41,7 @@ export interface WorkerSettings {
   readonly datapath: Settings['datapath']
   /** Where connections are written down for the next agent. */
   readonly stateFile: string
+  readonly timers: Timers
 }
 
 /** What the worker starts with. */
@@ -140,13 +142,14 @@ function work(
     flowLimit: settings.flowLimit,
     portConnectionLimit: settings.portConnectionLimit,
     tunnels: settings.tunnels,
+    timers: settings.timers,
     epoch: randomBytes(4).readUInt32LE(),
   })
   const answer = (message: WorkerAnswer) => port.postMessage(message)
   const { kind, wakeFd, features } = datapath
   answer({ kind: 'ready', wakeFd, datapath: kind, why, features })
   const mark = new AppliedMark(settings.mark)
-  const file = new StateFile(settings.stateFile, forwarder)
+  const file = new StateFile(settings.stateFile, forwarder, settings.timers.stateFile)
   const timer = new UpcallTimer((seconds) => answer({ kind: 'timed', seconds }))
   const round = () => forwarder.round(limits.upcallsPerRound)
   let known = false

@@ -26,6 +26,8 @@ export interface ContainersSettings {
   readonly docker: DockerView | undefined
   /** Is told of all containers that run, as often as Docker is asked. */
   readonly hear?: (containers: readonly DockerContainer[]) => void
+  /** Replaces `limits.passMs`. */
+  readonly passMs?: number | undefined
 }
 
 /** Names by id, of endpoints and of networks. */
@@ -38,7 +40,7 @@ export class Containers {
   #problems: readonly string[] = []
   readonly #passes = new Passes(async () => {
     await this.#pass()
-    return limits.passMs
+    return this.#settings.passMs ?? limits.passMs
   })
 
   constructor(settings: ContainersSettings) {

@@ -26,7 +26,7 @@ import type { Sandboxes } from './name-server.ts'
 import { namesIn, namesInStore } from './names.ts'
 import { lenientNetworkCalls, networkCalls } from './network-driver.ts'
 import { type HostsFiles, OtherHosts } from './other-hosts.ts'
-import { Reconciler } from './reconciler.ts'
+import { Reconciler, type ReconcilerTimers } from './reconciler.ts'
 import { createPluginApp, type PluginCalls, type PluginLimits } from './server.ts'
 import { ServiceWatch } from './service-watch.ts'
 import { allocateNetwork, lenientSwarmCalls, swarmCalls } from './swarm.ts'
@@ -89,6 +89,8 @@ export interface DriverSettings {
   /** `openDocker(path)` of docker.ts. Without it nothing is compared with Docker. */
   readonly docker?: DockerView | undefined
   readonly limits?: PluginLimits
+  /** Periods in milliseconds that replace the defaults; for tests. */
+  readonly timers?: ReconcilerTimers & { readonly grace?: number }
 }
 
 export interface Driver {
@@ -126,10 +128,11 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     },
     () => undefined,
   )
-  const { links, openContainer, docker, hostsFiles: files, sandboxes, timed } = settings
+  const { links, openContainer, docker, hostsFiles: files, sandboxes, timed, timers } = settings
+  const passMs = timers?.reconcile
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
-  const otherHosts = new OtherHosts({ ready, docker, driver, files, sandboxes })
+  const otherHosts = new OtherHosts({ ready, docker, driver, files, sandboxes, passMs })
   const reconciler = new Reconciler({
     ready,
     docker,
@@ -137,8 +140,9 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     driver,
     held: settings.held,
     engine,
+    timers,
   })
-  const containers = new Containers({ ready, docker, hear: (all) => otherHosts.hear(all) })
+  const containers = new Containers({ ready, docker, passMs, hear: (all) => otherHosts.hear(all) })
   const services = docker && new ServiceWatch(ready, docker, engine)
   const cni = openContainer && ((body: unknown) => answerCni({ ready, openContainer, names }, body))
   const app = createApi({
@@ -234,7 +238,7 @@ async function prepare(
     host,
     links: settings.links,
     settled: settings.settled,
-    recent: new Recent(() => performance.now()),
+    recent: new Recent(() => performance.now(), settings.timers?.grace),
     aside: new Aside(),
     turns: new Turns(),
     ports: new HostPorts(settings.wayTo),

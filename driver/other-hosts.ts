@@ -50,6 +50,8 @@ export interface OtherHostsSettings {
   readonly files: HostsFiles | undefined
   /** Without it the names are in hosts files only. */
   readonly sandboxes?: Sandboxes | undefined
+  /** Replaces `limits.passMs`. */
+  readonly passMs?: number | undefined
 }
 
 /** A container with what its description was read for: a new name, or another network, needs a new one. */
@@ -77,10 +79,12 @@ export class OtherHosts {
   readonly #inherited = new Set<string>()
   #problem: string | undefined
   #failures = 0
+  readonly #passMs: number
   readonly #passes = new Passes(() => this.#pass())
 
   constructor(settings: OtherHostsSettings) {
     this.#settings = settings
+    this.#passMs = settings.passMs ?? limits.passMs
   }
 
   /** Why containers here lack names, with what to do; undefined when all is well. */
@@ -154,12 +158,12 @@ export class OtherHosts {
       const isServed = await this.#serveAll(context)
       if (isWhole && isWritten && isServed) {
         this.#failures = 0
-        return limits.passMs
+        return this.#passMs
       }
     } catch (error) {
       log('names of other hosts: %s', error)
     }
-    return Math.min(limits.passMs, limits.retryMs * 2 ** this.#failures++)
+    return Math.min(this.#passMs, limits.retryMs * 2 ** this.#failures++)
   }
 
   /** Asks Docker for names that are not known yet. False when it lacks a network still. */

@@ -58,6 +58,13 @@ interface Seen {
 /** What people call those who lack something, in `midonet repair --confirm`. */
 const sources = { docker: 'docker', store: 'links' } as const
 
+/** Periods in milliseconds that replace `passMs`, `confirmMs` and `asideMs` of `limits`. */
+export interface ReconcilerTimers {
+  readonly reconcile?: number
+  readonly confirm?: number
+  readonly pendingDeletion?: number
+}
+
 export interface ReconcilerSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
@@ -71,6 +78,7 @@ export interface ReconcilerSettings {
   readonly engine?: KnownEngine | undefined
   /** Milliseconds of any steady clock. */
   readonly now?: () => number
+  readonly timers?: ReconcilerTimers | undefined
 }
 
 export class Reconciler {
@@ -87,17 +95,31 @@ export class Reconciler {
   readonly #held: HeldRemovals
   #stopWatch: (() => void) | undefined
   readonly #passes: Passes
+  readonly #timers: Required<ReconcilerTimers>
+  #completed = 0
 
   constructor(settings: ReconcilerSettings) {
     this.#settings = settings
     this.#now = settings.now ?? (() => performance.now())
     this.#engine = settings.engine ?? new KnownEngine()
     this.#held = settings.held ?? new HeldRemovals(this.#now)
+    this.#timers = {
+      reconcile: limits.passMs,
+      confirm: limits.confirmMs,
+      pendingDeletion: limits.asideMs,
+      ...settings.timers,
+    }
     this.#passes = new Passes(async () => {
       await this.#pass()
+      this.#completed++
       const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
-      return isNew ? limits.confirmMs : limits.passMs
+      return isNew ? this.#timers.confirm : this.#timers.reconcile
     }, this.#now)
+  }
+
+  /** The number of completed passes, including those in which Docker did not respond. */
+  get passes(): number {
+    return this.#completed
   }
 
   /** Oldest first; bounded. */
@@ -237,7 +259,7 @@ export class Reconciler {
       const key = keyOf(finding)
       const entry = this.#seen.get(key) ?? { since: now, isReported: false, isWaiting: false }
       seen.set(key, entry)
-      entry.isWaiting = entry.isReported || now - entry.since >= limits.confirmMs
+      entry.isWaiting = entry.isReported || now - entry.since >= this.#timers.confirm
       if (entry.isReported || !entry.isWaiting) continue
       entry.isReported = finding.kind === 'report'
       lasting.push(finding)
@@ -265,7 +287,7 @@ export class Reconciler {
     const now = this.#now()
     const leftMs = ({ inUse, lackedBy, ...finding }: Finding) => {
       if (inUse !== true || (lackedBy && this.#held.isConfirmed(sources[lackedBy]))) return 0
-      return limits.asideMs - (now - (this.#seen.get(keyOf(finding))?.since ?? now))
+      return this.#timers.pendingDeletion - (now - (this.#seen.get(keyOf(finding))?.since ?? now))
     }
     const waiting = findings.flatMap((finding) => {
       const { kind, id, what } = finding

@@ -61,6 +61,12 @@ export interface ForwarderOptions {
   readonly tunnels?: TunnelDevices
   /** Names this run among others of the host's agents: a random number of 32 bits. */
   readonly epoch: number
+  /** Periods in milliseconds that replace the defaults; for tests. */
+  readonly timers?: {
+    readonly flowIdle?: number
+    readonly macIdle?: number
+    readonly pathProbe?: number
+  }
 }
 
 /** What `midonet status` tells of forwarding. */
@@ -143,12 +149,12 @@ export class Forwarder {
   #nextCheckMs = 0
 
   constructor(options: ForwarderOptions) {
-    const { datapath, host, flowLimit = limits.flows, tunnels = noDevices } = options
+    const { datapath, host, flowLimit = limits.flows, tunnels = noDevices, timers } = options
     // Whole milliseconds: flows and connections keep times, and a fraction is an object of its own.
     const now = (): number => (this.#roundMs === 0 ? Math.floor(options.now()) : this.#roundMs)
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
-    const flows = new FlowInstaller(datapath, now, flowLimit)
+    const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
     // OpenStack waits for the word that a machine's port is active, also of a host alone.
     const listeners = () =>
       topology.peers.ways.size + topology.vteps.size + Number(topology.servesMachines)
@@ -159,6 +165,7 @@ export class Forwarder {
       refresh: (flow) => flows.refresh(flow),
       ask: (port, address) => this.#delivery.ask(port, address),
       portOf: (id) => topology.ports.get(id),
+      macIdleMs: timers?.macIdle,
     })
     this.topology = topology
     this.#sharing = sharing
@@ -179,6 +186,7 @@ export class Forwarder {
       promises: () => promisesOf(topology),
       send: (to, message) => this.#link.send(to, message),
       found: (to, mtu) => this.#follow(topology.setProbedMtu(to, mtu)),
+      restMs: timers?.pathProbe,
     })
     const states = this.#makeStates(options.epoch)
     this.#states = states

@@ -60,6 +60,8 @@ export interface LearningWorld {
   portOf(id: string): VirtualPort | undefined
   /** Where other hosts hear of it. */
   readonly sharing: Sharing
+  /** Replaces `limits.macIdleMs`. */
+  readonly macIdleMs?: number | undefined
 }
 
 export class Learning {
@@ -205,7 +207,8 @@ export class Learning {
       if (present === undefined) this.#world.sharing.dropMac(entry)
       return false
     }
-    if (nowMs - entry.lastSeenMs < limits.macIdleMs) return true
+    const idleMs = this.#world.macIdleMs ?? limits.macIdleMs
+    if (nowMs - entry.lastSeenMs < idleMs) return true
     let left = limits.flowsPerFact
     for (const flow of this.#world.flows.with(entry.tag)) {
       // The flow table's own sweep has accounted for the rest.
@@ -213,7 +216,7 @@ export class Learning {
       if (flow.source !== entry && !flow.otherSources.includes(entry)) continue
       this.#world.refresh(flow)
       entry.lastSeenMs = Math.max(entry.lastSeenMs, flow.usedMs)
-      if (nowMs - entry.lastSeenMs < limits.macIdleMs) return true
+      if (nowMs - entry.lastSeenMs < idleMs) return true
     }
     forgetMac(entry, tags)
     this.#world.sharing.dropMac(entry)

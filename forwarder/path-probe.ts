@@ -56,6 +56,8 @@ export interface PathWorld {
   send(host: string, message: Uint8Array): void
   /** Says what the way to a host carries, 0 for all that is promised. */
   found(host: string, mtu: number): void
+  /** Replaces `limits.restMs`. */
+  readonly restMs?: number | undefined
 }
 
 interface Path {
@@ -76,12 +78,14 @@ interface Path {
 export class PathProbes {
   readonly #world: PathWorld
   readonly #paths = new Map<string, Path>()
+  readonly #restMs: number
   #number = 0
   #nextMs = 0
   #nextLookMs = 0
 
   constructor(world: PathWorld) {
     this.#world = world
+    this.#restMs = world.restMs ?? limits.restMs
   }
 
   /** When something is due here next; Infinity when no other host is known. */
@@ -172,7 +176,7 @@ export class PathProbes {
           this.#try(host, path, 'least', leastOf(path), nowMs)
         } else {
           path.isSilent = true
-          this.#rest(path, nowMs + limits.silentRestMs)
+          this.#rest(path, nowMs + Math.min(limits.silentRestMs, this.#restMs))
         }
         return
       case 'halves':
@@ -203,7 +207,7 @@ export class PathProbes {
   #conclude(host: string, path: Path, mtu: number, nowMs: number): void {
     if (path.mtu !== mtu) this.#world.found(host, mtu)
     path.mtu = mtu
-    this.#rest(path, nowMs + limits.restMs)
+    this.#rest(path, nowMs + this.#restMs)
   }
 
   #rest(path: Path, untilMs: number): void {

@@ -46,6 +46,8 @@ export interface GatewaySettings {
   readonly fastPath?: FastPathParts
   /** Where removals wait that are more than usual. */
   readonly held?: HeldRemovals
+  /** Replaces `limits.checkMs`; for tests. */
+  readonly checkMs?: number | undefined
   /** How commands are run; for tests. */
   readonly run?: Run
   /** Where kernel settings are; for tests. */
@@ -76,6 +78,8 @@ export interface Gateway {
   settled(revision: Revision): Promise<void>
   /** The latest repairs, oldest first. */
   readonly repairs: readonly Repair[]
+  /** The number of completed comparisons of the host with the store. */
+  readonly passes: number
   /** Where this host's rules lead a TCP port that is published on [::1]. */
   wayTo(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
@@ -134,6 +138,8 @@ class HostGateway implements Gateway {
   #working: Promise<void> | undefined
   #again = false
   #timer: NodeJS.Timeout | undefined
+  readonly #checkMs: number
+  #passes = 0
   #closed = false
 
   constructor(settings: GatewaySettings) {
@@ -142,6 +148,7 @@ class HostGateway implements Gateway {
     this.#host = settings.hostId
     this.#run = settings.run ?? runCommand
     this.#settings = settings.settings ?? kernelSettings
+    this.#checkMs = settings.checkMs ?? limits.checkMs
     this.#connections = settings.connections
     this.#nftables = new Nftables(this.#run)
     this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
@@ -155,6 +162,10 @@ class HostGateway implements Gateway {
 
   get repairs(): readonly Repair[] {
     return this.#repairs
+  }
+
+  get passes(): number {
+    return this.#passes
   }
 
   get fastPath(): FastPathStatus | undefined {
@@ -302,10 +313,11 @@ class HostGateway implements Gateway {
     while (this.#again && !this.#closed) {
       this.#again = false
       await this.#round()
+      this.#passes++
     }
     this.#working = undefined
     if (this.#closed) return
-    this.#timer = setTimeout(() => this.#wake(), limits.checkMs)
+    this.#timer = setTimeout(() => this.#wake(), this.#checkMs)
     this.#timer.unref()
   }
 

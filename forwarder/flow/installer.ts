@@ -65,6 +65,7 @@ export class FlowInstaller implements FlowUse {
   readonly limit: number
   readonly #datapath: Datapath
   readonly #now: () => number
+  readonly #idleMs: number
   readonly #refused: Record<string, number> = {}
   #installed = 0
   #invalidated = 0
@@ -75,7 +76,13 @@ export class FlowInstaller implements FlowUse {
   #recentMask = createKey()
   #recentActions: readonly Action[] | undefined
 
-  constructor(datapath: Datapath, now: () => number, limit: number) {
+  constructor(
+    datapath: Datapath,
+    now: () => number,
+    limit: number,
+    idleMs: number = limits.idleMs,
+  ) {
+    this.#idleMs = idleMs
     this.#datapath = datapath
     this.#now = now
     this.limit = limit
@@ -104,7 +111,7 @@ export class FlowInstaller implements FlowUse {
     const id = this.#tryInstall(flow)
     if (id === undefined) return undefined
     this.#installed++
-    this.table.add(id, flow, this.#now(), idleLimit(flow))
+    this.table.add(id, flow, this.#now(), idleLimit(flow, this.#idleMs))
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
     // What the length of a packet decides is not for all packets to have.
@@ -114,7 +121,7 @@ export class FlowInstaller implements FlowUse {
 
   /** Takes responsibility for a flow that is in the datapath already. */
   take(id: FlowId, flow: Omit<NewFlow, 'mask'>, usedMs: number): Flow | undefined {
-    this.table.add(id, flow, usedMs, idleLimit(flow))
+    this.table.add(id, flow, usedMs, idleLimit(flow, this.#idleMs))
     return this.table.get(id)
   }
 
@@ -153,7 +160,7 @@ export class FlowInstaller implements FlowUse {
     const count = Math.max(limits.flowsPerSweep, Math.ceil(this.table.size / 50))
     const asked: Flow[] = []
     for (const flow of this.table.next(count))
-      if (nowMs - flow.usedMs >= limits.freshMs) asked.push(flow)
+      if (nowMs - flow.usedMs >= Math.min(limits.freshMs, flow.idleMs)) asked.push(flow)
       else noteUses(flow)
     const stats = this.#datapath.statsOf(asked.map(({ id }) => id))
     for (const [index, flow] of asked.entries()) {
@@ -217,8 +224,8 @@ export class FlowInstaller implements FlowUse {
   }
 }
 
-function idleLimit({ key, actions }: Pick<NewFlow, 'key' | 'actions'>): number {
-  return key[8] === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : limits.idleMs
+function idleLimit({ key, actions }: Pick<NewFlow, 'key' | 'actions'>, idleMs: number): number {
+  return key[8] === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : idleMs
 }
 
 /** False when the datapath no longer has the flow. */

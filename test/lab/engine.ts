@@ -16,8 +16,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { Status } from '../../agent/status.ts'
 import { send } from '../driver/agent.ts'
+import { waitFor } from '../wait.ts'
 import { EngineError, removeCgroups, startMachine } from './engine-machine.ts'
+import { slowness } from './slowness.ts'
 import type { Named } from './stage.ts'
 
 export { EngineError, hostAddress, outsideAddress } from './engine-machine.ts'
@@ -44,6 +47,8 @@ export interface Result {
 export type Leftovers = Readonly<Record<string, number>>
 
 const docker = '/usr/bin/docker'
+const agentSocket = '/run/midonet/agent.sock'
+const dockerSocket = '/run/docker.sock'
 const env = {
   ...process.env,
   // Without the folders that npm puts first: a package there has a command named nft, too.
@@ -53,6 +58,14 @@ const env = {
 }
 const main = new URL('../../main.js', import.meta.url).pathname
 type Settings = Readonly<Record<string, string>>
+
+/** The fields of `docker inspect` that the lab reads. */
+interface Inspected {
+  readonly State: { readonly Pid: number }
+  readonly NetworkSettings: {
+    readonly Networks: Readonly<Record<string, { readonly IPAddress: string }>>
+  }
+}
 
 export class Engine {
   readonly #dir: string
@@ -176,7 +189,10 @@ export class Engine {
 
   async startDocker(flags: readonly string[] = []): Promise<void> {
     this.#dockerd = this.#daemon('dockerd', ['--cgroup-parent', `/${this.#name()}`, ...flags])
-    await this.#until('Docker', async () => (await this.docker('info')).code === 0)
+    await this.#waitForStart('Docker', this.#dockerd, async () => {
+      await this.askDocker('/version')
+      return true
+    })
   }
 
   /** Ends dockerd and waits until it is gone. */
@@ -191,10 +207,7 @@ export class Engine {
     const name = process.execPath.split('/').at(-1) ?? ''
     const words = ['-c', script, process.execPath, main]
     this.#agent = this.#daemon('sh', words, this.#settings, name)
-    await this.#until('the agent', async () => {
-      if (this.#agent?.exitCode !== null) throw new EngineError(`the agent ended:\n${this.log()}`)
-      return (await this.midonet('status', '--ready')).code === 0
-    })
+    await this.#waitForStart('the agent', this.#agent, async () => (await this.status()).ready)
   }
 
   async stopAgent(signal: 'TERM' | 'KILL' = 'TERM'): Promise<void> {
@@ -212,41 +225,44 @@ export class Engine {
     return this.run(process.execPath, main.replace(/main\.js$/, 'cli.js'), ...args)
   }
 
-  /** What `midonet status --json` says. */
-  async status(): Promise<Record<string, unknown>> {
-    const { code, stdout, stderr } = await this.midonet('status', '--json')
-    if (code !== 0) throw new EngineError(stderr)
-    return JSON.parse(stdout)
+  /** The output of `midonet status --json`, read from the agent's socket. */
+  status(): Promise<Status> {
+    return getJson(this.#outer(agentSocket), '/status')
   }
 
   /** Objects of one kind in the agent's store. */
   objects(kind: string): Promise<readonly Record<string, unknown>[]> {
-    const socketPath = `/proc/${this.#pid}/root/run/midonet/agent.sock`
-    return new Promise((resolve, reject) => {
-      const outgoing = request({ socketPath, path: `/v1/${kind}` }, async (answer) => {
-        try {
-          resolve(JSON.parse(await text(answer)))
-        } catch (error) {
-          reject(new EngineError(`GET /v1/${kind}: ${answer.statusCode} ${error}`))
-        }
-      })
-      outgoing.on('error', reject)
-      outgoing.end()
-    })
+    return getJson(this.#outer(agentSocket), `/v1/${kind}`)
+  }
+
+  /** A GET of the Docker Engine API, which is much cheaper than starting Docker's CLI. */
+  askDocker<T>(path: string): Promise<T> {
+    return getJson(this.#outer(dockerSocket), path)
+  }
+
+  /**
+   * Runs a command in a container's namespaces, at a fraction of the cost of `docker exec`. The
+   * command has all capabilities and not the container's environment.
+   * @throws EngineError when the container does not run
+   */
+  async exec(container: string, ...command: string[]): Promise<Result> {
+    const { State } = await this.#inspect(container)
+    if (State.Pid === 0) throw new EngineError(`container ${container} does not run`)
+    return this.run('nsenter', '-t', String(State.Pid), '-n', '-m', '-p', '-u', '--', ...command)
   }
 
   /** Puts objects into the agent's store, by its API. @throws EngineError when it refuses */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
-    const socketPath = `/proc/${this.#pid}/root/run/midonet/agent.sock`
-    const answer = await send(socketPath, 'POST', '/v1/transaction', { operations })
+    const answer = await send(this.#outer(agentSocket), 'POST', '/v1/transaction', { operations })
     if (answer.status >= 300) throw new EngineError(JSON.stringify(answer.body))
   }
 
   /** The container's address on a network. */
-  address(container: string, network: string): Promise<string> {
-    const format = `{{(index .NetworkSettings.Networks "${network}").IPAddress}}`
-    return this.mustDocker('inspect', '-f', format, container)
+  async address(container: string, network: string): Promise<string> {
+    const attachment = (await this.#inspect(container)).NetworkSettings.Networks[network]
+    if (attachment === undefined) throw new EngineError(`${container} is not on ${network}`)
+    return attachment.IPAddress
   }
 
   /** A container that sleeps; `options` go before the image. */
@@ -255,12 +271,25 @@ export class Engine {
     return this.mustDocker(...base, image, 'sleep', '1000000')
   }
 
-  /** Whether `container` reaches an address; a few packets, since the first may be lost by design. */
-  async reaches(container: string, address: string): Promise<boolean> {
-    const ping = ['ping', '-c', '1', '-W', '1', address]
-    for (let tries = 0; tries < 3; tries++)
-      if ((await this.docker('exec', container, ...ping)).code === 0) return true
-    return false
+  /**
+   * Whether a single ping is answered, so a lost first packet shows. A lost ping takes `waitS`: pass
+   * 1 when polling for convergence, and use `isBlocked` to assert that there is no connectivity.
+   */
+  async reaches(container: string, address: string, waitS = 5 * slowness): Promise<boolean> {
+    return (await this.exec(container, 'ping', '-c', '1', '-W', String(waitS), address)).code === 0
+  }
+
+  /**
+   * Whether three pings all go unanswered, or there is no route for them. It takes 1.5 s.
+   * @throws EngineError when ping fails for another reason, such as an invalid address
+   */
+  async isBlocked(container: string, address: string): Promise<boolean> {
+    const ping = ['ping', '-c', '3', '-i', '0.25', '-W', String(slowness), address]
+    const { stdout, stderr } = await this.exec(container, ...ping)
+    if (stderr.includes('Network is unreachable')) return true
+    const received = /3 packets transmitted, (\d+) packets received/.exec(stdout)?.[1]
+    if (received === undefined) throw new EngineError(`ping ${address}: ${stdout}${stderr}`)
+    return received === '0'
   }
 
   /** Counts what endpoints leave behind when they leak. */
@@ -336,12 +365,30 @@ export class Engine {
     if (signal === 'KILL') await this.run('rm', '-f', pidFile)
   }
 
-  async #until(what: string, condition: () => Promise<boolean>): Promise<void> {
-    const end = Date.now() + limits.startMs
-    while (!(await condition())) {
-      if (Date.now() > end) throw new EngineError(`${what} does not start:\n${this.log()}`)
-      await sleep(100)
+  /** The path by which this process reaches a file of the machine. */
+  #outer(path: string): string {
+    return `/proc/${this.#pid}/root${path}`
+  }
+
+  #inspect(container: string): Promise<Inspected> {
+    return this.askDocker(`/containers/${container}/json`)
+  }
+
+  async #waitForStart(
+    what: string,
+    daemon: ChildProcess,
+    isReady: () => Promise<boolean>,
+  ): Promise<void> {
+    const read = () => {
+      if (daemon.exitCode !== null) throw new EngineError(`${what} ended`)
+      // Requests fail until the daemon listens.
+      return isReady().catch(String)
     }
+    await waitFor(`${what} to start`, read, true, limits.startMs / slowness).catch(
+      (error: Error) => {
+        throw new EngineError(`${error.message}:\n${this.log()}`)
+      },
+    )
   }
 
   /** The image is a tar made on the spot: no registry is needed. */
@@ -357,6 +404,24 @@ tar -C ${root} -c . | ${docker} import - ${image}`
     const { code, stderr } = await this.run('sh', '-c', script)
     if (code !== 0) throw new EngineError(`docker import: ${stderr}`)
   }
+}
+
+/** GETs JSON from a Unix socket. The caller states its type. */
+function getJson<T>(socketPath: string, path: string): Promise<T> {
+  return new Promise((resolve, reject) => {
+    const options = { socketPath, path, agent: false, timeout: limits.commandMs }
+    const outgoing = request(options, (response) => {
+      text(response)
+        .then((body) => {
+          if (response.statusCode === 200) return JSON.parse(body)
+          throw new EngineError(`GET ${path}: ${response.statusCode} ${body}`)
+        })
+        .then(resolve, reject)
+    })
+    outgoing.on('timeout', () => outgoing.destroy(new EngineError(`GET ${path}: no response`)))
+    outgoing.on('error', reject)
+    outgoing.end()
+  })
 }
 
 function execute(command: string, args: readonly string[]): Promise<Result> {

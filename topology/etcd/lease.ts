@@ -6,25 +6,27 @@ import type { EtcdCalls } from './client.ts'
 const log = debug('midonet:etcd')
 
 /** Facts of a host that is gone stay this long. */
-export const leaseSeconds = 10
+const defaultLeaseMs = 10_000
 
 export class Lease {
   /** The same for each agent of a host, so that one started again goes on with it. */
   readonly id: bigint
   readonly #client: EtcdCalls
+  readonly #seconds: number
   readonly #timer: NodeJS.Timeout
   #granted: Promise<void> | undefined
 
-  constructor(client: EtcdCalls, host: string) {
+  constructor(client: EtcdCalls, host: string, leaseMs = defaultLeaseMs) {
+    this.#seconds = leaseMs / 1000
     this.#client = client
     this.id = createHash('sha256').update(host).digest().readBigUInt64BE() >> 1n
-    this.#timer = setInterval(() => void this.#keep(), (leaseSeconds * 1000) / 4)
+    this.#timer = setInterval(() => void this.#keep(), leaseMs / 4)
     this.#timer.unref()
   }
 
   /** Resolves when the lease stands. @throws StoreError */
   take(): Promise<void> {
-    this.#granted ??= this.#client.grantLease(this.id, leaseSeconds).catch((error) => {
+    this.#granted ??= this.#client.grantLease(this.id, this.#seconds).catch((error) => {
       this.#granted = undefined
       throw error
     })

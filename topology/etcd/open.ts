@@ -15,6 +15,8 @@ export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
   readonly replicaDir?: string | undefined
   /** Where what etcd would take away waits for somebody's word. */
   readonly held?: HeldRemovals | undefined
+  /** The lifetime of the host's lease, a multiple of 1000; for tests. */
+  readonly leaseMs?: number | undefined
 }
 
 /** How long opening waits for etcd: with a replica at hand, and without. */
@@ -25,7 +27,7 @@ export async function openEtcdStore(url: string, options: EtcdOptions = {}): Pro
   const client = new EtcdClient({ ...options, endpoints: endpointsOf(url) })
   const { file, snapshot, origin } = await openReplicaFile(options.replicaDir)
   const host = options.host ?? randomUUID()
-  const lease = new Lease(client, host)
+  const lease = new Lease(client, host, options.leaseMs)
   const { objects, revision } = snapshot
   const { held } = options
   const store = new EtcdStore({

@@ -1,0 +1,60 @@
+/**
+ * The periods that system tests may shorten, as in `MIDONET_TEST_TIMERS=reconcile=2000,grace=1000`.
+ * This is not a setting for operators: short periods cost CPU time and weaken the safeguards against
+ * wrong deletions. A period that is not named keeps the default of the module that uses it.
+ */
+import { SettingsError } from './settings.ts'
+
+export const timersVariable = 'MIDONET_TEST_TIMERS'
+
+const names = [
+  /** Between two comparisons with Docker that no event caused. Default 30 s. */
+  'reconcile',
+  /** How long a difference from Docker must last before it is repaired. Default 3 s. */
+  'confirm',
+  /** How long the reconciler ignores an object after a driver call for it. Default 20 s. */
+  'grace',
+  /** How long an orphan that may still carry traffic is pending deletion. Default 3 min. */
+  'pendingDeletion',
+  /** Between two checks of the host's links, routes and firewall rules. Default 3 s. */
+  'gatewayCheck',
+  /** The lifetime of the host's etcd lease. Default 10 s. */
+  'lease',
+  /** How long an unused flow stays in the datapath. Default 30 s. */
+  'flowIdle',
+  /** How long a learned MAC address outlives its last packet. Default 15 s. */
+  'macIdle',
+  /** Between two probes of the path to another host. Default 25 s. */
+  'pathProbe',
+  /** Between two writes of the connection state file. Default 10 s. */
+  'stateFile',
+  /** Between two searches for problems and repairs to log. Default 5 s. */
+  'eventLog',
+] as const
+
+/** Periods in milliseconds. */
+export type Timers = { readonly [Name in (typeof names)[number]]?: number }
+
+const limits = { leastMs: 50, mostMs: 3_600_000 } as const
+
+/** @throws SettingsError */
+export function readTimers(env: Readonly<Record<string, string | undefined>>): Timers {
+  const timers: { -readonly [Name in keyof Timers]: number } = {}
+  const text = env[timersVariable] ?? ''
+  for (const entry of text === '' ? [] : text.split(',')) {
+    const invalid = (problem: string) =>
+      new SettingsError(`${timersVariable}: ${JSON.stringify(entry)} ${problem}`)
+    const [, given, digits] = /^(\w+)=(\d+)$/.exec(entry.trim()) ?? []
+    if (given === undefined) throw invalid('is not of the form NAME=MILLISECONDS')
+    const name = names.find((one) => one === given)
+    if (name === undefined) throw invalid(`names no timer; use ${names.join(', ')}`)
+    if (name in timers) throw invalid('repeats a timer; remove one of the entries')
+    const ms = Number(digits)
+    if (ms < limits.leastMs || ms > limits.mostMs)
+      throw invalid(`is out of range; use ${limits.leastMs} to ${limits.mostMs} milliseconds`)
+    if (name === 'lease' && ms % 1000 !== 0)
+      throw invalid('is not a whole number of seconds, which etcd requires')
+    timers[name] = ms
+  }
+  return timers
+}
