@@ -1,23 +1,21 @@
 /** The API offers what released versions described. */
-import { readdirSync, readFileSync } from 'node:fs'
-import { join } from 'node:path'
+
+import { readFileSync } from 'node:fs'
 import { gunzipSync } from 'node:zlib'
 import test from 'ava'
 import { describeApi } from '../../api/openapi.ts'
 import { breaksOf } from './api-breaks.ts'
-
-const files = new URL('../../../test/compat/', import.meta.url).pathname
-const releases = readdirSync(files, { withFileTypes: true }).filter((one) => one.isDirectory())
+import { fixtureOf, releases } from './releases.ts'
 
 type Json = Record<string, unknown>
 
 /** A copy of today's description, as callers get it. */
 const today = (): Json => JSON.parse(JSON.stringify(describeApi()))
 
-for (const { name } of releases)
+for (const name of releases)
   test(`whoever calls the API as ${name} described it can go on`, (t) => {
     const before: Json = JSON.parse(
-      gunzipSync(readFileSync(join(files, name, 'openapi.json.gz'))).toString(),
+      gunzipSync(readFileSync(fixtureOf(name, 'openapi.json.gz'))).toString(),
     )
     t.true(Object.keys(Object(before.paths)).length > 50)
     t.deepEqual(breaksOf(before, today()), [])

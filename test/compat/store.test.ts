@@ -1,6 +1,7 @@
 /** What each released version stored is opened whole, in every place where a topology can be. */
+
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
@@ -16,25 +17,21 @@ import type { Change, Store } from '../../topology/store.ts'
 import { exportText, importText } from '../../topology/transfer.ts'
 import { open } from '../cli/bench.ts'
 import { ScaleWorld } from '../topology/scale.ts'
+import { fixtureOf, type Release, releases } from './releases.ts'
 
-const files = new URL('../../../test/compat/', import.meta.url).pathname
-const releases = readdirSync(files, { withFileTypes: true })
-  .filter((one) => one.isDirectory())
-  .map(({ name }) => name)
-
-const read = (release: string, name: string) => readFileSync(join(files, release, name), 'utf8')
+const read = (release: Release, name: string) => readFileSync(fixtureOf(release, name), 'utf8')
 
 /** The state directory as the agent left it. */
-function unpack(t: ExecutionContext, release: string): string {
+function unpack(t: ExecutionContext, release: Release): string {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-compat-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
-  const words = ['-xzf', join(files, release, 'state.tar.gz'), '-C', dir]
+  const words = ['-xzf', fixtureOf(release, 'state.tar.gz'), '-C', dir]
   t.is(spawnSync('tar', words).status, 0)
   return dir
 }
 
 /** The exported text as this version writes it. */
-async function expected(release: string): Promise<string> {
+async function expected(release: Release): Promise<string> {
   const store = await openMemoryStore()
   await importText(store, read(release, 'export.jsonl'))
   return exportText(store)

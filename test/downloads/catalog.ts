@@ -1,18 +1,16 @@
 /** Everything that tests download, by name, and its folder in the cache. */
+
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { PackagingError } from '../../packaging/error.ts'
 import { cache } from '../../packaging/project.ts'
+import type { Release } from '../compat/releases.ts'
 import type { Series } from './kernel.ts'
 import type { packageSets } from './packages.ts'
 
 /** Debian 12, Debian 13 and unstable. Only the long run follows unstable. */
 export type Suite = 'bookworm' | 'trixie' | 'sid'
-
-/** The commits that count as released. */
-export const releases = ['544a776', '472bb45'] as const
-export type Release = (typeof releases)[number]
 
 /** Roots whose packages are only unpacked. */
 export const unpackedRoots = {
