@@ -1,6 +1,7 @@
 /**
- * `npm run release VERSION`: writes the version and the changelog's date, commits and tags that, and builds
- * all packages into build/release. At its tag it only builds, the same to the bit. It publishes nothing.
+ * `npm run release VERSION`: checks that every test shard passed at this commit, writes the version and the
+ * changelog's date, commits and tags that, and builds all packages into build/release. At its tag it only
+ * builds, the same to the bit. It publishes nothing.
  */
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
@@ -14,6 +15,7 @@ import { about, built, project } from './project.ts'
 import { describeParts } from './sbom.ts'
 import { debianPartsOf } from './source.ts'
 import { targets } from './target.ts'
+import { commandOf, shardsWithoutPass } from './test-passes.ts'
 
 const git = (...words: readonly string[]) => run('git', words, { cwd: project }).trim()
 const unreleased = /^## .*unreleased$/im
@@ -42,6 +44,7 @@ function commitVersion(version: string, tag: string): void {
       'INVALID',
       'say what has changed in CHANGELOG.md, below "## Unreleased"',
     )
+  requirePasses()
   // Fails, before anything is written, where git does not know who commits.
   git('var', 'GIT_COMMITTER_IDENT')
   replace('CHANGELOG.md', unreleased, `## ${version} — ${new Date().toISOString().slice(0, 10)}`)
@@ -49,6 +52,17 @@ function commitVersion(version: string, tag: string): void {
   run('npm', ['version', version, '--no-git-tag-version', '--allow-same-version'], { cwd: project })
   git('commit', '--all', '--message', `release: ${version}`)
   git('tag', '--annotate', '--message', version, tag)
+}
+
+function requirePasses(): void {
+  const commit = git('rev-parse', 'HEAD')
+  const missing = shardsWithoutPass(commit)
+  if (missing.length === 0) return
+  const commands = missing.map((shard) => `\n  ${commandOf(shard)}`).join('')
+  throw new PackagingError(
+    'INVALID',
+    `a release needs a pass of every test shard at commit ${commit.slice(0, 7)}; run:${commands}`,
+  )
 }
 
 function replace(file: string, pattern: RegExp, text: string): void {
@@ -63,7 +77,7 @@ function buildAll(to: string): string {
   const { version } = about()
   // What an earlier build has left of files that are gone must not be packed; npm builds anew.
   for (const name of readdirSync(built))
-    if (name !== 'plugin-work' && name !== 'vm') rmSync(join(built, name), { recursive: true })
+    if (name !== 'plugin-work') rmSync(join(built, name), { recursive: true })
   mkdirSync(to)
   run('npm', ['pack', '--ignore-scripts=false', '--pack-destination', to], { cwd: project })
   for (const target of targets) buildDeb(target, to)

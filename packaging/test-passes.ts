@@ -27,14 +27,14 @@ export function recordPass(shard: Shard, commit: string, repository = project): 
 }
 
 /** Removes the pass of a shard that failed later at the same commit. @throws PackagingError */
-export function revokePass(shard: Shard, commit: string, repository = project): void {
-  run('git', ['update-ref', '-d', referenceOf(shard, commit)], { cwd: repository })
+export function revokePass(shard: Shard, commit: string): void {
+  run('git', ['update-ref', '-d', referenceOf(shard, commit)], { cwd: project })
 }
 
 /** The shards without a recorded pass at a commit. @throws PackagingError */
-export function shardsWithoutPass(commit: string, repository = project): readonly Shard[] {
+export function shardsWithoutPass(commit: string): readonly Shard[] {
   const list = ['for-each-ref', '--format=%(refname)', `--points-at=${commit}`, 'refs/test-passes']
-  const references = run('git', list, { cwd: repository }).split('\n')
+  const references = run('git', list, { cwd: project }).split('\n')
   return shards.filter((shard) => !references.includes(referenceOf(shard, commit)))
 }
 

@@ -10,8 +10,8 @@ import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } 
 import { tmpdir } from 'node:os'
 import { basename, join } from 'node:path'
 import { downloaded, type Suite } from '../downloads/catalog.ts'
+import { waitFor } from '../wait.ts'
 import { removeCgroups } from './engine-machine.ts'
-import { eventually } from './hosts.ts'
 
 const authorities = '/usr/local/share/outer-authorities.pem'
 /** Two systemds in one control group would end each other's services. */
@@ -58,10 +58,12 @@ export class BareMachine {
     this.#container = spawn('sh', ['-c', inOwnGroup, basename(this.root), ...words], {
       stdio: 'ignore',
     })
-    assert(await eventually(() => this.#isInside, 60_000), 'it boots')
+    await waitFor('the container to boot', () => this.#isInside, true, 60_000)
     if (init === 'systemd')
-      await eventually(
-        async () => /^(running|degraded)/.test(await this.sh('systemctl is-system-running')),
+      await waitFor(
+        'systemd',
+        () => this.sh('systemctl is-system-running'),
+        /^(running|degraded)/,
         60_000,
       )
     assert.equal(await this.sh(forDocker), '')
@@ -77,7 +79,7 @@ export class BareMachine {
     this.#network = spawn('nsenter', [outer, 'slirp4netns', ...link], {
       stdio: ['pipe', 'ignore', 'ignore'],
     })
-    await eventually(async () => (await this.sh('cat /proc/net/route')).includes('outer0'))
+    await waitFor('a route to the registries', () => this.sh('cat /proc/net/route'), /outer0/)
   }
 
   /** Of its first process. */

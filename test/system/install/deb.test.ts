@@ -1,10 +1,11 @@
 import { execFileSync } from 'node:child_process'
 import { copyFileSync, readFileSync } from 'node:fs'
 import test from 'ava'
+import { fixture } from '../../fixture.ts'
 import { BareMachine } from '../../lab/bare-machine.ts'
 import { startRouter } from '../../lab/bgp-world.ts'
-import { eventually } from '../../lab/hosts.ts'
 import { online } from '../../runner/isolation.ts'
+import { waitFor } from '../../wait.ts'
 
 const builder = new URL('../../../packaging/deb.js', import.meta.url).pathname
 const build = () =>
@@ -22,21 +23,50 @@ CNI_PATH=/usr/lib/cni /usr/lib/cni/midonet-cni`
 
 test.after.always(() => machine?.close())
 
-test.serial('it is the same each time, installs, and starts its agent before Docker', async (t) => {
+const install = 'apt-get install -y --no-install-recommends'
+/** What the installation of the package printed, on a machine that had none of its dependencies. */
+let installation: string
+
+test.before(async (t) => {
   t.timeout(25 * 60_000)
   machine = new BareMachine()
   await machine.start('bookworm', 'systemd')
   copyFileSync(build(), `${machine.root}/package.deb`)
-  t.true(readFileSync(build()).equals(readFileSync(`${machine.root}/package.deb`)))
-  const install = 'apt-get install -y --no-install-recommends'
-  t.regex(await sh(`apt-get update; ${install} /package.deb; midonet status`), /all well/)
-  t.regex(
-    await sh('systemctl is-enabled midonet; systemctl show -p Before midonet'),
-    /^enabled\n.*docker.service/,
-  )
+  installation = await sh(`apt-get update; ${install} /package.deb; midonet status`)
   t.notRegex(
     await sh(`${install} iproute2 busybox-static procps docker.io frr zsh fish`),
     /\(failed\)$/,
+  )
+})
+
+/** A router of the agent has an established session with FRR in the namespace `peer`. */
+const startBgp = fixture(async () => {
+  await sh(`ip netns add peer; ip link add up0 up type veth peer name eth0 netns peer
+ip -n peer address add 192.0.2.1/30 dev eth0; ip -n peer link set eth0 up`)
+  const peers = [{ address: '192.0.2.2', asn: 100 }]
+  const started = await startRouter(machine, 'peer', {
+    asn: 3,
+    routerId: '192.0.2.1',
+    peers,
+    networks: [],
+  })
+  const made = await sh(`midonet cli -e 'router create name edge' -e 'router edge set asn 100' \
+-e 'router edge add port address 192.0.2.2 net 192.0.2.0/30' -e 'host list' \
+-e 'host host0 add binding port router0:port0 interface up0' -e 'router edge add bgp-peer asn 3 address 192.0.2.1'`)
+  await waitFor(
+    `the BGP session after ${started}${made}`,
+    () => sh('midonet status'),
+    /Established/,
+    60_000,
+  )
+})
+
+test.serial('it is the same each time, installs, and starts its agent before Docker', async (t) => {
+  t.true(readFileSync(build()).equals(readFileSync(`${machine.root}/package.deb`)))
+  t.regex(installation, /all well/)
+  t.regex(
+    await sh('systemctl is-enabled midonet; systemctl show -p Before midonet'),
+    /^enabled\n.*docker.service/,
   )
 })
 
@@ -61,23 +91,12 @@ docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
 docker run --rm --network blue box /busybox ping -c 2 10.2.0.9; docker rm -f one; docker network rm blue`)
   t.regex(said, /2 packets received/)
-  await sh(`ip netns add peer; ip link add up0 up type veth peer name eth0 netns peer
-ip -n peer address add 192.0.2.1/30 dev eth0; ip -n peer link set eth0 up`)
-  const peers = [{ address: '192.0.2.2', asn: 100 }]
-  t.is(
-    await startRouter(machine, 'peer', { asn: 3, routerId: '192.0.2.1', peers, networks: [] }),
-    '',
-  )
-  const made = await sh(`midonet cli -e 'router create name edge' -e 'router edge set asn 100' \
--e 'router edge add port address 192.0.2.2 net 192.0.2.0/30' -e 'host list' \
--e 'host host0 add binding port router0:port0 interface up0' -e 'router edge add bgp-peer asn 3 address 192.0.2.1'`)
-  t.true(
-    await eventually(async () => /Established/.test(await sh('sleep 1; midonet status')), 60_000),
-    `${made}${await sh('midonet status')}`,
-  )
+  await startBgp()
 })
 
 test.serial('installed again under traffic, it loses no packet, session or setting', async (t) => {
+  await startBgp()
+  t.teardown(() => sh(`${cni('DEL', 'a')}; ${cni('DEL', 'b')}`))
   for (const name of ['a', 'b'])
     t.regex(await sh(`ip netns add ${name}; ${cni('ADD', name)}`), /10\.1\.0\.[23]/)
   const pid = () => sh('systemctl show -p MainPID midonet')
@@ -91,7 +110,8 @@ ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /packa
 })
 
 test.serial('purged, it leaves nothing', async (t) => {
-  t.regex(await sh(`${cni('DEL', 'a')}; ${cni('DEL', 'b')}; apt-get purge -y midonet`), /Purging/)
+  await startBgp()
+  t.regex(await sh('apt-get purge -y midonet'), /Purging/)
   t.is(
     await sh("find /etc /run /usr /var -xdev -iname '*midonet*'; echo $(ls /sys/class/net)"),
     'docker0 lo outer0 up0\n',

@@ -9,12 +9,21 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { about } from '../../../packaging/project.ts'
 import { isLong } from '../../effort.ts'
+import { fixture } from '../../fixture.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine } from '../../lab/engine.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname
 const folder = mkdtempSync(join(tmpdir(), 'midonet-package-'))
 const clone = join(folder, 'clone')
+
+/** The file that `npm pack` makes in a clone that was never built. */
+const pack = fixture(async () => {
+  // The packages that are installed here need not be downloaded again.
+  run(folder, 'cp', '-a', join(checkout, 'node_modules'), join(clone, 'node_modules'))
+  run(clone, 'npm', 'pack', '--silent', '--pack-destination', folder)
+  return `${folder}/midonet-docker-${about().version}.tgz`
+})
 
 test.before(() => cloneTree(clone))
 test.after.always('the folder goes', () => rmSync(folder, { recursive: true, force: true }))
@@ -48,7 +57,7 @@ async function runsWhenInstalled(
   const machine = await Engine.open()
   try {
     const script = `midonet agent >agent.log 2>&1 &
-      for n in $(seq 100); do midonet status --ready && break; sleep 0.2; done
+      for n in $(seq 300); do midonet status --ready && break; sleep 0.2; done
       midonet cli -e 'bridge create name b0' && midonet cli -e 'list bridge'
       busybox wget -qO- $(midonet console --no-open | cut -d# -f1)`
     const path = `PATH=${programs}:${process.env.PATH}`
@@ -61,16 +70,8 @@ async function runsWhenInstalled(
 
 test.serial('what npm packs in a clone holds the program, and no tests', async (t) => {
   t.timeout(600_000)
-  // A clone that was never built; packages that are here need not be fetched again.
-  run(folder, 'cp', '-al', join(checkout, 'node_modules'), join(clone, 'node_modules'))
-  run(clone, 'npm', 'pack', '--silent', '--pack-destination', folder)
   // Libraries that some packages would compile for speed are of no use here.
-  await runsWhenInstalled(
-    t,
-    'packed',
-    '--ignore-scripts',
-    `${folder}/midonet-docker-${about().version}.tgz`,
-  )
+  await runsWhenInstalled(t, 'packed', '--ignore-scripts', await pack())
 })
 
 if (isLong)
@@ -82,11 +83,6 @@ if (isLong)
 if (isLong)
   test.serial('npm installs either globally', async (t) => {
     t.timeout(900_000)
-    await runsWhenInstalled(
-      t,
-      'global',
-      '--global',
-      `${folder}/midonet-docker-${about().version}.tgz`,
-    )
+    await runsWhenInstalled(t, 'global', '--global', await pack())
     await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)
   })

@@ -2,19 +2,24 @@
  * `./quickstart` and `--down` on a machine of their own: what it made goes, what users made stays.
  * The packages that it would install are there.
  */
+
 import { cpSync, mkdtempSync, rmSync, utimesSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
+import { isLong } from '../../effort.ts'
 import { Engine } from '../../lab/engine.ts'
+import { eventually } from '../../wait.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname
 const copy = mkdtempSync(join(tmpdir(), 'midonet-quickstart-'))
 let engine: Engine
 
 test.before(async () => {
-  const isSource = (path: string) => !/^(build|\.git|\.ci)/.test(path.slice(checkout.length))
-  cpSync(checkout, copy, { recursive: true, preserveTimestamps: true, filter: isSource })
+  // With the build, so that the script only checks it; `bare.test.ts` starts from the sources alone.
+  const isCopied = (path: string) =>
+    !/^(build\/(test-|plugin|vm)|\.git|\.ci)/.test(path.slice(checkout.length))
+  cpSync(checkout, copy, { recursive: true, preserveTimestamps: true, filter: isCopied })
   // As if npm had just installed them.
   utimesSync(join(copy, 'node_modules/.package-lock.json'), new Date(), new Date())
   engine = await Engine.open()
@@ -50,55 +55,57 @@ async function quickstart(t: ExecutionContext, ...args: string[]): Promise<strin
 
 const names = async (...args: string[]) => (await engine.mustDocker(...args)).split('\n').sort()
 
-test.serial('up twice: the same networks and containers', async (t) => {
-  t.timeout(300_000)
+/** Takes the rest down, and checks that nothing of Docker or the agent is left. */
+async function removeAll(t: ExecutionContext): Promise<void> {
+  t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+  const { stdout } = await engine.run(
+    'sh',
+    '-c',
+    `find /var/lib/midonet /run -name '*midonet*' -not -path /var/lib/midonet; ip -o link; nft list tables; iptables -S; pgrep -a 'dockerd|node'`,
+  )
+  t.regex(stdout, /eth0/)
+  t.notRegex(stdout, /docker|midonet|mu[0-9a-f]{11}/)
+}
+
+test.serial('up twice makes the same containers, and down removes everything', async (t) => {
   t.regex(await quickstart(t), /across the router: midonet-red1 -> 10\.2\./)
   const before = await names('ps', '--no-trunc', '-q')
   t.regex(await quickstart(t), /across the router/)
   t.deepEqual(await names('ps', '--no-trunc', '-q'), before)
   t.is(before.length, 3)
+  await removeAll(t)
+  t.regex(await quickstart(t, '--down'), /nothing here was made/)
 })
 
-test.serial('down leaves the agent to the networks of others', async (t) => {
-  t.timeout(300_000)
-  await engine.mustDocker('network', 'create', '--driver', 'midonet', '--internal', 'mine')
-  t.regex(await quickstart(t, '--down'), /the agent goes on: 1 other midonet networks/)
-  t.deepEqual(await names('network', 'ls', '--format', '{{.Name}}', '--filter', 'type=custom'), [
-    'mine',
-  ])
-  await engine.mustDocker('network', 'rm', 'mine')
-})
+if (isLong) {
+  test.serial("down keeps the agent for a user's network or topology", async (t) => {
+    await quickstart(t)
+    await engine.mustDocker('network', 'create', '--driver', 'midonet', '--internal', 'mine')
+    t.regex(await quickstart(t, '--down'), /the agent goes on: 1 other midonet networks/)
+    t.deepEqual(await names('network', 'ls', '--format', '{{.Name}}', '--filter', 'type=custom'), [
+      'mine',
+    ])
+    await engine.mustDocker('network', 'rm', 'mine')
+    t.is((await engine.midonet('cli', '-e', 'bridge create name lan')).code, 0)
+    t.regex(await quickstart(t, '--down'), /the agent goes on: its topology has more .*bridge: 1/)
+    t.is((await engine.midonet('cli', '-e', 'bridge lan delete')).code, 0)
+    await removeAll(t)
+  })
 
-test.serial('down leaves the agent to what was made by midonet cli', async (t) => {
-  t.timeout(300_000)
-  t.is((await engine.midonet('cli', '-e', 'bridge create name lan')).code, 0)
-  t.regex(await quickstart(t, '--down'), /the agent goes on: its topology has more .*bridge: 1/)
-  t.is((await engine.midonet('cli', '-e', 'bridge lan delete')).code, 0)
-})
-
-test.serial(
-  'down leaves Docker to the volumes of others, and takes all the next time',
-  async (t) => {
-    t.timeout(300_000)
+  test.serial("down keeps Docker for a user's volume, and removes it the next time", async (t) => {
+    await quickstart(t)
     await engine.mustDocker('volume', 'create', 'data')
     t.regex(await quickstart(t, '--down'), /Docker goes on: .*volumes: 1/)
     t.deepEqual(await names('volume', 'ls', '-q'), ['data'])
     t.not((await engine.midonet('status')).code, 0)
     await engine.mustDocker('volume', 'rm', 'data')
-    t.regex(await quickstart(t, '--down'), /the machine is as it was/)
-    const { stdout } = await engine.run(
-      'sh',
-      '-c',
-      `find /var/lib/midonet /run -name '*midonet*' -not -path /var/lib/midonet; ip -o link; nft list tables; iptables -S; pgrep -a 'dockerd|node'`,
-    )
-    t.notRegex(stdout, /docker|midonet|mu[0-9a-f]{11}/)
-    t.regex(await quickstart(t, '--down'), /nothing here was made/)
-  },
-)
+    await removeAll(t)
+  })
 
-test.serial('down asks Docker, also when Docker has ended', async (t) => {
-  t.timeout(300_000)
-  await quickstart(t)
-  await engine.run('sh', '-c', 'kill -KILL $(cat /run/docker.pid); rm /run/docker.pid; sleep 1')
-  t.regex(await quickstart(t, '--down'), /the machine is as it was/)
-})
+  test.serial('down asks Docker, also when Docker has ended', async (t) => {
+    await quickstart(t)
+    await engine.run('sh', '-c', 'kill -KILL $(cat /run/docker.pid); rm /run/docker.pid')
+    await eventually(t, async () => (await engine.run('pgrep', '-x', 'dockerd')).stdout, '')
+    t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+  })
+}

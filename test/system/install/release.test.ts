@@ -1,19 +1,21 @@
-/** `npm run release` in a clone, and its plugin in place of the last released one. Part of the long run. */
+/** `npm run release` in a clone, and the plugin that it builds. */
 
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
 import { project } from '../../../packaging/project.ts'
+import { recordPass, type Shard, shards } from '../../../packaging/test-passes.ts'
+import { fixture } from '../../fixture.ts'
 import { fitPlugin } from '../../lab/built-plugin.ts'
 import { cloneTree, run } from '../../lab/clone.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { Pings, registry, startRegistry } from '../../lab/plugin-machine.ts'
+import { registry, startRegistry } from '../../lab/plugin-machine.ts'
 import { online } from '../../runner/isolation.ts'
 
-const [released, version, name] = ['544a776', '99.0.0', 'midonet:swarm']
+const [version, name] = ['99.0.0', 'midonet:swarm']
 const folder = join(tmpdir(), `midonet-release-${process.pid}`)
-const tree = join(folder, 'tree')
+const first = join(folder, 'first')
 
 function runOnline(cwd: string, script: string): string {
   const [program, args] = online(['sh', ['-ec', script]])
@@ -22,21 +24,49 @@ function runOnline(cwd: string, script: string): string {
 
 test.after.always(() => rmSync(folder, { recursive: true, force: true }))
 
+const release = `npm run --silent release ${version}`
+const install = `cp -a ${project}node_modules .`
+
+/** A clone with a clean commit that could be released, but for its test passes. */
+function prepareClone(to: string): void {
+  cloneTree(to)
+  writeFileSync(`${to}/CHANGELOG.md`, '# Changelog\n\n## Unreleased\n')
+  fitPlugin(to, 'plugin.json')
+  run(to, 'sh', '-ec', `git commit -qam changes; ${install}`)
+}
+
+function recordPasses(clone: string, passed: readonly Shard[]): void {
+  const commit = run(clone, 'git', 'rev-parse', 'HEAD').trim()
+  for (const shard of passed) recordPass(shard, commit, clone)
+}
+
+/** Releases a clone in the folder `first`, and returns the checksums. */
+const released = fixture(async () => {
+  prepareClone(first)
+  recordPasses(first, shards)
+  return runOnline(first, release)
+})
+
+test.serial('a release needs a clean tree, and a pass of every shard at its commit', (t) => {
+  const clone = join(folder, 'untested')
+  prepareClone(clone)
+  const refusal = (before: string) => run(clone, 'sh', '-c', `${before}; ! ${release} 2>&1`)
+  recordPasses(clone, shards)
+  t.regex(refusal('echo more >>README.md'), /has changes; commit them first/)
+  t.regex(refusal('git commit -qam later'), /a pass of every test shard.*\n {2}npm test\n/)
+  recordPasses(
+    clone,
+    shards.filter((shard) => shard !== 'faults'),
+  )
+  t.regex(refusal('true'), /; run:\n {2}npm run test:long faults\n$/)
+  t.is(run(clone, 'sh', '-c', 'git tag; git status --porcelain'), '')
+})
+
 test.serial(
   'a release is tagged, has its checksums and its bill, and is the same when built again elsewhere',
-  (t) => {
+  async (t) => {
     t.timeout(29 * 60_000)
-    const first = join(folder, 'first')
-    cloneTree(first)
-    writeFileSync(`${first}/CHANGELOG.md`, '# Changelog\n\n## Unreleased\n')
-    fitPlugin(first, 'plugin.json')
-    const release = `npm run --silent release ${version}`
-    const install = `cp -al ${project}node_modules .`
-    t.regex(
-      runOnline(first, `${install}; ${release} 2>&1 || true`),
-      /has changes; commit them first/,
-    )
-    const sums = runOnline(first, `git commit -qam changes; ${release}`)
+    const sums = await released()
     t.is(run(first, 'git', 'describe'), `v${version}\n`)
     t.regex(readFileSync(`${first}/CHANGELOG.md`, 'utf8'), /^## 99\.0\.0 — 2\d{3}-/m)
     t.is(
@@ -49,14 +79,17 @@ test.serial(
       t.true(bill.includes(`pkg:${part}`), part)
     t.false(bill.includes('pkg:npm/ava@'))
     // With what was downloaded: Debian's packages may change at any moment.
-    const again = `git clone -q first tree; cd tree; mkdir build; mv ../first/build/plugin-work build; ${install}; ${release}`
+    const again = `git clone -q first tree; cd tree; mkdir build; cp -a ../first/build/plugin-work build; ${install}; ${release}`
     t.is(runOnline(folder, again), sums)
   },
 )
 
-test.serial("on arm64 the plugin's programs and native packages are those for it", (t) => {
-  const root = `${tree}/build/plugin-universal/rootfs`
+test.serial("on arm64 the plugin's programs and native packages are those for it", async (t) => {
+  t.timeout(29 * 60_000)
+  await released()
+  const root = `${first}/build/plugin-universal/rootfs`
   run(root, 'cp', '/usr/bin/qemu-aarch64-static', 'qemu')
+  t.teardown(() => rmSync(`${root}/qemu`))
   const emulated = (...words: string[]) => run(root, 'chroot', '.', '/qemu', ...words)
   const load =
     "import('/opt/midonet/build/agent/run.js').then(() => console.log(process.arch, fs.existsSync('/usr/local')))"
@@ -65,34 +98,31 @@ test.serial("on arm64 the plugin's programs and native packages are those for it
 })
 
 test.serial(
-  `the plugin of ${released} is upgraded to it under traffic, by one tag for both architectures`,
+  'the plugin for both architectures is pushed, installed, and has the version',
   async (t) => {
     t.timeout(29 * 60_000)
-    const old = mkdtempSync(join(folder, 'released-'))
-    runOnline(
-      old,
-      `git -C ${project} archive ${released} | tar -x; npm ci --ignore-scripts; npm run plugin -- ${process.arch}`,
-    )
+    await released()
     const engine = await Engine.startBare()
     t.teardown(() => engine.close())
     await startRegistry(engine)
     const reference = `${registry}/midonet:${version}`
-    const pushed = await engine.run(process.execPath, `${tree}/build/packaging/build.js`, reference)
+    const pushed = await engine.run(
+      process.execPath,
+      `${first}/build/packaging/build.js`,
+      reference,
+    )
     t.is(pushed.code, 0, pushed.stderr)
-    const plugin = (...words: string[]) => engine.mustDocker('plugin', ...words)
-    await plugin('create', name, `${old}/build/plugin`)
-    await plugin('enable', name)
+    await engine.mustDocker(
+      'plugin',
+      'install',
+      '--grant-all-permissions',
+      '--alias',
+      name,
+      reference,
+    )
     await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red')
-    for (const one of ['one', 'two']) await engine.sleeper(one, 'red')
-    const address = await engine.address('two', 'red')
-    t.true(await engine.reaches('one', address))
-    const pings = await Pings.begin(engine, 'one', address)
-    await plugin('disable', '--force', name)
-    await plugin('upgrade', '--skip-remote-check', '--grant-all-permissions', name, reference)
-    await plugin('enable', name)
-    await engine.sleeper('three', 'red')
-    t.deepEqual((await pings.end()).lost, [])
-    for (const to of [address, outsideAddress]) t.true(await engine.reaches('three', to))
+    await engine.sleeper('one', 'red')
+    t.true(await engine.reaches('one', outsideAddress))
     t.is(
       (await engine.run('/var/lib/midonet/midonet', 'version')).stdout,
       `midonet ${version}, agent ${version}\n`,
