@@ -1,7 +1,6 @@
 /** How soon a new port of Neutron's forwards, and how long an agent takes to be told ten thousand. */
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { eventually } from '../lab/hosts.ts'
 import { Cloud } from '../lab/openstack/cloud.ts'
 import { median } from './docker.ts'
 import type { Row } from './row.ts'
@@ -92,5 +91,5 @@ async function muteDriver(cloud: Cloud): Promise<void> {
 sed -i "/def _tell_port/a\\        if context.current['name'] == 'untold': return" mechanism.py
 grep -q untold mechanism.py
 systemctl restart neutron-api`)
-  await eventually(() => cloud.list('agents').then(Boolean, () => false), 120_000)
+  await cloud.serves('agents')
 }

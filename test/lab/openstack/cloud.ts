@@ -5,12 +5,14 @@
  *   controller ── underlay ──┬── compute0 ── eth1 ──┬── switch in namespace hs-wan, 203.0.113.1
  *                            └── compute1 ── eth1 ──┘
  */
+
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { cpSync } from 'node:fs'
+import { waitFor } from '../../wait.ts'
 import { Engine } from '../engine.ts'
 import type { EtcdCluster } from '../etcd-cluster.ts'
-import { eventually, joinUnderlay, startStore, stopStore, underlayOf } from '../hosts.ts'
+import { joinUnderlay, startStore, stopStore, underlayOf } from '../hosts.ts'
 import { commandsOf } from '../manual.ts'
 import { Controller } from './controller.ts'
 import {
@@ -65,8 +67,8 @@ export class Cloud {
 ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
     for (let index = 0; index < count; index++) this.#hosts.push(await this.#startHost(index))
     await controller.sh(`sh /project/test/openstack/set-up-neutron; ${manual('Neutron')}`)
-    const isKnown = async () => (await this.list('agents').catch(() => [])).length === count
-    assert(await eventually(isKnown, 240_000), 'Neutron knows the hosts')
+    const known = () => this.list('agents').then(({ length }) => length, String)
+    await waitFor('Neutron to know the hosts', known, count, 240_000)
   }
 
   #startHost(index: number): Promise<Engine> {
@@ -139,9 +141,20 @@ ip -n hs-wan link set compute${index} master eth0 up`)
     }) as Promise<Resource>
   }
 
-  /** Whether an object gets a status in time. */
-  becomes(path: string, status: string, field = 'status'): Promise<boolean> {
-    return eventually(async () => (await this.get(path))[field] === status, 60_000)
+  /** Waits until an object has a status. @throws WaitError */
+  async becomes(path: string, status: string, field = 'status'): Promise<void> {
+    await waitFor(
+      `the ${field} of ${path}`,
+      async () => (await this.get(path))[field],
+      status,
+      60_000,
+    )
+  }
+
+  /** Waits until a server that is starting answers a request for a collection. @throws WaitError */
+  async serves(collection: string, url = neutronUrl): Promise<void> {
+    const ask = () => this.call('GET', collection, undefined, url).then(() => 'served', String)
+    await waitFor(`an answer for ${collection}`, ask, 'served', 180_000)
   }
 
   async close(): Promise<void> {

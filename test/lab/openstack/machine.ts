@@ -45,10 +45,17 @@ export class Station {
     return `${stdout}${stderr}`
   }
 
-  /** `options` are those of busybox's ping. */
-  async reaches(address: string, options = ''): Promise<boolean> {
-    const ping = `busybox ping -c 1 -W 1 ${options} ${address}`
-    return (await this.sh(`${ping} || ${ping} || ${ping}`)).includes('1 packets received')
+  /** Whether a single ping is answered. */
+  async reaches(address: string, waitS = 5): Promise<boolean> {
+    return (await this.sh(`busybox ping -c 1 -W ${waitS} ${address}`)).includes(
+      '1 packets received',
+    )
+  }
+
+  /** Whether three pings all go unanswered. */
+  async isBlocked(address: string): Promise<boolean> {
+    const output = await this.sh(`busybox ping -c 3 -i 0.25 -W 1 ${address}`)
+    return output.includes('3 packets transmitted, 0 packets received')
   }
 
   /** Serves TCP and UDP. */

@@ -2,11 +2,13 @@
  * The CNI plugin as container runtimes run it, on a machine without Docker: the calls of the
  * specification one by one, podman, and the agent's and the containers' deaths.
  */
+
 import { readFileSync } from 'node:fs'
 import { text } from 'node:stream/consumers'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { Engine, hostAddress, type Leftovers, outsideAddress } from '../../lab/engine.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
 
 const plugin = new URL('../../../cli/cni.js', import.meta.url).pathname
 const net = {
@@ -19,6 +21,9 @@ const net = {
 }
 let engine: Engine
 let before: Leftovers
+/** The DEL calls that undo the ADD calls of the current test. */
+const attached = new Map<string, () => Promise<Done>>()
+const namespaces = 'a b c d'
 
 interface Done {
   readonly code: number | null
@@ -27,17 +32,24 @@ interface Done {
 
 test.before(async () => {
   engine = await Engine.open()
-  await engine.startAgent()
+  await engine.startAgent('022', timers({ reconcile: 1_000, confirm: 500, grace: 2_000 }))
   before = await engine.leftovers()
-  for (const name of ['a', 'b', 'c', 'd']) await engine.run('ip', 'netns', 'add', name)
+})
+
+test.beforeEach(async () => {
+  await engine.run('sh', '-c', `for name in ${namespaces}; do ip netns add $name; done`)
 })
 
 test.after.always('the machine is taken down', async () => {
   await engine?.close()
 })
 
-test.afterEach.always('what the agent said', (t) => {
-  if (!t.passed) t.log(engine?.log('node'))
+test.afterEach.always('nothing is left when every container is gone', async (t) => {
+  if (!t.passed) t.log(engine.log('node'))
+  for (const detach of [...attached.values()]) t.like(await detach(), { code: 0 })
+  await engine.run('sh', '-c', `for name in ${namespaces}; do ip netns del $name; done`)
+  await eventually(t, () => engine.leftovers(), before)
+  t.deepEqual([await engine.objects('pool'), await engine.objects('router')], [[], []])
 })
 
 /** Runs the plugin for the namespace `at` as a runtime does. */
@@ -56,6 +68,8 @@ async function cni(command: string, at: string, config: object = net, more = {})
   child.stdin?.end(JSON.stringify(config))
   const [out, log] = await Promise.all([child.stdout, child.stderr].map((one) => one && text(one)))
   const code = await ended
+  if (code === 0 && command === 'ADD') attached.set(at, () => cni('DEL', at, config, more))
+  if (code === 0 && command === 'DEL') attached.delete(at)
   return { code, json: out ? JSON.parse(out) : { log } }
 }
 
@@ -75,10 +89,13 @@ function inside(at: string, ...command: string[]) {
   return engine.run('ip', 'netns', 'exec', at, ...command)
 }
 
-async function reaches(at: string, address: string): Promise<boolean> {
-  for (let tries = 0; tries < 3; tries++)
-    if ((await inside(at, 'busybox', 'ping', '-c', '1', '-W', '1', address)).code === 0) return true
-  return false
+async function reaches(at: string, address: string, waitS = 5): Promise<boolean> {
+  return (await inside(at, 'busybox', 'ping', '-c', '1', '-W', String(waitS), address)).code === 0
+}
+
+/** Attaches `a` as 10.9.0.2 and `b` as 10.9.0.3. */
+async function addPair(t: ExecutionContext): Promise<void> {
+  for (const at of ['a', 'b']) await must(t, 'ADD', at)
 }
 
 test.serial('ADD attaches a container: address, route, way out, neighbours', async (t) => {
@@ -106,11 +123,12 @@ test.serial('CHECK compares with what there is', async (t) => {
 })
 
 test.serial('an interface that is there is refused, DEL of what is unknown is not', async (t) => {
+  await addPair(t)
   t.like(await cni('ADD', 'a'), { code: 1, json: { code: 101 } })
   t.true(await reaches('a', '10.9.0.3'), 'and the first one is as it was')
   await must(t, 'DEL', 'd')
-  await must(t, 'DEL', 'c', { ...net, name: 'red', router: 'r2' })
-  await must(t, 'DEL', 'c', { ...net, name: 'red', router: 'r2' })
+  await must(t, 'DEL', 'b')
+  await must(t, 'DEL', 'b')
   t.like(await cni('ADD', 'nobody'), { code: 1, json: { code: 3 } })
 })
 
@@ -144,7 +162,7 @@ test.serial('ports, MAC, address and routes are as the runtime wishes', async (t
   t.like(part(prevResult, 'interfaces', 1), { mac: '02:00:00:00:0c:01' })
   const server = `while true; do printf 'HTTP/1.0 200 OK\\r\\n\\r\\nhi\\n' | busybox nc -l -p 80; done`
   const child = engine.spawn('ip', 'netns', 'exec', 'c', 'sh', '-c', server)
-  await sleep(500)
+  await eventually(t, async () => (await inside('c', 'ss', '-ltn')).stdout, /:80 /)
   const outside = ['ip', 'netns', 'exec', 'outside']
   t.is((await engine.fetch(hostAddress, 8080, ...outside)).stdout.trim(), 'hi')
   child.kill('SIGKILL')
@@ -162,7 +180,7 @@ test.serial('IPv6, an MTU, and a group that is not there', async (t) => {
   }
   t.like(part(await must(t, 'ADD', 'c', ipv6), 'ips', 1), { gateway: 'fd99::1' })
   t.like(part(await must(t, 'ADD', 'd', ipv6), 'ips', 1), { address: 'fd99::3/64' })
-  t.is((await inside('c', 'busybox', 'ping', '-c', '2', '-W', '2', 'fd99::3')).code, 0)
+  t.true(await reaches('c', 'fd99::3'))
   t.regex((await inside('c', 'ip', 'link', 'show', 'eth0')).stdout, /mtu 1400/)
   for (const at of ['c', 'd']) await must(t, 'DEL', at, ipv6)
   const groups = { ...net, securityGroups: ['nobody'] }
@@ -199,6 +217,8 @@ test.serial('an IPAM plugin gives the addresses', async (t) => {
 })
 
 test.serial('attachments outlive the agent; what died with a namespace is removed', async (t) => {
+  await addPair(t)
+  t.true(await reaches('a', '10.9.0.3'))
   const endpoints = await engine.objects('endpoint')
   const link = String(endpoints.find(({ address }) => address === '10.9.0.2/24')?.interface)
   await engine.stopAgent('KILL')
@@ -210,17 +230,15 @@ test.serial('attachments outlive the agent; what died with a namespace is remove
   await engine.startAgent()
   await must(t, 'STATUS', 'c')
   await must(t, 'ADD', 'c')
-  for (let tries = 0; tries < 30 && (await engine.objects('endpoint')).length > 2; tries++)
-    await sleep(1_000)
-  t.is((await engine.objects('endpoint')).length, 2, 'of a and c')
-  await engine.run('ip', 'netns', 'add', 'b')
-  const { repairs } = await engine.status()
-  t.regex(JSON.stringify(repairs), /container-b\/eth0 \(10\.9\.0\.3\/24\): its network namespace/)
-  t.regex(JSON.stringify(repairs), /container-a\/eth0 .* was taken out of the host's/)
+  const containers = async () =>
+    (await engine.objects('endpoint')).map(({ cni }) => Object(cni).container).sort()
+  await eventually(t, containers, ['container-a', 'container-c'])
+  const repairs = async () => JSON.stringify((await engine.status()).repairs)
+  await eventually(t, repairs, /container-b\/eth0 \(10\.9\.0\.3\/24\): its network namespace/)
+  await eventually(t, repairs, /container-a\/eth0 .* was taken out of the host's/)
   await engine.run('ip', 'netns', 'exec', 'd', 'ip', 'link', 'set', link, 'netns', '1')
   await engine.run('ip', 'link', 'set', link, 'up')
-  for (let tries = 0; tries < 10 && !(await reaches('c', '10.9.0.2')); tries++) await sleep(500)
-  t.true(await reaches('c', '10.9.0.2'))
+  await eventually(t, () => reaches('c', '10.9.0.2', 1), true)
 })
 
 function example(name: string) {
@@ -311,23 +329,23 @@ async function podman(t: ExecutionContext, ...args: string[]): Promise<string> {
 
 test.serial('podman runs containers on it, with published ports', async (t) => {
   await preparePodman(t)
+  await must(t, 'ADD', 'a')
   const run = ['run', '-d', `--cgroup-parent=${engine.cgroup}`, '--network', 'orange']
   await podman(t, ...run, '--name', 'one', '-p', '8081:80', 'busy', 'httpd', '-f', '-h', '/bin')
   await podman(t, ...run, '--name', 'two', '--ip', '10.12.0.50', 'busy', 'sleep', '100000')
-  await podman(t, 'exec', 'one', 'ping', '-c', '1', '-W', '2', '10.12.0.50')
-  await podman(t, 'exec', 'two', 'ping', '-c', '1', '-W', '2', outsideAddress)
+  await podman(t, 'exec', 'one', 'ping', '-c', '1', '-W', '5', '10.12.0.50')
+  await podman(t, 'exec', 'two', 'ping', '-c', '1', '-W', '5', outsideAddress)
   t.true(await reaches('a', '10.12.0.50'), 'a container of another network of the router')
   const outside = ['ip', 'netns', 'exec', 'outside']
+  await eventually(t, () => podman(t, 'exec', 'one', 'busybox', 'netstat', '-ltn'), /:80 /)
   t.regex((await engine.fetch(hostAddress, 8081, ...outside)).stdout, /404|Not Found|html/i)
   await podman(t, 'rm', '-f', '-t', '0', 'one', 'two')
   const networks = await engine.objects('network')
   t.false(networks.some(({ cni }) => Object(cni).name === 'orange'))
 })
 
-test.serial('nothing is left when everyone is gone', async (t) => {
-  await must(t, 'DEL', 'a')
+test.serial('GC without valid attachments removes all of a network', async (t) => {
+  await addPair(t)
   await must(t, 'GC', 'c', { ...net, 'cni.dev/valid-attachments': [] })
   t.deepEqual(await engine.leftovers(), before)
-  t.deepEqual(await engine.objects('pool'), [])
-  t.deepEqual(await engine.objects('router'), [])
 })

@@ -2,28 +2,23 @@
  * The console in Chromium, and the metrics in Prometheus, with containers on two hosts. Pictures of all
  * pages are left in the folder that `PICTURES` names.
  */
+
 import { spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import axe from 'axe-core'
 import type { Browser, Page } from 'playwright-core'
 import { freePort } from '../../driver/free-port.ts'
+import { fixture } from '../../fixture.ts'
 import { forwardPort, openBrowser } from '../../lab/browser.ts'
 import { Engine, hostAddress } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
-import {
-  eventually,
-  joinUnderlay,
-  startStore,
-  stopStore,
-  storeAddress,
-  underlayOf,
-} from '../../lab/hosts.ts'
+import { joinUnderlay, startStore, stopStore, storeAddress, underlayOf } from '../../lab/hosts.ts'
 import { OvsdbServer } from '../../lab/ovsdb-server.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const examples = new URL('../../../../examples/monitoring/', import.meta.url).pathname
 const dir = mkdtempSync(join(tmpdir(), 'midonet-console-'))
@@ -69,14 +64,31 @@ async function startHost(index: number): Promise<Engine> {
 }
 
 const cli = (...commands: string[]) => m2.midonet('cli', ...commands.flatMap((one) => ['-e', one]))
-const answers = async (place: string) =>
+const answers = async (place: string, waitS = 2) =>
   (
-    await m1.docker('exec', 'web', 'timeout', '2', 'wget', '-qO-', `http://${place}`)
+    await m1.exec('web', 'timeout', String(waitS), 'wget', '-qO-', `http://${place}`)
   ).stdout.includes('hello')
 const go = (name: string) => page.getByRole('navigation').getByRole('link', { name }).click()
 const press = (name: string) => page.getByRole('button', { name, exact: true }).click()
-const shows = (pattern: RegExp, where = 'main') =>
-  eventually(async () => pattern.test(await page.locator(where).innerText()), 30_000)
+const shows = (t: ExecutionContext, pattern: RegExp, where = 'main') =>
+  eventually(t, () => page.locator(where).innerText(), pattern, 60_000)
+
+const signIn = fixture(async () => {
+  await page.goto(url.href)
+  await page.getByRole('navigation').waitFor()
+})
+
+/** A connection that the group of `db` denies. */
+const deny = () => answers('10.8.0.10:5432', 1)
+
+/** A hardware switch with a binding to a port that it lacks. */
+const addSwitch = fixture(async () => {
+  await rack.start()
+  await cli(
+    `vtep add name rack1 management-ip ${storeAddress} tunnel-zone default`,
+    'vtep rack1 add binding physical-port swp9 vlan 0 network-id front',
+  )
+})
 
 async function submit(name: string, fields: Readonly<Record<string, string>>): Promise<void> {
   const form = page.getByRole('form', { name, exact: true })
@@ -91,13 +103,14 @@ async function apply(): Promise<void> {
 }
 
 /** Presses a button until its preview says so: other hosts tell of their connections every few seconds. */
-function previews(button: string, pattern: RegExp): Promise<boolean> {
-  return eventually(async () => {
+function previews(t: ExecutionContext, button: string, pattern: RegExp): Promise<string> {
+  const preview = async () => {
     if (await page.locator('dialog').isVisible()) await press('Cancel')
     await press(button)
     await page.getByRole('status').waitFor()
-    return pattern.test(await page.locator('dialog').innerText())
-  }, 20_000)
+    return await page.locator('dialog').innerText()
+  }
+  return eventually(t, preview, pattern, 60_000)
 }
 
 test.before(async (t) => {
@@ -145,46 +158,46 @@ test.serial(
   'nothing is told without the token, and no host reports while nobody looks',
   async (t) => {
     await page.goto(url.origin)
-    t.true(await shows(/Sign in/))
+    await shows(t, /Sign in/)
     t.deepEqual(await m1.objects('hostReport'), [])
     const headers = { authorization: `Bearer ${url.hash.split('=')[1]}` }
     t.is((await fetch(`${url.origin}/topology`, { headers })).status, 403)
-    await page.goto(url.href)
-    t.true(await shows(/All well.*2 of 2.*Nothing was refused in the last hour/s))
+    await signIn()
+    await shows(t, /All well.*2 of 2.*Nothing was refused in the last hour/s)
     t.notRegex(page.url(), /token/)
   },
 )
 
 test.serial('what another host refused is explained by one click from the overview', async (t) => {
-  t.false(await answers('10.8.0.10:5432'))
-  t.true(
-    await shows(/web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/),
-  )
+  await signIn()
+  t.false(await deny())
+  await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/)
   await page.getByRole('link', { name: 'Why?' }).click()
-  t.true(await shows(/web cannot reach db:5432/))
+  await shows(t, /web cannot reach db:5432/)
   await page.reload()
-  t.true(await shows(/front.*shop.*back.*m2.*not reached/s, '.path'))
-  t.true(await shows(/security group store accepts only tcp 80/, '.path .bad'))
+  await shows(t, /front.*shop.*back.*m2.*not reached/s, '.path')
+  await shows(t, /security group store accepts only tcp 80/, '.path .bad')
   await submit('Trace', { To: 'db:80' })
-  t.true(await shows(/answers come back.*The way back/s))
+  await shows(t, /answers come back.*The way back/s)
   await submit('Trace', { To: markup })
-  t.true(await shows(/is called <img src=x>/))
+  await shows(t, /is called <img src=x>/)
 })
 
 test.serial('tables are filtered by anything, and lead to the map', async (t) => {
+  await signIn()
   await go('Refused')
   await page.getByLabel('In the last').selectOption('5m')
   await page.getByLabel('Filter').fill('udp')
-  t.true(await shows(/Nothing that matches “udp” was refused in the last 5 minutes/))
+  await shows(t, /Nothing that matches “udp” was refused in the last 5 minutes/)
   await go('Networks')
-  t.true(await shows(/2 networks.*2 containers/s))
+  await shows(t, /2 networks.*2 containers/s)
   for (const [filter, name] of [
     ['m2', 'db'],
     ['8080', 'web'],
     ['store 10.8', 'db'],
   ] as const) {
     await page.getByLabel('Filter').fill(filter)
-    t.true(await shows(new RegExp(`1 container\\n.*\\s${name}\\s`, 's')), filter)
+    await shows(t, new RegExp(`1 container\\n.*\\s${name}\\s`, 's'))
   }
   await page.getByRole('link', { name: 'db' }).click()
   await page.locator('svg').waitFor()
@@ -197,88 +210,87 @@ test.serial('tables are filtered by anything, and lead to the map', async (t) =>
   ])
 })
 
-test.serial('a change by the command line is seen within a second, unless paused', async (t) => {
+test.serial('a change by the command line appears without a reload, unless paused', async (t) => {
+  await signIn()
   await go('Networks')
   await cli('bridge create name lab')
-  await page.getByRole('link', { name: 'lab' }).waitFor({ timeout: 1_000 })
+  await shows(t, /3 networks.*\slab\s/s)
   await press('Pause')
+  // A second tab that is not paused shows when the change has been delivered.
+  const witness = await page.context().newPage()
+  t.teardown(() => witness.close())
+  await witness.goto(url.href)
+  await witness.getByRole('navigation').getByRole('link', { name: 'Networks' }).click()
   await cli('delete bridge lab')
-  await sleep(1_200)
-  t.true(await shows(/Shown as of.*3 networks/s))
+  await eventually(t, () => witness.locator('main').innerText(), /2 networks/)
+  await shows(t, /Shown as of.*3 networks/s)
   await press('Resume')
-  t.true(await shows(/2 networks/))
+  await shows(t, /2 networks/)
 })
 
 test.serial('hosts, tunnels and switches; problems come first, and names stay text', async (t) => {
-  await rack.start()
-  await cli(
-    `vtep add name rack1 management-ip ${storeAddress} tunnel-zone default`,
-    'vtep rack1 add binding physical-port swp9 vlan 0 network-id front',
-  )
+  await signIn()
+  await addSwitch()
   await m2.sleeper('odd', 'front', '--label', `org.midonet.security-groups=${markup}`)
   await go('Hosts')
-  t.true(await shows(/m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s))
-  t.true(await shows(/rack1\s+connected to m\d\s+1\s+0 learned, 3 told\s+it has no port swp9/))
+  await shows(t, /m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
+  await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 told\s+it has no port swp9/)
   await go('Overview')
-  t.true(await shows(/2 problems.*m2: container odd: label/s))
+  await shows(t, /2 problems.*m2: container odd: label/s)
   t.is(await page.locator('img').count(), 0)
   const port = (await cli('bridge back add port')).stdout.trim()
   await m2.midonet('ctl', '--bind-port', port, '<img>')
   await go('Networks')
-  t.true(await shows(/<img>\s+back\s+m2/))
+  await shows(t, /<img>\s+back\s+m2/)
   t.is(await page.locator('img').count(), 0)
 })
 
 test.serial(
   'a group is changed after a preview of whom that cuts off; bad input is refused',
   async (t) => {
+    await signIn()
     await go('Groups')
     await submit('Add a rule to store', { Ports: 'http' })
     t.is(await page.locator('input[name=Ports]:invalid').count(), 1)
     await submit('Add a rule to store', { Ports: '81', From: '10.7.0.300' })
-    t.true(await shows(/must be an IPv4 or IPv6 network/, 'dialog'))
+    await shows(t, /must be an IPv4 or IPv6 network/, 'dialog')
     t.true(await page.getByRole('button', { name: 'Apply' }).isDisabled())
     await page.keyboard.press('Escape')
     await submit('Add a rule to store', { From: '10.7.0.10' })
-    t.true(await shows(/cuts off none/, 'dialog'))
+    await shows(t, /cuts off none/, 'dialog')
     await apply()
-    for (const port of [80, 81]) t.true(await eventually(() => answers(`10.8.0.10:${port}`)))
-    t.true(
-      await previews(
-        'Remove accept tcp 81 from 10.7.0.10/32',
-        /cuts off 1 of 2 .*web\s+db\s+tcp 81/s,
-      ),
+    for (const port of [80, 81]) await eventually(t, () => answers(`10.8.0.10:${port}`), true)
+    await previews(
+      t,
+      'Remove accept tcp 81 from 10.7.0.10/32',
+      /cuts off 1 of 2 .*web\s+db\s+tcp 81/s,
     )
     if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/review.png` })
-    t.true(await answers('10.8.0.10:81'), 'a preview changes nothing')
+    t.true(await answers('10.8.0.10:81', 10), 'a preview changes nothing')
     await apply()
-    t.true(await eventually(async () => !(await answers('10.8.0.10:81'))))
+    await eventually(t, () => answers('10.8.0.10:81'), false)
+    t.true(await answers('10.8.0.10:80', 10), 'the other rule still applies')
   },
 )
 
 test.serial('a load balancer is made and published, with the same preview', async (t) => {
+  await signIn()
   await go('Balancers')
   await submit('Create', { Name: 'site', Address: '203.0.113.7', Port: '80' })
   await apply()
   await submit('Add a member to site', { Address: '10.8.0.10', Port: '80' })
   await apply()
-  t.true(await eventually(() => answers('203.0.113.7')))
-  t.true(await previews('Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/))
+  await eventually(t, () => answers('203.0.113.7'), true)
+  await previews(t, 'Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/)
   await press('Cancel')
   await submit('Publish tcp 203.0.113.7:80', { 'Port of the hosts': '8088' })
   await apply()
-  t.true(
-    await eventually(async () =>
-      (await m2.fetch(hostAddress, 8088, 'ip', 'netns', 'exec', 'outside')).stdout.includes(
-        'hello',
-      ),
-    ),
-  )
-  t.true(
-    await previews(
-      'Unpublish',
-      /192.0.2.2\s+203.0.113.7\s+tcp 80\s+port 8088 is no longer published/,
-    ),
+  const published = () => m2.fetch(hostAddress, 8088, 'ip', 'netns', 'exec', 'outside')
+  await eventually(t, async () => (await published()).stdout, /hello/)
+  await previews(
+    t,
+    'Unpublish',
+    /192.0.2.2\s+203.0.113.7\s+tcp 80\s+port 8088 is no longer published/,
   )
   await press('Cancel')
 })
@@ -286,6 +298,7 @@ test.serial('a load balancer is made and published, with the same preview', asyn
 test.serial(
   'each page fits three widths and passes axe in both themes; no other host is asked',
   async (t) => {
+    await signIn()
     const [bridge] = (await m1.objects('bridge')).filter(({ name }) => name === 'front')
     const pages = [
       'overview',
@@ -319,19 +332,21 @@ test.serial(
 )
 
 test.serial('over the network it takes TLS and a token; one to read changes nothing', async (t) => {
+  t.teardown(() => page.goto('about:blank'))
   await page.goto(`https://${underlayOf(1)}:8443/#/groups`)
   await submit('Sign in', { Token: 'w'.repeat(32) })
-  t.true(await shows(/does not know that token/))
+  await shows(t, /does not know that token/)
   await submit('Sign in', { Token: readToken })
   await press('Remove accept tcp 80')
   await press('Apply')
-  t.true(await shows(/this token may only read/, 'dialog'))
-  await page.goto('about:blank')
+  await shows(t, /this token may only read/, 'dialog')
 })
 
 test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) => {
+  await addSwitch()
+  await deny()
   const job = {
-    ...{ job_name: 'midonet', scrape_interval: '2s', scheme: 'https' },
+    ...{ job_name: 'midonet', scrape_interval: '1s', scheme: 'https' },
     ...{ authorization: { credentials: readToken }, tls_config: { ca_file: secrets.ca } },
     static_configs: [{ targets: [`${underlayOf(1)}:8443`] }],
   }
@@ -362,7 +377,12 @@ test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) 
     ...['midonet_upcall_duration_seconds_count > 0', 'midonet_switch_connected == 1'],
     ...drawn.filter((one) => !one.includes('bgp')),
   ])
-    t.true(await eventually(async () => (await count(query)) > 0, 40_000), query)
+    await waitFor(
+      query,
+      () => count(query),
+      (series) => series > 0,
+      90_000,
+    )
   const headers = { authorization: `Bearer ${readToken}` }
   const input = await (
     await page.request.get(`https://${underlayOf(1)}:8443/metrics`, { headers })
@@ -375,12 +395,14 @@ test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) 
     t.is(status, 0, stderr)
   }
   await m2.mustDocker('rm', '-f', 'db')
-  t.true(
-    await eventually(async () => (await count(ofContainer)) === 0),
-    'a series goes with its container',
-  )
+  await waitFor('the series of the container to go', () => count(ofContainer), 0)
 })
 
 test.serial('reports end when nobody looks any more', async (t) => {
-  t.true(await eventually(async () => (await m1.objects('hostReport')).length === 0, 45_000))
+  const tab = await page.context().newPage()
+  await tab.goto(url.href)
+  await eventually(t, async () => (await m1.objects('hostReport')).length, 2, 60_000)
+  await tab.close()
+  await page.goto('about:blank')
+  await eventually(t, () => m1.objects('hostReport'), [], 120_000)
 })

@@ -3,10 +3,11 @@
  * system's commands, odd file modes, a full or read-only file system. It does what its own settings
  * say.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import test, { type ExecutionContext } from 'ava'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
-import { eventually } from '../../lab/hosts.ts'
+import { timers, waitForPasses } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
 
 /** As people have them in their shells and units. */
 const variables = {
@@ -34,7 +35,20 @@ const variables = {
 let engine: Engine
 
 test.before(async () => {
-  engine = await Engine.start([], variables)
+  engine = await Engine.start([], {
+    ...variables,
+    ...timers({ reconcile: 1_000, confirm: 500, grace: 500 }),
+  })
+  await engine.mustDocker(
+    'network',
+    'create',
+    '--driver',
+    'midonet',
+    '--subnet',
+    '10.5.0.0/24',
+    'net',
+  )
+  await engine.sleeper('one', 'net')
 })
 test.after.always('the machine is taken down', async () => {
   await engine?.close()
@@ -50,27 +64,22 @@ async function sh(t: ExecutionContext, script: string): Promise<string> {
 }
 
 test.serial('variables of other programs change nothing', async (t) => {
-  t.timeout(120_000)
-  const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.5.0.0/24', 'net']
-  await engine.mustDocker(...create)
-  await engine.sleeper('one', 'net')
   const serve = ['run', '-d', '--name', 'web', '--network', 'net', '-p', '8080:80', image]
   await engine.mustDocker(...serve, 'httpd', '-f', '-p', '80', '-h', '/www')
   t.true(await engine.reaches('one', await engine.address('web', 'net')))
   t.true(await engine.reaches('one', outsideAddress))
-  const isServed = async () =>
-    (await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')).stdout !== ''
-  t.true(await eventually(isServed), 'the port is published')
-  // It asks its own Docker: twice the time after which something missing would be removed.
-  await sleep(8_000)
+  const page = async () =>
+    (await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')).stdout
+  await eventually(t, page, /html/i)
+  // An agent that asked another Docker would report a problem, or remove the network, by then.
+  await waitForPasses(engine, 'reconciler', 3)
   const { problems, networks } = await engine.status()
-  t.deepEqual([problems, Array.isArray(networks) && networks.length], [[], 1])
+  t.deepEqual([problems, networks.length], [[], 1])
   t.true(await engine.reaches('one', outsideAddress))
 })
 
 for (const mask of ['000', '077'])
   test.serial(`files and sockets have their modes with umask ${mask}`, async (t) => {
-    t.timeout(120_000)
     await engine.stopAgent()
     await engine.startAgent(mask)
     const modes = await sh(
@@ -83,7 +92,6 @@ for (const mask of ['000', '077'])
   })
 
 test.serial('a read-only /etc, and no room in /run/midonet for a while', async (t) => {
-  t.timeout(120_000)
   await engine.stopAgent()
   await sh(t, 'mount --bind /etc /etc; mount -o remount,bind,ro /etc')
   const fill = 'dd if=/dev/zero of=/run/midonet/full bs=1k 2>/dev/null || true'

@@ -2,10 +2,12 @@
 import type { Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
+  { files: ['system/agent/bind-vlan'], shards: ['kernels'], guest: { kernel: '6.1' } },
   { files: ['system/agent/cli'], shards: ['default'] },
   { files: ['system/agent/cni'], shards: ['default'] },
   { files: ['system/agent/console'], shards: ['default'], needs: ['console-packages'] },
   { files: ['system/agent/environment'], shards: ['default'] },
+  { files: ['system/agent/released-state'], shards: ['default'] },
   { files: ['system/agent/vanilla'], shards: ['default'] },
   { files: ['system/agent/why'], shards: ['default'] },
   { files: ['system/agent/why-hosts'], shards: ['default'] },

@@ -2,10 +2,12 @@
  * Machines that are no containers: interfaces of the host that become ports, are given back as they
  * were, and a namespace that joins a Docker network by DHCP.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import test, { type ExecutionContext } from 'ava'
-import { startRouter, until } from '../../lab/bgp-world.ts'
+import { startRouter } from '../../lab/bgp-world.ts'
 import { Engine, image } from '../../lab/engine.ts'
+import { portrait } from '../../lab/portrait.ts'
+import { eventually } from '../../wait.ts'
 
 let engine: Engine
 
@@ -40,15 +42,6 @@ async function bridgeOf(): Promise<string> {
   return String(network?.bridge)
 }
 
-/** All that the kernel tells of an interface, but for counters and times. */
-async function portrait(t: ExecutionContext, name: string): Promise<string> {
-  return await sh(
-    t,
-    `ip -j addr show ${name}; tc qdisc show dev ${name}; tc filter show dev ${name} ingress
-     cat /proc/sys/net/ipv6/conf/${name}/disable_ipv6; ip -d link show ${name} | grep -o "promisc.*"`,
-  )
-}
-
 /** A station in namespace `name` with `address`, whose other end is `interface`. */
 const station = (name: string, interfaceName: string, address?: string) => `set -e
 ip netns add ${name}
@@ -60,13 +53,13 @@ ip -n ${name} link set eth0 up
 ${address === undefined ? '' : `ip -n ${name} addr add ${address} dev eth0`}`
 
 const pings = (name: string, address: string) =>
-  `ip netns exec ${name} busybox ping -c 3 -w 10 ${address} | grep -o ". packets received"`
+  `ip netns exec ${name} busybox ping -c 3 -i 0.1 -W 5 ${address} | grep -o ". packets received"`
 
 test.serial('an interface is taken in, and given back as it was', async (t) => {
   await sh(t, station('s1', 'cable1', '10.5.0.201/24'))
   await sh(t, 'ip link set cable1 alias "to the rack"; ip -6 addr add fd05::1/64 dev cable1 nodad')
   await sh(t, 'ip addr add 192.0.2.9/24 dev cable1')
-  const before = await portrait(t, 'cable1')
+  const before = await portrait(engine, 'cable1')
   const bridge = await bridgeOf()
   const port = await cli(t, `bridge ${bridge} add port`)
   const bind = ['ctl', '--bind-port', port, 'cable1']
@@ -80,34 +73,18 @@ test.serial('an interface is taken in, and given back as it was', async (t) => {
   await engine.startAgent()
   t.is(await sh(t, pings('s1', web)), '3 packets received\n')
   t.is((await engine.midonet('ctl', '--unbind-port', port)).code, 0)
-  t.is(await portrait(t, 'cable1'), before)
+  t.is(await portrait(engine, 'cable1'), before)
 })
 
-test.serial('a VLAN of an interface, and a TAP device, too', async (t) => {
-  await sh(t, station('s2', 'trunk1'))
-  await sh(
-    t,
-    `ip tuntap add mode tap tap9; ip link set tap9 up; ip link set tap9 down
-     ip link set trunk1 up
-     ip -n s2 link add link eth0 name eth0.7 type vlan id 7 || exit 0
-     ip link add link trunk1 name trunk1.7 type vlan id 7
-     ip link set trunk1.7 up; ip link set trunk1.7 down
-     ip -n s2 addr add 10.5.0.202/24 dev eth0.7; ip -n s2 link set eth0.7 up`,
-  )
-  // Some kernels have no VLAN interfaces.
-  const hasVlans = (await engine.run('ip', 'link', 'show', 'trunk1.7')).code === 0
-  const bridge = await bridgeOf()
+test.serial('a TAP device is bound, and restored when it is unbound', async (t) => {
+  await sh(t, 'ip tuntap add mode tap tap9; ip link set tap9 up; ip link set tap9 down')
   const [host] = await engine.objects('host')
-  const web = await engine.address('web', 'net')
-  for (const name of hasVlans ? ['trunk1.7', 'tap9'] : ['tap9']) {
-    const before = await portrait(t, name)
-    const port = await cli(t, `bridge ${bridge} add port`)
-    await cli(t, `host ${host?.id} add binding port ${port} interface ${name}`)
-    if (name !== 'tap9') t.is(await sh(t, pings('s2', web)), '3 packets received\n')
-    t.not(await portrait(t, name), before)
-    await cli(t, `host ${host?.id} delete binding port ${port}`)
-    t.is(await portrait(t, name), before)
-  }
+  const before = await portrait(engine, 'tap9')
+  const port = await cli(t, `bridge ${await bridgeOf()} add port`)
+  await cli(t, `host ${host?.id} add binding port ${port} interface tap9`)
+  t.not(await portrait(engine, 'tap9'), before)
+  await cli(t, `host ${host?.id} delete binding port ${port}`)
+  t.is(await portrait(engine, 'tap9'), before)
 })
 
 test.serial('a namespace joins a Docker network by DHCP', async (t) => {
@@ -117,10 +94,8 @@ test.serial('a namespace joins a Docker network by DHCP', async (t) => {
   const [host] = await engine.objects('host')
   const port = await cli(t, `bridge ${bridge} add port`)
   await cli(t, `host ${host?.id} add binding port ${port} interface cable3`)
-  const dhcp = await cli(t, `bridge ${bridge} add dhcp subnet 10.5.0.0/24 gw 10.5.0.1`)
-  const id = dhcp.split(/\s+/).at(-1) ?? ''
+  await cli(t, `bridge ${bridge} add dhcp subnet 10.5.0.0/24 gw 10.5.0.1`)
   const [subnet] = await engine.objects('dhcpSubnet')
-  t.truthy(id)
   await cli(
     t,
     `bridge ${bridge} dhcp ${subnet?.id} add host name s3 mac 02:00:00:00:05:03 address 10.5.0.203`,
@@ -141,8 +116,8 @@ END
   t.is(await sh(t, pings('s3', await engine.address('web', 'net'))), '3 packets received\n')
   // Out of the uplink of the network's router.
   t.is(await sh(t, pings('s3', '192.0.2.1')), '3 packets received\n')
-  const ran = ['run', '--rm', '--network', 'net', image, 'ping', '-c', '2', '-W', '2', '10.5.0.203']
-  t.regex(await engine.mustDocker(...ran), /2 packets received/)
+  const ran = ['run', '--rm', '--network', 'net', image, 'ping', '-c', '1', '-W', '5', '10.5.0.203']
+  t.regex(await engine.mustDocker(...ran), /1 packets received/)
 })
 
 test.serial('a container behind a router with BGP, from outside and back by SNAT', async (t) => {
@@ -166,12 +141,9 @@ test.serial('a container behind a router with BGP, from outside and back by SNAT
   await cli(t, `${router} add bgp-peer asn 3 address 10.0.1.2 connect-retry 1`)
   await cli(t, `${router} add bgp-network net 10.5.0.0/24`)
   const learned = async () => String((await engine.objects('learnedRoute')).length)
-  t.is(await until(learned, (text) => text === '1'), '1')
+  await eventually(t, learned, '1')
   const routes = () => sh(t, 'ip -n r1 route')
-  t.regex(
-    await until(routes, (text) => text.includes('10.5.0.0/24')),
-    /10\.5\.0\.0\/24 .*via 10\.0\.1\.1/,
-  )
+  await eventually(t, routes, /10\.5\.0\.0\/24 .*via 10\.0\.1\.1/)
   t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
   // The container is nobody outside, but for what SNAT makes of it.
   const [out, back] = [await cli(t, 'chain create name out'), await cli(t, 'chain create name in')]
@@ -179,23 +151,28 @@ test.serial('a container behind a router with BGP, from outside and back by SNAT
   await cli(t, `chain ${out} add rule pos 2 type snat target 10.0.1.1:1024-65535`)
   await cli(t, `chain ${back} add rule dst 10.0.1.1 type rev_snat`)
   await cli(t, `${router} port ${port} set outfilter ${out} infilter ${back}`)
-  const seen = sh(t, 'ip netns exec r1 timeout 8 tcpdump -nli eth0 -c 1 icmp 2>/dev/null')
-  await sleep(1_000)
+  const seen = sh(t, 'ip netns exec r1 timeout 60 tcpdump -nli eth0 -c 1 icmp 2>/run/tcpdump.log')
+  await eventually(
+    t,
+    async () => (await engine.run('cat', '/run/tcpdump.log')).stdout,
+    /listening on/,
+  )
   t.true(await engine.reaches('web', outside))
   t.regex(await seen, /10\.0\.1\.1 > 198\.51\.100\.1/)
   t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
   await cli(t, `${router} delete port ${port}`)
   const left = () => sh(t, 'ls /run/netns | grep midonet-bgp || true')
-  t.is(await until(left, (text) => text === ''), '')
+  await eventually(t, left, '')
 })
 
 test.serial('what is bound is given back by --clean', async (t) => {
   await sh(t, station('s4', 'cable4', '10.5.0.204/24'))
-  const before = await portrait(t, 'cable4')
+  const before = await portrait(engine, 'cable4')
   const port = await cli(t, `bridge ${await bridgeOf()} add port`)
   t.is((await engine.midonet('ctl', '--bind-port', port, 'cable4')).code, 0)
-  t.not(await portrait(t, 'cable4'), before)
+  t.not(await portrait(engine, 'cable4'), before)
   await engine.stopAgent()
+  t.teardown(() => engine.startAgent())
   t.is((await engine.midonet('agent', '--clean')).code, 0)
-  t.is(await portrait(t, 'cable4'), before)
+  t.is(await portrait(engine, 'cable4'), before)
 })

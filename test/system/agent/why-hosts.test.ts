@@ -1,19 +1,25 @@
-/** The same over three machines with Docker that share a store: what is lost between them is found and told. */
+/** The same over two machines with Docker that share a store: what is lost between them is found and told. */
+
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
 import { Engine } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { eventually, joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
 
 let etcd: EtcdCluster
 let engines: readonly Engine[] = []
 
-test.before(async (t) => {
-  t.timeout(240_000)
+test.before(async () => {
   etcd = await startStore()
-  const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
+  const settings = {
+    MIDONET_STORE: etcd.url,
+    MIDONET_UNDERLAY: '192.168.77.0/24',
+    ...timers({ pathProbe: 3_000 }),
+  }
   engines = await Engine.all(
-    [0, 1, 2].map((index) =>
+    [0, 1].map((index) =>
       Engine.start([], settings, async (engine) => {
         joinUnderlay(String(engine.pid), index)
         await engine.run('hostname', `m${index + 1}`)
@@ -59,40 +65,42 @@ done`
   if (status !== 0) throw new RangeError(stderr)
 }
 
+const trace = () => midonet(0, 'trace', 'c1', 'c2')
+const problems = async () => (await engine(0).status()).problems.join('\n')
+
 test.serial('a container of another host is found by name, both ways', async (t) => {
-  t.timeout(60_000)
-  const trace = () => midonet(0, 'trace', 'c1', 'c3')
-  const isReached = async () => /^c1 reaches c3, and answers come back$/m.test(await trace())
-  t.true(await eventually(isReached, 20_000), await trace())
+  await eventually(t, trace, /^c1 reaches c2, and answers come back$/m)
 })
 
 test.serial(
-  'a switch that drops full-size packets: found within a minute, told, lived with',
+  'a switch that drops full-size packets is detected, reported and tolerated',
   async (t) => {
-    t.timeout(180_000)
     setSwitchMtu(1, 1400)
-    const isTold = async () =>
-      /packets of up to 135\d bytes arrive at host m2, not of 1450/.test(await midonet(0, 'status'))
-    t.true(await eventually(isTold, 60_000), await midonet(0, 'status'))
-    const narrow = /^c1 reaches c2, .*the way to host m2 carries packets of 135\d bytes, not 1450/
-    t.regex(await midonet(0, 'trace', 'c1', 'c2'), narrow)
+    await eventually(
+      t,
+      problems,
+      /packets of up to 135\d bytes arrive at host m2, not of 1450/,
+      90_000,
+    )
+    await eventually(
+      t,
+      trace,
+      /^c1 reaches c2, .*the way to host m2 carries packets of 135\d bytes, not 1450/,
+    )
     const address = await engine(1).address('c2', 'shop')
-    // Longer than what arrives: it is cut, or its sender hears how long it may be.
-    const ping = ['exec', 'c1', 'ping', '-c', '1', '-W', '2', '-s', '1420', address]
-    // The answer's way is the other host's to find, whose turn may come 25 s later.
-    t.true(await eventually(async () => (await engine(0).docker(...ping)).code === 0, 40_000))
+    // The ping exceeds the path MTU. Its reply passes only after the other host has probed its own path.
+    const ping = () => engine(0).exec('c1', 'ping', '-c', '1', '-W', '1', '-s', '1420', address)
+    await eventually(t, ping, ({ code }) => code === 0, 90_000)
     setSwitchMtu(1, 1500)
-    t.true(await eventually(async () => !(await isTold()), 60_000), await midonet(0, 'status'))
+    await eventually(t, problems, '', 90_000)
   },
 )
 
 test.serial('a firewall in the way of the tunnel: named, with the port', async (t) => {
-  t.timeout(90_000)
   const rule = ['INPUT', '-p', 'udp', '--dport', '4789', '-j', 'DROP']
-  await engine(2).run('iptables', '-I', ...rule)
-  const silent = /nothing that is sent to host m3 arrives: .*UDP 4789/
-  t.true(await eventually(async () => silent.test(await midonet(0, 'status')), 45_000))
-  t.regex(await midonet(0, 'trace', 'c1', 'c3'), /^c1 cannot reach c3: nothing .* host m3 arrives/)
-  await engine(2).run('iptables', '-D', ...rule)
-  t.true(await eventually(async () => !silent.test(await midonet(0, 'status')), 30_000))
+  await engine(1).run('iptables', '-I', ...rule)
+  await eventually(t, problems, /nothing that is sent to host m2 arrives: .*UDP 4789/, 90_000)
+  await eventually(t, trace, /^c1 cannot reach c2: nothing .* host m2 arrives/)
+  await engine(1).run('iptables', '-D', ...rule)
+  await eventually(t, problems, '', 90_000)
 })

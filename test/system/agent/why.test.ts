@@ -2,15 +2,19 @@
  * "Why can A not reach B?": each of the faults that people have most often is led back to its cause by one
  * command, on one machine with Docker.
  */
+
 import test, { type ExecutionContext } from 'ava'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { eventually } from '../../lab/hosts.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
 
 let engine: Engine
 
-test.before(async (t) => {
-  t.timeout(120_000)
-  engine = await Engine.start([], { MIDONET_FLOW_LOG: '/run/flows.log' })
+test.before(async () => {
+  engine = await Engine.start([], {
+    MIDONET_FLOW_LOG: '/run/flows.log',
+    ...timers({ eventLog: 500 }),
+  })
   const make = (name: string, subnet: string) =>
     engine.mustDocker(
       ...['network', 'create', '--driver', 'midonet', '--ipam-driver', 'midonet'],
@@ -45,7 +49,7 @@ async function says(t: ExecutionContext, command: string, expected: RegExp): Pro
 /** Asks db at a port, from web; nothing listens there. */
 async function ask(port: number): Promise<number> {
   const address = await engine.address('db', 'back')
-  const { code } = await engine.docker('exec', 'web', 'nc', '-w', '1', address, String(port))
+  const { code } = await engine.exec('web', 'nc', '-w', '1', address, String(port))
   return code
 }
 
@@ -59,30 +63,26 @@ test.serial('a security group: named, with what it accepts', async (t) => {
 })
 
 test.serial('what was refused is remembered, by name, also by the next agent', async (t) => {
-  t.timeout(60_000)
   for (let tries = 0; tries < 3; tries++) await ask(5432)
   const line = /web +db +tcp 5432 +\d+ +refused: security group store accepts only tcp 3306/
-  const isTold = async () => line.test(await midonet('flows', '--dropped'))
-  t.true(await eventually(isTold, 10_000), await midonet('flows', '--dropped'))
+  await eventually(t, () => midonet('flows', '--dropped'), line)
   t.regex(await midonet('flows', '--dropped', '--to', 'db', '--port', '5432'), line)
   t.notRegex(await midonet('flows', '--dropped', '--port', '80'), line)
-  const { stdout } = await engine.run('cat', '/run/flows.log')
-  t.like(JSON.parse(stdout.split('\n')[0] ?? ''), { from: 'web', to: 'db', port: 5432 })
+  const log = async () => (await engine.run('cat', '/run/flows.log')).stdout
+  const [first = ''] = (await eventually(t, log, /\n/)).split('\n')
+  t.like(JSON.parse(first), { from: 'web', to: 'db', port: 5432 })
   await engine.stopAgent()
   await engine.startAgent()
   t.regex(await midonet('flows', '--dropped'), line)
 })
 
 test.serial('a group that only observes lets pass, and says what it would refuse', async (t) => {
-  t.timeout(60_000)
   await cli('chain store set observe true')
-  const isPassed = async () => await engine.reaches('web', await engine.address('db', 'back'))
-  t.true(await eventually(isPassed, 5_000))
-  const isTold = async () =>
-    /icmp +\d+ +would be refused: /.test(await midonet('flows', '--dropped'))
-  t.true(await eventually(isTold, 10_000), await midonet('flows', '--dropped'))
+  const address = await engine.address('db', 'back')
+  t.true(await engine.reaches('web', address))
+  await eventually(t, () => midonet('flows', '--dropped'), /icmp +\d+ +would be refused: /)
   await cli('chain store set observe false')
-  t.false(await engine.reaches('web', await engine.address('db', 'back')))
+  t.true(await engine.isBlocked('web', address))
 })
 
 test.serial('a published port: who has it, and that it is reached from outside', async (t) => {
@@ -112,13 +112,12 @@ test.serial('a VPN over the subnet of a network: told by status', async (t) => {
     '-ec',
     'ip link add vpn0 type veth peer name vpn1; ip link set vpn0 up; ip addr add 10.31.0.77/16 dev vpn0',
   )
-  const isTold = async () => /vpn0.*share addresses/s.test(await midonet('status'))
-  t.true(await eventually(isTold, 10_000), await midonet('status'))
+  await eventually(t, () => midonet('status'), /vpn0.*share addresses/s)
   await engine.run('ip', 'link', 'delete', 'vpn0')
+  await eventually(t, async () => (await engine.status()).problems, [])
 })
 
 test.serial('doctor: all is tried, and nothing stays', async (t) => {
-  t.timeout(60_000)
   const before = await engine.leftovers()
   const said = await midonet('doctor')
   t.regex(said, /^ok +kernel +Linux /m)
@@ -130,16 +129,16 @@ test.serial('doctor: all is tried, and nothing stays', async (t) => {
 })
 
 test.serial('the log says when it is ready, and what comes', async (t) => {
-  t.timeout(60_000)
   t.regex(engine.log('node'), /midonet: ready: version \S+, ebpf forwards, store leveldb:/)
   await cli('bridge', await bridgeOf('back'), 'set', 'state', 'down')
-  t.true(await eventually(async () => /midonet: problem: .*back/.test(engine.log('node')), 20_000))
+  await eventually(t, () => engine.log('node'), /midonet: problem: .*back/)
   await cli('bridge', await bridgeOf('back'), 'set', 'state', 'up')
-  t.true(await eventually(async () => /midonet: over: .*back/.test(engine.log('node')), 20_000))
+  await eventually(t, () => engine.log('node'), /midonet: over: .*back/)
 })
 
 test.serial('no agent: said, with what to do', async (t) => {
   await engine.stopAgent()
+  t.teardown(() => engine.startAgent())
   await says(t, 'status', /no agent runs here .*start one: midonet agent/)
   const said = await midonet('doctor')
   t.regex(said, /^PROBLEM +agent +no agent runs here/m)

@@ -1,6 +1,7 @@
 import test, { type ExecutionContext } from 'ava'
-import { eventually, storeAddress } from '../../lab/hosts.ts'
+import { storeAddress } from '../../lab/hosts.ts'
 import { Cloud, manual } from '../../lab/openstack/cloud.ts'
+import { eventually } from '../../wait.ts'
 
 let cloud: Cloud
 
@@ -24,12 +25,12 @@ async function isRepaired(
   network: string,
   mtu: number | undefined,
 ): Promise<void> {
-  t.true(await eventually(async () => (await mtuOf(network)) === mtu, 60_000))
+  await eventually(t, () => mtuOf(network), mtu, 60_000)
 }
 
 async function restartApi(): Promise<void> {
   await cloud.controller.sh('systemctl restart neutron-api')
-  await eventually(() => cloud.list('agents').then(Boolean, () => false), 180_000)
+  await cloud.serves('agents')
 }
 
 test.serial('requests succeed while the agent is away, and their repair is shown', async (t) => {
@@ -67,12 +68,7 @@ test.serial('two servers, each with its worker, change one network at once', asy
   await cloud.controller.sh(`printf '[DEFAULT]\\nbind_port = 9697\\nstate_path = /root\\napi_workers = 1\\n' >second.conf
 setsid -f sh -c 'echo $$ >/run/second.session; exec neutron-server --config-file /etc/neutron/neutron.conf \
 --config-file /etc/neutron/plugins/ml2/ml2_conf.ini --config-file second.conf' >/var/log/second.out 2>&1`)
-  t.true(
-    await eventually(
-      () => cloud.call('GET', 'agents', undefined, url).then(Boolean, () => false),
-      180_000,
-    ),
-  )
+  await cloud.serves('agents', url)
   const { id } = await cloud.create('networks', {})
   for (let round = 0; round < 10; round++) {
     await Promise.all([
@@ -95,7 +91,7 @@ test.serial('a store restored from yesterday gets what has happened since', asyn
   await cloud.call('DELETE', `networks/${deleted.id}`)
   const added = await cloud.create('networks', { mtu: 1360 })
   await cloud.etcd.restore(snapshot)
-  t.true(await eventually(() => cloud.etcd.objects().has(`bridge/${added.id}`), 90_000))
+  await eventually(t, () => cloud.etcd.objects().has(`bridge/${added.id}`), true, 90_000)
   await isRepaired(t, kept.id, 1350)
   await isRepaired(t, deleted.id, undefined)
 })

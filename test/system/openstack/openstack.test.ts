@@ -1,10 +1,11 @@
 import { randomUUID } from 'node:crypto'
 import test, { type ExecutionContext } from 'ava'
+import { fixture } from '../../fixture.ts'
 import { startRouter } from '../../lab/bgp-world.ts'
 import { image } from '../../lab/engine.ts'
-import { eventually } from '../../lab/hosts.ts'
 import { Cloud, manual, type Resource } from '../../lab/openstack/cloud.ts'
 import { Machine, nova, Station } from '../../lab/openstack/machine.ts'
+import { eventually } from '../../wait.ts'
 
 const mmCtl = new URL('../../../cli/mm-ctl.js', import.meta.url).pathname
 const cli = new URL('../../../cli.js', import.meta.url).pathname
@@ -86,23 +87,48 @@ async function hostOf(port: string): Promise<unknown> {
   return (await cloud.host(0).objects('host')).find(({ id }) => id === binding?.host)?.name
 }
 
-test.serial('a port is ACTIVE, and nova is told, when it is plugged and not before', async (t) => {
-  t.like(await cloud.get(`ports/${one.port.id}`), { status: 'DOWN', 'binding:vif_type': 'midonet' })
-  t.notRegex(cloud.services.events.join(), /vif-plugged/)
-  t.notRegex(await nova(cloud, 0, 'plug', one.port), /ERROR/)
-  t.notRegex(await nova(cloud, 1, 'plug', two.port, three.port), /ERROR/)
+/** nova plugs the three machines, and they start. Returns nova's log. */
+const plug = fixture(async () => {
+  const log =
+    (await nova(cloud, 0, 'plug', one.port)) + (await nova(cloud, 1, 'plug', two.port, three.port))
   await Promise.all([
     one.runOn(cloud.host(0)),
     two.runOn(cloud.host(1)),
     three.runOn(cloud.host(1)),
   ])
-  for (const { port } of [one, two, three])
-    t.true(await cloud.becomes(`ports/${port.id}`, 'ACTIVE'))
-  t.true(
-    await eventually(
-      () => cloud.services.events.includes(`network-vif-plugged ${one.port.id}`),
-      30_000,
-    ),
+  for (const { port } of [one, two, three]) await cloud.becomes(`ports/${port.id}`, 'ACTIVE')
+  return log
+})
+
+/** The machines are plugged and have their DHCP leases. Returns the addresses of each. */
+const boot = fixture(async () => {
+  await plug()
+  return [await one.lease(), await two.lease(), await three.lease()] as const
+})
+
+/** The first machine has the floating IP 203.0.113.11. */
+const addFloating = fixture(async () => {
+  await boot()
+  ids.floating = (await createFloating('203.0.113.11', one.port.id)).id
+  await cloud.becomes(`floatingips/${ids.floating}`, 'ACTIVE')
+})
+
+/** Besides, the machines' group accepts ICMP and the ports 7000 to 7010 from anywhere. */
+const expose = fixture(async () => {
+  await addFloating()
+  await allow({ protocol: 'icmp' })
+  for (const protocol of ['tcp', 'udp'])
+    await allow({ protocol, port_range_min: 7000, port_range_max: 7010 })
+})
+
+test.serial('a port is ACTIVE, and nova is told, when it is plugged and not before', async (t) => {
+  t.like(await cloud.get(`ports/${one.port.id}`), { status: 'DOWN', 'binding:vif_type': 'midonet' })
+  t.notRegex(cloud.services.events.join(), /vif-plugged/)
+  t.notRegex(await plug(), /ERROR/)
+  await eventually(
+    t,
+    () => cloud.services.events,
+    (events) => events.includes(`network-vif-plugged ${one.port.id}`),
   )
   t.deepEqual(await cloud.list(`ports?device_id=${ids.edge}&status=DOWN`), [])
   t.regex((await cloud.host(0).run('ip', 'link', 'show', one.tap)).stdout, /mtu 1450/)
@@ -115,19 +141,22 @@ test.serial('a port is ACTIVE, and nova is told, when it is plugged and not befo
 })
 
 test.serial('machines get their addresses, and reach each other and the outside', async (t) => {
-  t.regex(await one.lease(), /mtu 1450.*inet 10\.1\.0\.11\/24/s)
-  t.regex(await two.lease(), /inet 10\.1\.0\.12\/24/)
-  t.regex(await three.lease(), /inet 10\.2\.0\.13\/24/)
+  const [first, second, third] = await boot()
+  t.regex(first, /mtu 1450.*inet 10\.1\.0\.11\/24/s)
+  t.regex(second, /inet 10\.1\.0\.12\/24/)
+  t.regex(third, /inet 10\.2\.0\.13\/24/)
   t.true(await two.reaches('10.1.0.11'))
   t.is(await one.seenBy('10.2.0.13', 7000, 'tcp', 1_000_000), '10.1.0.11')
   for (const machine of [one, three])
     t.is(await machine.seenBy('203.0.113.1', 7000, 'tcp', 100_000), '203.0.113.2')
-  t.true(await eventually(() => three.reaches('fd00:2::'), 20_000), await three.sh('ip address'))
+  // The machine's IPv6 address comes with a router advertisement, which it asks for on its own.
+  await eventually(t, () => three.reaches('fd00:2::', 1), true)
   t.regex(await three.sh('ip -6 route'), /^default via fe80/m)
   t.regex((await cloud.host(0).midonet('trace', '10.1.0.12', '10.1.0.11')).stdout, /^.*reaches/)
 })
 
 test.serial('metadata is that of the machine that asks, whatever it says', async (t) => {
+  await boot()
   const ask = `busybox wget -qO- --header 'X-Instance-ID: ${two.port.device_id}' http://169.254.169.254/latest/meta-data/instance-id`
   t.is(await one.sh(`timeout 20 ${ask}`), `${one.port.device_id} admin 10.1.0.11`)
   t.is(await three.sh(`timeout 20 ${ask}`), `${three.port.device_id} admin 10.2.0.13`)
@@ -136,12 +165,9 @@ test.serial('metadata is that of the machine that asks, whatever it says', async
 test.serial(
   'a floating IP is closed until a rule opens it, and works from inside, too',
   async (t) => {
-    ids.floating = (await createFloating('203.0.113.11', one.port.id)).id
-    t.true(await cloud.becomes(`floatingips/${ids.floating}`, 'ACTIVE'))
-    t.false(await wan.reaches('203.0.113.11'))
-    await allow({ protocol: 'icmp' })
-    for (const protocol of ['tcp', 'udp'])
-      await allow({ protocol, port_range_min: 7000, port_range_max: 7010 })
+    await addFloating()
+    t.true(await wan.isBlocked('203.0.113.11'))
+    await expose()
     t.true(await wan.reaches('203.0.113.11'))
     t.is(await wan.seenBy('203.0.113.11', 7000, 'tcp', 1_000_000), '203.0.113.1')
     t.is(await one.seenBy('203.0.113.1', 7000), '203.0.113.11')
@@ -158,6 +184,7 @@ test.serial(
 )
 
 test.serial('ports and ranges of a floating IP are forwarded', async (t) => {
+  await expose()
   const path = `floatingips/${(await createFloating('203.0.113.20')).id}/port_forwardings`
   const to = { internal_port_id: two.port.id, internal_ip_address: '10.1.0.12' }
   const { id } = await cloud.create(path, {
@@ -182,12 +209,13 @@ test.serial('ports and ranges of a floating IP are forwarded', async (t) => {
 test.serial(
   'a pair lets a machine use another MAC and IP address, and a route leads there',
   async (t) => {
+    await boot()
     await createPort('reserved', ids.red, '10.1.0.50')
     await two.sh(`ip link add virtual link eth0 address 00:00:5e:00:01:07 up type macvlan
 ip address add 10.1.0.50/32 dev virtual; ip address add 10.9.0.1/32 dev lo
 ip rule add from 10.1.0.50 table 7; ip route add 10.1.0.0/24 dev virtual table 7
 sysctl -q net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2`)
-    t.false(await one.reaches('10.1.0.50'))
+    t.true(await one.isBlocked('10.1.0.50'))
     const pairs = [
       { ip_address: '10.1.0.50', mac_address: '00:00:5E:00:01:07' },
       { ip_address: '10.9.0.0/16' },
@@ -205,24 +233,26 @@ sysctl -q net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2`)
 test.serial(
   'a stateless group lets answers in only by a rule, here of an address group',
   async (t) => {
+    await expose()
     const { id } = await cloud.create('security-groups', { name: 'stateless', stateful: false })
     await cloud.update('ports', three.port.id, { security_groups: [id] })
-    t.false(await three.reaches('10.1.0.11'))
+    t.true(await three.isBlocked('10.1.0.11'))
     const friends = await cloud.create('address-groups', { addresses: ['10.1.0.11/32'] })
     await allow({ remote_address_group_id: friends.id }, id)
     t.true(await three.reaches('10.1.0.11'))
-    t.false(await three.reaches('10.1.0.12'))
+    t.true(await three.isBlocked('10.1.0.12'))
     await cloud.update('ports', three.port.id, { security_groups: [ids.group] })
   },
 )
 
 test.serial('without SNAT the outside sees, and reaches, the addresses inside', async (t) => {
+  await expose()
   const snat = (enable_snat: boolean) =>
     cloud.update('routers', ids.edge, {
       external_gateway_info: { network_id: ids.public, enable_snat },
     })
   await wan.sh('ip route add 10.2.0.0/24 via 203.0.113.2')
-  t.false(await wan.reaches('10.2.0.13'))
+  t.true(await wan.isBlocked('10.2.0.13'))
   await snat(false)
   t.true(await wan.reaches('10.2.0.13'))
   t.is(await three.seenBy('203.0.113.1', 7000), '10.2.0.13')
@@ -230,6 +260,7 @@ test.serial('without SNAT the outside sees, and reaches, the addresses inside', 
 })
 
 test.serial('a subport has its own DHCP, and reaches a VLAN of the physical network', async (t) => {
+  await expose()
   const provider = {
     'provider:network_type': 'vlan',
     'provider:physical_network': 'external',
@@ -240,8 +271,8 @@ test.serial('a subport has its own DHCP, and reaches a VLAN of the physical netw
   const subport = await createPort('subport', network.id, '10.40.0.5')
   const sub_ports = [{ port_id: subport.id, segmentation_type: 'vlan', segmentation_id: 7 }]
   const trunk = await cloud.create('trunks', { port_id: three.port.id, sub_ports })
-  t.true(await cloud.becomes(`trunks/${trunk.id}`, 'ACTIVE'))
-  t.true(await cloud.becomes(`ports/${subport.id}`, 'ACTIVE'))
+  await cloud.becomes(`trunks/${trunk.id}`, 'ACTIVE')
+  await cloud.becomes(`ports/${subport.id}`, 'ACTIVE')
   await wan.addVlan(40, '02:00:00:00:00:40')
   await wan.sh('ip address add 10.40.0.1/24 dev v40')
   await three.addVlan(7, String(subport.mac_address))
@@ -249,7 +280,7 @@ test.serial('a subport has its own DHCP, and reaches a VLAN of the physical netw
   t.is(await three.seenBy('10.40.0.1', 7000), '10.40.0.5')
   t.is(await three.seenBy('10.1.0.11', 7000), '10.2.0.13')
   await cloud.call('DELETE', `trunks/${trunk.id}`)
-  t.false(await three.reaches('10.40.0.1'))
+  t.true(await three.isBlocked('10.40.0.1'))
   // With its default route, which the kernel would take at times.
   await three.sh('ip link delete v7')
 })
@@ -257,6 +288,7 @@ test.serial('a subport has its own DHCP, and reaches a VLAN of the physical netw
 test.serial(
   'a QoS policy limits what a machine sends; a rule that we lack is refused',
   async (t) => {
+    await boot()
     const burst = async () =>
       Number(
         /(\d+) packets received/.exec(
@@ -268,7 +300,7 @@ test.serial(
     await cloud.update('ports', two.port.id, { qos_policy_id: id })
     const rules = `qos/policies/${id}/bandwidth_limit_rules`
     await cloud.create(rules, { max_kbps: 50, max_burst_kbps: 100 })
-    t.true(await eventually(async () => (await burst()) < 50))
+    await eventually(t, burst, (received) => received > 0 && received < 50)
     await t.throwsAsync(cloud.create(rules, { max_kbps: 50, direction: 'ingress' }), {
       message: /not supported/,
     })
@@ -279,9 +311,10 @@ test.serial(
 test.serial(
   'when its cable is pulled, another gateway host takes the physical network',
   async (t) => {
+    await expose()
     const before = await hostOf('physical-external')
     await wan.sh(`ip link set ${before} down`)
-    t.true(await eventually(() => wan.reaches('203.0.113.11'), 20_000))
+    await eventually(t, () => wan.reaches('203.0.113.11', 1), true)
     t.not(await hostOf('physical-external'), before)
     t.is(await three.seenBy('203.0.113.1', 7000), '203.0.113.2')
     await wan.sh(`ip link set ${before} up`)
@@ -289,6 +322,9 @@ test.serial(
 )
 
 test.serial('a floating IP that moves to another router is announced', async (t) => {
+  await expose()
+  // An announcement only updates a neighbour entry that exists.
+  await eventually(t, () => wan.reaches('203.0.113.11', 1), true)
   const known = () => wan.sh('ip neighbor show 203.0.113.11')
   const external_gateway_info = {
     network_id: ids.public,
@@ -306,12 +342,13 @@ test.serial('a floating IP that moves to another router is announced', async (t)
   await cloud.update('floatingips', ids.floating, {
     port_id: (await createPort('far', network.id, '10.1.0.99')).id,
   })
-  t.true(await eventually(async () => (await known()).includes(String(gateway?.mac_address))))
+  await eventually(t, known, new RegExp(String(gateway?.mac_address)))
   await cloud.update('floatingips', ids.floating, { port_id: one.port.id })
-  t.true(await eventually(() => wan.reaches('203.0.113.11')))
+  await eventually(t, () => wan.reaches('203.0.113.11', 1), true)
 })
 
 test.serial('a floating IP of an external network is reached by BGP', async (t) => {
+  await expose()
   const host = cloud.host(0)
   const sh = async (script: string) => {
     const midonet = `midonet() { ${process.execPath} ${cli} "$@"; }`
@@ -336,16 +373,15 @@ ip -n peer address add 198.18.0.1/30 dev eth0; ip -n peer link set eth0 up`)
     '',
   )
   const made = await sh(`NETWORK_ID=${network_id}; ${manual('An external network by BGP')}`)
-  const ping = `sleep 0.5; ip netns exec peer busybox ping -c 1 -W 1 ${floating.floating_ip_address}`
-  t.true(
-    await eventually(async () => (await sh(ping)).includes('1 packets received'), 60_000),
-    made,
-  )
+  const ping = `ip netns exec peer busybox ping -c 1 -W 1 ${floating.floating_ip_address}`
+  t.log(made)
+  await eventually(t, () => sh(ping), /1 packets received/, 60_000)
   t.true(await three.reaches('198.18.0.1'))
   await cloud.call('DELETE', `floatingips/${floating.id}`)
 })
 
 test.serial('containers stand beside machines, and no address is given twice', async (t) => {
+  await expose()
   const host = cloud.host(1)
   const create = `NETWORK_ID=${ids.red}; ${manual('Containers beside machines')}`
   t.regex(
@@ -364,25 +400,26 @@ test.serial('containers stand beside machines, and no address is given twice', a
   t.regex(await refusal('--ip', '10.1.0.100'), /allocation pool.*--ip-range/)
   t.regex(await refusal('-p', '80'), /floating IP/)
   const reserved = () => cloud.list('ports?fixed_ips=ip_address=10.1.0.130')
-  t.true(await eventually(async () => (await reserved()).length === 1, 30_000))
+  await eventually(t, reserved, ({ length }) => length === 1)
   await t.throwsAsync(createPort('twice', ids.red, '10.1.0.130'), { message: /already allocated/ })
   await createFloating('203.0.113.30', (await reserved())[0]?.id)
   t.true(await wan.reaches('203.0.113.30'))
   await host.mustDocker('rm', '-f', 'box')
   await host.mustDocker('network', 'rm', 'red')
-  t.true(await eventually(async () => (await reserved()).length === 0, 30_000))
+  await eventually(t, reserved, [])
 })
 
 test.serial("Octavia's load balancers balance, tell their members' health, and go", async (t) => {
   t.timeout(12 * 60_000)
+  await expose()
   await cloud.controller.sh(
     `sh /project/test/openstack/set-up-octavia; ${manual('Load balancers')}`,
   )
-  t.true(await eventually(() => cloud.list('lbaas/providers').then(Boolean, () => false), 180_000))
+  await cloud.serves('lbaas/providers')
   const vip = { vip_subnet_id: (await cloud.named('subnets', 'red')).id, vip_address: '10.1.0.80' }
   const balancer = await cloud.create('lbaas/loadbalancers', vip)
   const path = `lbaas/loadbalancers/${balancer.id}`
-  const settled = async () => t.true(await cloud.becomes(path, 'ACTIVE', 'provisioning_status'))
+  const settled = () => cloud.becomes(path, 'ACTIVE', 'provisioning_status')
   const add = async (collection: string, fields: object) => {
     await settled()
     return (await cloud.create(`lbaas/${collection}`, fields)).id
@@ -400,29 +437,30 @@ test.serial("Octavia's load balancers balance, tell their members' health, and g
   await add(`pools/${pool_id}/members`, { address: '10.1.0.11', protocol_port: 7000 })
   const dead = await add(`pools/${pool_id}/members`, { address: '10.1.0.12', protocol_port: 7001 })
   await add('healthmonitors', { pool_id, type: 'TCP', delay: 2, timeout: 2, max_retries: 2 })
-  t.true(await cloud.becomes(path, 'DEGRADED', 'operating_status'))
+  await cloud.becomes(path, 'DEGRADED', 'operating_status')
   await createFloating('203.0.113.80', balancer.vip_port_id)
   for (let times = 0; times < 4; times++) t.is(await three.seenBy('10.1.0.80', 80), '10.2.0.13')
   t.is(await two.seenBy('10.1.0.80', 80), '10.1.0.1')
   t.is(await wan.seenBy('203.0.113.80', 80), '203.0.113.1')
   await cloud.call('DELETE', `lbaas/pools/${pool_id}/members/${dead}`)
-  t.true(await cloud.becomes(path, 'ONLINE', 'operating_status'))
+  await cloud.becomes(path, 'ONLINE', 'operating_status')
   await settled()
   await cloud.call('DELETE', `${path}?cascade=true`)
-  t.true(
-    await eventually(async () => (await cloud.list('lbaas/loadbalancers')).length === 0, 60_000),
-  )
+  await eventually(t, () => cloud.list('lbaas/loadbalancers'), [], 60_000)
   t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
 })
 
 test.serial(
   'in a live migration the source serves until the machine runs on the target',
   async (t) => {
+    await expose()
     // Its answers come unasked, and no rule lets them in: the connection must move with the machine.
     const talk = wan.sh(
       `timeout 200 busybox nc -l -p 9000 -e sh -c 'until [ -e /run/netns/moved-${one.tap} ]; do echo; sleep 0.2; done; echo moved'`,
     )
-    const heard = one.sh("sleep 1; timeout 200 bash --norc -c 'cat </dev/tcp/203.0.113.1/9000'")
+    await eventually(t, () => wan.sh('ss -ltn'), /:9000 /)
+    const heard = one.sh("timeout 200 bash --norc -c 'cat </dev/tcp/203.0.113.1/9000'")
+    await eventually(t, () => one.sh('ss -tn state established'), /:9000/)
     t.notRegex(await nova(cloud, 1, 'plug', one.port), /ERROR/)
     t.true(await two.reaches('10.1.0.11'))
     t.is(await hostOf(one.port.id), 'compute0')
@@ -435,12 +473,13 @@ test.serial(
     t.notRegex(await nova(cloud, 0, 'unplug', one.port), /ERROR/)
     await cloud.update('ports', one.port.id, { 'binding:host_id': 'compute1' })
     t.is(await hostOf(one.port.id), 'compute1')
-    t.true(await cloud.becomes(`ports/${one.port.id}`, 'ACTIVE'))
+    await cloud.becomes(`ports/${one.port.id}`, 'ACTIVE')
     t.true(await wan.reaches('203.0.113.11'))
   },
 )
 
 test.serial("ports are read from Neutron's tables as its API has them", async (t) => {
+  await plug()
   const { id: qos_policy_id } = await cloud.create('qos/policies', { name: 'none' })
   const network_id = two.port.network_id
   const unusual = [
@@ -464,6 +503,7 @@ async function mmCtlSays(t: ExecutionContext, code: number, ...words: string[]):
 }
 
 test.serial('mm-ctl may be called twice, and waits for an agent that restarts', async (t) => {
+  await boot()
   await mmCtlSays(t, 0, '--bind-port', two.port.id, two.tap)
   await mmCtlSays(t, 0, '--unbind-port', randomUUID())
   t.regex(await mmCtlSays(t, 2, '--bind-port', two.port.id), /usage/)
@@ -481,9 +521,10 @@ test.serial('mm-ctl may be called twice, and waits for an agent that restarts', 
 })
 
 test.serial('unplugged, a port is DOWN and its TAP is gone; all is well', async (t) => {
+  await plug()
   t.notRegex(await nova(cloud, 1, 'unplug', two.port), /ERROR/)
   t.not((await cloud.host(1).run('ip', 'link', 'show', two.tap)).code, 0)
-  t.true(await cloud.becomes(`ports/${two.port.id}`, 'DOWN'))
+  await cloud.becomes(`ports/${two.port.id}`, 'DOWN')
   t.deepEqual((await cloud.host(0).status()).problems, [])
   t.notRegex(await cloud.controller.log(), /ERROR midonet/)
 })
