@@ -1,10 +1,12 @@
 /** How a host finds its address of the underlay, and how hosts are listed. */
+
 import test from 'ava'
 import { followHost } from '../../agent/host.ts'
 import { formatHosts } from '../../agent/host-list.ts'
 import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/underlay.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
 import type { Host } from '../../topology/model.ts'
+import { eventually } from '../wait.ts'
 
 const host: Host = {
   id: 'h1',
@@ -54,9 +56,13 @@ test('a host joins the default zone, moves in it, and says why it cannot', async
 test('an address of the underlay that comes after the agent is noticed', async (t) => {
   const store = await openMemoryStore()
   let interfaces: NonNullable<Host['interfaces']> = []
+  let glances = 0
   const stop = followHost(store, {
     describe: () => ({ id: 'h1', name: 'one', interfaces }),
-    glance: () => JSON.stringify(interfaces),
+    glance() {
+      glances++
+      return JSON.stringify(interfaces)
+    },
     underlay: '192.0.2.0/24',
     isKnown: true,
     everyMs: 5,
@@ -67,7 +73,12 @@ test('an address of the underlay that comes after the agent is noticed', async (
   await seen
   t.is(store.get('zoneMember', 'default_h1')?.address, '192.0.2.7')
   const { revision } = store
-  await new Promise((resolve) => setTimeout(resolve, 50))
+  const before = glances
+  await eventually(
+    t,
+    () => glances - before,
+    (count) => count >= 3,
+  )
   t.is(store.revision, revision, 'once')
 })
 
@@ -78,15 +89,28 @@ test('this host is looked at without asking for links each time', async (t) => {
     looks++
     return { id: 'h1', name: 'one', interfaces: [] }
   }
-  const settings = { describe, underlay: undefined, everyMs: 5 }
+  let glances = 0
+  const glance = () => {
+    glances++
+    return 'unchanged'
+  }
+  const moreGlances = () => {
+    const before = glances
+    return eventually(
+      t,
+      () => glances - before,
+      (count) => count >= 3,
+    )
+  }
+  const settings = { describe, glance, underlay: undefined, everyMs: 5 }
   const known = followHost(store, { ...settings, isKnown: true })
-  await new Promise((resolve) => setTimeout(resolve, 50))
+  await moreGlances()
   known()
   t.is(looks, 0)
   const seen = new Promise<void>((resolve) => store.watch(() => resolve()))
   t.teardown(followHost(store, { ...settings, isKnown: false }))
   await seen
-  await new Promise((resolve) => setTimeout(resolve, 50))
+  await moreGlances()
   t.is(looks, 1)
 })
 

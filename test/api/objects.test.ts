@@ -1,11 +1,12 @@
 /** The topology over HTTP: collections, preconditions, transactions, streams. */
+
 import { request } from 'node:http'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { limits as watchLimits } from '../../api/watch.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
 import type { Store } from '../../topology/store.ts'
 import { startAgent } from '../driver/agent.ts'
+import { eventually } from '../wait.ts'
 import { events, rest } from './client.ts'
 
 const router = { id: 'r', adminUp: true }
@@ -47,22 +48,28 @@ test('a change that waits is not made once its caller has gone', async (t) => {
   const isFree = new Promise<void>((resolve) => {
     free = resolve
   })
+  let waiting = 0
   const busy: Store = {
     revision: 0,
     get: (kind, id) => store.get(kind, id),
     list: (kind) => store.list(kind),
-    transact: (work) => isFree.then(() => store.transact(work)),
+    transact(work) {
+      waiting++
+      return isFree.then(() => store.transact(work))
+    },
     watch: (listener) => store.watch(listener),
     close: async () => {},
   }
   const { apiSocketPath: socketPath } = await startAgent(t, { store: Promise.resolve(busy) })
+  waiting = 0
   const leaving = request({ socketPath, method: 'PUT', path: '/v1/router/gone', agent: false })
   leaving.on('error', () => {})
   leaving.end(JSON.stringify({ adminUp: true }))
   const staying = rest(socketPath, 'PUT', '/v1/router/here', { body: { adminUp: true } })
-  await sleep(100)
+  await eventually(t, () => waiting, 2)
   leaving.destroy()
-  await sleep(100)
+  // The server sees the closed connection before it answers a later request.
+  t.is((await rest(socketPath, 'GET', '/v1/router')).status, 200)
   free()
   t.is((await staying).status, 201)
   t.deepEqual(

@@ -24,6 +24,7 @@ import type { Row } from './row.ts'
 import { benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
+import { benchStore } from './store.ts'
 import { benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
@@ -43,6 +44,7 @@ const benches: readonly Bench[] = [
   { names: ['ovs'], run: benchOvs },
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },
   { names: ['endpoints'], needs: ['packages'], run: benchEndpoints },
+  { names: ['store'], run: benchStore },
   { names: ['cli'], run: benchCli },
   { names: ['bgp'], needs: ['packages'], run: benchBgp },
   { names: ['bgp-hosts'], needs: ['packages'], run: benchBgpHosts },

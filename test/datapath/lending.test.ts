@@ -19,8 +19,9 @@ test('what an interface was is read from its alias, and aliases of others are no
 })
 
 test('no alias makes it fail', (t) => {
-  fc.assert(
-    fc.property(fc.oneof(fc.string(), fc.json()), (text) => void readNote(`midonet:${text}`)),
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(fc.oneof(fc.string(), fc.json()), (text) => void readNote(`midonet:${text}`)),
+    ),
   )
-  t.pass()
 })

@@ -40,15 +40,16 @@ function padded(parts: readonly Uint8Array[]): Buffer {
 }
 
 test('messages are written as the netlink package writes them', (t) => {
-  fc.assert(
-    fc.property(message, ({ type, flags, sequence, payload }) => {
-      const out = new Uint8Array(200)
-      const size = encodeMessage({ type, flags, sequence, payload }, out)
-      const theirs = formatMessage({ type, flags, seq: sequence, port: 0, data: payload })
-      return hexOf(padded([out.subarray(0, size)])) === hexOf(padded([Buffer.concat(theirs)]))
-    }),
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(message, ({ type, flags, sequence, payload }) => {
+        const out = new Uint8Array(200)
+        const size = encodeMessage({ type, flags, sequence, payload }, out)
+        const theirs = formatMessage({ type, flags, seq: sequence, port: 0, data: payload })
+        return hexOf(padded([out.subarray(0, size)])) === hexOf(padded([Buffer.concat(theirs)]))
+      }),
+    ),
   )
-  t.pass()
 })
 
 test('messages are read as the netlink package reads them', (t) => {

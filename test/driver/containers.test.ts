@@ -1,4 +1,5 @@
 /** What Docker's events bring: names, and the groups that containers' labels ask for. */
+
 import test, { type ExecutionContext } from 'ava'
 import { Containers } from '../../driver/containers.ts'
 import type { DockerContainer } from '../../driver/docker.ts'
@@ -6,6 +7,7 @@ import { DockerError } from '../../driver/docker.ts'
 import { createEndpoint, deleteEndpoint } from '../../driver/endpoint.ts'
 import { createNetwork } from '../../driver/network.ts'
 import { readNetworkOptions } from '../../driver/options.ts'
+import { eventually } from '../wait.ts'
 import { contents, contextOf, dockerId, hostId } from './agent.ts'
 
 const network = dockerId(1)
@@ -134,12 +136,14 @@ test('a swarm of events is one question', async (t) => {
     },
   })
   containers.start()
-  await new Promise((resolve) => setTimeout(resolve, 200))
-  const first = asked
+  await eventually(t, () => asked, 1)
   for (let events = 0; events < 1000; events++) fake.changed()
-  await new Promise((resolve) => setTimeout(resolve, 300))
-  t.is(first, 1)
-  t.true(asked === 2, String(asked))
+  await eventually(
+    t,
+    () => asked,
+    (count) => count > 1,
+  )
+  t.is(asked, 2)
 })
 
 test('a label in our name that nobody reads is told', async (t) => {

@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { openDocker } from '../../driver/docker.ts'
+import { eventually } from '../wait.ts'
 
 /** A Docker that answers by `handler`; returns its socket. */
 async function startDocker(t: ExecutionContext, handler: RequestListener): Promise<string> {
@@ -114,15 +115,18 @@ test('a managed plugin makes Docker look for its plain name, each time that Dock
     else response.end('{"Volumes":[],"Warnings":[]}')
   })
   const isLooking = () => asked.some((url) => url.includes('/volumes'))
-  const stopPlain = openDocker(path).watch(() => {})
-  await new Promise((resolve) => setTimeout(resolve, 200))
+  let changes = 0
+  const stopPlain = openDocker(path).watch(() => changes++)
+  // One change for the connection, and one for the event that follows it.
+  await eventually(
+    t,
+    () => changes,
+    (count) => count >= 2,
+  )
   stopPlain()
   t.false(isLooking())
-  const stop = openDocker(path, { managed: true }).watch(() => {})
-  for (let tries = 0; tries < 100 && !isLooking(); tries++)
-    await new Promise((resolve) => setTimeout(resolve, 20))
-  stop()
-  t.true(isLooking())
+  t.teardown(openDocker(path, { managed: true }).watch(() => {}))
+  await eventually(t, isLooking, true)
 })
 
 test('events are followed, also after Docker ended them', async (t) => {
@@ -136,12 +140,12 @@ test('events are followed, also after Docker ended them', async (t) => {
   const stop = openDocker(path).watch(() => {
     changes++
   })
-  const end = performance.now() + 8_000
-  while (streams < 2 && performance.now() < end)
-    await new Promise((resolve) => setTimeout(resolve, 50))
-  stop()
-  t.is(streams, 2)
-  t.true(changes >= 3)
+  t.teardown(stop)
+  await eventually(
+    t,
+    () => ({ streams, changes }),
+    (now) => now.streams === 2 && now.changes >= 3,
+  )
 })
 
 test('subnets and addresses are told in one text, however they were typed', async (t) => {

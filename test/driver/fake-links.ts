@@ -1,5 +1,5 @@
 /** Links in memory: as the kernel would answer, with faults on demand. */
-import { setTimeout } from 'node:timers/promises'
+
 import {
   type HostRoute,
   type Link,
@@ -7,6 +7,7 @@ import {
   type Links,
   type VethRequest,
 } from '../../datapath/link.ts'
+import { waitFor } from '../wait.ts'
 
 interface FakeLink {
   index: number
@@ -139,6 +140,5 @@ function describe(link: FakeLink): Link {
 /** The names, once there are `count` of them: an endpoint's go a moment after its call is answered. */
 export async function linksLeft(links: FakeLinks, count: number): Promise<readonly string[]> {
   const names = () => links.list().map(({ name }) => name)
-  for (let turn = 0; turn < 1000 && names().length !== count; turn++) await setTimeout(1)
-  return names()
+  return await waitFor(`${count} links`, names, ({ length }) => length === count)
 }

@@ -1,6 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { DriverError } from '../../api/error.ts'
+import { eventually } from '../wait.ts'
 import {
   contents,
   dockerId,
@@ -110,8 +111,11 @@ test('a link that cannot be removed is told, and the call succeeds', async (t) =
   links.failing.add('remove')
   t.deepEqual((await call('NetworkDriver.DeleteEndpoint', refBody(red, first))).body, {})
   // Docker is answered before it is done.
-  for (let turn = 0; turn < 1000 && driver.reconciler.repairs.length === 0; turn++)
-    await new Promise((done) => setTimeout(done, 1))
+  await eventually(
+    t,
+    () => driver.reconciler.repairs,
+    ({ length }) => length > 0,
+  )
   t.is(store.get('binding', first), undefined)
   t.regex(driver.reconciler.repairs[0]?.what ?? '', /link mn00000002000 could not be removed/)
 })

@@ -1,4 +1,5 @@
 /** Lines of ours in a container's hosts file: they come and go, and nobody else's is ever touched. */
+
 import { spawn } from 'node:child_process'
 import {
   closeSync,
@@ -11,7 +12,6 @@ import {
 } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { holdFile } from '../../datapath/file-lease.ts'
 import {
@@ -22,6 +22,7 @@ import {
   withEntries,
 } from '../../driver/hosts-file.ts'
 import fc from '../fast-check.ts'
+import { eventually } from '../wait.ts'
 
 const docker = '127.0.0.1\tlocalhost\n10.3.0.2\t4f5e6a7b8c9d\n'
 const web = { address: '10.3.0.3', names: ['web1', 'db'] }
@@ -109,7 +110,6 @@ test('everybody else’s lines survive any order of writes', (t) => {
       }
     }),
   )
-  t.pass()
 })
 
 function fileOf(t: ExecutionContext, text: string): string {
@@ -146,19 +146,19 @@ test('without a lock nothing that somebody writes meanwhile is lost', (t) => {
 test('whoever opens a held file waits until it is whole', async (t) => {
   const path = fileOf(t, 'before')
   const fd = openSync(path, 'r+')
-  if (!holdFile(fd)) {
-    closeSync(fd)
-    t.log('this file system has no leases')
-    t.pass()
-    return
-  }
+  t.true(holdFile(fd), 'the file system of temporary files must support leases')
   const child = spawn('cat', [path], { stdio: ['ignore', 'pipe', 'ignore'] })
   let read = ''
   child.stdout.on('data', (bytes) => {
     read += bytes
   })
   const ended = new Promise((resolve) => child.once('close', resolve))
-  await sleep(200)
+  // The kernel lists a process that waits for a lease as its breaker.
+  await eventually(
+    t,
+    () => readFileSync('/proc/locks', 'utf8'),
+    new RegExp(`BREAKER +READ +${child.pid} `),
+  )
   t.is(read, '')
   writeFileSync(fd, 'after!')
   closeSync(fd)

@@ -1,14 +1,15 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { Passes } from '../../driver/passes.ts'
+import { eventually, waitFor } from '../wait.ts'
 
-/** Asks for a pass again and again until there were `count`; fails after a minute. */
+/** Asks for a pass again and again until there were `count`. */
 async function urge(passes: Passes, begun: readonly unknown[], count: number): Promise<void> {
-  const end = performance.now() + 60_000
-  while (begun.length < count && performance.now() < end) {
+  const request = () => {
     passes.within(0)
-    await sleep(1)
+    return begun.length
   }
+  await waitFor(`${count} passes`, request, (length) => length >= count)
 }
 
 test('however much happens, a pass rests nine times as long as it took', async (t) => {
@@ -53,7 +54,6 @@ test('what happens during a pass is followed by another', async (t) => {
     return 86_400_000
   })
   passes.start()
-  for (let turn = 0; turn < 6_000 && begun.length < 2; turn++) await sleep(10)
-  passes.stop()
-  t.is(begun.length, 2)
+  t.teardown(() => passes.stop())
+  await eventually(t, () => begun.length, 2)
 })

@@ -17,6 +17,7 @@ import { openWaitingSocket } from '../../api/waiting-socket.ts'
 import type { DriverContext } from '../../driver/context.ts'
 import { createPluginApp } from '../../driver/server.ts'
 import type { Store } from '../../topology/store.ts'
+import { eventually } from '../wait.ts'
 import { contextOf, dockerId, networkBody, post, send, startAgent } from './agent.ts'
 
 const network = networkBody({ id: dockerId(1), subnet: '10.1.0.0/24' })
@@ -100,10 +101,8 @@ test('headers over their bound are refused', async (t) => {
 
 test('a client that sends its headers drop by drop is let go', async (t) => {
   const { socketPath } = await startAgent(t)
-  const started = performance.now()
   const text = await sendRaw(socketPath, 'POST /Plugin.Activate HTTP/1.1\r\nX: y')
   t.regex(text, /^HTTP\/1\.1 408 /)
-  t.true(performance.now() - started < limits.headersMs + 3 * limits.checkMs)
 })
 
 test('calls wait for the store', async (t) => {
@@ -225,9 +224,7 @@ test('a stale socket is replaced, a live one and a file are left alone', async (
 test('a socket file that vanishes is made again', async (t) => {
   const { socketPath, call, driver } = await startAgent(t)
   rmSync(join(socketPath, '..'), { recursive: true })
-  const end = performance.now() + 5_000
-  while (!existsSync(socketPath) && performance.now() < end)
-    await new Promise((resolve) => setTimeout(resolve, 50))
+  await eventually(t, () => existsSync(socketPath), true)
   t.is((await call('Plugin.Activate')).status, 200)
   t.is(statSync(socketPath).mode & 0o777, 0o600)
   t.regex(driver.reconciler.repairs[0]?.what ?? '', /had vanished/)

@@ -181,7 +181,6 @@ function broken(cluster: Cluster, standing: Iterable<readonly [Packet, Packet]>)
 }
 
 test('whoever moves, packets go where the first went, and answers find back', (t) => {
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const property = fc.property(fc.array(anyStep, { maxLength: 20, size: 'max' }), (steps) => {
     const cluster = balancing()
     const standing = new Map<string, readonly [Packet, Packet]>()
@@ -197,7 +196,7 @@ test('whoever moves, packets go where the first went, and answers find back', (t
       if (first !== undefined) throw new Error(first)
     }
   })
-  t.notThrows(() => fc.assert(property, { numRuns: scaled(40), ...seed }))
+  t.notThrows(() => fc.assert(property, { numRuns: scaled(40) }))
 })
 
 const moves: Record<string, (cluster: Cluster, id: Station) => void> = {

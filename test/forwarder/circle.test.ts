@@ -159,8 +159,7 @@ class BrokenError extends Error {
 }
 
 function check<T>(t: ExecutionContext, property: fc.IProperty<T>, numRuns: number): void {
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: scaled(numRuns), ...seed })
+  const found = fc.check(property, { numRuns: scaled(numRuns) })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   const example = JSON.stringify(found.counterexample)

@@ -168,8 +168,7 @@ test('no two hosts give out one port, and all blocks come back', (t) => {
       opened += clients.opened
     },
   )
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: scaled(100), ...seed })
+  const found = fc.check(property, { numRuns: scaled(100) })
   const steps = JSON.stringify(found.counterexample)
   t.false(found.failed, `SEED=${found.seed}: ${found.errorInstance}\n${steps}`)
   t.true(opened > found.numRuns)

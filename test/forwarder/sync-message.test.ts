@@ -136,5 +136,4 @@ test('any bytes are taken, and what was read is written alike', (t) => {
     }),
     { numRuns: scaled(3000) },
   )
-  t.pass()
 })

@@ -138,7 +138,6 @@ function run(steps: readonly Step[], seed: number): { came: number; given: numbe
 
 test('there and back over hosts is identity, and no two connections share a tuple', (t) => {
   const all = { came: 0, given: 0 }
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const property = fc.property(
     fc.array(step, { minLength: 5, maxLength: 40 }),
     fc.nat(1_000_000),
@@ -149,7 +148,7 @@ test('there and back over hosts is identity, and no two connections share a tupl
     },
   )
   const numRuns = scaled(isLong ? 1_000 : 40)
-  const found = fc.check(property, { numRuns, ...seed })
+  const found = fc.check(property, { numRuns })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   const steps = JSON.stringify(found.counterexample)

@@ -138,7 +138,6 @@ const anyStep = fc.oneof(
 )
 
 test('whoever keeps a connection, its packets go where the first went, and answers find back', (t) => {
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const property = fc.property(
     fc.boolean(),
     fc.array(anyStep, { maxLength: 24, size: 'max' }),
@@ -161,5 +160,5 @@ test('whoever keeps a connection, its packets go where the first went, and answe
       }
     },
   )
-  t.notThrows(() => fc.assert(property, { numRuns: scaled(100), ...seed }))
+  t.notThrows(() => fc.assert(property, { numRuns: scaled(100) }))
 })

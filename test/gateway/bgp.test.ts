@@ -220,15 +220,17 @@ test('commands lead from any configuration to any other', (t) => {
 })
 
 test('sessions that stay are not touched', (t) => {
-  fc.assert(
-    fc.property(anyConfig, anyPeer, (one, peer) => {
-      const peers = one.peers.filter(({ address }) => address !== peer.address)
-      const commands = changesBetween({ ...one, peers }, { ...one, peers: [...peers, peer] }) ?? []
-      const about = commands.filter((text) => text.includes('neighbor '))
-      return about.every((text) => text.includes(`neighbor ${peer.address} `))
-    }),
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(anyConfig, anyPeer, (one, peer) => {
+        const peers = one.peers.filter(({ address }) => address !== peer.address)
+        const commands =
+          changesBetween({ ...one, peers }, { ...one, peers: [...peers, peer] }) ?? []
+        const about = commands.filter((text) => text.includes('neighbor '))
+        return about.every((text) => text.includes(`neighbor ${peer.address} `))
+      }),
+    ),
   )
-  t.pass()
 })
 
 test('answers of a daemon are found wherever their bytes are cut', (t) => {

@@ -1,12 +1,16 @@
 /** Commands of the host: when they are over, and what is known of them then. */
+import { mkdtempSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import test from 'ava'
 import { runCommand, startDaemon } from '../../gateway/host.ts'
 
 test('a daemon has started when its command ends, though it keeps the output open', async (t) => {
-  const start = performance.now()
-  const { code } = await startDaemon('sh', ['-c', 'sleep 3 & exit 0'])
-  t.is(code, 0)
-  t.true(performance.now() - start < 2_000)
+  const folder = mkdtempSync(join(tmpdir(), 'midonet-daemon-'))
+  t.teardown(() => rmSync(folder, { recursive: true }))
+  // The daemon runs until its folder is removed, which happens only after the start has returned.
+  const script = 'while [ -d "$0" ]; do sleep 0.1; done & exit 0'
+  t.like(await startDaemon('sh', ['-c', script, folder]), { code: 0 })
 })
 
 test('what a daemon says that does not start is known', async (t) => {

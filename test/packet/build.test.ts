@@ -144,5 +144,4 @@ test('any frame is answered with a sound frame or not at all', (t) => {
     }),
     { numRuns: scaled(3000) },
   )
-  t.pass()
 })

@@ -13,26 +13,32 @@ import { vxlan } from '../../packet/vxlan.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { mutated } from './arbitrary.ts'
-import { capture, fromHex } from './captures.ts'
+import { type CaptureName, capture, fromHex } from './captures.ts'
 import { decodeAnything } from './check.ts'
 
 const aToB = { src: 0x0a09_0001, dst: 0x0a09_0002 }
-const aToB6 = { src: 0xfe80_0000_0000_0000_0000_00ff_fe00_000an, dst: 1n }
+const aToB6 = {
+  src: 0xfe80_0000_0000_0000_0000_00ff_fe00_000an,
+  dst: 0xfe80_0000_0000_0000_0000_00ff_fe00_000bn,
+}
 
-const codecs: readonly Codec<unknown>[] = [
-  ethernet,
-  arp,
-  ipv4,
-  ipv4Header,
-  ipv6,
-  icmp,
-  icmpv6(aToB6),
-  udp(aToB),
-  udp(aToB6),
-  tcp(aToB),
-  tcp(aToB6),
-  vxlan,
-  dhcp,
+const sample = (name: CaptureName, start = 0) => fromHex(capture(name, start))
+
+/** Each codec with bytes that it accepts: most changed bytes fail a checksum, and test only the refusal. */
+const codecs: readonly (readonly [Codec<unknown>, Uint8Array])[] = [
+  [ethernet, sample('arpRequest')],
+  [arp, sample('arpRequest', 14)],
+  [ipv4, sample('udpHello', 14)],
+  [ipv4Header, sample('udpHello', 14)],
+  [ipv6, sample('udpHelloV6', 14)],
+  [icmp, sample('echoRequest', 34)],
+  [icmpv6(aToB6), sample('echoRequestV6', 54)],
+  [udp(aToB), sample('udpHello', 34)],
+  [udp(aToB6), sample('udpHelloV6', 54)],
+  [tcp(aToB), sample('tcpSyn', 34)],
+  [tcp(aToB6), encode(tcp(aToB6), decode(tcp(aToB), sample('tcpSyn', 34)))],
+  [vxlan, sample('vxlanArp', 42)],
+  [dhcp, sample('dhcpOffer', 42)],
 ]
 
 function writesWhatItReads<T>(t: ExecutionContext, codec: Codec<T>, bytes: Uint8Array): void {
@@ -40,11 +46,24 @@ function writesWhatItReads<T>(t: ExecutionContext, codec: Codec<T>, bytes: Uint8
   if (value !== undefined) t.deepEqual(decode(codec, encode(codec, value)), value)
 }
 
-for (const [at, codec] of codecs.entries())
+for (const [at, [codec, valid]] of codecs.entries())
   test(`${codec.name} (${at}) takes any bytes, and writes what it read`, (t) => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 400 }), (bytes) => writesWhatItReads(t, codec, bytes)),
       { numRuns: scaled(1000) },
+    )
+    t.not(decodeAnything(codec, valid), undefined)
+    // Exchanging two 16-bit words leaves an Internet checksum valid.
+    const word = fc.nat((valid.length >> 1) - 1)
+    fc.assert(
+      fc.property(fc.array(fc.tuple(word, word), { maxLength: 2 }), (swaps) => {
+        const bytes = Uint8Array.from(valid)
+        const words = new Uint16Array(bytes.buffer, 0, bytes.length >> 1)
+        for (const [one, other] of swaps)
+          [words[one], words[other]] = [words[other] ?? 0, words[one] ?? 0]
+        writesWhatItReads(t, codec, bytes)
+      }),
+      { numRuns: scaled(500) },
     )
     // Real frames with some bytes changed reach deeper than noise does.
     fc.assert(
@@ -53,7 +72,6 @@ for (const [at, codec] of codecs.entries())
       ),
       { numRuns: scaled(3000) },
     )
-    t.pass()
   })
 
 test('whatever stands behind a right checksum is taken, and written as it was read', (t) => {
@@ -71,7 +89,6 @@ test('whatever stands behind a right checksum is taken, and written as it was re
     }),
     { numRuns: scaled(2000) },
   )
-  t.pass()
 })
 
 test('any bytes as dhcp options are taken or refused', (t) => {
@@ -87,5 +104,4 @@ test('any bytes as dhcp options are taken or refused', (t) => {
     }),
     { numRuns: scaled(2000) },
   )
-  t.pass()
 })

@@ -21,7 +21,6 @@ test('a composed frame has the key it was composed from', (t) => {
     }),
     { numRuns: scaled(3000) },
   )
-  t.pass()
 })
 
 test('a key in text becomes a sound packet', (t) => {

@@ -175,5 +175,4 @@ test('a key depends on no byte behind the headers', (t) => {
     }),
     { numRuns: scaled(1000) },
   )
-  t.pass()
 })

@@ -57,39 +57,40 @@ const bodies: Readonly<Record<string, (data: Uint8Array) => Uint8Array>> = {
 
 for (const [name, body] of Object.entries(bodies))
   test(`an error about ${name} is about another packet after, and sound`, (t) => {
-    fc.assert(
-      fc.property(
-        fc.uint8Array({ maxLength: 40 }),
-        fc.integer({ min: 1, max: 0xdfff_ffff }),
-        fc.integer({ min: 0, max: 0xffff }),
-        fc.integer({ min: 0, max: 60 }),
-        (data, address, port, cut) => {
-          const cause = body(data)
-          const error = { type: 11, code: 0, srcMac: 3, srcIp: 0x1400_0001 }
-          const frame = buildIcmpError(cause.subarray(0, Math.max(42, cause.length - cut)), error)
-          const quote = frame && readIcmpQuote(frame)
-          if (frame === undefined || quote === undefined) return false
-          const ports = (port | (port << 16)) >>> 0
-          const changed = writeIcmpQuote(frame, { ...quote, src: address, dst: 1, ports })
-          const again = readIcmpQuote(changed)
-          const inner = changed.subarray(42)
-          const isWhole = inner.length === cause.length - 14
-          const l4 = inner.subarray(20)
-          const proto = inner[9] ?? 0
-          const sum =
-            proto === 1 ? checksum(l4) : transportChecksum({ src: address, dst: 1 }, proto, l4)
-          return (
-            again?.src === address &&
-            again.dst === 1 &&
-            again.ports === ports &&
-            checksum(changed, 34) === 0 &&
-            checksum(inner, 0, 20) === 0 &&
-            (!isWhole || sum === 0)
-          )
-        },
+    t.notThrows(() =>
+      fc.assert(
+        fc.property(
+          fc.uint8Array({ maxLength: 40 }),
+          fc.integer({ min: 1, max: 0xdfff_ffff }),
+          fc.integer({ min: 0, max: 0xffff }),
+          fc.integer({ min: 0, max: 60 }),
+          (data, address, port, cut) => {
+            const cause = body(data)
+            const error = { type: 11, code: 0, srcMac: 3, srcIp: 0x1400_0001 }
+            const frame = buildIcmpError(cause.subarray(0, Math.max(42, cause.length - cut)), error)
+            const quote = frame && readIcmpQuote(frame)
+            if (frame === undefined || quote === undefined) return false
+            const ports = (port | (port << 16)) >>> 0
+            const changed = writeIcmpQuote(frame, { ...quote, src: address, dst: 1, ports })
+            const again = readIcmpQuote(changed)
+            const inner = changed.subarray(42)
+            const isWhole = inner.length === cause.length - 14
+            const l4 = inner.subarray(20)
+            const proto = inner[9] ?? 0
+            const sum =
+              proto === 1 ? checksum(l4) : transportChecksum({ src: address, dst: 1 }, proto, l4)
+            return (
+              again?.src === address &&
+              again.dst === 1 &&
+              again.ports === ports &&
+              checksum(changed, 34) === 0 &&
+              checksum(inner, 0, 20) === 0 &&
+              (!isWhole || sum === 0)
+            )
+          },
+        ),
       ),
     )
-    t.pass()
   })
 
 test('an echo gets another id, and its checksum follows', (t) => {

@@ -170,7 +170,6 @@ test('every key and mask comes back from its text, masked', (t) => {
     }),
     { numRuns: scaled(2000) },
   )
-  t.pass()
 })
 
 test('every flow comes back from its text', (t) => {
@@ -195,12 +194,11 @@ test('no text makes the parsers throw anything else', (t) => {
         try {
           parse(text)
         } catch (error) {
-          if (!(error instanceof TextError)) throw error
+          t.true(error instanceof TextError, String(error))
         }
     }),
     { numRuns: scaled(5000) },
   )
-  t.pass()
 })
 
 test('a field that must be 0 is printed', (t) => {

@@ -19,7 +19,8 @@ export const linters = {
     '/usr/bin/mypy',
     [`--cache-dir=${join(built, 'mypy')}`, '--config-file=openstack/pyproject.toml', ...python],
   ],
-  shellcheck: () => ['/usr/bin/shellcheck', shellScripts()],
+  // The scripts use these forms on purpose: a loop over words, `a && b || c`, and `$` in single quotes.
+  shellcheck: () => ['/usr/bin/shellcheck', ['--exclude=SC2013,SC2015,SC2016', ...shellScripts()]],
 } satisfies Record<string, () => Command>
 
 export type Linter = keyof typeof linters
@@ -34,7 +35,7 @@ export async function lint(name: Linter): Promise<Outcome> {
   ])
   return status === 0
     ? { passed: [name], failures: [] }
-    : { passed: [], failures: [stdout + stderr] }
+    : { passed: [], failures: [`FAILED in ${name}\n${stdout}${stderr}`] }
 }
 
 /** Scripts are recognized by their first line, because most have no extension. */

@@ -219,7 +219,6 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
   )
   const found = fc.check(property, {
     numRuns: scaled(100),
-    ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
   })
   const fault = found.errorInstance
   t.false(found.failed, `SEED=${found.seed}: ${fault instanceof Error ? fault.message : fault}`)

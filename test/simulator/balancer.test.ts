@@ -68,9 +68,7 @@ test('a member that goes moves its own connections, one that comes takes only wh
       return true
     },
   )
-  const found = fc.check(property, {
-    ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
-  })
+  const found = fc.check(property, {})
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
 })
 

@@ -164,7 +164,6 @@ const chains = fc.oneof(
 test('the first rule that fits decides, in a chain of any length', (t) => {
   let dropped = 0
   let indexed = 0
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const property = fc.property(
     chains,
     fc.array(packetKey, { minLength: 20, maxLength: 20 }),
@@ -189,7 +188,7 @@ test('the first rule that fits decides, in a chain of any length', (t) => {
       return true
     },
   )
-  const found = fc.check(property, { numRuns: scaled(300), ...seed })
+  const found = fc.check(property, { numRuns: scaled(300) })
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
   t.true(
     isOften(dropped, 500) && isOften(indexed, 30),

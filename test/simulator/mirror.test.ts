@@ -86,7 +86,6 @@ test('a packet fares the same with mirrors and without', (t) => {
       numRuns: scaled(isLong ? 2_000 : 100),
       // A smaller case may take many minutes to find: whoever is there to wait gets it.
       endOnFailure: process.env.CI !== undefined,
-      ...(process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }),
     },
   )
   const fault = found.errorInstance

@@ -15,8 +15,7 @@ import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 
 function check<T>(t: ExecutionContext, property: fc.IProperty<T>): void {
-  const seed = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: scaled(100), ...seed })
+  const found = fc.check(property, { numRuns: scaled(100) })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason}`)

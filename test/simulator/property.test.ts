@@ -37,12 +37,10 @@ const times = isLong ? 20 : 1
 
 /** Runs a property; a failure says the seed, the smallest case's fault and what led to it. */
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
-  const given = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
   const found = fc.check(property, {
     numRuns: scaled(runs * times),
     // A smaller case may take many minutes to find: whoever is there to wait gets it.
     endOnFailure: process.env.CI !== undefined,
-    ...given,
   })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)

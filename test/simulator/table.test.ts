@@ -13,8 +13,7 @@ import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
-  const given = process.env.SEED === undefined ? {} : { seed: Number(process.env.SEED) }
-  const found = fc.check(property, { numRuns: scaled(runs), ...given })
+  const found = fc.check(property, { numRuns: scaled(runs) })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
   const example = found.failed ? fc.stringify(found.counterexample) : ''

@@ -16,6 +16,7 @@ import { openMemoryStore } from '../../topology/memory.ts'
 import type { Change, Draft, Reader, Store } from '../../topology/store.ts'
 import { exportText, importText } from '../../topology/transfer.ts'
 import { scaled } from '../effort.ts'
+import { eventually } from '../wait.ts'
 import { ScaleWorld } from './scale.ts'
 
 const since = '2026-01-01T00:00:00Z'
@@ -78,8 +79,7 @@ test('while an agent of an earlier version runs, lists have all members', async 
     draft.put('host', { id: 'h2', name: 'h2' })
     draft.put('hostAlive', { id: 'h2', since })
   })
-  await new Promise((resolve) => setTimeout(resolve, 20))
-  t.is(listed(store).length, 100)
+  await eventually(t, () => listed(store).length, 100)
   await store.transact((draft) => move(draft, ['10.9.9.9'], [addressOf(0)]))
   t.deepEqual(listed(store), members(store))
   t.true(listed(store).includes('10.9.9.9'))
@@ -94,8 +94,11 @@ test('while an agent of an earlier version runs, lists have all members', async 
   await store.transact((draft) =>
     draft.put('hostAlive', { id: 'h2', since: '2026-01-03T00:00:00Z' }),
   )
-  await new Promise((resolve) => setTimeout(resolve, 20))
-  t.true(listed(store).includes('10.9.9.8'), 'an earlier one again')
+  await eventually(
+    t,
+    () => listed(store),
+    (list) => list.includes('10.9.9.8'),
+  )
 })
 
 test('a group is put whole, and is the same however it is written', async (t) => {

@@ -1,4 +1,5 @@
 /** What a host keeps of etcd on its disk: gathered, in order, whole. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -8,6 +9,7 @@ import { limits, openReplicaFile, ReplicaFile } from '../../topology/etcd/replic
 import type { LevelReplica, State } from '../../topology/leveldb.ts'
 import { Objects } from '../../topology/objects.ts'
 import type { Change } from '../../topology/store.ts'
+import { eventually } from '../wait.ts'
 
 function put(id: string, name: string): Change {
   return { kind: 'bridge', id, value: { id, name, adminUp: true }, before: undefined }
@@ -82,12 +84,6 @@ test('changes of one moment go to the disk in one write', async (t) => {
 })
 
 /** Waits until it holds, for ten seconds at most. */
-async function until(holds: () => boolean): Promise<boolean> {
-  for (const end = performance.now() + 10_000; !holds(); await sleep(5))
-    if (performance.now() > end) return false
-  return true
-}
-
 test('a disk that fails is told, and gets all when it takes that again', async (t) => {
   const disk = new Disk()
   disk.failure = new RangeError('no room')
@@ -98,11 +94,11 @@ test('a disk that fails is told, and gets all when it takes that again', async (
     file.write(revision, [change], { cluster: 'c', revision })
   }
   write(1, put('a', 'x'))
-  t.true(await until(() => file.problem !== undefined))
+  await eventually(t, () => file.problem, /no room/)
   t.regex(file.problem ?? '', /cannot be written \(no room\): make room/)
   write(2, put('b', 'y'))
   disk.failure = undefined
-  t.true(await until(() => file.problem === undefined))
+  await eventually(t, () => file.problem, undefined)
   const [all] = disk.mended
   t.is(all?.origin, '{"cluster":"c","revision":2}')
   t.deepEqual(

@@ -1,5 +1,5 @@
 /** Sets of ports, and what the store makes of hosts' requests for them. */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import test from 'ava'
 import { NatWriter } from '../../agent/nat-writer.ts'
 import { StoreError } from '../../topology/error.ts'
@@ -9,6 +9,7 @@ import { countPorts, covering, joined, type Span, without } from '../../topology
 import type { Store } from '../../topology/store.ts'
 import { exportText } from '../../topology/transfer.ts'
 import fc from '../fast-check.ts'
+import { eventually } from '../wait.ts'
 
 const zone = 'router/r'
 
@@ -100,6 +101,10 @@ test('a request for ports is written when the store is back', async (t) => {
   t.teardown(() => writer.close())
   writer.add('take', take(5))
   writer.add('take', take(7))
-  for (let left = 200; left > 0 && store.list('natShare').length === 0; left--) await sleep(25)
-  t.deepEqual(store.list('natShare')[0]?.blocks, [{ first: 1024, last: 1030 }])
+  const [share] = await eventually(
+    t,
+    () => store.list('natShare'),
+    ({ length }) => length > 0,
+  )
+  t.deepEqual(share?.blocks, [{ first: 1024, last: 1030 }])
 })

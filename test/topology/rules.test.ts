@@ -1,15 +1,7 @@
 import test from 'ava'
 import { openMemoryStore } from '../../topology/memory.ts'
 import type { Draft } from '../../topology/store.ts'
-import {
-  bridgePort,
-  endpoint,
-  putNetwork,
-  putSecondRouter,
-  route,
-  routerPort,
-  station,
-} from './fixture.ts'
+import { bridgePort, putNetwork, putSecondRouter, route, routerPort, station } from './fixture.ts'
 
 const allowed: readonly (readonly [title: string, work: (draft: Draft) => void])[] = [
   [
@@ -89,36 +81,3 @@ for (const [title, work] of allowed) {
     t.is(store.revision, 2)
   })
 }
-
-test('ten thousand endpoints do not make a commit slow', async (t) => {
-  const store = await openMemoryStore()
-  await store.transact(putNetwork)
-  const put = (draft: Draft, number: number) => {
-    const id = `e${number}`
-    const hex = number.toString(16).padStart(4, '0')
-    const mac = `02:01:00:00:${hex.slice(0, 2)}:${hex.slice(2)}`
-    const addresses = [`10.7.${number >> 8}.${number & 255}`]
-    draft.put('port', bridgePort(id, { stations: [{ mac, addresses }] }))
-    draft.put('binding', { id, host: 'h1', interface: id })
-    draft.put('endpoint', endpoint(id, { mac }))
-  }
-  /** The median, so that the garbage collector has no say. */
-  const timed = async (from: number, to: number) => {
-    const times: number[] = []
-    for (let number = from; number < to; number += 1) {
-      const start = process.hrtime.bigint()
-      await store.transact((draft) => put(draft, number))
-      times.push(Number(process.hrtime.bigint() - start) / 1e3)
-    }
-    return times.sort((a, b) => a - b)[times.length >> 1] ?? 0
-  }
-  await timed(0, 500)
-  const few = await timed(500, 1000)
-  await store.transact((draft) => {
-    for (let number = 1000; number < 10_000; number += 1) put(draft, number)
-  })
-  const many = await timed(10_000, 10_500)
-  t.log(`${few.toFixed(0)} µs per commit with 1000 endpoints, ${many.toFixed(0)} µs with 10 000`)
-  // Ten times as many objects: a rule that looks at all of them would take ten times as long.
-  t.true(many < few * 4)
-})

@@ -1,9 +1,10 @@
 /** What nova asks of `mm-ctl`, on two hosts. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import type { Link } from '../../../datapath/link.ts'
 import { Plugging } from '../../../driver/neutron/plugging.ts'
-import { eventually } from '../../lab/hosts.ts'
+import { eventually } from '../../wait.ts'
 import { gone, network, openSync, port } from './world.ts'
 
 const tap = 'tapp1'
@@ -88,7 +89,7 @@ for (const sign of ['a frame', "Neutron's word", "the source's unplugging"])
     t.is(binding()?.host, 'h1')
     if (sign === 'a frame') frames.set(tap, 1)
     else await (sign === "Neutron's word" ? tell(on('h2')) : h1.unplug('p1'))
-    t.true(await eventually(() => binding()?.host === 'h2'))
+    await eventually(t, () => binding()?.host, 'h2')
   })
 
 test('a migration that is given up leaves the port where it was', async (t) => {
@@ -112,13 +113,13 @@ test("nova's TAP device makes way for libvirt's; one that a machine has open sta
   t.false(frames.has(tap))
   t.like(binding(), { host: 'h1', interface: tap })
   startMachine()
-  t.true(await eventually(() => device.isAnnounced))
+  await eventually(t, () => device.isAnnounced, true)
   t.is(device.mtu, 1450)
   await h1.plug('p1', tap)
   t.true(frames.has(tap))
   // A soft reboot.
   startMachine()
-  t.true(await eventually(() => device.mtu === 1450))
+  await eventually(t, () => device.mtu, 1450)
 })
 
 test("the target of a migration stands by before libvirt's device is there", async (t) => {
@@ -132,5 +133,5 @@ test("the target of a migration stands by before libvirt's device is there", asy
   t.is(binding()?.host, 'h1')
   startMachine()
   frames.set(tap, 1)
-  t.true(await eventually(() => binding()?.host === 'h2'))
+  await eventually(t, () => binding()?.host, 'h2')
 })

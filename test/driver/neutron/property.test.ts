@@ -147,7 +147,6 @@ const topologyOf = (reader: Reader) =>
   kinds.flatMap((kind) => (kind === 'neutron' ? [] : reader.list(kind)))
 const parameters = {
   numRuns: scaled(isLong ? 1_500 : 60),
-  ...(process.env.SEED !== undefined && { seed: Number(process.env.SEED) }),
 }
 
 test('changes one by one lead to what a full sync does, and deletions in any order to nothing', async (t) => {

@@ -1,0 +1,129 @@
+/** The runner reports success only for a complete run, and the plan leaves no test out. */
+import { spawnSync } from 'node:child_process'
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import test from 'ava'
+import { built, project } from '../../packaging/project.ts'
+import { shards } from '../../packaging/test-passes.ts'
+import { nameOf } from './job.ts'
+import { hasLongForm, plan, sourceOf, testFiles } from './plan.ts'
+import { longShards, readRequest } from './request.ts'
+import { readTap } from './tap.ts'
+
+/** Runs real ava on a file with the given tests. */
+function outcomeOf(tests: string, patterns: readonly string[] = []) {
+  const file = join(built, `test/samples/${process.pid}.test.js`)
+  mkdirSync(join(file, '..'), { recursive: true })
+  writeFileSync(file, `import test from 'ava'\n${tests}`)
+  const words = ['node_modules/ava/entrypoints/cli.mjs', '--tap', '--serial', file]
+  const { stdout, status } = spawnSync(
+    process.execPath,
+    [...words, ...patterns.map((one) => `--match=${one}`)],
+    { cwd: project, encoding: 'utf8' },
+  )
+  return readTap(stdout, status, patterns)
+}
+
+const good = "test('good (one)', (t) => t.is(1, 1))\n"
+
+test('failed and skipped tests are both failures', (t) => {
+  const { passed, failures } = outcomeOf(
+    `${good}test('bad', (t) => t.is(1, 2))\ntest.skip('left out', () => {})`,
+  )
+  t.deepEqual(passed, ['good (one)'])
+  t.deepEqual(failures.map((one) => one.split('\n')[0]?.replace(/ \d+ /, ' ')).sort(), [
+    'a test must not be skipped: left out # SKIP',
+    'not ok - bad',
+  ])
+})
+
+test('a pattern that selects no test is a failure', (t) => {
+  t.deepEqual(outcomeOf(good, ['good (*', 'renamed*']), {
+    passed: ['good (one)'],
+    failures: ['no test matches "renamed*"'],
+  })
+})
+
+test('a run without tests, without its summary or with a bad status is a failure', (t) => {
+  t.deepEqual(readTap('ok 1 - one\n1..1\n', 0), { passed: ['one'], failures: [] })
+  for (const [output, status] of [
+    ['1..0\n', 0],
+    ['ok 1 - one\n', 0],
+    ['ok 1 - one\n1..2\n', 0],
+    ['ok 1 - one\n1..1\n', 1],
+    ['ok 1 - one\n1..1\n', null],
+  ] as const)
+    t.is(readTap(output, status).failures.length, 1, output)
+})
+
+test('every test file is in a job, and every job has its files', (t) => {
+  t.deepEqual([...new Set(plan.flatMap(({ files }) => files))].sort(), [...testFiles])
+})
+
+test('every test file runs without a title filter in some job', (t) => {
+  const whole = plan.filter(({ match }) => match === undefined).flatMap(({ files }) => files)
+  t.deepEqual(
+    testFiles.filter((file) => !whole.includes(file)),
+    [],
+  )
+})
+
+test('every file with a long form is in a long shard', (t) => {
+  const long = plan
+    .filter((job) => job.shards.some((one) => one !== 'default'))
+    .flatMap(({ files }) => files)
+  t.deepEqual(
+    testFiles.filter((file) => hasLongForm(file) && !long.includes(file)),
+    [],
+  )
+})
+
+test('each shard has jobs, with distinct names', (t) => {
+  for (const shard of shards) {
+    const names = plan.filter((job) => job.shards.includes(shard)).map(nameOf)
+    t.true(names.length > 0, shard)
+    t.deepEqual(names, [...new Set(names)])
+  }
+})
+
+test('the default shard does not depend on Debian unstable', (t) => {
+  const needs = plan
+    .filter((job) => job.shards.includes('default'))
+    .flatMap((job) => job.needs ?? [])
+  t.deepEqual(
+    needs.filter((name) => name.endsWith('-sid')),
+    [],
+  )
+})
+
+test('no test passes unconditionally, is skipped, or draws its own seed', (t) => {
+  const banned =
+    /\bt\.pass\(|\btest(\.serial)?\.(skip|only|todo|failing)\b|from 'fast-check'|env\.SEED|Math\.random/
+  const others = testFiles.filter((file) => file !== 'runner/runner')
+  t.deepEqual(
+    others.filter((file) => banned.test(sourceOf(file))),
+    [],
+  )
+})
+
+test('CONTRIBUTING.md names every shard', (t) => {
+  const text = readFileSync(join(project, 'CONTRIBUTING.md'), 'utf8')
+  t.deepEqual(
+    longShards.filter((shard) => !text.includes(`\`${shard}\``)),
+    [],
+  )
+})
+
+test('only a whole shard counts for a release', (t) => {
+  const wholeOf = (...words: string[]) =>
+    readRequest(words)
+      .batches.filter(({ isWhole }) => isWhole)
+      .map(({ shard }) => shard)
+  t.deepEqual(wholeOf('default'), ['default'])
+  t.deepEqual(wholeOf('long'), longShards)
+  t.deepEqual(wholeOf('long', 'faults', 'soak'), ['faults'])
+  t.deepEqual(wholeOf('long', 'faults', '--match=one*'), [])
+  t.deepEqual(wholeOf('default', 'cni'), [])
+  t.deepEqual(wholeOf('unit'), [])
+  t.throws(() => readRequest(['long', 'fault']), { message: /no shard or job "fault"/ })
+})
