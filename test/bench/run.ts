@@ -1,7 +1,8 @@
 /**
  * `npm run bench [sim|guest|ovs|ct|flows|state|endpoints|cli|bgp|bgp-hosts|docker|conn|trace|hosts|commit|plugin|
- * swarm|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes minutes
- * and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts of `conn`.
+ * swarm|masks|qos|vtep|console|openstack|scale]`, or several of them: a table, and build/bench.json. `scale` takes
+ * minutes and is measured only when it is named. `inside`, `outside`, `fast-path` and `flood` are the parts
+ * of `conn`.
  */
 
 import { mkdirSync, writeFileSync } from 'node:fs'
@@ -19,7 +20,9 @@ import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
 import { benchHosts } from './hosts.ts'
+import { benchMasks } from './masks.ts'
 import { benchOpenStack } from './openstack.ts'
+import { benchQos } from './qos.ts'
 import type { Row } from './row.ts'
 import { benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
@@ -40,6 +43,8 @@ const benches: readonly Bench[] = [
   { names: ['sim'], run: benchSim },
   { names: ['sim', 'flows'], run: benchFlows },
   { names: ['state'], needs: ['packages'], run: benchStatePush },
+  { names: ['masks'], run: benchMasks },
+  { names: ['qos'], needs: ['packages'], run: benchQos },
   { names: ['guest'], run: benchSimCost },
   { names: ['ovs'], run: benchOvs },
   { names: ['ovs', 'ct'], needs: ['packages', 'ovn'], run: benchGroupOnModule },

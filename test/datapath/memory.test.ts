@@ -5,7 +5,7 @@ import { captures, fromHex } from '../packet/captures.ts'
 import { memoryWorld } from './memory-world.ts'
 import { exact } from './net.ts'
 import { testDatapath } from './suite.ts'
-import { testCt } from './suite-ct.ts'
+import { testCt, testOwnTable } from './suite-ct.ts'
 import { testOwners, testTracking } from './suite-track.ts'
 
 const hello = fromHex(captures.udpHello)
@@ -14,6 +14,7 @@ testDatapath(test, () => memoryWorld(new MemoryDatapath()))
 testTracking(test, () => memoryWorld(new MemoryDatapath()))
 testOwners(test, () => memoryWorld(new MemoryDatapath()))
 testCt(test, () => memoryWorld(new MemoryDatapath()))
+testOwnTable(test, () => memoryWorld(new MemoryDatapath()))
 
 test('idle time follows the clock that was given', (t) => {
   let now = 1000

@@ -7,7 +7,7 @@ import { createKey, type FieldName, type FlowKey, fields } from '../../packet/fl
 import { parseActions } from '../../packet/text.ts'
 import { hexOf } from '../packet/captures.ts'
 
-const patienceMs = 5_000
+const patienceMs = 30_000
 /** Waited for in vain. */
 const nobody = new Int32Array(new SharedArrayBuffer(4))
 

@@ -198,17 +198,11 @@ function testPorts(test: TestFn, open: () => World): void {
 
   test.serial('a new SYN takes the port of a connection that is over', (t) => {
     const ct = new CtNet(open())
-    const snat = 'commit,nat(src=10.0.9.9:5)'
     const back = turned({ ...there, src: '10.0.9.9', srcPort: 5 })
-    const end = ct.through.bind(ct)
     for (let round = 0; round < 3; round++) {
-      t.is(ct.portOf(snat, tcp(from(1), tcpSyn)), 5)
-      end('nat', tcp(back, tcpAck | tcpRst))
+      t.is(ct.portOf('commit,nat(src=10.0.9.9:5)', tcp(from(1), tcpSyn)), 5)
+      ct.through('nat', tcp(back, tcpAck | tcpRst))
     }
-    if (ct.net.world.datapath.kind === 'ovs') return
-    t.is(ct.portOf(snat, tcp(from(2), tcpSyn)), 5, 'of another source')
-    t.is(end('nat', tcp(back, tcpSyn | tcpAck))?.packet, hexOf(tcp(turned(from(2)), 0x12)))
-    t.is(ct.through(snat, tcp(from(1), tcpSyn)), undefined, 'but not of one that stands')
   })
 }
 
@@ -248,11 +242,28 @@ function testTable(test: TestFn, open: () => World): void {
     const found = all.map(({ ct }) => connections.find(back, ct.zone) !== undefined)
     t.deepEqual(found, [false, false, true])
   })
+}
+
+/** Cases for datapaths with their own table. Netfilter counts by zone only, and keeps closed ports. */
+export function testOwnTable(test: TestFn, open: () => World): void {
+  test.serial('a closed connection’s port goes to another source, an open one’s does not', (t) => {
+    const ct = new CtNet(open())
+    const snat = 'commit,nat(src=10.0.9.9:5)'
+    const other = { ...there, src: '10.0.1.2' }
+    const back = turned({ ...there, src: '10.0.9.9', srcPort: 5 })
+    t.is(ct.portOf(snat, tcp(there, tcpSyn)), 5)
+    ct.through('nat', tcp(back, tcpAck | tcpRst))
+    t.is(ct.portOf(snat, tcp(other, tcpSyn)), 5)
+    const accepted = tcpSyn | tcpAck
+    t.is(ct.through('nat', tcp(back, accepted))?.packet, hexOf(tcp(turned(other), accepted)))
+    t.is(ct.through(snat, tcp(there, tcpSyn)), undefined)
+  })
 
   test.serial('an owner’s limit counts its open connections of all zones', (t) => {
     const owner = ++zones
-    const { ct, connections } = opened(t)
-    if (ct.net.world.datapath.kind === 'ovs') return t.pass('netfilter counts by zone only')
+    const ct = new CtNet(open())
+    const connections = ct.net.world.datapath.connections ?? t.fail('it has no table')
+    ct.through('commit,nat(src=10.0.9.9:5)', udp(there))
     connections.countOn()
     connections.limit(owner, 2)
     const opens = (srcPort: number) =>
@@ -261,7 +272,7 @@ function testTable(test: TestFn, open: () => World): void {
     ct.through('', tcp(turned({ ...there, srcPort: 1 }), tcpAck | tcpRst))
     t.deepEqual([3, 4].map(opens), [true, false])
     t.deepEqual(connections.use(owner), { live: 2, refused: 2 })
-    return connections.limit(owner, undefined)
+    connections.limit(owner, undefined)
   })
 }
 
@@ -297,7 +308,7 @@ function testRecirculation(test: TestFn, open: () => World): void {
     for (const inPort of [net.port(a), 0]) {
       const actions = net.actions(`ct(commit,zone=${zone},nat(src=10.0.9.9)),recirc(3)`)
       net.world.datapath.execute(udp(there), undefined, inPort, actions)
-      net.world.datapath.wait(100)
+      net.world.datapath.wait(30_000)
       const [{ key, packet } = t.fail('it is lost')] = net.receive()
       t.deepEqual([key[0], readField(key, 'recirculation')], [inPort, 3])
       t.is(packet, hexOf(udp({ ...there, src: '10.0.9.9' })))

@@ -49,6 +49,7 @@ function testMatching(test: TestFn, open: () => World): void {
     const id = net.install(exact(hello, net.port(a)), net.to(b))
     t.deepEqual(net.stats(id), [0, 0])
     t.is(net.world.datapath.stats(id)?.idleMs, Number.POSITIVE_INFINITY)
+    const startMs = performance.now()
     for (let count = 1; count <= 3; count++) {
       net.send(a, hello)
       t.deepEqual(net.take(), [[b, captures.udpHello]])
@@ -56,7 +57,8 @@ function testMatching(test: TestFn, open: () => World): void {
     }
     t.deepEqual(net.receive(), [])
     const idleMs = net.world.datapath.stats(id)?.idleMs ?? -1
-    t.true(idleMs >= 0 && idleMs < 10_000, `idle for ${idleMs} ms`)
+    // The kernel's clock for this is coarse.
+    t.true(idleMs >= 0 && idleMs < performance.now() - startMs + 1_000, `idle for ${idleMs} ms`)
   })
 
   test.serial('a flow matches by the bits of its mask and by no others', (t) => {

@@ -101,7 +101,6 @@ test.serial('a meter outlives the agent, and counts', (t) => {
   datapath.close()
   datapath = openOvsDatapath()
   t.is([...datapath.flows()].length, 1)
-  t.is([...datapath.flows()].length, 1)
   t.deepEqual([...datapath.meters()].toSorted(), [a, 4711].toSorted())
   t.deepEqual(datapath.meter(4711), { rate: undefined, seen: 10, dropped: 0 })
   for (const id of datapath.meters()) datapath.removeMeter(id)

@@ -12,7 +12,7 @@ import { applyActions } from '../../packet/apply.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import { formatActions } from '../../packet/text.ts'
 import { exact } from '../datapath/net.ts'
-import { seed } from '../effort.ts'
+import { scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { enterFreshNetwork, TapPort } from '../lab/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../packet/arbitrary.ts'
@@ -20,7 +20,7 @@ import { captures, fromHex, hexOf } from '../packet/captures.ts'
 import { frame } from '../packet/frame.ts'
 
 const hello = fromHex(captures.udpHello)
-const runs = Number(process.env.RUNS ?? 300)
+const runs = scaled(300)
 
 enterFreshNetwork()
 const [tapA, tapB] = [new TapPort('mda'), new TapPort('mdb')]
@@ -126,8 +126,8 @@ test.serial('waiting ends when the wake descriptor is written to, and not before
   one.view.setBigUint64(0, 1n, true)
   t.is(write(current.wakeFd, one.address, 8), 8)
   start = performance.now()
-  current.wait(10_000)
-  t.true(performance.now() - start < 5000)
+  current.wait(120_000)
+  t.true(performance.now() - start < 119_000, 'the wait ran into its timeout')
 })
 
 test.serial('a packet of which the kernel knows more is handed over as such', (t) => {
@@ -250,9 +250,10 @@ test.serial(
   (t) => {
     t.timeout(600_000)
     const { a, b } = connect()
-    let complete = 0
+    let [tried, complete] = [0, 0]
     fc.assert(
       fc.property(anyFrame, (frame) => {
+        tried++
         let isComplete = false
         tapA.send(frame)
         current.receive(10, (upcall) => {
@@ -269,9 +270,9 @@ test.serial(
         if (got.join() !== hexOf(frame)) t.log(`${hexOf(frame)} became ${got.join()}`)
         return got.join() === hexOf(frame)
       }),
-      { seed, numRuns: runs },
+      { numRuns: runs },
     )
-    t.true(complete > runs / 4, `${complete} of ${runs}`)
+    t.true(complete > tried / 4, `${complete} of ${tried}`)
   },
 )
 
@@ -282,8 +283,10 @@ const rewrites = anyAction.filter(
 test.serial(`packets are changed as applyActions does (SEED=${seed})`, (t) => {
   t.timeout(600_000)
   const { a, b } = connect()
+  let [tried, complete] = [0, 0]
   fc.assert(
     fc.property(anySoundFrame, fc.array(rewrites, { maxLength: 5 }), (frame, changes) => {
+      tried++
       const actions: Action[] = [...changes, { kind: 'output', port: b }]
       const expected = applyActions(frame, actions)
         .map((out) => hexOf(out.frame))
@@ -294,6 +297,7 @@ test.serial(`packets are changed as applyActions does (SEED=${seed})`, (t) => {
         isComplete = upcall.keyComplete
       })
       if (!isComplete) return true
+      complete++
       const id = current.install(exact(frame, a), actions)
       tapA.send(frame)
       current.receive(10, () => {})
@@ -305,7 +309,7 @@ test.serial(`packets are changed as applyActions does (SEED=${seed})`, (t) => {
       if (!same) t.log([hexOf(frame), formatActions(actions), expected, flow, executed].join('\n'))
       return same
     }),
-    { seed, numRuns: runs },
+    { numRuns: runs },
   )
-  t.pass()
+  t.true(complete > tried / 4, `${complete} of ${tried}`)
 })

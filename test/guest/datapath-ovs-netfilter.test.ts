@@ -1,6 +1,7 @@
 /** Runs in a guest (test/vm): what keeping connections in netfilter asks beyond the shared suites. */
+
 import { readFileSync } from 'node:fs'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { type Connections, DatapathError, type Upcall } from '../../datapath/datapath.ts'
 import { flag } from '../../datapath/netlink.ts'
 import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
@@ -27,6 +28,7 @@ import {
   udp,
 } from '../datapath/suite-track.ts'
 import { hexOf } from '../packet/captures.ts'
+import { type Expected, eventually } from '../wait.ts'
 import { restore, restoreForAllKinds } from './ovs-world.ts'
 
 const [a, b, c] = [0, 1, 2]
@@ -34,23 +36,19 @@ const there: Ends = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort
 const back = turned(there)
 const from = (srcPort: number): Ends => ({ ...there, srcPort })
 const module = new Module('midonet')
-const nobody = new Int32Array(new SharedArrayBuffer(4))
-/** In an emulated machine, for two readings of the table. */
-const patienceMs = 40_000
 
 function tableOf({ datapath }: World): Connections {
   if (datapath.connections === undefined) throw new DatapathError('EOPNOTSUPP', 'it has no table')
   return datapath.connections
 }
 
-/** Lets the table be counted until something holds; whether it does. */
-function countUntil(world: World, holds: () => boolean): boolean {
-  for (const endMs = performance.now() + patienceMs; performance.now() < endMs; ) {
+/** Lets the table be counted until `read` gives the expected value. */
+function countUntil<T>(t: ExecutionContext, world: World, read: () => T, expected: Expected<T>) {
+  const countAndRead = () => {
     tableOf(world).countOn()
-    if (holds()) return true
-    Atomics.wait(nobody, 0, 0, 100)
+    return read()
   }
-  return false
+  return eventually(t, countAndRead, expected)
 }
 
 function fragmentsOf(ends: Ends): readonly Uint8Array[] {
@@ -64,7 +62,7 @@ function fragmentsOf(ends: Ends): readonly Uint8Array[] {
   return fragmentFrame(long, 1_100) ?? []
 }
 
-test.serial('flows that do the same share hidden ones, which go with the last', (t) => {
+test.serial('flows that do the same share hidden ones, which go with the last', async (t) => {
   const net = new Net(restore())
   const { datapath } = net.world
   const ids = [1, 2, 3].map((port) =>
@@ -76,7 +74,7 @@ test.serial('flows that do the same share hidden ones, which go with the last', 
   t.deepEqual([[...datapath.flows()].length, datapath.counters().flows], [3, 3])
   t.is(module.flows().length, 3 + 2 + 1, 'with one fork, and one that tells of the zone')
   for (const id of ids) datapath.remove(id)
-  t.true(countUntil(net.world, () => module.flows().length === 0))
+  await countUntil(t, net.world, () => module.flows().length, 0)
 })
 
 test.serial('zones that the kernel’s numbers would confuse stay apart, also later', (t) => {
@@ -252,7 +250,7 @@ test.serial('connections of all kinds are put in as they were taken out', (t) =>
   }
 })
 
-test.serial('an owner that was found full gets no more, until some have gone', (t) => {
+test.serial('an owner that was found full gets no more, until some have gone', async (t) => {
   const ct = new CtNet(restoreForAllKinds(), 913)
   const { net } = ct
   const connections = tableOf(net.world)
@@ -265,43 +263,43 @@ test.serial('an owner that was found full gets no more, until some have gone', (
   }
   connections.limit(owner, 2)
   t.deepEqual([1, 2].map(opens), [true, true])
-  t.true(countUntil(net.world, () => connections.use(owner)?.live === 2))
+  await countUntil(t, net.world, () => connections.use(owner)?.live, 2)
   t.deepEqual([3, 1, 4].map(opens), [false, true, false])
   net.world.datapath.execute(udp(from(5)), undefined, net.port(a), snat)
   t.deepEqual([net.take(), connections.use(owner)], [[], { live: 2, refused: 3 }])
   t.deepEqual([...net.world.datapath.flows()].at(0)?.actions, snat)
   connections.remove(connections.find(udp(from(1)), ct.zone) ?? t.fail('not found'))
-  t.true(countUntil(net.world, () => connections.use(owner)?.live === 1))
+  await countUntil(t, net.world, () => connections.use(owner)?.live, 1)
   t.true(opens(3))
   connections.countOn()
   t.is(connections.use(owner)?.refused, 3)
   connections.limit(owner, undefined)
 })
 
-test.serial('in a crowded zone a connection counts against who began it', (t) => {
+test.serial('in a crowded zone a connection counts against who began it', async (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 930)
   const { net, zone } = tracked
   const connections = tableOf(net.world)
   const all = [zone, 931, 932] as const
   const opens = (port: number): boolean => tracked.passes('there', udp(from(port)))
-  const isCounted = (counts: string): boolean =>
-    countUntil(net.world, () => all.map((one) => connections.use(one)?.live).join() === counts)
+  const live = () => all.map((one) => connections.use(one)?.live)
   tracked.allowBoth(931, 932)
   for (const one of all) connections.limit(one, 2)
   t.deepEqual([1, 2].map(opens), [true, true])
-  t.true(isCounted('2,0,0'))
+  await countUntil(t, net.world, live, [2, 0, 0])
   t.true(opens(3), 'the zone is full, the owner is not')
   const track = net.actions(`track(zone=${zone},mark=7,owner=931),$c`)
   net.world.datapath.execute(udp(from(4)), undefined, net.port(a), track)
   t.is(net.take().length, 1)
   for (const port of [1, 3, 4, 5]) t.true(tracked.passes('back', udp(turned(from(port)))))
-  t.true(isCounted('2,2,1'), 'answers change no owner')
+  // Replies change no owner.
+  await countUntil(t, net.world, live, [2, 2, 1])
   t.deepEqual([6, 3].map(opens), [false, true])
   t.true(tracked.passes('back', udp(turned(from(7)))))
   for (const one of all) connections.limit(one, undefined)
 })
 
-test.serial('a large table is counted, and a zone forgotten, a part at a time', (t) => {
+test.serial('a large table is counted, and a zone forgotten, a part at a time', async (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 915)
   const { world } = tracked.net
   const connections = tableOf(world)
@@ -314,10 +312,20 @@ test.serial('a large table is counted, and a zone forgotten, a part at a time', 
   }
   const listed = () => [...connections.list()].filter(({ zone }) => zone === tracked.zone).length
   t.is(listed(), count)
-  t.true(countUntil(world, () => connections.count() >= count))
+  await countUntil(
+    t,
+    world,
+    () => connections.count(),
+    (counted) => counted >= count,
+  )
   connections.forget(tracked.zone)
   t.is(listed(), 0)
-  t.true(countUntil(world, () => connections.count() < 100))
+  await countUntil(
+    t,
+    world,
+    () => connections.count(),
+    (counted) => counted < 100,
+  )
   t.false(tracked.passes('back', udp(back)))
 })
 
@@ -340,6 +348,7 @@ test.serial(
     tableOf(world).forget(tracked.zone)
     tableOf(world).limit(tracked.zone, undefined)
     world.datapath.close()
+    t.teardown(() => world.reopen())
     removeDatapath('midonet')
     removeConnections()
     t.regex(

@@ -1,12 +1,12 @@
 /** Runs in a guest (test/vm): a Docker Engine and our agent on the kernel module's datapath. */
-import { setTimeout as sleep } from 'node:timers/promises'
-import test from 'ava'
+
+import test, { type ExecutionContext } from 'ava'
 import { Engine, outsideAddress } from '../lab/engine.ts'
+import { Pings } from '../lab/pings.ts'
 
 let engine: Engine
 
-test.before(async (t) => {
-  t.timeout(500_000)
+test.before(async () => {
   engine = await Engine.start([], { MIDONET_DATAPATH: 'auto' })
   for (const [name, subnet] of [
     ['red', '10.1.0.0/24'],
@@ -38,7 +38,6 @@ test.serial('Docker’s containers are ports of the kernel module', async (t) =>
 test.serial(
   'containers reach each other by name, across the router, and the outside',
   async (t) => {
-    t.timeout(200_000)
     t.true(await engine.reaches('red1', 'red2'))
     t.true(await engine.reaches('red1', await engine.address('blue1', 'blue')))
     t.true(await engine.reaches('blue1', await engine.address('red2', 'red')))
@@ -47,28 +46,21 @@ test.serial(
 )
 
 test.serial('a killed agent loses no packet, and the next one takes its flows over', async (t) => {
-  t.timeout(400_000)
   const [red2, blue1] = [await engine.address('red2', 'red'), await engine.address('blue1', 'blue')]
   await longNeighbours()
   const pings = [
-    await startPing('red1', red2),
-    await startPing('red1', blue1),
-    await startPing('red2', outsideAddress),
+    await startPing(t, 'red1', red2),
+    await startPing(t, 'red1', blue1),
+    await startPing(t, 'red2', outsideAddress),
   ]
-  // What was about to be asked for is asked for now.
-  await sleep(8_000)
+  const replies = (count: number) => Promise.all(pings.map((one) => one.waitForReplies(count)))
+  // Eight seconds of traffic: neighbour probes that were already scheduled are over by then.
+  await replies(40)
   await engine.stopAgent('KILL')
-  await sleep(2_000)
+  await replies(10)
   await engine.startAgent()
-  await sleep(2_000)
-  for (const stop of pings) {
-    const { sent, answered } = await stop()
-    t.true(sent >= 20, `${sent} sent`)
-    // Only in the first moment, while the flow is made, may one overtake another.
-    const first = answered.slice(0, 10).toSorted((a, b) => a - b)
-    t.deepEqual([...first, ...answered.slice(10)], [...answered.keys()])
-    t.true(answered.length > sent - inFlight, `${answered.length} of ${sent} answered`)
-  }
+  await replies(10)
+  for (const one of pings) one.assertNoLoss(t)
   t.true(await engine.reaches('blue1', red2))
   t.true(await engine.reaches('red2', outsideAddress))
 })
@@ -87,25 +79,12 @@ function pidOf(container: string): Promise<string> {
   return engine.mustDocker('inspect', '-f', '{{.State.Pid}}', container)
 }
 
-/** Packets whose answers may be on their way when it stops: a second's. */
-const inFlight = 5
-
-/** Five packets a second until it is stopped, and the numbers of those that were answered. */
-async function startPing(from: string, address: string) {
-  const ping = `busybox ping -i 0.2 -c 100000 -W 5 ${address}`
-  const script = `${ping} & read -r _; kill -INT $!; wait $!`
+/** Five packets a second until the test ends. */
+async function startPing(t: ExecutionContext, from: string, address: string): Promise<Pings> {
+  const ping = `busybox ping -i 0.2 -c 5000 -W 5 ${address}`
+  const script = `${ping} & read -r _; kill $!`
   const inside = ['-t', await pidOf(from), '-n', '--', 'sh', '-c', script]
   const child = engine.spawn('nsenter', ...inside)
-  let output = ''
-  child.stdout?.on('data', (chunk) => {
-    output += chunk
-  })
-  const ended = new Promise((resolve) => child.once('exit', resolve))
-  return async () => {
-    child.stdin?.end()
-    await Promise.race([ended, sleep(20_000)])
-    const [, sent] = /(\d+) packets transmitted/.exec(output) ?? []
-    const answered = [...output.matchAll(/ seq=(\d+) /g)].map(([, number]) => Number(number))
-    return { sent: Number(sent), answered }
-  }
+  t.teardown(() => child.stdin?.end())
+  return new Pings(child)
 }

@@ -36,10 +36,14 @@ function packetFrom(kind: number, number: number): Uint8Array {
   return bytes
 }
 
+function flood(kind: number): void {
+  for (let number = 0; number < 12_000; number++) noisy.send(packetFrom(kind, number))
+}
+
 test.serial('a port that floods the agent with new flows does not hold up another’s', (t) => {
   t.timeout(300_000)
   // More than its socket holds wait when the first of the other port comes.
-  for (let number = 0; number < 12_000; number++) noisy.send(packetFrom(0xaa, number))
+  flood(0xaa)
   server.take()
   const waited: number[] = []
   for (let number = 0; number < 40; number++) {
@@ -55,6 +59,7 @@ test.serial('a port that floods the agent with new flows does not hold up anothe
 
 test.serial('what is left of the flood is worked off, and the port serves again', (t) => {
   t.timeout(300_000)
+  flood(0xad)
   while (forwarder.round(256) > 0);
   server.take()
   const { lost } = forwarder.status()

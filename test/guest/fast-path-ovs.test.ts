@@ -1,8 +1,9 @@
 /** Runs in a guest (test/vm): the fast path between the kernel module's datapath and a device. */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import test from 'ava'
 import { dockerId } from '../driver/agent.ts'
 import { Sockets } from '../lab/sockets.ts'
+import { eventually } from '../wait.ts'
 import { GuestHost, run } from './guest-host.ts'
 
 const host = new GuestHost()
@@ -24,12 +25,17 @@ test.serial('a container of the module reaches the outside by the fast path', as
   t.is((await host.status()).datapath.kind, 'ovs')
   await host.network(dockerId(1), '10.1.0.0/24')
   await host.container('web', dockerId(1), 0x11, '10.1.0.2/24')
-  while (!run('tc', 'filter', 'show', 'dev', 'eth0', 'ingress').includes('midonet-fast'))
-    await sleep(2_000)
-  await sleep(5_000)
+  await eventually(t, () => run('tc', 'filter', 'show', 'dev', 'eth0', 'ingress'), /midonet-fast/)
 
   await outside.serve(443)
-  const talk = await web.connect('192.0.2.2', 443)
+  // The fast path opens after its filter is attached. Until then the host translates a connection,
+  // and keeps its source port.
+  const connect = () => web.connect('192.0.2.2', 443)
+  const talk = await eventually(
+    t,
+    connect,
+    ({ seenAs, socket }) => seenAs !== `192.0.2.1:${socket.localPort}`,
+  )
   t.true(await talk.echoes(Buffer.alloc(200_000, 'midonet')))
   t.regex(host.midonet('dpctl', 'dump-conntrack'), /dport=443.*established.*kept=fast-path/)
 })

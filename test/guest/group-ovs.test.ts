@@ -1,10 +1,10 @@
 /** Runs in a guest (test/vm): a security group on the kernel module, which tracks its connections. */
 import { once } from 'node:events'
-import { setTimeout as sleep } from 'node:timers/promises'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { guest, Stage } from '../lab/stage.ts'
 import { furnishWorld, type WorldRule, type WorldSpec } from '../lab/stage-world.ts'
 import { ask, ping, serve } from '../lab/station.ts'
+import { eventually } from '../wait.ts'
 
 const load = new URL('../bench/connection-load.js', import.meta.url).pathname
 const [atA, atB] = ['10.1.0.2', '10.1.0.3']
@@ -49,7 +49,7 @@ async function upcalls(): Promise<number> {
 }
 
 /** A connection from b that stands, by which only a sends: a line a second. Says how many have come. */
-async function listen(): Promise<() => number> {
+async function listen(port: number): Promise<() => number> {
   const lines = 'for n in $(seq 900); do echo $n; sleep 1; done'
   stage.spawn(
     'ip',
@@ -60,13 +60,13 @@ async function listen(): Promise<() => number> {
     'nc',
     '-l',
     '-p',
-    '99',
+    `${port}`,
     '-e',
     'sh',
     '-c',
     lines,
   )
-  const reads = `for try in $(seq 30); do cat </dev/tcp/${atA}/99 && exit; sleep 1; done`
+  const reads = `for try in $(seq 30); do cat </dev/tcp/${atA}/${port} && exit; sleep 1; done`
   const { stdout } = stage.spawn('ip', 'netns', 'exec', 'b', 'bash', '-c', reads)
   let text = ''
   stdout?.on('data', (chunk) => {
@@ -76,8 +76,13 @@ async function listen(): Promise<() => number> {
   return () => text.split('\n').length
 }
 
+/** Waits for lines that were sent after this call; one may have been under way. */
+async function continues(t: ExecutionContext, heard: () => number, count = 2): Promise<void> {
+  const before = heard()
+  await eventually(t, heard, (lines) => lines >= before + count)
+}
+
 test.before(async (t) => {
-  t.timeout(400_000)
   await furnishWorld(stage, world)
   for (const station of ['a', 'b']) {
     stage.spawn('ip', 'netns', 'exec', station, process.execPath, load, 'answer', '7000')
@@ -92,48 +97,49 @@ test.before(async (t) => {
 test.after.always(() => stage.close())
 
 test.serial('fragments of questions and answers pass, and refused ones do not', async (t) => {
-  t.timeout(200_000)
-  const long = (to: string) => ask(stage, 'a', { over: 'udp', to, bytes: 4000 })
-  t.is(await long(`${atB}:80`), `from ${atA} got 4000\n`)
-  t.is(await long(`${atB}:81`), 'silence\n')
+  const long = { over: 'udp', bytes: 4000 } as const
+  t.is(await ask(stage, 'a', { ...long, to: `${atB}:80` }), `from ${atA} got 4000\n`)
+  t.is(await ask(stage, 'a', { ...long, to: `${atB}:81`, isBlocked: true }), 'silence\n')
   for (const to of [atA, 'fd00::2']) t.regex(await ping(stage, 'b', to, 4000), /3 packets received/)
   t.regex(await stage.in('a', `busybox ping -c 1 -w 3 -s 4000 ${atB}`), / 0 packets received/)
 })
 
 test.serial('new connections cost no upcall, and go on while no agent runs', async (t) => {
-  t.timeout(500_000)
-  const heard = await listen()
-  const both = async () => Math.min(await connect('a', atB, 3), await connect('b', atA, 3))
+  const heard = await listen(99)
+  /** Connects in both directions until each has made 100 connections, however long that takes. */
+  const both = async () => {
+    let made = 0
+    const round = async () => {
+      made += Math.min(await connect('a', atB, 3), await connect('b', atA, 3))
+      return made
+    }
+    return await eventually(t, round, (count) => count > 100)
+  }
   await both()
   const before = await upcalls()
   const made = await both()
   const cost = (await upcalls()) - before
   t.log(`${cost} upcalls for twice ${Math.round(made)} connections`)
-  t.true(made > 100 && cost <= 20, `${cost} upcalls for twice ${made} connections`)
+  t.true(cost <= 20, `${cost} upcalls for twice ${made} connections`)
   t.regex(await stage.cli('dpctl', 'dump-conntrack'), /dport=99\).*state=established.*port=b/)
   await both()
   await stage.stopAgent('KILL')
-  t.true((await both()) > 100)
+  await both()
   await stage.startAgent()
-  await sleep(2_000)
-  const lines = heard()
-  await sleep(4_000)
-  t.true(heard() > lines, 'the connection that stood goes on')
-  t.is(await ask(stage, 'a', { over: 'tcp', to: `${atB}:81` }), 'silence\n')
+  await continues(t, heard)
+  t.is(await ask(stage, 'a', { over: 'tcp', to: `${atB}:81`, isBlocked: true }), 'silence\n')
 })
 
 test.serial('other rules hold for connections that stand', async (t) => {
-  t.timeout(200_000)
-  const heard = await listen()
-  const goesOn = async (port: number): Promise<boolean> => {
-    const closed = { ...opens(6, port), action: { kind: 'drop' } }
-    const condition = { ...closed.condition, flow: { is: 'forward' } }
-    await stage.put('rule', { id: 'from-b-0', chain: 'from-b', position: 0, ...closed, condition })
-    await sleep(3_000)
-    const lines = heard()
-    await sleep(4_000)
-    return heard() > lines
-  }
-  t.true(await goesOn(98))
-  t.false(await goesOn(99))
+  const [first, second] = [await listen(97), await listen(98)]
+  const rule = { id: 'from-b-0', chain: 'from-b', position: 0 }
+  const forward = { flow: { is: 'forward' } }
+  t.teardown(() => stage.put('rule', { ...rule, condition: forward, action: accept }))
+  const condition = { ...opens(6, 98).condition, ...forward }
+  await stage.put('rule', { ...rule, condition, action: { kind: 'drop' } })
+  // The connection that stays allowed is the clock for the one that must fall silent.
+  await continues(t, first, 3)
+  const lines = second()
+  await continues(t, first, 4)
+  t.is(second(), lines)
 })

@@ -2,15 +2,16 @@
  * A host of a guest: our agent on the kernel module, in the guest's own network or in a network
  * namespace. A test plays Docker at the plugin's socket; containers are network namespaces.
  */
+
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdirSync, openSync, readFileSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { dockerId, endpointBody, joinBody, networkBody, post, send } from '../driver/agent.ts'
+import { waitFor } from '../wait.ts'
 
 const main = new URL('../../main.js', import.meta.url).pathname
 const cli = new URL('../../cli.js', import.meta.url).pathname
-const limits = { startMs: 400_000, tryMs: 200, joinTries: 4 } as const
+const limits = { startMs: 90_000, joinTries: 4 } as const
 
 /** The agent does not start; the message carries its log. */
 export class GuestHostError extends Error {
@@ -72,16 +73,20 @@ export class GuestHost {
     }
     const [command = '', ...args] = this.#inside(process.execPath, main)
     this.#agent = spawn(command, args, { env, stdio: ['ignore', log, log] })
-    for (const end = Date.now() + limits.startMs; Date.now() < end; ) {
-      await sleep(limits.tryMs)
-      const now = await this.status().catch(() => undefined)
-      if (now?.ready === true) return
-    }
-    throw new GuestHostError(readFileSync(`${this.#folder}/agent.log`, 'utf8').slice(-2000))
+    await waitFor('the agent to start', () => this.#startState(), 'ready', limits.startMs)
+  }
+
+  async #startState(): Promise<string> {
+    const status = await this.status().catch(() => undefined)
+    if (status?.ready === true) return 'ready'
+    const log = readFileSync(`${this.#folder}/agent.log`, 'utf8').slice(-2000)
+    if (this.#agent?.exitCode !== null) throw new GuestHostError(`the agent exited:\n${log}`)
+    return `starting:\n${log}`
   }
 
   async stop(signal: NodeJS.Signals): Promise<void> {
     if (this.#agent === undefined) return
+    if (this.#agent.exitCode !== null) return
     const gone = once(this.#agent, 'exit')
     this.#agent.kill(signal)
     await gone
@@ -141,5 +146,5 @@ export class GuestHost {
 
 /** What ping says, sent from a container. */
 export function ping(from: string, to: string, count = 3): string {
-  return run('ip', 'netns', 'exec', from, 'busybox', 'ping', '-c', `${count}`, '-w', '20', to)
+  return run('ip', 'netns', 'exec', from, 'busybox', 'ping', '-c', `${count}`, '-W', '30', to)
 }

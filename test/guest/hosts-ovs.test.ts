@@ -9,14 +9,17 @@ import { GuestHost, ping, run } from './guest-host.ts'
 const hosts = [new GuestHost('side1'), new GuestHost('side2')] as const
 const red = dockerId(1)
 
-test.before(async (t) => {
-  t.timeout(500_000)
+test.before(async () => {
   await Promise.all(hosts.map((host) => host.start()))
   for (const [index, host] of hosts.entries()) {
     const name = index === 0 ? 'a' : 'b'
     await host.network(red, '10.1.0.0/24')
     await host.container(`${name}1`, red, 0x11, '10.1.0.2/24')
     await host.container(`${name}2`, red, 0x12, '10.1.0.3/24')
+    // The module answers no ARP request, so no neighbour probe may be due while an agent is dead.
+    for (const container of [`${name}1`, `${name}2`])
+      for (const key of ['base_reachable_time_ms', 'delay_first_probe_time'])
+        run('ip', 'netns', 'exec', container, 'sysctl', '-w', `net.ipv4.neigh.eth0.${key}=600000`)
   }
 })
 
@@ -25,7 +28,6 @@ test.after.always(async () => {
 })
 
 test.serial('each host has a datapath of its own', async (t) => {
-  t.timeout(120_000)
   for (const host of hosts) t.is((await host.status()).datapath.kind, 'ovs')
   const [a, b] = hosts.map((host) => host.midonet('dpctl', 'dump-ports'))
   t.regex(a ?? '', /^port \d+: mn/m)
@@ -33,7 +35,6 @@ test.serial('each host has a datapath of its own', async (t) => {
 })
 
 test.serial('the same addresses on both do not disturb each other', async (t) => {
-  t.timeout(200_000)
   t.regex(ping('a1', '10.1.0.3'), /3 packets received/)
   t.regex(ping('b1', '10.1.0.3'), /3 packets received/)
   const before = counted()
@@ -44,7 +45,7 @@ test.serial('the same addresses on both do not disturb each other', async (t) =>
 })
 
 test.serial('one host goes on while the other’s agent is dead', async (t) => {
-  t.timeout(300_000)
+  t.regex(ping('a1', '10.1.0.3'), /3 packets received/)
   await hosts[0].stop('SIGKILL')
   await hosts[1].container('b3', red, 0x13, '10.1.0.4/24')
   t.regex(ping('b3', '10.1.0.3'), /3 packets received/)

@@ -1,33 +1,32 @@
 /** The jobs that test the Open vSwitch datapath. They need its kernel module, so they run in guests. */
 import type { Job } from '../runner/job.ts'
 
-/** Each entry is one guest; the first file names it. */
-const inDefault = [
-  ['datapath-ovs', 'datapath-ovs-kernel', 'datapath-ovs-conntrack', 'fairness-ovs'],
-  ['datapath-ovs-track', 'datapath-ovs-netfilter'],
-  ['agent-ovs', 'tunnel-ovs'],
-]
-const longOnly = [
-  ['hosts-ovs'],
-  ['policy-ovs'],
-  ['group-ovs'],
-  ['service-ovs'],
-  ['balance-ovs'],
-  ['six-ovs'],
-  ['l2-ovs'],
-]
+type Group = Pick<Job, 'files' | 'isBundled'>
 
-const filesOf = (names: readonly string[]) => names.map((name) => `guest/${name}`)
+/** One guest; the first file names it. */
+const group = (...names: readonly string[]): Group => ({
+  files: names.map((name) => `guest/${name}`),
+})
+
+/** The shared datapath suites and a real agent. One process saves loading ava under emulation again. */
+const core: Group = { ...group('datapath-ovs', 'datapath-ovs-track', 'agent-ovs'), isBundled: true }
+
+/**
+ * Files share a guest only if they work in network namespaces of their own. The others leave a
+ * datapath in the guest's network, which the next agent would adopt.
+ */
+const onEachKernel = [
+  core,
+  group('datapath-ovs-kernel', 'datapath-ovs-conntrack', 'datapath-ovs-netfilter', 'fairness-ovs'),
+  group('hosts-ovs', 'tunnel-ovs'),
+  ...['policy', 'group', 'service', 'balance', 'six', 'l2'].map((name) => group(`${name}-ovs`)),
+]
 
 export const jobs: readonly Job[] = [
-  ...inDefault.map(
-    (names): Job => ({ files: filesOf(names), shards: ['default'], guest: { kernel: '6.1' } }),
+  { ...core, shards: ['default'], guest: { kernel: '6.1' } },
+  ...[...onEachKernel, group('fast-path-ovs'), group('vtep-ovs')].map(
+    (one): Job => ({ ...one, shards: ['ovs'], guest: { kernel: '6.1' } }),
   ),
-  ...[...longOnly, ['fast-path-ovs'], ['vtep-ovs']].map(
-    (names): Job => ({ files: filesOf(names), shards: ['ovs'], guest: { kernel: '6.1' } }),
-  ),
-  { files: ['guest/docker-ovs'], shards: ['ovs'], guest: { kernel: '6.1', processors: 2 } },
-  ...[...inDefault, ...longOnly].map(
-    (names): Job => ({ files: filesOf(names), shards: ['kernels'], guest: { kernel: '6.12' } }),
-  ),
+  { ...group('docker-ovs'), shards: ['ovs'], guest: { kernel: '6.1', processors: 2 } },
+  ...onEachKernel.map((one): Job => ({ ...one, shards: ['kernels'], guest: { kernel: '6.12' } })),
 ]

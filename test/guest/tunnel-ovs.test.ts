@@ -7,8 +7,8 @@
  */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { createInterface } from 'node:readline'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
+import { waitFor } from '../wait.ts'
 
 const child = new URL('./tunnel-host.js', import.meta.url).pathname
 const sides = [
@@ -92,8 +92,8 @@ for (const kind of ['vxlan', 'geneve', 'gre'])
     )
     hostB.tell(`${kind} run`)
     t.is(await hostB.hear(), 'forwarding')
-    t.regex(sh('ip netns exec cA busybox ping -c 3 -W 2 10.7.0.2'), /3 packets received/)
-    t.regex(sh('ip netns exec cB busybox ping -c 2 -s 1372 -W 2 10.7.0.1'), /2 packets received/)
+    t.regex(sh('ip netns exec cA busybox ping -c 3 -W 30 10.7.0.2'), /3 packets received/)
+    t.regex(sh('ip netns exec cB busybox ping -c 2 -s 1372 -W 30 10.7.0.1'), /2 packets received/)
     const sent = 200_000
     t.is(await transfer(sent), sent)
   })
@@ -105,14 +105,19 @@ async function transfer(sent: number): Promise<number> {
   server.stdout.on('data', (chunk) => {
     size += chunk.length
   })
-  const listening = ['netns', 'exec', 'cB', 'ss', '-Hltn', 'sport', '=', '80']
-  for (let tries = 0; tries < 100 && spawnSync('ip', listening).stdout.length === 0; tries++)
-    await sleep(100)
+  await waitFor('the server to listen', () => sh('ip netns exec cB ss -Hltn sport = 80'), /:80/)
   const client = netcat('cA', '10.7.0.2', '80')
   client.stdin.write(new Uint8Array(sent))
-  for (const end = Date.now() + 30_000; size < sent && Date.now() < end; ) await sleep(50)
-  // Neither ends by itself while its input is open.
-  for (const child of [client, server]) child.kill('SIGKILL')
+  try {
+    await waitFor(
+      'all bytes to arrive',
+      () => size,
+      (got) => got >= sent,
+    )
+  } finally {
+    // Neither ends by itself while its input is open.
+    for (const child of [client, server]) child.kill('SIGKILL')
+  }
   return size
 }
 

@@ -1,9 +1,9 @@
 /** Runs in a guest (test/vm): a server behind a switch, on the kernel module, with real sockets. */
 import test from 'ava'
-import { eventually } from '../lab/hosts.ts'
 import type { OvsdbServer } from '../lab/ovsdb-server.ts'
 import { guest, Stage } from '../lab/stage.ts'
 import { fastSwitch, joinFastSwitch } from '../lab/vtep-switch.ts'
+import { eventually } from '../wait.ts'
 
 const stage = new Stage(guest, 'ovs')
 let database: OvsdbServer | undefined
@@ -39,20 +39,21 @@ test.after.always(async () => {
   await stage.close()
 })
 
-const reaches = (from: string, to: string) =>
-  eventually(async () =>
-    / 0% packet loss/.test(await stage.in(from, `busybox ping -c 1 -W 3 -s 1422 ${to}`)),
-  )
+const ping = (from: string, to: string) => stage.in(from, `busybox ping -c 1 -W 3 -s 1422 ${to}`)
+const answered = / 0% packet loss/
 
 test.serial(
   'a server reaches its gateway, and stations on its bridge and behind the router',
   async (t) => {
-    for (const to of ['10.1.0.1', '10.1.0.2', '10.2.0.2']) t.true(await reaches('hs-sw', to), to)
+    for (const to of ['10.1.0.1', '10.1.0.2', '10.2.0.2'])
+      await eventually(t, () => ping('hs-sw', to), answered)
   },
 )
 
 test.serial('they reach the server, also while no agent runs', async (t) => {
-  for (const from of ['red', 'blue']) t.true(await reaches(from, fastSwitch.server), from)
+  for (const from of ['red', 'blue'])
+    await eventually(t, () => ping(from, fastSwitch.server), answered)
+  t.teardown(() => stage.startAgent())
   await stage.stopAgent('KILL')
-  t.true(await reaches('red', fastSwitch.server))
+  t.regex(await ping('red', fastSwitch.server), answered)
 })

@@ -15,11 +15,11 @@ import { connect, createServer, type Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { slowness } from './slowness.ts'
 
-const patienceMs = 3000 * slowness
+const patienceMs = 30_000 * slowness
 /** Of an emulated machine a dozen talkers would leave nothing to the agent. */
 const pauseMs = 100 * slowness
 /** Messages of one socket, so that none talks for ever. */
-const limitTalk = 600
+const limitTalk = 3_000
 const [what = '', ...rest] = process.argv.slice(2)
 
 function serve(port: number, name: string): void {

@@ -3,12 +3,10 @@
  *
  *   a, b (servers), d ── bridge red ── router r, VIP 203.0.113.9 ── bridge blue ── c
  */
-import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { rmSync, writeFileSync } from 'node:fs'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { writeFileSync } from 'node:fs'
 import type { ExecutionContext, TestFn } from 'ava'
-import { slowness } from './slowness.ts'
+import { eventually, waitFor } from '../wait.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
 import { ask, ping, serve } from './station.ts'
@@ -37,6 +35,7 @@ export interface BalanceOptions {
 class BalanceStage extends Stage {
   /** Numbers of the servers' processes. */
   readonly #servers = new Map<string, number>()
+  #talks = 0
 
   async furnish(): Promise<void> {
     await furnishWorld(this, world)
@@ -73,6 +72,13 @@ class BalanceStage extends Stage {
     await this.unserve(name)
   }
 
+  /** Undoes `kill`. */
+  async revive(name: string): Promise<void> {
+    await this.sh(`ip -n ${name} link set eth0 up; ip -n ${name} route add default via 10.1.0.1`)
+    await this.serve(name)
+    await this.status(name, 'active')
+  }
+
   async unserve(name: string): Promise<void> {
     await this.sh(`kill -9 ${this.#servers.get(name)}`)
   }
@@ -82,14 +88,8 @@ class BalanceStage extends Stage {
     await this.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: 'hm' })
   }
 
-  /** Waits until a member is of this status; says what it is in the end. */
-  async awaitStatus(name: string, wanted: string): Promise<unknown> {
-    for (let tries = 0; ; tries++) {
-      const member = await this.ask('GET', `/v1/poolMember/${name}`)
-      const status = typeof member === 'object' && member && Reflect.get(member, 'status')
-      if (status === wanted || tries >= 150) return status
-      await sleep(200)
-    }
+  async statusOf(name: string): Promise<unknown> {
+    return Object(await this.ask('GET', `/v1/poolMember/${name}`)).status
   }
 
   status(name: string, status: 'active' | 'inactive'): Promise<unknown> {
@@ -102,42 +102,36 @@ class BalanceStage extends Stage {
     return said.trim().split(/ (?!E)/)
   }
 
-  get #stopFile(): string {
-    return `${this.dir}/hush`
+  /** A socket that sends to the VIP until the test ends; resolves at its first reply or error. */
+  async talk(t: ExecutionContext, over: 'tcp' | 'udp'): Promise<Talk> {
+    const stopFile = `${this.dir}/stop-${++this.#talks}`
+    t.teardown(() => writeFileSync(stopFile, ''))
+    const words = [process.execPath, child, 'talk', over, vip, '80', stopFile]
+    let text = ''
+    this.spawn('ip', 'netns', 'exec', 'c', ...words).stdout?.on('data', (chunk) => {
+      text += chunk
+    })
+    const talk = () => text.replaceAll('- ', '').trim()
+    await waitFor('the first reply', talk, /./)
+    return talk
   }
 
-  /** Sockets that go on talking until they are told to stop; resolves when all have begun. */
-  async talk(over: 'tcp' | 'udp', count: number): Promise<readonly Talk[]> {
-    rmSync(this.#stopFile, { force: true })
-    const args = ['netns', 'exec', 'c', process.execPath, child, 'talk', over, vip, '80']
-    const talks = Array.from({ length: count }, () =>
-      heard(this.spawn('ip', ...args, this.#stopFile)),
-    )
-    await Promise.all(talks.map(({ began }) => began))
-    return talks
-  }
-
-  /** Who answered each of the sockets' messages. */
-  async hush(talks: readonly Talk[]): Promise<readonly (readonly string[])[]> {
-    writeFileSync(this.#stopFile, '')
-    const texts = await Promise.all(talks.map(({ ended }) => ended))
-    return texts.map((text) => text.trim().split(' '))
+  /** Opens sockets until each member serves one. */
+  async talkToBoth(t: ExecutionContext, over: 'tcp' | 'udp'): Promise<{ a: Talk; b: Talk }> {
+    const talks = new Map<string, Talk>()
+    // The choice of a member is random: 32 sockets miss one with a probability of 2^-31.
+    for (let left = 32; left > 0; left--) {
+      const talk = await this.talk(t, over)
+      talks.set(talk().charAt(0), talk)
+      const [a, b] = [talks.get('a'), talks.get('b')]
+      if (a !== undefined && b !== undefined) return { a, b }
+    }
+    throw new WorldError(`32 ${over} sockets were answered only by ${[...talks.keys()]}`)
   }
 }
 
-interface Talk {
-  readonly began: Promise<unknown>
-  readonly ended: Promise<string>
-}
-
-function heard({ stdout }: ChildProcess): Talk {
-  let text = ''
-  stdout?.on('data', (chunk) => {
-    text += chunk
-  })
-  if (stdout === null) return { began: Promise.resolve(), ended: Promise.resolve('') }
-  return { began: once(stdout, 'data'), ended: once(stdout, 'close').then(() => text) }
-}
+/** The members that have answered a socket so far, one word for each reply, and its error. */
+type Talk = () => string
 
 function countOf(answers: readonly string[], name: string): number {
   return answers.filter((one) => one === name).length
@@ -146,8 +140,7 @@ function countOf(answers: readonly string[], name: string): number {
 /** Declares the tests. */
 export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): void {
   let stage: BalanceStage
-  test.before(async (t) => {
-    t.timeout(300_000)
+  test.before(async () => {
     stage = new BalanceStage(await open(), datapath)
     await stage.furnish()
   })
@@ -156,10 +149,9 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
   })
 
   test.serial('connections are shared out, and members see their client', async (t) => {
-    t.timeout(120_000)
-    const answers = await stage.poll('c', 24)
-    t.is(countOf(answers, 'a') + countOf(answers, 'b'), 24, answers.join())
-    t.true(countOf(answers, 'a') > 3 && countOf(answers, 'b') > 3, answers.join())
+    const answers = await stage.poll('c', 64)
+    t.is(countOf(answers, 'a') + countOf(answers, 'b'), 64, answers.join())
+    t.true(countOf(answers, 'a') > 8 && countOf(answers, 'b') > 8, answers.join())
     t.regex(await ping(stage, 'c', vip), /3 packets received/)
     for (const over of ['tcp', 'udp'] as const)
       await withPort(stage, 8081, async () =>
@@ -168,7 +160,6 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
   })
 
   test.serial('a client beside the members, and a member itself', async (t) => {
-    t.timeout(120_000)
     for (const station of ['d', 'a']) {
       const answers = await stage.poll(station, 12)
       t.is(countOf(answers, 'a') + countOf(answers, 'b'), 12, answers.join())
@@ -176,7 +167,6 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
   })
 
   test.serial('a sticky client stays with one member', async (t) => {
-    t.timeout(120_000)
     await stage.ask('PATCH', '/v1/vip/tcp', { persistence: 'sourceIp' })
     const answers = await stage.poll('c', 12)
     await stage.ask('PATCH', '/v1/vip/tcp', { persistence: 'none' })
@@ -185,32 +175,27 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
   })
 
   test.serial('a health monitor finds who serves and who does not', async (t) => {
-    t.timeout(120_000)
-    await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 2 })
-    t.is(await stage.awaitStatus('a', 'active'), 'active')
+    t.teardown(() => stage.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: null }))
+    await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 3 })
+    const statuses = async () => [await stage.statusOf('a'), await stage.statusOf('b')]
     await stage.unserve('b')
-    t.is(await stage.awaitStatus('b', 'inactive'), 'inactive')
+    await eventually(t, statuses, ['active', 'inactive'])
     t.deepEqual(new Set(await stage.poll('c', 8)), new Set(['a']))
     await stage.serve('b')
-    t.is(await stage.awaitStatus('b', 'active'), 'active')
-    await stage.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: null })
+    await eventually(t, statuses, ['active', 'active'])
   })
 
-  test.serial('a member dies: its connections end fast, the others do not notice', (t) =>
+  test.serial('a member dies: its connections are reset, the others do not notice', (t) =>
     testDeath(t, stage),
   )
 
   test.serial('nobody is left: who asks is refused at once', async (t) => {
-    t.timeout(120_000)
-    await stage.status('b', 'inactive')
-    const startMs = Date.now()
+    for (const name of Object.keys(members)) {
+      t.teardown(() => stage.status(name, 'active'))
+      await stage.status(name, 'inactive')
+    }
     t.deepEqual(await stage.poll('c', 1), ['error ECONNREFUSED'])
-    t.true(Date.now() - startMs < 10_000 * slowness, 'refused, not given up')
-    const asked = await stage.talk('udp', 1)
-    // Another host might know of the connection: its packet waits a quarter of a second for that.
-    await sleep(500 * slowness)
-    const [words] = await stage.hush(asked)
-    t.deepEqual(words?.slice(-2), ['error', 'ECONNREFUSED'])
+    t.is((await stage.talk(t, 'udp'))(), 'error ECONNREFUSED')
     await stage.status('b', 'active')
     t.deepEqual(await stage.poll('c', 3), ['b', 'b', 'b'])
   })
@@ -226,35 +211,16 @@ async function withPort(stage: Stage, port: number, work: () => Promise<unknown>
 }
 
 async function testDeath(t: ExecutionContext, stage: BalanceStage): Promise<void> {
-  t.timeout(120_000 * slowness)
-  const talks = await stage.talk('tcp', 8)
-  const datagrams = await stage.talk('udp', 6)
-  await sleep(1000 * slowness)
+  const [tcp, udp] = [await stage.talkToBoth(t, 'tcp'), await stage.talkToBoth(t, 'udp')]
+  t.teardown(() => stage.revive('a'))
   await stage.kill('a')
   await stage.status('a', 'inactive')
-  await sleep(5000 * slowness)
-  const said = await stage.hush(talks)
-  const answers = await stage.hush(datagrams)
-  const [lost, kept] = [said.filter((one) => one.includes('a')), said.filter(isKept)]
-  t.true(lost.length > 0 && kept.length > 0, said.map((one) => one.join('')).join())
-  for (const words of lost) t.is(words.slice(-2).join(' '), 'error ECONNRESET', words.join(' '))
-  // A loaded machine may answer late; another answer, or an end, must not come.
-  for (const words of kept) {
-    t.true(words.slice(-20).includes('b'), words.join(' '))
-    t.is(countOf(words, 'b') + countOf(words, '-'), words.length, words.join(' '))
-  }
-  t.true(
-    answers.some((one) => one.includes('a')),
-    answers.map((one) => one.join('')).join(),
-  )
-  for (const words of answers) {
-    t.true(words.slice(-20).includes('b'), words.join(' '))
-    t.false(words.slice(-20).includes('a'), words.join(' '))
+  await eventually(t, tcp.a, /^(a )+error ECONNRESET$/)
+  await eventually(t, udp.a, /^(a )+b( b){4,}$/)
+  for (const talk of [tcp.b, udp.b]) {
+    const before = talk()
+    await eventually(t, talk, new RegExp(`^${before}( b){3,}$`))
+    t.regex(before, /^b( b)*$/)
   }
   t.deepEqual(new Set(await stage.poll('c', 12)), new Set(['b']))
-}
-
-/** A connection that its first member has kept all the time. */
-function isKept(words: readonly string[]): boolean {
-  return words.includes('b') && !words.includes('a')
 }

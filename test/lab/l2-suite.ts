@@ -8,11 +8,13 @@
  *   sink ── tap: gets copies
  *   side: in and out ══ eth0, eth1 of a bridge in namespace fw, which filters what it passes on
  */
-import { setTimeout as sleep } from 'node:timers/promises'
-import type { TestFn } from 'ava'
+
+import type { ExecutionContext, TestFn } from 'ava'
+import { fixture } from '../fixture.ts'
+import { eventually, waitFor } from '../wait.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
 import { furnishWorld, WorldError, type WorldSpec } from './stage-world.ts'
-import { ask, serve } from './station.ts'
+import { ask, pingBlocked, serve } from './station.ts'
 
 export interface L2Options {
   readonly datapath: string
@@ -126,74 +128,93 @@ class L2Stage extends Stage {
       .join(' ')
   }
 
-  /** Waits until `reached` holds of what `look` finds, at most so many seconds. */
-  async until(seconds: number, look: () => Promise<string>, reached: RegExp): Promise<string> {
-    let found = await look()
-    for (let left = seconds * 4; left > 0 && !reached.test(found); left--) {
-      await sleep(250)
-      found = await look()
-    }
-    return found
+  /** Waits until the spanning tree has blocked one trunk, and traffic passes the other. */
+  async converge(): Promise<void> {
+    await waitFor('the spanning tree', () => this.states(), oneBlocks, 60_000)
+    await waitFor('the trunk to forward', () => ping(this, 'a', '10.1.0.9', 1), received, 60_000)
   }
 
-  /** What station `sink` gets while `work` is done, as tcpdump prints it. */
-  async copies(filter: string, work: () => Promise<unknown>): Promise<string> {
-    const file = `${this.dir}/copies-${++this.#dumps}`
-    const dump = `echo $$ >${file}.pid; exec tcpdump -i eth0 -n --immediate-mode -U -w ${file} ${filter} 2>/dev/null`
-    this.spawn('ip', 'netns', 'exec', 'sink', 'sh', '-c', dump)
-    // It writes the head of the file once it listens.
-    await this.until(20, () => this.sh(`stat -c %s ${file}`), /^24$/m)
-    await work()
-    await sleep(500)
-    // What it was started through is not it itself.
-    await this.sh(`kill $(cat ${file}.pid)`)
-    await sleep(200)
-    return this.sh(`tcpdump -n -e -r ${file} 2>/dev/null`)
+  /** What station `sink` receives from the start of `work` until it matches `last`, by tcpdump. */
+  async copies(filter: string, work: () => Promise<unknown>, last: RegExp): Promise<string> {
+    const pidFile = `${this.dir}/tcpdump-${++this.#dumps}.pid`
+    const dump = `echo $$ >${pidFile}; exec tcpdump -i eth0 -n -e -l --immediate-mode ${filter} 2>&1`
+    let text = ''
+    this.spawn('ip', 'netns', 'exec', 'sink', 'sh', '-c', dump).stdout?.on('data', (chunk) => {
+      text += chunk
+    })
+    try {
+      await waitFor('tcpdump to listen', () => text, /listening on/)
+      await work()
+      return await waitFor('the mirrored packets', () => text, last)
+    } finally {
+      // What it was started through is not it itself.
+      await this.sh(`kill $(cat ${pidFile})`)
+    }
+  }
+
+  /** Sends the traffic of station a through the service until the test ends. */
+  async insertService(t: ExecutionContext): Promise<void> {
+    const service = { kind: 'redirect', direction: 'out', failOpen: true }
+    const station = { kind: 'redirect', port: 'a' }
+    for (const [chain, position, action] of [
+      ['from-a', 2, { ...service, port: 'in', pushVlan: 10 }],
+      ['to-a', 2, { ...service, port: 'out' }],
+      ['from-out', 1, { ...station, direction: 'in', popVlan: true }],
+      ['from-in', 1, { ...station, direction: 'out' }],
+    ] as const) {
+      t.teardown(() => this.ask('DELETE', `/v1/rule/${chain}-${position}`))
+      await this.rule(chain, position, { action })
+    }
   }
 }
 
 const oneBlocks = /^(forwarding blocking|blocking forwarding)$/
 const received = /1 packets received/
+const lost = /100% packet loss/
 
-function ping(stage: Stage, station: string, to: string, seconds = 5): Promise<string> {
+function ping(stage: Stage, station: string, to: string, seconds = 30): Promise<string> {
   return stage.in(station, `busybox ping -c 1 -w ${seconds} ${to}`)
 }
 
 /** Declares the tests. */
 export function testL2(test: TestFn, { datapath, open }: L2Options): void {
   let stage: L2Stage
-  test.before(async (t) => {
-    t.timeout(300_000)
+  test.before(async () => {
     stage = new L2Stage(await open(), datapath)
     await stage.furnish()
   })
   test.after.always(async () => {
     await stage?.close()
   })
+  testTrunks(test, () => stage)
+  testMirrors(test, () => stage)
+  testInsertion(test, () => stage)
+}
 
+function testTrunks(test: TestFn, stageOf: () => L2Stage): void {
   test.serial(
     'the switch sees its own spanning tree by the other trunk, and blocks one',
     async (t) => {
-      t.timeout(120_000)
-      t.regex(await stage.until(60, () => stage.states(), oneBlocks), oneBlocks)
-      // Were both to forward, the first broadcast would go round for ever.
-      const frames = 'cat /sys/class/net/vt1/statistics/rx_packets'
+      const stage = stageOf()
+      await stage.converge()
+      const frames = async () =>
+        Number(await stage.hostOf('vt1').sh('cat /sys/class/net/vt1/statistics/rx_packets'))
+      const before = await frames()
+      // Were both to forward, this broadcast would go round while arping waits a second for a reply.
       await stage.in('a', 'busybox arping -c 1 -w 1 -I eth0 10.1.0.77')
-      const trunk = stage.hostOf('vt1')
-      const before = Number(await trunk.sh(frames))
-      await sleep(2_000)
-      const during = Number(await trunk.sh(frames)) - before
-      t.true(during < 200, `${during} frames in two seconds`)
+      t.regex(await ping(stage, 'a', '10.1.0.9'), received)
+      const during = (await frames()) - before
+      t.true(during < 200, `${during} frames after one broadcast`)
     },
   )
 
   test.serial('tenants reach their VLANs behind the switch, and not each other', async (t) => {
-    t.timeout(120_000)
-    t.regex(await ping(stage, 'a', '10.1.0.9'), received)
+    const stage = stageOf()
+    await stage.converge()
     t.regex(await ping(stage, 'c', '10.8.0.9'), received)
     await stage.sh('ip -n a addr add 10.8.0.3/24 dev eth0')
-    t.regex(await stage.in('a', 'busybox ping -c 1 -w 2 -I 10.8.0.3 10.8.0.2'), /100% packet loss/)
-    await stage.sh('ip -n a addr del 10.8.0.3/24 dev eth0')
+    t.teardown(() => stage.sh('ip -n a addr del 10.8.0.3/24 dev eth0'))
+    t.regex(await pingBlocked(stage, 'a', '10.8.0.2'), lost)
     await serve(stage, 'x', 8100)
     t.is(
       await ask(stage, 'b', { over: 'tcp', to: '10.1.0.9:8100', bytes: 300_000 }),
@@ -202,91 +223,96 @@ export function testL2(test: TestFn, { datapath, open }: L2Options): void {
   })
 
   test.serial('when a trunk goes, traffic goes by the other one', async (t) => {
-    t.timeout(120_000)
-    const [first] = (await stage.states()).split(' ')
-    const used = first === 'forwarding' ? 1 : 2
-    t.regex(await ping(stage, 'a', '10.1.0.9'), received)
+    const stage = stageOf()
+    await stage.converge()
+    const before = await stage.states()
+    const used = before.startsWith('forwarding') ? 1 : 2
     await stage.sh(`ip -n sw link set t${used} down`)
     // Until then its address is taken for being behind the dead trunk: 15 s of silence end that.
-    for (const [from, to] of [
-      ['a', '10.1.0.9'],
-      ['c', '10.8.0.9'],
-    ] as const)
-      t.regex(await stage.until(40, () => ping(stage, from, to, 1), received), received)
+    await eventually(t, () => ping(stage, 'a', '10.1.0.9', 1), received, 90_000)
+    await eventually(t, () => ping(stage, 'c', '10.8.0.9', 1), received, 90_000)
     await stage.sh(`ip -n sw link set t${used} up`)
     // It takes over again, after a pause: what comes by whichever trunk is learned at once.
-    await sleep(5_000)
-    t.regex(await stage.until(60, () => stage.states(), oneBlocks), oneBlocks)
-    const back = () => ping(stage, 'x', '10.1.0.2', 1)
-    t.regex(await stage.until(20, back, received), received)
+    await eventually(t, () => stage.states(), before, 60_000)
+    await eventually(t, () => ping(stage, 'x', '10.1.0.2', 1), received, 60_000)
   })
+}
 
+function testMirrors(test: TestFn, stageOf: () => L2Stage): void {
   test.serial('mirrors: before a filter and behind it, with conditions', async (t) => {
-    t.timeout(120_000)
-    const device = { kind: 'port', id: 'a' }
+    const stage = stageOf()
     const conditions = [{ protocol: { is: 17 } }]
+    const mirror = { id: 'm', device: { kind: 'port', id: 'a' }, conditions, toPort: 'sink' }
     const drop = { condition: { dstPorts: { is: { first: 23, last: 23 } } } }
+    for (const path of ['mirror/m', 'rule/from-a-1'])
+      t.teardown(() => stage.ask('DELETE', `/v1/${path}`))
     await serve(stage, 'b', 7300)
     await stage.rule('from-a', 1, { ...drop, action: { kind: 'drop' } })
-    const send = (port: number) => () => ask(stage, 'a', { over: 'udp', to: `10.1.0.3:${port}` })
-    await stage.put('mirror', { id: 'm', device, point: 'preIn', conditions, toPort: 'sink' })
-    t.regex(await stage.copies('udp', send(23)), /10\.1\.0\.2\.\d+ > 10\.1\.0\.3\.23: /)
-    await stage.put('mirror', { id: 'm', device, point: 'postIn', conditions, toPort: 'sink' })
-    t.is(await stage.copies('udp', send(23)), '')
-    let answer = ''
-    const seen = await stage.copies('udp or icmp', async () => {
-      await ping(stage, 'a', '10.1.0.3')
-      answer = await ask(stage, 'a', { over: 'udp', to: '10.1.0.3:7300' })
-    })
-    t.is(answer, 'from 10.1.0.2 got 5\n')
-    t.regex(seen, /10\.1\.0\.2\.\d+ > 10\.1\.0\.3\.7300: UDP, length 5/)
-    t.notRegex(seen, /ICMP/)
-    await stage.ask('DELETE', '/v1/mirror/m')
-    await stage.ask('DELETE', '/v1/rule/from-a-1')
+    // The last packet is mirrored at both points, so every earlier copy has arrived before it.
+    const send = async () => {
+      t.regex(await ping(stage, 'a', '10.1.0.3'), received)
+      t.is(await stage.in('a', 'bash --norc -c "echo >/dev/udp/10.1.0.3/23"'), '')
+      t.is(await ask(stage, 'a', { over: 'udp', to: '10.1.0.3:7300' }), 'from 10.1.0.2 got 5\n')
+    }
+    const last = /10\.1\.0\.2\.\d+ > 10\.1\.0\.3\.7300: UDP, length 5/
+    const filtered = /10\.1\.0\.2\.\d+ > 10\.1\.0\.3\.23: /
+    for (const point of ['preIn', 'postIn']) {
+      await stage.put('mirror', { ...mirror, point })
+      const seen = await stage.copies('udp or icmp', send, last)
+      t.is(filtered.test(seen), point === 'preIn', seen)
+      t.notRegex(seen, /ICMP/)
+    }
   })
 
   test.serial('a mirror of a trunk keeps the tags', async (t) => {
-    t.timeout(120_000)
+    const stage = stageOf()
+    await stage.converge()
     const device = { kind: 'bridge', id: 'gate' }
+    t.teardown(() => stage.ask('DELETE', '/v1/mirror/m'))
     await stage.put('mirror', { id: 'm', device, point: 'preIn', toPort: 'sink' })
-    const seen = await stage.copies('vlan 7 and icmp', () => ping(stage, 'a', '10.1.0.9'))
+    const both = /(ICMP echo[\s\S]*){2}\n/
+    const seen = await stage.copies('vlan 7 and icmp', () => ping(stage, 'a', '10.1.0.9'), both)
     t.regex(seen, /vlan 7, .* 10\.1\.0\.2 > 10\.1\.0\.9: ICMP echo request/)
     t.regex(seen, /vlan 7, .* 10\.1\.0\.9 > 10\.1\.0\.2: ICMP echo reply/)
-    await stage.ask('DELETE', '/v1/mirror/m')
   })
+}
+
+function testInsertion(test: TestFn, stageOf: () => L2Stage): void {
+  const servers = fixture(() => Promise.all([80, 81].map((port) => serve(stageOf(), 'b', port))))
 
   test.serial('a service on the way sees both directions, and decides', async (t) => {
-    t.timeout(120_000)
-    await serve(stage, 'b', 80)
-    await serve(stage, 'b', 81)
-    const there = { kind: 'redirect', port: 'in', direction: 'out', failOpen: true, pushVlan: 10 }
-    const back = { kind: 'redirect', port: 'out', direction: 'out', failOpen: true }
-    await stage.rule('from-a', 2, { action: there })
-    await stage.rule('to-a', 2, { action: back })
-    const on = { kind: 'redirect', port: 'a' }
-    await stage.rule('from-out', 1, { action: { ...on, direction: 'in', popVlan: true } })
-    await stage.rule('from-in', 1, { action: { ...on, direction: 'out' } })
+    const stage = stageOf()
+    await servers()
+    await stage.insertService(t)
     t.regex(await ping(stage, 'a', '10.1.0.3'), received)
     t.is(
       await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:80', bytes: 300_000 }),
       'from 10.1.0.2 got 300000\n',
     )
-    t.is(await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:81' }), 'silence\n')
+    t.is(await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:81', isBlocked: true }), 'silence\n')
+    t.teardown(() => stage.sh('ip -n fw link set br0 up'))
     await stage.sh('ip -n fw link set br0 down')
-    t.regex(await ping(stage, 'a', '10.1.0.3', 1), /100% packet loss/)
-    await stage.sh('ip -n fw link set br0 up')
+    t.regex(await pingBlocked(stage, 'a', '10.1.0.3'), lost)
   })
 
   test.serial('a service that is gone: open passes, closed drops', async (t) => {
-    t.timeout(120_000)
-    for (const link of ['vin', 'vout']) await stage.hostOf(link).sh(`ip link del ${link}`)
-    const tried = () => ping(stage, 'a', '10.1.0.3', 1)
-    t.regex(await stage.until(10, tried, received), received)
+    const stage = stageOf()
+    await servers()
+    await stage.insertService(t)
+    for (const port of ['in', 'out']) {
+      const host = stage.hostOf(`v${port}`)
+      t.is(await host.sh(`ip link del v${port}`), '')
+      t.teardown(() =>
+        host.sh(`ip link add v${port} up type veth peer name ${port} netns fw
+ip -n fw link set ${port} master br0 up`),
+      )
+    }
+    await eventually(t, () => ping(stage, 'a', '10.1.0.3', 1), received)
     t.is(await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:81' }), 'from 10.1.0.2 got 5\n')
     const closed = { kind: 'redirect', port: 'in', direction: 'out' }
     await stage.rule('from-a', 2, { action: closed })
-    t.regex(await tried(), /100% packet loss/)
+    t.regex(await pingBlocked(stage, 'a', '10.1.0.3'), lost)
     await stage.ask('DELETE', '/v1/rule/from-a-2')
-    t.regex(await tried(), received)
+    t.regex(await ping(stage, 'a', '10.1.0.3'), received)
   })
 }

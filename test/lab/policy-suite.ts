@@ -5,10 +5,12 @@
  *                    ├─ router r ── out ══ far     (Linux routes between out and far, MTU 1300)
  *   b ── bridge blue ┘
  */
+
 import type { TestFn } from 'ava'
+import { eventually } from '../wait.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, type WorldSpec } from './stage-world.ts'
-import { ask, ping, serve, traceroute } from './station.ts'
+import { ask, ping, pingBlocked, serve, traceroute } from './station.ts'
 
 const ipv4 = { ethType: { is: 0x0800 } }
 const ports = (first: number, last = first) => ({ is: { first, last } })
@@ -98,7 +100,6 @@ export function testPolicy(
 ): void {
   let stage: Stage
   test.before(async (t) => {
-    t.timeout(300_000)
     stage = new Stage(await open(), datapath)
     await furnishWorld(stage, world)
     await stage.addStation('far')
@@ -113,49 +114,51 @@ export function testPolicy(
   test.serial(
     'stateful firewall: one port is open, and what b itself asks is answered',
     async (t) => {
-      t.timeout(120_000)
       t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:80' }), 'from 10.1.0.2 got 5\n')
-      t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:81' }), 'silence\n')
-      t.is(await ask(stage, 'a', { over: 'udp', to: '10.2.0.2:80' }), 'silence\n')
+      t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:81', isBlocked: true }), 'silence\n')
+      t.is(await ask(stage, 'a', { over: 'udp', to: '10.2.0.2:80', isBlocked: true }), 'silence\n')
       t.is(await ask(stage, 'b', { over: 'udp', to: '10.1.0.2:80' }), 'from 10.2.0.2 got 5\n')
       t.regex(await ping(stage, 'b', '10.1.0.2'), /3 packets received/)
-      t.regex(await ping(stage, 'a', '10.2.0.2'), / 0 packets received/)
+      t.regex(await pingBlocked(stage, 'a', '10.2.0.2'), / 0 packets received/)
     },
   )
 
   test.serial('SNAT: the outside sees the router, over TCP, UDP and ping', async (t) => {
-    t.timeout(120_000)
     for (const over of ['tcp', 'udp'] as const)
       t.is(await ask(stage, 'a', { over, to: '30.0.0.2:80' }), 'from 20.0.0.1 got 5\n')
     t.regex(await ping(stage, 'a', '30.0.0.2'), /3 packets received/)
   })
 
   test.serial('DNAT: a port of the router is a station that sees its client', async (t) => {
-    t.timeout(120_000)
     t.is(await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8080' }), 'from 30.0.0.2 got 5\n')
-    const refused = await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8081' })
-    t.notRegex(refused, /got/)
+    const refused = await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8081', isBlocked: true })
+    t.regex(refused, /^(silence|error connect E)/)
   })
 
   test.serial('a floating address is b, both ways, and behind its firewall', async (t) => {
-    t.timeout(120_000)
     t.is(await ask(stage, 'b', { over: 'tcp', to: '30.0.0.2:80' }), 'from 203.0.113.7 got 5\n')
     t.is(await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:80' }), 'from 30.0.0.2 got 5\n')
-    t.is(await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:81' }), 'silence\n')
+    t.is(
+      await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:81', isBlocked: true }),
+      'silence\n',
+    )
   })
 
   test.serial('ICMP errors come back through NAT: traceroute', async (t) => {
-    t.timeout(120_000)
     const hops = await traceroute(stage, 'a', '30.0.0.2')
     t.regex(hops, /1 +10\.1\.0\.1 [\s\S]* 2 +20\.0\.0\.2 [\s\S]* 3 +30\.0\.0\.2 /)
   })
 
   test.serial('ICMP errors come back through NAT: path MTU', async (t) => {
-    t.timeout(120_000)
     const bytes = 300_000
-    const answer = await ask(stage, 'a', { over: 'udp', to: '30.0.0.2:80', bytes: 1400 })
+    const answer = await ask(stage, 'a', {
+      over: 'udp',
+      to: '30.0.0.2:80',
+      bytes: 1400,
+      isBlocked: true,
+    })
     t.is(answer, 'silence\n', 'the first is too big, and says so')
-    t.regex(await stage.sh('ip -n a route get 30.0.0.2'), /mtu 1300/)
+    await eventually(t, () => stage.sh('ip -n a route get 30.0.0.2'), /mtu 1300/)
     t.is(
       await ask(stage, 'a', { over: 'tcp', to: '30.0.0.2:80', bytes }),
       `from 20.0.0.1 got ${bytes}\n`,
@@ -163,7 +166,6 @@ export function testPolicy(
   })
 
   test.serial('fragments pass a router and a floating address', async (t) => {
-    t.timeout(120_000)
     const answer = await ask(stage, 'b', { over: 'udp', to: '10.1.0.2:80', bytes: 4000 })
     t.is(answer, 'from 10.2.0.2 got 4000\n')
     t.regex(await ping(stage, 'out', '203.0.113.7', 4000), /3 packets received/)

@@ -8,8 +8,9 @@
 
 import { writeFileSync } from 'node:fs'
 import type { TestFn } from 'ava'
-import { isLong } from '../effort.ts'
-import { type Machine, type Named, Stage } from './stage.ts'
+import { waitFor } from '../wait.ts'
+import { type Machine, type Named, Stage, StageError } from './stage.ts'
+import { ping } from './station.ts'
 
 export interface SuiteOptions {
   readonly datapath: string
@@ -37,7 +38,9 @@ const red = { gateway: '10.1.0.1', mac: '02:00:00:00:00:f1' }
 const blue = { gateway: '10.2.0.1', mac: '02:00:00:00:00:f2' }
 const stations = { a: '02:00:00:00:00:0a', b: '02:00:00:00:00:0b' } as const
 
-class ServiceStage extends Stage {
+export class ServiceStage extends Stage {
+  #port = 7000
+
   constructor(machine: Machine, datapath: string) {
     super(machine, datapath)
     writeFileSync(`${this.dir}/lease`, leaseScript, { mode: 0o755 })
@@ -47,8 +50,38 @@ class ServiceStage extends Stage {
     const wants = '-O staticroutes -O mtu -O hostname'
     return this.in(
       station,
-      `busybox udhcpc -i eth0 -f -q -n -t 5 -T 1 ${wants} -s ${this.dir}/lease`,
+      `busybox udhcpc -i eth0 -f -q -n -t 60 -T 1 ${wants} -s ${this.dir}/lease`,
     )
+  }
+
+  furnish(): Promise<void> {
+    return furnish(this)
+  }
+
+  /** Gives both stations their addresses, routes and MTUs by DHCP. @throws StageError */
+  async configure(): Promise<void> {
+    for (const station of ['a', 'b'] as const) {
+      const output = await this.lease(station)
+      if (!output.includes('address ')) throw new StageError(`station ${station}: ${output}`)
+    }
+  }
+
+  /** Applies a QoS policy to the traffic of station a, or none. */
+  async setQos(policy: object | undefined): Promise<void> {
+    if (policy !== undefined) await this.put('qosPolicy', { id: 'qos', ...policy })
+    await this.ask('PATCH', '/v1/port/a', { qosPolicy: policy === undefined ? null : 'qos' })
+  }
+
+  /** What station b received from an iperf3 client with these options in station a. */
+  async transfer(options: string): Promise<{ readonly bytes: number; readonly seconds: number }> {
+    // A new server each time: between two clients, iperf3 closes its listening socket for a moment.
+    const port = ++this.#port
+    this.spawn('ip', 'netns', 'exec', 'b', 'iperf3', '-s', '-1', '-p', `${port}`)
+    await waitFor('iperf3 to listen', () => this.in('b', `ss -Hltn sport = ${port}`), /LISTEN/)
+    const output = await this.in('a', `iperf3 -J -c 10.2.0.10 -p ${port} ${options}`)
+    if (!output.endsWith('}\n')) throw new StageError(`iperf3 ${options}: ${output}`)
+    const { end } = JSON.parse(output)
+    return end.sum_received ?? end.sum
   }
 }
 
@@ -92,18 +125,15 @@ async function furnish(stage: ServiceStage): Promise<void> {
 /** Declares the tests. */
 export function testServices(test: TestFn, { datapath, open, meters }: SuiteOptions): void {
   let stage: ServiceStage
-  test.before(async (t) => {
-    t.timeout(300_000)
+  test.before(async () => {
     stage = new ServiceStage(await open(), datapath)
-    await furnish(stage)
-    stage.spawn('ip', 'netns', 'exec', 'b', 'iperf3', '-s', '-p', '7001')
+    await stage.furnish()
   })
   test.after.always(async () => {
     await stage?.close()
   })
 
   test.serial('a real client gets address, routes, name servers, MTU and name', async (t) => {
-    t.timeout(120_000)
     t.regex(
       await stage.lease('a'),
       /address 10\.1\.0\.10\/24 dns 10\.1\.0\.53 mtu 1500 name web-a routes 10\.9\.0\.0\/16 10\.1\.0\.9 0\.0\.0\.0\/0 10\.1\.0\.1/,
@@ -111,11 +141,10 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
     t.regex(await stage.lease('b'), /address 10\.2\.0\.10\/24 .* mtu 1400/)
     const routes = await stage.sh('ip -n a route')
     t.regex(routes, /default via 10\.1\.0\.1/)
-    t.regex(await stage.in('a', 'busybox ping -c 2 -w 10 10.2.0.10'), /2 packets received/)
+    t.regex(await ping(stage, 'a', '10.2.0.10'), /3 packets received/)
   })
 
   test.serial('a client that nobody knows gets nothing', async (t) => {
-    t.timeout(120_000)
     await stage.sh('ip -n b link set eth0 address 02:00:00:00:00:77')
     const said = await stage.in('b', 'busybox udhcpc -i eth0 -f -q -n -t 2 -T 1 -s /bin/true')
     t.regex(said, /no lease, failing/)
@@ -124,29 +153,27 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
   })
 
   test.serial('path MTU: TCP learns it, whole datagrams are cut, super-packets pass', async (t) => {
-    t.timeout(120_000)
+    await stage.configure()
+    t.teardown(() => stage.in('a', 'echo 0 >/proc/sys/net/ipv4/ip_no_pmtu_disc'))
     // So that b does not ask for small segments itself.
     await stage.sh('ip -n b link set eth0 mtu 1500')
     // However long it takes. What is still in the sender's buffer at the end is not counted.
-    const bulk = await stage.in('a', 'iperf3 -J -c 10.2.0.10 -p 7001 -n 16M')
-    t.true(JSON.parse(bulk).end.sum_received.bytes >= 3_000_000, bulk)
+    const { bytes } = await stage.transfer('-n 16M')
+    t.true(bytes >= 3_000_000, `${bytes} bytes`)
     t.regex(await stage.sh('ip -n a route get 10.2.0.10'), /mtu 1400/)
     await stage.sh('ip -n a route flush cache')
     await stage.in('a', 'echo 1 >/proc/sys/net/ipv4/ip_no_pmtu_disc')
-    const pinged = await stage.in('a', 'busybox ping -s 1460 -c 2 -w 10 10.2.0.10')
-    t.regex(pinged, /2 packets received/)
-    await stage.in('a', 'echo 0 >/proc/sys/net/ipv4/ip_no_pmtu_disc')
-    await stage.sh('ip -n b link set eth0 mtu 1400')
+    t.regex(await ping(stage, 'a', '10.2.0.10', 1460), /3 packets received/)
   })
 
   test.serial('a trace request tells what real packets did', async (t) => {
-    t.timeout(120_000)
+    await stage.configure()
     const condition = { protocol: { is: 1 }, dst: { is: '10.2.0.10/32' } }
     const device = { kind: 'router', id: 'r' }
     const request = { id: 'pings', device, condition, limit: 1, enabled: true }
     await stage.put('traceRequest', request)
     t.regex(await stage.cli('trace', '--list'), /pings: router r, 1 left of 1/)
-    await stage.in('a', 'busybox ping -c 1 -w 10 10.2.0.10')
+    await stage.in('a', 'busybox ping -c 1 -W 30 10.2.0.10')
     const story = await stage.cli('trace', '--show', 'pings')
     t.regex(story, /router r: destination is on the link, out of port r-blue/)
     t.regex(await stage.cli('trace', '--list'), /at its limit of 1/)
@@ -157,36 +184,34 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
 
 function testLimits(test: TestFn, stageOf: () => ServiceStage): void {
   test.serial('a limit holds for UDP and TCP, also when the agent was killed', async (t) => {
-    t.timeout(120_000)
     const stage = stageOf()
-    const limit = { id: 'slow', dscp: 46, bandwidth: { kbps: 50_000 } }
-    await stage.put('qosPolicy', limit)
-    await stage.ask('PATCH', '/v1/port/a', { qosPolicy: 'slow' })
-    const rate = async (options: string): Promise<number> => {
-      const output = await stage.in('a', `iperf3 -J -c 10.2.0.10 -p 7001 -t 5 ${options}`)
-      const { end } = JSON.parse(output)
-      const sum = end.sum_received ?? end.sum
-      return (sum.bytes * 8) / sum.seconds / 1e6
+    await stage.configure()
+    const [kbps, burstKb] = [10_000, 3_000]
+    t.teardown(() => stage.setQos(undefined))
+    await stage.setQos({ bandwidth: { kbps, burstKb } })
+    // The token bucket's own bound, which load cannot break. The benchmark `qos` has the lower one.
+    const isLimited = async (what: string, options = '') => {
+      const startMs = performance.now()
+      const kb = (8 * (await stage.transfer(`-t 2 ${options}`)).bytes) / 1000
+      const allowedKb = 1.05 * (burstKb + (kbps * (performance.now() - startMs)) / 1000)
+      t.true(kb > 0 && kb < allowedKb, `${what}: ${kb} kbit passed, ${allowedKb} are allowed`)
     }
-    const [udp, tcp] = [await rate('-u -b 150M'), await rate('')]
+    await isLimited('UDP', '-u -b 50M')
+    await isLimited('TCP')
     await stage.stopAgent('KILL')
-    const orphaned = await rate('')
-    await stage.startAgent()
-    const adopted = await rate('')
-    t.log(`Mbit/s of 50: UDP ${udp}, TCP ${tcp}, without agent ${orphaned}, after ${adopted}`)
-    // A burst of 300 ms in five seconds makes six parts in a hundred.
-    const [least, most] = isLong ? [40, 55] : [25, 57]
-    for (const one of [udp, tcp, orphaned, adopted]) t.true(one < most, `${one} Mbit/s`)
-    t.true(udp > 42, `${udp} Mbit/s`)
-    for (const one of [tcp, orphaned, adopted]) t.true(one > least, `${one} Mbit/s`)
+    await isLimited('TCP without an agent').finally(() => stage.startAgent())
+    await isLimited('TCP with the next agent')
   })
 
   test.serial('packets are marked on their way in', async (t) => {
     const stage = stageOf()
+    await stage.configure()
+    t.teardown(() => stage.setQos(undefined))
+    await stage.setQos({ dscp: 46 })
     const chain = 'add chain ip t c { type filter hook input priority 0; }'
     const rules = `add table ip t; ${chain}; add rule ip t c ip dscp ef counter`
     t.is(await stage.in('b', `nft "${rules}"`), '')
-    await stage.in('a', 'busybox ping -c 2 -w 10 10.2.0.10')
-    t.regex(await stage.in('b', 'nft list ruleset'), /dscp ef counter packets [1-9]/)
+    await ping(stage, 'a', '10.2.0.10')
+    t.regex(await stage.in('b', 'nft list ruleset'), /dscp ef counter packets 3 /)
   })
 }

@@ -5,10 +5,12 @@
  *                    ├─ router r ── out     (knows no way back to fd00:1::/64 but by r's address)
  *   b ── bridge blue ┘
  */
+
 import type { TestFn } from 'ava'
+import { eventually } from '../wait.ts'
 import { type Machine, Stage } from './stage.ts'
 import { furnishWorld, type WorldSpec } from './stage-world.ts'
-import { ask, serve } from './station.ts'
+import { ask, ping, serve } from './station.ts'
 
 const way = { first: '2001:db8::1', last: '2001:db8::1' }
 
@@ -75,8 +77,7 @@ export function testSix(
   { datapath, open }: { readonly datapath: string; readonly open: () => Promise<Machine> },
 ): void {
   let stage: Stage
-  test.before(async (t) => {
-    t.timeout(300_000)
+  test.before(async () => {
     stage = new Stage(await open(), datapath)
     await furnishWorld(stage, world)
     for (const station of ['a', 'b', 'out']) await serve(stage, station, 80)
@@ -86,45 +87,37 @@ export function testSix(
     await stage?.close()
   })
 
-  const ping6 = (station: string, to: string, bytes = 56) =>
-    stage.in(station, `busybox ping -6 -c 3 -w 15 -s ${bytes} ${to}`)
-
   test.serial('IPv6 goes by the router, over TCP, UDP and ping', async (t) => {
-    t.timeout(120_000)
     for (const over of ['tcp', 'udp'] as const)
       t.is(await ask(stage, 'a', { over, to: '[fd00:2::2]:80' }), 'from fd00:1::2 got 5\n')
-    t.regex(await ping6('b', 'fd00:1::2'), /3 packets received/)
+    t.regex(await ping(stage, 'b', 'fd00:1::2'), /3 packets received/)
   })
 
   test.serial('a rule of a firewall holds for IPv6', async (t) => {
-    t.timeout(120_000)
-    t.is(await ask(stage, 'a', { over: 'tcp', to: '[fd00:2::2]:81' }), 'silence\n')
+    t.is(await ask(stage, 'a', { over: 'tcp', to: '[fd00:2::2]:81', isBlocked: true }), 'silence\n')
   })
 
   test.serial('a router says what is too big, and TCP follows', async (t) => {
-    t.timeout(120_000)
     const bytes = 300_000
     const answer = await ask(stage, 'a', { over: 'tcp', to: '[fd00:2::2]:80', bytes })
     t.is(answer, `from fd00:1::2 got ${bytes}\n`)
-    await ask(stage, 'a', { over: 'udp', to: '[fd00:2::2]:80', bytes: 1420 })
-    t.regex(await stage.sh('ip -n a -6 route get fd00:2::2'), /mtu 1400/)
+    await ask(stage, 'a', { over: 'udp', to: '[fd00:2::2]:80', bytes: 1420, isBlocked: true })
+    await eventually(t, () => stage.sh('ip -n a -6 route get fd00:2::2'), /mtu 1400/)
   })
 
   test.serial('NAT66: the outside sees the router, and fragments come through', async (t) => {
-    t.timeout(120_000)
     for (const over of ['tcp', 'udp'] as const)
       t.is(
         await ask(stage, 'a', { over, to: '[2001:db8::2]:80' }),
         'from 2001:db8::1 got 5\n',
         over,
       )
-    t.regex(await ping6('a', '2001:db8::2'), /3 packets received/)
+    t.regex(await ping(stage, 'a', '2001:db8::2'), /3 packets received/)
     const long = await ask(stage, 'a', { over: 'udp', to: '[2001:db8::2]:80', bytes: 5000 })
     t.is(long, 'from 2001:db8::1 got 5000\n')
   })
 
   test.serial('a port of the router is a station that sees its client', async (t) => {
-    t.timeout(120_000)
     const answer = await ask(stage, 'out', { over: 'tcp', to: '[2001:db8::1]:8080' })
     t.is(answer, 'from 2001:db8::2 got 5\n')
   })

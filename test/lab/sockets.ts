@@ -120,7 +120,7 @@ export async function askDatagram(
   port: number,
   bytes = Buffer.from('?'),
 ): Promise<{ readonly seenAs: string; readonly bytes: Buffer; readonly port: number }> {
-  const answered = once(from, 'message', { signal: AbortSignal.timeout(10_000) })
+  const answered = once(from, 'message', { signal: AbortSignal.timeout(30_000) })
   from.send(bytes, port, host)
   const [message, sender] = await answered
   const end = message.indexOf('\n')

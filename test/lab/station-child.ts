@@ -2,13 +2,11 @@
  * Sockets in a station. A server tells each client the address it saw and how much it got:
  *
  *   serve PORT                           TCP and UDP
- *   tcp | udp ADDRESS PORT BYTES         sends so many bytes, prints the answer, or `silence`
+ *   tcp | udp ADDRESS PORT BYTES MS      sends so many bytes, prints the answer, or `silence` after MS
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { connect, createServer } from 'node:net'
 
-/** An emulated machine takes its time. */
-const patienceMs = process.env.MIDONET_VM === undefined ? 5000 : 20_000
 const [what = '', ...rest] = process.argv.slice(2)
 
 function serve(port: number): void {
@@ -44,7 +42,7 @@ function finish(text: string): never {
   process.exit(0)
 }
 
-function ask(address: string, port: number, bytes: number): void {
+function ask(address: string, port: number, bytes: number, patienceMs: number): void {
   setTimeout(() => finish('silence\n'), patienceMs)
   const payload = Buffer.alloc(bytes, 1)
   const failed = (error: Error) => finish(`error ${error.message}\n`)
@@ -66,4 +64,4 @@ function ask(address: string, port: number, bytes: number): void {
 }
 
 if (what === 'serve') serve(Number(rest[0]))
-else ask(rest[0] ?? '', Number(rest[1]), Number(rest[2]))
+else ask(rest[0] ?? '', Number(rest[1]), Number(rest[2]), Number(rest[3]))

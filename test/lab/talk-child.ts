@@ -8,7 +8,8 @@ import { connect, createServer } from 'node:net'
 
 const [what = '', ...rest] = process.argv.slice(2)
 const everyMs = 20
-const patienceMs = 5_000
+/** Only detects a hang: after an outage, TCP retransmits at growing intervals. */
+const patienceMs = 120_000
 
 function echo(port: number, address: string): void {
   const server = createServer((socket) => {

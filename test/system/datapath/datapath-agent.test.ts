@@ -10,6 +10,7 @@ import { interfaceIndex } from '../../../datapath/syscall.ts'
 import { createKey } from '../../../packet/flow-key.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 import { captures, fromHex, hexOf } from '../../packet/captures.ts'
+import { eventually } from '../../wait.ts'
 
 const hello = fromHex(captures.udpHello)
 /** The name of an interface of ours: where the kernel has tcx, that runs its program. */
@@ -120,9 +121,10 @@ test.serial(
     const here = traffic('mdpv', [])
     t.is(here.tx, 1, 'through the port itself while the peer is here')
 
-    const holder = spawn('unshare', ['--net', 'sh', '-c', 'echo there; exec sleep 60'], {
+    const holder = spawn('unshare', ['--net', 'sh', '-c', 'echo there; exec sleep 600'], {
       stdio: ['ignore', 'pipe', 'inherit'],
     })
+    t.teardown(() => holder.kill())
     await firstLine(holder)
     const inside = ['nsenter', `--net=/proc/${holder.pid}/ns/net`]
     spawnSync('ip', ['link', 'set', 'mdpw', 'netns', String(holder.pid)])
@@ -136,19 +138,23 @@ test.serial(
     t.is(traffic('mdpw', inside).rx - here.tx, 1, 'the old flow still works')
 
     // Whoever is there says something once it is up; so the peer's address is asked for.
-    let heard = 0
-    for (let left = 100; left > 0 && heard === 0; left--) {
-      datapath.wait(100)
-      heard = datapath.receive(100, () => {})
-    }
-    t.true(heard > 0)
-    // Where a port's peer is, is asked for again after a tenth of a second only.
-    await new Promise((resolve) => setTimeout(resolve, 150))
+    await eventually(
+      t,
+      () => datapath.receive(100, () => {}),
+      (count) => count > 0,
+    )
 
     // Another flow to the same port finds that the peer has moved; the first flow profits too.
     const other = { key: match.key.slice(), mask: match.mask }
     other.key[0] = 999
-    datapath.install(other, [{ kind: 'output', port }])
+    // The peer's location is cached for a tenth of a second.
+    const sentByPort = () => {
+      datapath.install(other, [{ kind: 'output', port }])
+      const { tx } = traffic('mdpv', [])
+      tapA.send(hello)
+      return traffic('mdpv', []).tx - tx
+    }
+    await eventually(t, sentByPort, 0)
     const [before, beforeInside] = [traffic('mdpv', []), traffic('mdpw', inside)]
     tapA.send(hello)
     t.is(traffic('mdpw', inside).rx - beforeInside.rx, 1)
@@ -165,7 +171,6 @@ test.serial(
     t.is(traffic('mdpv', []).tx - between.tx, 1)
 
     close(datapath)
-    holder.kill()
     tapA.close()
     links.remove('mdpv')
   },

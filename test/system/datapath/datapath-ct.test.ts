@@ -9,13 +9,13 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
 import { parseKey } from '../../../packet/text.ts'
 import { memoryWorld } from '../../datapath/memory-world.ts'
 import type { Net, World } from '../../datapath/net.ts'
-import { anyCtTraffic, CtNet, testCt } from '../../datapath/suite-ct.ts'
+import { anyCtTraffic, CtNet, testCt, testOwnTable } from '../../datapath/suite-ct.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
-import { seed } from '../../effort.ts'
+import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
 
-const numRuns = Math.ceil(100 * Number(process.env.RUNS ?? 1))
+const numRuns = scaled(100)
 const there = { src: '10.0.0.1', dst: '10.0.0.2', srcPort: 40_000, dstPort: 443 }
 
 enterFreshNetwork()
@@ -56,6 +56,7 @@ function install(net: Net, port: number, match: string, actions: string): number
 }
 
 testCt(test, restore)
+testOwnTable(test, restore)
 
 test.serial(`ct does to random packets what the plain table does (SEED=${seed})`, (t) => {
   t.timeout(600_000)
@@ -71,7 +72,8 @@ test.serial(`ct does to random packets what the plain table does (SEED=${seed})`
         states.add(got?.state)
       }
     }),
-    { seed, numRuns },
+    // An emulated machine needs more than the usual time to reach the rare states.
+    { numRuns, interruptAfterTimeLimit: Math.max(soakMs / 2, 300_000) },
   )
   for (const state of [undefined, 'established reply dstNat', 'related reply srcNat'])
     t.true(states.has(state), `no packet was ${state}`)
@@ -151,9 +153,9 @@ test.serial('a connection that ends is not removed in the turn of one that had i
   t.is(lastAck(), 'new', 'in its own turn it goes')
 })
 
-test.serial('a million connections are held, and none is lost', (t) => {
+test.serial('a table that is filled to its limit loses no connection', (t) => {
   t.timeout(900_000)
-  const count = 1_000_000
+  const count = isLong ? 1_000_000 : 50_000
   // Each is translated, and so takes two places.
   const { net, zone } = withTable(2 * count)
   install(net, 0, '', `ct(commit,zone=${zone},nat(dst=10.0.9.9)),recirc(1)`)

@@ -23,14 +23,14 @@ import {
   testTracking,
   udp,
 } from '../../datapath/suite-track.ts'
-import { seed } from '../../effort.ts'
+import { scaled, seed } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { enterFreshNetwork, type TapFrame, TapPort } from '../../lab/tap-port.ts'
 import { anyAction, anySoundFrame, mutated } from '../../packet/arbitrary.ts'
 import { captures, fromHex, hexOf } from '../../packet/captures.ts'
 
 const hello = fromHex(captures.udpHello)
-const runs = Number(process.env.RUNS ?? 2000)
+const runs = scaled(2_000)
 const tunOffloads = 0x0f // linux/if_tun.h: TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6, TUN_F_TSO_ECN
 
 enterFreshNetwork()
@@ -111,19 +111,20 @@ const anyFrame = fc
 test.serial(`the program reads the same key as extractKey (SEED=${seed})`, (t) => {
   const { a, b } = connect()
   t.timeout(600_000)
-  fc.assert(
-    fc.property(anyFrame, ({ frame, header }) => {
-      const id = current.install(exact(frame, a), [{ kind: 'output', port: b }])
-      tapA.send(frame, header)
-      const got = tapB.take().map((sent) => hexOf(sent.frame))
-      current.receive(10, () => {})
-      current.remove(id)
-      if (got.join() !== hexOf(frame)) t.log(`${hexOf(frame)}: key ${keyOf(frame, a)}`)
-      return got.join() === hexOf(frame)
-    }),
-    { seed, numRuns: runs },
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(anyFrame, ({ frame, header }) => {
+        const id = current.install(exact(frame, a), [{ kind: 'output', port: b }])
+        tapA.send(frame, header)
+        const got = tapB.take().map((sent) => hexOf(sent.frame))
+        current.receive(10, () => {})
+        current.remove(id)
+        if (got.join() !== hexOf(frame)) t.log(`${hexOf(frame)}: key ${keyOf(frame, a)}`)
+        return got.join() === hexOf(frame)
+      }),
+      { numRuns: runs },
+    ),
   )
-  t.pass()
 })
 
 const rewrites = anyAction.filter(
@@ -133,30 +134,31 @@ const rewrites = anyAction.filter(
 test.serial(`the program changes packets as applyActions does (SEED=${seed})`, (t) => {
   const { a, b } = connect()
   t.timeout(600_000)
-  fc.assert(
-    fc.property(anyFrame, fc.array(rewrites, { maxLength: 5 }), ({ frame, header }, changes) => {
-      const actions: Action[] = [...changes, { kind: 'output', port: b }]
-      const expected = applyActions(frame, actions)
-        .map((out) => hexOf(out.frame))
-        .join()
-      current.install(everything(a), actions)
-      tapA.send(frame, header)
-      const flow = tapB
-        .take()
-        .map((sent) => hexOf(sent.frame))
-        .join()
-      current.execute(frame, undefined, a, actions)
-      const executed = tapB
-        .take()
-        .map((sent) => hexOf(sent.frame))
-        .join()
-      if (flow !== expected || executed !== expected)
-        t.log([hexOf(frame), formatActions(actions), expected, flow, executed].join('\n'))
-      return flow === expected && executed === expected
-    }),
-    { seed, numRuns: runs },
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(anyFrame, fc.array(rewrites, { maxLength: 5 }), ({ frame, header }, changes) => {
+        const actions: Action[] = [...changes, { kind: 'output', port: b }]
+        const expected = applyActions(frame, actions)
+          .map((out) => hexOf(out.frame))
+          .join()
+        current.install(everything(a), actions)
+        tapA.send(frame, header)
+        const flow = tapB
+          .take()
+          .map((sent) => hexOf(sent.frame))
+          .join()
+        current.execute(frame, undefined, a, actions)
+        const executed = tapB
+          .take()
+          .map((sent) => hexOf(sent.frame))
+          .join()
+        if (flow !== expected || executed !== expected)
+          t.log([hexOf(frame), formatActions(actions), expected, flow, executed].join('\n'))
+        return flow === expected && executed === expected
+      }),
+      { numRuns: runs },
+    ),
   )
-  t.pass()
 })
 
 test.serial('of a packet that is too large to be handed over whole, its start comes', (t) => {
@@ -287,28 +289,29 @@ test.serial('segments left to be cut stay one packet all the way', (t) => {
 
 test.serial(`connections are tracked as the plain table does (SEED=${seed})`, (t) => {
   t.timeout(600_000)
-  fc.assert(
-    fc.property(anyTraffic, (steps) => {
-      const ours = new TrackedNet(restore())
-      const plain = new TrackedNet(memoryWorld(new MemoryDatapath()))
-      for (const [index, step] of steps.entries()) {
-        if ('mark' in step) {
-          for (const one of [ours, plain]) one.allow(step.mark)
-          continue
+  t.notThrows(() =>
+    fc.assert(
+      fc.property(anyTraffic, (steps) => {
+        const ours = new TrackedNet(restore())
+        const plain = new TrackedNet(memoryWorld(new MemoryDatapath()))
+        for (const [index, step] of steps.entries()) {
+          if ('mark' in step) {
+            for (const one of [ours, plain]) one.allow(step.mark)
+            continue
+          }
+          const [got, expected] = [ours, plain].map((one) => [
+            one.passes(step.from, step.packet),
+            one.refused(),
+          ])
+          if (got?.join() === expected?.join()) continue
+          t.log(`step ${index}, ${step.from}: ${got}, expected ${expected}`)
+          return false
         }
-        const [got, expected] = [ours, plain].map((one) => [
-          one.passes(step.from, step.packet),
-          one.refused(),
-        ])
-        if (got?.join() === expected?.join()) continue
-        t.log(`step ${index}, ${step.from}: ${got}, expected ${expected}`)
-        return false
-      }
-      return true
-    }),
-    { seed, numRuns: Math.ceil(runs / 20) },
+        return true
+      }),
+      { numRuns: Math.ceil(runs / 20) },
+    ),
   )
-  t.pass()
 })
 
 test.serial('one noisy port is held back, and the others are not', (t) => {
@@ -339,8 +342,8 @@ test.serial('waiting ends when the wake descriptor is written to, and not before
   one.view.setBigUint64(0, 1n, true)
   t.is(write(current.wakeFd, one.address, 8), 8)
   start = performance.now()
-  current.wait(10_000)
-  t.true(performance.now() - start < 5000)
+  current.wait(120_000)
+  t.true(performance.now() - start < 119_000, 'the wait ran into its timeout')
   start = performance.now()
   current.wait(30)
   t.true(performance.now() - start >= 25, 'woken once, not for ever')

@@ -90,6 +90,12 @@ function setOpen(wanted: boolean): void {
   else path.shut()
 }
 
+/** Empties the table of connections. */
+function reinstall(): void {
+  path.remove()
+  path.install(plan())
+}
+
 test.beforeEach(() => setOpen(true))
 
 test.after.always(() => {
@@ -208,6 +214,7 @@ test.serial(
   async (t) => {
     const standing = await inside.connect(outIp, 443)
     shell(`ip netns exec fast-out ip route add blackhole 203.0.113.0/24`)
+    t.teardown(reinstall)
     const flooder = await inside.datagrams()
     for (let count = 0; count < fastLimits.connections + 1_000; count++) {
       flooder.send('!', 1 + (count % 60_000), `203.0.113.${1 + Math.floor(count / 60_000)}`)
@@ -222,6 +229,10 @@ test.serial(
 
 test.serial('it sees who else has the packets, and leaves nothing behind', (t) => {
   const eth0 = interfaceIndex('eth0')
+  t.teardown(() => {
+    shell('ip rule del fwmark 7 table 7; ip xfrm policy flush; tc qdisc del dev eth0 clsact')
+    reinstall()
+  })
   t.like(path.readRouting(), { hasRules: false, hasIpsec: false })
   t.false(path.isFiltered(eth0))
   shell(`ip rule add fwmark 7 table 7; ip xfrm policy add dst ${farIp} dir out action block`)

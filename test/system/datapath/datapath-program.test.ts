@@ -3,7 +3,7 @@ import { DatapathError } from '../../../datapath/datapath.ts'
 import { Assembler } from '../../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../../datapath/ebpf/flow-store.ts'
-import { masksMax } from '../../../datapath/ebpf/layout.ts'
+import { masksMax, table } from '../../../datapath/ebpf/layout.ts'
 import { Programs, raiseMemoryLimit } from '../../../datapath/ebpf/load.ts'
 import { createMaps } from '../../../datapath/ebpf/maps.ts'
 import { createKey } from '../../../packet/flow-key.ts'
@@ -13,40 +13,35 @@ import { captures, fromHex } from '../../packet/captures.ts'
 
 // A program that is run by hand sees its packet come from the loopback interface.
 const loopback = 1
+const dropped = 2 // linux/pkt_cls.h: TC_ACT_SHOT
 const redirected = 7 // linux/pkt_cls.h: TC_ACT_REDIRECT
 
 enterFreshNetwork()
 raiseMemoryLimit()
 
-test('the mask that fitted is tried first, so more masks do not cost the packets of a flow', (t) => {
+test('the mask that matched a packet is tried first for the next one', (t) => {
   const maps = createMaps()
   const program = new Programs('test', maps).port.fd
   const flows = new FlowStore(maps, () => performance.now())
-  const install = (match: Parameters<FlowStore['install']>[0]): number =>
-    flows.install(match, [{ kind: 'output', port: loopback }], () => undefined)
   const hello = fromHex(captures.udpHello)
-  const measure = (): number => {
-    const times = Array.from({ length: 7 }, () => testRun(program, hello, 20_000).ns)
-    return times.toSorted((x, y) => x - y)[0] ?? 0
-  }
-
-  const first = install(exact(hello, loopback))
-  t.is(testRun(program, hello).result, redirected)
-  const alone = measure()
-  flows.remove(first)
-  for (let index = 1; index < masksMax; index++) {
+  const maskOf = (index: number) => {
     const mask = createKey()
     mask[0] = 0xffff_ffff
     mask[18] = index
-    install({ key: createKey().fill(99), mask })
+    return mask
   }
-  install(exact(hello, loopback))
+  for (let index = 1; index < masksMax; index++)
+    flows.install({ key: createKey().fill(99), mask: maskOf(index) }, [], () => undefined)
+  const match = exact(hello, loopback)
+  flows.install(match, [{ kind: 'output', port: loopback }], () => undefined)
   t.is(flows.maskCount, masksMax)
   t.is(testRun(program, hello).result, redirected)
-  const among = measure()
-  t.log(`${alone} ns alone, ${among} ns among ${masksMax} masks`)
-  // Trying them all takes about ten times as long.
-  t.true(among < 3 * alone)
+
+  // An overlapping flow under the first mask shows in which order the masks are tried.
+  flows.install({ key: match.key, mask: maskOf(1) }, [], () => undefined)
+  t.is(testRun(program, hello).result, redirected)
+  maps.table.bytes.fill(0xff, table.hints, table.masks)
+  t.is(testRun(program, hello).result, dropped, 'without hints the first mask wins')
 })
 
 test('a program that the kernel refuses is reported in the words of the verifier', (t) => {

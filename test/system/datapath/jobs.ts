@@ -4,7 +4,7 @@ import type { Job } from '../../runner/job.ts'
 export const jobs: readonly Job[] = [
   { files: ['system/datapath/balance'], shards: ['default'] },
   { files: ['system/datapath/datapath-agent'], shards: ['default'] },
-  { files: ['system/datapath/datapath-ct'], shards: ['default'] },
+  { files: ['system/datapath/datapath-ct'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-ebpf'], shards: ['default'] },
   { files: ['system/datapath/datapath-fast-path'], shards: ['default'] },
   { files: ['system/datapath/datapath-links'], shards: ['default'] },
@@ -21,7 +21,7 @@ export const jobs: readonly Job[] = [
       shards: ['kernels'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
-      match: ['!*a million*', '!*any number of short ones*'],
+      match: ['!*filled to its limit*', '!*any number of short ones*'],
     }),
   ),
 ]

@@ -1,0 +1,34 @@
+/** The replies that a running `busybox ping` has printed, for tests that must lose no packet. */
+import type { ChildProcess } from 'node:child_process'
+import type { ExecutionContext } from 'ava'
+import { waitFor } from '../wait.ts'
+
+export class Pings {
+  #output = ''
+
+  constructor({ stdout }: Pick<ChildProcess, 'stdout'>) {
+    stdout?.on('data', (chunk) => {
+      this.#output += chunk
+    })
+  }
+
+  /** Sequence numbers, sorted: a packet may overtake one that waits for its flow. */
+  get #answered(): readonly number[] {
+    const numbers = [...this.#output.matchAll(/ seq=(\d+) /g)].map(([, number]) => Number(number))
+    return numbers.toSorted((x, y) => x - y)
+  }
+
+  /** Waits for `count` further replies. @throws WaitError */
+  async waitForReplies(count: number): Promise<void> {
+    const target = this.#answered.length + count
+    const read = () => this.#answered
+    await waitFor(`reply ${target} of ping`, read, ({ length }) => length >= target, 60_000)
+  }
+
+  /** Asserts that every request up to the latest reply, including the first, had one reply. */
+  assertNoLoss(t: ExecutionContext): void {
+    const answered = this.#answered
+    t.not(answered.length, 0)
+    t.deepEqual(answered, [...answered.keys()])
+  }
+}
