@@ -6,7 +6,8 @@
  *                                                                              198.51.100.9
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Stage } from './stage.ts'
+import type { Status } from '../../agent/status.ts'
+import { type Stage, StageError } from './stage.ts'
 
 interface Peer {
   readonly address: string
@@ -43,7 +44,11 @@ export async function startRouter(
     ...networks.map((prefix) => `  network ${prefix}`),
     ' exit-address-family',
   ]
-  const bfdd = ['bfd', ' profile fast', '  receive-interval 200', '  transmit-interval 200']
+  // Both ends use the longer interval. With `patient`, a busy machine is not taken for a failed link.
+  const bfdd = Object.entries({ fast: 200, patient: 1_000 }).flatMap(([profile, ms]) => [
+    ...['bfd', ` profile ${profile}`, `  receive-interval ${ms}`, `  transmit-interval ${ms}`],
+    ...[' exit', 'exit'],
+  ])
   const dir = `/run/router-${name}`
   const start = (daemon: string, ...more: string[]) =>
     `ip netns exec ${name} /usr/lib/frr/${daemon} -d -u frr -g frr -P 0 -f ${dir}/${daemon}.conf ` +
@@ -127,6 +132,38 @@ export async function startRouters(
     ],
   })
   return r1 + r2
+}
+
+/** The routes that an agent knows of, sorted: `DESTINATION via GATEWAY, …`. */
+export async function learnedBy(stage: Stage): Promise<string> {
+  const routes = await stage.ask('GET', '/v1/learnedRoute')
+  if (!Array.isArray(routes)) return JSON.stringify(routes)
+  return routes
+    .map(({ dst, gateway }) => `${dst} via ${gateway}`)
+    .sort()
+    .join(', ')
+}
+
+/** An agent's sessions, sorted: `PEER STATE BFD, …`, with `-` for no BFD. */
+export async function sessionsOf(stage: Stage): Promise<string> {
+  const { sessions }: Status = Object(await stage.ask('GET', '/status'))
+  return sessions
+    .map(({ peer, state, bfd = '-' }) => `${peer} ${state} ${bfd}`)
+    .sort()
+    .join(', ')
+}
+
+/** An agent's status as JSON text. Unlike `midonet status`, this starts no process. */
+export async function statusOf(stage: Stage): Promise<string> {
+  return JSON.stringify(await stage.ask('GET', '/status'))
+}
+
+/** How often the sessions of an outside router have ended, as lines of its JSON. */
+export async function droppedSessions(stage: Pick<Stage, 'sh'>, router: string): Promise<string> {
+  const show = `vtysh --vty_socket /run/router-${router} -c "show ip bgp neighbors json"`
+  const lines = await stage.sh(`ip netns exec ${router} ${show} | grep connectionsDropped`)
+  if (!lines.includes('connectionsDropped')) throw new StageError(`${router}: ${lines}`)
+  return lines
 }
 
 /** Waits until `look` gives what `isGood` takes; gives the last one seen. */

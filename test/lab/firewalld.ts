@@ -1,7 +1,7 @@
 /** A real firewalld of a Debian release in a test's machine, before Docker and the agent. */
 
-import { setTimeout as sleep } from 'node:timers/promises'
 import { downloaded, type Suite } from '../downloads/catalog.ts'
+import { waitFor } from '../wait.ts'
 import { type Engine, EngineError } from './engine.ts'
 
 /** Its bus lets everybody talk to everybody. */
@@ -37,17 +37,18 @@ export async function startFirewalld(machine: Engine, suite: Suite): Promise<voi
   if (code !== 0) throw new EngineError(`firewalld's folder: ${stderr}`)
   const daemon = (...words: string[]) => machine.spawn('chroot', root, ...words).stderr?.resume()
   daemon('/usr/bin/dbus-daemon', '--config-file=/run/bus.conf', '--nofork', '--nopidfile')
-  await until(machine, 'test', '-S', '/run/dbus/system_bus_socket')
-  daemon('/usr/sbin/firewalld', '--nofork', '--nopid')
-  await until(machine, 'firewall-cmd', '--state')
-}
-
-async function until(machine: Engine, command: string, ...args: string[]): Promise<void> {
-  const end = Date.now() + 60_000
-  for (;;) {
-    const { code, stderr } = await machine.run(command, ...args)
-    if (code === 0) return
-    if (Date.now() > end) throw new EngineError(`${command} ${args.join(' ')}: ${stderr}`)
-    await sleep(200)
+  const output = async (command: string, ...args: string[]) => {
+    const { stdout, stderr } = await machine.run(command, ...args)
+    return `${stdout}${stderr}`
   }
+  await waitFor('the bus', () => output('ls', '/run/dbus'), /system_bus_socket/)
+  daemon('/usr/sbin/firewalld', '--nofork', '--nopid')
+  // Its table first: each call of its command starts Python.
+  await waitFor(
+    'the table of firewalld',
+    () => output('nft', 'list', 'tables'),
+    /firewalld/,
+    120_000,
+  )
+  await waitFor('firewalld', () => output('firewall-cmd', '--state'), /^running/, 120_000)
 }

@@ -22,7 +22,7 @@ const store = await openTopology((draft) => {
     publish('tcp 127.0.0.1:8081 80'),
   ])
 })
-const gateway = startGateway({ store, links, hostId })
+const gateway = startGateway({ store, links, hostId, checkMs: 1_000 })
 
 for await (const line of createInterface({ input: process.stdin })) {
   if (line === 'remove') {
@@ -34,5 +34,6 @@ for await (const line of createInterface({ input: process.stdin })) {
     const mac = port?.kind === 'router' ? port.mac : ''
     return { ...uplink, mac, address: port?.kind === 'router' ? port.addresses[0] : '' }
   })
-  console.log(JSON.stringify({ uplinks, repairs: gateway.repairs, status: gateway.status() }))
+  const { repairs, passes } = gateway
+  console.log(JSON.stringify({ uplinks, repairs, passes, status: gateway.status() }))
 }

@@ -5,7 +5,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { env, eventually, HostsError } from './hosts.ts'
+import { waitFor } from '../wait.ts'
+import { env } from './hosts.ts'
 
 export const ovsShare = '/usr/share/openvswitch'
 
@@ -53,8 +54,7 @@ ovsdb-tool create conf.db ${ovsShare}/vswitch.ovsschema`)
       'conf.db',
       'vtep.db',
     )
-    if (!(await eventually(() => existsSync(socket))))
-      throw new HostsError('ovsdb-server does not start')
+    await waitFor('the socket of ovsdb-server', () => existsSync(socket), true)
     await this.sh(`vtep-ctl add-ps br0 -- add-port br0 swp1 -- add-port br0 swp2 \
 -- set Physical_Switch br0 tunnel_ips=${tunnelIp}`)
     return this

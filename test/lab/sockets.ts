@@ -1,7 +1,9 @@
 /** Sockets of Node's in network namespaces, for tests that play several machines in one process. */
+import { randomBytes } from 'node:crypto'
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer, type Server, Socket } from 'node:net'
+import type { ExecutionContext } from 'ava'
 import { inNamespace } from '../../datapath/namespace.ts'
 import { bind, check, setSocketOption, socket } from '../../datapath/syscall.ts'
 import { socketAddress } from '../bench/socket-address.ts'
@@ -111,6 +113,13 @@ export class Talk {
   async end(): Promise<void> {
     await once(this.socket.end().resume(), 'close')
   }
+}
+
+/** Asserts that each connection still carries data in both directions. */
+export async function assertEchoes(t: ExecutionContext, talks: readonly Talk[]): Promise<void> {
+  const echoed = await Promise.all(talks.map((talk) => talk.echoes(randomBytes(20_000), 120_000)))
+  t.not(talks.length, 0)
+  t.deepEqual(echoed, new Array(talks.length).fill(true))
 }
 
 /** Asks a server of `serveDatagrams`: how it sees the asker, what comes back, and from which port. */

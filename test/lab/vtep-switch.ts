@@ -1,6 +1,7 @@
 /** Hardware switches without hardware, each in a network namespace. */
 import { execFileSync } from 'node:child_process'
-import { eventually, HostsError, joinUnderlay, underlayOf } from './hosts.ts'
+import { waitFor } from '../wait.ts'
+import { joinUnderlay, underlayOf } from './hosts.ts'
 import { OvsdbServer, ovsShare } from './ovsdb-server.ts'
 import type { Stage } from './stage.ts'
 
@@ -72,10 +73,13 @@ ip addr add ${server}/24 dev vx; ip link set vx up; ip route add 10.2.0.0/24 via
     bridge: 'red',
   })
   const has = async (kind: string, text: string) => {
-    const isThere = async () => JSON.stringify(await stage.ask('GET', `/v1/${kind}`)).includes(text)
-    if (await eventually(isThere)) return
-    await database.close()
-    throw new HostsError(`no ${kind} has ${text}:\n${stage.said}`)
+    const read = async () => JSON.stringify(await stage.ask('GET', `/v1/${kind}`))
+    try {
+      await waitFor(`a ${kind} with ${text}`, read, (objects) => objects.includes(text))
+    } catch (error) {
+      await database.close()
+      throw error
+    }
   }
   await has('vtepPort', tunnelIp)
   await database.sh(`vtep-ctl add-ucast-local mn-red ${mac} ${tunnelIp}`)

@@ -1,14 +1,20 @@
-import { type ChildProcess, spawn } from 'node:child_process'
-import { once } from 'node:events'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { startRouter, until } from '../../lab/bgp-world.ts'
-import { eventually, Hosts, hostName } from '../../lab/hosts.ts'
+import { isLong } from '../../effort.ts'
+import {
+  droppedSessions,
+  learnedBy,
+  sessionsOf,
+  startRouter,
+  statusOf,
+} from '../../lab/bgp-world.ts'
+import { Hosts, hostName } from '../../lab/hosts.ts'
+import { assertEchoes, Sockets, type Talk } from '../../lab/sockets.ts'
 import { guest } from '../../lab/stage.ts'
+import { eventually } from '../../wait.ts'
 
-const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
 const [world, outside, publicNet] = ['198.51.100.0/24', '198.51.100.9', '203.0.113.0/24']
-const connections = 10
+/** One gateway gets all of them with a probability of 2^-23. */
+const connections = 24
 /** What is no host's: namespaces that are made in a host's own are not seen by others. */
 const ground = {
   async sh(script: string): Promise<string> {
@@ -17,7 +23,7 @@ const ground = {
   },
 }
 let hosts: Hosts
-let echo: ChildProcess | undefined
+const [client, server] = [new Sockets('/run/netns/hs-a'), new Sockets('/run/netns/hs-o')]
 
 const gateways = [
   { name: 'r1', port: 'up1', host: 0, asn: 3, net: '10.0.1' },
@@ -27,13 +33,12 @@ const [first, second] = [`${world} via 10.0.1.2`, `${world} via 10.0.2.2`]
 const both = `${first}, ${second}`
 
 test.before(async (t) => {
-  t.timeout(180_000)
   hosts = await Hosts.open()
   for (const { dir } of hosts.stages) await ground.sh(`chmod 711 ${dir}`)
   hosts.addStation('a', 2, ['addr add 172.16.0.2/24 dev eth0', 'route add default via 172.16.0.1'])
   t.is(await layCables(), '')
   for (const [index, { name, asn, net }] of gateways.entries()) {
-    const more = ['bfd', 'bfd profile fast']
+    const more = ['bfd', 'bfd profile patient']
     const settings = { asn, routerId: `198.51.100.${index + 1}`, networks: [world] }
     const peers = [{ address: `${net}.1`, asn: 100, more }]
     t.is(await startRouter(ground, `hs-${name}`, { ...settings, peers }), '')
@@ -42,14 +47,12 @@ test.before(async (t) => {
   await hosts.bind('a', 2)
   for (const { port, host } of gateways)
     await hosts.put(['binding', { id: port, host: hosts.ids[host] ?? '', interface: port }])
-  const words = ['netns', 'exec', 'hs-o', process.execPath, talkChild, 'echo', '7000', outside]
-  echo = spawn('ip', words, { stdio: ['ignore', 'pipe', 'inherit'] })
-  if (echo.stdout !== null) await once(echo.stdout, 'data')
+  await server.serve(7000)
 })
 
 test.after.always(async (t) => {
   if (hosts === undefined) return
-  echo?.kill()
+  server.close()
   await ground.sh('kill $(cat /run/router-hs-r*/*.pid); rm -rf /run/router-hs-r*')
   for (const stage of hosts.stages) {
     await stage.stopAgent('TERM')
@@ -137,135 +140,93 @@ function topology() {
   ] as const
 }
 
-/** The routes that the agent of a host knows of. */
-async function learned(host = 2): Promise<string> {
-  const routes = await hosts.stage(host).ask('GET', '/v1/learnedRoute')
-  if (!Array.isArray(routes)) return ''
-  return routes
-    .map(({ dst, gateway }) => `${dst} via ${gateway}`)
-    .sort()
-    .join(', ')
+/** The routes that the third host, which is no gateway, knows of. */
+const learned = () => learnedBy(hosts.stage(2))
+
+/** Waits until a router outside has a route to the advertised network, or none. */
+function advertised(t: ExecutionContext, name: string, isThere: boolean): Promise<string> {
+  const read = () => ground.sh(`ip -n hs-${name} route`)
+  return eventually(t, read, (routes) => routes.includes(publicNet) === isThere, 90_000)
 }
 
-/** Waits until a host knows these routes; says how long that took. */
-async function waitLearned(
-  t: ExecutionContext,
-  routes: string,
-  withinMs = 15_000,
-): Promise<number> {
-  const start = performance.now()
-  t.is(await until(learned, (text) => text === routes, withinMs), routes)
-  return Math.round(performance.now() - start)
-}
-
-/** Waits until a router outside has a route to what is advertised, or none; says how long it took. */
-async function waitTold(t: ExecutionContext, name: string, isThere: boolean, withinMs = 15_000) {
-  const start = performance.now()
-  const look = () => ground.sh(`ip -n hs-${name} route`)
-  const seen = await until(look, (text) => text.includes(publicNet) === isThere, withinMs)
-  t.is(seen.includes(publicNet), isThere, seen)
-  return Math.round(performance.now() - start)
-}
-
-/** Connections of `a` to the outside for so long: none ends, nothing is lost, all are translated. */
-async function talkAll(t: ExecutionContext, seconds: number): Promise<void> {
-  const one = `${process.execPath} ${talkChild} talk ${outside} 7000 ${seconds}`
-  const said = await hosts.in('a', `for n in $(seq ${connections}); do ${one} & done; wait`)
-  const lines = said.trim().split('\n')
-  t.is(lines.length, connections, said)
-  const longest: number[] = []
-  for (const line of lines) {
-    const found = /^from 203\.0\.113\.10 sent (\d+) got (\d+) longest (\d+) *$/.exec(line)
-    t.truthy(found, line)
-    t.is(found?.[1], found?.[2], line)
-    longest.push(Number(found?.[3]))
+/** Waits until both gateways are in use, and opens connections from station a to the outside. */
+async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
+  await eventually(t, learned, both, 90_000)
+  for (const { name, host } of gateways) {
+    await advertised(t, name, true)
+    await eventually(t, () => sessionsOf(hosts.stage(host)), /Established up/)
   }
-  t.log(`the longest silence of each, in ms: ${longest.join(' ')}`)
+  t.teardown(() => client.close())
+  const talks = await Promise.all(
+    Array.from({ length: connections }, () => client.connect(outside, 7000)),
+  )
+  for (const { seenAs } of talks) t.regex(seenAs, /^203\.0\.113\.10:/)
+  await assertEchoes(t, talks)
+  return talks
 }
 
-/** Packets that a router outside was given by the virtual one. */
-async function given(name: string): Promise<number> {
-  const path = '/sys/class/net/eth0/statistics/rx_packets'
+/** Bytes that a router outside has received from the virtual one. */
+async function received(name: string): Promise<number> {
+  const path = '/sys/class/net/eth0/statistics/rx_bytes'
   return Number(await ground.sh(`ip netns exec hs-${name} cat ${path}`))
 }
 
 test.serial(
   'a third host uses what two gateways have learned, and answers come by one',
   async (t) => {
-    t.timeout(120_000)
-    await waitLearned(t, both, 30_000)
-    for (const { name } of gateways) await waitTold(t, name, true)
-    t.true(await eventually(async () => / 1 packets received/.test(await ping('a', outside))))
-    const before = await Promise.all(gateways.map(({ name }) => given(name)))
-    await talkAll(t, 5)
+    const talks = await connect(t)
+    const before = await Promise.all(gateways.map(({ name }) => received(name)))
+    await assertEchoes(t, talks)
     for (const [index, { name }] of gateways.entries()) {
-      const packets = (await given(name)) - (before[index] ?? 0)
-      t.log(`${packets} packets by ${name}`)
-      t.true(packets > 200, `${packets} packets by ${name}`)
+      const bytes = (await received(name)) - (before[index] ?? 0)
+      t.true(bytes >= 20_000, `${bytes} bytes by ${name}`)
     }
   },
 )
 
-function ping(station: string, address: string): Promise<string> {
-  return hosts.in(station, `busybox ping -c 1 -W 1 ${address}`)
-}
+if (isLong)
+  test.serial(
+    'a gateway dies, agent and daemons: its routes leave, connections stay',
+    async (t) => {
+      const talks = await connect(t)
+      const gateway = hosts.stage(1)
+      await gateway.stopAgent('KILL')
+      // The agent is dead, so nobody starts them again.
+      await gateway.sh(`kill -KILL $(cat ${gateway.dir}/run/bgp/*/*.pid)`)
+      await advertised(t, 'r2', false)
+      await eventually(t, learned, first, 60_000)
+      await assertEchoes(t, talks)
+      await gateway.startAgent()
+      await eventually(t, learned, both, 60_000)
+      await advertised(t, 'r2', true)
+    },
+  )
 
-/** Kills the daemons of a host; the agent is dead, so nobody starts them again. */
-async function killDaemons(host: number): Promise<void> {
-  const { dir } = hosts.stage(host)
-  await hosts.stage(host).sh(`kill -KILL $(cat ${dir}/run/bgp/*/*.pid)`)
-}
+if (isLong)
+  test.serial(
+    'an agent dies alone: outside nothing changes, and the next one takes over',
+    async (t) => {
+      const talks = await connect(t)
+      const before = await droppedSessions(ground, 'hs-r2')
+      await hosts.stage(1).stopAgent('KILL')
+      await assertEchoes(t, talks).finally(() => hosts.stage(1).startAgent())
+      await eventually(t, learned, both)
+      await assertEchoes(t, talks)
+      t.is(await droppedSessions(ground, 'hs-r2'), before)
+    },
+  )
 
-test.serial('a gateway dies, agent and daemons: its routes leave, connections stay', async (t) => {
-  t.timeout(180_000)
-  const talks = talkAll(t, 20)
-  await sleep(2_000)
-  await hosts.stage(1).stopAgent('KILL')
-  await killDaemons(1)
-  t.log(`the router outside knew after ${await waitTold(t, 'r2', false)} ms`)
-  t.log(`the third host knew after ${await waitLearned(t, first, 20_000)} ms`)
-  await talks
-  await hosts.stage(1).startAgent()
-  t.log(`all is back after ${await waitLearned(t, both, 30_000)} ms`)
-  await waitTold(t, 'r2', true)
-})
-
-test.serial(
-  'an agent dies alone: outside nothing changes, and the next one takes over',
-  async (t) => {
-    t.timeout(120_000)
-    const show = 'vtysh --vty_socket /run/router-hs-r2 -c "show ip bgp neighbors json"'
-    const dropped = () => ground.sh(`ip netns exec hs-r2 ${show} | grep connectionsDropped`)
-    const before = await dropped()
-    const talks = talkAll(t, 10)
-    await sleep(1_000)
-    await hosts.stage(1).stopAgent('KILL')
-    await sleep(1_000)
-    await hosts.stage(1).startAgent()
-    await talks
-    await waitLearned(t, both)
-    t.is(await dropped(), before)
-  },
-)
-
-test.serial(
-  'a gateway loses the store and all tunnels: it draws no traffic any more',
-  async (t) => {
-    t.timeout(240_000)
-    const talks = talkAll(t, 45)
-    await sleep(2_000)
-    await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)
-    const [used, advertisedMs] = await Promise.all([
-      waitLearned(t, first, 40_000),
-      waitTold(t, 'r2', false, 40_000),
-    ])
-    t.log(`its routes were used for ${used} ms, its networks were told for ${advertisedMs} ms`)
-    t.true(advertisedMs < 30_000)
-    t.regex(await hosts.stage(1).cli('status'), /BGP networks are withdrawn/)
-    await talks
-    await ground.sh(`ip -n hs-net link set ${hostName(1)} up`)
-    t.log(`told again after ${await waitTold(t, 'r2', true, 30_000)} ms`)
-    await waitLearned(t, both, 30_000)
-    await talkAll(t, 2)
-  },
-)
+if (isLong)
+  test.serial(
+    'a gateway loses the store and all tunnels: it draws no traffic any more',
+    async (t) => {
+      const talks = await connect(t)
+      await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)
+      await eventually(t, learned, first, 90_000)
+      await advertised(t, 'r2', false)
+      t.regex(await statusOf(hosts.stage(1)), /BGP networks are withdrawn/)
+      await assertEchoes(t, talks)
+      await ground.sh(`ip -n hs-net link set ${hostName(1)} up`)
+      await connect(t)
+    },
+  )

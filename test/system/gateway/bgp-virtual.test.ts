@@ -4,19 +4,24 @@
  *
  *   a (host 1) ─ red ─ east (AS 100) ── transit ── west (AS 200) ─ blue ─ b (host 2)
  */
-import test from 'ava'
-import { until } from '../../lab/bgp-world.ts'
+import test, { type ExecutionContext } from 'ava'
+import { isLong } from '../../effort.ts'
+import { learnedBy, sessionsOf, statusOf } from '../../lab/bgp-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
+import { eventually } from '../../wait.ts'
 
 let hosts: Hosts
 
-test.before(async (t) => {
-  t.timeout(180_000)
+test.before(async () => {
   hosts = await Hosts.open({ count: 2 })
   // FRR's user goes through it.
   for (const stage of hosts.stages) await stage.sh(`chmod 711 ${stage.dir}`)
   hosts.addStation('a', 0, ['addr add 10.1.0.2/24 dev eth0', 'route add default via 10.1.0.1'])
   hosts.addStation('b', 1, ['addr add 10.2.0.2/24 dev eth0', 'route add default via 10.2.0.1'])
+  const transit = ['bridge', { id: 'transit', adminUp: true }] as const
+  await hosts.put(transit, ...tenant('east', 1, 100), ...tenant('west', 2, 200))
+  await hosts.bind('a', 0)
+  await hosts.bind('b', 1)
 })
 
 test.after.always(async (t) => {
@@ -60,66 +65,61 @@ function tenant(name: string, n: number, asn: number) {
   ] as const
 }
 
-const status = (host: number) => hosts.stage(host).cli('status')
-const ping = () => hosts.in('a', 'busybox ping -c 3 -W 2 10.2.0.2')
-/** A command of `midonet cli` on the first host. */
-const type = (...words: string[]) => hosts.stage(0).cli('cli', '-e', ...words)
-
-async function learned(): Promise<string> {
-  const routes = await hosts.stage(1).ask('GET', '/v1/learnedRoute')
-  if (!Array.isArray(routes)) return ''
-  const words = routes.map(({ dst, gateway }) => `${dst} via ${gateway}`)
-  return words.sort().join(', ')
-}
+const ping = (seconds = 30) => hosts.in('a', `busybox ping -c 1 -W ${seconds} 10.2.0.2`)
+const learned = () => Promise.all(hosts.stages.map(learnedBy))
 const both = '10.1.0.0/24 via 192.0.2.1, 10.2.0.0/24 via 192.0.2.2'
+const sessions = () => Promise.all(hosts.stages.map(sessionsOf))
+const moveWest = () => hosts.stage(0).ask('PATCH', '/v1/binding/west-up', { host: hosts.ids[1] })
+
+/** Both routers speak from the first host until the test ends. */
+async function speak(t: ExecutionContext): Promise<void> {
+  const ports = ['east-up', 'west-up']
+  t.teardown(async () => {
+    for (const port of ports) await hosts.stage(0).ask('DELETE', `/v1/binding/${port}`)
+    await eventually(t, sessions, ['', ''])
+  })
+  const commands = ports.map((port) => `-e 'host ${hosts.ids[0]} add binding port ${port}'`)
+  t.notRegex(await hosts.stage(0).cli('cli', ...commands), /rror|status/)
+  await eventually(t, learned, [both, both], 60_000)
+}
 
 test.serial('status names the port that no host speaks by', async (t) => {
-  const transit = ['bridge', { id: 'transit', adminUp: true }] as const
-  await hosts.put(transit, ...tenant('east', 1, 100), ...tenant('west', 2, 200))
-  await hosts.bind('a', 0)
-  await hosts.bind('b', 1)
   const said = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, and no host speaks/
-  t.regex(
-    await until(
-      () => status(0),
-      (text) => said.test(text),
-    ),
-    said,
-  )
-  t.regex(await ping(), / 0 packets received/)
+  await eventually(t, () => statusOf(hosts.stage(0)), said)
+  t.regex(await ping(2), / 0 packets received/)
 })
 
-test.serial('two virtual routers tell each other their networks, and packets follow', async (t) => {
-  for (const port of ['east-up', 'west-up'])
-    t.notRegex(await type('host', hosts.ids[0] ?? '', 'add', 'binding', 'port', port), /rror/)
-  t.is(await until(learned, (text) => text === both, 30_000), both)
-  // BFD comes up seconds later. Only then does it tell of the move that follows.
-  const session = /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m
-  const seen = await until(
-    () => status(0),
-    (text) => session.test(text),
-    30_000,
-  )
-  t.regex(seen, session)
-  t.notRegex(seen, /PROBLEM BGP/)
-  t.regex(await ping(), / 3 packets received/)
-})
+test.serial(
+  'two virtual routers exchange their networks, from one host and from two',
+  async (t) => {
+    await speak(t)
+    // Without BFD, the peer of a speaker that moves keeps the old session until its next keepalive.
+    await eventually(t, sessions, ['192.0.2.1 Established up, 192.0.2.2 Established up', ''])
+    const status = await hosts.stage(0).cli('status')
+    t.regex(status, /east +100 +192\.0\.2\.2 +200 +Established +\d+ s +1 +1 +up$/m)
+    t.notRegex(status, /PROBLEM BGP/)
+    t.regex(await ping(), / 1 packets received/)
 
-test.serial('they may speak from two hosts, and stop', async (t) => {
-  const binding = { host: hosts.ids[1] }
-  await hosts.stage(0).ask('PATCH', '/v1/binding/west-up', binding)
-  // With BFD up, by which the other learns of its end.
-  const session = /west +200 +192\.0\.2\.1 +100 +Established .* up$/m
-  t.regex(
-    await until(
-      () => status(1),
-      (text) => session.test(text),
-      30_000,
-    ),
-    session,
-  )
-  t.is(await until(learned, (text) => text === both, 30_000), both)
-  t.regex(await ping(), / 3 packets received/)
-  await hosts.stage(0).ask('DELETE', '/v1/binding/west-up')
-  t.is(await until(learned, (text) => text === '', 30_000), '')
-})
+    await moveWest()
+    await eventually(t, sessions, ['192.0.2.2 Established up', '192.0.2.1 Established up'], 90_000)
+    await eventually(t, learned, [both, both])
+    t.regex(await ping(), / 1 packets received/)
+    await hosts.stage(0).ask('DELETE', '/v1/binding/west-up')
+    await eventually(t, learned, ['', ''])
+  },
+)
+
+if (isLong)
+  test.serial('without BFD, a session follows a moved speaker at the next keepalive', async (t) => {
+    for (const peer of ['east-peer', 'west-peer']) {
+      const patch = (bfd: boolean) => hosts.stage(0).ask('PATCH', `/v1/bgpPeer/${peer}`, { bfd })
+      t.teardown(() => patch(true))
+      await patch(false)
+    }
+    await speak(t)
+    await moveWest()
+    // Keepalives are 60 s apart, and the hold time is 180 s.
+    await eventually(t, sessions, ['192.0.2.2 Established -', '192.0.2.1 Established -'], 150_000)
+    await eventually(t, learned, [both, both])
+    t.regex(await ping(), / 1 packets received/)
+  })

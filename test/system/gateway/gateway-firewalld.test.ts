@@ -1,16 +1,15 @@
 /** Containers on a host whose firewall is firewalld: Debian 12's, and Debian 13's in the long run. */
 
-import { setTimeout as sleep } from 'node:timers/promises'
-import test, { type ExecutionContext } from 'ava'
+import test from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { startFirewalld } from '../../lab/firewalld.ts'
+import { eventually } from '../../wait.ts'
 
 const suites = isLong ? (['trixie'] as const) : (['bookworm'] as const)
 
 for (const suite of suites)
   test.serial(`firewalld of Debian ${suite} lets containers out, and ports in`, async (t) => {
-    t.timeout(5 * 60_000)
     const engine = await Engine.start([], {}, (machine) => startFirewalld(machine, suite))
     t.teardown(() => engine.close())
     const web = 'echo web > /www/index.html; exec httpd -f -p 80 -h /www'
@@ -23,27 +22,13 @@ for (const suite of suites)
     const seen = await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
     t.is(seen.stdout.trim(), 'web')
 
+    const rules = async () => (await engine.run('nft', 'list', 'table', 'inet', 'firewalld')).stdout
     // It forgets what it was not told for good; the next look at the host finds that.
     t.is((await engine.run('firewall-cmd', '--reload')).code, 0)
-    await until(t, 'out again', () => engine.reaches('web', outsideAddress))
+    await eventually(t, rules, /"mu\*"/, 90_000)
+    await eventually(t, () => engine.reaches('web', outsideAddress), true)
 
     await engine.mustDocker('rm', '-f', 'web')
     await engine.mustDocker('network', 'rm', 'red')
-    await until(t, 'nothing of ours is left', async () => {
-      const { stdout } = await engine.run('nft', 'list', 'table', 'inet', 'firewalld')
-      return !stdout.includes('"mu*"')
-    })
+    await eventually(t, rules, (text) => text.includes('chain') && !text.includes('"mu*"'), 90_000)
   })
-
-/** Its command is slow: each call starts Python. */
-async function until(
-  t: ExecutionContext,
-  what: string,
-  condition: () => Promise<boolean>,
-): Promise<void> {
-  for (let tries = 0; tries < 30; tries++) {
-    if (await condition()) return
-    await sleep(1_000)
-  }
-  t.fail(`not within 30 s: ${what}`)
-}

@@ -6,10 +6,10 @@
  */
 import type { ChildProcess } from 'node:child_process'
 import { createInterface } from 'node:readline'
-import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { prepareFirewall } from '../../lab/release.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 interface Uplink {
   readonly router: string
@@ -23,6 +23,7 @@ interface Uplink {
 interface Answer {
   readonly uplinks: readonly Uplink[]
   readonly repairs: readonly { readonly what: string }[]
+  readonly passes: number
   readonly status: { readonly problems: readonly string[] }
 }
 
@@ -30,7 +31,11 @@ let machine: Engine
 let host: ChildProcess
 let answers: AsyncIterator<string>
 
-test.before(async () => {
+let isRunning = false
+
+test.beforeEach(async () => {
+  if (isRunning) return
+  await machine?.close()
   machine = await Engine.open()
   await sh(prepareFirewall)
   await sh('echo 1 >/proc/sys/net/ipv4/ip_forward')
@@ -44,6 +49,7 @@ test.before(async () => {
   for (const uplink of (await ask('settle')).uplinks) await makeRouter(uplink)
   await machine.run('ip', 'netns', 'exec', 'r1', 'sh', '-c', httpd('web'))
   await machine.run('ip', 'netns', 'exec', 'r2', 'sh', '-c', httpd('blue'))
+  isRunning = true
 })
 
 test.after.always('the machine is taken down', async () => {
@@ -57,6 +63,14 @@ function httpd(name: string): string {
 async function ask(line: string): Promise<Answer> {
   host.stdin?.write(`${line}\n`)
   return JSON.parse((await answers.next()).value)
+}
+
+/** Waits for a whole periodic check of the host. */
+async function waitForCheck(): Promise<void> {
+  const passes = async () => (await ask('settle')).passes
+  // The next pass to end may have begun before this call.
+  const target = (await passes()) + 2
+  await waitFor('a check of the gateway', passes, (count) => count >= target)
 }
 
 async function sh(script: string): Promise<string> {
@@ -92,7 +106,7 @@ async function fetchFrom(from: string, address: string, port: number): Promise<s
 }
 
 async function reaches(from: string, address: string, ...options: string[]): Promise<boolean> {
-  const ping = ['busybox', 'ping', '-c', '1', '-W', '1', ...options, address]
+  const ping = ['busybox', 'ping', '-c', '1', '-W', '3', ...options, address]
   return (await machine.run('ip', 'netns', 'exec', from, ...ping)).code === 0
 }
 
@@ -143,9 +157,16 @@ test.serial("containers do not reach the host's loopback", async (t) => {
     ip netns exec r1 sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet'`)
   t.is(await fetchFrom('r1', '127.0.0.5', 7000), '')
   // It is the guard that keeps it out.
-  await sh('nft flush chain inet midonet guard')
-  t.is(await fetchFrom('r1', '127.0.0.5', 7000), 'secret')
-  await sh('ip -n r1 route flush table 77')
+  t.teardown(async () => {
+    await sh('ip -n r1 route flush table 77')
+    await waitForCheck()
+  })
+  // The periodic check may restore the chain before the request is sent.
+  const unguarded = async () => {
+    await sh('nft flush chain inet midonet guard')
+    return await fetchFrom('r1', '127.0.0.5', 7000)
+  }
+  await eventually(t, unguarded, 'secret')
 })
 
 test.serial('what others change is put right and told', async (t) => {
@@ -155,8 +176,7 @@ test.serial('what others change is put right and told', async (t) => {
   await sh('nft flush chain inet midonet postrouting')
   await sh(`ip route del 10.1.0.0/24; ip address flush dev ${name}`)
   await sh('echo 0 >/proc/sys/net/ipv4/ip_forward')
-  // Two rounds of the periodic check at most.
-  await sleep(6_500)
+  await waitForCheck()
   const repairs = (await ask('settle')).repairs.slice(before).map(({ what }) => what)
   for (const pattern of [
     /table inet midonet/,
@@ -193,8 +213,7 @@ for (const iptables of ['iptables', 'iptables-legacy'])
       ip -n c route add default via 172.30.0.1`)
     await machine.run('ip', 'netns', 'exec', 'c', 'sh', '-c', httpd('database'))
     await sh(dockerRules(iptables, 'br-app'))
-    // The next periodic check.
-    await sleep(4_000)
+    await waitForCheck()
     t.true(await reaches('r1', outsideAddress))
     t.is(await fetchFrom('machine', '172.30.0.2', 80), 'database')
     t.is(await fetchFrom('r1', '172.30.0.2', 80), '')
@@ -203,6 +222,8 @@ for (const iptables of ['iptables', 'iptables-legacy'])
   })
 
 test.serial('all is removed', async (t) => {
+  t.regex(await sh('nft list ruleset'), /midonet/)
+  isRunning = false
   await ask('remove')
   t.notRegex(await sh('ip -o link'), /: m[un][0-9a-f]{11}/)
   t.notRegex(await sh('nft list ruleset'), /midonet/)

@@ -3,8 +3,8 @@ import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
-  { files: ['system/gateway/bgp-hosts'], shards: ['faults'] },
-  { files: ['system/gateway/bgp-virtual'], shards: ['default'] },
+  { files: ['system/gateway/bgp-hosts'], shards: ['default', 'faults'] },
+  { files: ['system/gateway/bgp-virtual'], shards: ['default', 'faults'] },
   { files: ['system/gateway/gateway'], shards: ['default'] },
   {
     files: ['system/gateway/gateway-firewalld'],
@@ -16,8 +16,8 @@ export const jobs: readonly Job[] = [
     shards: ['versions'],
     needs: ['firewalld-trixie'],
   },
-  { files: ['system/gateway/vtep'], shards: ['default'] },
-  { files: ['system/gateway/vtep-ovsdb'], shards: ['default'] },
+  { files: ['system/gateway/vtep'], shards: ['default', 'faults'] },
+  { files: ['system/gateway/vtep-ovsdb'], shards: ['default', 'soaks'] },
   { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'trixie') },
   { files: ['system/gateway/bgp'], shards: ['versions'], ...against('frr', 'sid') },
   { files: ['system/gateway/gateway'], shards: ['versions'], ...against('firewall', 'trixie') },

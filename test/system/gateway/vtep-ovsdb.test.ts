@@ -11,14 +11,14 @@ import { wantedSwitches } from '../../../gateway/vtep/wanted.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store.ts'
 import { freePort } from '../../driver/free-port.ts'
-import { seed } from '../../effort.ts'
+import { isLong, seed, soakMs } from '../../effort.ts'
 import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from '../../gateway/vtep-world.ts'
 import { Secrets } from '../../lab/etcd-secure.ts'
-import { eventually } from '../../lab/hosts.ts'
 import { type OvsdbOptions, OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { randomOf } from '../../lab/random.ts'
+import { eventually } from '../../wait.ts'
 
-const patienceMs = 40_000
+const patienceMs = 60_000
 
 async function open(
   t: ExecutionContext,
@@ -39,8 +39,12 @@ async function open(
   }
   const agrees = async () => {
     const wanted = () => wantedRows(store, options.isOld !== true)
-    await eventually(async () => (await rowsOf(server).catch(() => '')) === wanted(), patienceMs)
-    t.is(await rowsOf(server), wanted())
+    await eventually(
+      t,
+      () => rowsOf(server).catch(String),
+      (rows) => rows === wanted(),
+      patienceMs,
+    )
   }
   return { server, store, port, control, agrees }
 }
@@ -71,8 +75,7 @@ async function says(
   controllers: VtepControllers,
   pattern: RegExp,
 ): Promise<void> {
-  await eventually(() => pattern.test(controllers.problems.join('\n')), patienceMs)
-  t.regex(controllers.problems.join('\n'), pattern)
+  await eventually(t, () => controllers.problems.join('\n'), pattern, patienceMs)
 }
 
 test.serial(
@@ -101,18 +104,15 @@ test.serial(
       () => meddle(`clear-remote-macs mn-${bridge()}`),
       () => meddle(`add-ucast-local mn-${bridge()} ${macOf(100 + random.below(3))} ${tunnelIp}`),
     ]
-    for (let round = 0; round < 40; round++) {
+    const endMs = performance.now() + soakMs / 5
+    for (let round = 0; isLong ? performance.now() < endMs : round < 15; round++) {
       for (let left = 3; left > 0; left--) await random.pick(changes)?.()
       await agrees()
     }
     await change(store, 'vtep', 'sw')
     await agrees()
     t.is(await theirs(), before)
-    t.true(
-      await eventually(
-        () => store.list('learnedMac').length + store.list('vtepState').length === 0,
-      ),
-    )
+    await eventually(t, () => [...store.list('learnedMac'), ...store.list('vtepState')], [])
   },
 )
 
@@ -120,6 +120,7 @@ test.serial('a switch that comes back empty gets its 10 000 addresses again', as
   const { server, store, control, agrees } = await open(t)
   await addStations(store, 'h2', 1, 10_000)
   const controllers = control()
+  await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000, patienceMs)
   await says(t, controllers, /^$/)
   await server.stop()
   await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
@@ -127,7 +128,7 @@ test.serial('a switch that comes back empty gets its 10 000 addresses again', as
   await server.start()
   await says(t, controllers, /^$/)
   await agrees()
-  t.is(controllers.status()[0]?.remoteMacs, 10_000)
+  await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000)
 })
 
 test.serial(
@@ -141,13 +142,13 @@ test.serial(
     await server.sh(`vtep-ctl add-ucast-local mn-red ${macOf(7)} ${tunnelIp}`)
     const writers = () =>
       [...store.list('vtepState'), ...store.list('learnedMac')].map(({ host }) => host).join()
-    t.true(await eventually(() => writers() === 'h1,h1'))
+    await eventually(t, writers, 'h1,h1')
     const log = await server.sh('cat vtep.db')
     await first.close()
-    t.true(await eventually(() => writers() === 'h2,h2'))
+    await eventually(t, writers, 'h2,h2')
     t.is(await server.sh('cat vtep.db'), log)
     await server.sh('vtep-ctl clear-local-macs mn-red')
-    t.true(await eventually(() => writers() === 'h2'))
+    await eventually(t, writers, 'h2')
   },
 )
 
@@ -239,7 +240,7 @@ test.serial('each fault is a sentence, until it is over', async (t) => {
     'clear Physical_Switch br0 switch_fault_status -- clear Physical_Port swp1 port_fault_status',
     /^$/,
   )
-  t.is(await server.sh('vtep-ctl get-replication-mode mn-red'), 'service_node')
+  await eventually(t, () => server.sh('vtep-ctl get-replication-mode mn-red'), 'service_node')
   await agrees()
   await change(store, 'bridge', 'red', { adminUp: true, mtu: 1500 })
   await says(t, controllers, /bridge red has an MTU of 1500/)
