@@ -8,7 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { learnedBy, sessionsOf, statusOf } from '../../lab/bgp-world.ts'
 import { Hosts } from '../../lab/hosts.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 let hosts: Hosts
 
@@ -76,7 +76,7 @@ async function speak(t: ExecutionContext): Promise<void> {
   const ports = ['east-up', 'west-up']
   t.teardown(async () => {
     for (const port of ports) await hosts.stage(0).ask('DELETE', `/v1/binding/${port}`)
-    await eventually(t, sessions, ['', ''])
+    await waitFor('the sessions to end', sessions, ['', ''])
   })
   const commands = ports.map((port) => `-e 'host ${hosts.ids[0]} add binding port ${port}'`)
   t.notRegex(await hosts.stage(0).cli('cli', ...commands), /rror|status/)

@@ -302,7 +302,7 @@ test.serial('nothing is left of switches that are deleted', async (t) => {
   await bind(t)
   await cli(t, 'delete vtep a', 'vtep b delete binding physical-port swp1 vlan 0')
   isBound = false
-  t.teardown(() => cli(t, 'delete vtep b'))
+  t.teardown(() => engines[0].midonet('cli', '-e', 'delete vtep b'))
   for (const one of [a, b]) await eventually(t, () => one.sh('vtep-ctl list-ls'), '', patienceMs)
   await eventually(t, () => ping('a1', onBridge.shop0), /100% packet loss/)
   for (const kind of ['vtepPort', 'learnedMac'])
