@@ -1,9 +1,10 @@
 /** One host with network `red` and endpoint `first` on it, a Docker that says what it is told, a clock. */
+
 import type { ExecutionContext } from 'ava'
 import { type DockerContainer, DockerError, type DockerNetwork } from '../../driver/docker.ts'
 import type { DockerEngine } from '../../driver/docker-swarm.ts'
 import { KnownEngine } from '../../driver/known-engine.ts'
-import { limits, Reconciler } from '../../driver/reconciler.ts'
+import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconciler.ts'
 import { HeldRemovals } from '../../topology/held-removals.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
 
@@ -15,7 +16,7 @@ export const link = 'mn00000002000'
 export async function startReconciler(
   t: ExecutionContext,
   docker: readonly DockerNetwork[],
-  { attached = true } = {},
+  { attached = true, timers = {} }: { attached?: boolean; timers?: ReconcilerTimers } = {},
 ) {
   const clock = { ms: 1_000_000 }
   const context = await contextOf(t, () => clock.ms)
@@ -69,6 +70,7 @@ export async function startReconciler(
     driver: 'midonet',
     held,
     engine: known,
+    timers,
     now: () => clock.ms,
     docker: {
       async networks(_, expected) {

@@ -1,6 +1,7 @@
 import test from 'ava'
 import { findDifferences } from '../../driver/reconcile.ts'
 import { limits } from '../../driver/reconciler.ts'
+import { eventually } from '../wait.ts'
 import { contents, dockerId, dockerNetwork, hostId } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
 
@@ -190,14 +191,25 @@ test('endpoints of other hosts are theirs to judge', async (t) => {
   )
 })
 
-test('an event of Docker’s brings a pass, and passes go on by themselves', async (t) => {
-  const { fake, reconciler } = await startReconciler(t, [alive])
+test('an event of Docker causes a pass', async (t) => {
+  const timers = { reconcile: 3_600_000 }
+  const { fake, reconciler } = await startReconciler(t, [alive], { timers })
+  t.teardown(() => reconciler.stop())
   reconciler.start()
-  await new Promise((resolve) => setTimeout(resolve, 50))
-  t.is(fake.asked, 1)
+  await eventually(t, () => reconciler.passes, 1)
   fake.changed()
   fake.changed()
-  reconciler.stop()
-  await new Promise((resolve) => setTimeout(resolve, 50))
-  t.is(fake.asked, 1)
+  await eventually(t, () => reconciler.passes, 2)
+  t.is(fake.asked, 2)
+})
+
+test('passes repeat without an event', async (t) => {
+  const { fake, reconciler } = await startReconciler(t, [alive], { timers: { reconcile: 5 } })
+  t.teardown(() => reconciler.stop())
+  reconciler.start()
+  await eventually(
+    t,
+    () => fake.asked,
+    (count) => count >= 3,
+  )
 })

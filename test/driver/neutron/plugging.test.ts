@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import type { Link } from '../../../datapath/link.ts'
 import { Plugging } from '../../../driver/neutron/plugging.ts'
-import { eventually } from '../../wait.ts'
+import { eventually, waitFor } from '../../wait.ts'
 import { gone, network, openSync, port } from './world.ts'
 
 const tap = 'tapp1'
@@ -38,13 +38,26 @@ async function open(t: ExecutionContext) {
     Object.assign(device, { index: device.index + 1, carrier: true, mtu: 1500 })
     frames.set(tap, 0)
   }
+  let looks = 0
+  /** Waits until a host that stands by has checked its interface several times. */
+  const checked = () => {
+    const before = looks
+    return waitFor(
+      'checks of the interface',
+      () => looks - before,
+      (count) => count >= 3,
+    )
+  }
   const start = (hostId: string) => {
     const host = new Plugging({
       store,
       hostId,
       links,
       forwarding,
-      received: () => frames,
+      received() {
+        looks++
+        return frames
+      },
     })
     t.teardown(() => host.close())
     return host
@@ -54,6 +67,7 @@ async function open(t: ExecutionContext) {
     frames,
     device,
     startMachine,
+    checked,
     start,
     h1: start('h1'),
     h2: start('h2'),
@@ -79,13 +93,13 @@ test('a port is waited for, may be bound again, and by another interface or host
 
 for (const sign of ['a frame', "Neutron's word", "the source's unplugging"])
   test(`the target of a migration takes the port upon ${sign}, also after a restart`, async (t) => {
-    const { tell, frames, start, h1, h2, binding } = await open(t)
+    const { tell, frames, checked, start, h1, h2, binding } = await open(t)
     await tell(on('h1'))
     await h1.plug('p1', tap)
     await h2.plug('p1', tap)
     h2.close()
     start('h2')
-    await sleep(100)
+    await checked()
     t.is(binding()?.host, 'h1')
     if (sign === 'a frame') frames.set(tap, 1)
     else await (sign === "Neutron's word" ? tell(on('h2')) : h1.unplug('p1'))
@@ -99,6 +113,7 @@ test('a migration that is given up leaves the port where it was', async (t) => {
   await h2.plug('p1', tap)
   await h2.unplug('p1')
   frames.set(tap, 1)
+  // The host has stopped checking, so no event marks the time. Its timer would fire before this one.
   await sleep(100)
   t.is(binding()?.host, 'h1')
 })
@@ -123,13 +138,13 @@ test("nova's TAP device makes way for libvirt's; one that a machine has open sta
 })
 
 test("the target of a migration stands by before libvirt's device is there", async (t) => {
-  const { tell, frames, device, startMachine, h1, h2, binding } = await open(t)
+  const { tell, frames, device, startMachine, checked, h1, h2, binding } = await open(t)
   await tell(on('h1'))
   await h1.plug('p1', tap)
   h1.close()
   device.carrier = false
   await h2.plug('p1', tap)
-  await sleep(100)
+  await checked()
   t.is(binding()?.host, 'h1')
   startMachine()
   frames.set(tap, 1)
