@@ -16,6 +16,8 @@ import { benchConnections, benchOutside } from './connections.ts'
 import { benchConsole } from './console.ts'
 import { benchDocker } from './docker.ts'
 import { benchEndpoints } from './endpoints.ts'
+import { benchEtcd } from './etcd.ts'
+import { benchFaults, benchPortMove } from './faults.ts'
 import { benchFlood } from './flood.ts'
 import { benchFlows } from './flows.ts'
 import { benchGroupOnModule, benchOvs, benchSimCost } from './guest.ts'
@@ -70,6 +72,9 @@ const benches: readonly Bench[] = [
     run: benchOpenStack,
   },
   { names: ['commit'], needs: ['packages'], run: benchCommit },
+  { names: ['etcd'], needs: ['packages'], run: benchEtcd },
+  { names: ['faults', 'port-move'], needs: ['packages'], run: benchPortMove },
+  { names: ['faults'], needs: ['packages'], run: benchFaults },
 ]
 
 const asked = process.argv.slice(2)

@@ -118,15 +118,16 @@ export class EtcdCluster {
     this.#member(at).process?.kill(signal)
   }
 
-  /** Which member leads. */
-  leader(): number {
-    const text = this.ctl('endpoint', 'status', '-w', 'json')
-    const all: unknown = JSON.parse(text)
-    for (const one of Array.isArray(all) ? all : []) {
-      if (one.Status.leader !== one.Status.header.member_id) continue
-      return this.ports.findIndex((port) => String(one.Endpoint).endsWith(`:${port}`))
+  /** Which member leads, after an election if one is under way. @throws WaitError */
+  leader(): Promise<number> {
+    const read = (): number => {
+      const all: unknown = JSON.parse(this.ctl('endpoint', 'status', '-w', 'json'))
+      const found = (Array.isArray(all) ? all : []).find(
+        ({ Status }) => Status.leader === Status.header.member_id,
+      )
+      return this.ports.findIndex((port) => String(found?.Endpoint).endsWith(`:${port}`))
     }
-    throw new ClusterError('no member leads')
+    return waitFor('a leader of etcd', read, (member) => member >= 0)
   }
 
   /** Runs etcdctl and returns what it says. @throws ClusterError */

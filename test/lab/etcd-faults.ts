@@ -10,6 +10,10 @@ export interface ClusterFault {
   befall(cluster: EtcdCluster): Promise<void>
 }
 
+/** The long outage tests our timeouts rather than etcd, so other releases of etcd do not repeat it. */
+const stopMs = isLong && process.env.MIDONET_ETCD_ROOT === undefined ? 30_000 : 2_500
+
+/** Each delay is the length of an outage. */
 export const clusterFaults: readonly ClusterFault[] = [
   {
     what: 'a member is killed and comes back',
@@ -22,7 +26,7 @@ export const clusterFaults: readonly ClusterFault[] = [
   {
     what: 'the leader is killed and comes back',
     async befall(cluster) {
-      const leader = cluster.leader()
+      const leader = await cluster.leader()
       await cluster.kill(leader)
       await delay(1_000)
       cluster.run(leader)
@@ -31,9 +35,9 @@ export const clusterFaults: readonly ClusterFault[] = [
   {
     what: 'the leader is stopped for a while',
     async befall(cluster) {
-      const leader = cluster.leader()
+      const leader = await cluster.leader()
       cluster.signal(leader, 'SIGSTOP')
-      await delay(isLong ? 30_000 : 2_500)
+      await delay(stopMs)
       cluster.signal(leader, 'SIGCONT')
     },
   },

@@ -5,15 +5,15 @@
  *   no address, no tunnel key twice            no link, namespace, process, lease, flow is left over
  */
 import { spawnSync } from 'node:child_process'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { waitFor } from '../wait.ts'
 import { call, objectsOf } from './fault-call.ts'
-import { Hosts, type HostsOptions, hostName } from './hosts.ts'
+import { Hosts, HostsError, type HostsOptions, hostName } from './hosts.ts'
 import { furnishHosts, stations } from './hosts-world.ts'
 import { Mesh } from './mesh.ts'
 import type { Stage } from './stage.ts'
 
 const mtu = 1450
-const lookAgainMs = 700
+const convergenceMs = 60_000
 
 /** What is counted before and after: more of it afterwards has leaked. */
 interface Inventory {
@@ -36,8 +36,6 @@ export class FaultWorld {
     const hosts = await Hosts.open({ members: 3, ...options })
     await furnishHosts(hosts, mtu, all)
     const mesh = await Mesh.start(all)
-    // Whoever has not spoken yet is not known to the others.
-    for (let tries = 0; tries < 20 && (await mesh.silent()).length > 0; tries++) await sleep(100)
     return new FaultWorld(hosts, mesh)
   }
 
@@ -50,23 +48,24 @@ export class FaultWorld {
     await this.hosts.close()
   }
 
-  /** Waits until nothing is wrong any more; what still is after `boundMs`, what was last, and how long it took. */
-  async settle(boundMs: number): Promise<{
-    readonly ms: number
-    readonly wrong: readonly string[]
-    readonly last: readonly string[]
-  }> {
-    const began = performance.now()
-    let last: readonly string[] = []
-    for (;;) {
-      // The moment of a look is when it begins: what it sees held then, or came even later.
-      const ms = performance.now() - began
-      const wrong = [...(await this.topologies()), ...(await this.#silent())]
-      if (wrong.length === 0) return { ms, wrong: await this.#lasting(), last }
-      if (ms > boundMs) return { ms, wrong, last }
-      last = wrong
-      await sleep(20)
+  /**
+   * Waits until all agents have etcd's topology and all stations reach each other. Returns when the
+   * first check that succeeded began, as a value of `performance.now()`. @throws WaitError
+   */
+  async converge(): Promise<number> {
+    let checkedMs = 0
+    const problems = async () => {
+      checkedMs = performance.now()
+      return [...(await this.topologies()), ...(await this.#silent())]
     }
+    await waitFor('the cluster to converge', problems, [], convergenceMs)
+    return checkedMs
+  }
+
+  /** Flows of ports that no longer exist. Do not poll this: such flows also expire when idle. */
+  async staleFlows(): Promise<readonly string[]> {
+    await this.hosts.synchronize()
+    return (await Promise.all(this.stages.map((stage, at) => staleFlows(stage, at)))).flat()
   }
 
   /** Where an agent's topology is not the store's, and what is there twice. */
@@ -94,17 +93,8 @@ export class FaultWorld {
     }
   }
 
-  /** Leaks that are there at two looks: an agent's commands come and go. */
-  async #lasting(): Promise<readonly string[]> {
-    const first = await this.leaks()
-    if (first.length === 0) return first
-    await sleep(lookAgainMs)
-    const second = await this.leaks()
-    return first.filter((one) => second.includes(one))
-  }
-
-  /** What is there that has no reason. */
-  async leaks(): Promise<readonly string[]> {
+  /** Links, namespaces, processes and leases without a reason. An agent's commands come and go. */
+  leaks(): readonly string[] {
     const { links, namespaces } = this.#inventory()
     const more = links.flatMap((names, at) => {
       const known = this.#before.links[at] ?? []
@@ -117,12 +107,10 @@ export class FaultWorld {
       const pids = ip('netns', 'pids', hostName(at)).split('\n').filter(Boolean)
       return pids.length === 1 ? [] : [`host ${at + 1} has processes ${pids.join(' ')}`]
     })
-    const flows = await Promise.all(this.stages.map((stage, at) => staleFlows(stage, at)))
     return [
       ...more,
       ...spaces.map((name) => `namespace ${name}`),
       ...processes,
-      ...flows.flat(),
       ...this.hosts.etcd.leftovers(this.stages.length),
     ]
   }
@@ -176,8 +164,10 @@ function twice(store: ReadonlyMap<string, string>): readonly string[] {
 async function staleFlows(stage: Stage, at: number): Promise<readonly string[]> {
   const ask = async (command: string): Promise<string> => {
     const body = { command, words: [] }
-    const { text } = await call(`${stage.dir}/run/agent.sock`, 'POST', '/dpctl', { body })
-    return String(JSON.parse(text || '{}').text)
+    const socket = `${stage.dir}/run/agent.sock`
+    const { status, text } = await call(socket, 'POST', '/dpctl', { body, ms: convergenceMs })
+    if (status !== 200) throw new HostsError(`dpctl ${command}: ${status} ${text}`)
+    return String(JSON.parse(text).text)
   }
   const [ports, flows] = [await ask('show'), await ask('dump-flows')]
   const known = new Set([...ports.matchAll(/port (\d+)/g)].map(([, number]) => number))

@@ -11,6 +11,7 @@ import {
   type Model,
   Recorder,
 } from '../topology/linearizability.ts'
+import { waitFor } from '../wait.ts'
 import { type Called, call } from './fault-call.ts'
 import { type Hosts, HostsError } from './hosts.ts'
 import { type Random, randomOf } from './random.ts'
@@ -67,7 +68,7 @@ export class Writers {
     const subnet = { Pool: `${this.#net}.0/24`, SubPool: '', Options: null, V6: false }
     const body = { AddressSpace: 'midonet-local', ...subnet }
     const socket = `${this.#hosts.stage(0).dir}/plugin.sock`
-    const { text } = await call(socket, 'POST', '/IpamDriver.RequestPool', { body })
+    const { text } = await call(socket, 'POST', '/IpamDriver.RequestPool', { body, ms: outcomeMs })
     this.#pool = String(JSON.parse(text).PoolID)
     await this.#hosts.put(
       ...registers.map((id) => ['bridge', { id, name: `${id}-`, adminUp: true }] as const),
@@ -77,6 +78,16 @@ export class Writers {
   start(): void {
     this.#isRunning = true
     this.#running = this.#workers.map((worker) => this.#work(worker))
+  }
+
+  /** Waits until `count` more writes have succeeded. @throws WaitError */
+  async progress(count = 20): Promise<void> {
+    const target = this.done + count
+    await waitFor(
+      `${target} writes`,
+      () => this.done,
+      (done) => done >= target,
+    )
   }
 
   /** Ends when all calls have; the port that comes and goes is there. */
@@ -90,14 +101,13 @@ export class Writers {
     // What was sent before is refused when it comes: the binding is another then.
     if (this.#mayGo) await call(`${dir}/run/agent.sock`, 'DELETE', `/v1/binding/${port}`)
     this.#mayGo = false
-    for (let tries = 0; tries < 40; tries++) {
+    const bind = async (): Promise<string> => {
       const put = await call(`${dir}/run/agent.sock`, 'PUT', `/v1/binding/${port}`, { body: value })
+      if (put.status !== 200 && put.status !== 201) return `${put.status} ${put.text}`
       // An agent without etcd says so of what is there as far as it knows.
-      const isBound = put.status === 200 || put.status === 201
-      if (isBound && this.#hosts.etcd.objects().has(`binding/${port}`)) return
-      await sleep(50)
+      return this.#hosts.etcd.objects().has(`binding/${port}`) ? 'bound' : 'not in etcd'
     }
-    throw new HostsError(`port ${port} cannot be bound again`)
+    await waitFor(`port ${port} to be bound again`, bind, 'bound')
   }
 
   /** Histories that no order explains, in words. */

@@ -3,10 +3,10 @@
 import { spawnSync } from 'node:child_process'
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { isLong } from '../effort.ts'
+import { waitFor } from '../wait.ts'
 import { call } from './fault-call.ts'
 import type { FaultWorld } from './fault-world.ts'
-import { eventually, HostsError, hostName, storeAddress, underlayOf } from './hosts.ts'
+import { HostsError, hostName, storeAddress, underlayOf } from './hosts.ts'
 import type { Random } from './random.ts'
 import { secondsAhead } from './wall-clock.ts'
 
@@ -15,19 +15,23 @@ export interface HostFault {
   readonly what: string
   /** Also in the short run. */
   readonly isShort: boolean
-  /** Another bound than 1 s on settling. */
-  readonly settleMs?: number
-  befall(world: FaultWorld, random: Random): Promise<void>
+  /** In a long outage the host's lease expires, and its learned state must be published again. */
+  readonly canExpireLease?: boolean
+  befall(world: FaultWorld, random: Random, outage: Outage): Promise<void>
 }
 
-/** Pauses: longer than a lease (10 s) lives in the long run. */
-const pauseMs = isLong ? 30_000 : 2_500
-const cutMs = isLong ? 15_000 : 3_000
-/**
- * After more than a lease, the other hosts have forgotten what a host told: it is learned and told
- * anew.
- */
-const pastLease = isLong ? { settleMs: 2_000 } : {}
+/** How long a process is paused, and how long a link is cut. Every sleep here is such an outage. */
+export interface Outage {
+  readonly pauseMs: number
+  readonly cutMs: number
+}
+
+/** A lease lives for 10 s. */
+export const outages = {
+  short: { pauseMs: 2_500, cutMs: 3_000 },
+  long: { pauseMs: 30_000, cutMs: 15_000 },
+} as const satisfies Record<string, Outage>
+
 /** How long it goes on beside the fault. */
 const lastMs = 1_000
 
@@ -65,7 +69,7 @@ function nft(host: number, input: string): void {
   if (status !== 0) throw new HostsError(`nft: ${stderr}`)
 }
 
-async function cut(host: number, addresses: readonly string[]): Promise<void> {
+async function cut(host: number, addresses: readonly string[], cutMs: number): Promise<void> {
   const set = `{ ${addresses.join(', ')} }`
   drop(host, `ip saddr ${set}`, `ip daddr ${set}`)
   await sleep(cutMs)
@@ -87,9 +91,9 @@ const agentFaults: readonly HostFault[] = [
   },
   {
     what: 'an agent is stopped for a while',
-    isShort: true,
-    ...pastLease,
-    async befall(world, random) {
+    isShort: false,
+    canExpireLease: true,
+    async befall(world, random, { pauseMs }) {
       const pid = pidOf(world, hostOf(world, random))
       process.kill(pid, 'SIGSTOP')
       await sleep(pauseMs)
@@ -98,7 +102,7 @@ const agentFaults: readonly HostFault[] = [
   },
   {
     what: 'the replica of a host is damaged while its agent is down',
-    isShort: true,
+    isShort: false,
     async befall(world, random) {
       const host = hostOf(world, random)
       const { dir } = world.hosts.stage(host)
@@ -107,8 +111,8 @@ const agentFaults: readonly HostFault[] = [
         for (const name of readdirSync(replica).filter((one) => /\.(log|ldb)$/.test(one)))
           writeFileSync(`${replica}/${name}`, 'damaged on purpose')
       })
-      if (!/damaged.*the replica is made again from etcd/.test(world.hosts.stage(host).said))
-        throw new HostsError(`host ${host + 1} does not say that its replica was damaged`)
+      const log = () => world.hosts.stage(host).said
+      await waitFor('a report of the damage', log, /damaged.*the replica is made again from etcd/)
       rmSync(`${replica}.damaged`, { recursive: true })
     },
   },
@@ -123,8 +127,8 @@ const agentFaults: readonly HostFault[] = [
       await restartAgent(world, host, () => run('mount', ...words))
       try {
         spawnSync('dd', ['if=/dev/zero', `of=${replica}/filler`, 'bs=4k'], { stdio: 'ignore' })
-        await sleep(lastMs)
-        await problemOf(dir, /the replica on disk cannot be written/)
+        const status = async () => (await call(`${dir}/run/agent.sock`, 'GET', '/status')).text
+        await waitFor('a report of the full disk', status, /the replica on disk cannot be written/)
       } finally {
         // What the agent had before it, older than what it wrote meanwhile.
         await restartAgent(world, host, () => run('umount', replica))
@@ -139,14 +143,14 @@ const clockFaults: readonly HostFault[] = [
 ].map(({ what, seconds }) => ({
   what,
   isShort: false,
-  async befall(world, random) {
+  async befall(world, random, { cutMs }) {
     const host = hostOf(world, random)
     world.hosts.clocks[host]?.set(seconds)
-    const isSet = async () => {
-      const ahead = await secondsAhead(`${world.hosts.stage(host).dir}/run/agent.sock`)
-      return Math.abs(ahead - seconds) < 60
-    }
-    if (!(await eventually(isSet))) throw new HostsError(`the clock of ${host + 1} was not set`)
+    await waitFor(
+      `the clock of host ${host + 1} to be ${seconds} s ahead`,
+      () => secondsAhead(`${world.hosts.stage(host).dir}/run/agent.sock`),
+      (ahead) => Math.abs(ahead - seconds) < 60,
+    )
     // It stays so.
     await sleep(cutMs / 3)
   },
@@ -168,7 +172,7 @@ const etcdFaults: readonly HostFault[] = [
     what: 'the leader of etcd is killed and comes back',
     isShort: true,
     async befall({ hosts: { etcd } }) {
-      const at = etcd.leader()
+      const at = await etcd.leader()
       await etcd.kill(at)
       await sleep(lastMs)
       etcd.run(at)
@@ -178,8 +182,8 @@ const etcdFaults: readonly HostFault[] = [
   {
     what: 'a member of etcd is stopped for a while',
     isShort: false,
-    async befall({ hosts: { etcd } }, random) {
-      const at = (etcd.leader() + 1 + random.below(etcd.size - 1)) % etcd.size
+    async befall({ hosts: { etcd } }, random, { pauseMs }) {
+      const at = ((await etcd.leader()) + 1 + random.below(etcd.size - 1)) % etcd.size
       etcd.signal(at, 'SIGSTOP')
       await sleep(pauseMs)
       etcd.signal(at, 'SIGCONT')
@@ -189,8 +193,8 @@ const etcdFaults: readonly HostFault[] = [
   {
     what: 'the leader of etcd is stopped for a while',
     isShort: false,
-    async befall({ hosts: { etcd } }) {
-      const at = etcd.leader()
+    async befall({ hosts: { etcd } }, _, { pauseMs }) {
+      const at = await etcd.leader()
       etcd.signal(at, 'SIGSTOP')
       await sleep(pauseMs)
       etcd.signal(at, 'SIGCONT')
@@ -200,8 +204,8 @@ const etcdFaults: readonly HostFault[] = [
   {
     what: 'all of etcd is lost and comes back with its data',
     isShort: true,
-    ...pastLease,
-    async befall({ hosts: { etcd } }) {
+    canExpireLease: true,
+    async befall({ hosts: { etcd } }, _, { cutMs }) {
       for (let at = 0; at < etcd.size; at++) await etcd.kill(at)
       await sleep(cutMs)
       for (let at = 0; at < etcd.size; at++) etcd.run(at)
@@ -213,32 +217,32 @@ const etcdFaults: readonly HostFault[] = [
 const networkFaults: readonly HostFault[] = [
   {
     what: 'a host is cut off from etcd',
-    isShort: true,
-    ...pastLease,
-    befall: (world, random) => cut(hostOf(world, random), [storeAddress]),
+    isShort: false,
+    canExpireLease: true,
+    befall: (world, random, { cutMs }) => cut(hostOf(world, random), [storeAddress], cutMs),
   },
   {
     what: 'a host is cut off from another host',
     isShort: false,
-    befall: (world, random) => {
+    befall: (world, random, { cutMs }) => {
       const host = hostOf(world, random)
-      return cut(host, [underlayOf((host + 1) % world.stages.length)])
+      return cut(host, [underlayOf((host + 1) % world.stages.length)], cutMs)
     },
   },
   {
     what: 'a host is cut off from etcd and the other hosts',
     isShort: true,
-    ...pastLease,
-    befall: (world, random) => {
+    canExpireLease: true,
+    befall: (world, random, { cutMs }) => {
       const host = hostOf(world, random)
       const others = world.stages.map((_, at) => underlayOf(at)).filter((_, at) => at !== host)
-      return cut(host, [storeAddress, ...others])
+      return cut(host, [storeAddress, ...others], cutMs)
     },
   },
   {
     what: '5 % of all packets between hosts, and between them and etcd, are lost',
     isShort: false,
-    async befall(world) {
+    async befall(world, _, { cutMs }) {
       const loss = 'numgen random mod 100 < 5'
       for (const at of world.stages.keys()) drop(at, loss, `ip daddr ${storeAddress} ${loss}`)
       await sleep(cutMs)
@@ -257,10 +261,4 @@ export const hostFaults: readonly HostFault[] = [
 function run(command: string, ...args: readonly string[]): void {
   const { status, stderr } = spawnSync(command, args, { encoding: 'utf8' })
   if (status !== 0) throw new HostsError(`${command} ${args.join(' ')}: ${stderr}`)
-}
-
-/** Fails when `midonet status` does not tell of a problem. */
-async function problemOf(dir: string, what: RegExp): Promise<void> {
-  const { text } = await call(`${dir}/run/agent.sock`, 'GET', '/status')
-  if (!what.test(text)) throw new HostsError(`no problem ${what} in ${text}`)
 }

@@ -2,36 +2,47 @@
  * Sockets of stations on several hosts, and packets that no agent has sent:
  *
  *   hear PORT GROUP                       answers each datagram; hears the multicast group, too
- *   call ADDRESS PORT MS                  sends a datagram, to all who hear it; prints who answers by then
+ *   call ADDRESS PORT COUNT WITNESS…      sends one datagram, waits for COUNT answers, then for each
+ *                                         witness to answer a sentinel; prints who answered the datagram
  *   forge ADDRESS KEY MAC                 a broadcast frame in a VXLAN header with that key
  */
 import { createSocket } from 'node:dgram'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { on } from 'node:events'
+import { slowness } from './slowness.ts'
 
 const [what = '', ...rest] = process.argv.slice(2)
 const ready = (): boolean => process.stdout.write('ready\n')
 
 function hear(port: number, group: string): void {
   const socket = createSocket({ type: 'udp4', reuseAddr: true })
-  socket.on('message', (_, { address, port: from }) => socket.send('here', from, address))
+  socket.on('message', (message, { address, port: from }) => socket.send(message, from, address))
   socket.bind(port, () => {
     socket.addMembership(group)
     ready()
   })
 }
 
-async function call(address: string, port: number, patienceMs: number): Promise<void> {
+async function call(address: string, port: number, count: number, witnesses: readonly string[]) {
   const socket = createSocket('udp4')
-  const heard = new Set<string>()
-  socket.on('message', (_, from) => heard.add(from.address))
+  const [heard, awaited] = [new Set<string>(), new Set(witnesses)]
   socket.bind(0, () => {
     socket.setBroadcast(true)
     socket.setMulticastTTL(4)
     socket.send('who', port, address)
   })
-  await sleep(patienceMs)
-  process.stdout.write(`${[...heard].sort().join(' ')}\n`)
-  process.exit(0)
+  const signal = AbortSignal.timeout(20_000 * slowness)
+  try {
+    for await (const [message, from] of on(socket, 'message', { signal })) {
+      if (String(message) === 'sentinel') awaited.delete(from.address)
+      // A witness that received the datagram answers it before it answers the sentinel.
+      else if (heard.add(from.address).size === count)
+        for (const witness of witnesses) socket.send('sentinel', port, witness)
+      if (awaited.size === 0) break
+    }
+  } finally {
+    process.stdout.write(`${[...heard].sort().join(' ')}\n`)
+    socket.close()
+  }
 }
 
 /** VXLAN, RFC 7348: flags, key; then Ethernet with an EtherType for experiments (RFC 5342). */
@@ -45,5 +56,5 @@ function forge(address: string, key: number, mac: string): void {
 }
 
 if (what === 'hear') hear(Number(rest[0]), rest[1] ?? '')
-else if (what === 'call') await call(rest[0] ?? '', Number(rest[1]), Number(rest[2]))
+else if (what === 'call') await call(rest[0] ?? '', Number(rest[1]), Number(rest[2]), rest.slice(3))
 else forge(rest[0] ?? '', Number(rest[1]), rest[2] ?? '')

@@ -57,6 +57,7 @@ export async function furnishHosts(
     ),
   )
   for (const { name, host } of all) await hosts.bind(name, host)
+  await hosts.synchronize()
 }
 
 function bridgeOf(bridge: Station['bridge'], mtu: number) {

@@ -39,6 +39,8 @@ export class HostsError extends Error {
 
 /** Where etcd listens. */
 export const storeAddress = '192.168.77.254'
+/** The errors after which an idempotent transaction is sent again. */
+const repeatable = ['UNREACHABLE', 'OUTCOME_UNKNOWN']
 const outputMax = 1 << 24
 /** Not what packages for tests bring: one of them has another `nft`. */
 export const env = { ...process.env, PATH: '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin' }
@@ -51,7 +53,8 @@ export function underlayOf(index: number, family: 4 | 6 = 4): string {
   return family === 4 ? `192.168.77.${index + 1}` : `fd77::${index + 1}`
 }
 
-function sh(script: string): void {
+/** Runs a script in the network of the test. @throws HostsError */
+export function sh(script: string): void {
   const { status, stdout, stderr } = spawnSync('sh', ['-ec', script], { encoding: 'utf8' })
   if (status !== 0) throw new HostsError(`${script}\n${stdout}${stderr}`)
 }
@@ -164,15 +167,27 @@ ip -n ${hostName(host)} link set v-${name} up`)
   /** Puts objects in one transaction, by the agent of the first host. */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
-    // They may be done twice.
-    await this.transact(operations, ['UNREACHABLE', 'OUTCOME_UNKNOWN'])
+    await this.transact(operations, repeatable)
+  }
+
+  /**
+   * Waits until the datapath of every host reflects the topology. An agent answers a transaction
+   * only after it has applied that transaction and all earlier ones.
+   */
+  async synchronize(): Promise<void> {
+    const operations = [{ op: 'put', kind: 'chain', id: 'barrier', value: { id: 'barrier' } }]
+    for (const host of this.stages.keys()) await this.transact(operations, repeatable, host)
   }
 
   /** Tries again after the errors with the codes `retried`. */
-  async transact(operations: readonly object[], retried = ['UNREACHABLE']): Promise<void> {
+  async transact(
+    operations: readonly object[],
+    retried: readonly string[] = ['UNREACHABLE'],
+    host = 0,
+  ): Promise<void> {
     const answer = await waitFor(
       'etcd to take a transaction',
-      () => this.stage(0).ask('POST', '/v1/transaction', { operations }),
+      () => this.stage(host).ask('POST', '/v1/transaction', { operations }),
       // A machine with much else to do takes no connection at times, an emulated one above all.
       (one) => !retried.includes(Object(one).code),
     )

@@ -3,9 +3,9 @@
  *
  *   target (host 1), beside, beside2 (host 2) ─ red ─ router ─ blue ─ routed, routed2 (host 2)
  */
-import test from 'ava'
-import { eventually, Hosts } from '../../lab/hosts.ts'
-import { slowness } from '../../lab/slowness.ts'
+import test, { type ExecutionContext } from 'ava'
+import { Hosts } from '../../lab/hosts.ts'
+import { eventually } from '../../wait.ts'
 
 const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
 const limit = 100
@@ -24,8 +24,7 @@ let hosts: Hosts
 const macOf = (network: number, last: number) => `02:00:00:00:0${network}:0${last}`
 const ipOf = (name: Station) => `10.${networks[stations[name][0]]}.0.${stations[name][1]}`
 
-test.before(async (t) => {
-  t.timeout(120_000 * slowness)
+test.before(async () => {
   hosts = await Hosts.open({ count: 2, settings: { MIDONET_PORT_CONNECTION_LIMIT: `${limit}` } })
   const all = { condition: { flow: { is: 'forward' } }, action: { kind: 'accept' } }
   await hosts.put(
@@ -35,6 +34,7 @@ test.before(async (t) => {
     ...Object.entries(networks).flatMap(([bridge, network]) => linkOf(bridge, network)),
   )
   for (const name of names) await addStation(name)
+  await hosts.synchronize()
   for (const name of ['target', 'beside2'] as const)
     await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
 })
@@ -65,9 +65,9 @@ async function addStation(id: Station): Promise<void> {
   await hosts.bind(id, host)
 }
 
-async function isAnswered(from: Station, to: Station): Promise<boolean> {
+async function checkAnswered(t: ExecutionContext, from: Station, to: Station): Promise<void> {
   const said = await hosts.in(from, `${process.execPath} ${stationChild} tcp ${ipOf(to)} 80 5`)
-  return said === `from ${ipOf(from)} got 5\n`
+  t.is(said, `from ${ipOf(from)} got 5\n`)
 }
 
 /** Datagrams, each from a new port. Few at a time: the counts of Open vSwitch’s module lag. */
@@ -85,14 +85,13 @@ async function useOf(port: Station): Promise<{ open: number; refused: number }> 
 }
 
 /** Floods until the flooder has its limit, and more of its connections are refused than were. */
-async function isStopped(flooder: Station): Promise<boolean> {
-  let before: number | undefined
-  return eventually(async () => {
+async function floodToLimit(t: ExecutionContext, flooder: Station): Promise<void> {
+  const use = async () => {
     await flood(flooder)
-    const { open, refused } = await useOf(flooder)
-    if (open >= limit) before ??= refused
-    return before !== undefined && refused > before
-  }, 30_000)
+    return useOf(flooder)
+  }
+  const atLimit = await eventually(t, use, ({ open }) => open >= limit)
+  await eventually(t, use, ({ refused }) => refused > atLimit.refused)
 }
 
 for (const [flooder, other] of [
@@ -100,18 +99,17 @@ for (const [flooder, other] of [
   ['routed', 'routed2'],
 ] as const)
   test.serial(`a flooder on another host shuts out only itself: ${flooder}`, async (t) => {
-    t.timeout(90_000 * slowness)
-    t.true(await eventually(() => isAnswered(flooder, 'target'), 30_000), 'it begins to work')
-    t.true(await isStopped(flooder))
-    t.true(await isAnswered(other, 'target'))
-    t.true(await isAnswered('target', 'beside2'))
+    await checkAnswered(t, flooder, 'target')
+    await floodToLimit(t, flooder)
+    await checkAnswered(t, other, 'target')
+    await checkAnswered(t, 'target', 'beside2')
   })
 
 test.serial('the next agent holds the flooder to its limit, too', async (t) => {
-  t.timeout(90_000 * slowness)
+  await floodToLimit(t, 'routed')
   await hosts.stage(0).stopAgent('KILL')
   await hosts.stage(0).startAgent()
   // Of the datagrams before, any number may have been forgotten meanwhile.
-  t.true(await isStopped('routed'))
-  t.true(await isAnswered('routed2', 'target'), 'its neighbour is answered')
+  await floodToLimit(t, 'routed')
+  await checkAnswered(t, 'routed2', 'target')
 })

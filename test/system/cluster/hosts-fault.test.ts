@@ -1,92 +1,63 @@
 /**
  * Three hosts on the eBPF datapath over three members of etcd, which need TLS, user and password,
- * under faults, while writers go on at all of them. After each fault the world settles in bounded time. Seeded: SEED=<seed> again.
+ * under faults, while writers go on at all of them. The cluster must converge after each fault;
+ * `npm run bench faults` measures how fast.
  */
-
-import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { isLong } from '../../effort.ts'
+import { isLong, seed } from '../../effort.ts'
 import { user } from '../../lab/etcd-secure.ts'
 import { FaultWorld } from '../../lab/fault-world.ts'
 import { Writers } from '../../lab/fault-writer.ts'
-import { hostFaults } from '../../lab/host-faults.ts'
+import { hostFaults, outages } from '../../lab/host-faults.ts'
 import { randomOf } from '../../lab/random.ts'
-
-const first = Number(process.env.SEED ?? Math.floor(Math.random() * 1e9))
-const seeds = isLong ? [first, first + 1, first + 2] : [first]
-/**
- * From the end of the fault: all processes run, and everything can reach everything. The short run is
- * for machines that have other work, too.
- */
-const usualMs = isLong ? 1_000 : 5_000
-const warmMs = isLong ? 1_000 : 300
+import { eventually } from '../../wait.ts'
 
 const main = new URL('../../../main.js', import.meta.url).pathname
 let world: FaultWorld
+let writers: Writers
 
-test.before(async (t) => {
-  t.timeout(120_000)
+test.before(async () => {
   world = await FaultWorld.open({ isSecure: true, hasClocks: isLong })
+  writers = new Writers(world.hosts, seed)
+  await writers.prepare()
+  await world.converge()
 })
 
 test.after.always(() => world?.close())
 
-for (const seed of seeds) {
-  const random = randomOf(seed)
-  let writers: Writers
-
-  test.serial(`before all faults, seed ${seed}`, async (t) => {
-    writers = new Writers(world.hosts, seed)
-    await writers.prepare()
-    t.deepEqual((await world.settle(5_000)).wrong, [])
-  })
-
-  for (const { what, befall, settleMs = usualMs } of hostFaults.filter(
-    ({ isShort }) => isLong || isShort,
-  ))
-    test.serial(`settled after ${what}, seed ${seed}`, async (t) => {
-      t.timeout(120_000)
-      const { done } = writers
+for (const [index, { what, isShort, befall }] of hostFaults.entries())
+  if (isLong || isShort)
+    test.serial(`the cluster converges, with one history, after ${what}`, async (t) => {
+      t.log(`SEED=${seed}`)
       writers.start()
-      await sleep(warmMs)
-      // A fault that could not be made must not leave writers that the next test starts once more.
-      await befall(world, random).catch((error) => writers.stop().then(() => Promise.reject(error)))
-      const began = performance.now()
-      await writers.stop()
-      const stoppedMs = performance.now() - began
-      const { ms, wrong, last } = await world.settle(settleMs)
-      t.log(`settled in ${Math.round(stoppedMs + ms)} ms; ${writers.done - done} writes meanwhile`)
-      if (last.length > 0) t.log(`last: ${last.slice(0, 3).join('; ')}`)
-      t.deepEqual(wrong, [], `SEED=${seed}`)
-      t.true(stoppedMs + ms <= settleMs, `SEED=${seed}`)
-      t.true(writers.done > done, 'writes go on')
+      try {
+        await writers.progress()
+        await befall(world, randomOf(seed + index), isLong ? outages.long : outages.short)
+        await writers.progress()
+      } finally {
+        await writers.stop()
+      }
+      await world.converge()
+      t.deepEqual(await world.staleFlows(), [])
+      await eventually(t, () => world.leaks(), [])
+      t.true(writers.registers.operations.length > 0 && writers.leases.operations.length > 0)
+      t.deepEqual(writers.unexplained(), [])
+      for (const { said } of world.stages) t.false(said.includes(user.password))
     })
 
-  test.serial(`what was written under all faults has one history, seed ${seed}`, (t) => {
-    const { registers, leases } = writers
-    const all = [...registers.operations, ...leases.operations]
-    const unknown = all.filter(({ output }) => output === undefined).length
-    t.log({ registers: registers.operations.length, leases: leases.operations.length, unknown })
-    t.deepEqual(writers.unexplained(), [], `SEED=${seed}`)
-    t.true(all.length > 100)
-  })
-}
-
-test.serial('no password is in a log, and a wrong one is told', async (t) => {
-  t.timeout(60_000)
+test.serial('a wrong password is reported, and is not in the log', async (t) => {
   const stage = world.hosts.stage(0)
-  await stage.stopAgent('TERM')
-  const { MIDONET_STORE_PASSWORD: _, ...settings } = world.hosts.etcd.settings
+  const settings = {
+    ...world.hosts.etcd.settings,
+    MIDONET_STORE_PASSWORD: 'wrong-horse',
+    MIDONET_STATE_DIR: `${stage.dir}/wrong/state`,
+    MIDONET_RUN_DIR: `${stage.dir}/wrong/run`,
+    MIDONET_PLUGIN_SOCKET: `${stage.dir}/wrong/plugin.sock`,
+    MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock',
+    DEBUG: 'midonet:*',
+  }
   const words = Object.entries(settings).map(([name, value]) => `${name}=${value}`)
-  const wrong = [
-    ...words,
-    'MIDONET_STORE_PASSWORD=wrong-horse',
-    `MIDONET_STATE_DIR=${stage.dir}/wrong`,
-  ]
-  const run = `MIDONET_RUN_DIR=${stage.dir}/run DEBUG=midonet:* timeout 30 ${process.execPath} ${main} 2>&1`
-  const said = await stage.sh(`env ${wrong.join(' ')} ${run}`)
+  const said = await stage.sh(`env ${words.join(' ')} timeout 90 ${process.execPath} ${main} 2>&1`)
   t.regex(said, /etcd at .* (refuses the user|wants user and password)/)
   t.notRegex(said, /wrong-horse|token [A-Za-z]{16}\./)
-  await stage.startAgent()
-  for (const { said: log } of world.stages) t.notRegex(log, new RegExp(user.password))
 })

@@ -6,11 +6,12 @@
  * Over IPv4 tunnel packets may be cut on their way, over IPv6 their senders hear how large they may
  * be: none is lost for good.
  */
-import { spawnSync } from 'node:child_process'
 import test, { type ExecutionContext } from 'ava'
-import { eventually, Hosts, HostsError } from '../../lab/hosts.ts'
+import { fixture } from '../../fixture.ts'
+import { Hosts, sh, underlayOf } from '../../lab/hosts.ts'
+import { answered, ping } from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
-import { slowness } from '../../lab/slowness.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450
 const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
@@ -19,11 +20,12 @@ const b: Station = { name: 'b', host: 1, bridge: 'red', n: 3 }
 const e: Station = { name: 'e', host: 1, bridge: 'blue', n: 6 }
 let hosts: Hosts
 
-test.before(async (t) => {
-  t.timeout(120_000 * slowness)
+test.before(async () => {
   hosts = await Hosts.open({ count: 2 })
   await furnishHosts(hosts, mtu, [a, b, e])
   narrow()
+  await waitForUnderlay(underlayOf(1))
+  await hosts.synchronize()
 })
 
 test.after.always(async () => {
@@ -53,24 +55,27 @@ for at in hs-1 hs-2; do ip -n $at neigh flush all; done`
   sh(script)
 }
 
-function sh(script: string): void {
-  const { status, stderr } = spawnSync('sh', ['-ec', script], { encoding: 'utf8' })
-  if (status !== 0) throw new HostsError(stderr)
+async function waitForUnderlay(address: string): Promise<void> {
+  const probe = () => hosts.stage(0).sh(`busybox ping -c 1 -W 1 ${address}`)
+  await waitFor(`host 1 to reach ${address}`, probe, answered)
 }
 
-async function checkLargest(t: ExecutionContext): Promise<void> {
-  t.timeout(90_000 * slowness)
-  for (const to of [b, e]) {
-    const script = `busybox ping -c 1 -W 1 -s ${mtu - 28} ${addressOf(to)}`
-    const isReached = async () => / 1 packets received/.test(await hosts.in('a', script))
-    t.true(await eventually(isReached, 30_000), `to ${to.name}`)
-  }
+const servers = fixture(async () => {
+  for (const { name } of [a, b, e])
+    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+})
+
+/** The number of IPv4 packets that host 2 has reassembled. */
+async function reassembled(): Promise<number> {
+  const text = await hosts.stage(1).sh('cat /proc/net/snmp')
+  const [names = '', values = ''] = text.split('\n').filter((line) => line.startsWith('Ip:'))
+  return Number(values.split(' ')[names.split(' ').indexOf('ReasmOKs')])
 }
 
 type AddressOf = (station: Station) => string
 
 async function checkTcp(t: ExecutionContext, address: AddressOf = addressOf): Promise<void> {
-  t.timeout(150_000 * slowness)
+  await servers()
   for (const [from, to] of [
     [a, b],
     [b, a],
@@ -78,29 +83,25 @@ async function checkTcp(t: ExecutionContext, address: AddressOf = addressOf): Pr
     [e, a],
   ] as const) {
     const script = `${process.execPath} ${stationChild} tcp ${address(to)} 80 1000000`
-    const isSent = async () =>
-      (await hosts.in(from.name, script)) === `from ${address(from)} got 1000000\n`
-    t.true(await eventually(isSent, 30_000), `${from.name} to ${to.name}`)
+    const expected = `from ${address(from)} got 1000000\n`
+    t.is(await hosts.in(from.name, script), expected, `${from.name} to ${to.name}`)
   }
 }
 
-test.serial('the largest packets arrive, on the bridge and by the router', checkLargest)
+test.serial(
+  'the largest packets arrive in fragments, on the bridge and by the router',
+  async (t) => {
+    for (const to of [b, e]) {
+      const before = await reassembled()
+      t.regex(await ping(hosts, 'a', addressOf(to), { size: mtu - 28 }), answered)
+      t.true((await reassembled()) > before)
+    }
+  },
+)
 
-test.serial('TCP both ways loses nothing for good', async (t) => {
-  for (const { name } of [a, b, e])
-    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
-  await checkTcp(t)
-})
+test.serial('TCP both ways loses nothing for good', (t) => checkTcp(t))
 
-test.serial('they came in pieces', async (t) => {
-  const text = await hosts.stage(1).sh('cat /proc/net/snmp')
-  const [names = '', values = ''] = text.split('\n').filter((line) => line.startsWith('Ip:'))
-  const at = names.split(' ').indexOf('ReasmOKs')
-  t.true(Number(values.split(' ')[at]) > 0, text)
-})
-
-/** The hosts' tunnels go over IPv6 from now on: of several zones, the first by id counts. */
-async function overIpv6(): Promise<void> {
+const underlay6 = fixture(async () => {
   sh(`for in in hs-net hs-mid; do ip netns exec $in sysctl -qw net.ipv6.conf.all.forwarding=1; done
 ip -n hs-1 addr add fd77:1::1/64 dev under0 nodad
 ip -n hs-net addr add fd77:1::ff/64 dev br0 nodad
@@ -112,7 +113,17 @@ ip -n hs-1 route add fd77:2::/64 via fd77:1::ff
 ip -n hs-net route add fd77:2::/64 via fd77:9::2
 ip -n hs-mid route add fd77:1::/64 via fd77:9::1
 ip -n hs-2 route add fd77:1::/64 via fd77:2::ff`)
+  await waitForUnderlay('fd77:2::1')
+})
+
+/** The tunnels use IPv6 until the test ends: of several zones, the first by id counts. */
+async function overIpv6(t: ExecutionContext): Promise<void> {
+  await underlay6()
   const zone = 'a-six'
+  t.teardown(async () => {
+    await hosts.transact([{ op: 'delete', kind: 'tunnelZone', id: zone, cascade: true }])
+    await hosts.synchronize()
+  })
   await hosts.put(
     ['tunnelZone', { id: zone, name: zone, encapsulation: 'vxlan' }],
     ...hosts.ids.map((host, index) => {
@@ -120,14 +131,24 @@ ip -n hs-2 route add fd77:1::/64 via fd77:2::ff`)
       return ['zoneMember', value] as const
     }),
   )
+  await hosts.synchronize()
 }
 
 test.serial('over IPv6, too, the largest packets arrive', async (t) => {
-  await overIpv6()
-  await checkLargest(t)
+  await overIpv6(t)
+  // Path MTU discovery costs the first large packet in each direction.
+  for (const to of [b, e])
+    await eventually(
+      t,
+      () => ping(hosts, 'a', addressOf(to), { size: mtu - 28, waitS: 1 }),
+      answered,
+    )
   const route = await hosts.stage(0).sh('ip -6 route get fd77:2::1')
   t.regex(route, /mtu 1380/, 'what host 1 has heard of the way')
 })
 
-test.serial('over IPv6 TCP both ways loses nothing for good', (t) => checkTcp(t))
-test.serial('nor does TCP over IPv6 within', (t) => checkTcp(t, address6Of))
+test.serial('over IPv6, TCP of both families loses nothing for good', async (t) => {
+  await overIpv6(t)
+  await checkTcp(t)
+  await checkTcp(t, address6Of)
+})

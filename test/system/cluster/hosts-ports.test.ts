@@ -3,10 +3,11 @@
  *
  *   a (host 1), b (host 3) ─ red ─ router ─ up (host 2) ─ outside
  */
-import { setTimeout as delay } from 'node:timers/promises'
-import test from 'ava'
-import { eventually, Hosts } from '../../lab/hosts.ts'
-import { slowness } from '../../lab/slowness.ts'
+import test, { type ExecutionContext } from 'ava'
+import { EtcdClient } from '../../../topology/etcd/client.ts'
+import { isLong } from '../../effort.ts'
+import { Hosts } from '../../lab/hosts.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const crowdChild = new URL('../../lab/crowd-child.js', import.meta.url).pathname
 const outside = '203.0.113.2'
@@ -15,15 +16,13 @@ const stations = [
   { id: 'a', host: 0, mac: '02:00:00:00:e1:0a', address: '10.1.0.2' },
   { id: 'b', host: 2, mac: '02:00:00:00:e1:0b', address: '10.1.0.3' },
 ] as const
+/** Connections of one host. An equal part of the ports would be 645. */
+const crowd = isLong ? 3_000 : 800
 let hosts: Hosts
 
-test.before(async (t) => {
-  t.timeout(120_000 * slowness)
+test.before(async () => {
   hosts = await Hosts.open()
-  for (let at = 0; at < 97; at++) {
-    const id = `other-${at}`
-    hosts.etcd.ctl('put', `/midonet/v1/host/${id}`, JSON.stringify({ id, name: id }))
-  }
+  await addOtherHosts(97)
   for (const { id, host, mac, address } of stations)
     hosts.addStation(id, host, [
       `link set eth0 address ${mac}`,
@@ -37,11 +36,25 @@ test.before(async (t) => {
   await hosts.put(...topology())
   for (const { id, host } of [...stations, { id: 'up', host: 1 }]) await hosts.bind(id, host)
   await hosts.serve('up', process.execPath, crowdChild, 'serve', '7000')
-  for (const { id } of stations)
-    t.true(await eventually(async () => (await open(id, 1)).length === 1, 30_000))
+  await hosts.synchronize()
+  // A host takes blocks only after it has its reserve.
+  for (const { id, host } of stations) {
+    const reserve = () => hosts.stage(host).ask('GET', `/v1/natShare/${hosts.ids[host]}`)
+    await waitFor(`the reserve of ${id}'s host`, reserve, (one) => 'blocks' in Object(one))
+  }
 })
 
 test.after.always(() => hosts?.close())
+
+/** Hosts without agents. The API does not let anyone else write host objects. */
+async function addOtherHosts(count: number): Promise<void> {
+  const client = new EtcdClient({ endpoints: hosts.etcd.endpoints.split(',') })
+  const puts = Array.from({ length: count }, (_, at) => {
+    const id = `other-${at}`
+    return { put: `/midonet/v1/host/${id}`, value: JSON.stringify({ id, name: id }) }
+  })
+  await client.txn([], puts).finally(() => client.close())
+}
 
 function topology() {
   const targets = [
@@ -76,49 +89,50 @@ async function open(station: string, count: number): Promise<readonly string[]> 
   return (await hosts.in(station, command)).split(' ').filter((word) => /^\d+$/.test(word))
 }
 
-/** Whether all resets have come through; a connection whose end no agent saw lives for hours. */
-function isOver(): Promise<boolean> {
-  return eventually(async () => (await hosts.in('up', 'ss -Htn state established')) === '', 30_000)
+/** Waits until all resets have come through; a connection whose end no agent saw lives for hours. */
+async function checkReset(t: ExecutionContext): Promise<void> {
+  await eventually(t, () => hosts.in('up', 'ss -Htn state established'), '')
 }
 
-/** What etcd says of blocks, reserves left out. */
-function shares(): readonly string[] {
-  const all = [...hosts.etcd.objects()].filter(([name]) => name.startsWith('natShare/'))
-  return all.map(([, text]) => text).filter((text) => text.includes('"zone"'))
+/** The hosts that have blocks, reserves left out. */
+async function holders(): Promise<readonly string[]> {
+  const shares: { host: string; zone?: string }[] = Object(
+    await hosts.stage(1).ask('GET', '/v1/natShare'),
+  )
+  return shares.flatMap(({ host, zone }) => (zone === undefined ? [] : [host])).sort()
 }
 
-test.serial(
-  'two hosts open thousands of connections to one place, none with one port',
-  async (t) => {
-    t.timeout(120_000 * slowness)
-    const [one, other] = await Promise.all([open('a', 3_000), open('b', 3_000)])
-    t.deepEqual([one.length, other.length], [3_000, 3_000])
-    t.is(new Set([...one, ...other]).size, 6_000)
-    t.is(shares().length, 2)
-    t.true(await isOver())
-  },
-)
+/** Makes the host of station a take blocks. */
+async function takeBlocks(t: ExecutionContext): Promise<void> {
+  t.is((await open('a', crowd / 2)).length, crowd / 2)
+  await eventually(t, holders, (ids) => ids.includes(hosts.ids[0] ?? ''))
+  await checkReset(t)
+}
+
+test.serial('two hosts open many connections to one place, no two from one port', async (t) => {
+  const [one, other] = await Promise.all([open('a', crowd), open('b', crowd)])
+  t.deepEqual([one.length, other.length], [crowd, crowd])
+  t.is(new Set([...one, ...other]).size, 2 * crowd)
+  await eventually(t, holders, stations.map(({ host }) => hosts.ids[host] ?? '').sort())
+  await checkReset(t)
+})
 
 test.serial('new connections go on without etcd, also under a new agent', async (t) => {
-  t.timeout(120_000 * slowness)
-  const members = Array.from({ length: hosts.etcd.size }, (_, at) => at)
-  for (const at of members) hosts.etcd.signal(at, 'SIGSTOP')
-  try {
-    await hosts.stage(0).stopAgent('TERM')
-    await hosts.stage(0).startAgent()
-    t.is((await open('a', 1_000)).length, 1_000)
-    t.true(await isOver())
-  } finally {
-    for (const at of members) hosts.etcd.signal(at, 'SIGCONT')
-  }
-  await hosts.etcd.healthy()
+  await takeBlocks(t)
+  hosts.etcd.signal(0, 'SIGSTOP')
+  t.teardown(async () => {
+    hosts.etcd.signal(0, 'SIGCONT')
+    await hosts.synchronize()
+  })
+  await hosts.stage(0).stopAgent('TERM')
+  await hosts.stage(0).startAgent()
+  t.is((await open('a', crowd / 4)).length, crowd / 4)
+  await checkReset(t)
 })
 
-test.serial('blocks come back when their connections are over', async (t) => {
-  t.timeout(240_000 * slowness)
-  const isEmpty = async () => {
-    await delay(2_000)
-    return shares().length === 0
-  }
-  t.true(await eventually(isEmpty, 200_000), shares().join('\n'))
-})
+// Connections linger after their end, and a block must then be idle for 30 s.
+if (isLong)
+  test.serial('blocks come back when their connections are over', async (t) => {
+    await takeBlocks(t)
+    await eventually(t, holders, [], 300_000)
+  })

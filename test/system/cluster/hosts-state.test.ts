@@ -4,12 +4,9 @@
  *   a (host 1) ─ red ─ router ─┬─ up1 (host 2) ─▶ outside    packets from inside
  *                              └─ up2 (host 3) ◀─ outside    packets from outside
  */
-import { spawn, spawnSync } from 'node:child_process'
-import { once } from 'node:events'
-import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { eventually, Hosts, hostName } from '../../lab/hosts.ts'
-import { slowness } from '../../lab/slowness.ts'
+import { Hosts, hostName, sh } from '../../lab/hosts.ts'
+import { EchoStream } from '../../lab/hosts-traffic.ts'
 
 const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
 const outside = '198.18.0.1'
@@ -19,8 +16,7 @@ const publicAddress = '192.0.2.1'
 const vip = '192.0.2.80'
 let hosts: Hosts
 
-test.before(async (t) => {
-  t.timeout(120_000 * slowness)
+test.before(async () => {
   hosts = await Hosts.open()
   hosts.addStation('a', 0, [
     'link set eth0 address 02:00:00:00:e1:0a',
@@ -35,14 +31,12 @@ test.before(async (t) => {
     ['up2', 2],
   ] as const)
     await hosts.bind(port, host)
-  await echo('hs-out', 7000, outside)
-  await echo('hs-a', 7000, '10.1.0.2')
+  await hosts.synchronize()
+  await hosts.serve('out', process.execPath, talkChild, 'echo', '7000', outside)
+  await hosts.serve('a', process.execPath, talkChild, 'echo', '7000', '10.1.0.2')
 })
 
-test.after.always(async () => {
-  for (const child of children) child.kill()
-  await hosts?.close()
-})
+test.after.always(() => hosts?.close())
 
 /** A namespace with a link to each gateway: what comes in by the first goes back by the second. */
 function addOutside(): void {
@@ -57,8 +51,7 @@ ip -n hs-out link set eth0 address 02:00:00:00:e2:02
 ip -n hs-out link set eth1 address 02:00:00:00:e2:03 up
 ip -n hs-out route add 192.0.2.0/24 via 203.0.114.1 dev eth1
 ip netns exec hs-out sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0 net.ipv4.conf.all.arp_announce=2`
-  const { status, stderr } = spawnSync('sh', ['-ec', script], { encoding: 'utf8' })
-  if (status !== 0) throw new Error(stderr)
+  sh(script)
 }
 
 function topology() {
@@ -138,40 +131,19 @@ function topology() {
   ] as const
 }
 
-const children: ReturnType<typeof spawn>[] = []
+const directions = {
+  outbound: { from: 'a', to: outside, port: 7000, source: publicAddress },
+  inbound: { from: 'out', to: vip, port: 80, source: client },
+} as const
 
-async function echo(namespace: string, port: number, address: string): Promise<void> {
-  const words = [process.execPath, talkChild, 'echo', `${port}`, address]
-  const child = spawn('ip', ['netns', 'exec', namespace, ...words], {
-    stdio: ['ignore', 'pipe', 'inherit'],
-  })
-  children.push(child)
-  await once(child.stdout, 'data')
-}
-
-function talk(station: string, to: string, port: number, seconds: number): Promise<string> {
-  return hosts.in(station, `${process.execPath} ${talkChild} talk ${to} ${port} ${seconds}`)
-}
-
-/** One from inside and one from outside. Resolves when both have stood for a while. */
-async function beginTalks(t: ExecutionContext, seconds: number) {
-  const lasts = seconds * slowness
-  const talks = [talk('a', outside, 7000, lasts), talk('out', vip, 80, lasts)] as const
-  const count = async () => Number(await hosts.in('a', 'ss -Htn state established | wc -l'))
-  t.true(await eventually(async () => (await count()) === talks.length))
-  await delay(2_000)
-  return talks
-}
-
-/** Nothing was lost; returns the longest time between two answers, in milliseconds. */
-function checkTalk(t: ExecutionContext, text: string, from: string): number {
-  const found = /^from (\S+) sent (\d+) got (\d+) longest (\d+) $/m.exec(text)
-  t.truthy(found, text)
-  const [, seen, sent, got, longest] = found ?? []
-  t.is(seen, from)
-  t.is(got, sent)
-  t.true(Number(sent) > 50, text)
-  return Number(longest)
+/** Opens a connection that carries traffic until the test ends, and checks its translation. */
+async function connect(t: ExecutionContext, direction: keyof typeof directions) {
+  const { from, to, port, source } = directions[direction]
+  const stream = new EchoStream(from, to, port)
+  t.teardown(() => stream.close())
+  await stream.progress()
+  t.is(stream.source, source)
+  return stream
 }
 
 async function messages(index: number): Promise<Record<string, number>> {
@@ -180,41 +152,37 @@ async function messages(index: number): Promise<Record<string, number>> {
 }
 
 test.serial('a translation is undone by the gateway that the answer comes by', async (t) => {
-  t.timeout(60_000 * slowness)
-  t.true(
-    await eventually(async () => /got [3-9]\d /.test(await talk('a', outside, 7000, 1)), 30_000),
-    'it begins to work',
-  )
-  const ms = checkTalk(t, await talk('a', outside, 7000, 2), publicAddress)
+  await connect(t, 'outbound')
   const [one, two, three] = await Promise.all([0, 1, 2].map(messages))
-  t.log({ longestMs: ms, one, two, three })
+  t.log({ one, two, three })
   t.true((one?.sent ?? 0) > 0)
   t.true((three?.taken ?? 0) > 0)
   t.is(one?.givenUp, 0)
 })
 
 test.serial('a VIP answers by another gateway than it was asked by', async (t) => {
-  t.timeout(30_000 * slowness)
-  checkTalk(t, await talk('out', vip, 80, 2), client)
+  await connect(t, 'inbound')
 })
 
 test.serial('connections outlive the agents that made them', async (t) => {
-  t.timeout(90_000 * slowness)
-  const [there, back] = await beginTalks(t, 14)
+  const streams = [await connect(t, 'outbound'), await connect(t, 'inbound')]
   for (const index of [0, 2, 1]) {
     await hosts.stage(index).stopAgent('KILL')
     await hosts.stage(index).startAgent()
-    await delay(500)
+    await hosts.synchronize()
+    await Promise.all(streams.map((stream) => stream.progress()))
   }
-  const longest = [checkTalk(t, await there, publicAddress), checkTalk(t, await back, client)]
-  t.log({ longestMs: longest })
 })
 
+async function moveTo(host: number): Promise<void> {
+  hosts.moveStation('a', host)
+  await hosts.bind('a', host)
+  await hosts.synchronize()
+}
+
 test.serial('connections go on when their port moves to another host', async (t) => {
-  t.timeout(60_000 * slowness)
-  const [there, back] = await beginTalks(t, 6)
-  hosts.moveStation('a', 2)
-  await hosts.bind('a', 2)
-  const longest = [checkTalk(t, await there, publicAddress), checkTalk(t, await back, client)]
-  t.log({ longestMs: longest })
+  const streams = [await connect(t, 'outbound'), await connect(t, 'inbound')]
+  t.teardown(() => moveTo(0))
+  await moveTo(2)
+  await Promise.all(streams.map((stream) => stream.progress()))
 })

@@ -7,7 +7,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/cluster/hosts-fairness'], shards: ['default'] },
   { files: ['system/cluster/hosts-fault'], shards: ['default', 'faults'] },
   { files: ['system/cluster/hosts-narrow'], shards: ['default'] },
-  { files: ['system/cluster/hosts-ports'], shards: ['default'] },
+  { files: ['system/cluster/hosts-ports'], shards: ['default', 'faults'] },
   { files: ['system/cluster/hosts-state'], shards: ['default'] },
   { files: ['system/cluster/hosts-underlay'], shards: ['default'] },
   { files: ['system/cluster/l2-hosts'], shards: ['faults'] },

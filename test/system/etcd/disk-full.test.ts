@@ -9,6 +9,7 @@ import { openReplicaFile } from '../../../topology/etcd/replica.ts'
 import { openLevelDbStore } from '../../../topology/leveldb.ts'
 import { Objects } from '../../../topology/objects.ts'
 import type { Change, Reader } from '../../../topology/store.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 /** A file system of its own, of 6 MB. */
 class Disk {
@@ -28,6 +29,10 @@ class Disk {
     writeFileSync(join(this.dir, 'ballast'), Buffer.alloc(Math.max(0, bavail * bsize - left)))
   }
 
+  get freeBlocks(): number {
+    return statfsSync(this.dir).bavail
+  }
+
   free(): void {
     rmSync(join(this.dir, 'ballast'), { force: true })
   }
@@ -42,12 +47,6 @@ class Disk {
   }
 }
 
-async function eventually(holds: () => boolean, ms = 20_000): Promise<boolean> {
-  for (const end = performance.now() + ms; !holds(); await delay(20))
-    if (performance.now() > end) return false
-  return true
-}
-
 const group = (n: number) => ({
   id: `g${n % 7}`,
   addresses: Array.from({ length: 500 + n }, (_, at) => `10.${n & 255}.${at >> 8}.${at & 255}`),
@@ -58,7 +57,6 @@ const dump = (reader: Reader) => JSON.stringify(reader.list('addressGroup'))
 test.serial(
   'a store on a disk that is full for a while says so, and goes on by itself',
   async (t) => {
-    t.timeout(180_000)
     const disk = new Disk(t)
     const dir = join(disk.dir, 'store')
     let store = await openLevelDbStore(dir)
@@ -82,10 +80,12 @@ test.serial(
       t.is(Object(refusal).code, 'WRITE_FAILED')
       t.regex(String(refusal), /make room/)
       t.regex(store.problem ?? '', /make room/)
-      await delay(2_500)
+      // The length of the outage: the store tries to repair itself once a second, and must fail.
+      await delay(1_500)
       t.is(dump(store), before, 'nothing of what was refused is there')
       disk.free()
-      t.true(await eventually(() => store.problem === undefined), store.problem)
+      await eventually(t, () => store.problem, undefined)
+      t.is(dump(store), before, 'the repair brings back nothing that was refused')
       await write()
       const after = dump(store)
       await store.close()
@@ -96,7 +96,6 @@ test.serial(
 )
 
 test.serial('a replica on a disk that is full for a while has all again afterwards', async (t) => {
-  t.timeout(180_000)
   const disk = new Disk(t)
   const dir = join(disk.dir, 'replica')
   const { file, snapshot } = await openReplicaFile(dir)
@@ -109,19 +108,22 @@ test.serial('a replica on a disk that is full for a while has all again afterwar
     objects.apply([change])
     file.write(made, [change], { cluster: 'c1', revision: made })
   }
+  const { freeBlocks } = disk
   write()
-  await delay(200)
-  disk.fill(8_192)
-  t.true(
-    await eventually(() => {
-      write()
-      return file.problem !== undefined
-    }),
+  await waitFor(
+    'the first write to reach the disk',
+    () => disk.freeBlocks,
+    (now) => now < freeBlocks,
   )
-  t.regex(file.problem ?? '', /make room/)
+  disk.fill(8_192)
+  const problemAfterWrite = () => {
+    write()
+    return file.problem
+  }
+  await eventually(t, problemAfterWrite, /make room/)
   for (let n = 0; n < 20; n++) write()
   disk.free()
-  t.true(await eventually(() => file.problem === undefined), file.problem)
+  await eventually(t, () => file.problem, undefined)
   write()
   await file.close()
   const again = await openReplicaFile(dir)

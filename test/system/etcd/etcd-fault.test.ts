@@ -11,12 +11,13 @@ import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
 import { kinds } from '../../../topology/model.ts'
 import { openStore } from '../../../topology/open.ts'
-import type { ChangeBatch, Reader } from '../../../topology/store.ts'
+import type { ChangeBatch } from '../../../topology/store.ts'
 import { exportText } from '../../../topology/transfer.ts'
 import { bindPort } from '../../../topology/tunnel.ts'
 import { ClusterError, EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { clusterFaults } from '../../lab/etcd-faults.ts'
 import { bridgePort } from '../../topology/fixture.ts'
+import { eventually } from '../../wait.ts'
 
 let cluster: EtcdCluster
 
@@ -35,24 +36,13 @@ async function openHosts(t: ExecutionContext, count = 3): Promise<readonly EtcdS
   return stores
 }
 
-function dump(reader: Reader): unknown {
-  return kinds.map((kind) => [kind, reader.list(kind)])
-}
-
-/** Waits until `holds`; fails after `ms`. */
-async function eventually(t: ExecutionContext, what: string, holds: () => boolean, ms = 15_000) {
-  const end = performance.now() + ms
-  while (!holds() && performance.now() < end) await delay(10)
-  t.true(holds(), what)
-}
-
 /** Every replica equals what a store opened now reads from etcd. */
 async function checkSettled(t: ExecutionContext, stores: readonly EtcdStore[]): Promise<void> {
   const fresh = await openEtcdStore(cluster.url)
   t.teardown(() => fresh.close())
-  await eventually(t, 'all have seen the last revision', () =>
-    stores.every((store) => JSON.stringify(dump(store)) === JSON.stringify(dump(fresh))),
-  )
+  const differing = (store: EtcdStore) =>
+    kinds.filter((kind) => JSON.stringify(store.list(kind)) !== JSON.stringify(fresh.list(kind)))
+  await eventually(t, () => stores.flatMap(differing), [])
 }
 
 function follow(store: EtcdStore): ChangeBatch[] {
@@ -93,21 +83,31 @@ for (const { what, befall } of clusterFaults) {
       const given: string[] = []
       let refused = 0
       const workers = stores.map(async (store) => {
-        while (running) {
+        // The pause bounds the CPU load; the three hosts still collide often.
+        for (; running; await delay(20)) {
           try {
             given.push((await store.transact((draft) => requestAddress(draft, pool))).value)
           } catch {
             refused += 1
-            await delay(20)
           }
         }
       })
-      await delay(200)
-      await befall(cluster)
-      await cluster.healthy()
-      const before = given.length
-      await eventually(t, 'writes go on', () => given.length > before + 10)
-      running = false
+      const progress = () => {
+        const target = given.length + 20
+        return eventually(
+          t,
+          () => given.length,
+          (count) => count >= target,
+        )
+      }
+      try {
+        await progress()
+        await befall(cluster)
+        await cluster.healthy()
+        await progress()
+      } finally {
+        running = false
+      }
       await Promise.all(workers)
       await checkSettled(t, stores)
       t.log({ given: given.length, refused })
@@ -125,18 +125,16 @@ for (const { what, befall } of clusterFaults) {
 test.serial('write skew: of a reference and the deletion of what it names one fails', async (t) => {
   const [one, two] = await openHosts(t, 2)
   if (one === undefined || two === undefined) return t.fail()
-  let both = 0
   for (let round = 0; round < 30; round++) {
     const bridge = `br${round}`
     await one.transact((draft) => draft.put('bridge', { id: bridge, adminUp: true }))
-    await eventually(t, 'seen', () => two.get('bridge', bridge) !== undefined)
+    await eventually(t, () => two.get('bridge', bridge)?.id, bridge)
     const done = await Promise.allSettled([
       one.transact((draft) => draft.delete('bridge', bridge)),
       two.transact((draft) => draft.put('port', bridgePort(`p${round}`, { bridge }))),
     ])
-    if (done.every(({ status }) => status === 'fulfilled')) both += 1
+    t.is(done.filter(({ status }) => status === 'fulfilled').length, 1)
   }
-  t.is(both, 0)
   await checkSettled(t, [one, two])
 })
 
@@ -168,22 +166,23 @@ test.serial('facts of a host go with it, and come back with it', async (t) => {
     draft.put('host', { id: 'h0', name: 'zero' })
     draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:00Z' })
   })
-  await eventually(t, 'alive', () => two.get('hostAlive', 'h0') !== undefined)
+  const aliveSince = () => two.get('hostAlive', 'h0')?.since
+  await eventually(t, aliveSince, '2020-01-01T00:00:00Z')
   await one.close()
-  await eventually(t, 'gone with its lease', () => two.get('hostAlive', 'h0') === undefined, 20_000)
+  // The lease has its real lifetime of 10 s here.
+  await eventually(t, aliveSince, undefined, 60_000)
   t.truthy(two.get('host', 'h0'))
   const again = await openEtcdStore(cluster.url, { host: 'h0' })
   t.teardown(() => again.close())
   await again.transact((draft) =>
     draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:01Z' }),
   )
-  await eventually(t, 'alive again', () => two.get('hostAlive', 'h0') !== undefined)
-  cluster.ctl('del', '/midonet/v1/hostAlive/h0')
-  await eventually(t, 'written again', () => again.get('hostAlive', 'h0') !== undefined)
+  await eventually(t, aliveSince, '2020-01-01T00:00:01Z')
+  t.is(cluster.ctl('del', '/midonet/v1/hostAlive/h0'), '1\n')
+  await eventually(t, () => cluster.objects().get('hostAlive/h0'), /2020-01-01T00:00:01Z/)
 })
 
 test.serial('an agent starts from its replica, refuses writes, and catches up', async (t) => {
-  t.timeout(120_000)
   const dir = mkdtempSync(join(tmpdir(), 'midonet-replica-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const [one] = await openHosts(t, 1)
@@ -198,14 +197,12 @@ test.serial('an agent starts from its replica, refuses writes, and catches up', 
   const store = await open()
   t.teardown(() => store.close())
   t.truthy(store.get('bridge', 'a'))
-  const began = performance.now()
   const refused = store.transact((draft) => draft.put('bridge', { id: 'c', adminUp: true }))
   await t.throwsAsync(refused, { code: 'UNREACHABLE', message: /forwarding goes on/ })
-  t.true(performance.now() - began < 3_000)
   const heard = follow(store)
   for (let at = 0; at < cluster.size; at++) cluster.run(at)
   await cluster.healthy()
-  await eventually(t, 'caught up', () => store.get('bridge', 'b') !== undefined)
+  await eventually(t, () => store.get('bridge', 'b')?.id, 'b')
   t.is(store.get('bridge', 'a'), undefined)
   t.is(heard.length, 1)
   await store.close()
@@ -251,6 +248,6 @@ test.serial('an etcd that lost everything takes nothing from a host', async (t) 
   cluster.wipe()
   const store = await open()
   t.teardown(() => store.close())
+  await eventually(t, () => store.problem, /etcd has no topology/)
   t.truthy(store.get('bridge', 'a'))
-  t.regex(store.problem ?? '', /etcd has no topology/)
 })

@@ -20,6 +20,7 @@ import {
   Recorder,
   swapRegister,
 } from '../../topology/linearizability.ts'
+import { waitFor } from '../../wait.ts'
 
 const hosts = 3
 const workersPerHost = 2
@@ -46,6 +47,13 @@ class Workers {
 
   constructor(pool: string) {
     this.#pool = pool
+  }
+
+  /** Waits until 60 more swaps have succeeded. */
+  async progress(): Promise<void> {
+    const done = () => this.swaps.operations.filter(({ output }) => output !== undefined).length
+    const target = done() + 60
+    await waitFor(`${target} swaps`, done, (count) => count >= target, 60_000)
   }
 
   async work(store: EtcdStore, name: string): Promise<void> {
@@ -107,7 +115,6 @@ const chosen = isLong ? clusterFaults : clusterFaults.slice(1, 4)
 
 for (const { what, befall } of chosen)
   test.serial(`objects and addresses have one history while ${what}`, async (t) => {
-    t.timeout(120_000)
     cluster.wipe()
     const stores = await Promise.all(
       Array.from({ length: hosts }, (_, n) => openEtcdStore(cluster.url, { host: `h${n}` })),
@@ -120,19 +127,19 @@ for (const { what, befall } of chosen)
     const all = stores.flatMap((store, host) =>
       Array.from({ length: workersPerHost }, (_, n) => workers.work(store, `h${host}.${n}`)),
     )
-    await delay(700)
-    await befall(cluster)
-    await cluster.healthy()
-    const before = workers.swaps.operations.length
-    const endMs = performance.now() + 15_000
-    while (workers.swaps.operations.length < before + 60 && performance.now() < endMs)
-      await delay(20)
-    workers.isRunning = false
+    try {
+      await workers.progress()
+      await befall(cluster)
+      await cluster.healthy()
+      await workers.progress()
+    } finally {
+      workers.isRunning = false
+    }
     await Promise.all(all)
     const [swaps, leases] = [workers.swaps.operations, workers.leases.operations]
     const unknown = [...swaps, ...leases].filter(({ output }) => output === undefined).length
     t.log({ swaps: swaps.length, leases: leases.length, unknown })
-    t.true(swaps.length > before + 50, 'writes go on')
+    t.true(leases.length > 0)
     checkAll(t, swapRegister, workers.swaps)
     checkAll(t, lease, workers.leases)
   })

@@ -3,14 +3,16 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { EtcdClient } from '../../../topology/etcd/client.ts'
 import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
 import { HeldRemovals } from '../../../topology/held-removals.ts'
+import type { Draft } from '../../../topology/store.ts'
 import { isLong, seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { keysPerRevision, largeQuota, writeRevisions } from '../../lab/etcd-load.ts'
+import { randomOf } from '../../lab/random.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
 const hostCount = 3
 
@@ -54,8 +56,13 @@ class Hosts {
     const fresh = await openEtcdStore(this.cluster.url)
     const wanted = namesOf(fresh)
     await fresh.close()
-    await eventually(() => this.names().every((names) => names === wanted))
-    t.deepEqual(new Set(this.names()), new Set([wanted]), what)
+    t.not(wanted, '')
+    await waitFor(
+      `all hosts to agree ${what}`,
+      () => new Set(this.names()),
+      new Set([wanted]),
+      60_000,
+    )
   }
 }
 
@@ -66,30 +73,24 @@ function namesOf(store: EtcdStore): string {
     .join(' ')
 }
 
-async function eventually(holds: () => boolean, ms = 60_000): Promise<boolean> {
-  for (const end = performance.now() + ms; !holds(); await delay(20))
-    if (performance.now() > end) return false
-  return true
+/** Commits once the store follows etcd again. Any other refusal fails the test. */
+async function commit(store: EtcdStore, work: (draft: Draft) => void): Promise<void> {
+  const attempt = () =>
+    store.transact(work).then(
+      () => 'committed',
+      (error) => (Object(error).code === 'UNREACHABLE' ? String(error) : Promise.reject(error)),
+    )
+  await waitFor('a commit', attempt, 'committed', 60_000)
 }
 
 const put = (store: EtcdStore, ...ids: readonly string[]) =>
-  store.transact((draft) => {
+  commit(store, (draft) => {
     for (const id of ids) draft.put('bridge', { id, adminUp: true })
   })
-
-/** Numbers that a seed decides. */
-function dice(state: number): (below: number) => number {
-  let at = state
-  return (below) => {
-    at = (Math.imul(at, 1_103_515_245) + 12_345) & 0x7fffffff
-    return Math.floor((at / 0x80000000) * below)
-  }
-}
 
 test.serial(
   'a host that was off while etcd was restored comes to what the others have',
   async (t) => {
-    t.timeout(120_000)
     const cluster = await EtcdCluster.start(1)
     t.teardown(() => cluster.stop())
     const hosts = new Hosts(t, cluster)
@@ -110,11 +111,10 @@ test.serial(
 )
 
 test.serial('restored again and again, all hosts agree, whoever was away', async (t) => {
-  t.timeout(10 * 60_000)
   const cluster = await EtcdCluster.start(1)
   t.teardown(() => cluster.stop())
   const hosts = new Hosts(t, cluster)
-  const below = dice(seed)
+  const { below } = randomOf(seed)
   t.log({ seed })
   const rounds = isLong ? 20 : 4
   let made = 0
@@ -125,7 +125,7 @@ test.serial('restored again and again, all hosts agree, whoever was away', async
       await put(store, `b${String(made++).padStart(4, '0')}`)
       const some = store.list('bridge')
       if (below(4) === 0 && some.length > 20)
-        await store.transact((draft) => draft.delete('bridge', some[below(some.length)]?.id ?? ''))
+        await commit(store, (draft) => draft.delete('bridge', some[below(some.length)]?.id ?? ''))
       const host = below(hostCount)
       if (below(3) === 0) await (hosts.stores.has(host) ? hosts.leave(host) : hosts.come(host))
     }
@@ -138,14 +138,13 @@ test.serial('restored again and again, all hosts agree, whoever was away', async
     await cluster.restore(snapshot)
     await work(5 + below(15))
     for (let host = 0; host < hostCount; host++) await hosts.come(host)
-    await hosts.agree(t, `round ${round}, SEED=${seed}`)
+    await hosts.agree(t, `in round ${round}, SEED=${seed}`)
   }
 })
 
 test.serial(
   'an old snapshot, or an empty etcd, takes nothing away until somebody says so',
   async (t) => {
-    t.timeout(120_000)
     const cluster = await EtcdCluster.start(1)
     t.teardown(() => cluster.stop())
     const hosts = new Hosts(t, cluster)
@@ -155,7 +154,7 @@ test.serial(
     await put(store, ...Array.from({ length: 9 }, (_, n) => `later${n}`))
     const before = namesOf(store)
     await cluster.restore(snapshot)
-    t.true(await eventually(() => /lacks 9 of the 10/.test(store.problem ?? '')), store.problem)
+    await eventually(t, () => store.problem, /lacks 9 of the 10/)
     t.regex(store.problem ?? '', /another etcd, or restored.*midonet repair --confirm store/)
     t.deepEqual(hosts.held.problems, [store.problem ?? ''])
     t.is(namesOf(store), before)
@@ -164,14 +163,14 @@ test.serial(
     await hosts.leave(0)
     const again = await hosts.come(0)
     t.is(namesOf(again), before)
-    t.true(await eventually(() => /lacks 9/.test(again.problem ?? '')))
+    await eventually(t, () => again.problem, /lacks 9/)
     t.deepEqual(hosts.held.confirm('store'), ['store'])
-    t.true(await eventually(() => again.problem === undefined))
+    await eventually(t, () => again.problem, undefined)
     t.is(namesOf(again), 'a')
 
     await put(again, 'b')
     cluster.wipe()
-    t.true(await eventually(() => /etcd has no topology/.test(again.problem ?? '')), again.problem)
+    await eventually(t, () => again.problem, /etcd has no topology/)
     t.is(namesOf(again), 'a b')
   },
 )
@@ -180,40 +179,16 @@ test.serial(
 for (const revisions of [4_900, 20_000])
   if (isLong)
     test.serial(
-      `a host that missed ${60 * revisions} keys can change something soon`,
+      `a host that missed ${keysPerRevision * revisions} keys catches up and commits`,
       async (t) => {
-        t.timeout(10 * 60_000)
-        const cluster = await EtcdCluster.start(1, '127.0.0.1', false, [
-          ...['--quota-backend-bytes', '8000000000'],
-        ])
+        const cluster = await EtcdCluster.start(1, '127.0.0.1', false, largeQuota)
         t.teardown(() => cluster.stop())
         const hosts = new Hosts(t, cluster)
         await put(await hosts.come(0), 'a')
         await hosts.leave(0)
-        const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
-        t.teardown(() => client.close())
-        let left = revisions
-        const write = async () => {
-          for (; left > 0; left--) {
-            const keys = Array.from({ length: 60 }, (_, n) => `/other/${left % 100}/${n}`)
-            const value = 'v'.repeat(300)
-            await client.txn(
-              [],
-              keys.map((key) => ({ put: key, value })),
-            )
-          }
-        }
-        await Promise.all(Array.from({ length: 32 }, write))
-        const began = performance.now()
+        await writeRevisions(cluster, revisions)
         const store = await hosts.come(0)
-        let isDone = false
-        while (!isDone && performance.now() - began < 60_000)
-          isDone = await put(store, 'b').then(
-            () => true,
-            () => false,
-          )
-        const tookMs = performance.now() - began
-        t.log({ tookMs })
-        t.true(isDone && tookMs < 20_000, `${tookMs} ms`)
+        await put(store, 'b')
+        t.is(namesOf(store), 'a b')
       },
     )

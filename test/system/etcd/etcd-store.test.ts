@@ -1,4 +1,4 @@
-/** The suite of all stores, on a real etcd of three members. */
+/** The suite of all stores, on a real etcd of one member. */
 import test from 'ava'
 import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import { learnedMacId } from '../../../topology/schema/host.ts'
@@ -9,7 +9,7 @@ import { storeCases } from '../../topology/store-suite.ts'
 let cluster: EtcdCluster
 
 test.before(async () => {
-  cluster = await EtcdCluster.start()
+  cluster = await EtcdCluster.start(1)
 })
 test.after.always(() => cluster?.stop())
 

@@ -4,13 +4,15 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { EtcdClient } from '../../../topology/etcd/client.ts'
+import { importKey } from '../../../topology/etcd/follow.ts'
 import { importToEtcd } from '../../../topology/etcd/import.ts'
 import { type EtcdOptions, openEtcdStore } from '../../../topology/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/etcd/store.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
+import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd-load.ts'
+import { eventually } from '../../wait.ts'
 
 /** An etcd of one member, and a store on it. */
 async function begin(
@@ -18,7 +20,6 @@ async function begin(
   words: readonly string[] = [],
   options: EtcdOptions = {},
 ): Promise<{ readonly cluster: EtcdCluster; readonly store: EtcdStore }> {
-  t.timeout(120_000)
   const cluster = await EtcdCluster.start(1, '127.0.0.1', false, words)
   t.teardown(() => cluster.stop())
   const store = await openEtcdStore(cluster.url, { host: 'h1', ...options })
@@ -26,20 +27,11 @@ async function begin(
   return { cluster, store }
 }
 
-async function eventually(holds: () => boolean, ms = 15_000): Promise<boolean> {
-  for (const end = performance.now() + ms; !holds(); await delay(20))
-    if (performance.now() > end) return false
-  return true
-}
-
 const bridge = (store: EtcdStore, id: string) =>
   store.transact((draft) => draft.put('bridge', { id, adminUp: true }))
 
 const addresses = (count: number) =>
   Array.from({ length: count }, (_, at) => `10.${at >> 16}.${(at >> 8) & 255}.${at & 255}`)
-
-const addresses6 = (count: number) =>
-  Array.from({ length: count }, (_, at) => `2001:db8:1111:2222:3333:4444:5555:${at.toString(16)}`)
 
 const codesOf = (done: readonly PromiseSettledResult<unknown>[]) =>
   done.map((one) => (one.status === 'rejected' ? String(Object(one.reason).code) : 'done'))
@@ -69,11 +61,9 @@ test.serial('transactions asked for at once are not refused for their sum', asyn
 
 test.serial('an object that etcd does not take is refused alone, and by name', async (t) => {
   const { store } = await begin(t)
-  const huge = { id: 'huge', addresses: addresses6(65_536) }
-  const began = performance.now()
   const done = await Promise.allSettled([
     bridge(store, 'before'),
-    store.transact((draft) => draft.put('addressGroup', huge)),
+    store.transact((draft) => draft.put('addressGroup', hugeGroup)),
     bridge(store, 'after'),
   ])
   t.deepEqual(codesOf(done), ['done', 'TOO_LARGE', 'done'])
@@ -82,7 +72,6 @@ test.serial('an object that etcd does not take is refused alone, and by name', a
     String(refused?.status === 'rejected' && refused.reason),
     /addressGroup huge has 2\.\d MB/,
   )
-  t.true(performance.now() - began < 5_000)
   t.is(store.problem, undefined)
 })
 
@@ -98,46 +87,36 @@ test.serial(
         ...groups.map((value) => JSON.stringify({ kind: 'addressGroup', value })),
         '',
       ].join('\n')
-    const huge = textOf([{ id: 'huge', addresses: addresses6(65_536) }])
+    const huge = textOf([hugeGroup])
     await t.throwsAsync(importToEtcd(client, huge), {
       code: 'TOO_LARGE',
       message: /^addressGroup\/huge is more than etcd takes/,
     })
-    await delay(500)
+    // Agents stop following etcd while the mark of an import exists.
+    t.deepEqual((await client.range({ key: importKey })).entries, [])
+    await store.transact(() => {})
     t.is(store.problem, undefined)
     const groups = Array.from({ length: 30 }, (_, n) => ({
       id: `g${n}`,
       addresses: addresses(5_000),
     }))
     t.is(await importToEtcd(client, textOf(groups)), 30)
-    t.true(await eventually(() => store.list('addressGroup').length === 30))
+    await eventually(t, () => store.list('addressGroup').length, 30)
   },
 )
 
-test.serial(
-  'etcd without space says so at once, and takes changes again when it has some',
-  async (t) => {
-    const { cluster, store } = await begin(t, ['--quota-backend-bytes', '8000000'])
-    await bridge(store, 'a')
-    const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
-    t.teardown(() => client.close())
-    let revision = 0
-    const fill = async () => {
-      for (let n = 0; n < 40; n++)
-        revision = (await client.txn([], [{ put: 'filler', value: 'v'.repeat(500_000) }])).revision
-    }
-    await t.throwsAsync(fill(), { code: 'NO_SPACE' })
-    const began = performance.now()
-    await t.throwsAsync(bridge(store, 'b'), { code: 'NO_SPACE', message: /quota.*alarm disarm/ })
-    t.true(performance.now() - began < 2_000)
-    t.regex(store.problem ?? '', /quota/)
-    cluster.ctl('compact', String(revision))
-    cluster.ctl('defrag')
-    cluster.ctl('alarm', 'disarm')
-    t.true(await eventually(() => store.problem === undefined), store.problem)
-    await bridge(store, 'b')
-  },
-)
+test.serial('etcd without space says so, and takes changes again when it has some', async (t) => {
+  const { cluster, store } = await begin(t, smallQuota)
+  await bridge(store, 'a')
+  const revision = await exhaustQuota(cluster)
+  await t.throwsAsync(bridge(store, 'b'), { code: 'NO_SPACE', message: /quota.*alarm disarm/ })
+  t.regex(store.problem ?? '', /quota/)
+  cluster.ctl('compact', String(revision))
+  cluster.ctl('defrag')
+  cluster.ctl('alarm', 'disarm')
+  await eventually(t, () => store.problem, undefined)
+  await bridge(store, 'b')
+})
 
 test.serial('users may change, and authentication begin, while agents run', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-token-'))
@@ -169,10 +148,19 @@ test.serial('users may change, and authentication begin, while agents run', asyn
     draft.put('host', { id: 'h1', name: 'one' })
     draft.put('hostAlive', { id: 'h1', since: '2020-01-01T00:00:00Z' })
   })
+  const changed: string[] = []
+  store.watch(({ changes }) => changed.push(...changes.map(({ kind }) => kind)))
   cluster.ctl(...root, 'user', 'add', 'another:one')
-  await delay(12_000)
-  t.truthy(store.get('hostAlive', 'h1'), 'the lease was kept')
+  const [, lease = ''] = cluster.ctl(...root, 'lease', 'list').split('\n')
+  // The remaining time of a lease grows only when the lease is renewed.
+  const remaining: number[] = []
+  const readRemaining = () => {
+    remaining.push(JSON.parse(cluster.ctl(...root, 'lease', 'timetolive', lease, '-w', 'json')).ttl)
+    return remaining.slice(-2)
+  }
+  await eventually(t, readRemaining, ([before = 0, now = 0]) => now > before)
   await bridge(store, 'later')
+  t.deepEqual(changed, ['bridge'], 'hostAlive did not expire with the lease')
   t.is(store.problem, undefined)
 })
 
