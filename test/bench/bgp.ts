@@ -2,12 +2,13 @@
  * BGP in the walk-through's world, against what FRR itself needs there: for a kernel route that is
  * added by hand to be seen at the next router, for 10 000 to be learned; and silent loss with BFD.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import { openRouteMonitor } from '../../datapath/route-monitor.ts'
 import { bgpProtocol } from '../../gateway/bgp/learned.ts'
-import { layCables, startRouters } from '../lab/bgp-world.ts'
+import { layCables, sessionsOf, startRouters } from '../lab/bgp-world.ts'
 import { Engine } from '../lab/engine.ts'
 import { Stage } from '../lab/stage.ts'
+import { waitFor } from '../wait.ts'
 import { BenchError, countLearned, measureLearning, median, until } from './bgp-learn.ts'
 import type { Row } from './row.ts'
 
@@ -107,7 +108,7 @@ async function benchFailover(stage: Stage): Promise<number> {
   for (let round = 0; round < 3; round++) {
     await until(() => hasLearned(stage, fromWorld), 'the session')
     // BFD is up some time after BGP is.
-    await sleep(2_000)
+    await waitFor('BFD', () => sessionsOf(stage), '10.0.1.2 Established up')
     await stage.sh('ip link set tap0 nomaster')
     const start = performance.now()
     await until(async () => !(await hasLearned(stage, fromWorld)), 'the loss to be found', 5)

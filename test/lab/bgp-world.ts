@@ -5,7 +5,6 @@
  *   172.16.0.2       10.0.1.1, 10.0.2.1 └ up2out ═══════════ up2in ═ r2 (AS 4) ┴ lan ── o
  *                                                                              198.51.100.9
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import type { Status } from '../../agent/status.ts'
 import { type Stage, StageError } from './stage.ts'
 
@@ -164,18 +163,4 @@ export async function droppedSessions(stage: Pick<Stage, 'sh'>, router: string):
   const lines = await stage.sh(`ip netns exec ${router} ${show} | grep connectionsDropped`)
   if (!lines.includes('connectionsDropped')) throw new StageError(`${router}: ${lines}`)
   return lines
-}
-
-/** Waits until `look` gives what `isGood` takes; gives the last one seen. */
-export async function until(
-  look: () => Promise<string>,
-  isGood: (seen: string) => boolean,
-  withinMs = 15_000,
-): Promise<string> {
-  const end = performance.now() + withinMs
-  for (;;) {
-    const seen = await look()
-    if (isGood(seen) || performance.now() > end) return seen
-    await sleep(50)
-  }
 }
