@@ -114,7 +114,7 @@ program
   .command('agent')
   .description('run the agent of this host in the foreground')
   .option('--clean', 'remove what the agent made in the kernel, then exit')
-  .option('--datapath <kind>', 'what forwards packets: auto, ovs or ebpf (MIDONET_DATAPATH)')
+  .option('--datapath <kind>', 'what forwards packets: ebpf, ovs, auto or keep (MIDONET_DATAPATH)')
   .addHelpText('after', () => {
     const rows = (agentSettings?.describeSettings() ?? []).map(
       ([name, meaning, value]) => `  ${name}\n      ${meaning} (${value})`,

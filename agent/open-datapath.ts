@@ -1,12 +1,16 @@
-/** Which datapath forwards on this host, and why: told by `midonet status`. */
+/** The choice of this host's datapath, and the reason that `midonet status` prints. */
+import { existsSync, rmSync, writeFileSync, writeSync } from 'node:fs'
+import { join } from 'node:path'
 import { DatapathError } from '../datapath/datapath.ts'
 import { findLeft } from '../datapath/ebpf/adopt.ts'
 import { detach } from '../datapath/ebpf/attach.ts'
 import { openEbpfDatapath } from '../datapath/ebpf/ebpf-datapath.ts'
 import { closeMaps } from '../datapath/ebpf/maps.ts'
 import { NetlinkSocket } from '../datapath/netlink.ts'
+import { removeConnections } from '../datapath/ovs/ct/clean.ts'
+import { removeDatapath } from '../datapath/ovs/module.ts'
 import { openOvsDatapath } from '../datapath/ovs/ovs-datapath.ts'
-import { routeProtocol } from '../datapath/rtnetlink.ts'
+import { listLinks, routeProtocol } from '../datapath/rtnetlink.ts'
 import type { Settings } from './settings.ts'
 
 export interface OpenedDatapath {
@@ -14,32 +18,86 @@ export interface OpenedDatapath {
   readonly why: string
 }
 
+export type DatapathSettings = Pick<Settings, 'datapath' | 'connectionLimit' | 'stateDir'>
+
 const name = 'midonet'
 
-/** @throws DatapathError when the one asked for, or none, can be had */
-export function openDatapath({
-  datapath: choice,
-  connectionLimit,
-}: Pick<Settings, 'datapath' | 'connectionLimit'>): OpenedDatapath {
-  const embedded = { name, connectionLimit }
-  if (choice === 'ebpf')
-    return { datapath: openEbpfDatapath(embedded), why: `MIDONET_DATAPATH is ${choice}` }
-  if (choice === 'ovs') {
-    const datapath = openOvsDatapath({ name })
-    detachPrograms()
-    return { datapath, why: `MIDONET_DATAPATH is ${choice}` }
-  }
-  if (countPrograms() > 0)
-    return {
-      datapath: openEbpfDatapath(embedded),
-      why: 'an agent before used it here and its flows go on; after `midonet agent --clean` it is chosen anew',
-    }
+/**
+ * Opens the datapath that the settings select, and removes what the other one left in the kernel.
+ * @throws DatapathError when the one asked for, or none, can be had
+ */
+export function openDatapath(settings: DatapathSettings): OpenedDatapath {
+  const opened = choose(settings)
+  const isOvs = opened.datapath.kind === 'ovs'
   try {
-    return { datapath: openOvsDatapath({ name }), why: "the kernel has Open vSwitch's module" }
+    if (isOvs) detachPrograms()
+    else if (hasOvsDatapath()) removeOvsDatapath()
+  } catch (error) {
+    opened.datapath.close()
+    throw error
+  }
+  recordChoice(settings.stateDir, isOvs)
+  return opened
+}
+
+/** Removes the Open vSwitch datapath and the record of it, so that `keep` chooses eBPF again. */
+export function cleanDatapath(stateDir: string): void {
+  if (hasOvsDatapath()) removeOvsDatapath()
+  recordChoice(stateDir, false)
+}
+
+function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSettings): OpenedDatapath {
+  const ebpf = (why: string) => ({ datapath: openEbpfDatapath({ name, connectionLimit }), why })
+  const ovs = (why: string) => ({ datapath: openOvsDatapath({ name }), why })
+  if (choice === 'ebpf') return ebpf('MIDONET_DATAPATH is ebpf')
+  if (choice === 'ovs') return ovs('MIDONET_DATAPATH is ovs')
+  if (countPrograms() > 0)
+    return ebpf(
+      'an agent before used it here and its flows go on; after `midonet agent --clean` it is chosen anew',
+    )
+  if (choice === 'keep' && !hasOvsDatapath() && !existsSync(ovsMarkerOf(stateDir)))
+    return ebpf('the default; MIDONET_DATAPATH=ovs selects Open vSwitch')
+  try {
+    return ovs(
+      choice === 'keep'
+        ? 'this host already used it; MIDONET_DATAPATH=ebpf selects eBPF'
+        : "the kernel has Open vSwitch's module",
+    )
   } catch (error) {
     // Another agent's datapath is not one to forward beside.
     if (!(error instanceof DatapathError) || error.code === 'EBUSY') throw error
-    return { datapath: openEbpfDatapath(embedded), why: `ovs cannot be had: ${error.message}` }
+    return ebpf(`ovs cannot be had: ${error.message}`)
+  }
+}
+
+/** Looks for the datapath's interface, because any request to the module would load the module. */
+function hasOvsDatapath(): boolean {
+  return withLinks(listLinks).some((link) => link.name === name && link.kind === 'openvswitch')
+}
+
+function removeOvsDatapath(): void {
+  if (removeDatapath(name)) removeConnections()
+}
+
+/** This empty file exists on a host that uses Open vSwitch. Unlike the datapath, it survives a reboot. */
+function ovsMarkerOf(stateDir: string): string {
+  return join(stateDir, 'uses-ovs')
+}
+
+/** A full or read-only disk must not stop forwarding, so a failure is only reported. */
+function recordChoice(stateDir: string, isOvs: boolean): void {
+  const marker = ovsMarkerOf(stateDir)
+  if (existsSync(marker) === isOvs) return
+  try {
+    if (isOvs) writeFileSync(marker, '')
+    else rmSync(marker)
+  } catch (error) {
+    const reason = error instanceof Error ? error.message : error
+    // The worker thread never returns to its event loop, which console.error needs.
+    writeSync(
+      2,
+      `midonet: cannot record the datapath (${reason}); set MIDONET_DATAPATH to ${isOvs ? 'ovs' : 'ebpf'} to keep it after a reboot\n`,
+    )
   }
 }
 

@@ -12,8 +12,6 @@ import { holdFile } from '../datapath/file-lease.ts'
 import { giveAllBack } from '../datapath/lending.ts'
 import type { Link } from '../datapath/link.ts'
 import { inNamespace } from '../datapath/namespace.ts'
-import { removeConnections } from '../datapath/ovs/ct/clean.ts'
-import { removeDatapath } from '../datapath/ovs/module.ts'
 import { openLinks } from '../datapath/rtnetlink.ts'
 import { openDocker } from '../driver/docker.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
@@ -37,6 +35,7 @@ import { offerHostCommand } from './host-command.ts'
 import { knownHostId, loadHostId } from './host-id.ts'
 import { Metrics } from './metrics.ts'
 import { nameIds } from './name-ids.ts'
+import { cleanDatapath } from './open-datapath.ts'
 import { OpenStack } from './openstack/openstack.ts'
 import { removePidFile, runningAgent, writePidFile } from './pid-file.ts'
 import { RefusedTraffic } from './refused-traffic.ts'
@@ -276,6 +275,7 @@ async function openParts(
     store,
     {
       ...{ hostId, flowLimit, connectionLimit, portConnectionLimit, datapath, timers },
+      stateDir: settings.stateDir,
       stateFile: stateFileOf(settings),
     },
     listener,
@@ -324,7 +324,7 @@ export async function clean(): Promise<void> {
       'RUNNING',
       `an agent runs (it answers at ${socketPath}); stop it first: docker plugin disable --force NAME`,
     )
-  if (removeDatapath('midonet')) removeConnections()
+  cleanDatapath(settings.stateDir)
   giveAllBack()
   await removeSpeakers({
     links: openLinks(),

@@ -67,10 +67,10 @@ const schema = z.strictObject({
   dockerSocket: path
     .default('/var/run/docker.sock')
     .describe('MIDONET_DOCKER_SOCKET: Docker Engine API, read to reconcile'),
-  datapath: choice(['auto', 'ovs', 'ebpf'])
+  datapath: choice(['keep', 'auto', 'ovs', 'ebpf'])
     .default('ebpf')
     .describe(
-      'MIDONET_DATAPATH: what forwards packets: ebpf, embedded; ovs, the kernel module; auto, ovs where it loads',
+      'MIDONET_DATAPATH: what forwards packets: ebpf, embedded; ovs, the kernel module; auto, ovs where it loads; keep, ovs on a host that already uses it, else ebpf',
     ),
   fastPath: choice(['off', 'on'])
     .default('off')

@@ -26,19 +26,16 @@ import type { ChangeBatch } from '../topology/store.ts'
 import { AppliedMark } from './applied-mark.ts'
 import { listTalks } from './conntrack.ts'
 import { runDpctl } from './dpctl.ts'
-import { type OpenedDatapath, openDatapath } from './open-datapath.ts'
-import type { Settings } from './settings.ts'
+import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import type { Timers } from './timers.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
 
-export interface WorkerSettings {
+export interface WorkerSettings extends DatapathSettings {
   readonly hostId: string
   readonly flowLimit: number
-  readonly connectionLimit: number
   readonly portConnectionLimit: number
-  readonly datapath: Settings['datapath']
   /** Where connections are written down for the next agent. */
   readonly stateFile: string
   readonly timers: Timers

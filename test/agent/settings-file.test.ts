@@ -50,7 +50,7 @@ const mistakes: readonly (readonly [content: string | Buffer, expected: RegExp])
   ['{ "flowLimit": 2000, "flow_limit": 3000 }', /flowLimit stands there twice/],
   ['{ "flowLimit": true }', /must be a whole number from 1000 to 65000, not true/],
   ['{ "flowLimit": "many" }', /must be a whole number from 1000 to 65000, not "many"/],
-  ['{ "datapath": "magic" }', /must be auto, ovs or ebpf, not "magic"/],
+  ['{ "datapath": "magic" }', /must be keep, auto, ovs or ebpf, not "magic"/],
   [
     Buffer.from('{\n"storePassword": "Straße" }', 'latin1'),
     /line 2 is not UTF-8; save the file as UTF-8$/,

@@ -1,6 +1,6 @@
 import { existsSync, readFileSync } from 'node:fs'
 import test from 'ava'
-import { describeSettings } from '../../agent/settings.ts'
+import { describeSettings, readSettings } from '../../agent/settings.ts'
 
 interface Entry {
   readonly name: string
@@ -29,6 +29,13 @@ test('every setting of the agent can be set on the plugin, and has an explanatio
     t.true(description.length > 0)
     t.deepEqual(settable, ['value'])
   }
+})
+
+test('the plugin keeps the datapath of its host, and describes every value of that setting', (t) => {
+  const { value, description } = plugin.env.find(({ name }) => name === 'MIDONET_DATAPATH') ?? {}
+  t.is(readSettings({ MIDONET_DATAPATH: value }, '/dev/null').datapath, 'keep')
+  for (const choice of ['ebpf', 'ovs', 'auto', 'keep'])
+    t.true(description?.includes(choice), choice)
 })
 
 test('mounts are of what every host has: another one would keep the plugin from starting', (t) => {

@@ -1,0 +1,94 @@
+/** The choice of the datapath over restarts and reboots. It runs in a guest, whose kernel has the Open vSwitch module. */
+import { execFileSync } from 'node:child_process'
+import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import { cleanDatapath, openDatapath } from '../../../agent/open-datapath.ts'
+import type { Settings } from '../../../agent/settings.ts'
+import { removeDatapath } from '../../../datapath/ovs/module.ts'
+import { openOvsDatapath } from '../../../datapath/ovs/ovs-datapath.ts'
+
+const isModuleLoaded = () => existsSync('/sys/module/openvswitch')
+
+/** Removes what a reboot removes: the datapath and the loaded module. */
+function reboot(): void {
+  if (!isModuleLoaded()) return
+  removeDatapath('midonet')
+  execFileSync('busybox', ['rmmod', 'openvswitch'])
+}
+
+/** A new host. `start` opens its datapath as an agent does, closes it, and returns its kind. */
+function useHost(t: ExecutionContext) {
+  const stateDir = mkdtempSync(join(tmpdir(), 'midonet-state-'))
+  t.teardown(() => {
+    reboot()
+    rmSync(stateDir, { recursive: true, force: true })
+  })
+  const start = (choice: Settings['datapath']) => {
+    const { datapath } = openDatapath({ datapath: choice, connectionLimit: 1024, stateDir })
+    datapath.close()
+    return datapath.kind
+  }
+  return { stateDir, start }
+}
+
+/** Stops the guest's kernel from loading modules, until the returned function is called. */
+function hideModules(): () => void {
+  const setting = '/proc/sys/kernel/modprobe'
+  const program = readFileSync(setting)
+  writeFileSync(setting, '/bin/false')
+  return () => writeFileSync(setting, program)
+}
+
+test.serial('keep chooses eBPF on a new host and does not load the module', (t) => {
+  const { start, stateDir } = useHost(t)
+  t.is(start('keep'), 'ebpf')
+  cleanDatapath(stateDir)
+  t.false(isModuleLoaded())
+})
+
+test.serial('auto chooses Open vSwitch on a new host, and after a reboot', (t) => {
+  const { start } = useHost(t)
+  t.is(start('auto'), 'ovs')
+  reboot()
+  t.is(start('auto'), 'ovs')
+})
+
+test.serial(
+  'keep adopts the datapath of an earlier release, and chooses it after a reboot',
+  (t) => {
+    const { start } = useHost(t)
+    openOvsDatapath().close()
+    t.is(start('keep'), 'ovs')
+    reboot()
+    t.is(start('keep'), 'ovs')
+  },
+)
+
+test.serial('keep chooses eBPF after the setting was ebpf, and after a clean-up', (t) => {
+  const { start, stateDir } = useHost(t)
+  t.deepEqual([start('ovs'), start('ebpf'), start('keep')], ['ovs', 'ebpf', 'ebpf'])
+  t.is(start('ovs'), 'ovs')
+  cleanDatapath(stateDir)
+  t.is(start('keep'), 'ebpf')
+})
+
+test.serial('without the module, keep and auto fall back to eBPF, and ovs fails', (t) => {
+  const { start } = useHost(t)
+  // The first start loads the modules that the eBPF datapath needs.
+  t.deepEqual([start('ebpf'), start('ovs')], ['ebpf', 'ovs'])
+  reboot()
+  const restore = hideModules()
+  t.teardown(restore)
+  t.throws(() => start('ovs'), { message: /no openvswitch module/ })
+  t.deepEqual([start('keep'), start('auto')], ['ebpf', 'ebpf'])
+  restore()
+  t.is(start('keep'), 'ebpf')
+})
+
+test.serial('the datapath opens although the choice cannot be recorded', (t) => {
+  const { start, stateDir } = useHost(t)
+  rmSync(stateDir, { recursive: true })
+  t.deepEqual([start('ovs'), start('keep')], ['ovs', 'ovs'])
+})
