@@ -30,7 +30,7 @@ import { benchScale } from './scale.ts'
 import { benchSim } from './sim.ts'
 import { benchStatePush } from './state-push.ts'
 import { benchStore } from './store.ts'
-import { benchPlugin, benchSwarm } from './swarm.ts'
+import { benchNodeLoss, benchPlugin, benchSwarm } from './swarm.ts'
 import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
 
@@ -64,6 +64,7 @@ const benches: readonly Bench[] = [
   { names: ['hosts'], needs: ['packages'], run: benchHosts },
   { names: ['swarm', 'plugin'], needs: ['packages', 'plugin'], run: benchPlugin },
   { names: ['swarm'], needs: ['packages', 'plugin'], run: benchSwarm },
+  { names: ['swarm', 'node-loss'], needs: ['packages', 'plugin'], run: benchNodeLoss },
   { names: ['vtep'], needs: ['packages'], run: benchVtep },
   { names: ['console'], needs: ['packages', 'console-packages'], run: benchConsole },
   {

@@ -10,7 +10,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { builtPlugin } from '../lab/built-plugin.ts'
 import { Engine, image } from '../lab/engine.ts'
-import { driver, SwarmMachines, until } from '../lab/swarm-machines.ts'
+import { pluginName, startPlugin } from '../lab/plugin-machine.ts'
+import { SwarmMachines } from '../lab/swarm-machines.ts'
+import { activeMembers, createWeb } from '../lab/swarm-web.ts'
+import { waitFor } from '../wait.ts'
 import {
   compare,
   compareAttach,
@@ -34,7 +37,7 @@ export async function benchSwarm(): Promise<Row[]> {
   try {
     const { leader } = swarm
     const create = ['network', 'create', '--attachable', '--driver']
-    await leader.mustDocker(...create, driver, '--subnet', '10.1.0.0/24', 'ours')
+    await leader.mustDocker(...create, pluginName, '--subnet', '10.1.0.0/24', 'ours')
     await leader.mustDocker(...create, 'overlay', '--subnet', '10.2.0.0/24', 'overlay')
     const converge = await compareConverge(swarm)
     const pairs = [await makePair(swarm, 'ours'), await makePair(swarm, 'overlay')] as const
@@ -54,15 +57,31 @@ export async function benchSwarm(): Promise<Row[]> {
 export async function benchPlugin(): Promise<Row[]> {
   const engine = await Engine.startBare()
   try {
-    await engine.mustDocker('plugin', 'create', driver, builtPlugin())
-    await engine.mustDocker('plugin', 'set', driver, 'MIDONET_SCOPE=local')
-    await engine.mustDocker('plugin', 'enable', driver)
+    await startPlugin(engine, builtPlugin(), 'MIDONET_SCOPE=local')
     const create = ['network', 'create', '--driver']
-    await engine.mustDocker(...create, driver, '--subnet', '10.3.0.0/24', 'plugin')
+    await engine.mustDocker(...create, pluginName, '--subnet', '10.3.0.0/24', 'plugin')
     await engine.mustDocker(...create, 'bridge', '--subnet', '10.4.0.0/24', 'plain')
     return [await compareAttach('plugin-attach', engine, 'plugin', 'plain')]
   } finally {
     await engine.close()
+  }
+}
+
+/** Seconds from the loss of a node until its task gets no new connections. Swarm needs three heartbeats of 5 s. */
+export async function benchNodeLoss(): Promise<Row[]> {
+  const swarm = await SwarmMachines.open(builtPlugin())
+  try {
+    await swarm.createNetwork('net', '10.110.0.0/24')
+    await createWeb(swarm, 'web', '--mode', 'global')
+    const members = () => activeMembers(swarm.leader)
+    await waitFor('a member on each node', members, 3)
+    const started = performance.now()
+    await swarm.machine(2).close()
+    await waitFor('the lost member to leave', members, 2, patienceMs)
+    const ours = (performance.now() - started) / 1000
+    return [{ name: 'swarm-node-loss', unit: 's', ours, peer: null, goal: 30, better: 'lower' }]
+  } finally {
+    await swarm.close()
   }
 }
 
@@ -95,14 +114,10 @@ async function converge(swarm: SwarmMachines, network: string): Promise<number> 
   const seconds = (performance.now() - started) / 1000
   console.error(`# ${network}: ${seconds} s`)
   await leader.mustDocker('service', 'rm', 'many')
-  await until(
-    'no container',
-    async () => {
-      const left = swarm.engines.map((engine) => engine.mustDocker('ps', '-aq', '-f', 'name=many'))
-      return (await Promise.all(left)).every((names) => names === '')
-    },
-    patienceMs,
-  )
+  const left = () =>
+    Promise.all(swarm.engines.map((engine) => engine.mustDocker('ps', '-aq', '-f', 'name=many')))
+  await waitFor('the removal of containers', left, ['', '', ''], patienceMs)
+  // Lets the removal's background work end before the next measurement.
   await sleep(2_000)
   return seconds
 }

@@ -1,14 +1,102 @@
-import { cpSync, writeFileSync } from 'node:fs'
+/** A machine whose agent is the managed plugin: installation, upgrade and reboot. */
+import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { type Engine, EngineError, limits } from './engine.ts'
-import { eventually } from './hosts.ts'
+import type { ExecutionContext } from 'ava'
+import type { Status } from '../../agent/status.ts'
+import { waitFor } from '../wait.ts'
+import { Engine, EngineError } from './engine.ts'
+
+/** The plugin's name. With the tag `latest`, Docker would not find the plain name `midonet` by its socket. */
+export const pluginName = 'midonet:swarm'
 
 /** The registry that a machine runs for itself; Docker trusts the loopback without TLS. */
 export const registry = '127.0.0.1:5000'
 
-/** A copy of the built plugin that says it is another version. */
-export function otherVersion(folder: string, to: string, version: string): string {
+/** A machine with Docker and without an agent, for the duration of one test. */
+export async function useBareEngine(t: ExecutionContext): Promise<Engine> {
+  const engine = await Engine.startBare()
+  t.teardown(async () => {
+    if (!t.passed) t.log(engine.log('dockerd'))
+    await engine.close()
+  })
+  return engine
+}
+
+/** Creates and enables the plugin of a folder, without the cost of `docker plugin create`: see `withoutRootfs`. */
+export async function startPlugin(
+  engine: Engine,
+  folder: string,
+  ...settings: readonly string[]
+): Promise<void> {
+  await withoutRootfs(folder, (empty) => engine.mustDocker('plugin', 'create', pluginName, empty))
+  await copyRootfs(engine, folder)
+  if (settings.length > 0) await engine.mustDocker('plugin', 'set', pluginName, ...settings)
+  await enablePlugin(engine)
+}
+
+/**
+ * Calls `use` with a copy of a plugin whose root file system is empty; `copyRootfs` fills it once Docker has
+ * installed it. Docker would compress 140 MB otherwise, which takes seconds, and minutes in a guest.
+ */
+export async function withoutRootfs<T>(
+  folder: string,
+  use: (empty: string) => Promise<T>,
+): Promise<T> {
+  const empty = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
+  try {
+    mkdirSync(join(empty, 'rootfs/opt'), { recursive: true })
+    cpSync(join(folder, 'config.json'), join(empty, 'config.json'))
+    return await use(empty)
+  } finally {
+    rmSync(empty, { recursive: true })
+  }
+}
+
+/** The folder in which Docker keeps the root file system of the installed plugin. */
+export async function rootfsOf(engine: Engine): Promise<string> {
+  const id = await engine.mustDocker('plugin', 'inspect', '-f', '{{.Id}}', pluginName)
+  return `/var/lib/docker/plugins/${id}/rootfs`
+}
+
+/** Copies the root file system of a folder into the installed plugin. @throws EngineError */
+export async function copyRootfs(engine: Engine, folder: string): Promise<void> {
+  const { code, stderr } = await engine.run(
+    'cp',
+    '-aT',
+    join(folder, 'rootfs'),
+    await rootfsOf(engine),
+  )
+  if (code !== 0) throw new EngineError(`cp: ${stderr}`)
+}
+
+/** Enables the plugin and waits for its agent. */
+export async function enablePlugin(engine: Engine): Promise<Status> {
+  await engine.mustDocker('plugin', 'enable', pluginName)
+  return readyStatus(engine)
+}
+
+/** Waits until the plugin's agent is ready and has opened its datapath. */
+export async function readyStatus(engine: Engine): Promise<Status> {
+  // Requests fail until the agent listens.
+  const read = () => engine.status().catch(String)
+  const isReady = (status: Status | string) =>
+    typeof status === 'object' && status.ready && status.forwarding?.datapath !== undefined
+  await waitFor("the plugin's agent", read, isReady, 60_000)
+  return engine.status()
+}
+
+/** The value that Docker has stored for a setting of the plugin. */
+export async function settingOf(engine: Engine, variable: string): Promise<string | undefined> {
+  const format = '{{range .Settings.Env}}{{println .}}{{end}}'
+  const settings = await engine.mustDocker('plugin', 'inspect', '-f', format, pluginName)
+  return new RegExp(`^${variable}=(.*)$`, 'm').exec(settings)?.[1]
+}
+
+/** A copy of a plugin that reports another version, for the duration of one test. */
+export function otherVersion(t: ExecutionContext, folder: string, version: string): string {
+  const to = mkdtempSync(join(tmpdir(), 'midonet-plugin-'))
+  t.teardown(() => rmSync(to, { recursive: true }))
   cpSync(folder, to, { recursive: true, verbatimSymlinks: true })
   const about = { name: 'midonet-docker', version, type: 'module' }
   writeFileSync(join(to, 'rootfs/opt/midonet/package.json'), JSON.stringify(about))
@@ -24,12 +112,25 @@ log: {level: warn}
 `
   await engine.run('bash', '-c', `cat >/run/registry.yml <<'.'\n${config}.`)
   engine.spawn('docker-registry', 'serve', '/run/registry.yml').stdout?.resume()
-  const end = Date.now() + limits.startMs
-  const [host, port] = registry.split(':')
-  while ((await engine.run('bash', '-c', `</dev/tcp/${host}/${port}`)).code !== 0) {
-    if (Date.now() > end) throw new EngineError('the registry does not start')
-    await sleep(100)
-  }
+  const connect = () => engine.run('bash', '-c', `</dev/tcp/${registry.replace(':', '/')}`)
+  await waitFor('the registry', connect, ({ code }) => code === 0)
+}
+
+/** Starts the machine's registry with the plugin of a folder in it. Returns the plugin's reference. */
+export async function publishPlugin(engine: Engine, folder: string): Promise<string> {
+  const reference = `${registry}/midonet/midonet:1`
+  await startRegistry(engine)
+  await engine.mustDocker('plugin', 'create', reference, folder)
+  await engine.mustDocker('plugin', 'push', reference)
+  await engine.mustDocker('plugin', 'rm', reference)
+  return reference
+}
+
+/** Disables the plugin and upgrades it as the manual describes. The caller enables it. */
+export async function upgradePlugin(engine: Engine, reference: string): Promise<void> {
+  await engine.mustDocker('plugin', 'disable', '--force', pluginName)
+  const options = ['--skip-remote-check', '--grant-all-permissions']
+  await engine.mustDocker('plugin', 'upgrade', ...options, pluginName, reference)
 }
 
 /** What a machine loses with its power: processes, links, rules, and all in /run but its outside. */
@@ -50,51 +151,10 @@ nft flush ruleset
 echo 0 >/proc/sys/net/ipv4/ip_forward
 `
 
-/** Switches a machine off, and on until Docker answers; how long that took, in milliseconds. */
-export async function reboot(engine: Engine): Promise<number> {
+/** Switches a machine off, and on until Docker answers. */
+export async function reboot(engine: Engine): Promise<void> {
   await engine.stopDocker('KILL')
   const { code, stderr } = await engine.run('bash', '-c', lose)
   if (code !== 0) throw new EngineError(`the machine does not go off: ${stderr}`)
-  const begun = performance.now()
   await engine.startDocker()
-  return performance.now() - begun
-}
-
-/** Pings that one container sends to an address, two hundred a second, until they are asked for. */
-export class Pings {
-  #output = ''
-  readonly #engine: Engine
-  readonly #container: string
-  readonly #ended: Promise<unknown>
-
-  /** Resolves when the first is answered. */
-  static async begin(engine: Engine, container: string, address: string): Promise<Pings> {
-    const pings = new Pings(engine, container, address)
-    if (await eventually(() => pings.#output.includes('seq='), 30_000)) return pings
-    throw new EngineError(`${container} has no answer from ${address}`)
-  }
-
-  private constructor(engine: Engine, container: string, address: string) {
-    this.#engine = engine
-    this.#container = container
-    const child = engine.spawn(
-      ...['/usr/bin/docker', 'exec', container, 'ping', '-i', '0.005', '-W', '1', address],
-    )
-    child.stdout?.on('data', (text) => {
-      this.#output += String(text)
-    })
-    this.#ended = new Promise((resolve) => child.once('close', resolve))
-  }
-
-  /** Ends them. How many were sent, and the numbers of those that were never answered. */
-  async end(): Promise<{ readonly sent: number; readonly lost: readonly number[] }> {
-    await this.#engine.docker('exec', this.#container, 'killall', '-INT', 'ping')
-    await this.#ended
-    const counts = /(\d+) packets transmitted/.exec(this.#output)
-    if (counts === null) throw new EngineError(`ping: ${this.#output.slice(-500)}`)
-    const answered = new Set([...this.#output.matchAll(/seq=(\d+)/g)].map(([, n]) => Number(n)))
-    // The signal may come between the last one and its answer.
-    const sent = Number(counts[1]) - 1
-    return { sent, lost: [...Array(sent).keys()].filter((n) => !answered.has(n)) }
-  }
 }

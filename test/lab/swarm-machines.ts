@@ -1,57 +1,52 @@
 /**
- * Three machines as hosts of one Swarm: a Docker Engine each, the managed plugin from a registry,
- * one store for all.
+ * Machines as the nodes of one Swarm: each has a Docker Engine and the managed plugin, and all share one store.
  *
- *   etcd, registry in a namespace of their own ═ Linux bridge 10.200.0.254 ═ under0 in m1, m2, m3
+ *   etcd in a namespace of its own ═ Linux bridge 10.200.0.254 ═ under0 in m1, m2, m3
  */
-import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { spawnSync } from 'node:child_process'
+import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { Engine, EngineError, limits } from './engine.ts'
+import { waitFor } from '../wait.ts'
+import { Engine, EngineError } from './engine.ts'
+import { pluginName, startPlugin } from './plugin-machine.ts'
 import { SwarmStore } from './swarm-store.ts'
 
 /** Of this process: several worlds stand side by side. */
 const namespace = `msw-${process.pid}`
 const center = '10.200.0.254'
-const registry = `${center}:5000`
-const reference = `${registry}/midonet/midonet:1`
 
-/** The plugin's name on each host, by which Swarm knows the driver. */
-export const driver = 'midonet:swarm'
+/** The limit for Swarm to schedule tasks or to elect a leader. */
+export const swarmMs = 120_000
+
+/** The kinds of objects that networks and services create in the store. */
+const kinds = [
+  ...['network', 'endpoint', 'bridge', 'router', 'port', 'binding', 'uplink', 'route', 'chain'],
+  ...['rule', 'pool', 'address', 'loadBalancer', 'balancerPool', 'poolMember', 'vip'],
+  ...['addressGroup', 'portActive', 'learnedMac', 'learnedNeighbor'],
+]
 
 export class SwarmMachines {
   readonly engines: readonly Engine[]
-  /** What each Docker is started with. */
-  readonly flags: readonly string[] = ['--insecure-registry', registry]
   readonly store: SwarmStore
-  readonly #registry: ChildProcess
   readonly #dir: string
 
-  private constructor(engines: readonly Engine[], servers: Servers, dir: string) {
+  private constructor(engines: readonly Engine[], dir: string) {
     this.engines = engines
-    this.store = servers.store
-    this.#registry = servers.registry
+    this.store = new SwarmStore(namespace, `http://${center}:2379`, dir)
     this.#dir = dir
   }
 
-  /** Starts machines, etcd and registry, installs `plugin` everywhere, and makes the Swarm. */
+  /** Starts the machines and etcd, installs `plugin` everywhere, and creates the Swarm. All nodes are managers. */
   static async open(plugin: string, count = 3): Promise<SwarmMachines> {
     removeNamespace()
-    const dir = mkdtempSync(join(tmpdir(), 'midonet-swarm-'))
     makeUnderlay()
-    const servers = startServers(dir)
-    const flags = ['--insecure-registry', registry]
-    const starting = Array.from({ length: count }, () => Engine.startBare(flags))
-    const started = await Promise.allSettled(starting)
-    const engines = started.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
-    const machines = new SwarmMachines(engines, servers, dir)
+    const engines = await Engine.all(Array.from({ length: count }, () => Engine.startBare()))
+    const machines = new SwarmMachines(engines, mkdtempSync(join(tmpdir(), 'midonet-swarm-')))
+    const settings = [`MIDONET_STORE=etcd://${center}:2379`, 'MIDONET_UNDERLAY=10.200.0.0/24']
     try {
-      const failed = started.find((one) => one.status === 'rejected')
-      if (failed !== undefined) throw failed.reason
       await Promise.all(engines.map((engine, index) => connect(engine, index)))
-      await machines.#install(plugin)
+      await Promise.all(engines.map((engine) => startPlugin(engine, plugin, ...settings)))
       await machines.#join()
       return machines
     } catch (error) {
@@ -71,18 +66,24 @@ export class SwarmMachines {
     return engine
   }
 
+  /** Creates an attachable network, and waits until every node knows its subnet. */
+  async createNetwork(name: string, subnet: string, ...options: readonly string[]): Promise<void> {
+    const create = ['network', 'create', '--driver', pluginName, '--attachable']
+    await this.leader.mustDocker(...create, '--subnet', subnet, ...options, name)
+    // The leader allocates the network after the command has returned.
+    const format = '{{.Driver}} {{.Scope}} {{range .IPAM.Config}}{{.Subnet}}{{end}}'
+    for (const engine of this.engines) {
+      const read = async () =>
+        (await engine.docker('network', 'inspect', '-f', format, name)).stdout
+      await waitFor(`network ${name}`, read, `${pluginName} swarm ${subnet}\n`)
+    }
+  }
+
   /** Waits until a service has as many running tasks as it is to have. */
-  async converged(service: string, manager = this.leader, patienceMs?: number): Promise<void> {
+  async converged(service: string, manager = this.leader, timeoutMs = swarmMs): Promise<void> {
     const words = ['service', 'ls', '--filter', `name=${service}`, '--format', '{{.Replicas}}']
-    await until(
-      `service ${service}`,
-      async () => {
-        const { stdout } = await manager.docker(...words)
-        const [running, wanted] = stdout.trim().split(' ')[0]?.split('/') ?? []
-        return running !== undefined && running === wanted
-      },
-      patienceMs,
-    )
+    const replicas = async () => (await manager.docker(...words)).stdout
+    await waitFor(`the tasks of ${service}`, replicas, /^([1-9]\d*)\/\1\s/, timeoutMs)
   }
 
   /** How many objects of a kind the store holds, asked at a machine. */
@@ -90,23 +91,52 @@ export class SwarmMachines {
     return (await this.machine(index).objects(kind)).length
   }
 
+  /** Removes all services, containers and networks of the plugin, and makes every node active. */
+  async clear(timeoutMs = swarmMs): Promise<void> {
+    const { leader, engines } = this
+    /** Removes what a command lists, and returns the list. Docker may refuse until tasks have ended. */
+    const remove = async (engine: Engine, list: readonly string[], rm: readonly string[]) => {
+      const listed = await engine.mustDocker(...list)
+      if (listed !== '') await engine.docker(...rm, ...listed.split('\n'))
+      return listed
+    }
+    const services = () => remove(leader, ['service', 'ls', '-q'], ['service', 'rm'])
+    await waitFor('the removal of services', services, '', timeoutMs)
+    const containers = async () =>
+      (await Promise.all(engines.map((one) => remove(one, ['ps', '-aq'], ['rm', '-f'])))).join('')
+    await waitFor('the removal of containers', containers, '', timeoutMs)
+    // By id, because concurrent commands can create two networks of one name.
+    const list = ['network', 'ls', '-q', '--no-trunc', '-f', `driver=${pluginName}`]
+    const networks = () => remove(leader, list, ['network', 'rm'])
+    await waitFor('the removal of networks', networks, '', timeoutMs)
+    for (const index of engines.keys())
+      await leader.mustDocker('node', 'update', '--availability', 'active', `m${index + 1}`)
+  }
+
+  /** The objects, links and nftables tables that exist for networks and services, on all machines. */
+  async leftovers(): Promise<readonly string[]> {
+    const found: string[] = []
+    for (const kind of kinds)
+      for (const { id } of await this.leader.objects(kind)) found.push(`${kind} ${id}`)
+    for (const [index, engine] of this.engines.entries()) {
+      const { code, stdout, stderr } = await engine.run('sh', '-ec', 'ip -o link; nft list tables')
+      if (code !== 0) throw new EngineError(stderr)
+      const ours = stdout.match(/(?<=^\d+: )m[npu][0-9a-f]{11}|^table inet midonet$/gm) ?? []
+      found.push(...ours.map((name) => `m${index + 1}: ${name}`))
+    }
+    return found
+  }
+
+  /** The end of each Docker's log, which includes the output of its plugin. */
+  log(): string {
+    return this.engines.map((engine) => engine.log('dockerd')).join('\n')
+  }
+
   async close(): Promise<void> {
     await Promise.all(this.engines.map((engine) => engine.close()))
     this.store.kill()
-    this.#registry.kill('SIGKILL')
     removeNamespace()
     rmSync(this.#dir, { recursive: true, force: true })
-  }
-
-  async #install(plugin: string): Promise<void> {
-    await this.leader.mustDocker('plugin', 'create', reference, plugin)
-    await this.leader.mustDocker('plugin', 'push', reference)
-    await this.leader.mustDocker('plugin', 'rm', reference)
-    const settings = [`MIDONET_STORE=etcd://${center}:2379`, 'MIDONET_UNDERLAY=10.200.0.0/24']
-    const install = ['plugin', 'install', '--grant-all-permissions', '--alias', driver]
-    await Promise.all(
-      this.engines.map((engine) => engine.mustDocker(...install, reference, ...settings)),
-    )
   }
 
   async #join(): Promise<void> {
@@ -119,19 +149,6 @@ export class SwarmMachines {
         await engine.mustDocker(
           ...['swarm', 'join', '--token', token, ...addressesOf(index), `${underlayOf(0)}:2377`],
         )
-  }
-}
-
-/** Waits for a condition. @throws EngineError */
-export async function until(
-  what: string,
-  condition: () => Promise<boolean>,
-  patienceMs: number = limits.startMs,
-): Promise<void> {
-  const end = Date.now() + patienceMs
-  while (!(await condition())) {
-    if (Date.now() > end) throw new EngineError(`${what}: not in time`)
-    await sleep(200)
   }
 }
 
@@ -168,27 +185,6 @@ function removeNamespace(): void {
   for (const [name, pid] of (stdout ?? '').matchAll(/^msw-(\d+)/gm))
     if (name === namespace || !existsSync(`/proc/${pid}`))
       spawnSync('ip', ['netns', 'delete', name])
-}
-
-interface Servers {
-  readonly store: SwarmStore
-  /** Docker's. */
-  readonly registry: ChildProcess
-}
-
-function startServers(dir: string): Servers {
-  const config = `version: 0.1
-storage: {filesystem: {rootdirectory: ${dir}/registry}}
-http: {addr: '${registry}'}
-log: {level: warn}
-`
-  const file = join(dir, 'registry.yml')
-  writeFileSync(file, config)
-  const inside = ['netns', 'exec', namespace, 'docker-registry', 'serve', file]
-  return {
-    store: new SwarmStore(namespace, `http://${center}:2379`, dir),
-    registry: spawn('ip', inside, { stdio: 'ignore' }),
-  }
 }
 
 /** Gives a machine its name, its place on the underlay, and a name server that refuses at once. */

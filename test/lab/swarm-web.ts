@@ -1,5 +1,6 @@
 /** Services of web servers in a Swarm, and a client that asks them, one connection for each question. */
-import { type Engine, image } from './engine.ts'
+import { waitFor } from '../wait.ts'
+import { type Engine, hostAddress, image } from './engine.ts'
 import type { SwarmMachines } from './swarm-machines.ts'
 
 /** Serves its container's name. */
@@ -29,7 +30,7 @@ export async function createWeb(
   await swarm.converged(name)
 }
 
-/** Makes a service; it is not waited for. */
+/** Creates a service without waiting for it. A task's host name is its node and its slot, such as `m1-2`. */
 export async function createService(
   manager: Engine,
   name: string,
@@ -38,62 +39,104 @@ export async function createService(
 ): Promise<void> {
   const grace = ['--restart-delay', '500ms', '--no-resolve-image', '--detach', '--quiet']
   const end = options.includes('--stop-grace-period') ? [] : ['--stop-grace-period', '1s']
-  const words = ['service', 'create', '--name', name, ...grace, ...end, ...options, image]
+  const names = ['--name', name, '--hostname', '{{.Node.Hostname}}-{{.Task.Slot}}']
+  const words = ['service', 'create', ...names, ...grace, ...end, ...options, image]
   await manager.mustDocker(...words, ...command)
 }
 
 /** What a name resolves to, asked in the container `client` of a machine. */
 export async function lookUpName(engine: Engine, name: string): Promise<readonly string[]> {
-  const { stdout } = await engine.docker('exec', 'client', 'nslookup', name)
+  const { stdout } = await engine.exec('client', 'nslookup', name)
   return [...stdout.matchAll(/Address: (10\.110\.[\d.]+)/g)].map((match) => match[1] ?? '').sort()
 }
 
-/** The address of a service on a network, as Swarm gave it. */
+/** The sorted host names of the tasks that a service is to have. */
+export async function tasksOf(manager: Engine, service: string): Promise<readonly string[]> {
+  const words = ['-f', 'desired-state=running', '--format', '{{.Node}}-{{.Name}}', service]
+  const tasks = await manager.mustDocker('service', 'ps', ...words)
+  return tasks.replaceAll(`${service}.`, '').split('\n').sort()
+}
+
+/** The address of a service on a network, once Swarm has allocated it. */
 export async function vipOf(manager: Engine, name: string): Promise<string> {
   const format = '{{range .Endpoint.VirtualIPs}}{{.Addr}} {{end}}'
-  const said = await manager.mustDocker('service', 'inspect', '-f', format, name)
-  const addresses = said.split(' ').map((one) => one.split('/')[0] ?? '')
-  return addresses.find((one) => one.startsWith('10.11')) ?? ''
+  const ours = /10\.11\d\.[\d.]+/
+  const addresses = () => manager.mustDocker('service', 'inspect', '-f', format, name)
+  return ours.exec(await waitFor(`the VIP of ${name}`, addresses, ours))?.[0] ?? ''
 }
 
-/** What the web server at an address says to `client`; empty when it says nothing. */
+/** The result of a request that was refused or timed out. */
+export const noAnswer = 'no answer'
+
+/** Makes requests until one fails, one connection each, and prints a line for each. */
+function requests(address: string, port: number, count: number): readonly string[] {
+  const script = `for _ in $(busybox seq ${count}); do
+  page=$(printf 'GET / HTTP/1.0\\r\\n\\r\\n' | busybox nc -w 5 ${address} ${port} | busybox tail -n 1)
+  echo "\${page:-${noAnswer}}"
+  [ -n "$page" ] || break
+done`
+  return ['sh', '-c', script]
+}
+
+/** With this many requests for each task, a working balancer misses one in fewer than 1 of 100,000 calls. */
+const requestsPerTask = 14
+
+function distinctLines(text: string): readonly string[] {
+  return [...new Set(text.trim().split('\n'))].sort()
+}
+
+/** The answer of the web server at an address to the container `client`. */
 export async function askWeb(engine: Engine, address: string): Promise<string> {
-  const request = `printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 2 ${address} 80 | tail -n 1`
-  const { stdout } = await engine.docker('exec', 'client', 'sh', '-c', request)
-  return stdout.trim()
+  return (await engine.exec('client', ...requests(address, 80, 1))).stdout.trim() || noAnswer
 }
 
-/** Asks until as many different servers have answered; at most 60 times. */
-export async function serversOf(
+/** The distinct answers that `client` gets from an address with this many tasks. A failure is one of them. */
+export async function answersAt(
   engine: Engine,
   address: string,
-  count: number,
-): Promise<ReadonlySet<string>> {
-  const seen = new Set<string>()
-  for (let tries = 0; tries < 60 && seen.size < count; tries++) {
-    const answer = await askWeb(engine, address)
-    if (answer !== '') seen.add(answer)
-  }
-  return seen
+  tasks: number,
+): Promise<readonly string[]> {
+  const { stdout } = await engine.exec('client', ...requests(address, 80, tasks * requestsPerTask))
+  return distinctLines(stdout)
 }
 
-/** Asks again and again while something happens: how often, and how many were not answered. */
+/** The same for a published port of a machine, from the network outside of it. */
+export async function answersAtPort(
+  engine: Engine,
+  port: number,
+  tasks: number,
+): Promise<readonly string[]> {
+  const { stdout } = await engine.outside(
+    'env',
+    ...requests(hostAddress, port, tasks * requestsPerTask),
+  )
+  return distinctLines(stdout)
+}
+
+/** Requests an address continuously from before `work` until after it. Returns the number of failures. */
 export async function failuresWhile(
-  ask: () => Promise<string>,
+  engine: Engine,
+  address: string,
   work: () => Promise<void>,
-): Promise<{ readonly asked: number; readonly failed: number; readonly lastFailureMs: number }> {
-  let [asked, failed, isDone, lastFailureMs] = [0, 0, false, 0]
-  const started = performance.now()
-  const asking = (async () => {
-    while (!isDone) {
-      asked++
-      if ((await ask()) !== '') continue
-      failed++
-      lastFailureMs = performance.now() - started
-    }
-  })()
-  await work()
-  isDone = true
-  await asking
-  return { asked, failed, lastFailureMs }
+): Promise<number> {
+  let [failures, isDone] = [0, false]
+  const ask = async () => {
+    if ((await askWeb(engine, address)) === noAnswer) failures++
+  }
+  const asking = async () => {
+    while (!isDone) await ask()
+    await ask()
+  }
+  const working = () =>
+    work().finally(() => {
+      isDone = true
+    })
+  await Promise.all([asking(), working()])
+  return failures
+}
+
+/** The number of tasks that take new connections, according to a machine's store. */
+export async function activeMembers(engine: Engine): Promise<number> {
+  const members = await engine.objects('poolMember')
+  return members.filter(({ adminUp, status }) => adminUp && status === 'active').length
 }

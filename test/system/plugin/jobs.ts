@@ -1,9 +1,22 @@
 /** The jobs that test the managed plugin and its upgrades. */
+import { releases } from '../../compat/releases.ts'
 import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
   { files: ['system/plugin/plugin'], shards: ['default', 'install'], needs: ['plugin'] },
   { files: ['system/plugin/plugin-alone'], shards: ['install'], needs: ['plugin'] },
+  {
+    files: ['system/plugin/upgrade'],
+    shards: ['install'],
+    needs: ['plugin', ...releases.map((release) => `plugin-${release}` as const)],
+  },
+  { files: ['system/plugin/datapath-choice'], shards: ['ovs-cluster'], guest: { kernel: '6.1' } },
+  {
+    files: ['system/plugin/plugin-datapath'],
+    shards: ['ovs-cluster'],
+    needs: ['plugin', 'plugin-472bb45'],
+    guest: { kernel: '6.1', processors: 2, memoryMb: 3072 },
+  },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
       files: ['system/plugin/plugin-alone'],

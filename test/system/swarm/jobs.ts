@@ -2,14 +2,14 @@
 import { against, type Job } from '../../runner/job.ts'
 
 export const jobs: readonly Job[] = [
-  { files: ['system/swarm/swarm'], shards: ['faults'], needs: ['plugin'] },
+  { files: ['system/swarm/swarm'], shards: ['default', 'faults'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-churn'], shards: ['soaks'], needs: ['plugin'] },
   { files: ['system/swarm/swarm-fault'], shards: ['faults'], needs: ['plugin'] },
   ...(['trixie', 'sid'] as const).map(
     (suite): Job => ({
-      files: ['system/swarm/swarm-fault'],
+      files: ['system/swarm/swarm'],
       shards: ['versions'],
-      match: ['published in mode ingress*'],
+      match: ['a port published in ingress mode*'],
       ...against('docker', suite, ['plugin']),
     }),
   ),

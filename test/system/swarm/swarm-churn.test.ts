@@ -1,20 +1,21 @@
 /**
- * Random operations on a Swarm of three engines with the managed plugin, a thousand as a seed decides,
+ * Random operations on a Swarm of three engines with the managed plugin, for the duration of a soak,
  * while its daemons and agents die: at the end services work as at the beginning, and when all is
  * removed nothing is left. Part of the long run.
  */
 
 import { once } from 'node:events'
 import { setTimeout as sleep } from 'node:timers/promises'
-import test from 'ava'
-import { seed } from '../../effort.ts'
+import test, { type ExecutionContext } from 'ava'
+import { seed, soakMs } from '../../effort.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import { type Engine, EngineError, image, type Result } from '../../lab/engine.ts'
+import { type Engine, EngineError, image } from '../../lab/engine.ts'
+import { pluginName } from '../../lab/plugin-machine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
-import { driver, SwarmMachines, until } from '../../lab/swarm-machines.ts'
-import { askWeb, serversOf, vipOf, web } from '../../lab/swarm-web.ts'
+import { SwarmMachines } from '../../lab/swarm-machines.ts'
+import { answersAt, createWeb, tasksOf, vipOf, web } from '../../lab/swarm-web.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
-const operations = Number(process.env.MIDONET_OPERATIONS ?? 1000)
 /** Operations under way at one time. */
 const width = 8
 /** Rounds from one death to the next. */
@@ -86,7 +87,7 @@ function createNetwork(random: Random): readonly string[] {
   const number = networks.indexOf(name)
   const subnet = number === 3 ? [] : ['--subnet', `10.11${number}.0.0/24`]
   const way = number === 2 ? ['--internal'] : []
-  return ['network', 'create', '--driver', driver, '--attachable', ...subnet, ...way, name]
+  return ['network', 'create', '--driver', pluginName, '--attachable', ...subnet, ...way, name]
 }
 
 function run(random: Random): readonly string[] {
@@ -128,32 +129,32 @@ async function operate(random: Random): Promise<Told> {
   return { done, line: `m${index + 1}: docker ${args.join(' ')}: ${code} ${error}`, error }
 }
 
-/** What happens to a machine while the others, and Swarm, go on. */
+/** What happens to a machine while the others, and Swarm, go on. Each sleep is the duration of a fault. */
 const deaths = {
   async 'the agent is killed'(engine: Engine) {
-    const id = await engine.mustDocker('plugin', 'inspect', '-f', '{{.Id}}', driver)
+    const id = await engine.mustDocker('plugin', 'inspect', '-f', '{{.Id}}', pluginName)
     const root = '/run/docker/runtime-runc/plugins.moby'
     const { stdout } = await engine.run('runc', '--root', root, 'state', id)
     await engine.run('kill', '-9', String(JSON.parse(stdout).pid))
   },
   async 'Docker is killed'(engine: Engine) {
     await engine.stopDocker('KILL')
-    await engine.startDocker(swarm.flags)
+    await engine.startDocker()
   },
   async 'Docker is restarted'(engine: Engine) {
     await engine.stopDocker()
-    await engine.startDocker(swarm.flags)
+    await engine.startDocker()
   },
   async 'the plugin is disabled for a while'(engine: Engine) {
-    await engine.docker('plugin', 'disable', '--force', driver)
+    await engine.docker('plugin', 'disable', '--force', pluginName)
     await sleep(1_000)
-    await engine.mustDocker('plugin', 'enable', driver)
+    await engine.mustDocker('plugin', 'enable', pluginName)
   },
   async 'the others lose their Docker, and so the Swarm its leader'(engine: Engine) {
     const others = swarm.engines.filter((one) => one !== engine)
     await Promise.all(others.map((one) => one.stopDocker('KILL')))
     await sleep(leaderlessMs)
-    await Promise.all(others.map((one) => one.startDocker(swarm.flags)))
+    await Promise.all(others.map((one) => one.startDocker()))
   },
   async 'etcd is restored from a snapshot'() {
     const file = swarm.store.save()
@@ -177,161 +178,78 @@ async function disturb(random: Random): Promise<Told> {
   const index = random.below(3)
   const [what, happen] = random.pick(Object.entries(deaths)) ?? ['', async () => undefined]
   await happen(swarm.machine(index))
-  const machine = swarm.machine(index)
-  await until(`m${index + 1} after "${what}"`, () => isWell(machine), settledMs).catch(
-    async (error: EngineError) => {
-      throw new EngineError(`${error.message}\n${await describeHealth(machine)}`)
-    },
-  )
+  await waitUntilHealthy(index, `after "${what}"`)
   return { done: true, line: `m${index + 1}: ${what}`, error: '' }
 }
 
-/** In the Swarm, with an agent that forwards. */
-async function isWell(engine: Engine): Promise<boolean> {
-  const answers = await askHealth(engine)
-  return answers.every(({ code }) => code === 0) && answers[1]?.stdout.trim() === 'true'
+/** Waits until a machine is in the Swarm and has an agent that is ready. */
+async function waitUntilHealthy(index: number, when: string): Promise<void> {
+  const engine = swarm.machine(index)
+  const health = async () => ({
+    swarmError: (await engine.docker('node', 'ls')).stderr,
+    plugin: (await engine.docker('plugin', 'inspect', '-f', '{{.Enabled}}', pluginName)).stdout,
+    agent: await engine
+      .status()
+      .then(({ ready, problems }) => (ready ? 'ready' : problems), String),
+  })
+  const healthy = { swarmError: '', plugin: 'true\n', agent: 'ready' }
+  await waitFor(`m${index + 1} ${when}`, health, healthy, settledMs)
 }
 
-function askHealth(engine: Engine): Promise<readonly Result[]> {
-  return Promise.all([
-    engine.docker('node', 'ls'),
-    engine.docker('plugin', 'inspect', '-f', '{{.Enabled}}', driver),
-    engine.midonet('status', '--ready'),
-  ])
-}
-
-/** What a machine says that is not well, and the end of what its Docker and agent said. */
-async function describeHealth(engine: Engine): Promise<string> {
-  const answers = await askHealth(engine)
-  const said = answers.map(({ code, stdout, stderr }) => `${code}: ${stdout}${stderr}`.trim())
-  return [...said, engine.log('dockerd').slice(-8_000)].join('\n')
-}
-
-/** Does as many operations as are asked for; each as it went, in order. */
-async function churn(random: Random): Promise<readonly Told[]> {
-  const reports: Told[] = []
-  const count = () => reports.filter(({ done }) => done).length
-  for (let round = 1; count() < operations && round < operations; round++) {
+/** Runs rounds of operations for the duration of a soak, and at least until the first fault. */
+async function churn(random: Random, reports: Told[]): Promise<void> {
+  const end = performance.now() + soakMs
+  for (let round = 1; round <= disturbEvery || performance.now() < end; round++) {
     // A plan made before its operations run is the same for the same seed.
     const seeds = Array.from({ length: width }, () => randomOf(random.below(2 ** 31)))
     const death = round % disturbEvery === 0 ? [disturb(randomOf(random.below(2 ** 31)))] : []
     reports.push(...(await Promise.all([...seeds.map(operate), ...death])))
-    if (round % 20 === 0) console.error(`# ${count()} of ${reports.length} operations done`)
   }
-  return reports
 }
 
-/** What there is, of all machines, in words; empty when nothing is. */
-async function rest(): Promise<readonly string[]> {
-  const kinds = [
-    ...['network', 'endpoint', 'bridge', 'router', 'port', 'binding', 'uplink', 'route', 'chain'],
-    ...['rule', 'pool', 'address', 'loadBalancer', 'balancerPool', 'poolMember', 'vip'],
-    ...['addressGroup', 'portActive', 'learnedMac', 'learnedNeighbor'],
-  ]
-  const objects = kinds.map(async (kind) => ((await swarm.count(kind)) > 0 ? [kind] : []))
-  const found = await Promise.all([...objects, ...swarm.engines.map(restOf)])
-  return found.flat()
-}
-
-async function restOf(engine: Engine, index: number): Promise<readonly string[]> {
-  const [links, flows, table] = await Promise.all([
-    engine.run('ip', '-o', 'link'),
-    engine.midonet('dpctl', 'dump-flows'),
-    engine.run('nft', 'list', 'table', 'inet', 'midonet'),
-  ])
-  const names = [...links.stdout.matchAll(/^\d+: (m[npu][0-9a-f]{11})/gm)].map(([, name]) => name)
-  return [
-    ...names.map((name) => `link ${name}`),
-    ...lines(flows).map((flow) => `flow ${flow}`),
-    ...(table.code === 0 ? ['table inet midonet'] : []),
-  ].map((what) => `m${index + 1}: ${what}`)
-}
-
-function lines({ stdout }: Result): readonly string[] {
-  return stdout.split('\n').filter((line) => line !== '')
-}
-
-/** Services, containers, then networks, as a user would; Docker may need to be asked again. */
-async function removeAll(): Promise<void> {
-  const { leader } = swarm
-  await until('all machines', async () =>
-    (await Promise.all(swarm.engines.map(isWell))).every(Boolean),
-  )
-  for (const name of ['m1', 'm2', 'm3'])
-    await leader.mustDocker('node', 'update', '--availability', 'active', name)
-  const created = lines(await leader.docker('service', 'ls', '-q'))
-  if (created.length > 0) await leader.mustDocker('service', 'rm', ...created)
-  const cleared = async (engine: Engine) => {
-    const left = lines(await engine.docker('ps', '-aq'))
-    if (left.length > 0) await engine.docker('rm', '-f', ...left)
-    return left.length === 0
-  }
-  await until(
-    'no container',
-    async () => (await Promise.all(swarm.engines.map(cleared))).every(Boolean),
-    settledMs,
-  )
-  const words = ['network', 'ls', '-q', '--no-trunc', '-f', `driver=${driver}`]
-  await until(
-    'no network',
-    async () => {
-      // Docker lets two callers at once make two networks of one name: removed by id.
-      const left = lines(await leader.docker(...words))
-      if (left.length > 0) await leader.docker('network', 'rm', ...left)
-      return left.length === 0
-    },
-    settledMs,
-  )
-}
-
-/** A service of this many tasks answers by its own address, whoever asks. */
-async function serves(tasks: number): Promise<void> {
-  const { leader } = swarm
-  await leader.mustDocker(
-    ...[
-      'network',
-      'create',
-      '--driver',
-      driver,
-      '--attachable',
-      '--subnet',
-      '10.119.0.0/24',
-      'last',
-    ],
-  )
-  const options = ['--name', 'last', '--network', 'last', '--replicas', String(tasks)]
-  await leader.mustDocker('service', 'create', ...unseen, ...options, image, ...web)
-  await swarm.converged('last', leader, settledMs)
-  const address = await vipOf(leader, 'last')
+/** The flows in the datapaths of all machines. */
+async function flows(): Promise<readonly string[]> {
+  const found: string[] = []
   for (const [index, engine] of swarm.engines.entries()) {
-    await engine.sleeper('client', 'last', '--stop-timeout', '1')
-    await until(`an answer on m${index + 1}`, async () => (await askWeb(engine, address)) !== '')
-    await until(
-      `all tasks from m${index + 1}`,
-      async () => (await serversOf(engine, address, tasks)).size === tasks,
-    )
+    const { code, stdout, stderr } = await engine.midonet('dpctl', 'dump-flows')
+    if (code !== 0) throw new EngineError(`m${index + 1}: ${stderr}`)
+    found.push(...(stdout.match(/.+/g) ?? []).map((flow) => `m${index + 1}: ${flow}`))
+  }
+  return found
+}
+
+async function assertNothingIsLeft(t: ExecutionContext): Promise<void> {
+  for (const index of swarm.engines.keys()) await waitUntilHealthy(index, 'before the removal')
+  await swarm.clear(settledMs)
+  await eventually(t, () => swarm.leftovers(), [], settledMs)
+  await eventually(t, flows, [], settledMs)
+}
+
+/** Asserts that a client on each machine reaches all tasks of a new service by its VIP. */
+async function assertServes(t: ExecutionContext): Promise<void> {
+  await swarm.createNetwork('net', '10.119.0.0/24')
+  await createWeb(swarm, 'last', '--replicas', '6')
+  const [address, tasks] = [await vipOf(swarm.leader, 'last'), await tasksOf(swarm.leader, 'last')]
+  for (const engine of swarm.engines) {
+    await engine.sleeper('client', 'net')
+    await eventually(t, () => answersAt(engine, address, 6), tasks, settledMs)
   }
 }
 
-test.serial(`nothing is left of ${operations} random operations (seed ${seed})`, async (t) => {
-  t.timeout(90 * 60_000)
-  t.deepEqual(await rest(), [])
-  const reports = await churn(randomOf(seed))
-  t.log(`${reports.filter(({ done }) => done).length} of ${reports.length} operations done`)
+test.serial(`nothing is left after random operations and faults (seed ${seed})`, async (t) => {
+  t.timeout(soakMs + 20 * 60_000)
+  const reports: Told[] = []
+  t.teardown(() => {
+    if (!t.passed) t.log(reports.map(({ line }) => line).join('\n'), swarm.log())
+  })
+  await churn(randomOf(seed), reports)
+  const done = reports.filter((report) => report.done && report.line.includes(': docker '))
+  t.log(`${done.length} of ${reports.length} operations done`)
   t.log(reports.flatMap(({ line }) => (line.includes(': docker ') ? [] : line)).join('; '))
-  try {
-    await removeAll()
-    await until('nothing', async () => (await rest()).length === 0, settledMs).catch(() => {})
-    t.deepEqual(await rest(), [])
-    await serves(6)
-    await removeAll()
-    await until('nothing', async () => (await rest()).length === 0, settledMs).catch(() => {})
-    t.deepEqual(await rest(), [])
-  } catch (error) {
-    t.log(reports.map(({ line }) => line).join('\n'))
-    t.log(...swarm.engines.map((engine) => engine.log('dockerd')))
-    throw error
-  }
+  t.not(done.length, 0)
+  await assertNothingIsLeft(t)
+  await assertServes(t)
+  await assertNothingIsLeft(t)
   const faults = reports.filter(({ error }) => /midonet.*(internal|undefined|EINVAL)/is.test(error))
   t.deepEqual(faults, [])
 })

@@ -1,242 +1,248 @@
-/**
- * A Swarm of three Docker Engines with the managed plugin: services on all of them, found by name,
- * by their own address, scaled, updated, drained; and nothing left of them.
- */
-
-import { setTimeout as sleep } from 'node:timers/promises'
+/** Networks, services and published ports of a Swarm with the managed plugin: two nodes, and three in the long run. */
 import test, { type ExecutionContext } from 'ava'
+import { command } from '../../bench/connection-pairs.ts'
+import { isLong } from '../../effort.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
-import { image, outsideAddress } from '../../lab/engine.ts'
-import { driver, SwarmMachines, until } from '../../lab/swarm-machines.ts'
+import { outsideAddress } from '../../lab/engine.ts'
+import { SwarmMachines, swarmMs } from '../../lab/swarm-machines.ts'
 import {
+  activeMembers,
+  answersAt,
+  answersAtPort,
   askWeb,
+  createService,
   createWeb,
   failuresWhile,
   lookUpName,
-  serversOf,
+  mirror,
+  noAnswer,
+  tasksOf,
+  vipOf,
   web,
 } from '../../lab/swarm-web.ts'
+import { eventually, waitFor } from '../../wait.ts'
 
-/** Three engines, each with its plugin, take minutes. */
+const nodes = isLong ? ['m1', 'm2', 'm3'] : ['m1', 'm2']
+const update = ['service', 'update', '--detach', '--quiet', '--no-resolve-image']
+/** The web server ignores SIGTERM, so a task serves for this long after Swarm has told it to stop. */
+const longGrace = ['--stop-grace-period', '10s']
 
 let swarm: SwarmMachines
 
 test.before(async () => {
-  swarm = await SwarmMachines.open(builtPlugin())
+  swarm = await SwarmMachines.open(builtPlugin(), nodes.length)
 })
 
-test.afterEach.always((t) => {
-  if (!t.passed) t.log(swarm?.engines.map((engine) => engine.log('dockerd')).join('\n'))
+test.afterEach.always(async (t) => {
+  if (!t.passed) t.log(swarm.log())
+  await swarm.clear()
+  await waitFor('an empty topology', () => swarm.leftovers(), [], swarmMs)
 })
 
-test.after.always(async () => {
-  await swarm?.close()
-})
+test.after.always(() => swarm?.close())
 
-const ask = (address: string) => askWeb(swarm.leader, address)
-const lookUp = (name: string) => lookUpName(swarm.leader, name)
-const serversAt = (address: string, count: number) => serversOf(swarm.leader, address, count)
-
-test.serial(
-  'a network of the Swarm has its subnet, and one container of each host meets all',
-  async (t) => {
-    const options = ['--driver', driver, '--attachable', '--subnet', '10.110.0.0/24']
-    await swarm.leader.mustDocker('network', 'create', ...options, 'net')
-    const inspect = [
-      'network',
-      'inspect',
-      '-f',
-      '{{.Scope}} {{range .IPAM.Config}}{{.Subnet}}{{end}}',
-    ]
-    // The leader gives it its subnet after the command has ended.
-    await until('its subnet', async () => {
-      const said = await swarm.leader.mustDocker(...inspect, 'net')
-      return said === 'swarm 10.110.0.0/24'
-    })
-    t.is(await swarm.count('network'), 0, 'until a host has something on it')
-    for (const [index, engine] of swarm.engines.entries())
-      await engine.sleeper(index === 0 ? 'client' : `other${index}`, 'net', '--stop-timeout', '1')
-    t.is(await swarm.count('network'), 1)
-    t.is(await swarm.count('endpoint'), 3)
-    t.true(await swarm.leader.reaches('client', outsideAddress))
-    for (const index of [1, 2]) {
-      const address = await swarm.machine(index).address(`other${index}`, 'net')
-      t.true(await swarm.leader.reaches('client', address), `host ${index}`)
-    }
-  },
-)
-
-test.serial('dnsrr: the name is the address of each task, on all hosts', async (t) => {
-  await createWeb(swarm, 'round', '--replicas', '3', '--endpoint-mode', 'dnsrr')
-  const addresses = await lookUp('round')
-  t.is(addresses.length, 3)
-  const servers = await Promise.all(addresses.map(ask))
-  t.is(new Set(servers.filter((server) => server !== '')).size, 3, servers.join())
-  const placed = await swarm.leader.mustDocker(
-    'service',
-    'ps',
-    '-f',
-    'desired-state=running',
-    '--format',
-    '{{.Node}}',
-    'round',
-  )
-  t.is(new Set(placed.split('\n')).size, 3, placed)
-})
-
-test.serial('dnsrr: a host is drained, and the name leads to tasks elsewhere', async (t) => {
-  await swarm.leader.mustDocker('node', 'update', '--availability', 'drain', 'm3')
-  await until('nobody on m3', async () => {
-    const words = ['node', 'ps', '-f', 'desired-state=running', '-q', 'm3']
-    return (await swarm.leader.mustDocker(...words)) === ''
-  })
-  await swarm.converged('round')
-  await until('three addresses', async () => (await lookUp('round')).length === 3)
-  const servers = await Promise.all((await lookUp('round')).map(ask))
-  t.is(new Set(servers.filter((server) => server !== '')).size, 3, servers.join())
-  await swarm.leader.mustDocker('node', 'update', '--availability', 'active', 'm3')
-  await swarm.leader.mustDocker('service', 'rm', 'round')
-})
-
-test.serial("vip: the service's own address leads to each task that is healthy", async (t) => {
-  await createWeb(swarm, 'vip', '--replicas', '3')
-  const [address = '', ...more] = await lookUp('vip')
-  t.deepEqual(more, [])
-  await until('members', async () => (await swarm.count('poolMember')) === 3)
-  t.is((await serversAt(address, 3)).size, 3)
-  await swarm.leader.mustDocker('service', 'scale', '--detach', 'vip=5')
-  await swarm.converged('vip')
-  await until('members', async () => (await swarm.count('poolMember')) === 5)
-  t.is((await serversAt(address, 5)).size, 5)
-})
-
-test.serial('vip: connections go on while the service is updated', async (t) => {
-  const [address = ''] = await lookUp('vip')
-  const update = ['service', 'update', '--detach', '--quiet', '--force', '--no-resolve-image']
-  const order = [
-    '--update-order',
-    'start-first',
-    '--update-parallelism',
-    '2',
-    '--update-delay',
-    '0s',
-  ]
-  const updated = await failuresWhile(
-    () => ask(address),
-    async () => {
-      await swarm.leader.mustDocker(...update, ...order, 'vip')
-      await until('the update', async () => {
-        const state = ['service', 'inspect', '-f', '{{.UpdateStatus.State}}', 'vip']
-        return (await swarm.leader.mustDocker(...state)) === 'completed'
-      })
-    },
-  )
-  tell(t, 'while it was updated', updated)
-})
-
-/** New connections may meet a task that ends in the second until Docker says so. */
-function tell(t: ExecutionContext, when: string, count: { asked: number; failed: number }): void {
-  t.log(`${when} ${count.failed} of ${count.asked} connections failed`)
-  t.true(count.asked > 5)
-  t.true(count.failed <= count.asked / 4, `${count.failed} of ${count.asked}`)
+/** Creates the network `net`, with the container `client` on the first node. */
+async function createClient(): Promise<void> {
+  await swarm.createNetwork('net', '10.110.0.0/24')
+  await swarm.leader.sleeper('client', 'net')
 }
 
-test.serial('vip: a task takes connections when its health check says that it may', async (t) => {
-  const check = ['--health-cmd', 'test -f /tmp/well', '--health-interval', '1s']
-  const patience = ['--health-retries', '100', '--health-start-period', '100s', '--detach']
-  const where = [
-    '--constraint',
-    'node.hostname==m1',
-    '--no-resolve-image',
-    '--stop-grace-period',
-    '1s',
-  ]
-  await swarm.leader.mustDocker(
-    ...['service', 'create', '--quiet', '--name', 'ill', '--network', 'net', ...check, ...patience],
-    ...[...where, image, ...web],
-  )
-  const id = async () =>
-    (await swarm.leader.mustDocker('ps', '-q', '-f', 'name=ill.1')).split('\n')[0] ?? ''
-  await until('its container', async () => (await id()) !== '')
-  // Docker's DNS knows a service only while a task runs.
-  const inspect = ['service', 'inspect', '-f', '{{(index .Endpoint.VirtualIPs 0).Addr}}', 'ill']
-  const address = (await swarm.leader.mustDocker(...inspect)).split('/')[0] ?? ''
-  await sleep(2_000)
-  t.is(await ask(address), '')
-  await swarm.leader.mustDocker('exec', await id(), 'touch', '/tmp/well')
-  await until('an answer', async () => (await ask(address)) !== '')
-  await swarm.leader.mustDocker('service', 'rm', 'ill')
-  t.pass()
+const nodesOf = (tasks: readonly string[]) => [...new Set(tasks.map((task) => task.split('-')[0]))]
+
+/** Asserts that a service has this many tasks, spread over all nodes, and that its name leads to exactly those. */
+async function assertBalanced(t: ExecutionContext, service: string, count: number): Promise<void> {
+  await eventually(t, () => activeMembers(swarm.leader), count, swarmMs)
+  const tasks = await tasksOf(swarm.leader, service)
+  t.is(tasks.length, count)
+  t.deepEqual(nodesOf(tasks), nodes)
+  await eventually(t, () => answersAt(swarm.leader, service, count), tasks)
+}
+
+/** The sorted answers of the addresses that a name resolves to. */
+async function answersByName(name: string): Promise<readonly string[]> {
+  const addresses = await lookUpName(swarm.leader, name)
+  return (await Promise.all(addresses.map((address) => askWeb(swarm.leader, address)))).sort()
+}
+
+async function drain(index: number, service: string): Promise<void> {
+  await swarm.leader.mustDocker('node', 'update', '--availability', 'drain', `m${index + 1}`)
+  const running = () => swarm.machine(index).mustDocker('ps', '-q', '-f', `name=${service}`)
+  await waitFor('the drained node to stop its tasks', running, '', swarmMs)
+  await swarm.converged(service)
+}
+
+test.serial('containers on all nodes share an attachable network', async (t) => {
+  await swarm.createNetwork('net', '10.110.0.0/24')
+  t.is(await swarm.count('network'), 0, 'the first node that uses a network stores it')
+  for (const engine of swarm.engines) await engine.sleeper('client', 'net')
+  await eventually(t, () => swarm.count('endpoint'), nodes.length)
+  t.is(await swarm.count('network'), 1)
+  for (const engine of swarm.engines) t.true(await engine.reaches('client', outsideAddress))
+  for (const engine of swarm.engines.slice(1))
+    t.true(await swarm.leader.reaches('client', await engine.address('client', 'net')))
 })
 
-test.serial('a group that refuses a service is named, whichever host is asked', async (t) => {
-  const { engines, leader } = swarm
-  await leader.midonet('cli', '-e', 'chain create name store')
-  const label = ['--container-label', 'org.midonet.security-groups=store']
-  await createWeb(swarm, 'shut', '--mode', 'global', '--endpoint-mode', 'dnsrr', ...label)
-  const told = 'client cannot reach shut:80: security group store accepts nothing'
-  for (const engine of engines)
-    await until('the reason', async () => {
-      const { stdout } = await engine.midonet('trace', 'client', 'shut:80')
-      return stdout.startsWith(told)
-    })
-  await until('the refusal, at another host', async () => {
-    await Promise.all((await lookUp('shut')).map(ask))
-    const { stdout } = await swarm.machine(1).midonet('flows', '--dropped')
-    return /client +shut\.\S+ +tcp 80 .*security group store/.test(stdout)
-  })
-  await leader.mustDocker('service', 'rm', 'shut')
-  await until('no group', async () => {
-    const { code } = await leader.midonet('cli', '-e', 'delete chain store')
-    return code === 0
-  })
-  t.pass()
+test.serial('a service is found by name, and its VIP follows the tasks as it scales', async (t) => {
+  await createClient()
+  await createWeb(swarm, 'web', '--replicas', String(nodes.length))
+  const address = await vipOf(swarm.leader, 'web')
+  await eventually(t, () => lookUpName(swarm.leader, 'web'), [address])
+  await assertBalanced(t, 'web', nodes.length)
+  for (const count of [nodes.length + 2, nodes.length]) {
+    await swarm.leader.mustDocker('service', 'scale', '--detach', `web=${count}`)
+    await assertBalanced(t, 'web', count)
+    await eventually(t, () => swarm.count('poolMember'), count, swarmMs)
+  }
 })
 
 test.serial(
-  'the plugin answers for names on a network that engines share without Swarm',
+  "a port published in ingress mode shows the client's address on all nodes",
   async (t) => {
-    const engines = swarm.engines.slice(0, 2)
-    const options = [
-      '--ipam-driver',
-      'midonet',
-      '--subnet',
-      '10.111.0.0/24',
-      '-o',
-      'org.midonet.bridge=plain',
-    ]
-    for (const [index, engine] of engines.entries()) {
-      await engine.mustDocker('network', 'create', '-d', 'midonet', ...options, 'plain')
-      await engine.sleeper(`plain${index}`, 'plain', '--ip', `10.111.0.1${index}`)
-    }
-    const answer = async () =>
-      (await swarm.leader.docker('exec', 'plain0', 'nslookup', 'plain1.')).stdout
-    await until('the name', async () => (await answer()).includes('10.111.0.11'), 20_000).catch(
-      () => {},
-    )
-    t.regex(await answer(), /10\.111\.0\.11/, (await swarm.leader.midonet('status')).stdout)
-    for (const [index, engine] of engines.entries()) {
-      await engine.mustDocker('rm', '-f', `plain${index}`)
-      await engine.mustDocker('network', 'rm', 'plain')
-    }
+    await swarm.createNetwork('net', '10.110.0.0/24')
+    // The first node has no task, so it must forward to the others.
+    const where = ['--replicas', '2', '--constraint', 'node.hostname!=m1', '--publish', '8082:80']
+    await createService(swarm.leader, 'all', mirror, '--network', 'net', ...where)
+    await swarm.converged('all')
+    // Docker's own routing mesh answers at first, and hides the client's address.
+    const answers = (await tasksOf(swarm.leader, 'all')).map((task) => `${task} ${outsideAddress}`)
+    for (const engine of swarm.engines)
+      await eventually(t, () => answersAtPort(engine, 8082, 2), answers)
+    await swarm.leader.mustDocker(...update, '--publish-rm', '80', 'all')
+    for (const engine of swarm.engines)
+      await eventually(t, () => answersAtPort(engine, 8082, 2), [noAnswer])
   },
 )
 
-test.serial('nothing is left of services and networks that are removed', async (t) => {
-  await swarm.leader.mustDocker('service', 'rm', 'vip')
-  await Promise.all(
-    swarm.engines.map((engine, index) =>
-      engine.mustDocker('rm', '-f', index === 0 ? 'client' : `other${index}`),
-    ),
-  )
-  const remove = ['network', 'rm', 'net']
-  await until('the network', async () => (await swarm.leader.docker(...remove)).code === 0)
-  const docker = ['endpoint', 'port', 'network', 'bridge', 'router', 'uplink']
-  const kinds = [...docker, 'vip', 'poolMember', 'balancerPool', 'loadBalancer']
-  const rest = async () => {
-    const counts = kinds.map(async (kind) => `${kind} ${await swarm.count(kind)}`)
-    return (await Promise.all(counts)).filter((text) => !text.endsWith(' 0'))
-  }
-  await until('nothing', async () => (await rest()).length === 0).catch(() => {})
-  t.deepEqual(await rest(), [])
+test.serial('nothing is left of a removed service and a removed network', async (t) => {
+  await createClient()
+  await createWeb(swarm, 'web', '--replicas', String(nodes.length), '--publish', '8083:80')
+  await eventually(t, () => activeMembers(swarm.leader), nodes.length)
+  const inUse = (await swarm.leftovers()).join('\n')
+  for (const pattern of [/^vip /m, /^m2: mn/m, /^m1: table/m]) t.regex(inUse, pattern)
+  await swarm.leader.mustDocker('service', 'rm', 'web')
+  const balancing = ['vip', 'poolMember', 'balancerPool', 'loadBalancer']
+  await eventually(t, () => Promise.all(balancing.map((kind) => swarm.count(kind))), [0, 0, 0, 0])
+  await swarm.clear()
+  await eventually(t, () => swarm.leftovers(), [], swarmMs)
 })
+
+if (isLong) {
+  test.serial(
+    'with dnsrr the name resolves to every task, also after a node is drained',
+    async (t) => {
+      await createClient()
+      await createWeb(swarm, 'round', '--replicas', '3', '--endpoint-mode', 'dnsrr')
+      const before = await tasksOf(swarm.leader, 'round')
+      t.deepEqual(nodesOf(before), nodes)
+      await eventually(t, () => answersByName('round'), before)
+      await drain(2, 'round')
+      const after = await tasksOf(swarm.leader, 'round')
+      t.deepEqual(nodesOf(after), ['m1', 'm2'])
+      await eventually(t, () => answersByName('round'), after)
+    },
+  )
+
+  test.serial('no connection to a VIP fails during a rolling update', async (t) => {
+    await createClient()
+    await createWeb(swarm, 'web', '--replicas', '4', ...longGrace)
+    await assertBalanced(t, 'web', 4)
+    const failures = await failuresWhile(swarm.leader, 'web', async () => {
+      const order = ['--update-order', 'start-first', '--update-parallelism', '2']
+      await swarm.leader.mustDocker(...update, '--force', ...order, 'web')
+      const format = '{{if .UpdateStatus}}{{.UpdateStatus.State}}{{end}}'
+      const state = () => swarm.leader.mustDocker('service', 'inspect', '-f', format, 'web')
+      await eventually(t, state, 'completed', swarmMs)
+      await eventually(t, () => swarm.count('poolMember'), 4, swarmMs)
+    })
+    t.is(failures, 0)
+  })
+
+  test.serial('no connection to a VIP fails while a node is drained', async (t) => {
+    await createClient()
+    await createWeb(swarm, 'web', '--replicas', '4', ...longGrace)
+    await assertBalanced(t, 'web', 4)
+    t.is(await failuresWhile(swarm.leader, 'web', () => drain(2, 'web')), 0)
+  })
+
+  test.serial('a task gets connections only once it is healthy', async (t) => {
+    const { leader } = swarm
+    await createClient()
+    const check = ['--health-cmd', 'test -f /tmp/well', '--health-interval', '1s']
+    const where = ['--network', 'net', '--constraint', 'node.hostname==m1']
+    await createService(leader, 'ill', web, ...where, ...check, '--health-retries', '1000')
+    // Docker's DNS knows a service only while a task is healthy.
+    const address = await vipOf(leader, 'ill')
+    const states = async () => (await leader.objects('poolMember')).map(({ status }) => status)
+    await eventually(t, states, ['inactive'])
+    const id = await eventually(t, () => leader.mustDocker('ps', '-q', '-f', 'name=ill.1'), /\w/)
+    const own = await leader.address(id, 'net')
+    await eventually(t, () => askWeb(leader, own), 'm1-1')
+    t.is(await askWeb(leader, address), noAnswer)
+    await leader.mustDocker('exec', id, 'touch', '/tmp/well')
+    await eventually(t, () => askWeb(leader, address), 'm1-1')
+  })
+
+  test.serial('an internal network has VIPs', async (t) => {
+    await swarm.createNetwork('net', '10.110.0.0/24', '--internal')
+    await swarm.leader.sleeper('client', 'net')
+    await createWeb(swarm, 'inner', '--replicas', '3')
+    await assertBalanced(t, 'inner', 3)
+  })
+
+  test.serial(
+    "a port published in host mode shows the client's address on the task's node only",
+    async (t) => {
+      await swarm.createNetwork('net', '10.110.0.0/24')
+      const where = ['--network', 'net', '--constraint', 'node.hostname==m3']
+      const publish = ['--publish', 'mode=host,target=80,published=8081']
+      await createService(swarm.leader, 'near', mirror, ...where, ...publish)
+      await swarm.converged('near')
+      await eventually(t, () => answersAtPort(swarm.machine(2), 8081, 1), [
+        `m3-1 ${outsideAddress}`,
+      ])
+      t.deepEqual(await answersAtPort(swarm.leader, 8081, 1), [noAnswer])
+    },
+  )
+
+  test.serial('every node names the security group that denies a service', async (t) => {
+    const { engines, leader } = swarm
+    await createClient()
+    await command(leader, ['chain create name store'])
+    t.teardown(async () => {
+      await swarm.clear()
+      const remove = async () => (await leader.midonet('cli', '-e', 'delete chain store')).stderr
+      await waitFor('the group to be unused', remove, '')
+    })
+    const label = ['--container-label', 'org.midonet.security-groups=store']
+    await createWeb(swarm, 'shut', '--mode', 'global', '--endpoint-mode', 'dnsrr', ...label)
+    for (const engine of engines) {
+      const trace = async () => (await engine.midonet('trace', 'client', 'shut:80')).stdout
+      await eventually(
+        t,
+        trace,
+        /^client cannot reach shut:80: security group store accepts nothing/,
+      )
+    }
+    await eventually(t, () => answersByName('shut'), [noAnswer, noAnswer, noAnswer])
+    const dropped = async () => (await swarm.machine(1).midonet('flows', '--dropped')).stdout
+    await eventually(t, dropped, /client +shut\.\S+ +tcp 80 .*security group store/)
+  })
+
+  test.serial(
+    'the plugin resolves names on a network that engines share without Swarm',
+    async (t) => {
+      const options = ['--ipam-driver', 'midonet', '--subnet', '10.111.0.0/24']
+      for (const [index, engine] of swarm.engines.slice(0, 2).entries()) {
+        const create = ['network', 'create', '-d', 'midonet', '-o', 'org.midonet.bridge=plain']
+        await engine.mustDocker(...create, ...options, 'plain')
+        t.teardown(async () => {
+          await engine.docker('rm', '-f', `plain${index}`)
+          await engine.mustDocker('network', 'rm', 'plain')
+        })
+        await engine.sleeper(`plain${index}`, 'plain', '--ip', `10.111.0.1${index}`)
+      }
+      const answer = async () => (await swarm.leader.exec('plain0', 'nslookup', 'plain1.')).stdout
+      await eventually(t, answer, /10\.111\.0\.11/)
+    },
+  )
+}
