@@ -11,9 +11,12 @@ export const answered = / 1 packets received/
 /** The interval between two packets of a stream. */
 export const intervalMs = 20
 
+const stationChild = new URL('./station-child.js', import.meta.url).pathname
+
 const limits = {
   /** Only a failing test waits this long for a reply. */
   replyS: 20 * slowness,
+  transferMs: 60_000 * slowness,
   /** A stream ends by itself if its test does not close it. */
   streamS: 600,
   /** The number of replies that shows a stream to be flowing. */
@@ -35,6 +38,22 @@ export function ping(
   { size = 56, waitS = limits.replyS }: PingOptions = {},
 ): Promise<string> {
   return hosts.in(from, `busybox ping -c 1 -W ${waitS} -s ${size} ${address}`)
+}
+
+/** Starts the server for `sendTcp` in a station. */
+export function serveTcp(hosts: Hosts, station: string): Promise<void> {
+  return hosts.serve(station, process.execPath, stationChild, 'serve', '80')
+}
+
+/** Sends bytes over one connection, and returns the reply: `from ADDRESS got BYTES`. */
+export function sendTcp(
+  hosts: Hosts,
+  from: string,
+  address: string,
+  bytes: number,
+): Promise<string> {
+  const words = ['tcp', address, 80, bytes, limits.transferMs]
+  return hosts.in(from, `${process.execPath} ${stationChild} ${words.join(' ')}`)
 }
 
 /** A program in a station, and its output so far. */

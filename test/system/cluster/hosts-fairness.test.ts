@@ -5,9 +5,9 @@
  */
 import test, { type ExecutionContext } from 'ava'
 import { Hosts } from '../../lab/hosts.ts'
+import { sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
 import { eventually } from '../../wait.ts'
 
-const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
 const limit = 100
 const networks = { red: 1, blue: 2 } as const
 const stations = {
@@ -35,8 +35,7 @@ test.before(async () => {
   )
   for (const name of names) await addStation(name)
   await hosts.synchronize()
-  for (const name of ['target', 'beside2'] as const)
-    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+  for (const name of ['target', 'beside2'] as const) await serveTcp(hosts, name)
 })
 
 test.after.always(() => hosts?.close())
@@ -66,7 +65,7 @@ async function addStation(id: Station): Promise<void> {
 }
 
 async function checkAnswered(t: ExecutionContext, from: Station, to: Station): Promise<void> {
-  const said = await hosts.in(from, `${process.execPath} ${stationChild} tcp ${ipOf(to)} 80 5`)
+  const said = await sendTcp(hosts, from, ipOf(to), 5)
   t.is(said, `from ${ipOf(from)} got 5\n`)
 }
 

@@ -9,12 +9,11 @@
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
 import { Hosts, sh, underlayOf } from '../../lab/hosts.ts'
-import { answered, ping } from '../../lab/hosts-traffic.ts'
+import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450
-const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
 const a: Station = { name: 'a', host: 0, bridge: 'red', n: 2 }
 const b: Station = { name: 'b', host: 1, bridge: 'red', n: 3 }
 const e: Station = { name: 'e', host: 1, bridge: 'blue', n: 6 }
@@ -61,8 +60,7 @@ async function waitForUnderlay(address: string): Promise<void> {
 }
 
 const servers = fixture(async () => {
-  for (const { name } of [a, b, e])
-    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+  for (const { name } of [a, b, e]) await serveTcp(hosts, name)
 })
 
 /** The number of IPv4 packets that host 2 has reassembled. */
@@ -82,9 +80,12 @@ async function checkTcp(t: ExecutionContext, address: AddressOf = addressOf): Pr
     [a, e],
     [e, a],
   ] as const) {
-    const script = `${process.execPath} ${stationChild} tcp ${address(to)} 80 1000000`
     const expected = `from ${address(from)} got 1000000\n`
-    t.is(await hosts.in(from.name, script), expected, `${from.name} to ${to.name}`)
+    t.is(
+      await sendTcp(hosts, from.name, address(to), 1_000_000),
+      expected,
+      `${from.name} to ${to.name}`,
+    )
   }
 }
 

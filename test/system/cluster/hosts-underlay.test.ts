@@ -1,12 +1,11 @@
 /** Two hosts that reach each other over IPv6, by packets of up to 9000 bytes. */
 import test from 'ava'
 import { Hosts } from '../../lab/hosts.ts'
-import { answered, ping } from '../../lab/hosts-traffic.ts'
+import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, type Station } from '../../lab/hosts-world.ts'
 
 /** 9000 less IPv6, UDP, VXLAN and the inner Ethernet header. */
 const mtu = 8930
-const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
 const a: Station = { name: 'a', host: 0, bridge: 'red', n: 2 }
 const b: Station = { name: 'b', host: 1, bridge: 'red', n: 3 }
 const e: Station = { name: 'e', host: 1, bridge: 'blue', n: 6 }
@@ -38,13 +37,14 @@ test.serial('stations reach each other, also by the largest packets that fit', a
 })
 
 test.serial('TCP both ways', async (t) => {
-  for (const { name } of [a, e])
-    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+  for (const { name } of [a, e]) await serveTcp(hosts, name)
   for (const [from, to] of [
     [a, e],
     [e, a],
   ] as const) {
-    const script = `${process.execPath} ${stationChild} tcp ${addressOf(to)} 80 3000000`
-    t.is(await hosts.in(from.name, script), `from ${addressOf(from)} got 3000000\n`)
+    t.is(
+      await sendTcp(hosts, from.name, addressOf(to), 3_000_000),
+      `from ${addressOf(from)} got 3000000\n`,
+    )
   }
 })

@@ -2,14 +2,20 @@
 import test from 'ava'
 import { events } from '../../api/client.ts'
 import { Hosts, hostName, namespace, sh, underlayOf } from '../../lab/hosts.ts'
-import { answered, PingStream, ping, StationProcess } from '../../lab/hosts-traffic.ts'
+import {
+  answered,
+  PingStream,
+  ping,
+  StationProcess,
+  sendTcp,
+  serveTcp,
+} from '../../lab/hosts-traffic.ts'
 import { address6Of, addressOf, furnishHosts, stationOf, stations } from '../../lab/hosts-world.ts'
 import { timers } from '../../lab/timers.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 const mtu = 1450
 const child = new URL('../../lab/hosts-child.js', import.meta.url).pathname
-const stationChild = new URL('../../lab/station-child.js', import.meta.url).pathname
 const group = '239.7.7.7'
 let hosts: Hosts
 
@@ -63,8 +69,7 @@ test.serial('packets of full size go whole', async (t) => {
 })
 
 test.serial('TCP both ways', async (t) => {
-  for (const { name } of stations)
-    await hosts.serve(name, process.execPath, stationChild, 'serve', '80')
+  for (const { name } of stations) await serveTcp(hosts, name)
   for (const [from, to] of [
     ['a', 'b'],
     ['b', 'a'],
@@ -76,9 +81,12 @@ test.serial('TCP both ways', async (t) => {
     for (const [address, own] of [
       [addressOf(target), addressOf(source)],
       [address6Of(target), address6Of(source)],
-    ]) {
-      const script = `${process.execPath} ${stationChild} tcp ${address} 80 3000000`
-      t.is(await hosts.in(from, script), `from ${own} got 3000000\n`, `${from} to ${to}`)
+    ] as const) {
+      t.is(
+        await sendTcp(hosts, from, address, 3_000_000),
+        `from ${own} got 3000000\n`,
+        `${from} to ${to}`,
+      )
     }
   }
 })
