@@ -71,8 +71,9 @@ export function desiredState(store: Reader, host: string): DesiredState {
     .list('uplink')
     .filter((uplink) => uplink.host === host)
     .map((uplink) => ({ uplink, own: standingOwn(store, uplink.id) ?? nothing }))
+  const routed = uplinks.map(({ own }) => own)
   return {
-    uplinks: uplinks.map(({ uplink, own }) => describeUplink(store, uplink, own)),
+    uplinks: uplinks.map(({ uplink, own }) => describeUplink(store, uplink, own, routed)),
     publications: uplinks
       .flatMap(({ uplink, own }) => {
         const link = linkOf(store, uplink)
@@ -94,7 +95,12 @@ function linkOf(store: Reader, uplink: Uplink) {
   }
 }
 
-function describeUplink(store: Reader, uplink: Uplink, own: OwnAddresses): DesiredUplink {
+function describeUplink(
+  store: Reader,
+  uplink: Uplink,
+  own: OwnAddresses,
+  routed: readonly OwnAddresses[],
+): DesiredUplink {
   const subnets = ownSubnets(store, uplink.router, own)
   const isShared = store
     .list('uplink')
@@ -112,7 +118,7 @@ function describeUplink(store: Reader, uplink: Uplink, own: OwnAddresses): Desir
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
-    astray: strayClients(store, uplink),
+    astray: strayClients(store, uplink, routed),
   }
 }
 

@@ -162,3 +162,23 @@ test('a tenant that runs behind its provider goes on there until it is empty', a
     store.list('uplink').flatMap(({ id, router }) => (router === 'r1' ? [id] : [])),
   )
 })
+
+test('a routed container is masqueraded toward a tenant that has the same subnet', async (t) => {
+  const store = await openTenants()
+  const masqueraded = () => {
+    const edge = desiredState(store, host).uplinks.find(({ router }) => router === 'edge')
+    return edge?.astray.filter((subnet) => subnet.startsWith('10.'))
+  }
+  t.deepEqual(masqueraded(), [], 'clients outside keep their addresses')
+  await store.transact((draft) => {
+    putNetwork(draft, 'green', 'r3', '10.1.0.0/24')
+    putNetwork(draft, 'other', 'r4', '10.2.0.0/24')
+    putEndpoint(draft, 'c', 'green', '10.1.0.9/24', [])
+  })
+  await plan(store)
+  t.deepEqual(masqueraded(), ['10.1.0.0/24'])
+  // A second router with that subnet puts it behind NAT, but the running container stays routed.
+  await store.transact((draft) => putNetwork(draft, 'twin', 'r5', '10.1.0.0/24'))
+  await plan(store)
+  t.deepEqual(masqueraded(), ['10.1.0.9/32'])
+})
