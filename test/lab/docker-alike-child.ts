@@ -7,7 +7,7 @@
 import { createSocket } from 'node:dgram'
 import { connect, createServer } from 'node:net'
 
-const silenceMs = 2_000
+const silenceMs = 1_000 * Number(process.env.T)
 const [what = '', first = '', ...rest] = process.argv.slice(2)
 
 /** A port that was chosen at random tells nothing. */

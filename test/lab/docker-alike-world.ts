@@ -6,7 +6,7 @@
  *   ours   10.81.0.0/24   ┘  box .11: asks
  */
 import { once } from 'node:events'
-import { Engine, EngineError, image } from './engine.ts'
+import { type Engine, EngineError, image } from './engine.ts'
 
 /** `N` is 81 or 82: it stands in each side's subnets, and at the end of its host ports. */
 export const sides = [
@@ -27,41 +27,43 @@ const tools: Readonly<Record<string, string>> = {
   page: asks(
     'exec 3<>"/dev/tcp/$0/$1" && printf "GET / HTTP/1.0\\r\\n\\r\\n" >&3 && tail -n 1 <&3',
   ),
-  /** pings ADDRESS [SIZE]: the first packet may be lost. */
-  pings: `for n in 1 2 3; do busybox ping -c 1 -W \${T:-1} -s \${2:-56} $1 >/dev/null 2>&1 && echo answers && exit; done
-echo silence`,
-  hops: `busybox traceroute -n -q 1 -w \${T:-1} -m 4 $1 2>/dev/null | awk 'NR > 1 { print $2 }'`,
+  /** pings ADDRESS [SIZE]: one ping, so that a lost first packet shows. */
+  pings: `said=$(busybox ping -c 1 -W $T -s \${2:-56} $1 2>&1) && echo answers && exit
+[[ $said = *'1 packets transmitted'* ]] && echo silence || echo "\${said##*: }"`,
+  hops: `busybox traceroute -n -q 1 -w $T -m 4 $1 2>/dev/null | awk 'NR > 1 { print $2 }'`,
   talk: `exec ${process.execPath} ${child} "$@"`,
 }
 
-/** `T` is how many seconds an answer may take. */
+/** `T` is the timeout in seconds. It is generous, so a script that expects silence sets `T=1`. */
 function asks(script: string): string {
-  return `said=$(timeout \${T:-2} bash -c '${script}' "$1" "$2" 2>&1)
+  return `said=$(timeout $T bash -c '${script}' "$1" "$2" 2>&1)
 [ $? = 124 ] && said=silence; echo "\${said##*: }"`
 }
 
 /** For every script: SIDE, DRIVER, N, and P, the first three numbers of its addresses. */
 const prelude = ({ name, driver, n }: Side) => `
 SIDE=${name} DRIVER=${driver} N=${n} P=10.${n}.0 PATH=/run/alike:$PATH
+export T=15
 FIRST=3\${N}0 LAST=3\${N}1
 d() { /usr/bin/docker "$@"; }
-at() { # at NAME COMMAND…: a command of the machine, in a container's network
-  local pid name=$1
-  shift
-  [ -e /run/alike/$SIDE-$name.pid ] && pid=$(</run/alike/$SIDE-$name.pid) || pid=$(d inspect -f '{{.State.Pid}}' $SIDE-$name)
-  nsenter -t "$pid" -n -- "$@"
+pid() { cat /run/alike/$SIDE-$1.pid 2>/dev/null || d inspect -f '{{.State.Pid}}' $SIDE-$1; }
+at() { nsenter -t "$(pid $1)" -n -- "\${@:2}"; } # at NAME COMMAND…: a command of the machine, in a container's network
+inside() { nsenter -t "$(pid $1)" -n -m -u -- "\${@:2}"; } # the same with the container's files, as docker exec
+listens() { # listens NAME [PORT]: waits for a container's TCP server
+  timeout 30 nsenter -t "$(pid $1)" -n sh -c "until ss -Hltn sport \${2:-80} | grep -q .; do sleep 0.05; done" ||
+    echo "$1 does not listen"
 }
 outside() { ip netns exec outside "$@"; }
 run() { # run NAME [OPTION…]: a container whose web server says its name
   local name=$1
   shift
   d run -d --stop-timeout 0 --name $SIDE-$name --network \${NET:-$SIDE} --cap-add NET_ADMIN "$@" ${image} \\
-    sh -c "echo $name >/www/index.html; exec httpd -f -p 80 -h /www" 2>&1 >/dev/null | said
+    sh -c "echo $name >/www/index.html; exec httpd -f -p 80 -h /www" 2>&1 >/dev/null | said | grep . || listens $name
 }
 once() { d run --rm --network $SIDE "$@" 2>&1; } # once [OPTION…] IMAGE COMMAND…
-said() { sed 's/.*Error response from daemon: //; s/remote: midonet: //; s/remote: //; /^See /d; /^$/d'; } # what Docker says to people
+said() { sed 's/.*Error response from daemon: //; s/remote: midonet: //; s/remote: //; /^See /d; /^Run .docker/d; /^$/d'; } # what Docker says to people
 gone() { for name; do d rm -f $SIDE-$name >/dev/null 2>&1; done; }
-rule() { iptables -w -I "$@"; }
+rule() { iptables -w -I "$@" || exit; } # without the chain a case tests nothing
 unrule() { iptables -w -D "$@"; }
 image=${image}
 `
@@ -73,13 +75,13 @@ export class AlikeWorld {
     this.engine = engine
   }
 
-  static async open(): Promise<AlikeWorld> {
-    const world = new AlikeWorld(await Engine.start())
+  static async open(engine: Engine): Promise<AlikeWorld> {
+    const world = new AlikeWorld(engine)
     const write = Object.entries(tools).map(
       ([name, script]) => `cat >/run/alike/${name} <<'END'\n#!/bin/bash\n${script}\nEND`,
     )
     const made = ['mkdir -p /run/alike', ...write, 'chmod +x /run/alike/*']
-    await world.engine.run('bash', '-c', made.join('\n'))
+    await engine.run('bash', '-c', made.join('\n'))
     await Promise.all([
       world.#serve(['ip', 'netns', 'exec', 'outside'], 'outside', 7000),
       world.#serve([], 'host', 5000),
@@ -89,8 +91,8 @@ export class AlikeWorld {
   }
 
   /** What a script prints on a side, with names and numbers that both have in common. */
-  async ask(side: Side, script: string, patienceS = 2): Promise<string> {
-    const text = `export T=${patienceS}${prelude(side)}${script}`
+  async ask(side: Side, script: string): Promise<string> {
+    const text = `${prelude(side)}${script}`
     const { stdout, stderr } = await this.engine.run('bash', '-c', text)
     const { name, n } = side
     return `${stdout}${stderr}`
@@ -106,8 +108,8 @@ export class AlikeWorld {
   async #furnish(side: Side): Promise<void> {
     const failed = await this.ask(
       side,
-      `d network create -d $DRIVER --subnet $P.0/24 $SIDE | said >/dev/null
-ports="-p 80$N:80 -p 80$N:80/udp -p 127.0.0.1:81$N:80 -p 99$N:99 -p 192.0.2.1:22$N:80 -p $FIRST-$LAST:80-81 -p 80"
+      `d network create -d $DRIVER --subnet $P.0/24 --gateway $P.1 $SIDE >/dev/null
+ports="-p 80$N:80 -p 80$N:80/udp -p 127.0.0.1:81$N:80 -p 99$N:99 -p 192.0.2.1:22$N:80 -p $FIRST-$LAST:79-80 -p 80"
 for one in "web 10 $ports --hostname web --network-alias www" 'box 11'; do
   set -- $one
   d run -d --name $SIDE-$1 --network $SIDE --ip $P.$2 --cap-add NET_ADMIN \${@:3} $image sleep 100000 >/dev/null
@@ -116,11 +118,18 @@ done`,
     )
     if (failed !== '') throw new EngineError(`${side.name}: ${failed}`)
     const { stdout } = await this.engine.run('cat', `/run/alike/${side.name}-web.pid`)
-    await this.#serve(['nsenter', '-t', stdout.trim(), '-n'], 'web', 80)
+    await this.#serve(['nsenter', '-t', stdout.trim(), '-n'], 'web', 79, 80)
   }
 
-  async #serve(place: readonly string[], name: string, port: number): Promise<void> {
-    const [command = '', ...words] = [...place, process.execPath, child, 'serve', name, `${port}`]
+  async #serve(place: readonly string[], name: string, ...ports: number[]): Promise<void> {
+    const [command = '', ...words] = [
+      ...place,
+      process.execPath,
+      child,
+      'serve',
+      name,
+      ...ports.map(String),
+    ]
     const server = this.engine.spawn(command, ...words)
     const ended = once(server, 'exit').then(() => {
       throw new EngineError(`the server of ${name} has ended`)

@@ -1,61 +1,38 @@
-/**
- * What is compared with Docker's bridge driver: scripts by the name of what they try. Both sides must print
- * the same. docs/bridge.md has what differs on purpose, `faults` what is not mended yet.
- */
+/** The cases that run on Docker's bridge driver and on this one: a script and its expected output. */
 import { readFileSync } from 'node:fs'
-import { firewall, life, out, published, wishes } from './docker-alike-far.ts'
-import { host, near, view } from './docker-alike-near.ts'
-import { type AlikeWorld, sides } from './docker-alike-world.ts'
+import type { Side } from './docker-alike-world.ts'
 
-export type Cases = Readonly<Record<string, string>>
+/** One output, or outputs by the first major version of Docker that prints each. */
+type Output = string | Readonly<Record<number, string>>
 
-/** What still differs and is not to: each with its cause. One that is mended fails until it leaves. */
-export const faults: Cases = {}
+/** An intended difference between the drivers. `docs/bridge.md` lists each. */
+type Difference = Readonly<Record<Side['name'], Output>>
 
-/** Those that leave others alone are tried some at a time. */
-const together: Cases = { ...near, ...view, ...host, ...out, ...published, ...wishes }
-const inTurn: Cases = { ...firewall, ...life }
-export const cases: Cases = { ...together, ...inTurn }
+export type Cases = Readonly<
+  Record<string, readonly [script: string, expected: Output | Difference]>
+>
 
-const atOnce = 6
-/** For an answer that is not as it should be, on a machine that has much else to do. */
-const patienceS = 8
-
-export interface Answers {
-  readonly theirs: string
-  readonly ours: string
+export function isDifference(expected: Output | Difference): expected is Difference {
+  return typeof expected === 'object' && 'ours' in expected
 }
 
-/** Tries all `names` on both sides; those that are not as expected once more, alone. */
-export async function compare(
-  world: AlikeWorld,
-  isAlike: (name: string) => boolean,
-  names: readonly string[] = Object.keys(cases),
-): Promise<ReadonlyMap<string, Answers>> {
-  const found = new Map<string, Answers>()
-  const ask = async (name: string, seconds?: number) => {
-    const [theirs = '', ours = ''] = await Promise.all(
-      sides.map((side) => world.ask(side, cases[name] ?? '', seconds)),
-    )
-    found.set(name, { theirs, ours })
-  }
-  const waiting = names.filter((name) => Object.hasOwn(together, name))
-  const work = async () => {
-    for (let name = waiting.shift(); name !== undefined; name = waiting.shift()) await ask(name)
-  }
-  await Promise.all(Array.from({ length: atOnce }, work))
-  for (const name of names) if (Object.hasOwn(inTurn, name)) await ask(name)
-  for (const [name, { theirs, ours }] of [...found])
-    if ((theirs === ours) !== isAlike(name) && !Object.hasOwn(life, name))
-      await ask(name, patienceS)
-  return found
+/** What a case must print on one side with that major version of Docker. */
+export function outputOf(
+  expected: Output | Difference,
+  side: Side,
+  version: number,
+): string | undefined {
+  const output = isDifference(expected) ? expected[side.name] : expected
+  if (typeof output === 'string') return output
+  // Integer keys are listed in ascending order.
+  return Object.entries(output).findLast(([since]) => Number(since) <= version)?.[1]
 }
 
 const page = new URL('../../../docs/bridge.md', import.meta.url).pathname
 
 /** The first column of the table in the docs. */
-export function readDifferences(path = page): readonly string[] {
-  const rows = readFileSync(path, 'utf8')
+export function readDifferences(): readonly string[] {
+  const rows = readFileSync(page, 'utf8')
     .split('\n')
     .filter((line) => line.startsWith('| '))
   // Of a table the first line names its columns.

@@ -44,13 +44,12 @@ if [ -n "$2" ]; then
   mkdir -p $2/before
   printf '#!/bin/sh\nexec chroot %s /usr/bin/docker "$@"\n' $2 >$dir/run-docker
   # What runs containers must not be in a chroot: they would find their way out of it.
-  cat >$dir/run-dockerd <<END
-#!/bin/sh
-exec unshare --mount --propagation unchanged sh -c 'cd $2 && pivot_root . before && cd / &&
-/usr/bin/busybox mount --make-rprivate /before &&
-exec /usr/bin/busybox sh -c "/usr/bin/busybox umount -l /before && exec /usr/sbin/dockerd \\"\\\$@\\"" \
-dockerd "\$@"' dockerd "\$@"
-END
+  # One mount namespace serves every start of dockerd, because containers outlive it with live-restore.
+  holder=$(unshare --mount --propagation unchanged sh -c 'cd $0 && pivot_root . before && cd / &&
+    /usr/bin/busybox mount --make-rprivate /before && /usr/bin/busybox umount -l /before &&
+    echo $$ && exec /usr/bin/busybox sleep 2147483647 >&-' $2 </dev/null &)
+  [ -n "$holder" ]
+  printf '#!/bin/sh\nexec nsenter -t %s -m -- /usr/sbin/dockerd "$@"\n' $holder >$dir/run-dockerd
   chmod 755 $dir/run-docker $dir/run-dockerd
   mount --bind $dir/run-docker /usr/bin/docker
   mount --bind $dir/run-dockerd /usr/sbin/dockerd

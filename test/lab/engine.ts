@@ -17,6 +17,7 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Status } from '../../agent/status.ts'
+import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import { send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
 import { EngineError, removeCgroups, startMachine } from './engine-machine.ts'
@@ -63,7 +64,9 @@ type Settings = Readonly<Record<string, string>>
 interface Inspected {
   readonly State: { readonly Pid: number }
   readonly NetworkSettings: {
-    readonly Networks: Readonly<Record<string, { readonly IPAddress: string }>>
+    readonly Networks: Readonly<
+      Record<string, { readonly IPAddress: string; readonly GlobalIPv6Address: string }>
+    >
   }
 }
 
@@ -158,9 +161,21 @@ export class Engine {
 
   /** The last line a web server answers with; `prefix` is a command that runs another. */
   fetch(address: string, port: number, ...prefix: string[]): Promise<Result> {
-    const script = `exec 3<>/dev/tcp/${address}/${port}; printf 'GET / HTTP/1.0\r\n\r\n' >&3; tail -n 1 <&3`
+    return this.fetchWithin(5, address, port, ...prefix)
+  }
+
+  /** `fetch` with a timeout, after which the exit code is 124. */
+  fetchWithin(
+    seconds: number,
+    address: string,
+    port: number,
+    ...prefix: string[]
+  ): Promise<Result> {
+    // A reset that arrives before the request is written would end bash by SIGPIPE without a message.
+    const script = `trap '' PIPE; exec 3<>/dev/tcp/${address}/${port} || exit
+      printf 'GET / HTTP/1.0\r\n\r\n' >&3; tail -n 1 <&3`
     // Bash takes Node's pipes for a network's, and would read the user's .bashrc first.
-    const bash = ['timeout', '2', 'bash', '--norc', '-c', script]
+    const bash = ['timeout', String(seconds), 'bash', '--norc', '-c', script]
     const [command = 'timeout', ...args] = [...prefix, ...bash]
     return this.run(command, ...args)
   }
@@ -246,16 +261,39 @@ export class Engine {
    * @throws EngineError when the container does not run
    */
   async exec(container: string, ...command: string[]): Promise<Result> {
-    const { State } = await this.#inspect(container)
-    if (State.Pid === 0) throw new EngineError(`container ${container} does not run`)
-    return this.run('nsenter', '-t', String(State.Pid), '-n', '-m', '-p', '-u', '--', ...command)
+    const pid = await this.pidOf(container)
+    return this.run('nsenter', '-t', pid, '-n', '-m', '-p', '-u', '--', ...command)
+  }
+
+  /** The id of a container's first process in the machine. @throws EngineError when it does not run */
+  async pidOf(container: string): Promise<string> {
+    const { Pid } = (await this.#inspect(container)).State
+    if (Pid === 0) throw new EngineError(`container ${container} does not run`)
+    return String(Pid)
+  }
+
+  /** The file of a container's network namespace, or of the one named `outside`, for `Sockets`. */
+  async namespaceOf(name: string): Promise<string> {
+    if (name === 'outside') return this.#outer('/run/netns/outside')
+    return this.#outer(`/proc/${await this.pidOf(name)}/ns/net`)
+  }
+
+  /** Sends a request to the agent's API. @throws EngineError when the agent rejects it */
+  async post(path: string, body: object): Promise<Record<string, unknown> | undefined> {
+    const answer = await send(this.#outer(agentSocket), 'POST', path, body)
+    if (answer.status >= 300) throw new EngineError(JSON.stringify(answer.body))
+    return answer.body
+  }
+
+  /** The output of `midonet dpctl COMMAND`, read from the agent's socket. */
+  async dpctl(command: DpctlCommand): Promise<string> {
+    return String((await this.post('/dpctl', { command, words: [] }))?.text)
   }
 
   /** Puts objects into the agent's store, by its API. @throws EngineError when it refuses */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
-    const answer = await send(this.#outer(agentSocket), 'POST', '/v1/transaction', { operations })
-    if (answer.status >= 300) throw new EngineError(JSON.stringify(answer.body))
+    await this.post('/v1/transaction', { operations })
   }
 
   /** The container's address on a network. */
@@ -263,6 +301,13 @@ export class Engine {
     const attachment = (await this.#inspect(container)).NetworkSettings.Networks[network]
     if (attachment === undefined) throw new EngineError(`${container} is not on ${network}`)
     return attachment.IPAddress
+  }
+
+  async address6(container: string, network: string): Promise<string> {
+    const address = (await this.#inspect(container)).NetworkSettings.Networks[network]
+      ?.GlobalIPv6Address
+    if (!address) throw new EngineError(`${container} has no IPv6 address on ${network}`)
+    return address
   }
 
   /** A container that sleeps; `options` go before the image. */

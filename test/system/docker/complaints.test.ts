@@ -2,7 +2,8 @@ import { text } from 'node:stream/consumers'
 import test from 'ava'
 import { Engine, image } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { eventually, joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { eventually } from '../../wait.ts'
 
 const underlayMtu = 1400
 
@@ -15,8 +16,7 @@ function engine(index: number): Engine {
   return found
 }
 
-test.before(async (t) => {
-  t.timeout(240_000)
+test.before(async () => {
   etcd = await startStore(underlayMtu)
   const settings = { MIDONET_STORE: etcd.url, MIDONET_UNDERLAY: '192.168.77.0/24' }
   engines = await Engine.all(
@@ -98,7 +98,7 @@ test.serial(
     }
     await one.mustDocker('network', 'rm', 'crash')
     const rest = () => one.objects('network').then((all) => all.filter(isOf('10.11.0.0/24')))
-    t.true(await eventually(async () => (await rest()).length === 0))
+    await eventually(t, rest, [])
     // Nobody starts it again.
     await one.mustDocker('start', 'shop0')
   },
@@ -110,7 +110,6 @@ const isOf = (subnet: string) => (one: Record<string, unknown>) =>
 test.serial(
   'duplicate address: none over two hosts, while daemons and agents are killed',
   async (t) => {
-    t.timeout(240_000)
     const start = (index: number, from: number) =>
       Promise.all(
         Array.from({ length: 8 }, (_, at) => engine(index).sleeper(`many${from + at}`, 'back')),
@@ -194,6 +193,7 @@ test.serial(
     await server(1, 'shop8', script)
     t.regex(await inside(1, 'shop8', 'ip link show eth0'), /mtu 1350/)
     const near = await engine(1).address('shop8', 'shop')
+    await eventually(t, () => inside(1, 'shop8', 'netstat -ltn'), /:80 /)
     t.is((await pull(0, 'shop0', near)).trim(), '2000000')
     // From a network of a larger MTU: its senders must be told by the router.
     for (const one of engines)
@@ -202,6 +202,7 @@ test.serial(
       ...['run', '-d', '--name', 'jumbo0', '--network', 'jumbo', image, 'sh', '-c', script],
     )
     const far = await engine(0).address('jumbo0', 'jumbo')
+    await eventually(t, () => inside(0, 'jumbo0', 'netstat -ltn'), /:80 /)
     for (const at of [0, 1])
       t.is((await pull(at, `shop${at}`, far)).trim(), '2000000', `host ${at}`)
     await engine(0).mustDocker('rm', '-f', 'jumbo0')
@@ -247,6 +248,7 @@ test.serial('15 idle minutes behind a VIP: a connection goes on', async (t) => {
   const members: string[] = []
   for (const at of [0, 1]) {
     await server(at, `shop${7 + at}`, echo)
+    await eventually(t, () => inside(at, `shop${7 + at}`, 'netstat -ltn'), /:7000 /)
     members.push(await engine(at).address(`shop${7 + at}`, 'shop'))
   }
   const words = [

@@ -1,77 +1,71 @@
-import test from 'ava'
+/** `examples/compose.yaml` with Debian 12's Compose 1, and in the long run with Compose 2. */
+import { join } from 'node:path'
+import { project } from '../../../packaging/project.ts'
 import { downloaded } from '../../downloads/catalog.ts'
-import { Engine, hostAddress, image } from '../../lab/engine.ts'
-import { eventually } from '../../lab/hosts.ts'
+import { isLong } from '../../effort.ts'
+import { hostAddress, image } from '../../lab/engine.ts'
+import { cli, engine, fetchFrom, listening, tryFrom, withSetup } from '../../lab/shared-engine.ts'
+import { eventually } from '../../wait.ts'
 
-const checkout = new URL('../../../../', import.meta.url).pathname
+const scenario = withSetup(async () => {
+  await cli(
+    ...['chain create name web', 'ip-address-group create name web'],
+    'chain web add rule proto tcp dst-port 80 type accept',
+    'chain create name db',
+    'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept',
+  )
+})
 
-/** The program of each, and what joins the parts of its containers' names. */
-const composes = {
-  1: {
-    joint: '_',
-    find() {
-      return '/usr/bin/docker-compose'
-    },
-  },
-  2: {
-    joint: '-',
-    find: () => `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`,
-  },
-}
-
-for (const [version, { joint, find }] of Object.entries(composes))
-  test.serial(
+/** `separator` joins the parts of a container's name. */
+function testExample(version: number, separator: string, findProgram: () => string): void {
+  scenario(
     `the example with Compose ${version}: two networks, groups, a published service`,
     async (t) => {
-      const program = find()
-      const named = (service: string) => ['shop', service, 1].join(joint)
-      t.timeout(10 * 60_000)
-      const engine = await Engine.start()
-      try {
-        const chains = [
-          ...['chain create name web', 'ip-address-group create name web'],
-          'chain web add rule proto tcp dst-port 80 type accept',
-          'chain create name db',
-          'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept',
-        ]
-        const made = await engine.midonet('cli', ...chains.flatMap((chain) => ['-e', chain]))
-        t.is(made.code, 0, made.stderr)
-        const serve = (port: number) => `httpd -f -p ${port} -h /www`
-        const variables = [
-          ...[`WEB_IMAGE=${image}`, `DB_IMAGE=${image}`],
-          ...[`WEB_COMMAND=${serve(80)}`, `DB_COMMAND=${serve(5432)}`],
-        ]
-        const compose = async (...args: string[]) => {
-          const file = ['-f', `${checkout}examples/compose.yaml`, '-p', 'shop']
-          const { code, stderr } = await engine.run('env', ...variables, program, ...file, ...args)
-          t.is(code, 0, stderr)
-        }
-        await compose('up', '-d')
-        const ask = (from: string, address: string) =>
-          engine.docker('exec', from, 'timeout', '3', 'wget', '-qO-', `http://${address}`)
-        const outside = ['ip', 'netns', 'exec', 'outside']
-        const isServed = async () => {
-          const answer = await engine.fetch(hostAddress, 8080, ...outside)
-          if (answer.stdout === '') t.log(answer)
-          return answer.stdout !== ''
-        }
-        // A port is published a moment after its container's start.
-        t.true(
-          await eventually(isServed, 15_000),
-          (await engine.midonet('flows', '--dropped')).stdout,
+      const named = (service: string) => ['shop', service, 1].join(separator)
+      // The image has no index page; the server returns its error page for every request.
+      const served = '</BODY></HTML>'
+      const serve = (port: number) => `httpd -f -p ${port} -h /www`
+      const variables = [
+        ...[`WEB_IMAGE=${image}`, `DB_IMAGE=${image}`],
+        ...[`WEB_COMMAND=${serve(80)}`, `DB_COMMAND=${serve(5432)}`],
+      ]
+      const compose = async (...args: string[]) => {
+        const file = ['-f', join(project, 'examples/compose.yaml'), '-p', 'shop']
+        const { code, stderr } = await engine.run(
+          'env',
+          ...variables,
+          findProgram(),
+          ...file,
+          ...args,
         )
-        t.regex((await ask(named('web'), '10.42.0.10:5432')).stderr, /404/, 'web reaches db')
-        const web = await engine.address(named('web'), 'shop-front')
-        t.regex((await ask(named('db'), web)).stderr, /404/, 'db reaches the port that is open')
-        t.false(await engine.reaches(named('web'), '10.42.0.10'), 'no more than its rule says')
-        await engine.sleeper('other', 'shop-front')
-        t.notRegex((await ask('other', '10.42.0.10:5432')).stderr, /404/, 'who is not in web')
-        await engine.mustDocker('rm', '-f', 'other')
-        await compose('down')
-        t.deepEqual(await engine.objects('endpoint'), [])
-        t.deepEqual(await engine.objects('network'), [])
-      } finally {
-        await engine.close()
+        t.is(code, 0, stderr)
       }
+      await compose('up', '-d')
+      await listening(named('web'), 80)
+      await listening(named('db'), 5432)
+      // Labels take effect a moment after a container has started.
+      const groups = async () =>
+        (await engine.status()).endpoints.flatMap((one) => one.groups).toSorted()
+      await eventually(t, groups, ['db', 'web'])
+      t.is(await fetchFrom('outside', hostAddress, 8080), served)
+      t.is(await fetchFrom(named('web'), '10.42.0.10', 5432), served, 'web reaches db')
+      const web = await engine.address(named('web'), 'shop-front')
+      t.is(await fetchFrom(named('db'), web), served, 'db reaches the open port')
+      t.true(await engine.isBlocked(named('web'), '10.42.0.10'), 'the rule allows only one port')
+      await engine.sleeper('other', 'shop-front')
+      t.is(await tryFrom('other', '10.42.0.10', 5432), 'timeout', 'only the group web reaches db')
+      await engine.mustDocker('rm', '-f', 'other')
+      await compose('down', '--timeout', '0')
+      t.deepEqual(await engine.objects('endpoint'), [])
+      t.deepEqual(await engine.objects('network'), [])
     },
+  )
+}
+
+testExample(1, '_', () => '/usr/bin/docker-compose')
+if (isLong)
+  testExample(
+    2,
+    '-',
+    () => `${downloaded('docker-sid')}/usr/libexec/docker/cli-plugins/docker-compose`,
   )

@@ -3,12 +3,12 @@
  * too, so that its uplink translates. Its client is in a security group.
  */
 
-import { once } from 'node:events'
-import test from 'ava'
+import test, { type ExecutionContext } from 'ava'
 import { command, makeGroup, pairTo, start } from '../../bench/connection-pairs.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, outsideAddress } from '../../lab/engine.ts'
-import { eventually } from '../../lab/hosts.ts'
+import { Sockets } from '../../lab/sockets.ts'
+import { eventually } from '../../wait.ts'
 
 const load = new URL('../../bench/connection-load.js', import.meta.url).pathname
 const [port, vip] = ['7000', '203.0.113.7']
@@ -40,7 +40,7 @@ test.before(async (t) => {
   ])
   engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, load, 'answer', port)
   for (const address of [outsideAddress, vip])
-    t.true(await eventually(() => opens(address, 300), 60_000))
+    await eventually(t, () => opens(address, 300), true, 60_000)
 })
 
 test.after.always('the machine is taken down', async () => {
@@ -59,11 +59,20 @@ async function opens(address: string, count: number): Promise<boolean> {
 }
 
 async function upcalls(): Promise<number> {
-  return Number(/upcalls:(\d+)/.exec((await engine.midonet('dpctl', 'show')).stdout)?.[1])
+  return Number(/upcalls:(\d+)/.exec(await engine.dpctl('show'))?.[1])
 }
 
-async function listed(): Promise<string> {
-  return (await engine.midonet('dpctl', 'dump-conntrack')).stdout
+const listed = () => engine.dpctl('dump-conntrack')
+
+/** A connection from a container to an echo server outside. */
+async function connectOut(t: ExecutionContext, container: string, serverPort: number) {
+  const inside = new Sockets(await engine.namespaceOf(container))
+  const outside = new Sockets(await engine.namespaceOf('outside'))
+  t.teardown(() => {
+    for (const sockets of [inside, outside]) sockets.close()
+  })
+  await outside.serve(serverPort)
+  return inside.connect(outsideAddress, serverPort)
 }
 
 test.serial(`${inARow} connections in a row to one server: none is refused or seen`, async (t) => {
@@ -78,35 +87,27 @@ test.serial(`${inARow} connections in a row to one server: none is refused or se
 test.serial(
   'a connection stands through the agent’s death, and new ones need no agent',
   async (t) => {
-    const echo =
-      "require('node:net').createServer((one) => one.pipe(one)).listen(7100, () => console.log())"
-    const server = engine.spawn('ip', 'netns', 'exec', 'outside', process.execPath, '-e', echo)
-    await once(server.stdout ?? server, 'data')
-    // It counts its round trips, and ends when one fails.
-    const talk = `const socket = require('node:net').connect(7100, '${outsideAddress}')
-    socket.on('data', () => { console.log(); setTimeout(() => socket.write('x'), 100) }).write('x')`
-    const talker = engine.spawn('nsenter', ...client, '-e', talk)
-    const goesOn = async () => {
-      for (let trips = 0; trips < 3; trips++) await once(talker.stdout ?? talker, 'data')
-      t.is(talker.exitCode, null)
-    }
-    await goesOn()
-    t.regex(
-      await listed(),
+    const talk = await connectOut(t, 'client', 7100)
+    t.true(await talk.echoes())
+    await eventually(
+      t,
+      listed,
       /dport=7100\),reply=\(.*dst=169\.254\..*established.*kept=datapath.*from=client$/m,
     )
     for (const address of [outsideAddress, vip]) t.true(await opens(address, 300))
     await engine.stopAgent('KILL')
-    await goesOn()
+    t.true(await talk.echoes())
     for (const address of [outsideAddress, vip]) t.true(await opens(address, 300), address)
     await engine.startAgent()
-    await goesOn()
+    t.true(await talk.echoes())
     t.regex((await engine.midonet('status', '--verbose')).stdout, /^client +\d+ +65536 +0$/m)
   },
 )
 
 test.serial('a container that is removed takes its connections along', async (t) => {
-  t.regex(await listed(), /dport=7100/)
-  await engine.mustDocker('rm', '-f', 'client')
-  t.true(await eventually(async () => !(await listed()).includes('dport=7100'), 20_000))
+  await engine.sleeper('leaver', 'red')
+  t.true(await (await connectOut(t, 'leaver', 7101)).echoes())
+  await eventually(t, listed, /dport=7101/)
+  await engine.mustDocker('rm', '-f', 'leaver')
+  await eventually(t, listed, (text) => !text.includes('dport=7101'))
 })

@@ -1,40 +1,49 @@
 /**
- * The same ordinary things on a network of Docker's bridge driver and on one of ours, on one engine: what
- * people see is the same, but for what docs/bridge.md tells and why.
+ * The same ordinary operations on a network of Docker's bridge driver and on one of this driver. Each
+ * side must print its expected output, which is the same unless docs/bridge.md explains the difference.
  */
 import test from 'ava'
-import { type Answers, cases, compare, faults, readDifferences } from '../../lab/docker-alike.ts'
-import { AlikeWorld } from '../../lab/docker-alike-world.ts'
+import { fixture } from '../../fixture.ts'
+import { isDifference, outputOf, readDifferences } from '../../lab/docker-alike.ts'
+import { firewall, life, out, published, wishes } from '../../lab/docker-alike-far.ts'
+import { host, near, view } from '../../lab/docker-alike-near.ts'
+import { AlikeWorld, sides } from '../../lab/docker-alike-world.ts'
+import { Engine } from '../../lab/engine.ts'
 
-const onPurpose = new Set(readDifferences())
-const isAlike = (name: string) => !onPurpose.has(name) && !Object.hasOwn(faults, name)
-/** Later engines do some of it as we do. */
-const isOldest = process.env.MIDONET_ENGINE_ROOT === undefined
-let world: AlikeWorld | undefined
-let found: ReadonlyMap<string, Answers> = new Map()
+const groups = {
+  network: { ...near, ...view, ...host, ...out },
+  ports: { ...published, ...firewall },
+  containers: { ...life, ...wishes },
+}
 
-test.before(async (t) => {
-  t.timeout(14 * 60_000)
-  world = await AlikeWorld.open()
-  found = await compare(world, isAlike)
+let engine: Engine | undefined
+
+const setUp = fixture(async () => {
+  engine = await Engine.start()
+  const { Version } = await engine.askDocker<{ Version: string }>('/version')
+  return { world: await AlikeWorld.open(engine), version: Number.parseInt(Version, 10) }
 })
+
 test.after.always('the machine is taken down', async () => {
-  await world?.engine.close()
+  await engine?.close()
 })
 
-test('what is told to differ is tried', (t) => {
-  const documented = [...onPurpose, ...Object.keys(faults)]
-  t.deepEqual(
-    documented.filter((name) => !Object.hasOwn(cases, name)),
-    [],
+test('docs/bridge.md lists exactly the cases that differ', (t) => {
+  const differing = Object.values(groups).flatMap((cases) =>
+    Object.entries(cases).flatMap(([name, [, expected]]) => (isDifference(expected) ? name : [])),
   )
+  t.deepEqual(readDifferences().toSorted(), differing.toSorted())
 })
 
-for (const name of Object.keys(cases))
-  test(name, (t) => {
-    const { theirs, ours } = found.get(name) ?? { theirs: '', ours: undefined }
-    const where = onPurpose.has(name) ? 'docs/bridge.md' : 'the known faults'
-    if (isAlike(name)) t.is(ours, theirs)
-    else if (!isOldest && ours === theirs) t.pass('this engine does it, too')
-    else t.not(ours, theirs, `it is as with Docker's bridge driver now: take it out of ${where}`)
-  })
+for (const [group, cases] of Object.entries(groups))
+  for (const [name, [script, expected]] of Object.entries(cases))
+    test.serial(`${group}: ${name}`, async (t) => {
+      const { world, version } = await setUp()
+      const outputs = await Promise.all(sides.map((side) => world.ask(side, script)))
+      t.false(outputs.includes(''), `a case must print something: ${JSON.stringify(outputs)}`)
+      t.deepEqual(
+        outputs,
+        sides.map((side) => outputOf(expected, side, version)),
+        'bridge, midonet',
+      )
+    })

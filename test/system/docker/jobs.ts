@@ -1,26 +1,45 @@
 /** The jobs that test the driver on Docker Engines. */
 import { against, type Job } from '../../runner/job.ts'
 
+const filesOf = (...names: string[]) => names.map((name) => `system/docker/${name}`)
+
+/** A job whose files share one Engine; see `lab/shared-engine.ts`. */
+const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: true })
+
 export const jobs: readonly Job[] = [
-  { files: ['system/docker/complaints'], shards: ['faults'] },
-  { files: ['system/docker/compose'], shards: ['versions'], needs: ['docker-sid'] },
-  { files: ['system/docker/connections'], shards: ['default', 'soaks'] },
-  { files: ['system/docker/docker'], shards: ['default'] },
-  { files: ['system/docker/docker-alike'], shards: ['default'] },
-  { files: ['system/docker/docker-hosts'], shards: ['default'] },
-  { files: ['system/docker/fast-path'], shards: ['default'] },
-  { files: ['system/docker/publish'], shards: ['default'] },
-  { files: ['system/docker/soak'], shards: ['default', 'soaks'] },
-  { files: ['system/docker/survive'], shards: ['default'] },
-  { files: ['system/docker/tenant'], shards: ['default'] },
-  { files: ['system/docker/way-out'], shards: ['default'] },
+  { ...bundle('docker', 'publish', 'compose'), shards: ['default'] },
+  { ...bundle('tenant', 'security-groups', 'way-out'), shards: ['default'] },
+  { files: filesOf('complaints'), shards: ['faults'] },
+  { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
+  { files: filesOf('connections'), shards: ['default', 'soaks'] },
+  // One job for all cases would be the longest of the default run.
+  { files: filesOf('docker-alike'), match: ['!containers:*'], shards: ['default'] },
+  {
+    files: filesOf('docker-alike'),
+    variant: 'containers',
+    match: ['containers:*'],
+    shards: ['default'],
+  },
+  { files: filesOf('docker-hosts'), shards: ['default'] },
+  { files: filesOf('fast-path'), shards: ['default'] },
+  { files: filesOf('real-timers'), shards: ['default', 'faults'] },
+  { files: filesOf('soak'), shards: ['default', 'soaks'] },
+  { files: filesOf('survive'), shards: ['default', 'faults'] },
+  { ...bundle('docker', 'publish'), shards: ['versions'], ...against('docker', 'trixie') },
+  {
+    ...bundle('docker', 'publish', 'ipv6-only'),
+    shards: ['versions'],
+    ...against('docker', 'sid'),
+  },
+  {
+    files: filesOf('survive'),
+    match: ['*Docker*'],
+    shards: ['versions'],
+    ...against('docker', 'sid'),
+  },
   ...(['trixie', 'sid'] as const).flatMap((suite) =>
-    ['docker', 'docker-alike', 'docker-hosts'].map(
-      (file): Job => ({
-        files: [`system/docker/${file}`],
-        shards: ['versions'],
-        ...against('docker', suite),
-      }),
+    ['docker-alike', 'docker-hosts'].map(
+      (file): Job => ({ files: filesOf(file), shards: ['versions'], ...against('docker', suite) }),
     ),
   ),
 ]

@@ -1,12 +1,15 @@
-/** Random operations, eighty or a thousand, as a seed decides: what was there before is there after, no more. */
-
-import { setTimeout as sleep } from 'node:timers/promises'
+/** Seeded random Docker operations, with crashes in between, leak nothing. The long run is bounded by time. */
 import test from 'ava'
-import { isLong, seed } from '../../effort.ts'
-import { Engine, image, type Leftovers } from '../../lab/engine.ts'
+import { isLong, seed, soakMs } from '../../effort.ts'
+import { Engine, image } from '../../lab/engine.ts'
 import { type Random, randomOf } from '../../lab/random.ts'
+import { timers } from '../../lab/timers.ts'
+import { eventually } from '../../wait.ts'
 
-const operations = isLong ? 1000 : 80
+/** Successful operations of the default run, and the least that a long run must complete. */
+const operations = 40
+/** Rounds between two crashes. */
+const crashes = isLong ? { agent: 12, docker: 20 } : { agent: 7, docker: 10 }
 /** Operations under way at one time. */
 const width = 4
 const names = Array.from({ length: 8 }, (_, at) => `soak${at}`)
@@ -15,7 +18,10 @@ const networks = ['red', 'blue', 'hidden', 'theirs']
 let engine: Engine
 
 test.before(async () => {
-  engine = await Engine.start()
+  engine = await Engine.start(
+    [],
+    isLong ? {} : timers({ reconcile: 5_000, grace: 5_000, confirm: 1_000 }),
+  )
   const create = ['network', 'create', '--driver', 'midonet']
   const shared = ['-o', 'org.midonet.router=shared']
   await engine.mustDocker(...create, '--subnet', '10.1.0.0/24', ...shared, 'red')
@@ -75,40 +81,34 @@ async function restartDocker(): Promise<void> {
   await engine.startDocker()
 }
 
-async function settle(before: Leftovers): Promise<Leftovers> {
-  let counts = await engine.leftovers()
-  for (let tries = 0; tries < 240; tries++) {
-    if (JSON.stringify(counts) === JSON.stringify(before)) return counts
-    await sleep(500)
-    counts = await engine.leftovers()
-  }
-  return counts
-}
-
-test(`nothing is left of ${operations} random operations (seed ${seed})`, async (t) => {
-  t.timeout(90 * 60_000)
+test(`nothing is left of random operations (seed ${seed})`, async (t) => {
+  t.timeout(soakMs + 10 * 60_000)
   const before = await engine.leftovers()
   const random = randomOf(seed)
   const reports: Told[] = []
   let done = 0
-  for (let round = 1; done < operations && round < operations; round++) {
+  const end = performance.now() + (isLong ? soakMs : 0)
+  const isDue = (round: number) =>
+    performance.now() < end || (done < operations && round < operations)
+  for (let round = 1; isDue(round); round++) {
     // A plan made before its operations run is the same for the same seed.
     const seeds = Array.from({ length: width }, () => random.below(2 ** 31))
     const results = await Promise.all(seeds.map((each) => operate(randomOf(each))))
     reports.push(...results)
     done += results.filter((result) => result.done).length
-    if (round % 12 === 0) await restartAgent()
-    if (round % 20 === 0) await restartDocker()
+    if (round % crashes.agent === 0) await restartAgent()
+    if (round % crashes.docker === 0) await restartDocker()
   }
-  t.true(done >= operations)
+  t.true(done >= operations, `${done} of ${reports.length} operations succeeded`)
   await Promise.all(names.map((name) => engine.docker('rm', '-f', name)))
   // Docker lets two callers at once make two networks of one name: removed by id.
   const extras = await engine.mustDocker('network', 'ls', '-q', '-f', 'name=extra')
   if (extras !== '') await engine.mustDocker('network', 'rm', ...extras.split('\n'))
-  const after = await settle(before)
   const lines = reports.map(({ line }) => line)
-  if (JSON.stringify(after) !== JSON.stringify(before)) t.log(lines.join('\n'), engine.log('node'))
-  t.deepEqual(after, before)
+  await eventually(t, () => engine.leftovers(), before, 120_000).catch((error) => {
+    t.log(lines.join('\n'), engine.log('node'))
+    throw error
+  })
   const faults = lines.filter((line) => /remote.*(time|internal|undefined|EINVAL)/is.test(line))
   t.deepEqual(faults, [])
 })

@@ -1,0 +1,43 @@
+/** Networks without IPv4, and a gateway for each address family. Both need Docker 28 or later. */
+import { hostAddress } from '../../lab/engine.ts'
+import {
+  engine,
+  fetchFrom,
+  hostAddress6,
+  network,
+  outsideAddress6,
+  webServer,
+  withSetup,
+} from '../../lab/shared-engine.ts'
+import { eventually } from '../../wait.ts'
+
+const scenario = withSetup(async () => {
+  await network('four', '--subnet', '10.1.0.0/24')
+  await network('six', '--ipv4=false', '--ipv6', '--subnet', 'fd00:6::/64')
+})
+
+scenario('a network without IPv4 has a way out and publishes ports', async (t) => {
+  await webServer('solo', 'six', '-p', '18086:80')
+  t.is(await fetchFrom('outside', hostAddress6, 18086), 'solo')
+  t.is(await fetchFrom('host', '::1', 18086), 'solo')
+  t.true(await engine.reaches('solo', outsideAddress6))
+})
+
+scenario('a container with a gateway for each family publishes by both', async (t) => {
+  const responses = async () => [
+    await fetchFrom('outside', hostAddress, 18087),
+    await fetchFrom('outside', hostAddress6, 18087),
+  ]
+  await webServer('two', 'four', '--network', 'six', '-p', '18087:80')
+  t.deepEqual(await responses(), ['two', 'two'])
+  await engine.mustDocker('network', 'disconnect', 'six', 'two')
+  // Docker does not wait for the host's rules to be removed.
+  await eventually(t, responses, ['two', 'refused'])
+  await engine.mustDocker('network', 'connect', 'six', 'two')
+  t.deepEqual(await responses(), ['two', 'two'])
+  await engine.mustDocker('rm', '-f', 'two')
+
+  await engine.mustDocker('network', 'create', 'bridge4')
+  await webServer('mixed', 'bridge4', '--network', 'six', '-p', '18087:80')
+  t.deepEqual(await responses(), ['mixed', 'mixed'])
+})

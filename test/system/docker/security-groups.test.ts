@@ -1,0 +1,157 @@
+/** Security groups of containers, given by a driver option or by a label. */
+import type { ExecutionContext } from 'ava'
+import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
+import {
+  cli,
+  engine,
+  fetchFrom,
+  network,
+  removeAll,
+  removeObject,
+  tryFrom,
+  withSetup,
+  witness,
+} from '../../lab/shared-engine.ts'
+import { eventually } from '../../wait.ts'
+
+const scenario = withSetup(async () => {
+  // The second network has the same subnet, so the groups are tested together with the uplink's NAT.
+  for (const tenant of ['red', 'blue']) {
+    const ipam = ['--ipam-driver', 'midonet', '--ipam-opt', `org.midonet.space=${tenant}`]
+    await network(tenant, ...ipam, '--subnet', '10.1.0.0/24', '-o', `org.midonet.router=${tenant}`)
+  }
+  await cli(
+    ...['chain create name web', 'chain web add rule proto tcp dst-port 80 type accept'],
+    ...['chain create name db', 'ip-address-group create name web'],
+    'chain db add rule ip-address-group-src web proto tcp dst-port 80 type accept',
+  )
+  const grouped = (groups: string) => `name=red,"driver-opt=org.midonet.security-groups=${groups}"`
+  await engine.sleeper('red1', 'red', '--ip', '10.1.0.10')
+  await witness('front', grouped('web'), '--ip', '10.1.0.30', '-p', '8085:80')
+  await witness('back', grouped('db'), '--ip', '10.1.0.31')
+  await witness('both', grouped('web,db'), '--ip', '10.1.0.32')
+})
+
+/** Adds a rule to a chain until the end of the test, or until the returned function is called. */
+async function addRule(
+  t: ExecutionContext,
+  chain: string,
+  rule: string,
+): Promise<() => Promise<void>> {
+  const ids = async () => (await engine.objects('rule')).map(({ id }) => String(id))
+  const before = await ids()
+  await cli(`chain ${chain} add rule ${rule}`)
+  const added = (await ids()).filter((id) => !before.includes(id))
+  const remove = async () => {
+    for (const id of added.splice(0)) await removeObject('rule', id)
+  }
+  t.teardown(remove)
+  return remove
+}
+
+scenario('containers in security groups are reached by whom a group lets in', async (t) => {
+  t.is(await fetchFrom('red1', '10.1.0.30'), 'front sees 10.1.0.10')
+  t.true(await engine.isBlocked('red1', '10.1.0.30'), 'a port is open, nothing else')
+  t.is(await fetchFrom('outside', hostAddress, 8085), `front sees ${outsideAddress}`)
+  t.is(await fetchFrom('front', '10.1.0.31'), 'back sees 10.1.0.30', 'a member of web')
+  t.is(await fetchFrom('both', '10.1.0.31'), 'back sees 10.1.0.32', 'a member of both')
+  t.is(await tryFrom('red1', '10.1.0.31'), 'timeout', 'no member')
+  t.true(await engine.reaches('back', outsideAddress), 'what it asks itself is answered')
+})
+
+scenario('trace names the security group that denies a connection', async (t) => {
+  const verdict = async (from: string, to: string) => {
+    const { stdout, stderr } = await engine.midonet('trace', from, to)
+    return stdout.split('\n')[0] || stderr
+  }
+  const [is, isNot] = ['red1 reaches', 'red1 cannot reach'] as const
+  t.is(await verdict('red1', 'front:80'), `${is} front:80, and answers come back`)
+  const only = 'accepts only tcp 80'
+  t.is(await verdict('red1', 'front:81'), `${isNot} front:81: security group web ${only}`)
+  const members = `security group db ${only} from group web`
+  t.is(await verdict('red1', 'back:80'), `${isNot} back:80: ${members}`)
+  t.is(await verdict('front', 'back:80'), 'front reaches back:80, and answers come back')
+  t.is(
+    await verdict('back', outsideAddress),
+    `back reaches ${outsideAddress}, and answers come back`,
+  )
+})
+
+scenario('a running container joins and leaves groups by reconnecting', async (t) => {
+  await engine.sleeper('mover', 'red', '--ip', '10.1.0.11')
+  const reconnect = async (...options: string[]) => {
+    await engine.mustDocker('network', 'disconnect', 'red', 'mover')
+    await engine.mustDocker('network', 'connect', '--ip', '10.1.0.11', ...options, 'red', 'mover')
+  }
+  await reconnect('--driver-opt', 'org.midonet.security-groups=web+db')
+  t.is(await fetchFrom('mover', '10.1.0.31'), 'back sees 10.1.0.11')
+  t.true(await engine.isBlocked('front', '10.1.0.11'))
+  await reconnect()
+  t.is(await tryFrom('mover', '10.1.0.31'), 'timeout')
+  t.true(await engine.reaches('front', '10.1.0.11'))
+})
+
+scenario('a member sends under no address but its own', async (t) => {
+  await engine.sleeper('free', 'red', '--ip', '10.1.0.12')
+  const spoof = async (from: string, address: string, waitS: number) => {
+    const script = `ip addr add ${address}/32 dev eth0; ping -c 1 -W ${waitS} -I ${address} 10.1.0.10
+      ip addr del ${address}/32 dev eth0`
+    return (await engine.exec(from, 'sh', '-c', script)).stdout
+  }
+  t.regex(await spoof('front', '10.1.0.40', 1), / 0 packets received/)
+  t.regex(await spoof('free', '10.1.0.41', 10), / 1 packets received/, 'who is in no group may')
+})
+
+scenario('a rule that comes or goes is in force at once', async (t) => {
+  const removeRule = await addRule(t, 'web', 'proto icmp type accept')
+  t.true(await engine.reaches('red1', '10.1.0.30'))
+  await removeRule()
+  t.true(await engine.isBlocked('red1', '10.1.0.30'))
+  await addRule(t, 'web-out', 'proto icmp type drop')
+  t.true(await engine.isBlocked('front', outsideAddress))
+  t.is(await fetchFrom('red1', '10.1.0.30'), 'front sees 10.1.0.10', 'only what the rule says')
+})
+
+scenario('a container’s label puts it into groups, and its name is known', async (t) => {
+  const labelled = (groups: string) => ['--label', `org.midonet.security-groups=${groups}`]
+  await witness('labelled', 'red', '--ip', '10.1.0.33', ...labelled('db'))
+  const labels = async () =>
+    (await engine.objects('endpoint')).flatMap(({ groupsLabel }) => groupsLabel ?? []).toSorted()
+  await eventually(t, labels, ['db'])
+  t.is(await fetchFrom('front', '10.1.0.33'), 'labelled sees 10.1.0.30', 'a member of web')
+  t.is(await tryFrom('red1', '10.1.0.33'), 'timeout', 'no member')
+
+  await witness('alone', 'red', '--ip', '10.1.0.34', ...labelled('nobody'))
+  await eventually(t, labels, ['db', 'nobody'])
+  t.is(await tryFrom('front', '10.1.0.34'), 'timeout')
+  t.true(await engine.isBlocked('alone', outsideAddress))
+  const problems = async () => (await engine.status()).problems.join('\n')
+  await eventually(t, problems, /container alone: .* no security group nobody/)
+  await cli('chain create name nobody', 'chain nobody add rule proto tcp type accept')
+  await eventually(t, () => tryFrom('front', '10.1.0.34'), 'alone sees 10.1.0.30')
+  await eventually(t, problems, '')
+
+  const ports = await engine.midonet('cli', '-e', 'bridge red list port')
+  t.regex(ports.stdout, /plugged yes container labelled/, ports.stderr)
+  const traced = await engine.midonet(
+    ...['trace', '--in', 'labelled', '--packet', 'tcp 10.1.0.33:4000 -> 10.1.0.30:80'],
+  )
+  t.regex(traced.stdout, /front/, traced.stderr)
+  const status = (await engine.midonet('status', '--verbose')).stdout
+  t.regex(status, / labelled +red .* db \(label db\)/)
+  await engine.mustDocker('rm', '-f', 'labelled', 'alone')
+  await cli('chain nobody delete')
+})
+
+scenario('a group that is not there is refused, and nothing is left of groups', async (t) => {
+  const missing = 'name=red,driver-opt=org.midonet.security-groups=wbe'
+  const { code, stderr } = await engine.docker('run', '--rm', '--network', missing, image, 'true')
+  t.not(code, 0)
+  t.regex(stderr, /no security group wbe; make its chain/)
+  // An egress chain outlives the last member only when it has rules.
+  await cli('chain web-out add rule proto icmp type drop')
+  await removeAll()
+  t.deepEqual(await engine.objects('portGroup'), [])
+  const chains = (await engine.objects('chain')).map(({ name }) => name)
+  t.deepEqual(chains.filter((name) => name !== undefined).toSorted(), ['db', 'web', 'web-out'])
+})
