@@ -1,5 +1,5 @@
 /** The managed plugin on both datapaths. It runs in a guest, whose kernel has the Open vSwitch module. */
-import { spawnSync } from 'node:child_process'
+import { execFileSync, spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { downloaded } from '../../downloads/catalog.ts'
@@ -28,6 +28,8 @@ async function useMachine(t: ExecutionContext): Promise<Engine> {
     return isModuleLoaded()
   }
   await waitFor('the module to unload', unload, false)
+  // Docker gives containerd only seconds to start, too short for reading it from the host's files.
+  execFileSync('containerd', ['--version'])
   return useBareEngine(t)
 }
 
