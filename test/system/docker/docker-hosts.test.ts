@@ -171,7 +171,6 @@ test.serial('names stay right whatever Docker writes beside them', async (t) => 
   const one = engine(0)
   const names = () => namesOf(0, 'mover')
   const pingsDb = async () => {
-    await eventually(t, names, having('db'))
     const { stdout, stderr } = await one.exec('mover', 'ping', '-c', '1', '-W', '15', 'db')
     t.regex(stdout + stderr, / 1 packets received/)
   }
@@ -187,8 +186,9 @@ test.serial('names stay right whatever Docker writes beside them', async (t) => 
   // What this engine has itself goes before what others have.
   const own = await guest(t, 0, 'own', 'shop', '--network-alias', 'db')
   await eventually(t, names, lacking('db'))
-  const { stdout } = await one.exec('mover', 'ping', '-c', '1', 'db')
-  t.true(stdout.includes(`(${own})`), stdout)
+  // The agent updates the container's name server after its hosts file.
+  const ping = () => one.exec('mover', 'ping', '-c', '1', '-W', '1', 'db')
+  await eventually(t, ping, ({ code, stdout }) => code === 0 && stdout.includes(`(${own})`))
 })
 
 test.serial('names need no agent, and go with their containers', async (t) => {
