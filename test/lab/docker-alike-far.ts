@@ -77,8 +77,8 @@ export const published: Cases = {
     { theirs: 'web saw 192.0.2.2', ours: 'no port' },
   ],
   'a port is published once': [
-    'run again -p 80$N:80 | grep -o "Bind for .* allocated"; gone again',
-    'Bind for 0.0.0.0:80N failed: port is already allocated',
+    'run again -p 80$N:80 | grep -o "80$N failed: .* allocated"; gone again',
+    '80N failed: port is already allocated',
   ],
   'a process of the host does not get a published port': [
     'timeout $T busybox nc -l -p 80$N 2>&1 | sed "s/.*: //"',
