@@ -93,11 +93,9 @@ function recordChoice(stateDir: string, isOvs: boolean): void {
     else rmSync(marker)
   } catch (error) {
     const reason = error instanceof Error ? error.message : error
+    const remedy = `set MIDONET_DATAPATH to ${isOvs ? 'ovs' : 'ebpf'} to keep it after a reboot`
     // The worker thread never returns to its event loop, which console.error needs.
-    writeSync(
-      2,
-      `midonet: cannot record the datapath (${reason}); set MIDONET_DATAPATH to ${isOvs ? 'ovs' : 'ebpf'} to keep it after a reboot\n`,
-    )
+    writeSync(2, `midonet: cannot record the datapath (${reason}); ${remedy}\n`)
   }
 }
 

@@ -208,16 +208,6 @@ ip -n ${hostName(host)} link set v-${name} up`)
   }
 }
 
-/** Tries until it holds. */
-export async function eventually(
-  holds: () => boolean | Promise<boolean>,
-  patienceMs = 10_000,
-): Promise<boolean> {
-  for (const end = Date.now() + patienceMs * slowness; Date.now() < end; await sleep(50))
-    if (await holds()) return true
-  return holds()
-}
-
 /** Makes the network that joins hosts, and etcd at it. */
 export function startStore(mtu = 1500, isSecure = false, members = 1): Promise<EtcdCluster> {
   removeNamespaces()
