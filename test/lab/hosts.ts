@@ -7,10 +7,8 @@
  */
 import { execFile, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { waitFor } from '../wait.ts'
 import { EtcdCluster } from './etcd-cluster.ts'
-import { slowness } from './slowness.ts'
 import { type Machine, type Named, Stage } from './stage.ts'
 import { WallClock } from './wall-clock.ts'
 

@@ -81,7 +81,9 @@ ip tuntap add v${vlan} mode tap; ip link set v${vlan} address ${mac} up`)
     over: 'tcp' | 'udp' = 'tcp',
     bytes = 5,
   ): Promise<string> {
-    const said = await this.sh(`${process.execPath} ${sockets} ${over} ${address} ${port} ${bytes}`)
+    const said = await this.sh(
+      `${process.execPath} ${sockets} ${over} ${address} ${port} ${bytes} 30000`,
+    )
     return new RegExp(`^from (\\S+) got ${bytes}\n`).exec(said)?.[1] ?? said.trim()
   }
 
