@@ -70,7 +70,7 @@ const schema = z.strictObject({
   datapath: choice(['keep', 'auto', 'ovs', 'ebpf'])
     .default('ebpf')
     .describe(
-      'MIDONET_DATAPATH: ebpf; ovs (Open vSwitch); auto (ovs if its module loads); keep (ovs if already in use, else ebpf)',
+      'MIDONET_DATAPATH: ebpf; ovs (Open vSwitch); auto (ovs if it loads); keep (ovs if already in use, else ebpf)',
     ),
   fastPath: choice(['off', 'on'])
     .default('off')

@@ -209,7 +209,8 @@ function testLimits(test: TestFn, stageOf: () => ServiceStage): void {
     t.teardown(() => stage.setQos(undefined))
     await stage.setQos({ dscp: 46 })
     const chain = 'add chain ip t c { type filter hook input priority 0; }'
-    const rules = `add table ip t; ${chain}; add rule ip t c ip dscp ef counter`
+    // Only the pings count: a TCP stream of another test may still retransmit.
+    const rules = `add table ip t; ${chain}; add rule ip t c icmp type echo-request ip dscp ef counter`
     t.is(await stage.in('b', `nft "${rules}"`), '')
     await ping(stage, 'a', '10.2.0.10')
     t.regex(await stage.in('b', 'nft list ruleset'), /dscp ef counter packets 3 /)

@@ -1,13 +1,21 @@
 /** The jobs that test the drivers with Debian's Neutron and Octavia. */
 import type { Job } from '../../runner/job.ts'
 
+const needs = ['wheel-packages', 'openstack-bookworm'] as const
+
 export const jobs: readonly Job[] = [
-  'openstack',
-  'openstack-api',
-  'openstack-fault',
-  'openstack-tempest',
-].map((file) => ({
-  files: [`system/openstack/${file}`],
-  shards: ['openstack'],
-  needs: ['wheel-packages', 'openstack-bookworm'],
-}))
+  {
+    files: ['system/openstack/openstack'],
+    shards: ['default'],
+    match: [
+      'a port is ACTIVE*',
+      'machines get their addresses*',
+      'metadata is*',
+      'a floating IP is closed*',
+    ],
+    needs,
+  },
+  ...['openstack', 'openstack-api', 'openstack-fault', 'openstack-tempest'].map(
+    (file): Job => ({ files: [`system/openstack/${file}`], shards: ['openstack'], needs }),
+  ),
+]

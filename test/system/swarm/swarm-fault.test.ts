@@ -1,7 +1,6 @@
 /** A Swarm of three nodes with the managed plugin that loses its leader, its quorum, or a node. */
-import { setTimeout as sleep } from 'node:timers/promises'
+
 import test, { type ExecutionContext } from 'ava'
-import { limits as reconciler } from '../../../driver/reconciler.ts'
 import { builtPlugin } from '../../lab/built-plugin.ts'
 import type { Engine } from '../../lab/engine.ts'
 import { pluginName } from '../../lab/plugin-machine.ts'
@@ -15,6 +14,7 @@ import {
   vipOf,
   web,
 } from '../../lab/swarm-web.ts'
+import { waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
 const notOnLeader = ['--constraint', 'node.hostname!=m1']
@@ -102,8 +102,7 @@ test.serial('networks and VIPs survive the loss of the quorum', async (t) => {
   // Docker takes up to 20 seconds until it answers without a leader; then it lists local networks only.
   const listed = () => survivor.mustDocker('network', 'ls', '-q', '-f', `driver=${pluginName}`)
   await eventually(t, listed, '', swarmMs)
-  // The duration of the outage: two periods of the reconciler, in which Docker lists no Swarm network.
-  await sleep(2 * reconciler.passMs)
+  await waitForPasses(survivor, 'reconciler', 2)
   t.deepEqual(await stored(), before)
 
   await Promise.all(lost.map((engine) => engine.startDocker()))
