@@ -53,7 +53,7 @@ function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSetting
   if (choice === 'ovs') return ovs('MIDONET_DATAPATH is ovs')
   if (countPrograms() > 0)
     return ebpf(
-      'an agent before used it here and its flows go on; after `midonet agent --clean` it is chosen anew',
+      'an earlier agent used it and its flows still run; `midonet agent --clean` resets the choice',
     )
   if (choice === 'keep' && !hasOvsDatapath() && !existsSync(ovsMarkerOf(stateDir)))
     return ebpf('the default; MIDONET_DATAPATH=ovs selects Open vSwitch')

@@ -12,6 +12,8 @@ import { type Outcome, withoutFile } from './tap.ts'
 
 interface Task {
   readonly name: string
+  /** The processors of its guest, or 0. */
+  readonly reserved: number
   readonly run: () => Promise<Outcome>
 }
 
@@ -24,6 +26,7 @@ export async function runBatch(
   const logOf = (name: string) => join(built, 'test-logs', batch.shard, `${name}.log`)
   const taskOf = (job: Job, name = nameOf(job)): Task => ({
     name,
+    reserved: job.guest === undefined ? 0 : (job.guest.processors ?? 1),
     async run() {
       const { passed, failures } = await execute(job, env, logOf(name))
       const heading = `FAILED in ${name} (whole output: ${relative(project, logOf(name))})`
@@ -34,7 +37,7 @@ export async function runBatch(
   // A job without a figure may be long, so it starts early.
   const secondsOf = ({ name }: Task) => known[name] ?? Number.MAX_SAFE_INTEGER
   const tasks = [
-    ...batch.linters.map((name): Task => ({ name, run: () => lint(name) })),
+    ...batch.linters.map((name): Task => ({ name, reserved: 0, run: () => lint(name) })),
     ...batch.jobs.map((job) => taskOf(job)).sort((a, b) => secondsOf(b) - secondsOf(a)),
   ]
   // Unit tests are short and cannot disturb each other, so they need no idle processor.
@@ -72,7 +75,7 @@ async function runTasks(
     )
   }
   await runSideBySide(
-    tasks.map((task) => () => timed(task)),
+    tasks.map((task) => ({ reserved: task.reserved, run: () => timed(task) })),
     least,
     Number(process.env.JOBS) || undefined,
   )

@@ -1,13 +1,17 @@
 /** The runner reports success only for a complete run, and the plan leaves no test out. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import test from 'ava'
 import { built, project } from '../../packaging/project.ts'
 import { shards } from '../../packaging/test-passes.ts'
 import { nameOf } from './job.ts'
 import { hasLongForm, plan, sourceOf, testFiles } from './plan.ts'
 import { longShards, readRequest } from './request.ts'
+import { runSideBySide } from './side-by-side.ts'
 import { readTap } from './tap.ts'
 
 /** Runs real ava on a file with the given tests. */
@@ -126,4 +130,20 @@ test('only a whole shard counts for a release', (t) => {
   t.deepEqual(wholeOf('default', 'cni'), [])
   t.deepEqual(wholeOf('unit'), [])
   t.throws(() => readRequest(['long', 'fault']), { message: /no shard or job "fault"/ })
+})
+
+test('guests never share a processor, and other tasks pass a guest that must wait', async (t) => {
+  const all = availableParallelism()
+  const events: string[] = []
+  const task = (name: string, reserved: number) => ({
+    reserved,
+    async run() {
+      events.push(`start ${name}`)
+      await setImmediate()
+      events.push(`end ${name}`)
+    },
+  })
+  await runSideBySide([task('first', all), task('second', 1), task('plain', 0)], 3)
+  t.deepEqual(events.slice(0, 3), ['start first', 'start plain', 'end first'])
+  t.true(events.includes('end second'))
 })

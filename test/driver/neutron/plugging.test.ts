@@ -39,7 +39,7 @@ async function open(t: ExecutionContext) {
     frames.set(tap, 0)
   }
   let looks = 0
-  /** Waits until a host that stands by has checked its interface several times. */
+  /** Waits until a standby host has checked its interface several times. */
   const checked = () => {
     const before = looks
     return waitFor(
