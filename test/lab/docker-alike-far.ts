@@ -99,7 +99,7 @@ gone near; d network rm $SIDE-near >/dev/null`,
   'a port on one IPv6 address is published': [
     `d network create -d $DRIVER --ipv6 --subnet 10.$N.9.0/24 \\
   --subnet fd00:$N::/64 $SIDE-six | said >/dev/null
-NET=$SIDE-six run six -p '[::1]:'25$N:80; page ::1 25$N; gone six; d network rm $SIDE-six >/dev/null`,
+NET=$SIDE-six run six -p '[::1]:'25$N:80; usable fd00:$N::1; page ::1 25$N; gone six; d network rm $SIDE-six >/dev/null`,
     'six',
   ],
 }

@@ -53,6 +53,9 @@ listens() { # listens NAME [PORT]: waits for a container's TCP server
   timeout 30 nsenter -t "$(pid $1)" -n sh -c "until ss -Hltn sport \${2:-80} | grep -q .; do sleep 0.05; done" ||
     echo "$1 does not listen"
 }
+usable() { # usable ADDRESS: waits out duplicate address detection, during which a new bridge cannot use its address
+  timeout 30 sh -c "while ip -6 address show tentative to $1 | grep -q .; do sleep 0.05; done"
+}
 outside() { ip netns exec outside "$@"; }
 run() { # run NAME [OPTION…]: a container whose web server says its name
   local name=$1

@@ -1,7 +1,8 @@
 /** The jobs that test the drivers with Debian's Neutron and Octavia. */
+import { suite } from '../../lab/openstack/controller.ts'
 import type { Job } from '../../runner/job.ts'
 
-const needs = ['wheel-packages', 'openstack-bookworm'] as const
+const needs = ['wheel-packages', `openstack-${suite}`] as const
 
 export const jobs: readonly Job[] = [
   {
