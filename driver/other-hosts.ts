@@ -186,7 +186,10 @@ export class OtherHosts {
     const known = new Map<string, Known>()
     for (const listed of this.#listed ?? []) {
       const { id, name, endpoints } = listed
-      const key = [name, ...endpoints.map((one) => one.id)].join(' ')
+      const key = keyOf(
+        name,
+        endpoints.map((one) => one.id),
+      )
       const before = this.#known.get(id)
       // A list that lacks an endpoint is no proof that it is gone.
       const isLacking = before?.container.networks.some(
@@ -195,8 +198,14 @@ export class OtherHosts {
       if (before !== undefined && (before.key === key || isLacking)) known.set(id, before)
       else if (isOn(networks)(listed)) {
         const description = await docker?.describe?.(id)
-        if (description !== undefined)
-          known.set(id, { key, container: readContainer(id, description) })
+        if (description === undefined) continue
+        const container = readContainer(id, description)
+        // The description may be newer than the list, so the key must come from the description.
+        const described = keyOf(
+          name,
+          container.networks.map(({ endpoint }) => endpoint),
+        )
+        known.set(id, { key: described, container })
       }
     }
     this.#known = known
@@ -370,6 +379,10 @@ function nameTableOf(
       if (!table.has(name) && !isTaken(name)) table.set(name, addresses)
   }
   return table
+}
+
+function keyOf(name: string, endpoints: readonly string[]): string {
+  return [name, ...endpoints.filter((id) => id !== '').sort()].join(' ')
 }
 
 function matters({ kind, value }: Change): boolean {
