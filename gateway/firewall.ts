@@ -1,4 +1,5 @@
 /** Others' firewalls on this host: uplinks get through, and what is closed to all stays closed. */
+
 import type { Links } from '../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../packet/address.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
@@ -15,6 +16,7 @@ import {
 } from './iptables.ts'
 import { subnetOf } from './link.ts'
 import type { LanAddress, Surroundings } from './nftables.ts'
+import { dockerBridgePrefix } from './nftables.ts'
 
 export class Firewalls {
   readonly #run: Run
@@ -38,7 +40,12 @@ export class Firewalls {
     const closed = closedLinks(this.#links, this.#closed)
     const held = this.#links.addresses().filter((one) => closed.includes(one.interface))
     const closedSubnets = [...new Set(held.map(({ cidr }) => subnetOf(cidr)))].sort()
-    return { closed, closedSubnets, lan: lanAddresses(this.#links, closed) }
+    const lookalikes = this.#links
+      .list()
+      .map(({ name }) => name)
+      .filter((name) => name.startsWith(dockerBridgePrefix) && !closed.includes(name))
+      .sort()
+    return { closed, lookalikes, closedSubnets, lan: lanAddresses(this.#links, closed) }
   }
 
   get problems(): readonly string[] {

@@ -25,6 +25,8 @@ export interface LanAddress {
 export interface Surroundings {
   /** Links of other container networks. */
   readonly closed: readonly string[]
+  /** Interfaces that have the prefix of Docker's bridges, but are not closed. */
+  readonly lookalikes?: readonly string[]
   /** Their subnets. */
   readonly closedSubnets?: readonly string[]
   readonly lan: readonly LanAddress[]
@@ -33,7 +35,7 @@ export interface Surroundings {
 /** The table as text for `nft -f -`. */
 export function renderRuleset(
   state: DesiredState,
-  { closed, closedSubnets = [], lan }: Surroundings,
+  { closed, lookalikes = [], closedSubnets = [], lan }: Surroundings,
 ): string {
   const chains = [
     chain('guard', 'type filter hook prerouting priority raw', [
@@ -53,7 +55,7 @@ export function renderRuleset(
       'fib daddr type local jump publish',
     ]),
     chain('publish', undefined, state.publications.flatMap(publicationRules)),
-    chain('forward', 'type filter hook forward priority filter', forwardRules(closed)),
+    chain('forward', 'type filter hook forward priority filter', forwardRules(closed, lookalikes)),
     ...(closedSubnets.length === 0 ? [] : neighborChains(state.uplinks, closedSubnets)),
     chain('postrouting', 'type nat hook postrouting priority srcnat', [
       ...byUplink('oifname', 'to', state.uplinks),
@@ -138,19 +140,23 @@ function publicationRules(publication: DesiredPublication): readonly string[] {
   ]
 }
 
-function forwardRules(closed: readonly string[]): readonly string[] {
-  const others = closed.map((name) => `"${name}"`).join(', ')
+export const dockerBridgePrefix = 'br-'
+
+function forwardRules(closed: readonly string[], lookalikes: readonly string[]): readonly string[] {
+  const setOf = (names: readonly string[]) => `{ ${names.map((name) => `"${name}"`).join(', ')} }`
+  const close = (match: string, name: string) => [
+    `iifname ${anyUplink} ${match} ct status dnat accept`,
+    `iifname ${anyUplink} ${match} counter drop ${comment(name)}`,
+  ]
+  const exceptions = lookalikes.length === 0 ? '' : ` oifname != ${setOf(lookalikes)}`
   return [
     `iifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct status dnat counter accept ${comment('published ports')}`,
     `oifname ${anyUplink} counter drop ${comment('neither published nor asked for')}`,
-    ...(closed.length === 0
-      ? []
-      : [
-          `iifname ${anyUplink} oifname { ${others} } ct status dnat accept`,
-          `iifname ${anyUplink} oifname { ${others} } counter drop ${comment('networks of Docker')}`,
-        ]),
+    ...(closed.length === 0 ? [] : close(`oifname ${setOf(closed)}`, 'networks of Docker')),
+    // A bridge that Docker has just created is not in `closed` until the next check.
+    ...close(`oifname "${dockerBridgePrefix}*"${exceptions}`, 'new networks of Docker'),
   ]
 }
 

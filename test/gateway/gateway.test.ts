@@ -195,6 +195,7 @@ test("Docker's own bridges are closed to our containers", async (t) => {
   const gateway = start(t, store, host)
   await gateway.settled(store.revision)
   t.true(host.table.includes('oifname { "br-0123456789ab", "docker0" } counter drop'))
+  t.true(host.table.includes('oifname "br-*" oifname != { "br-lan" } counter drop'))
 })
 
 test('a missing nft is told to whoever waits, and works as soon as it is there', async (t) => {

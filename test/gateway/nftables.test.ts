@@ -120,6 +120,8 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 		oifname "mu*" counter drop comment "neither published nor asked for"
 		iifname "mu*" oifname { "docker0" } ct status dnat accept
 		iifname "mu*" oifname { "docker0" } counter drop comment "networks of Docker"
+		iifname "mu*" oifname "br-*" ct status dnat accept
+		iifname "mu*" oifname "br-*" counter drop comment "new networks of Docker"
 	}
 	chain postrouting {
 		type nat hook postrouting priority srcnat; policy accept;

@@ -53,8 +53,9 @@ scenario('networks without a common router do not reach each other', async (t) =
 scenario("Docker's own bridge networks and ours do not reach each other", async (t) => {
   await engine.mustDocker('network', 'create', 'plain')
   await engine.sleeper('plain1', 'plain')
-  t.true(await engine.isBlocked('plain1', await engine.address('red1', 'red')))
+  // First, because a new bridge must be closed before the agent's next check of the host.
   t.true(await engine.isBlocked('red1', await engine.address('plain1', 'plain')))
+  t.true(await engine.isBlocked('plain1', await engine.address('red1', 'red')))
 })
 
 scenario('containers reach the outside, under the address of the host', async (t) => {
