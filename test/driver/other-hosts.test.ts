@@ -138,6 +138,22 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
   return { store, h1: open('h1'), h2: open('h2') }
 }
 
+test('a description that is newer than the list is read again', async (t) => {
+  const { h1, h2 } = await start(t)
+  const id = await h1.run(10, 'here')
+  await h2.run(20, 'web1')
+  await h2.look()
+  // The container is disconnected when Docker describes it, and connected in both lists.
+  const listed = h1.engine.containers.splice(0)
+  h1.engine.containers.push(...listed.map((one) => ({ ...one, endpoints: [] })))
+  h1.names.hear(listed)
+  await h1.names.pass()
+  t.is(h1.engine.hosts(id), own)
+  h1.engine.containers.splice(0, 1, ...listed)
+  await h1.look()
+  t.regex(h1.engine.hosts(id), /web1/)
+})
+
 test('a container of another host is found until the store says that it is gone', async (t) => {
   const { store, h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')

@@ -102,7 +102,8 @@ test('a bridge that is the way out of the host stays open', async (t) => {
   host.addLink('br-app', 'bridge')
   host.links.setRoute({ dst: '0.0.0.0/0', gateway: '192.0.2.1', interface: 'br-app' })
   await serve(t, host)
-  t.false(host.table.includes('br-app'))
+  t.notRegex(host.table, /oifname \{[^}]*br-app/)
+  t.true(host.table.includes('oifname "br-*" oifname != { "br-app" } counter drop'))
 })
 
 test("an administrator's own rules close nothing of theirs; libvirt's close what they close", (t) => {
