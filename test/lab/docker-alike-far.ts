@@ -1,4 +1,4 @@
-/** The way out, published ports, and what people do to containers and networks. */
+/** Cases for egress, published ports, and operations on containers and networks. */
 import type { Cases } from './docker-alike.ts'
 
 export const out: Cases = {

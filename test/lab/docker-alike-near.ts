@@ -78,7 +78,7 @@ T=1 at box pings 10.$N.6.9; T=1 at far tcp $P.10 80; gone far; d network rm $SID
   ],
 }
 
-/** What a container, and who looks at it, is told. */
+/** The configuration that a container sees, and that Docker reports for it. */
 export const view: Cases = {
   'the interface is eth0 with an MTU of 1500': [
     "at box ip -o link show eth0 | grep -o 'mtu [0-9]*'",
