@@ -15,7 +15,7 @@ export class WaitError extends Error {
 const limits = {
   /** Generous on purpose: a timeout detects a hang. Speed is measured by the benchmarks. */
   timeoutMs: 30_000,
-  /** The pause between two reads grows, because a read often starts a process. */
+  /** The pause between two reads grows, because a read takes CPU time from what it waits for. */
   firstPauseMs: 10,
   longestPauseMs: 400,
 } as const
@@ -41,7 +41,7 @@ export async function waitFor<T>(
       throw new WaitError(
         `timed out after ${allowedMs / 1000} s waiting for ${what}\nexpected: ${show(expected)}\nlast value: ${show(value)}`,
       )
-    await sleep(Math.min(pauseMs, limits.longestPauseMs))
+    await sleep(Math.min(pauseMs, limits.longestPauseMs) * slowness)
   }
 }
 
