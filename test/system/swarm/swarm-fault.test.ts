@@ -62,12 +62,12 @@ async function leaderAt(engine: Engine): Promise<string> {
 
 /** The endpoints of the containers that run on a machine, on networks of the plugin. */
 async function endpointsOn(engine: Engine): Promise<readonly string[]> {
-  const format = '{{range .NetworkSettings.Networks}}{{.NetworkID}} {{.EndpointID}} {{end}}'
+  const format = '{{range .NetworkSettings.Networks}}{{println .NetworkID .EndpointID}}{{end}}'
   const ours = new Set((await engine.objects('network')).map(({ id }) => id))
   const running = (await engine.mustDocker('ps', '-q')).split('\n').filter((id) => id !== '')
   if (running.length === 0) return []
   const said = await engine.mustDocker('inspect', '-f', format, ...running)
-  return [...said.matchAll(/(\S+) (\S+) /g)].flatMap(([, network = '', id = '']) =>
+  return [...said.matchAll(/^(\S+) (\S+)$/gm)].flatMap(([, network = '', id = '']) =>
     ours.has(network) ? [id] : [],
   )
 }
@@ -115,7 +115,7 @@ test.serial('networks and VIPs survive the loss of the quorum', async (t) => {
   t.notRegex(stdout, /network .*Docker has it no more/)
   const known = new Set((await survivor.objects('endpoint')).map(({ id }) => id))
   const running = (await Promise.all(lost.map(endpointsOn))).flat()
-  t.true(running.length >= 3, 'the client and two tasks')
+  t.true(running.length >= 3, `expected the client and two tasks: ${running}`)
   for (const id of running) t.true(known.has(id), `endpoint ${id}`)
 })
 
