@@ -170,9 +170,11 @@ export class EtcdTransactions {
           await this.#seen(answer.succeeded ? answer.revision : answer.seen, deadline)
           if (commit.landed || !answer.succeeded) return commit.landed
         }
-        // It is sent again: what it compares keeps it from being done twice.
         if (this.#clock.now() > deadline) throw outcomeUnknown()
         await this.#clock.sleep(limits.backoffMs)
+        // The reply was lost. Unless the watch has confirmed the commit, it is sent again, and its
+        // comparisons prevent it from being applied twice.
+        if (commit.landed) return true
       }
     } finally {
       this.#commit = undefined

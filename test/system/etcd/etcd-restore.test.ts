@@ -81,6 +81,9 @@ async function commit(store: EtcdStore, work: (draft: Draft) => void): Promise<v
       (error) => (Object(error).code === 'UNREACHABLE' ? String(error) : Promise.reject(error)),
     )
   await waitFor('a commit', attempt, 'committed', 60_000)
+  // The watch confirms a commit before its request returns, and a request that is still in flight
+  // could be repeated at the restored etcd. The next transaction starts after that request has ended.
+  await store.transact(() => {})
 }
 
 const put = (store: EtcdStore, ...ids: readonly string[]) =>
