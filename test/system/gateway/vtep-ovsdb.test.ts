@@ -169,10 +169,9 @@ test.serial('an old switch without locks and replication modes has one owner, to
   for (const n of [1, 2]) await addStations(store, `h${n}`, n)
   for (const host of ['h1', 'h2']) control(host)
   await agrees()
-  t.deepEqual(
-    [monitoring.size, store.list('vtepPort')[0]?.tunnel?.replication],
-    [1, 'service_node'],
-  )
+  // The controller stores the tunnel only after the switch has accepted its rows.
+  await eventually(t, () => store.list('vtepPort')[0]?.tunnel?.replication, 'service_node')
+  t.is(monitoring.size, 1)
 })
 
 function secrets(t: ExecutionContext): Secrets {
