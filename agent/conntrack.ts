@@ -7,11 +7,11 @@ import type { FastPath, SocketAddress } from '../datapath/fast-path.ts'
 import { originOf } from '../forwarder/handover/convert.ts'
 import { formatIp } from '../packet/address.ts'
 import { formatWords6 } from '../packet/address6.ts'
-import { connectionFlags, isOver, lifetimeOf } from '../packet/connection-life.ts'
+import { isEstablished, isOver } from '../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import { isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
+import { idleLimitMs, isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
 import { reportLimits, type Talk, type Talks } from '../topology/schema/report.ts'
 import type { Reader } from '../topology/store.ts'
 
@@ -116,12 +116,9 @@ function tellTracked(connection: TrackedConnection): string {
   const { key, flags, leftMs } = connection
   const there = wayOfTracked(connection)
   const back = turned(wayOfTracked(connection, connection.translated))
-  const state = isOver(flags)
-    ? 'closing'
-    : (flags & connectionFlags.replied) !== 0
-      ? 'established'
-      : 'new'
-  return tell(word(key, 0) & 0xff, there, back, state, leftMs)
+  const protocol = word(key, 0) & 0xff
+  const state = isOver(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
+  return tell(protocol, there, back, state, leftMs)
 }
 
 function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
@@ -134,8 +131,7 @@ function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
 
 function tellEntry(entry: StateEntry, nowMs: number): string {
   const state = isClosing(entry) ? 'closing' : entry.replied ? 'established' : 'new'
-  const flags = entry.replied ? connectionFlags.replied : 0
-  const leftMs = lifetimeOf(entry.protocol, flags) - (nowMs - entry.lastSeenMs)
+  const leftMs = idleLimitMs(entry) - (nowMs - entry.lastSeenMs)
   return tell(
     entry.protocol,
     wayOf(entry, entry.forward),

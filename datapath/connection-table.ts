@@ -2,12 +2,7 @@
  * A datapath's own table of connections, in plain code: what the memory datapath forwards by, and
  * what the programs of the embedded one are compared with.
  *
- * A connection is of one zone. It is remembered by the first packet that is tracked there, and known
- * by its answers from then on:
- *
- *   new ──answer──▶ established ──both FIN, or RST──▶ closing ──▶ gone
- *    ▲                                                  │
- *    └────────────────────── SYN ───────────────────────┘
+ * A connection belongs to one zone. Its first packet there creates it; tcp-state.ts has the states of TCP.
  *
  * One of `track` has one key for both directions. One of `ct` has two, since its answers may have other
  * ends than it has, and so takes two places in the table.
@@ -18,24 +13,33 @@ import {
   directedKeyOf,
   type Ends,
   endsOf,
+  isOpening,
+  mayBegin,
   type PacketConnection,
+  segmentOf,
   turnEnds,
 } from '../packet/connection.ts'
 import {
+  areOppositeSides,
+  bothFins,
   connectionFlags,
+  directionFlags,
   fragmentMs,
-  idleMs,
+  isCounted,
   isOver,
   lifetimeOf,
-  reviveMs,
+  openedBy,
+  provisionalMax,
+  replyShift,
+  streamAfterMs,
 } from '../packet/connection-life.ts'
 import { type CtAction, ctStates } from '../packet/ct.ts'
-import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
+import { etherTypeIpv6, extractKey, protoTcp } from '../packet/extract.ts'
 import { createKey, type FlowKey, fragFirst, fragLater, word } from '../packet/flow-key.ts'
-import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../packet/tcp.ts'
 import { isSameAddress, translateFrame } from '../packet/translate.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from './datapath.ts'
 import { candidates, probes } from './nat-choice.ts'
+import { firstNumbers, noteSegment, type TcpState } from './tcp-state.ts'
 
 /** What is known of one connection, as each datapath keeps it. */
 export interface KnownConnection {
@@ -54,12 +58,14 @@ export function judgeReply(
   if (known === undefined || !isLive(known, packet, nowMs) || !isAnswer(known, packet))
     return 'other'
   if (isOpening(packet) && hasReplied(known)) return 'other'
+  if (areOppositeSides(known.mark, mark)) return 'other'
   return known.mark === mark ? 'reply' : 'stale'
 }
 
-/** One that is over makes room for the next between the same ports. */
+/** A SYN replaces a connection that either side has ended. */
 function isLive(known: KnownConnection, packet: PacketConnection, nowMs: number): boolean {
-  return known.expiresMs >= nowMs && !(isOpening(packet) && isOver(known.flags))
+  const isEnding = (known.flags & (bothFins | connectionFlags.reset)) !== 0
+  return known.expiresMs >= nowMs && !(isOpening(packet) && isEnding)
 }
 
 /** The keys of a connection of `ct`, there and back; undefined for one of `track`. */
@@ -80,7 +86,10 @@ export interface CtResult {
   readonly state: number
 }
 
-type Entry = KnownConnection & Omit<TrackedConnection, 'leftMs' | keyof KnownConnection>
+type Identity = Omit<TrackedConnection, 'leftMs' | 'flags'>
+type Entry = KnownConnection &
+  TcpState &
+  Omit<Identity, keyof KnownConnection> & { readonly bornMs: number }
 
 /** What became of a first fragment. */
 interface Datagram {
@@ -96,6 +105,8 @@ export class ConnectionTable implements Connections {
   readonly #limit: number
   /** By the names of their keys; the least recently used first. */
   readonly #connections = new Map<string, Entry>()
+  /** The oldest first. */
+  readonly #provisional = new Set<Entry>()
   readonly #datagrams = new Map<string, Datagram>()
   readonly #limits = new Map<number, { limit: number; refused: number }>()
 
@@ -106,7 +117,7 @@ export class ConnectionTable implements Connections {
   }
 
   /** Remembers the packet's connection, or that it goes on. False when its owner has no room. */
-  track(frame: Uint8Array, zone: number, mark: number, owner = zone): boolean {
+  track(frame: Uint8Array, zone: number, mark: number, owner?: number): boolean {
     const flowKey = keyOfFrame(frame)
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined || packet.kind === 'error') return true
@@ -114,18 +125,11 @@ export class ConnectionTable implements Connections {
     if (known !== undefined) {
       const isReply = isAnswer(known, packet)
       if (!isReply) known.mark = mark
-      this.#note(known, packet, isReply)
-    } else if (mayBegin(packet)) {
-      if (!this.#hasRoom(owner)) return false
-      const flags = packet.isLow ? connectionFlags.lowBegan : 0
-      this.put({
-        zone,
-        key: packet.key,
-        mark,
-        flags,
-        leftMs: lifetimeOf(protocolOf(packet), flags),
-        ...(owner !== zone && { owner }),
-      })
+      if (!this.#note(known, frame, packet, isReply)) return false
+    } else if (mayBegin(packet, 'track')) {
+      const identity = { zone, key: packet.key, mark, ...ownership(zone, owner) }
+      const isForeign = owner === undefined && (mark & openedBy.peer) !== 0
+      if (this.#begin(identity, frame, packet, isForeign) === undefined) return false
     }
     this.#noteFragment(frame, flowKey, zone)
     return true
@@ -140,23 +144,25 @@ export class ConnectionTable implements Connections {
     if (packet === undefined) return untouched(ctStates.invalid)
     const name = nameOf(action.zone, directedKeyOf(packet.key, packet.isLow))
     const found = this.#find(name, packet)
-    if (found === undefined && !mayBegin(packet)) return untouched(ctStates.invalid)
+    if (found === undefined && !mayBegin(packet, 'ct')) return untouched(ctStates.invalid)
     if (found === undefined && !action.commit) return untouched(ctStates.new)
     if (found === undefined && !fitsFamily(action, flowKey)) return untouched(ctStates.invalid)
-    const known = found ?? this.#commit(packet, action)
+    const known = found ?? this.#commit(frame, packet, action)
     if (known?.translated === undefined) return undefined
     const isReply = name !== namesOf(known)[0]
     const age = isReply || hasReplied(known) ? ctStates.established : ctStates.new
     const state =
       (packet.kind === 'error' ? ctStates.related : age) | (isReply ? ctStates.reply : 0)
-    if (packet.kind !== 'error') this.#note(known, packet, isReply)
+    const isNoted = found !== undefined && packet.kind !== 'error'
+    if (isNoted && !this.#note(known, frame, packet, isReply)) return undefined
     const isLow = (known.flags & connectionFlags.lowBegan) !== 0
     const to = isReply ? endsOf(known.key, !isLow) : known.translated
     this.#noteFragment(frame, flowKey, action.zone, { state, to })
     return translate({ frame, state }, flowKey, action, endsOf(packet.key, packet.isLow), to)
   }
 
-  #commit(packet: PacketConnection, { zone, owner, mark, nat }: CtAction): Entry | undefined {
+  #commit(frame: Uint8Array, packet: PacketConnection, action: CtAction): Entry | undefined {
+    const { zone, owner, nat } = action
     const { key, isLow } = packet
     const name = nameOf(zone, directedKeyOf(key, isLow))
     const range = nat === 'known' ? undefined : nat
@@ -169,15 +175,30 @@ export class ConnectionTable implements Connections {
       const isOwn = (there === answers ? back : there) === name
       return isOwn || (tried >= probes.fresh && isOver(holder.flags))
     })
-    if (translated === undefined) this.portless++
-    if (translated === undefined || !this.#hasRoom(owner ?? zone)) return undefined
-    const flags = isLow ? connectionFlags.lowBegan : 0
-    this.put({
-      ...{ zone, key, flags, translated, leftMs: lifetimeOf(protocolOf(packet), flags) },
-      ...{ mark: ((mark?.value ?? 0) & (mark?.mask ?? 0)) >>> 0 },
-      ...(owner !== undefined && owner !== zone && { owner }),
-    })
-    return this.#connections.get(name)
+    if (translated === undefined) {
+      this.portless++
+      return undefined
+    }
+    const mark = ((action.mark?.value ?? 0) & (action.mark?.mask ?? 0)) >>> 0
+    const identity = { zone, key, translated, mark, ...ownership(zone, owner) }
+    return this.#begin(identity, frame, packet, owner === undefined)
+  }
+
+  /** Creates an entry, unless its limit is reached. `isForeign`: no local workload sent the packet. */
+  #begin(
+    identity: Identity,
+    frame: Uint8Array,
+    packet: PacketConnection,
+    isForeign: boolean,
+  ): Entry | undefined {
+    if (!this.#hasRoom(identity.owner ?? identity.zone)) return undefined
+    const protocol = protocolOf(packet)
+    const flags =
+      (packet.isLow ? connectionFlags.lowBegan : 0) |
+      (isOpening(packet) ? connectionFlags.synced : 0) |
+      (protocol === protoTcp && isForeign ? connectionFlags.provisional : 0)
+    const numbers = firstNumbers(protocol === protoTcp ? segmentOf(frame, packet) : noSegment)
+    return this.#add({ ...identity, flags, leftMs: lifetimeOf(protocol, flags) }, numbers)
   }
 
   /** A later fragment must not leave as it is where its first one may have been translated. */
@@ -199,7 +220,7 @@ export class ConnectionTable implements Connections {
   #countOf(zone: number): number {
     let count = 0
     for (const one of this.list())
-      if ((one.owner ?? one.zone) === zone && !isOver(one.flags)) count++
+      if ((one.owner ?? one.zone) === zone && isCounted(one.flags)) count++
     return count
   }
 
@@ -224,7 +245,7 @@ export class ConnectionTable implements Connections {
     const packet = connectionOf(frame, flowKey)
     const known = packet && this.#find(nameOf(zone, packet.key), packet)
     if (known === undefined || packet?.kind === 'error') return verdict
-    if (packet !== undefined) this.#note(known, packet, true)
+    if (packet !== undefined && !this.#note(known, frame, packet, true)) return 'other'
     this.#noteFragment(frame, flowKey, zone)
     return verdict
   }
@@ -275,17 +296,32 @@ export class ConnectionTable implements Connections {
 
   #tell(entry: Entry | undefined): TrackedConnection | undefined {
     if (entry === undefined || entry.expiresMs < this.#now()) return undefined
-    const { expiresMs, ...rest } = entry
-    return { ...rest, leftMs: expiresMs - this.#now() }
+    const { expiresMs, bornMs: _born, origin: _origin, reply: _reply, flags, ...rest } = entry
+    return { ...rest, flags: flags & ~connectionFlags.synced, leftMs: expiresMs - this.#now() }
   }
 
-  put({ leftMs, ...rest }: TrackedConnection): void {
-    const entry = { ...rest, expiresMs: this.#now() + leftMs }
+  put(connection: TrackedConnection): void {
+    this.#add(connection, firstNumbers(noSegment))
+  }
+
+  #add({ leftMs, ...rest }: TrackedConnection, numbers: Omit<TcpState, 'flags'>): Entry {
+    const entry = { ...rest, ...numbers, bornMs: this.#now(), expiresMs: this.#now() + leftMs }
     for (const name of namesOf(entry)) this.#remove(name)
     for (const name of namesOf(entry)) this.#connections.set(name, entry)
+    if ((entry.flags & connectionFlags.provisional) !== 0) this.#addProvisional(entry)
     for (const oldest of this.#connections.keys())
       if (this.#connections.size > this.#limit) this.#remove(oldest)
       else break
+    return entry
+  }
+
+  #addProvisional(entry: Entry): void {
+    this.#provisional.add(entry)
+    const [oldest] = this.#provisional
+    if (oldest === undefined || this.#provisional.size <= provisionalMax) return
+    this.#provisional.delete(oldest)
+    const [name = ''] = namesOf(oldest)
+    if (this.#connections.get(name) === oldest) this.#remove(name)
   }
 
   /** The connection that has this name, under all that it has. */
@@ -304,18 +340,26 @@ export class ConnectionTable implements Connections {
     return known
   }
 
-  #note(known: KnownConnection, packet: PacketConnection, isReply: boolean): void {
-    const nowMs = this.#now()
-    if (isReply) known.flags |= connectionFlags.replied
-    if ((packet.tcpFlags & tcpFin) !== 0)
-      known.flags |= isReply ? connectionFlags.finReply : connectionFlags.finOrigin
-    if ((packet.tcpFlags & tcpRst) !== 0) known.flags |= connectionFlags.reset
-    else if ((known.flags & connectionFlags.reset) !== 0) {
-      const silentMs = nowMs - (known.expiresMs - idleMs.tcpReset)
-      if ((packet.tcpFlags & (tcpFin | tcpSyn)) !== 0 || silentMs < reviveMs) return
-      known.flags &= ~connectionFlags.reset
+  /** False when the packet completes a provisional connection for which its limit has no room. */
+  #note(known: Entry, frame: Uint8Array, packet: PacketConnection, isReply: boolean): boolean {
+    const { assured, provisional, replied } = connectionFlags
+    const [nowMs, protocol] = [this.#now(), protocolOf(packet)]
+    if (protocol !== protoTcp) {
+      if ((known.flags & replied) !== 0 && nowMs - known.bornMs > streamAfterMs)
+        known.flags |= directionFlags.assured << (isReply ? replyShift : 0)
+      if (isReply) known.flags |= replied
+    } else if (!noteSegment(known, packet.tcpFlags, segmentOf(frame, packet), isReply)) return true
+    if (
+      (known.flags & provisional) !== 0 &&
+      (known.flags & assured) !== 0 &&
+      !isOver(known.flags)
+    ) {
+      if (!this.#hasRoom(known.owner ?? known.zone)) return false
+      known.flags &= ~provisional
+      this.#provisional.delete(known)
     }
-    known.expiresMs = nowMs + lifetimeOf(protocolOf(packet), known.flags)
+    known.expiresMs = nowMs + lifetimeOf(protocol, known.flags)
+    return true
   }
 
   #noteFragment(
@@ -362,8 +406,11 @@ function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string
   return keys.map((key) => nameOf(connection.zone, key))
 }
 
-function mayBegin({ kind, tcpFlags }: PacketConnection): boolean {
-  return kind === 'plain' && (tcpFlags & (tcpFin | tcpRst)) === 0
+const noSegment = { sequence: 0, acknowledgment: 0, end: 0 } as const
+
+/** An entry names its owner only if that is not its own zone. */
+function ownership(zone: number, owner: number | undefined): Pick<Identity, 'owner'> {
+  return owner === undefined || owner === zone ? {} : { owner }
 }
 
 function hasReplied({ flags }: KnownConnection): boolean {
@@ -388,10 +435,6 @@ function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | und
 
 function isAnswer({ flags }: KnownConnection, { isLow }: PacketConnection): boolean {
   return isLow !== ((flags & connectionFlags.lowBegan) !== 0)
-}
-
-function isOpening({ tcpFlags }: PacketConnection): boolean {
-  return (tcpFlags & (tcpSyn | tcpAck)) === tcpSyn
 }
 
 function protocolOf({ key }: PacketConnection): number {

@@ -154,6 +154,7 @@ export class Forwarder {
     const now = (): number => (this.#roundMs === 0 ? Math.floor(options.now()) : this.#roundMs)
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
+    topology.zones.separatesOpening = datapath.kind === 'ovs'
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
     // OpenStack waits for the word that a machine's port is active, also of a host alone.
     const listeners = () =>

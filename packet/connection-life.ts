@@ -1,55 +1,102 @@
-/** What is known of a connection, and how long it is remembered. */
+/** The state of a tracked connection, and its idle timeouts. */
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from './extract.ts'
 
-/** `origin` is who has sent its first packet. */
-export const connectionFlags = {
-  /** The end that stands first in the key of connection.ts has begun it. */
-  lowBegan: 1,
-  replied: 2,
-  finOrigin: 4,
-  finReply: 8,
-  reset: 16,
-} as const
-const bothFins = connectionFlags.finOrigin | connectionFlags.finReply
-
 /**
- * How long a connection lives without traffic. RFC 5382 REQ-5, RFC 4787 REQ-5 and RFC 5508 REQ-1 ask
- * for as much for established connections. One that was closed or reset keeps its port for 4
- * minutes by the first, UDP without an answer for 2 by the second: like Linux we give it back
- * sooner.
+ * What the packets of one direction have shown. Each direction has its own byte of `connectionFlags`,
+ * so two processors that handle opposite directions never overwrite each other's bits.
  */
+export const directionFlags = { fin: 0x04, reset: 0x10, assured: 0x20, synced: 0x40 } as const
+/** The byte of the reply direction is shifted by this many bits. */
+export const replyShift = 8
+
+const eitherDirection = (bit: number): number => bit | (bit << replyShift)
+
+/** The origin is the sender of the first packet. The last three are masks: test them with `&`. */
+export const connectionFlags = {
+  /** The origin is the end that comes first in the key of connection.ts. */
+  lowBegan: 0x01,
+  /**
+   * A half-open TCP connection that no local workload opened. It does not count against a limit, and
+   * newer ones evict it, so that a SYN flood cannot lock real clients out.
+   */
+  provisional: 0x02,
+  replied: 1 << replyShift,
+  finOrigin: directionFlags.fin,
+  finReply: directionFlags.fin << replyShift,
+  reset: eitherDirection(directionFlags.reset),
+  /** The TCP handshake is complete, or UDP traffic has become a stream. */
+  assured: eitherDirection(directionFlags.assured),
+  /** The sequence numbers are known. */
+  synced: eitherDirection(directionFlags.synced),
+} as const
+export const bothFins = eitherDirection(directionFlags.fin)
+
+/** Netfilter's default timeouts. docs/connections.md lists the differences and their reasons. */
 export const idleMs = {
-  tcpNew: 240_000,
-  tcp: 7_440_000,
-  /** After both sides have finished: their last packets may come again. */
+  tcpNew: 120_000,
+  tcpHalfOpen: 60_000,
+  tcp: 432_000_000,
+  tcpHalfClosed: 120_000,
   tcpClosed: 30_000,
-  tcpReset: 5_000,
-  udpNew: 60_000,
-  udp: 300_000,
-  icmp: 60_000,
-  other: 300_000,
+  tcpReset: 10_000,
+  udpNew: 30_000,
+  udp: 120_000,
+  icmp: 30_000,
+  other: 600_000,
 } as const
 
-/** How long after a reset traffic must go on to show that the reset was false. */
-export const reviveMs = 1_000
+/** UDP that has had a reply and continues after this time is a stream. */
+export const streamAfterMs = 2_000
 /** How long later fragments follow the first one: as long as Linux waits for them. */
 export const fragmentMs = 30_000
+/** Provisional connections that a table keeps; a power of two, of 15 bits at most. */
+export const provisionalMax = 32_768
+
+/**
+ * How far a sequence or acknowledgment number may be from the last one of its direction. A reset and
+ * the handshake must be `close`. Other segments may follow a loss of a whole window.
+ */
+export const tolerance = { close: 1 << 15, window: 1 << 24 } as const
+
+/**
+ * The two highest bits of the mark of `track` record the side of the port that opened the connection.
+ * The other bits identify the rules that allowed it.
+ */
+export const openedBy = { workload: 0x4000_0000, peer: 0x8000_0000, mask: 0xc000_0000 } as const
+
+/** Whether two marks name opposite sides. A mark that names no side matches both. */
+export function areOppositeSides(one: number, other: number): boolean {
+  return (one ^ other) >>> 30 === 3
+}
 
 /** Whether both sides have finished, or one has reset. */
 export function isOver(flags: number): boolean {
   return (flags & bothFins) === bothFins || (flags & connectionFlags.reset) !== 0
 }
 
+/** Whether a connection counts against a limit. */
+export function isCounted(flags: number): boolean {
+  return !isOver(flags) && (flags & connectionFlags.provisional) === 0
+}
+
+/** Whether a connection is established. For TCP, that takes a complete handshake. */
+export function isEstablished(protocol: number, flags: number): boolean {
+  const { assured, provisional, replied } = connectionFlags
+  if (protocol !== protoTcp) return (flags & replied) !== 0
+  return (flags & assured) !== 0 && (flags & provisional) === 0
+}
+
 /** Milliseconds that a connection with these flags lives without traffic. */
 export function lifetimeOf(protocol: number, flags: number): number {
-  const isReplied = (flags & connectionFlags.replied) !== 0
   switch (protocol) {
     case protoTcp:
       if ((flags & connectionFlags.reset) !== 0) return idleMs.tcpReset
       if ((flags & bothFins) === bothFins) return idleMs.tcpClosed
-      return isReplied ? idleMs.tcp : idleMs.tcpNew
+      if ((flags & bothFins) !== 0) return idleMs.tcpHalfClosed
+      if (isEstablished(protocol, flags)) return idleMs.tcp
+      return (flags & connectionFlags.replied) !== 0 ? idleMs.tcpHalfOpen : idleMs.tcpNew
     case protoUdp:
-      return isReplied ? idleMs.udp : idleMs.udpNew
+      return (flags & connectionFlags.assured) !== 0 ? idleMs.udp : idleMs.udpNew
     case protoIcmp:
     case protoIcmpv6:
       return idleMs.icmp

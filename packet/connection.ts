@@ -24,7 +24,7 @@ import {
 } from './extract.ts'
 import { type FlowKey, fragLater, word } from './flow-key.ts'
 import { icmpEchoReply, icmpEchoRequest, isIcmpErrorType } from './icmp.ts'
-import { tcpSyn } from './tcp.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from './tcp.ts'
 
 export const connectionWords = 10
 
@@ -37,6 +37,14 @@ export interface PacketConnection {
   readonly tcpFlags: number
   /** `error` for an ICMP error about the connection, `answer` for an echo reply. */
   readonly kind: 'plain' | 'answer' | 'error'
+}
+
+/** The numbers of a TCP segment. */
+export interface Segment {
+  readonly sequence: number
+  readonly acknowledgment: number
+  /** The sequence number that follows it. Ethernet padding counts as data. */
+  readonly end: number
 }
 
 /** ICMPv6 types, RFC 4443; those below 128 are errors. */
@@ -58,6 +66,31 @@ export function connectionOf(frame: Uint8Array, flowKey: FlowKey): PacketConnect
   const tcpFlags = protocol === protoTcp ? word(flowKey, 19) & 0xff : 0
   const ends = { src: flowKey.slice(10, 14), dst: flowKey.slice(14, 18), ports: word(flowKey, 18) }
   return { ...keyOf(protocol, isIpv6, ends, undefined), tcpFlags, kind: 'plain' }
+}
+
+/** The numbers of a frame whose connection has TCP flags; zeros where the header is cut off. */
+export function segmentOf(frame: Uint8Array, { key, tcpFlags }: PacketConnection): Segment {
+  const start = transportStart(frame, ((word(key, 0) >>> 8) & 0xff) === 6)
+  if (start === 0 || frame.length < start + 14) return { sequence: 0, acknowledgment: 0, end: 0 }
+  const sequence = readU32(frame, start + 4)
+  const data = frame.length - start - 4 * (readU8(frame, start + 12) >>> 4)
+  const end = (sequence + data + ((tcpFlags & (tcpSyn | tcpFin)) === 0 ? 0 : 1)) >>> 0
+  return { sequence, acknowledgment: readU32(frame, start + 8), end }
+}
+
+/** Whether a packet is the first of a TCP handshake. */
+export function isOpening({ tcpFlags }: PacketConnection): boolean {
+  return (tcpFlags & (tcpSyn | tcpAck)) === tcpSyn
+}
+
+/**
+ * Whether a packet may create an entry. A filter (`track`) needs the SYN, because a later segment does not
+ * show which side opened the connection. NAT (`ct`) also picks up a connection in mid-stream.
+ */
+export function mayBegin(packet: PacketConnection, action: 'track' | 'ct'): boolean {
+  if (packet.kind !== 'plain' || (packet.tcpFlags & (tcpFin | tcpRst)) !== 0) return false
+  if ((word(packet.key, 0) & 0xff) !== protoTcp || isOpening(packet)) return true
+  return action === 'ct' && (packet.tcpFlags & tcpSyn) === 0
 }
 
 /**
@@ -97,7 +130,11 @@ function icmpConnection(
   }
   if (isIpv6 ? type >= echo6.request : !isIcmpErrorType(type)) return undefined
   const quoted = isIpv6 ? quoted6(frame, start + 8) : quoted4(frame, start + 8)
-  return quoted && { ...quoted, tcpFlags: 0, kind: 'error' }
+  if (quoted === undefined) return undefined
+  // An error goes to the sender of the quoted packet (RFC 5508, section 4.2), and to nobody else.
+  const sender = endsOf(quoted.key, quoted.isLow).dst
+  if (sender.some((one, at) => one !== flowKey[14 + at])) return undefined
+  return { ...quoted, tcpFlags: 0, kind: 'error' }
 }
 
 function askedBy(type: number, isIpv6: boolean): 'request' | 'reply' | undefined {
@@ -106,13 +143,14 @@ function askedBy(type: number, isIpv6: boolean): 'request' | 'reply' | undefined
 }
 
 /** Where the transport header starts; 0 when there is none. */
-function transportStart(frame: Uint8Array, isIpv6: boolean): number {
+export function transportStart(frame: Uint8Array, isIpv6: boolean): number {
   const ip = ipStart(frame)
   if (!isIpv6) return ip + (readU8(frame, ip) & 0xf) * 4
   return walkExtensions(frame, ip + fixedHeader6, readU8(frame, ip + 6)).start
 }
 
-function ipStart(frame: Uint8Array): number {
+/** Where the IP header starts. */
+export function ipStart(frame: Uint8Array): number {
   return readU16(frame, 12) === etherTypeVlan ? 18 : 14
 }
 

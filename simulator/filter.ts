@@ -14,7 +14,7 @@ import { mirrorAt } from './mirror.ts'
 import { isInDatapath } from './recirculate.ts'
 import { mayRefuse } from './refusal.ts'
 import type { Zone } from './state/zones.ts'
-import { isTracked, judgeTracked } from './tracked.ts'
+import { isTracked, judgeTracked, type PortSide } from './tracked.ts'
 import { passUplink } from './uplink.ts'
 import { isVlanAware } from './vlan.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -23,19 +23,24 @@ import type { Simulation } from './walk/simulation.ts'
 export function passIn(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   sim.context.frame.isChanged = false
   if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'in')
-  return passPort(sim, port, chain)
+  return passPort(sim, port, chain, 'workload')
 }
 
 /** A port's outbound chain. */
 export function passOut(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'out')
-  return passPort(sim, port, chain)
+  return passPort(sim, port, chain, 'peer')
 }
 
-function passPort(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
+function passPort(
+  sim: Simulation,
+  port: VirtualPort,
+  chain: VirtualChain,
+  sender: PortSide,
+): boolean {
   if (isTracked(port)) {
     sim.context.begin(port.zone, sim.work)
-    return conclude(sim, chain, judgeTracked(sim, port, chain))
+    return conclude(sim, chain, judgeTracked(sim, port, chain, sender))
   }
   const zone = port.kind === 'bridge' ? vlanZone(sim, port.zone, port.bridge) : port.zone
   sim.context.begin(zone, sim.work)

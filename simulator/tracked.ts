@@ -7,6 +7,7 @@
  * on, and its connection is tracked; where only answers may pass, the datapath looks whether it is
  * one. Chains that translate or redirect keep their connections in flow state, as devices' do.
  */
+import { openedBy } from '../packet/connection-life.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
 import { type FlowKey, turnKey, word } from '../packet/flow-key.ts'
 import { tcpAck } from '../packet/tcp.ts'
@@ -56,11 +57,15 @@ function reach(chain: VirtualChain, reached: Set<VirtualChain>): boolean {
   return isPlain
 }
 
+/** The side of a port that has sent a packet. */
+export type PortSide = 'workload' | 'peer'
+
 /** What a tracked port's chain decides; `accept` also where the datapath looks further. */
 export function judgeTracked(
   sim: Simulation,
   port: VirtualPort,
   chain: VirtualChain,
+  sender: PortSide,
 ): ChainVerdict {
   const { context } = sim
   const forward = judge(sim, chain, 'forward')
@@ -68,7 +73,8 @@ export function judgeTracked(
   const isAllowed = forward === 'accept'
   const answer = judge(sim, chain, 'return')
   const { tracked: zone } = port.zone
-  const mark = markOf(port)
+  // A reply belongs to a connection that the other side has opened.
+  const mark = markOf(port, sender === 'peer' ? 'workload' : 'peer')
   for (const one of [port.inbound, port.outbound])
     if (one !== undefined) for (const { tag } of summaryOf(one).chains) sim.tag(tag)
   if (isAllowed && answer === 'accept') {
@@ -78,9 +84,9 @@ export function judgeTracked(
       if (sim.answers?.(zone, mark) === true) sim.isObserved = false
     }
     const owner = senderOf(sim, port)
-    sim.connect(
-      owner === undefined ? { kind: 'track', zone, mark } : { kind: 'track', zone, mark, owner },
-    )
+    const track = { kind: 'track', zone, mark: (mark ^ openedBy.mask) >>> 0 } as const
+    if (port.zone.zones.separatesOpening) seeOpening(sim)
+    sim.connect(owner === undefined ? track : { ...track, owner })
     return 'accept'
   }
   if (!isAllowed && answer !== 'accept') return forward
@@ -142,12 +148,15 @@ function judge(
   return verdict
 }
 
-/** Stands for the rules of both chains: what lets a connection pass lets its answers pass. */
-export function markOf({ inbound, outbound }: VirtualPort): number {
+/**
+ * Identifies the rules of both chains, and the side that has opened a connection. Without a side, the agent
+ * checks the connection's next reply.
+ */
+export function markOf({ inbound, outbound }: VirtualPort, opener?: PortSide): number {
   let mark = 0
   for (const chain of [inbound, outbound])
     if (chain !== undefined) mark = hashText(`${summaryOf(chain).mark}`, mark)
-  return mark
+  return ((mark >>> 2) | (opener === undefined ? 0 : openedBy[opener])) >>> 0
 }
 
 /** What opens a TCP connection has flows of its own: what is refused can be told then. */

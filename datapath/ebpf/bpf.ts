@@ -216,13 +216,14 @@ export class BpfMap {
   }
 
   /** Puts in all that another map with such keys has, but what is there already; shorter values end in 0. */
-  copyFrom(other: BpfMap): void {
+  copyFrom(other: BpfMap, convert?: (value: DataView) => void): void {
     const { keySize, valueSize } = other.shape
     this.#value.bytes.fill(0)
     for (const { keys, values, count } of other.batches())
       for (let index = 0; index < count; index++) {
         this.#key.bytes.set(keys.bytes.subarray(index * keySize, (index + 1) * keySize))
         this.#value.bytes.set(values.bytes.subarray(index * valueSize, (index + 1) * valueSize))
+        convert?.(this.valueView)
         this.update(true)
       }
   }

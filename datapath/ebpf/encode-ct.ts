@@ -3,7 +3,7 @@ import type { Action } from '../../packet/action.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
 import { wordsOfAddress } from '../nat-choice.ts'
-import { ctFlags, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
+import { ctFlags, ctGiven, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** How a list ends. `id` is 0 where the packet ends with `ct`. */
 export interface Recirculation {
@@ -11,8 +11,6 @@ export interface Recirculation {
   readonly isHashed: boolean
   readonly id: number
 }
-
-const given = { owner: 1, mark: 2 } as const
 
 /** The actions before such an end, and the end; undefined for a list that has none. */
 export function splitRecirculation(
@@ -58,7 +56,7 @@ export function encodeRecirculation(
   view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
   view.setUint8(
     at + ctSlot.given,
-    (owner === undefined ? 0 : given.owner) | (mark ? given.mark : 0),
+    (owner === undefined ? 0 : ctGiven.owner) | (mark ? ctGiven.mark : 0),
   )
 }
 
@@ -82,8 +80,8 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const ct: CtAction = {
     ...{ kind: 'ct', zone: word(ctSlot.zone), commit: (flags & ctFlags.commit) !== 0 },
-    ...((named & given.mark) !== 0 && { mark }),
-    ...((named & given.owner) !== 0 && { owner: word(ctSlot.counted) }),
+    ...((named & ctGiven.mark) !== 0 && { mark }),
+    ...((named & ctGiven.owner) !== 0 && { owner: word(ctSlot.counted) }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),
   }
   return [

@@ -9,6 +9,7 @@
  *   meters   hash: id -> when the bucket is empty, cost of a byte, depth
  *   connections  least recently used first: zone, key as in packet/connection.ts -> what is known
  *   closed       array: a ring of the keys of connections that are over
+ *   provisional  array: a ring of the keys of the newest provisional connections
  *   zones        hash: zone -> its connections, their limit, and how many were refused
  *   datagrams    likewise: zone, Identification, addresses -> when the first fragment passed
  *
@@ -53,6 +54,8 @@ export const table = {
   closedCount: 112,
   /** Set to 1 by each new connection. */
   hasBegun: 116,
+  /** Keys that were put into `provisional`, in 32 bits. */
+  provisionalCount: 120,
   hints: 128,
   hintBits: 10,
   masks: 1152,
@@ -135,9 +138,11 @@ export const ctSlot = {
   mark: 12,
   markMask: 16,
   hash: 20,
-  /** 1 where the action names an owner, 2 where it has a mark. */
+  /** `ctGiven`. */
   given: 24,
 } as const
+/** The optional parts that the action has. */
+export const ctGiven = { owner: 1, mark: 2 } as const
 /** What such a slot does before; `src` or `dst` says that a range has come, `ipv6` of which family. */
 export const ctFlags = { ct: 1, commit: 2, nat: 4, src: 8, dst: 16, ipv6: 32, hash: 64 } as const
 /** Bytes from the start of the payload. The address is as in a flow key; without ports their count is 0. */
@@ -205,12 +210,25 @@ export const connection = {
   expiresAt: 0,
   mark: 8,
   flags: 12,
-  /** 16 bits, as `flags`: its place in `closed` plus `closedMax`, or 0. A word written to `flags` clears it. */
-  closedAt: 14,
+  /** 16 bits: its place in `provisional` plus 1, in `closed` plus `closedMark`, or 0. A word written to `flags` clears it. */
+  ringPlace: 14,
   owner: 16,
   other: 20,
-  size: 56,
+  /**
+   * `numbers` of the direction of a directed key. Under another key they are the origin's, and those of the
+   * reply direction are at `other`.
+   */
+  numbers: 56,
+  size: 64,
 } as const
+/**
+ * Bytes from the start of `Numbers` of tcp-state.ts. Other protocols keep the time of their first packet
+ * instead, in nanoseconds shifted by `bornShift`.
+ */
+export const numbers = { next: 0, acknowledged: 4, bornAt: 0 } as const
+export const bornShift = 20
+/** Distinguishes the places of the two rings. */
+export const closedMark = 0x8000
 /** Keys of connections that are over and still remembered; a power of two, of 15 bits at most. */
 export const closedMax = 32_768
 /** A count of the table that is older than this says nothing. */
@@ -233,5 +251,6 @@ export type MapName =
   | 'meters'
   | 'connections'
   | 'closed'
+  | 'provisional'
   | 'datagrams'
   | 'zones'

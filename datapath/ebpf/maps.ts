@@ -1,7 +1,9 @@
 /** The maps of one datapath: made anew, or found through the programs of an agent before. */
+import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
+import { copyConnections, earlierValueSizes } from './conntrack/migrate.ts'
 import {
   closedMax,
   connection,
@@ -52,6 +54,13 @@ const shapes: Readonly<Record<MapName, MapShape>> = {
     valueSize: connectionKey.size,
     count: closedMax,
   },
+  provisional: {
+    name: 'provisional',
+    type: 'array',
+    keySize: 4,
+    valueSize: connectionKey.size,
+    count: provisionalMax,
+  },
   zones: { name: 'zones', type: 'hash', keySize: 4, valueSize: zone.size, count: portsMax },
   datagrams: {
     name: 'datagrams',
@@ -62,8 +71,10 @@ const shapes: Readonly<Record<MapName, MapShape>> = {
   },
 }
 
-/** As versions without `ct` made it. */
-const shortConnections: MapShape = { ...shapes.connections, valueSize: connection.owner }
+const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize) => ({
+  ...shapes.connections,
+  valueSize,
+}))
 
 /** Index of the mask's id in the words of a key of `flows`. */
 export const maskIdWord = keyWords
@@ -78,6 +89,7 @@ export function createMaps(connectionLimit: number = connectionsMax): Maps {
     meters: createMap(shapes.meters),
     connections: createMap(shapeFor(connectionLimit)),
     closed: createMap(shapes.closed),
+    provisional: createMap(shapes.provisional),
     datagrams: createMap(shapes.datagrams),
     zones: createMap(shapes.zones),
   })
@@ -95,7 +107,7 @@ function shapeFor(connectionLimit: number): MapShape {
  */
 export function adoptMaps(programId: number, connectionLimit?: number): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
-    .map((id) => openMap(id, [...Object.values(shapes), shortConnections]))
+    .map((id) => openMap(id, [...Object.values(shapes), ...earlierConnections]))
     .filter((map) => map !== undefined)
   const find = (name: MapName): BpfMap | undefined =>
     opened.find(({ shape }) => shape.name === name)
@@ -117,9 +129,10 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     const datagrams = find('datagrams') ?? createMap(shapes.datagrams)
     const zones = find('zones') ?? createMap(shapes.zones)
     const closed = find('closed') ?? createMap(shapes.closed)
-    const known = { table: tableMap, flows, entries, ports, meters, zones, closed }
+    const provisional = find('provisional') ?? createMap(shapes.provisional)
+    const known = { table: tableMap, flows, entries, ports, meters, zones, closed, provisional }
     const outgrown = before === connections ? undefined : before
-    if (outgrown !== undefined) connections.copyFrom(outgrown)
+    if (outgrown !== undefined) copyConnections(outgrown, connections)
     const maps = withMemory({ ...known, connections, datagrams }, outgrown)
     if (maps.table.view.getUint32(table.format, true) === format) return maps
   }
@@ -133,7 +146,7 @@ function withMemory(byName: Maps['byName'], outgrown?: BpfMap): Maps {
 
 /** Once no program uses the table of before: what has come into it meanwhile is taken over, too. */
 export function leaveOutgrown({ byName, outgrown }: Maps): void {
-  if (outgrown !== undefined) byName.connections.copyFrom(outgrown)
+  if (outgrown !== undefined) copyConnections(outgrown, byName.connections)
   outgrown?.close()
 }
 

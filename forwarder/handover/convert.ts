@@ -6,6 +6,7 @@ import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
 import { etherTypeIpv4 } from '../../packet/extract.ts'
 import { createKey, word } from '../../packet/flow-key.ts'
 import {
+  connectionFlagsOf,
   type KeyKind,
   type Side,
   StateEntry,
@@ -31,12 +32,7 @@ export function connectionOf(
   nowMs: number,
 ): Pick<TrackedConnection, 'key' | 'flags' | 'leftMs'> {
   const { key, isLow } = keyOf(entry.protocol, entry.book !== undefined, ends, undefined)
-  const flags =
-    (isLow ? connectionFlags.lowBegan : 0) |
-    (entry.replied ? connectionFlags.replied : 0) |
-    (entry.finForward ? connectionFlags.finOrigin : 0) |
-    (entry.finBackward ? connectionFlags.finReply : 0) |
-    (entry.resetMs === undefined ? 0 : connectionFlags.reset)
+  const flags = (isLow ? connectionFlags.lowBegan : 0) | connectionFlagsOf(entry)
   const idleMs = Math.max(0, nowMs - entry.lastSeenMs)
   return { key, flags, leftMs: Math.max(0, lifetimeOf(entry.protocol, flags) - idleMs) }
 }

@@ -3,6 +3,7 @@
  * packets look like on their way there and on their way back.
  */
 
+import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
 import { fullTag, stateTag, type Tag } from '../table/tag.ts'
 import type { Tuple } from '../table/tuple-table.ts'
 import type { AddressBook } from './address-book.ts'
@@ -179,6 +180,27 @@ export function closingTags(entry: StateEntry): readonly Tag[] {
 /** Whether both sides have finished, or one has reset. */
 export function isClosing(entry: StateEntry): boolean {
   return (entry.finForward && entry.finBackward) || entry.resetMs !== undefined
+}
+
+/**
+ * The agent does not see the segment that completes a handshake, so it cannot give TCP the datapath's five
+ * days. Three hours outlast Linux's first keepalive, which can be 15 minutes later than its two hours.
+ */
+const idleMsMax = 10_800_000
+
+/** The entry's state as `connectionFlags`, without `lowBegan`. A reply establishes it. */
+export function connectionFlagsOf(entry: StateEntry): number {
+  return (
+    (entry.replied ? connectionFlags.replied | connectionFlags.assured : 0) |
+    (entry.finForward ? connectionFlags.finOrigin : 0) |
+    (entry.finBackward ? connectionFlags.finReply : 0) |
+    (entry.resetMs === undefined ? 0 : connectionFlags.reset)
+  )
+}
+
+/** How long an entry lives without traffic. */
+export function idleLimitMs(entry: StateEntry): number {
+  return Math.min(idleMsMax, lifetimeOf(entry.protocol, connectionFlagsOf(entry)))
 }
 
 /** Flags of an entry, as they go over the wire. */

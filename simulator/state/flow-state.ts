@@ -11,7 +11,6 @@
  *
  * Time and traffic keep entries: flows that rest on one say when they last carried a packet.
  */
-import { connectionFlags, lifetimeOf, reviveMs } from '../../packet/connection-life.ts'
 import { tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
 import { TupleTable } from '../table/tuple-table.ts'
@@ -19,6 +18,7 @@ import { AddressBook } from './address-book.ts'
 import {
   closingTags,
   flagsOf,
+  idleLimitMs,
   isClosing,
   isSameTuple,
   type KeyKind,
@@ -34,6 +34,8 @@ export const limits = {
   entries: 262_144,
   /** Looked at in one sweep at least; else a twentieth of all. */
   entriesPerSweep: 512,
+  /** Traffic that continues for this long after a reset shows that the reset was forged. */
+  reviveMs: 1_000,
 } as const
 
 /** What the sweep needs of the flows: when those that rest on a fact last carried a packet. */
@@ -156,7 +158,7 @@ export class FlowState {
     entry.lastSeenMs = nowMs
     if (!isForward) entry.replied = true
     const isOpening = (flags & tcpSyn) !== 0 && (flags & (tcpFin | tcpRst)) === 0
-    if (wasClosing && (isOpening || (flags === 0 && silentMs >= reviveMs))) {
+    if (wasClosing && (isOpening || (flags === 0 && silentMs >= limits.reviveMs))) {
       entry.finForward = false
       entry.finBackward = false
       entry.resetMs = undefined
@@ -203,14 +205,4 @@ function isAlive(entry: StateEntry, nowMs: number, use: FlowUse): boolean {
 /** How long an entry may be in use before the other hosts are reminded of it. */
 export function renewalMs(entry: StateEntry): number {
   return idleLimitMs(entry) / 3
-}
-
-function idleLimitMs(entry: StateEntry): number {
-  return lifetimeOf(
-    entry.protocol,
-    (entry.replied ? connectionFlags.replied : 0) |
-      (entry.finForward ? connectionFlags.finOrigin : 0) |
-      (entry.finBackward ? connectionFlags.finReply : 0) |
-      (entry.resetMs === undefined ? 0 : connectionFlags.reset),
-  )
 }

@@ -67,6 +67,8 @@ export class Zones {
   #count = 0
   /** Whether the datapath remembers the connections of containers' own ports. */
   tracksPorts = false
+  /** Whether it needs a separate flow for the SYN, because its tracker would accept any first segment. */
+  separatesOpening = false
   readonly waypoints = new Waypoints()
 
   constructor(state: FlowState, memberships: Memberships) {

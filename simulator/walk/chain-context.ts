@@ -18,7 +18,7 @@ import {
 import { copyKey, createKey, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
 import type { IcmpQuote } from '../../packet/icmp-quote.ts'
-import { tcpFin, tcpRst } from '../../packet/tcp.ts'
+import { tcpAck, tcpFin, tcpRst } from '../../packet/tcp.ts'
 import type { VirtualPort } from '../device/device.ts'
 import type { NatAction } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
@@ -232,14 +232,24 @@ export class ChainContext {
     if (this.generated) return 'return'
     const quote = this.#zoneQuote
     const kind = this.seeTuple(walk, this.zoneKey, false, quote)
-    if (kind === 'none') return 'forward'
+    if (kind === 'none' || (kind === 'error' && !this.#isToQuotedSource())) return 'forward'
     const key = this.find(walk, keyKinds.track)
     if (key !== undefined) {
       this.use(walk, key, kind)
       return key.isForward ? 'forward' : 'return'
     }
-    if (kind === 'plain') this.#remember()
+    // A TCP segment after the SYN does not show which side opened the connection.
+    if (this.protocol === protoTcp && kind === 'plain' && (word(this.zoneKey, 19) & tcpAck) !== 0)
+      walk.seeBits(19, tcpAck)
+    else if (kind === 'plain') this.#remember()
     return 'forward'
+  }
+
+  /** An ICMP error belongs to a connection only if it goes to the sender of the quoted packet. */
+  #isToQuotedSource(): boolean {
+    const book = this.isIpv6 ? this.zone?.state.book : undefined
+    const own = book === undefined ? word(this.zoneKey, 14) : numberAt(book, this.zoneKey, 14)
+    return own >>> 0 === this.dst >>> 0
   }
 
   /** Keeps the tuple read last, since NAT reads others. */

@@ -19,7 +19,7 @@ import {
 } from '../../connection-table.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import type { BpfMap } from '../bpf.ts'
-import { connection, connectionKey, datagram } from '../layout.ts'
+import { bornShift, connection, connectionKey, datagram, numbers } from '../layout.ts'
 import type { Maps } from '../maps.ts'
 import { expiryOf, nanosecondsPerMillisecond, Sweep } from './sweep.ts'
 import { ZoneLimits } from './zone-limits.ts'
@@ -114,6 +114,8 @@ export class ConnectionMap implements Connections {
       view.setUint32(connection.mark, mark, true)
       view.setUint32(connection.flags, written, true)
       view.setUint32(connection.owner, owner ?? zone, true)
+      const bornAt = Math.floor((this.#now() * nanosecondsPerMillisecond) / 2 ** bornShift)
+      view.setUint32(connection.numbers + numbers.bornAt, bornAt, true)
       for (const [index, value] of other?.subarray(1).entries() ?? [])
         view.setUint32(connection.other + 4 * index, value, true)
       this.#connections.update()
@@ -164,7 +166,8 @@ function readValue(view: DataView, at: number): KnownConnection {
   return {
     expiresMs: expiryOf(view, at),
     mark: view.getUint32(at + connection.mark, true),
-    flags: view.getUint16(at + connection.flags, true),
+    // Sequence numbers are not handed over with a connection.
+    flags: view.getUint16(at + connection.flags, true) & ~connectionFlags.synced,
   }
 }
 

@@ -6,28 +6,42 @@
  * and addresses, and these, turned round, are what the packet becomes: one look-up either way. An entry
  * tells the other what has changed, and each second that it lives.
  */
+
 import { connectionFlags } from '../../../packet/connection-life.ts'
 import { ctStates } from '../../../packet/ct.ts'
-import { type Assembler, r1, r2, r3, r4, r5 } from '../assembler.ts'
+import { tcpSyn } from '../../../packet/tcp.ts'
+import { type Assembler, r0, r1, r2, r3, r4, r5 } from '../assembler.ts'
 import { count, helper } from '../kernel.ts'
-import { connection, connectionKey, ctFlags, ctSlot, datagram, table } from '../layout.ts'
+import {
+  connection,
+  connectionKey,
+  ctFlags,
+  ctGiven,
+  ctSlot,
+  datagram,
+  numbers,
+  table,
+} from '../layout.ts'
 import { emitChoice } from './choose.ts'
 import { emitEnds } from './ends.ts'
 import { begin, compare, copy, join, known, loadKnown, lookUp, own, turnPorts } from './frame.ts'
 import {
+  emitBirth,
   emitClose,
   emitCount,
   emitDatagramKey,
+  emitEnqueueProvisional,
   emitFind,
   emitFindFirst,
-  emitLifetime,
+  emitMarkProvisional,
   emitNote,
   emitRememberFirst,
   unlessBeginning,
 } from './life.ts'
 import { emitRewrite } from './rewrite.ts'
+import { unlessSet } from './tcp.ts'
 
-const { lowBegan: isOrigin, replied, reset } = connectionFlags
+const { lowBegan: isOrigin, assured, replied } = connectionFlags
 const otherEnds = own.other + connectionKey.ports
 /** Of ports and both addresses. */
 const endsSize = connectionKey.size - connectionKey.ports
@@ -91,51 +105,71 @@ function emitKnown(a: Assembler): void {
   a.when(5, 'set', replied, '.aged').mov(2, ctStates.new).label('.aged')
   join(a, own.state, r2)
   a.load(64, 1, 9, connection.expiresAt).store(64, 10, own.buffer, r1)
-  emitNote(a)
+  emitNote(a, 'ct')
   emitTell(a)
   emitClose(a, [own.key, own.other])
   a.jump('.found')
 }
 
-/** Tells the entry of the other direction; the buffer has when this one was to end before. */
+/** Updates the entry of the other direction; the buffer has when this one was to end before. */
 function emitTell(a: Assembler): void {
   a.load(16, 1, 9, connection.flags).load(32, 2, 10, own.before).when(1, 'ne', r2, '.tell')
+  a.load(32, 1, 10, own.tcpFlags).when(1, 'set', tcpSyn, '.tell')
   a.load(64, 1, 9, connection.expiresAt).load(64, 2, 10, own.buffer).op('xor', 1, r2)
   a.op('shr', 1, secondBits).when(1, 'eq', 0, '.agreed').label('.tell')
-  lookUp(a, 'connections', own.other).when(0, 'eq', 0, '.agreed')
+  lookUp(a, 'connections', own.other).when(0, 'eq', 0, '.halved')
   compare(a, [0, connection.other], [10, own.ports], endsSize)
-  a.when(3, 'ne', 0, '.agreed')
-  // Joined, since another processor may have noted a packet there meanwhile.
-  a.load(16, 1, 9, connection.flags).op('and', 1, ~isOrigin)
-  a.load(16, 2, 0, connection.flags).op('and', 2, ~reset).op('or', 1, r2)
-  a.store(16, 0, connection.flags, r1).load(64, 1, 9, connection.expiresAt)
-  a.store(64, 0, connection.expiresAt, r1).label('.agreed')
+  a.when(3, 'eq', 0, '.paired')
+  // The map has evicted the other entry. Without it the connection would live on in one direction only.
+  a.label('.halved').store(64, 9, connection.expiresAt, 0).jump('.refused')
+
+  // Only this direction's byte: another processor may be writing the other one.
+  a.label('.paired').load(16, 5, 9, connection.flags).when(5, 'set', isOrigin, '.ofOrigin')
+  a.load(8, 1, 9, connection.flags + 1)
+    .store(8, 0, connection.flags + 1, r1)
+    .jump('.copied')
+  // A connection from an end to itself has one entry, which must remain the origin's.
+  a.label('.ofOrigin').load(8, 1, 0, connection.flags).op('or', 1, ~isOrigin).op('and', 1, r5)
+  a.store(8, 0, connection.flags, r1)
+  a.label('.copied').load(64, 1, 9, connection.expiresAt).store(64, 0, connection.expiresAt, r1)
+  // During the handshake, the other direction must acknowledge this one's SYN.
+  a.when(5, 'set', assured, '.agreed').load(32, 4, 10, own.tcpFlags)
+  unlessSet(a, 4, tcpSyn, '.agreed')
+  const { next, acknowledged } = numbers
+  copy(a, [9, connection.numbers + next], [0, connection.numbers + acknowledged], 4)
+  a.label('.agreed')
 }
 
 function emitNew(a: Assembler): void {
   a.label('.new')
-  unlessBeginning(a, '.other')
+  unlessBeginning(a, 'ct', '.other')
   a.load(8, 1, 8, ctSlot.flags).op('and', 1, ctFlags.commit).when(1, 'eq', 0, '.unknown')
   a.load(32, 1, 10, own.ports)
   turnPorts(a).store(32, 10, otherEnds, r1)
   copy(a, [10, own.ends], [10, otherEnds + 20], 16)
   copy(a, [10, own.ends + 16], [10, otherEnds + 4], 16)
   emitChoice(a)
-  copy(a, [8, ctSlot.counted], [10, own.counted], 4)
+  a.load(32, 1, 8, ctSlot.given).when(1, 'set', ctGiven.owner, '.count')
+  emitMarkProvisional(a)
+  copy(a.label('.count'), [8, ctSlot.counted], [10, own.counted], 4)
   emitCount(a)
   emitVacate(a, own.key)
   a.load(32, 1, 10, own.before).when(1, 'eq', 0, '.add')
   emitVacate(a, own.other)
 
   a.label('.add').load(32, 5, 10, own.state)
-  emitLifetime(a)
-  a.store(64, 10, own.buffer + connection.expiresAt, r2).load(32, 1, 8, ctSlot.mark)
+  emitBirth(a)
+  a.store(32, 10, own.before, r5)
+  for (const at of [numbers.next, numbers.acknowledged])
+    a.store(32, 10, own.buffer + connection.numbers + at, r0)
+  a.load(32, 1, 8, ctSlot.mark)
   a.load(32, 2, 8, ctSlot.markMask).op('and', 1, r2)
   a.store(32, 10, own.buffer + connection.mark, r1)
   copy(a, [10, own.counted], [10, own.buffer + connection.owner], 4)
   // The answers' first: of two processors that have chosen the same port, one is refused here.
   emitAdd(a, own.other, own.ports, 0, ifAbsent)
   emitAdd(a, own.key, otherEnds, isOrigin, anyway)
+  emitEnqueueProvisional(a, [own.key, own.other])
   join(a, own.state, ctStates.new).jump('.found')
 }
 
@@ -151,9 +185,11 @@ function emitVacate(a: Assembler, key: number): void {
   a.label(alone).map(1, 'connections').pointAt(2, key).helper(helper.mapDelete).label(done)
 }
 
-/** Completes the value in the buffer, and puts it under a key. */
+/** Completes the value in the buffer, and puts it under a key. `own.before` has the common flags. */
 function emitAdd(a: Assembler, key: number, ends: number, flags: number, how: number): void {
-  a.mov(4, flags).store(32, 10, own.buffer + connection.flags, r4)
+  a.load(32, 4, 10, own.before)
+    .op('or', 4, flags)
+    .store(32, 10, own.buffer + connection.flags, r4)
   copy(a, [10, ends], [10, own.buffer + connection.other], endsSize)
   a.map(1, 'connections').pointAt(2, key).pointAt(3, own.buffer).mov(4, how)
   a.helper(helper.mapUpdate).when(0, 'ne', 0, '.refused')

@@ -76,7 +76,15 @@ function emitPorts(a: Assembler): void {
   a.jump('.sent')
   a.label('.tcp')
   loadBytes(a, 14, '.ends')
-  a.load(8, 1, 10, own.buffer + 13).store(32, 10, own.tcpFlags, r1)
+  a.load(16, 1, 10, own.buffer + 12)
+    .swap(1, 16)
+    .store(32, 10, own.tcpFlags, r1)
+  a.load(32, 1, 10, own.buffer + 4)
+    .swap(1, 32)
+    .store(32, 10, own.sequence, r1)
+  a.load(32, 1, 10, own.buffer + 8)
+    .swap(1, 32)
+    .store(32, 10, own.acknowledgment, r1)
   a.label('.sent').load(32, 1, 10, own.buffer).swap(1, 32)
   turnPorts(a).store(32, 10, own.ports, r1).jump('.ends')
 }
@@ -104,11 +112,16 @@ function emitQuote(a: Assembler, isIpv6: boolean, request: number, reply: number
   a.load(32, 2, 7, place.l4).op('add', 2, 8)
   loadBytes(a, size)
   a.load(8, 1, 10, own.buffer + protocolAt).store(32, 10, own.protocol, r1)
+  // The error's own destination must be the quoted source.
+  a.mov(3, 0)
   for (let at = 0; at < (isIpv6 ? 16 : 4); at += 4) {
-    takeWord(a, src + at, 16 + at)
+    a.load(32, 1, 10, own.buffer + src + at).swap(1, 32)
+    a.load(32, 2, 10, own.ends + 16 + at)
+      .op('xor', 1, r2)
+      .op('or', 3, r1)
     takeWord(a, dst + at, at)
   }
-  a.load(32, 2, 7, place.l4)
+  a.when(3, 'ne', 0, '.other').load(32, 2, 7, place.l4)
   if (isIpv6) a.op('add', 2, 48)
   else {
     a.load(16, 1, 10, own.buffer + 6).swap(1, 16)

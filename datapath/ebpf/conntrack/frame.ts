@@ -17,6 +17,8 @@ export const known = {
   isAsking: 8,
   isLow: 16,
   isFirst: 32,
+  /** It begins a provisional connection. */
+  isProvisional: 64,
 } as const
 
 /** Bytes from r7. */
@@ -40,12 +42,16 @@ export const own = {
   /** The connection's flags before this packet. */
   before: -56,
   protocol: -60,
+  /** Of TCP, as are the next two. */
+  sequence: -64,
+  /** The data offset is in bits 12 to 15. */
   tcpFlags: -68,
+  acknowledgment: -72,
   state: -76,
-  now: -88,
   /** Another key: of `track` that with the lower end first, of `ct` that of the other direction. */
-  other: -132,
-  /** 56 bytes. */
+  other: -120,
+  now: -128,
+  /** 64 bytes. */
   buffer: -192,
 } as const
 
@@ -58,7 +64,8 @@ export function callForSlot(a: Assembler, name: 'trackConnection' | 'lookUpConne
 export function begin(a: Assembler, name: Parameters<typeof callForSlot>[1]): void {
   a.begin(name).mov(6, r1).mov(7, r2).mov(8, r3)
   a.helper(helper.ktime).store(64, 10, own.now, r0).mov(5, r0).op('xor', 5, r5)
-  for (const at of [own.ports, own.tcpFlags, own.known, own.state, own.protocol])
+  const { ports, tcpFlags, sequence, acknowledgment, state, protocol } = own
+  for (const at of [ports, tcpFlags, sequence, acknowledgment, own.known, state, protocol])
     a.store(32, 10, at, r5)
 }
 

@@ -3,7 +3,7 @@
  * ended and those of zones that are forgotten. The kernel makes room only by age, so what is left lying
  * would push out connections that stand and are silent. No connection needs this to stay.
  */
-import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
+import { connectionFlags, isCounted } from '../../../packet/connection-life.ts'
 import type { Arena } from '../../syscall.ts'
 import type { Batch, BpfMap } from '../bpf.ts'
 import { connection, connectionKey, table } from '../layout.ts'
@@ -103,7 +103,7 @@ export class Sweep {
       const flags = values.view.getUint16(value + connection.flags, true)
       if (isDirected && (flags & connectionFlags.lowBegan) === 0) continue
       round.connections++
-      if (!isOver(flags)) round.open.set(counted, (round.open.get(counted) ?? 0) + 1)
+      if (isCounted(flags)) round.open.set(counted, (round.open.get(counted) ?? 0) + 1)
     }
   }
 

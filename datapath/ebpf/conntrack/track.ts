@@ -3,18 +3,20 @@
  * of `trackResult`. Both directions of such a connection have one key, with the lower end first.
  */
 import { connectionFlags } from '../../../packet/connection-life.ts'
-import { type Assembler, r1, r2, r3, r5 } from '../assembler.ts'
+import { type Assembler, r0, r1, r2, r3, r5 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
-import { connection, connectionKey, slot, slotPayload } from '../layout.ts'
+import { connection, connectionKey, numbers, slot, slotPayload } from '../layout.ts'
 import { emitEnds } from './ends.ts'
 import { begin, copy, join, known, loadKnown, own, type Place, turnPorts } from './frame.ts'
 import {
+  emitBirth,
   emitClose,
   emitCount,
   emitDatagramKey,
+  emitEnqueueProvisional,
   emitFind,
   emitFindFirst,
-  emitLifetime,
+  emitMarkProvisional,
   emitNote,
   emitRememberFirst,
   unlessBeginning,
@@ -78,13 +80,15 @@ function emitKnown(a: Assembler): void {
   loadKnown(a, 1, known.mustAnswer).when(1, 'eq', 0, '.tracked').when(3, 'eq', 0, '.other')
   unlessOpening(a, '.marked').when(5, 'set', connectionFlags.replied, '.other')
   a.label('.marked').load(32, 1, 9, connection.mark).load(32, 2, 8, markAt)
-  a.when(1, 'eq', r2, '.tracked').mov(0, trackResult.stale).exit()
+  // `areOppositeSides` of packet/connection-life.ts.
+  a.when(1, 'eq', r2, '.tracked').op('xor', 1, r2).op('shr', 1, 30).when(1, 'eq', 3, '.other')
+  a.mov(0, trackResult.stale).exit()
 
   a.label('.tracked')
   loadKnown(a, 1, known.isError).when(1, 'ne', 0, '.pass').when(3, 'ne', 0, '.note')
   a.load(32, 1, 8, markAt).store(32, 9, connection.mark, r1).label('.note')
-  emitNote(a)
   emitCounted(a, [9, connection.owner])
+  emitNote(a, 'track')
   emitClose(a, [own.other])
   a.jump('.passed')
 }
@@ -93,19 +97,26 @@ function emitKnown(a: Assembler): void {
 function emitNew(a: Assembler): void {
   a.label('.new')
   loadKnown(a, 1, known.mustAnswer | known.isError).when(1, 'ne', 0, '.other')
-  unlessBeginning(a, '.passed')
-  emitCounted(a, [8, ownerAt])
+  unlessBeginning(a, 'track', '.passed')
+  // The highest bit of the mark is `openedBy.peer`.
+  a.load(32, 1, 8, ownerAt).when(1, 'ne', 0, '.count')
+  a.load(32, 1, 8, markAt).op('shr', 1, 31).when(1, 'eq', 0, '.count')
+  emitMarkProvisional(a)
+  emitCounted(a.label('.count'), [8, ownerAt])
   emitCount(a)
   loadKnown(a, 5, known.isLow).op('shr', 5, 4)
-  emitLifetime(a)
-  a.store(64, 10, own.buffer + connection.expiresAt, r2)
+  emitBirth(a)
   a.load(32, 1, 8, markAt).store(32, 10, own.buffer + connection.mark, r1)
   a.store(32, 10, own.buffer + connection.flags, r5).op('xor', 1, r1)
   for (let at = connection.other; at < connection.size; at += 4)
     a.store(32, 10, own.buffer + at, r1)
+  for (const direction of [connection.numbers, connection.other])
+    for (const at of [numbers.next, numbers.acknowledged])
+      a.store(32, 10, own.buffer + direction + at, r0)
   copy(a, [8, ownerAt], [10, own.buffer + connection.owner], 4)
   a.map(1, 'connections').pointAt(2, own.other).pointAt(3, own.buffer).mov(4, 0)
   a.helper(helper.mapUpdate)
+  emitEnqueueProvisional(a, [own.other])
 }
 
 /** Notes whose limit counts: the owner that stands at a place, or where that is 0 the zone. Uses r1. */

@@ -2,7 +2,7 @@
  * Counts our connections, and removes those of zones that are forgotten. The kernel neither counts
  * nor removes by owner, and before Linux 6.8 not by zone: so its table is read, a little at a time.
  */
-import { isOver } from '../../../packet/connection-life.ts'
+import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
 import { readEntry, readSummary, type Summary } from './entry.ts'
 import { TableScan } from './scan.ts'
 import type { ConntrackTable } from './table.ts'
@@ -22,6 +22,8 @@ export class Count {
   total = 0
   /** Connections that are not over, by the agent's zone whose limit counts. */
   readonly open = new Map<number, number>()
+  /** Provisional connections, which `open` leaves out. */
+  readonly provisional = new Map<number, number>()
   /** The kernel's zones that have entries. */
   readonly numbers = new Set<number>()
 
@@ -30,7 +32,8 @@ export class Count {
     this.numbers.add(number)
     if (isOver(flags)) return
     const counted = owner ?? zone
-    this.open.set(counted, (this.open.get(counted) ?? 0) + 1)
+    const counts = (flags & connectionFlags.provisional) === 0 ? this.open : this.provisional
+    counts.set(counted, (counts.get(counted) ?? 0) + 1)
   }
 }
 

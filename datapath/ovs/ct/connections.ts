@@ -4,12 +4,17 @@ import {
   datagramOf,
   endsOf,
   keyOf,
+  mayBegin,
   type PacketConnection,
 } from '../../../packet/connection.ts'
-import { connectionFlags, fragmentMs, lifetimeOf } from '../../../packet/connection-life.ts'
+import {
+  connectionFlags,
+  fragmentMs,
+  lifetimeOf,
+  openedBy,
+} from '../../../packet/connection-life.ts'
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
-import { tcpFin, tcpRst } from '../../../packet/tcp.ts'
 import { judgeReply, keyOfFrame } from '../../connection-table.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import { monotonicMs } from '../stats.ts'
@@ -65,7 +70,7 @@ export class KernelConnections implements Connections {
     forks.tidy()
     if (zones.size === 0) return
     const isUrgent = zoneLimits.mayBeReached(census.growth())
-    if (census.step(monotonicMs(), isUrgent)) zoneLimits.follow(census.count.open)
+    if (census.step(monotonicMs(), isUrgent)) zoneLimits.follow(census.count)
   }
 
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
@@ -78,7 +83,11 @@ export class KernelConnections implements Connections {
     const entry = packet && this.#get(zone, packet)
     if (packet === undefined || entry === undefined) return 'other'
     const { flags } = describe(zone, entry)
-    return judgeReply({ expiresMs: entry.leftMs, mark: entry.mark, flags }, packet, mark, 0)
+    // The module also writes the mark for a reply that rules accept, and earlier versions recorded no
+    // side. So the side is trusted only if today's rules wrote it.
+    const isCurrent = ((entry.mark ^ mark) & ~openedBy.mask) === 0
+    const known = isCurrent ? entry.mark : entry.mark & ~openedBy.mask
+    return judgeReply({ expiresMs: entry.leftMs, mark: known, flags }, packet, mark, 0)
   }
 
   remark(frame: Uint8Array, zone: number, mark: number): void {
@@ -96,7 +105,7 @@ export class KernelConnections implements Connections {
     if (packet === undefined || packet.kind === 'error') return
     const entry = this.#get(zone, packet)
     if (entry !== undefined) this.#refresh(zone, entry, packet, mark)
-    else if (mark !== undefined && mayBegin(packet)) {
+    else if (mark !== undefined && mayBegin(packet, 'track')) {
       const flags = packet.isLow ? connectionFlags.lowBegan : 0
       const leftMs = lifetimeOf(word(packet.key, 0) & 0xff, flags)
       this.put({ zone, key: packet.key, mark, flags, leftMs })
@@ -112,7 +121,7 @@ export class KernelConnections implements Connections {
   /** Whether a packet would begin a connection in a zone. */
   begins(frame: Uint8Array, zone: number): boolean {
     const packet = connectionOf(frame, keyOfFrame(frame))
-    return packet !== undefined && mayBegin(packet) && this.#get(zone, packet) === undefined
+    return packet !== undefined && mayBegin(packet, 'ct') && this.#get(zone, packet) === undefined
   }
 
   *list(): Iterable<TrackedConnection> {
@@ -172,7 +181,7 @@ export class KernelConnections implements Connections {
     if (!census.isForgotten(zone)) return
     flush()
     census.readAll()
-    zoneLimits.follow(census.count.open)
+    zoneLimits.follow(census.count)
   }
 
   #refresh(zone: number, entry: Entry, packet: PacketConnection, mark: number | undefined): void {
@@ -198,10 +207,6 @@ export class KernelConnections implements Connections {
     const entry = table.get(number, tupleOf(key, isLow))
     return census.isForgotten(entry?.owner) ? undefined : entry
   }
-}
-
-function mayBegin({ kind, tcpFlags }: PacketConnection): boolean {
-  return kind === 'plain' && (tcpFlags & (tcpFin | tcpRst)) === 0
 }
 
 function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | undefined {

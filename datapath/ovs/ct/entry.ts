@@ -6,7 +6,7 @@
  */
 import { readU16, readU32 } from '../../../packet/bytes.ts'
 import { type Ends, turnEnds } from '../../../packet/connection.ts'
-import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
+import { bothFins, connectionFlags, isOver, openedBy } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../../packet/extract.ts'
 import { PayloadWriter } from '../../netlink.ts'
 import { hostU32 } from '../key.ts'
@@ -75,9 +75,16 @@ const ipv6 = {
 } as const
 // linux/netfilter/nf_conntrack_common.h, linux/netfilter/nf_conntrack_tcp.h
 const status = { seenReply: 2, assured: 4, confirmed: 8 } as const
-const tcpState = { established: 3, finWait: 4, closeWait: 5, timeWait: 7, close: 8 } as const
+const tcpState = {
+  synSent: 1,
+  synReceived: 2,
+  established: 3,
+  finWait: 4,
+  closeWait: 5,
+  timeWait: 7,
+  close: 8,
+} as const
 const tcpFlag = { closedFirst: 0x04, liberal: 0x08 } as const
-const bothFins = connectionFlags.finOrigin | connectionFlags.finReply
 /** nlmsghdr and nfgenmsg. */
 const headerSize = 20
 const absent = -1
@@ -114,15 +121,22 @@ export function readSummary(bytes: Uint8Array, at: number): Summary | undefined 
     zone: readU16(bytes, zone),
     owner: (label & labelBits.owned) === 0 ? undefined : hostU32(bytes, labels + 4),
     isOfCt: (label & labelBits.ofCt) !== 0,
-    flags: readFlags(bytes, at),
+    flags: readFlags(bytes, at, (label & labelBits.owned) === 0),
   }
 }
 
-function readFlags(bytes: Uint8Array, at: number): number {
-  const isReplied = (readU32(bytes, ofMessage(bytes, at, cta.status)) & status.seenReply) !== 0
-  const flags = isReplied ? connectionFlags.replied : 0
+function readFlags(bytes: Uint8Array, at: number, hasNoOwner: boolean): number {
+  const bits = readU32(bytes, ofMessage(bytes, at, cta.status))
+  const flags =
+    ((bits & status.seenReply) === 0 ? 0 : connectionFlags.replied) |
+    ((bits & status.assured) === 0 ? 0 : connectionFlags.assured)
   const tcp = inside(bytes, ofMessage(bytes, at, cta.protocolInfo), infoTcp)
   const state = bytes[inside(bytes, tcp, tcpAttr.state)] ?? 0
+  if (hasNoOwner && (state === tcpState.synSent || state === tcpState.synReceived)) {
+    const mark = ofMessage(bytes, at, cta.mark)
+    const isInbound = mark !== absent && (readU32(bytes, mark) & openedBy.peer) !== 0
+    return flags | (isInbound ? connectionFlags.provisional : 0)
+  }
   if (state === tcpState.close) return flags | connectionFlags.reset
   if (state < tcpState.finWait || state > tcpState.timeWait) return flags
   if (state > tcpState.closeWait) return flags | bothFins
@@ -186,8 +200,10 @@ export function writeMark({ zone, original }: Entry, mark: number): PayloadWrite
 
 /** A request that gives an entry its mark, its time, and whether it was answered. */
 export function writeLife(entry: Entry): PayloadWriter {
-  const isReplied = (entry.flags & connectionFlags.replied) !== 0
-  const bits = status.confirmed | (isReplied ? status.seenReply | status.assured : 0)
+  const bits =
+    status.confirmed |
+    ((entry.flags & connectionFlags.replied) === 0 ? 0 : status.seenReply) |
+    ((entry.flags & connectionFlags.assured) === 0 ? 0 : status.assured)
   return writeMark(entry, entry.mark)
     .attribute(cta.timeout, be32(Math.ceil(entry.leftMs / 1000)))
     .attribute(cta.status, be32(bits))

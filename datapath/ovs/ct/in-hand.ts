@@ -7,10 +7,10 @@
  */
 import type { Action } from '../../../packet/action.ts'
 import { applyActions } from '../../../packet/apply.ts'
-import { fragNone, word } from '../../../packet/flow-key.ts'
+import { type FlowKey, fragNone, word } from '../../../packet/flow-key.ts'
 import { keyOfFrame } from '../../connection-table.ts'
 import type { KernelConnections } from './connections.ts'
-import { type Commit, forStanding, limitedBy } from './lowering.ts'
+import { type Commit, forStanding, isMidStream, limitedBy } from './lowering.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
@@ -32,6 +32,7 @@ export class InHand {
   readonly #parts: InHandParts
   readonly #packet: Uint8Array
   readonly #length: number
+  readonly #key: FlowKey
   readonly #isFragment: boolean
 
   /** `length` is what `checkPacketLength` is to find. @throws DatapathError */
@@ -39,7 +40,8 @@ export class InHand {
     this.#parts = parts
     this.#packet = packet
     this.#length = length
-    this.#isFragment = word(keyOfFrame(packet), 9) >>> 24 !== fragNone
+    this.#key = keyOfFrame(packet)
+    this.#isFragment = word(this.#key, 9) >>> 24 !== fragNone
     this.actions = this.#walk(asked, [], [])
   }
 
@@ -88,6 +90,10 @@ export class InHand {
 
   #commit(action: Commit, frame: () => Uint8Array, done: Action[]): boolean {
     const { connections, zones, zoneLimits } = this.#parts
+    if (!this.#isFragment && isMidStream(action, this.#key)) {
+      done.push({ kind: 'ct', zone: zones.use(action.zone), commit: false })
+      return true
+    }
     const counted = limitedBy(action)
     const begins = (): boolean => connections.begins(frame(), action.zone)
     if (counted !== undefined && zoneLimits.isFull(counted) && begins()) {

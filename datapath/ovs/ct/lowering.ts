@@ -17,7 +17,9 @@
  */
 import type { Action } from '../../../packet/action.ts'
 import { type CtAction, ctStates } from '../../../packet/ct.ts'
+import { protoTcp } from '../../../packet/extract.ts'
 import { createKey, type FlowKey, word } from '../../../packet/flow-key.ts'
+import { tcpAck } from '../../../packet/tcp.ts'
 import { formatActions } from '../../../packet/text.ts'
 import { Tags } from '../action.ts'
 import { canonize, createMatch, type KernelMatch, need } from '../match.ts'
@@ -47,6 +49,15 @@ export function limitedBy(action: Commit): number | undefined {
 /** An action as it is for packets that may be of a connection that stands. */
 export function forStanding(action: Commit): Commit {
   return action.kind === 'track' ? { kind: 'track', zone: action.zone, mark: action.mark } : action
+}
+
+/**
+ * Whether `track` must only look up the connection of a key's packets. A commit would let netfilter pick up
+ * a TCP connection in mid-stream, and take whoever sends first for its origin.
+ */
+export function isMidStream(action: Commit, key: FlowKey): boolean {
+  const isTcp = (word(key, 9) & 0xff) === protoTcp
+  return action.kind === 'track' && isTcp && (word(key, 19) & tcpAck) !== 0
 }
 
 /** The actions of one flow, and what they hold in the kernel. */
@@ -103,6 +114,10 @@ export class Lowering {
         case 'ct': {
           if (!tags.showsIp) break
           const numbered = { ...action, zone: this.#number(action.zone) }
+          if (isMidStream(action, this.#key)) {
+            done.push({ kind: 'ct', zone: numbered.zone, commit: false })
+            break
+          }
           const gate = this.#gate(action, numbered, rest, tags)
           if (gate !== undefined) return [...done, ...gate]
           done.push(forStanding(numbered))

@@ -15,13 +15,13 @@ const message = { create: 0x800, remove: 0x802 } as const
 const attr = { name: 1, family: 2, protocol: 3, data: 4 } as const
 const [afInet, afInet6] = [2, 10]
 
-/** In the order of enum ctattr_timeout_tcp. A connection that one end has finished may go on. */
+/** In the order of enum ctattr_timeout_tcp. */
 const tcpMs = Object.values({
   synSent: idleMs.tcpNew,
-  synReceived: idleMs.tcpNew,
+  synReceived: idleMs.tcpHalfOpen,
   established: idleMs.tcp,
-  finWait: idleMs.tcp,
-  closeWait: idleMs.tcp,
+  finWait: idleMs.tcpHalfClosed,
+  closeWait: idleMs.tcpHalfClosed,
   lastAck: idleMs.tcpClosed,
   timeWait: idleMs.tcpClosed,
   close: idleMs.tcpReset,

@@ -11,6 +11,7 @@ import { findAttribute, type PayloadWriter } from '../../netlink.ts'
 import { hostU32 } from '../key.ts'
 import { attributesOf, type Module } from '../module.ts'
 import { limitAttr, limitCommand } from '../protocol.ts'
+import type { Count } from './census.ts'
 import type { Zones } from './zones.ts'
 
 export const limits = { near: 4096 } as const
@@ -60,10 +61,19 @@ export class ZoneLimits {
     if (limit === undefined) this.#limited.delete(zone)
   }
 
-  /** Follows what the census has found. */
-  follow(open: ReadonlyMap<number, number>): void {
-    for (const [zone, limited] of this.#limited)
-      this.#update(zone, limited, limited.limit, open.get(zone) ?? 0)
+  /**
+   * Follows what the census has found. Provisional connections can make a zone crowded, so that a local
+   * sender of a SYN flood is identified. They never make it full.
+   */
+  follow({ open, provisional }: Count): void {
+    for (const [zone, limited] of this.#limited) {
+      const counted = open.get(zone) ?? 0
+      const crowding = Math.min(
+        counted + (provisional.get(zone) ?? 0),
+        Math.ceil(limited.limit / 2),
+      )
+      this.#update(zone, limited, limited.limit, Math.max(counted, crowding))
+    }
   }
 
   isFull(zone: number): boolean {

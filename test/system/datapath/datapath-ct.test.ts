@@ -10,6 +10,7 @@ import { parseKey } from '../../../packet/text.ts'
 import { memoryWorld } from '../../datapath/memory-world.ts'
 import type { Net, World } from '../../datapath/net.ts'
 import { anyCtTraffic, CtNet, testCt, testOwnTable } from '../../datapath/suite-ct.ts'
+import { testTcp } from '../../datapath/suite-tcp.ts'
 import { tcp, turned, udp } from '../../datapath/suite-track.ts'
 import { isLong, scaled, seed, soakMs } from '../../effort.ts'
 import fc from '../../fast-check.ts'
@@ -57,6 +58,7 @@ function install(net: Net, port: number, match: string, actions: string): number
 
 testCt(test, restore)
 testOwnTable(test, restore)
+testTcp(test, restore)
 
 test.serial(`ct does to random packets what the plain table does (SEED=${seed})`, (t) => {
   t.timeout(600_000)
@@ -86,6 +88,20 @@ test.serial('a connection from an end to itself gets its port again, in both tab
     ct.through('', tcp(self, tcpAck | tcpRst))
     t.is(ct.through('commit,nat(src=10.0.0.1:1-2)', tcp(self, tcpSyn))?.state, 'new')
   }
+})
+
+test.serial('a translation whose reply entry was evicted is created again', (t) => {
+  const ct = new CtNet(restore())
+  const snat = 'commit,nat(src=10.0.9.9:5)'
+  const reply = tcp(turned({ ...there, src: '10.0.9.9', srcPort: 5 }), tcpSyn | tcpAck)
+  ct.through(snat, tcp(there, tcpSyn))
+  const found = current.connections.find(reply, ct.zone) ?? t.fail('not found')
+  // Only the reply's key of this other connection exists.
+  const elsewhere = found.key.map((word, at) => (at === 1 ? word + 1 : word))
+  current.connections.remove({ ...found, key: elsewhere })
+  t.is(ct.through('nat', reply)?.state, 'invalid')
+  for (const _ of [1, 2]) ct.through(snat, tcp(there, tcpSyn))
+  t.is(ct.through('nat', reply)?.state, 'established reply dstNat')
 })
 
 test.serial('limits of ports that went while no agent ran make room for new ones', (t) => {
@@ -128,6 +144,7 @@ test.serial('a connection that ends is not removed in the turn of one that had i
   const back = turned({ ...there, src: '10.0.9.9' })
   const openAndClose = (): void => {
     ct.through(snat, tcp(there, tcpSyn))
+    ct.through('nat', tcp(back, tcpSyn | tcpAck))
     ct.through('nat', tcp(back, tcpFin | tcpAck))
     ct.through(snat, tcp(there, tcpFin | tcpAck))
   }
@@ -158,7 +175,8 @@ test.serial('a table that is filled to its limit loses no connection', (t) => {
   const count = isLong ? 1_000_000 : 50_000
   // Each is translated, and so takes two places.
   const { net, zone } = withTable(2 * count)
-  install(net, 0, '', `ct(commit,zone=${zone},nat(dst=10.0.9.9)),recirc(1)`)
+  // Half-open connections without an owner would evict each other.
+  install(net, 0, '', `ct(commit,zone=${zone},owner=1,nat(dst=10.0.9.9)),recirc(1)`)
   install(net, 1, '', `ct(zone=${zone},nat),recirc(1)`)
   const asked = install(net, 0, ',recirc_id(1),ct_state(0x81/0x91)', 'drop')
   const answered = install(net, 1, ',recirc_id(1),ct_state(0x4a/0x5a)', 'drop')
