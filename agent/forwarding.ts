@@ -85,6 +85,9 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'learnedNeighbor',
   'vtepPort',
   'natShare',
+  'network',
+  'endpoint',
+  'uplink',
 ])
 
 /** Hears what the worker tells unasked. */

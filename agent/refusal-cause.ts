@@ -1,4 +1,5 @@
 /** What refuses traffic, in words: a security group and what it accepts, a rule, a route. */
+import { isHoldChain } from '../driver/hold.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet/extract.ts'
 import type { Condition, Endpoint, Rule } from '../topology/model.ts'
 import type { Reader } from '../topology/store.ts'
@@ -37,6 +38,8 @@ export function memberOfChain(reader: Reader, chain: string): Endpoint | undefin
 }
 
 function ruleCause(reader: Reader, rule: Rule): string {
+  if (isHoldChain(rule.chain))
+    return 'the container is starting, and its labels have not been read yet'
   const endpoint = memberOfChain(reader, rule.chain)
   if (endpoint === undefined) {
     const chain = reader.get('chain', rule.chain)

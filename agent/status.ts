@@ -208,7 +208,8 @@ export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[
 }
 
 function groupsText({ groups, groupsLabel }: EndpointStatus): string {
-  if (groupsLabel !== undefined) return `${groups.join(',') || 'none'} (label ${groupsLabel})`
+  if (groupsLabel !== undefined)
+    return `${groups.join(',') || 'none'} (label ${groupsLabel}; egress unfiltered during start)`
   return groups.join(',') || '-'
 }
 

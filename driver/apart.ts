@@ -6,6 +6,7 @@
  */
 
 import { DriverError } from '../api/error.ts'
+import { apartChain } from '../topology/apart.ts'
 import type { Condition, Network, Rule } from '../topology/model.ts'
 import type { Draft, Reader } from '../topology/store.ts'
 import { isApart } from './docker-option.ts'
@@ -13,7 +14,7 @@ import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.t
 
 /** Gives a bridge the chain that its networks ask for, or takes it away. @throws DriverError */
 export function keepApart(draft: Draft, bridge: string): void {
-  const id = `${bridge}:apart`
+  const id = apartChain(bridge)
   const device = draft.get('bridge', bridge)
   const networks = draft.list('network').filter((network) => network.bridge === bridge)
   const isWanted = networks.some(isApart)

@@ -3,11 +3,14 @@
  * people, and the policy that their labels ask for. Events only say that something changed: however
  * many come, one question is asked after them, and the next when that is answered.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import type { Endpoint } from '../topology/model.ts'
 import type { DriverContext } from './context.ts'
 import type { DockerContainer, DockerView } from './docker.ts'
-import { readGroupsLabel, unknownLabels } from './options.ts'
+import { bypassesGroups, bypassProblem } from './endpoint.ts'
+import { isHeld, liftHold } from './hold.ts'
+import { groupsKey, readGroupsLabel, unknownLabels } from './options.ts'
 import { Passes } from './passes.ts'
 import { type GroupsLabel, labelGroups, missingGroups } from './security-group.ts'
 
@@ -19,6 +22,12 @@ export const limits = {
   /** Between questions without an event, for what was missed. */
   passMs: 30_000,
   namesMax: 65_536,
+  /** How long a new endpoint waits for Docker to say whether a container has the label. */
+  labelMs: 1_500,
+  /** Between questions while an endpoint is held. */
+  heldMs: 250,
+  /** A longer hold is reported as a problem. */
+  longHoldMs: 15_000,
 } as const
 
 export interface ContainersSettings {
@@ -38,9 +47,15 @@ export class Containers {
   readonly #stops: (() => void)[] = []
   #names: Names = new Map()
   #problems: readonly string[] = []
+  /** When each endpoint that is held was first seen to be. */
+  #held: ReadonlyMap<string, number> = new Map()
+  /** A question for the label that has outlasted `limits.labelMs`. */
+  #overdue: Promise<boolean> | undefined
+  /** Why the last such question failed. */
+  #labelProblem: string | undefined
   readonly #passes = new Passes(async () => {
     await this.#pass()
-    return this.#settings.passMs ?? limits.passMs
+    return this.#held.size > 0 ? limits.heldMs : (this.#settings.passMs ?? limits.passMs)
   })
 
   constructor(settings: ContainersSettings) {
@@ -54,7 +69,49 @@ export class Containers {
 
   /** What labels ask for and cannot get, in sentences. */
   get problems(): readonly string[] {
-    return this.#problems
+    const isLong = ([, sinceMs]: [string, number]) =>
+      performance.now() - sinceMs > limits.longHoldMs
+    const held = [...this.#held]
+      .filter(isLong)
+      .map(
+        ([id]) =>
+          `endpoint ${id.slice(0, 12)} accepts no inbound connections until Docker lists its container ` +
+          'with its labels; check that docker ps answers',
+      )
+    return [...this.#problems, ...held, ...(this.#labelProblem ? [this.#labelProblem] : [])]
+  }
+
+  /**
+   * Whether a new endpoint must be held (hold.ts). At boot Docker starts containers before it answers
+   * requests, so no answer means yes.
+   */
+  async expectsLabel({ store }: DriverContext): Promise<boolean> {
+    const { docker } = this.#settings
+    if (docker?.hasLabel === undefined) return false
+    if (!store.list('chain').some(({ name }) => name !== undefined)) return false
+    const isExpected = this.#overdue !== undefined || (await this.#ask(docker.hasLabel(groupsKey)))
+    if (isExpected) this.#passes.within(limits.heldMs)
+    return isExpected
+  }
+
+  async #ask(question: Promise<boolean>): Promise<boolean> {
+    const answer = question.then(
+      (hasLabel) => ({ hasLabel, problem: undefined }),
+      (error: unknown) => ({ hasLabel: false, problem: String(error) }),
+    )
+    const timely = await Promise.race([answer, sleep(limits.labelMs, undefined, { ref: false })])
+    if (timely === undefined) {
+      this.#overdue = answer.then(({ hasLabel }) => {
+        this.#overdue = undefined
+        return hasLabel
+      })
+      return true
+    }
+    // Without access to Docker nothing could ever lift a hold.
+    this.#labelProblem =
+      timely.problem &&
+      `the label ${groupsKey} cannot be applied; use the driver option: ${timely.problem}`
+    return timely.hasLabel
   }
 
   start(): void {
@@ -91,10 +148,20 @@ export class Containers {
       const containers = (await this.#settings.docker?.containers?.()) ?? []
       this.#names = namesOf(containers)
       this.#settings.hear?.(containers)
+      this.#labelProblem = undefined
       this.#problems = await followLabels(context, containers)
     } catch (error) {
       log('containers are not followed: %s', error)
     }
+    await this.#settings.ready.then(
+      (context) => this.#findHeld(context),
+      () => undefined,
+    )
+  }
+
+  #findHeld({ store, host }: DriverContext): void {
+    const held = store.list('endpoint').filter((one) => one.host === host && isHeld(store, one.id))
+    this.#held = new Map(held.map(({ id }) => [id, this.#held.get(id) ?? performance.now()]))
   }
 }
 
@@ -114,7 +181,8 @@ async function followLabels(
   containers: readonly DockerContainer[],
 ): Promise<readonly string[]> {
   const problems: string[] = []
-  for (const { name, labels, endpoints } of containers) {
+  for (const container of containers) {
+    const { name, labels, endpoints } = container
     if (endpoints.some(({ id }) => context.store.get('endpoint', id) !== undefined))
       problems.push(...unknownLabels(labels).map((what) => `container ${name}: ${what}`))
     for (const { id } of endpoints) {
@@ -122,21 +190,34 @@ async function followLabels(
       if (endpoint === undefined || endpoint.host !== context.host) continue
       // What was said at the endpoint itself counts more.
       if (endpoint.securityGroups !== undefined && endpoint.groupsLabel === undefined) continue
-      const label = readLabel(labels)
-      if (label === undefined) continue
+      const label = readLabel(container)
+      if (label === undefined) {
+        if (isHeld(context.store, id))
+          await context.turns.take(id, () => context.store.transact((draft) => liftHold(draft, id)))
+        continue
+      }
       problems.push(...problemsOf(context, name, label))
+      const network = context.store.get('network', endpoint.network)
+      if (network !== undefined && bypassesGroups(network))
+        problems.push(`container ${name}: ${bypassProblem}`)
       await context.turns.take(id, () => follow(context, endpoint.id, label))
     }
   }
   return [...new Set(problems)]
 }
 
-function readLabel(labels: Readonly<Record<string, string>>): LabelRead | undefined {
+function readLabel({ labels, imageLabels }: DockerContainer): LabelRead | undefined {
+  const text = labels[groupsKey]?.slice(0, 4096)
+  // An image must not choose its groups. The user may have meant the same ones, so this fails closed.
+  if (text !== undefined && labels[groupsKey] === imageLabels?.[groupsKey]) {
+    const problem = `its image sets ${groupsKey}, which only the user may; use the driver option`
+    return { text, names: [], problem }
+  }
   try {
     return readGroupsLabel(labels)
   } catch (error) {
     const problem = error instanceof Error ? error.message : String(error)
-    return { text: labels['org.midonet.security-groups']?.slice(0, 4096) ?? '', names: [], problem }
+    return { text: text ?? '', names: [], problem }
   }
 }
 
@@ -163,6 +244,7 @@ async function follow({ store }: DriverContext, id: string, label: GroupsLabel):
   if (current === undefined || isAsSaid(current)) return
   await store.transact((draft) => {
     const endpoint = draft.get('endpoint', id)
+    liftHold(draft, id)
     if (endpoint !== undefined) labelGroups(draft, endpoint, label)
   })
 }

@@ -21,6 +21,8 @@ export interface DriverContext {
   readonly ports: HostPorts
   /** Called before a container that is to start on a network has its first process. */
   readonly greet?: (network: Network) => void
+  /** Whether the container of a new endpoint may carry the label of security groups. Never rejects. */
+  readonly expectsLabel?: () => Promise<boolean>
   /** Tells of a repair. */
   readonly report: (what: string) => void
 }

@@ -1,4 +1,7 @@
-/** The little of Docker's API that reconciling needs. Never called from inside a driver call. */
+/**
+ * The little of Docker's API that reconciling needs. Docker holds locks during a driver call, so only
+ * `hasLabel`, which takes none, may be called from inside one.
+ */
 import createDebug from 'debug'
 import Dockerode from 'dockerode'
 import { within } from '../api/error.ts'
@@ -53,6 +56,8 @@ export interface DockerContainer {
   readonly id: string
   readonly name: string
   readonly labels: Readonly<Record<string, string>>
+  /** Docker merges these into `labels`. Read only for a container that has a label of ours. */
+  readonly imageLabels?: Readonly<Record<string, string>> | undefined
   readonly endpoints: readonly {
     readonly id: string
     readonly network: string
@@ -75,6 +80,8 @@ export interface DockerView {
   engine?(): Promise<DockerEngine>
   /** All that run. @throws DockerError when Docker cannot be asked */
   containers?(): Promise<readonly DockerContainer[]>
+  /** Whether any container, running or not, has a label. @throws DockerError */
+  hasLabel?(key: string): Promise<boolean>
   /** One of them as `docker inspect` shows it; undefined when there is none. @throws DockerError */
   describe?(id: string): Promise<unknown>
   /** The Swarm's services; undefined where it is not led. @throws DockerError */
@@ -118,6 +125,7 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
   // Events come when they come: no timeout.
   const events = clientOf({ socketPath })
   const services = servicesReader(docker)
+  const containers = containersReader(docker)
   const ask = async <T>(what: string, answer: Promise<T>): Promise<T> => {
     try {
       return await within(answerMs, 'no answer in time', answer)
@@ -131,7 +139,11 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
     networks: (driver, expected = []) =>
       ask('its networks', readNetworks(docker, driver, expected)),
     engine: () => ask('its state', readEngine(docker, answerMs / 2)),
-    containers: () => ask('its containers', readContainers(docker)),
+    containers: () => ask('its containers', containers()),
+    async hasLabel(key) {
+      const listing = docker.listContainers({ all: true, filters: { label: [key] } })
+      return (await ask('its labelled containers', listing)).length > 0
+    },
     describe: (id) => ask(`container ${id}`, unlessGone(docker.getContainer(id).inspect())),
     services: () => ask('its services', services()),
     isGone: (kind, id) => ask(`its ${kind} ${id}`, isGone(docker, kind, id)),
@@ -161,12 +173,37 @@ function clientOf(options: Dockerode.DockerOptions): Dockerode {
   }
 }
 
-async function readContainers(docker: Dockerode): Promise<DockerContainer[]> {
-  const list = await docker.listContainers()
-  return list.map(({ Id, Names, Labels, NetworkSettings }) => ({
+type Labels = DockerContainer['labels']
+
+/** Images do not change, so the labels of those in use are read once. */
+function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
+  let known = new Map<string, Labels>()
+  return async () => {
+    const list = await docker.listContainers()
+    const images = new Map<string, Labels>()
+    for (const { ImageID: id, Labels: labels } of list) {
+      if (images.has(id) || !Object.keys(labels ?? {}).some(isOwnLabel)) continue
+      const read = async () => (await unlessGone(docker.getImage(id).inspect()))?.Config?.Labels
+      images.set(id, known.get(id) ?? (await read()) ?? {})
+    }
+    known = images
+    return describeContainers(list, images)
+  }
+}
+
+function isOwnLabel(key: string): boolean {
+  return key.startsWith('org.midonet.')
+}
+
+function describeContainers(
+  list: readonly Dockerode.ContainerInfo[],
+  images: ReadonlyMap<string, Labels>,
+): DockerContainer[] {
+  return list.map(({ Id, ImageID, Names, Labels, NetworkSettings }) => ({
     id: Id,
     name: nameOf(Names ?? []) ?? Id.slice(0, 12),
     labels: Labels ?? {},
+    ...(images.has(ImageID) && { imageLabels: images.get(ImageID) }),
     endpoints: Object.entries(NetworkSettings?.Networks ?? {}).flatMap(([networkName, one]) => {
       const { EndpointID: id, NetworkID: network } = one
       const addresses = [one.IPAddress, one.GlobalIPv6Address].filter(Boolean).map(canonicalAddress)
@@ -209,7 +246,7 @@ async function readNetworks(
 
 function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   const config = network.IPAM?.Config ?? []
-  const labels = Object.keys(network.Labels ?? {}).filter((key) => key.startsWith('org.midonet.'))
+  const labels = Object.keys(network.Labels ?? {}).filter(isOwnLabel)
   return {
     id: network.Id,
     name: network.Name,

@@ -119,6 +119,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     (context): DriverContext => ({
       ...context,
       greet: (network) => otherHosts.greet(context, network),
+      expectsLabel: () => containers.expectsLabel(context),
     }),
   )
   // Each call tells the failure to Docker; here it must only not end the process.

@@ -2,15 +2,19 @@
  * What a Docker endpoint is in the topology, written on a draft: a port with the endpoint's id that
  * knows its one station, and, while a container has it, a binding to the host end of a veth pair.
  */
+
 import { createHash } from 'node:crypto'
 import { DriverError } from '../api/error.ts'
 import { parseCidr } from '../packet/address.ts'
+import { allowedAddressesFormat, hostsBefore } from '../topology/host-format.ts'
 import { stationMark } from '../topology/mark.ts'
 import type { Endpoint, Network, Publication } from '../topology/model.ts'
 import { meets } from '../topology/published.ts'
+import { allowedAddressesKey } from '../topology/schema/docker.ts'
 import type { Draft, Reader } from '../topology/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
-import { macOfEndpoint } from './mac.ts'
+import { liftHold } from './hold.ts'
+import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import { refuseNeutronAddress } from './neutron/containers.ts'
 import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
 import { subnetOf } from './subnet.ts'
@@ -25,6 +29,7 @@ export interface EndpointPlan {
   /** Undefined leaves the choice to us. */
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
+  readonly allowedAddresses?: readonly string[] | undefined
 }
 
 /** Names of the veth pair: the end that stays and the end that Docker takes. */
@@ -62,6 +67,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     ...(plan.address6 !== undefined && { address6: plan.address6 }),
     publications: [],
     ...(plan.securityGroups.length > 0 && { securityGroups: [...plan.securityGroups] }),
+    ...(plan.allowedAddresses !== undefined && { allowedAddresses: [...plan.allowedAddresses] }),
   }
   const existing = draft.get('endpoint', plan.id)
   if (existing !== undefined) {
@@ -70,6 +76,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     throw new DriverError('CONFLICT', `${what}; start the container again`)
   }
   refuseAddress(network, plan.address)
+  refuseOptions(draft, network, plan)
   for (const cidr of [plan.address, plan.address6])
     refuseNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
@@ -92,11 +99,31 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
 
 function isSame(a: Endpoint, b: Endpoint): boolean {
   const facts = (e: Endpoint) => [
-    ...[e.network, e.host, e.mac, e.address, e.address6],
+    ...[e.network, e.host, e.mac, e.address, e.address6, e.allowedAddresses],
     // Of a label the driver's calls know nothing.
     e.groupsLabel === undefined ? e.securityGroups : undefined,
   ]
   return JSON.stringify(facts(a)) === JSON.stringify(facts(b))
+}
+
+/** Whether Docker's own gateway bridge carries a network's egress and published ports, past our filters. */
+export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
+  return gatewayMode === 'docker' && !internal
+}
+
+/** Why security groups do not protect the containers of such a network, and the remedy. */
+export const bypassProblem =
+  'with org.midonet.gateway=docker, published ports and egress bypass security groups; ' +
+  'create the network without that option'
+
+function refuseOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
+  if (plan.securityGroups.length > 0 && bypassesGroups(network))
+    throw new DriverError('INVALID_OPTION', `midonet: ${bypassProblem}`)
+  if (plan.allowedAddresses === undefined) return
+  const hosts = hostsBefore(reader, allowedAddressesFormat).join(', ')
+  if (hosts === '') return
+  const what = `midonet: ${allowedAddressesKey} needs this version on all hosts`
+  throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
 }
 
 function hostPart(cidr: string): string {
@@ -133,6 +160,8 @@ export function changeMac(draft: Draft, id: string, from: string, to: string): v
   const [endpoint, port] = [draft.get('endpoint', id), draft.get('port', id)]
   if (endpoint?.mac !== from || port?.kind !== 'bridge') return
   if (endpoint.securityGroups !== undefined || endpoint.groupsLabel !== undefined) return
+  // Such an address is reserved for the container that will get the IP address in it.
+  if (isDerivedMac(to) && to !== macOfEndpoint(endpoint.address, endpoint.address6 ?? id)) return
   const stations = port.stations?.map((one) => (one.mac === from ? { ...one, mac: to } : one))
   draft.put('port', { ...port, stations })
   draft.put('endpoint', { ...endpoint, mac: to })
@@ -187,6 +216,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   // Its host may not be there to take it back, or may have written it again with a new lease.
   draft.delete('portActive', id)
   leaveGroups(draft, endpoint)
+  liftHold(draft, id)
   return [endpoint.interface ?? linkNames(id).host]
 }
 

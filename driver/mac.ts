@@ -19,6 +19,11 @@ export function macOfGateway(gateway: string): string {
   return make(prefixes.gateway, createHash('sha256').update(gateway).digest().readUInt32BE())
 }
 
+/** Whether a MAC address has one of the prefixes of this file. */
+export function isDerivedMac(mac: string): boolean {
+  return Object.values(prefixes).some((prefix) => mac.startsWith(make(prefix, 0).slice(0, 6)))
+}
+
 function make(prefix: number, low: number): string {
   return formatMac(prefix * 0x1_0000_0000 + low)
 }

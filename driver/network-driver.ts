@@ -19,6 +19,7 @@ import {
   holderOf,
 } from './endpoint.ts'
 import { publishCall, revokeCall } from './external.ts'
+import { hold } from './hold.ts'
 import { joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { createNetwork, deleteNetwork, type NetworkPlan, releaseEndpoint } from './network.ts'
 import { clearSubnets } from './new-use.ts'
@@ -120,7 +121,7 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
 
 async function createEndpointCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
-  const { securityGroups } = readEndpointOptions(request.Options)
+  const { securityGroups, allowedAddresses } = readEndpointOptions(request.Options)
   const given = request.Interface?.MacAddress || undefined
   const plan = {
     id: request.EndpointID,
@@ -130,12 +131,17 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     address6: readAddress6(request.Interface?.AddressIPv6),
     mac: readMac(given),
     securityGroups,
+    allowedAddresses,
   }
   context.recent.touch(plan.id)
   const endpoint = await context.turns.take(plan.id, async () => {
+    const isNew = context.store.get('endpoint', plan.id) === undefined
+    const mayBeLabelled = isNew && securityGroups.length === 0 && (await context.expectsLabel?.())
     const { value } = await context.store.transact((draft) => {
       const stale = clearHolders(draft, context.host, plan)
-      return { endpoint: createEndpoint(draft, plan), ...stale }
+      const created = createEndpoint(draft, plan)
+      if (mayBeLabelled === true) hold(draft, plan.id)
+      return { endpoint: created, ...stale }
     })
     removeLinks(context, value.links)
     for (const what of value.repairs) context.report(`${what}: Docker gave the address again`)

@@ -1,7 +1,9 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
 import { DriverError } from '../api/error.ts'
-import { nameSchema } from '../topology/schema/field.ts'
+import { blockOf, formatBlock, parseAddress, parseBlock } from '../topology/block.ts'
+import { allowedAddressesKey } from '../topology/schema/docker.ts'
+import { macSchema, nameSchema } from '../topology/schema/field.ts'
 import { checkEndpointOthers, checkOthers, dockerKeys, unknownOption } from './docker-option.ts'
 
 export interface NetworkOptions {
@@ -24,11 +26,17 @@ const genericKey = 'com.docker.network.generic'
 const internalKey = 'com.docker.network.internal'
 
 const networkKeys = ['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key)
-const groupsKey = `${prefix}security-groups`
-const endpointKeys: readonly string[] = [groupsKey]
+export const groupsKey = `${prefix}security-groups`
+const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey]
 const poolKeys = [`${prefix}space`]
 
-export const limits = { mtuMin: 576, mtuMax: 65_535, mtuDefault: 1500, groupsMax: 16 } as const
+export const limits = {
+  mtuMin: 576,
+  mtuMax: 65_535,
+  mtuDefault: 1500,
+  groupsMax: 16,
+  allowedAddressesMax: 64,
+} as const
 
 /** Reads CreateNetwork's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
@@ -67,14 +75,43 @@ export function checkTyped(
 export interface EndpointOptions {
   /** In the order given, each once. */
   readonly securityGroups: readonly string[]
+  readonly allowedAddresses: readonly string[] | undefined
 }
 
 /** Reads CreateEndpoint's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
   refuseUnknown(options, endpointKeys)
   checkEndpointOthers(options, endpointKeys)
-  const value = options[groupsKey]
-  return { securityGroups: value === undefined ? [] : readGroups(readText(groupsKey, value)) }
+  const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
+  return {
+    securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),
+    allowedAddresses:
+      allowed === undefined
+        ? undefined
+        : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
+  }
+}
+
+/** Reads the value of option `key`, in canonical form. @throws DriverError code `INVALID_OPTION` */
+export function readAllowedAddresses(key: string, text: string): readonly string[] {
+  const refuse = (problem: string): never => {
+    const example = 'example: 10.1.0.50+10.8.0.0/24+00:00:5e:00:01:33, or any'
+    throw new DriverError('INVALID_OPTION', `midonet: ${key}: ${problem}; ${example}`)
+  }
+  const entries = text.split(/[,+]/).map((typed) => {
+    const entry = typed.trim().toLowerCase()
+    if (entry === 'any' || macSchema.safeParse(entry).success) return entry
+    const address = parseAddress(entry)
+    const block = address ? blockOf(address.bits, address.value, address.bits) : parseBlock(entry)
+    const shown = JSON.stringify(typed.slice(0, 60))
+    return block
+      ? formatBlock(block)
+      : refuse(`${shown} is not an address, network or unicast MAC address`)
+  })
+  const max = limits.allowedAddressesMax
+  return entries.length <= max
+    ? [...new Set(entries)]
+    : refuse(`at most ${max} entries are allowed`)
 }
 
 /** The label of a container that says the same. @throws DriverError code `INVALID_OPTION` */

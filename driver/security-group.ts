@@ -6,13 +6,12 @@
  *   port group NAME     its members' ports
  *   address group NAME  its members' addresses, for the rules of others
  *
- * A member's port has two chains of its own. They let pass what finds neighbours and the answers to
- * what passed, send under no address but the member's own, and jump to the chains of its groups;
- * what none of those accepts is dropped.
+ * A member's port has two chains of its own. They accept ARP, neighbour discovery and replies, and
+ * jump to the chains of its groups; what none of those accepts is dropped. The member's source
+ * addresses are validated before them, in simulator/port-security.ts.
  */
 
 import { DriverError } from '../api/error.ts'
-import { parseCidr } from '../packet/address.ts'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../packet/extract.ts'
 import { moveAddresses } from '../topology/address-group.ts'
 import { referenceMark } from '../topology/mark.ts'
@@ -26,7 +25,7 @@ export interface Membership {
   readonly portGroups: string[]
 }
 
-type Member = Pick<Endpoint, 'id' | 'mac' | 'address' | 'address6'>
+type Member = Pick<Endpoint, 'id' | 'address' | 'address6'>
 
 export const etherTypes = {
   ipv4: etherTypeIpv4,
@@ -46,18 +45,12 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
   for (const name of names) changeAddresses(draft, name, addressesOf(member), [])
   const chains = chainsOf(member.id)
   for (const id of Object.values(chains)) draft.put('chain', { id })
-  const rules = [
-    ...rulesTo(
-      chains.to,
-      groups.map(({ to }) => to),
+  const rules = (['to', 'from'] as const).flatMap((way) =>
+    memberRules(
+      chains[way],
+      groups.map((group) => group[way]),
     ),
-    ...rulesFrom(
-      chains,
-      member,
-      groups.map(({ from }) => from),
-    ),
-    ...rulesOfSource6(chains.source6, member),
-  ]
+  )
   for (const rule of rules) draft.put('rule', rule)
   return {
     inboundChain: chains.from,
@@ -70,7 +63,8 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
 export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   const names = endpoint.securityGroups ?? []
   if (names.length === 0 && endpoint.groupsLabel === undefined) return
-  const chains: readonly string[] = Object.values(chainsOf(endpoint.id))
+  // Earlier versions validated IPv6 sources in a third chain.
+  const chains = [...Object.values(chainsOf(endpoint.id)), `${endpoint.id}-source6`]
   for (const rule of draft.list('rule'))
     if (chains.includes(rule.chain)) draft.delete('rule', rule.id)
   for (const id of chains) draft.delete('chain', id)
@@ -134,7 +128,7 @@ export function missingGroups(reader: Reader, names: readonly string[]): readonl
 }
 
 function chainsOf(id: string) {
-  return { to: `${id}-to`, from: `${id}-from`, source6: `${id}-source6` } as const
+  return { to: `${id}-to`, from: `${id}-from` } as const
 }
 
 /** Ids of what is made here, by which it is known again. */
@@ -208,48 +202,13 @@ function addressesOf({ address, address6 }: Pick<Endpoint, 'address' | 'address6
   return [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])
 }
 
-function rulesTo(chain: string, groups: readonly string[]): readonly Rule[] {
+/** The rules of either chain of a member; `groups` are the chains to jump to. */
+export function memberRules(chain: string, groups: readonly string[]): readonly Rule[] {
   return numbered(chain, [
     [{ flow: { is: 'return' } }, { kind: 'accept' }],
     [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],
     [ofDiscovery, { kind: 'accept' }],
     ...jumps(groups),
-    [undefined, { kind: 'drop' }],
-  ])
-}
-
-function rulesFrom(
-  chains: ReturnType<typeof chainsOf>,
-  { mac, address }: Member,
-  groups: readonly string[],
-): readonly Rule[] {
-  const ip = parseCidr(address ?? '') === undefined ? undefined : address?.split('/')[0]
-  return numbered(chains.from, [
-    [{ ethSrc: { is: { address: mac }, not: true } }, { kind: 'drop' }],
-    [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],
-    [
-      {
-        ethType: { is: etherTypes.ipv4 },
-        ...(ip !== undefined && { src: { is: `${ip}/32`, not: true } }),
-      },
-      { kind: 'drop' },
-    ],
-    [ofDiscovery, { kind: 'accept' }],
-    [{ ethType: { is: etherTypes.ipv6 } }, { kind: 'jump', chain: chains.source6 }],
-    [{ flow: { is: 'return' } }, { kind: 'accept' }],
-    ...jumps(groups),
-    [undefined, { kind: 'drop' }],
-  ])
-}
-
-/** Of IPv6 a member has two addresses. */
-function rulesOfSource6(chain: string, { address6 }: Member): readonly Rule[] {
-  const own = address6?.split('/')[0]
-  return numbered(chain, [
-    [{ src: { is: 'fe80::/10' } }, { kind: 'return' }],
-    ...(own === undefined
-      ? []
-      : ([[{ src: { is: `${own}/128` } }, { kind: 'return' }]] as const satisfies Line[])),
     [undefined, { kind: 'drop' }],
   ])
 }

@@ -40,6 +40,11 @@ export const protoSctp = 132
 /** Bit of the key's `vlan` that says that the frame has a tag. */
 export const vlanPresent = 0x1000
 
+/** Whether a key's ethType is a tag that hides the rest: one of 802.1ad, or a second one of 802.1Q. */
+export function isVlanType(ethType: number): boolean {
+  return ethType === etherTypeVlan || ethType === 0x88a8
+}
+
 /** Fills `key` from a frame; false, and the key untouched, when there is no Ethernet header. */
 export function extractKey(frame: Uint8Array, inPort: number, key: FlowKey): boolean {
   if (frame.length < 14) return false

@@ -6,11 +6,13 @@
  * Frames with a VLAN tag pass them as others do. A bridge filters all frames, a router IP, but for
  * what finds neighbours.
  */
+
 import { word } from '../packet/flow-key.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import { rememberPassed } from './chain/nat-fragment.ts'
 import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from './device/device.ts'
 import { mirrorAt } from './mirror.ts'
+import { ownerOfAddress, sourceOf } from './owner.ts'
 import { isInDatapath } from './recirculate.ts'
 import { mayRefuse } from './refusal.ts'
 import type { Zone } from './state/zones.ts'
@@ -40,11 +42,21 @@ function passPort(
 ): boolean {
   if (isTracked(port)) {
     sim.context.begin(port.zone, sim.work)
+    sim.context.isHidden = false
     return conclude(sim, chain, judgeTracked(sim, port, chain, sender))
   }
   const zone = port.kind === 'bridge' ? vlanZone(sim, port.zone, port.bridge) : port.zone
   sim.context.begin(zone, sim.work)
-  return run(sim, chain) && sim.context.end(sim)
+  if (!run(sim, chain)) return false
+  if (sender === 'peer' && opensAsWorkload(sim, port))
+    return sim.drop('the source address is that of the receiver') ?? false
+  return sim.context.end(sim)
+}
+
+/** Flow state does not record a side. An entry with the workload's own source would admit "replies" to it. */
+function opensAsWorkload(sim: Simulation, port: VirtualPort): boolean {
+  if (port.kind !== 'bridge' || !port.hasStations || !sim.context.isRemembering) return false
+  return ownerOfAddress(sim, port.bridge, sourceOf(sim)) === port
 }
 
 /** The zone of the frame's VLAN, where the bridge tells VLANs apart. */
@@ -82,6 +94,8 @@ export function leaveDevice(
 }
 
 function run(sim: Simulation, chain: VirtualChain): boolean {
+  // The conditions of mirrors and trace requests must not affect the packet.
+  sim.context.isHidden = false
   return conclude(sim, chain, runChain(sim, chain))
 }
 
@@ -106,7 +120,7 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
 /** Whether rules could see all that they asked for. */
 function isClear(sim: Simulation): boolean {
   if (!sim.context.isHidden) return true
-  sim.drop('extension headers hide what rules ask for')
+  sim.drop('VLAN tags, fragments or extension headers hide fields that rules match')
   return false
 }
 

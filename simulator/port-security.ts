@@ -1,97 +1,213 @@
 /**
- * Port security: a machine sends under its own addresses only, claims no others by ARP or neighbour
- * discovery, and configures no neighbour by DHCP or router advertisements. Rules cannot say this: they
- * see neither the sender of ARP nor the target of an advertisement.
+ * Source validation for machines and containers. Rules cannot express it: they see neither the sender of
+ * ARP nor the target of a neighbour advertisement.
+ *
+ * A machine and a member of a security group use only the addresses that are listed for their port. Any
+ * other container may also use addresses that the topology has not assigned, as on Docker's bridge.
  */
 import { contains, joinMac } from '../packet/address.ts'
-import { commonBits, wordsOf6 } from '../packet/address6.ts'
-import { protoUnreadable } from '../packet/extension.ts'
+import { commonBits, isLinkLocal6, wordsOf6 } from '../packet/address6.ts'
+import { readU16, readU32 } from '../packet/bytes.ts'
+import { transportStart } from '../packet/connection.ts'
+import { protoNone, protoUnreadable } from '../packet/extension.ts'
 import {
   etherTypeArp,
   etherTypeIpv4,
   etherTypeIpv6,
+  isVlanType,
   protoIcmpv6,
   protoUdp,
 } from '../packet/extract.ts'
-import { fields, fragLater, word } from '../packet/flow-key.ts'
+import { fields, fragFirst, fragLater, word } from '../packet/flow-key.ts'
+import { allowedAddressesKey } from '../topology/schema/docker.ts'
+import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/machine.ts'
+import { ownerOfAddress, ownerOfMac, ownerOfSource, sourceOf } from './owner.ts'
+import { type AnyAddress, formatAny, memberAddressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** UDP ports, RFC 2131 section 4.1 and RFC 8415 section 7.2. */
 const dhcp = { server: 67, client: 68, client6: 546 } as const
+/** Bytes from the start of the UDP header to `chaddr`. */
+const dhcpClientMacAt = 8 + 28
 /** ICMPv6 types, RFC 4861 section 4, RFC 2710 and RFC 3810. */
 const icmp6 = { routerAdvertisement: 134, neighborAdvertisement: 136, redirect: 137 } as const
 /** What is sent before there is an address: listener reports and solicitations. */
 const typesWithoutAddress: readonly number[] = [131, 133, 135, 143]
 
-const foreignSource = 'port security: the source address is not allowed'
-const rogueServer = 'port security: a machine may not configure others'
+/** Each violation, and the value of the endpoint option that would allow it. */
+const violations = {
+  mac: ['the source MAC address is not allowed', 'MAC'],
+  address: ['the source address is not allowed', 'ADDRESS'],
+  noReturnRoute: ['no route leads back to the source address', 'ADDRESS'],
+  server: ['this port may not act as a router or DHCP server', 'any'],
+  unreadable: ['VLAN tags or extension headers hide the source', 'any'],
+} as const
+type Violation = keyof typeof violations
 
-/** Why a machine may not send an untagged frame; undefined when it may. */
-export function findSpoofing(
-  sim: Simulation,
-  byMac: ReadonlyMap<number, Sources>,
-): string | undefined {
+/** The drop reason for a container's packet. */
+export function containerReason(violation: Violation): string {
+  const [what, value] = violations[violation]
+  return `port security: ${what}; to allow it, set ${allowedAddressesKey}=${value}`
+}
+
+/** Why the workload behind a port may not send a frame; undefined when it may. */
+export function findSpoofing(sim: Simulation, port: VirtualBridgePort): string | undefined {
+  const violation = findViolation(sim, port)
+  if (violation === undefined) return undefined
+  if (port.container !== undefined) return containerReason(violation)
+  return `port security: ${violations[violation][0]}`
+}
+
+function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | undefined {
   const { work } = sim
   sim.seeEthSrc()
-  const sources = byMac.get(joinMac(word(work, 5), word(work, 6)))
-  if (sources === undefined) return 'port security: the source MAC address is not allowed'
+  const sources = sourcesOf(sim, port, joinMac(word(work, 5), word(work, 6)))
+  if (sources === undefined) return 'mac'
   sim.seeEthType()
   switch (work[8]) {
     case etherTypeArp:
-      return checkArp(sim, byMac)
+      return checkArp(sim, port)
     case etherTypeIpv4:
-      return checkIpv4(sim, sources)
+      return checkIpv4(sim, port, sources)
     case etherTypeIpv6:
-      return checkIpv6(sim, sources)
+      return checkIpv6(sim, port, sources)
     default:
-      return undefined
+      // Linux strips any number of tags of VLAN 0, and takes the packet behind them.
+      return isVlanType(word(work, 8)) ? 'unreadable' : undefined
   }
 }
 
-function checkArp(sim: Simulation, byMac: ReadonlyMap<number, Sources>): string | undefined {
+/** The addresses that are listed for a MAC address; undefined when the port may not use that. */
+function sourcesOf(sim: Simulation, port: VirtualBridgePort, mac: number): Sources | undefined {
+  const { container } = port
+  const listed = (container?.byMac ?? port.machine?.sources)?.get(mac)
+  if (listed !== undefined || container === undefined) return listed
+  const owner = ownerOfMac(sim, port.bridge, mac)
+  const isFree = owner === undefined && !container.isMember
+  return owner === port || isFree ? container.sources : undefined
+}
+
+function checkArp(sim: Simulation, port: VirtualBridgePort): Violation | undefined {
   const { work } = sim
   sim.see(fields.arpSha)
   sim.see(fields.ipSrc)
-  const sources = byMac.get(joinMac(word(work, 11) & 0xffff, word(work, 12)))
+  const mac = joinMac(word(work, 11) & 0xffff, word(work, 12))
+  // The key has no sender for other hardware types, although Linux accepts one of them.
+  const sources = mac === 0 ? undefined : sourcesOf(sim, port, mac)
+  if (sources === undefined) return 'mac'
   const sender = word(work, 10)
   // Address 0.0.0.0 asks whether an address is free (RFC 5227).
-  if (sources !== undefined && sender === 0) return undefined
-  return sources?.ipv4.some((cidr) => contains(cidr, sender)) ? undefined : foreignSource
+  return sender === 0 || mayClaim(sim, port, sources, sender) ? undefined : 'address'
 }
 
-function checkIpv4(sim: Simulation, { ipv4 }: Sources): string | undefined {
-  if (isToService(sim, dhcp.client)) return rogueServer
-  const source = word(sim.work, 10)
-  for (const cidr of ipv4) {
-    if (!contains(cidr, source)) continue
-    sim.seeIpSrc(cidr.prefixLength)
-    return undefined
-  }
-  sim.seeIpSrc(32)
-  return source === 0 && isToService(sim, dhcp.server) ? undefined : foreignSource
+function checkIpv4(
+  sim: Simulation,
+  port: VirtualBridgePort,
+  sources: Sources,
+): Violation | undefined {
+  if (isRogueDhcp(sim, port)) return 'server'
+  if (maySend(sim, port, sources)) return undefined
+  return sim.work[10] === 0 && isToService(sim, dhcp.server) ? undefined : 'address'
 }
 
-function checkIpv6(sim: Simulation, { ipv6 }: Sources): string | undefined {
-  const find = (words: ArrayLike<number>, at: number) =>
-    ipv6.find((one) => commonBits(words, at, one.words) >= one.prefixLength)
+function checkIpv6(
+  sim: Simulation,
+  port: VirtualBridgePort,
+  sources: Sources,
+): Violation | undefined {
   const protocol = protocolOf(sim)
   // RFC 7113 section 3: an advertisement may hide there.
-  if (protocol === protoUnreadable) return 'port security: extension headers hide what it is'
+  const isCutOff = protocol === protoNone && word(sim.work, 9) >>> 24 === fragFirst
+  if (protocol === protoUnreadable || isCutOff) return 'unreadable'
   if (protocol === protoIcmpv6) sim.seeTpSrc()
   const type = protocol === protoIcmpv6 ? word(sim.work, 18) & 0xffff : 0
-  if (type === icmp6.routerAdvertisement || type === icmp6.redirect) return rogueServer
-  if (isToService(sim, dhcp.client6)) return rogueServer
+  const isMachine = port.container === undefined
+  const isRouting = type === icmp6.routerAdvertisement || type === icmp6.redirect
+  if (isRouting && (isMachine || hasRouter(sim, port.bridge))) return 'server'
+  if (isMachine && isToService(sim, dhcp.client6)) return 'server'
   if (type === icmp6.neighborAdvertisement) {
     const message = sim.context.neighborMessage(sim)
-    if (message === undefined || find(wordsOf6(message.target), 0) === undefined)
-      return foreignSource
+    if (message === undefined || !mayClaim(sim, port, sources, wordsOf6(message.target)))
+      return 'address'
   }
-  const own = find(sim.work, 10)
-  sim.seeIpv6Src(own?.prefixLength ?? 128)
-  if (own !== undefined) return undefined
+  if (maySend(sim, port, sources)) return undefined
   const hasNoAddress = commonBits(sim.work, 10, [0, 0, 0, 0]) === 128
-  return hasNoAddress && typesWithoutAddress.includes(type) ? undefined : foreignSource
+  return hasNoAddress && typesWithoutAddress.includes(type) ? undefined : 'address'
+}
+
+/** Whether the port may use the packet's source address. */
+function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): boolean {
+  const source = sourceOf(sim)
+  const listed = listedPrefix(sources, source)
+  sim.seeIpSrc(listed ?? (typeof source === 'number' ? 32 : 128))
+  if (listed !== undefined) return true
+  const { container, bridge } = port
+  if (container === undefined || !mayClaim(sim, port, sources, source)) return false
+  sim.isSourceUnlisted = true
+  if (listedPrefix(container.subnets, source) !== undefined) return true
+  // Rules of security groups trust the addresses of other networks, too.
+  sim.tag(bridge.floodTag)
+  for (const { router } of bridge.routerPorts)
+    if ((ownerOfSource(sim, router) ?? port) !== port) return false
+  const text = formatAny(source)
+  sim.tag(memberAddressTag(text))
+  return !container.memberAddresses.has(text)
+}
+
+/** Whether the port may tell its neighbours that it has an address. */
+function mayClaim(
+  sim: Simulation,
+  port: VirtualBridgePort,
+  sources: Sources,
+  address: AnyAddress,
+): boolean {
+  if (listedPrefix(sources, address) !== undefined) return true
+  const { container, bridge } = port
+  if (container === undefined) return false
+  const owner = ownerOfAddress(sim, bridge, address)
+  if (owner !== undefined) return owner === port
+  if (typeof address !== 'number') return !container.isMember || isLinkLocal6(address[0])
+  return !container.isMember && !isServiceAddress(sim, bridge, address)
+}
+
+/** The prefix length of the first listed network that contains an address. */
+function listedPrefix({ ipv4, ipv6 }: Sources, address: AnyAddress): number | undefined {
+  if (typeof address === 'number') {
+    for (const cidr of ipv4) if (contains(cidr, address)) return cidr.prefixLength
+  } else {
+    for (const { words, prefixLength } of ipv6)
+      if (commonBits(address, 0, words) >= prefixLength) return prefixLength
+  }
+  return undefined
+}
+
+/** Whether the bridge's DHCP server or a load balancer answers for an address. */
+function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: number): boolean {
+  if (bridge.dhcp?.servers.includes(address) === true) return true
+  sim.tag(bridge.floodTag)
+  for (const { tag, router } of bridge.routerPorts) {
+    sim.tag(tag)
+    if (router.balancer?.listens(address) === true) return true
+  }
+  return false
+}
+
+function hasRouter(sim: Simulation, bridge: VirtualBridge): boolean {
+  sim.tag(bridge.floodTag)
+  return bridge.routerPorts.size > 0
+}
+
+/** A container may be the DHCP server of all clients for which the topology has no lease. */
+function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort): boolean {
+  if (container === undefined) return isToService(sim, dhcp.client)
+  if (bridge.dhcp === undefined || !isToService(sim, dhcp.client)) return false
+  sim.context.unkeyed = true
+  const { packet } = sim.context
+  if (packet === undefined || word(sim.work, 9) >>> 24 === fragFirst) return true
+  const at = transportStart(packet, false) + dhcpClientMacAt
+  if (packet.length < at + 6) return false
+  return bridge.dhcp.leases.has(joinMac(readU16(packet, at), readU32(packet, at + 2)))
 }
 
 /** Whether it is UDP to a port below 1024. Answers to clients' ports share few flows. */

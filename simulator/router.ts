@@ -6,6 +6,7 @@
  * What needs an answer made from the packet's bytes (echo, errors) is an effect and makes no flow.
  * An ARP request for one of its addresses is rewritten into the reply, and that is a flow.
  */
+
 import { broadcastOf, networkOf } from '../packet/address.ts'
 import { arpReply, arpRequest } from '../packet/arp.ts'
 import {
@@ -27,12 +28,14 @@ import {
   resumeBalancing,
 } from './balancer-ct.ts'
 import { isOrphan } from './chain/orphan.ts'
+import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
 import type { VirtualBalancer } from './device/balancer.ts'
 import type { VirtualRoute, VirtualRouterPort } from './device/device.ts'
 import { resolveNextHop } from './device/neighbor.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
+import { containerReason } from './port-security.ts'
 import { isProbed, noteAnswer } from './probe.ts'
 import { wayOf } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
@@ -112,6 +115,7 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   if (isMartian(word(work, 14) >>> 24)) return sim.drop('destination address cannot be routed')
   if (!router.adminUp) return prohibit(sim, ingress, 'router is down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router port is down')
+  if (!hasReturnRoute(sim, ingress)) return sim.drop(containerReason('noReturnRoute'))
   const { balancer, zone } = router
   if (balancer === undefined) return routeIpv4(sim, ingress, 'none')
   const balanced = isBalancedInDatapath(sim, balancer, router)
@@ -181,6 +185,8 @@ function forwardIpv4(
   const { router } = ingress
   const egress = route.port
   if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route has no port')
+  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
+  if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
   const ttl = (word(work, 9) >>> 16) & 0xff
   if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'TTL is used up')

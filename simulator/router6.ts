@@ -5,17 +5,20 @@
  *
  * Link-local packets stay on their link. Groups are not routed.
  */
+
 import { addressAt, addressOf6, isLinkLocal6, type Words6 } from '../packet/address6.ts'
 import { protoNone } from '../packet/extension.ts'
 import { protoIcmpv6, protoTcp, protoUdp } from '../packet/extract.ts'
 import { fragLater, fragNone, word } from '../packet/flow-key.ts'
 import { tcpRst } from '../packet/tcp.ts'
+import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress6, sourceFor6 } from './device/address.ts'
 import type { VirtualRoute6, VirtualRouterPort } from './device/device.ts'
 import { resolveNextHop6 } from './device/neighbor.ts'
 import { isDiscovery, simulateDiscovery } from './discovery6.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
+import { containerReason } from './port-security.ts'
 import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -93,6 +96,9 @@ function forward(
     const reason = 'link-local source stays on its link'
     return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
   }
+  if (!hasReturnRoute(sim, ingress)) return sim.drop(containerReason('noReturnRoute'))
+  const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
+  if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
   const hopLimit = (word(work, 9) >>> 16) & 0xff
   if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop limit is used up')

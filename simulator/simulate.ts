@@ -204,13 +204,12 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
 function filterIn(sim: Simulation, port: VirtualPort): boolean {
   if (!port.adminUp) return true
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preIn')
-  const sources = port.machine?.sources
-  if (sources !== undefined) {
+  if (port.kind === 'bridge' && (port.container ?? port.machine?.sources) !== undefined) {
     sim.seeVlan()
-    const isTagged = sim.work[7] !== 0
+    const isTagged = port.container === undefined && sim.work[7] !== 0
     // A trunk's chain hands tagged frames to other ports, which check them themselves.
     if (isTagged && port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
-    const refusal = isTagged ? 'port security: the frame is tagged' : findSpoofing(sim, sources)
+    const refusal = isTagged ? 'port security: the frame is tagged' : findSpoofing(sim, port)
     if (refusal !== undefined) return sim.drop(refusal) ?? false
   }
   return port.inbound === undefined || passIn(sim, port, port.inbound)

@@ -7,14 +7,15 @@ import type { Draft, Reader } from './store.ts'
 /**
  * What this version reads: 2 is `groupedAddress`; 3 chains that observe, and probes of the way between
  * hosts, which it answers; 4 ports that lead to hardware switches; 5 the ports of OpenStack's machines
- * and gateways; 6 `natShare`. The first version says nothing.
+ * and gateways; 6 `natShare`; 7 `allowedAddresses` of endpoints. The first version says nothing.
  */
-export const formatRead = 6
+export const formatRead = 7
 export const observingFormat = 3
 export const probedFormat = 3
 export const vtepFormat = 4
 export const neutronFormat = 5
 export const natShareFormat = 6
+export const allowedAddressesFormat = 7
 
 /** Says that a host's agent runs, since when, and what it reads. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

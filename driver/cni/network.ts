@@ -67,6 +67,7 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
     address6: taken.ips.find((ip) => ip.includes(':')),
     mac: plan.wishes.mac,
     securityGroups: plan.wishes.securityGroups,
+    allowedAddresses: plan.wishes.allowedAddresses,
   })
   const { container, ifname, netns } = plan
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }

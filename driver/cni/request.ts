@@ -1,5 +1,7 @@
 /** What `midonet-cni` asks the agent for, and the keys of a network configuration of CNI. */
+
 import { z } from 'zod'
+import { DriverError } from '../../api/error.ts'
 import { parseMac } from '../../packet/address.ts'
 import {
   cidr6Schema,
@@ -9,6 +11,7 @@ import {
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
+import { readAllowedAddresses } from '../options.ts'
 import { CniError } from './error.ts'
 
 const text = z.string().max(4096)
@@ -70,6 +73,15 @@ export function readCniRequest(body: unknown): CniRequest {
 
 const mac = z.string().refine((value) => parseMac(value) !== undefined, 'must be a MAC address')
 const groups = z.union([z.array(nameSchema).max(16), z.string().transform(namesIn)])
+const allowedAddresses = z.union([z.array(z.string()), z.string()]).transform((given, context) => {
+  try {
+    return readAllowedAddresses('allowedAddresses', [given].flat().join())
+  } catch (error) {
+    if (!(error instanceof DriverError)) throw error
+    context.addIssue({ code: 'custom', message: error.message.replace(/^.*?Addresses: /, '') })
+    return z.NEVER
+  }
+})
 const portMapping = z.object({
   hostPort: z.int().min(0).max(65_535),
   containerPort: z.int().min(1).max(65_535),
@@ -109,6 +121,7 @@ const configSchema = z.object({
   internal: z.boolean().default(false),
   isDefaultGateway: z.boolean().default(true),
   securityGroups: groups.default([]),
+  allowedAddresses: allowedAddresses.optional(),
   /** Only what we do anyhow: packets leave by NAT, unless the network is internal. */
   ipMasq: z.literal(true).optional(),
   runtimeConfig: z.object(capabilityKeys).default({}),
@@ -193,6 +206,7 @@ export interface Wishes {
   readonly ips: readonly string[]
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
+  readonly allowedAddresses: readonly string[] | undefined
   readonly portMappings: readonly z.infer<typeof portMapping>[]
 }
 
@@ -222,6 +236,7 @@ export function readWishes(config: CniConfig, args: string): Wishes {
     ips: ipLists.find((list) => list.length > 0) ?? [],
     mac: (config.runtimeConfig.mac ?? own.mac ?? variables.get('MAC'))?.toLowerCase(),
     securityGroups: label?.value === undefined ? config.securityGroups : namesIn(label.value),
+    allowedAddresses: config.allowedAddresses,
     portMappings: [
       ...(config.runtimeConfig.portMappings ?? []),
       ...read(z.array(portMapping), ports, 'port_mappings.'),

@@ -5,9 +5,9 @@
  * A field that the packet lacks (ports of a later fragment, addresses of a frame that is not IP of
  * that family) has no value: no check holds of it, so an inverted check does.
  */
+
 import { prefixMask } from '../../packet/address.ts'
 import { commonBits, type Words6 } from '../../packet/address6.ts'
-import { protoUnreadable } from '../../packet/extension.ts'
 import {
   etherTypeIpv6,
   protoIcmp,
@@ -22,6 +22,7 @@ import { type Check, noVlan } from '../device/rule.ts'
 import { bitsForRange } from '../table/port-bits.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
+import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
 
 /** Whether a packet is one that the rule acts on. */
 export function meets(
@@ -66,7 +67,9 @@ function holds(sim: Simulation, one: Check): boolean {
       sim.seeVlan()
       return one.a === noVlan ? work[7] === 0 : work[7] !== 0 && (word(work, 7) & 0xfff) === one.a
     case 'ethType':
-      sim.seeEthType()
+      // A rule that names the tag's own type has asked for nothing behind it.
+      if (work[8] === one.a) sim.seeEthType()
+      else noteHiddenByTags(sim)
       return work[8] === one.a
     case 'ethSrc':
       return matchesMac(sim, 5, one)
@@ -79,11 +82,12 @@ function holds(sim: Simulation, one: Check): boolean {
 
 function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
   const { work, context } = sim
+  noteHiddenByTags(sim)
   switch (one.kind) {
     case 'protocol':
       if (!isIp(sim)) return false
       sim.seeProtocol()
-      noteHidden(sim)
+      noteHiddenProtocol(sim)
       return (word(work, 9) & 0xff) === one.a
     case 'tos':
       if (!isIp(sim)) return false
@@ -152,19 +156,13 @@ function matchesMac(sim: Simulation, at: 3 | 5, { a, b, c, d }: Check): boolean 
   return ((word(sim.work, at) ^ a) & c) === 0 && ((word(sim.work, at + 1) ^ b) & d) === 0
 }
 
-/** Filters let nothing pass of which they would have to guess what it is. */
-function noteHidden({ work, context }: Simulation): void {
-  if ((word(work, 9) & 0xff) === protoUnreadable && work[8] === etherTypeIpv6)
-    context.isHidden = true
-}
-
 /** Whether the packet has ports, or an ICMP type and code; either half is for the caller to see. */
 export function seePorts(sim: Simulation): boolean {
   if (!isIp(sim)) return false
   sim.seeFragment()
-  if (word(sim.work, 9) >>> 24 === fragLater) return false
   sim.seeProtocol()
-  noteHidden(sim)
+  noteHiddenPorts(sim)
+  if (word(sim.work, 9) >>> 24 === fragLater) return false
   switch (word(sim.work, 9) & 0xff) {
     case protoIcmp:
     case protoTcp:

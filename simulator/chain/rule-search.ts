@@ -2,6 +2,7 @@
  * Finds the rules of a long chain that a packet may meet: those that its index lists under the
  * packet's own value, and those that do not look at the field, in the chain's order.
  */
+
 import { prefixMask } from '../../packet/address.ts'
 import { cut6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
@@ -10,6 +11,7 @@ import type { RuleIndex, VirtualRule } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
 import { seePorts } from './condition.ts'
+import { noteHiddenByTags } from './hidden.ts'
 
 /** One serves a chain at a time; it keeps its lists, so that a packet allocates none. */
 export class RuleSearch {
@@ -26,6 +28,7 @@ export class RuleSearch {
   /** Begins with the rules that the packet may meet, from `position` on. */
   start(sim: Simulation, index: RuleIndex, position: number): void {
     const { field } = index
+    noteHiddenByTags(sim)
     this.#count = 0
     this.#at = field === 'src' ? 10 : field === 'dst' ? 14 : 18
     this.#value = word(sim.work, this.#at)

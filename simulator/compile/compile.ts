@@ -112,6 +112,7 @@ export function compileBridgePort(
     bridge,
     vlan: port.vlan ?? 0,
     hasStations: false,
+    container: undefined,
     ...portState(port, zone),
   }
 }
@@ -147,6 +148,7 @@ export function compileRouterPort(
     routes: new Set(),
     routesUp: false,
     routesRemote: false,
+    role: undefined,
     speaker: undefined,
     ipv6: compileRouterPort6(port),
   }

@@ -52,11 +52,16 @@ function compileSources(
     const mac = parseMac(pair.mac) ?? 0
     const sources = byMac.get(mac) ?? { ipv4: [], ipv6: [] }
     byMac.set(mac, sources)
-    const cidr = parseCidr(pair.cidr)
-    const cidr6 = cidr === undefined ? parseCidr6(pair.cidr) : undefined
-    if (cidr !== undefined) sources.ipv4.push(cidr)
-    if (cidr6 !== undefined)
-      sources.ipv6.push({ words: wordsOf6(cidr6.address), prefixLength: cidr6.prefixLength })
+    addSource(sources, pair.cidr)
   }
   return byMac
+}
+
+/** Adds a network of either family. Other text adds nothing. */
+export function addSource({ ipv4, ipv6 }: Sources, text: string): void {
+  const cidr = parseCidr(text)
+  const cidr6 = cidr === undefined ? parseCidr6(text) : undefined
+  if (cidr !== undefined) ipv4.push(cidr)
+  if (cidr6 !== undefined)
+    ipv6.push({ words: wordsOf6(cidr6.address), prefixLength: cidr6.prefixLength })
 }

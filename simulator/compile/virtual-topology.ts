@@ -5,6 +5,7 @@
  * It follows the store by ordered batches. Within a batch what goes is taken out first and what
  * comes is put in afterwards, so that an address can move from one port to another in one batch.
  */
+
 import { parseIp, parseMac } from '../../packet/address.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { metadataPortId } from '../../topology/metadata.ts'
@@ -34,6 +35,7 @@ import {
   isSameDevice,
   wordsOf,
 } from './compile.ts'
+import { Containers } from './container.ts'
 import { DhcpServices } from './dhcp.ts'
 import * as facts from './facts.ts'
 import { addAddress6, removeAddress6 } from './facts.ts'
@@ -44,6 +46,7 @@ import { Mtus } from './mtu.ts'
 import { NatShares } from './nat-share.ts'
 import { Peers } from './peer.ts'
 import { QosPolicies } from './qos.ts'
+import { PortRoles } from './role.ts'
 import { addLocalRoutes, ConfiguredRoutes, removeRoutes } from './route.ts'
 import { isSpeakerName, nameSpeakers, portNamed, Speakers } from './speaker.ts'
 import { Traces } from './trace.ts'
@@ -78,6 +81,8 @@ export class VirtualTopology {
   readonly #mtus = new Mtus()
   readonly #dhcp = new DhcpServices()
   readonly #mirrors = new Mirrors()
+  readonly #containers = new Containers()
+  readonly #roles = new PortRoles()
   readonly balancers = new Balancers()
   readonly #speakers = new Speakers()
   readonly vteps = new Vteps()
@@ -167,6 +172,8 @@ export class VirtualTopology {
         this.#addRoute(learnedRoute(change.value))
     this.#speakers.apply(changes, this, this.#tags, bindings)
     this.vteps.apply(changes, this, this.#tags)
+    this.#containers.apply(changes, this, this.#tags)
+    this.#roles.apply(changes, this, this.#tags)
     this.qos.apply(changes, this, this.#tags)
     const resized = this.#mtus.apply(changes, this.bridges, this.#tags)
     this.#dhcp.apply(changes, this.bridges, resized, this.#tags)

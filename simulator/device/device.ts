@@ -23,7 +23,7 @@ import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
-import type { VirtualMachine } from './machine.ts'
+import type { VirtualContainer, VirtualMachine } from './machine.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
 
@@ -72,6 +72,8 @@ export interface VirtualBridgePort extends PortState {
   readonly vlan: number
   /** The topology says who is behind it, as of a container's or a machine's. */
   hasStations: boolean
+  /** Of an endpoint whose sources are validated. */
+  container: VirtualContainer | undefined
 }
 
 export type VirtualPort = VirtualBridgePort | VirtualRouterPort
@@ -163,6 +165,8 @@ export interface VirtualRouterPort extends PortState {
   routesUp: boolean
   /** Whether they leave by another host. */
   routesRemote: boolean
+  /** `internal`: the gateway of an internal network. `uplink`: it leads to the host or to a provider. */
+  role: 'internal' | 'uplink' | undefined
   /** The routing daemon that speaks for it on this host. */
   speaker: Speaker | undefined
   /** What it has of IPv6; undefined when it speaks none. */

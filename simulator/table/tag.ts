@@ -106,6 +106,11 @@ export function memberTag(address: AnyAddress): Tag {
   return hashOf(hashOf(seed ^ memberSeed, ...address), ...address)
 }
 
+/** Whether an address, as `formatAny` writes it, is that of a member of a security group. */
+export function memberAddressTag(address: string): Tag {
+  return named(`member-address:${address}`)
+}
+
 /** Whether flow state has an entry under a key. */
 export function stateTag(zone: number, src: number, dst: number, ports: number): Tag {
   return hashOf(seed ^ zone, src, dst, ports)
@@ -155,6 +160,7 @@ export function vniTag(vni: number): Tag {
   return named(`vni:${vni}`)
 }
 
-function formatAny(address: AnyAddress): string {
+/** The canonical text of an address. */
+export function formatAny(address: AnyAddress): string {
   return typeof address === 'number' ? formatIp(address) : formatWords6(address)
 }

@@ -71,7 +71,7 @@ export class ChainContext {
   src = 0
   dst = 0
   ports = 0
-  /** A rule asked for what the packet hides behind its extension headers. */
+  /** A rule asked for a field that the packet hides: chain/hidden.ts. */
   isHidden = false
   /** Keys of flow state that were looked for in vain. */
   readonly missed: Tag[] = []
@@ -169,6 +169,11 @@ export class ChainContext {
     const quote = this.quotes.current
     this.#zoneQuote = quote === undefined ? undefined : { ...quote }
     copyKey(work, this.zoneKey)
+  }
+
+  /** Whether `end` would create an entry. */
+  get isRemembering(): boolean {
+    return this.#there.isSet
   }
 
   /** Filters of a zone have let the packet pass: its connection is remembered if they asked. */

@@ -84,6 +84,8 @@ export class Simulation extends Walk {
   refusal: Refusal | undefined
   /** It has passed only because the group that would refuse it observes. */
   isObserved = false
+  /** A container has sent it from an address that is neither its own nor allowed, and nobody else's. */
+  isSourceUnlisted = false
   /** Copies go several ways. */
   isFlood = false
   /** Whether the packet at hand answers a connection that the datapath tracks; for the caller. */
@@ -145,6 +147,7 @@ export class Simulation extends Walk {
     empty(this.#connecting)
     this.#connectingFirst = 0
     this.isFlood = false
+    this.isSourceUnlisted = false
     this.check = undefined
     this.refusal = undefined
     this.reason = ''

@@ -3,6 +3,7 @@ import { z } from 'zod'
 import {
   cidr6Schema,
   cidrSchema,
+  eitherCidrSchema,
   hostNameSchema,
   idSchema,
   interfaceSchema,
@@ -87,6 +88,9 @@ export const networkSchema = z.strictObject({
     .optional(),
 })
 
+/** The endpoint option that sets `allowedAddresses`; drop reasons name it. */
+export const allowedAddressesKey = 'org.midonet.allowed-addresses'
+
 /** A Docker endpoint on host `host`; its port and binding have the same id. */
 export const endpointSchema = z.strictObject({
   id: idSchema,
@@ -103,6 +107,12 @@ export const endpointSchema = z.strictObject({
   securityGroups: z.array(nameSchema).min(1).max(16).optional(),
   /** The container's label that says so, as it is given: not all it names need be there. */
   groupsLabel: z.string().max(4096).optional(),
+  /** Exceptions to source validation: networks and MAC addresses, or `any` to turn it off. */
+  allowedAddresses: z
+    .array(z.union([z.literal('any'), eitherCidrSchema, macSchema]))
+    .min(1)
+    .max(64)
+    .optional(),
   /** Present when it was made by CNI's ADD: whose it is, and the addresses it has from our pools. */
   cni: z
     .strictObject({

@@ -1,0 +1,57 @@
+/**
+ * Filters fail closed: a chain does not pass a packet whose receiver may read other headers than the rules
+ * have seen. Conditions call these functions before they read a field.
+ */
+import { readU16 } from '../../packet/bytes.ts'
+import { ipStart, transportStart } from '../../packet/connection.ts'
+import { protoUnreadable } from '../../packet/extension.ts'
+import { etherTypeIpv6, isVlanType, protoTcp } from '../../packet/extract.ts'
+import { fragFirst, fragNone, word } from '../../packet/flow-key.ts'
+import type { Simulation } from '../walk/simulation.ts'
+
+/** A rule asks for the type of a frame, or for anything above Ethernet. */
+export function noteHiddenByTags(sim: Simulation): void {
+  sim.seeEthType()
+  if (isVlanType(word(sim.work, 8))) sim.context.isHidden = true
+}
+
+/** A rule asks for the protocol of an IP packet. */
+export function noteHiddenProtocol(sim: Simulation): void {
+  const { work, context } = sim
+  if (work[8] !== etherTypeIpv6) return
+  sim.seeFragment()
+  if ((word(work, 9) & 0xff) === protoUnreadable) context.isHidden = true
+  else if (word(work, 9) >>> 24 === fragFirst) noteSplitHeader(sim)
+}
+
+/**
+ * A rule asks for the ports of an IP packet. Of IPv4 only TCP is at risk: a fragment has at least 8 bytes,
+ * which hold the header of the other protocols.
+ */
+export function noteHiddenPorts(sim: Simulation): void {
+  const { work } = sim
+  noteHiddenProtocol(sim)
+  const isFragment = word(work, 9) >>> 24 !== fragNone
+  if (isFragment && work[8] !== etherTypeIpv6 && (word(work, 9) & 0xff) === protoTcp)
+    noteSplitHeader(sim)
+}
+
+/** The flow key has neither a fragment's length nor its offset, so the agent reads each such packet. */
+function noteSplitHeader({ work, context }: Simulation): void {
+  // The chains of an uplink only translate.
+  if (context.plan !== undefined) return
+  context.unkeyed = true
+  const { packet } = context
+  if (packet !== undefined && splitsHeader(packet, work[8] === etherTypeIpv6, word(work, 9) & 0xff))
+    context.isHidden = true
+}
+
+/** RFC 1858 and RFC 7112. The IP header has the true length: padding may follow. */
+function splitsHeader(frame: Uint8Array, isIpv6: boolean, protocol: number): boolean {
+  const ip = ipStart(frame)
+  const offset = isIpv6 ? 0 : readU16(frame, ip + 6) & 0x1fff
+  if (offset !== 0) return offset === 1
+  const start = transportStart(frame, isIpv6)
+  const end = ip + (isIpv6 ? 40 + readU16(frame, ip + 4) : readU16(frame, ip + 2))
+  return start === 0 || Math.min(end, frame.length) < start + (protocol === protoTcp ? 20 : 8)
+}

@@ -1,0 +1,141 @@
+/**
+ * The containers behind ports. They are derived from endpoints, so source validation also applies to
+ * containers that an earlier version has attached.
+ */
+import { parseMac } from '../../packet/address.ts'
+import { canonicalAddress } from '../../topology/block.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Change } from '../../topology/store.ts'
+import type { Sources, VirtualContainer } from '../device/machine.ts'
+import { memberAddressTag, type Tag } from '../table/tag.ts'
+import type { Devices } from './compile.ts'
+import { addSource } from './machine.ts'
+
+export class Containers {
+  readonly #endpoints = new Map<string, Endpoint>()
+  /** The ids of the endpoints of each network namespace. */
+  readonly #bySandbox = new Map<string, Set<string>>()
+  readonly #memberAddresses = new Map<string, number>()
+
+  /** Follows a batch, after the ports have. Pushes the tags of what validation decides differently now. */
+  apply(changes: readonly Change[], { ports }: Devices, tags: Tag[]): void {
+    const touched = new Set<string>()
+    for (const change of changes) {
+      if (change.kind === 'endpoint') this.#change(change.id, change.value, touched, tags)
+      const port = change.kind === 'port' ? ports.get(change.id) : undefined
+      if (port?.kind === 'bridge' && port.container === undefined) touched.add(port.id)
+    }
+    for (const id of touched) {
+      const [port, endpoint] = [ports.get(id), this.#endpoints.get(id)]
+      if (port?.kind !== 'bridge' || (port.container ?? endpoint) === undefined) continue
+      const isValidated = endpoint !== undefined && !endpoint.allowedAddresses?.includes('any')
+      port.container = isValidated
+        ? new Container(endpoint, () => this.#siblingsOf(endpoint), this.#memberAddresses)
+        : undefined
+      // Only the flows of the port's own host rest on it.
+      if (port.vport !== 0) tags.push(port.tag)
+    }
+  }
+
+  #change(id: string, value: Endpoint | undefined, touched: Set<string>, tags: Tag[]): void {
+    const before = this.#endpoints.get(id)
+    if (value === undefined) this.#endpoints.delete(id)
+    else this.#endpoints.set(id, value)
+    if (before !== undefined && value !== undefined && factsOf(before) === factsOf(value)) return
+    touched.add(id)
+    if (before !== undefined) this.#index(before, -1, touched, tags)
+    if (value !== undefined) this.#index(value, 1, touched, tags)
+  }
+
+  #index(endpoint: Endpoint, step: 1 | -1, touched: Set<string>, tags: Tag[]): void {
+    for (const address of isMember(endpoint) ? addressesOf(endpoint) : []) {
+      const count = (this.#memberAddresses.get(address) ?? 0) + step
+      if (count === 0) this.#memberAddresses.delete(address)
+      else this.#memberAddresses.set(address, count)
+      tags.push(memberAddressTag(address))
+    }
+    const sandbox = sandboxOf(endpoint)
+    if (sandbox === undefined) return
+    const ids = this.#bySandbox.get(sandbox) ?? new Set()
+    if (step === 1) ids.add(endpoint.id)
+    else ids.delete(endpoint.id)
+    if (ids.size === 0) this.#bySandbox.delete(sandbox)
+    else this.#bySandbox.set(sandbox, ids)
+    for (const id of ids) touched.add(id)
+  }
+
+  #siblingsOf(endpoint: Endpoint): readonly Endpoint[] {
+    const ids = this.#bySandbox.get(sandboxOf(endpoint) ?? '') ?? []
+    return [...ids].flatMap((id) => (id === endpoint.id ? [] : (this.#endpoints.get(id) ?? [])))
+  }
+}
+
+type Compiled = Pick<VirtualContainer, 'sources' | 'byMac' | 'subnets'>
+
+/** Compiled when a packet asks: every host has all endpoints of the cluster, and validates its own. */
+class Container implements VirtualContainer {
+  readonly isMember: boolean
+  readonly memberAddresses: ReadonlyMap<string, number>
+  readonly #endpoint: Endpoint
+  readonly #siblings: () => readonly Endpoint[]
+  #compiled: Compiled | undefined
+
+  constructor(
+    endpoint: Endpoint,
+    siblings: () => readonly Endpoint[],
+    memberAddresses: ReadonlyMap<string, number>,
+  ) {
+    this.isMember = isMember(endpoint)
+    this.memberAddresses = memberAddresses
+    this.#endpoint = endpoint
+    this.#siblings = siblings
+  }
+
+  get sources(): Sources {
+    return this.#compile().sources
+  }
+
+  get byMac(): Compiled['byMac'] {
+    return this.#compile().byMac
+  }
+
+  get subnets(): Sources {
+    return this.#compile().subnets
+  }
+
+  #compile(): Compiled {
+    if (this.#compiled !== undefined) return this.#compiled
+    const { mac, address, address6, allowedAddresses = [] } = this.#endpoint
+    // Linux answers for all its addresses on any interface, and routes without regard to the source.
+    const owners = [this.#endpoint, ...(this.isMember ? [] : this.#siblings())]
+    const own = owners.flatMap(addressesOf).map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
+    const [sources, subnets]: [Sources, Sources] = [
+      { ipv4: [], ipv6: [] },
+      { ipv4: [], ipv6: [] },
+    ]
+    for (const text of [...own, ...allowedAddresses]) addSource(sources, text)
+    for (const text of [address, address6]) addSource(subnets, text ?? '')
+    const macs = [mac, ...allowedAddresses].flatMap((text) => parseMac(text) ?? [])
+    this.#compiled = { sources, subnets, byMac: new Map(macs.map((one) => [one, sources])) }
+    return this.#compiled
+  }
+}
+
+function isMember({ securityGroups, groupsLabel }: Endpoint): boolean {
+  return securityGroups !== undefined || groupsLabel !== undefined
+}
+
+function addressesOf({ address, address6 }: Endpoint): readonly string[] {
+  return [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? []).map(canonicalAddress)
+}
+
+function sandboxOf({ host, sandbox, cni }: Endpoint): string | undefined {
+  const namespace = cni?.container ?? sandbox
+  return namespace === undefined ? undefined : `${host} ${namespace}`
+}
+
+/** What validation depends on. A change of published ports, for example, must not remove flows. */
+function factsOf(endpoint: Endpoint): string {
+  const { mac, address, address6, allowedAddresses } = endpoint
+  return [mac, address, address6, allowedAddresses, isMember(endpoint), sandboxOf(endpoint)].join()
+}

@@ -1,0 +1,42 @@
+/**
+ * What a router must not forward for Docker's networks. These checks go by the ingress port, because a
+ * container chooses its source address itself.
+ */
+import { etherTypeIpv6 } from '../packet/extract.ts'
+import { turnKey, word } from '../packet/flow-key.ts'
+import { apartChain } from '../topology/apart.ts'
+import type { VirtualRouterPort } from './device/device.ts'
+import type { Simulation } from './walk/simulation.ts'
+
+/**
+ * Whether replies to a container's unlisted source would come back to its network (RFC 3704). Otherwise the
+ * uplink would translate any invented source.
+ */
+export function hasReturnRoute(sim: Simulation, ingress: VirtualRouterPort): boolean {
+  if (!sim.isSourceUnlisted) return true
+  sim.isSourceUnlisted = false
+  const { work } = sim
+  const { routes, routes6 } = ingress.router
+  // The lookup takes the destination for the source, and would see the wrong one.
+  sim.seeIpDst(work[8] === etherTypeIpv6 ? 128 : 32)
+  if (work[8] === etherTypeIpv6) return routes6.lookup(turnKey(work), sim)?.port === ingress
+  return routes.lookupBy(ingress, word(work, 14), word(work, 10), sim) !== undefined
+}
+
+/** Why a packet may not take a route to `egress`; undefined when it may. */
+export function findConfinement(
+  sim: Simulation,
+  ingress: VirtualRouterPort,
+  egress: VirtualRouterPort,
+  isDefaultRoute: boolean,
+): string | undefined {
+  if (ingress.role === 'internal') {
+    sim.tag(egress.tag)
+    if (egress.role === 'uplink' || isDefaultRoute) return 'an internal network has no egress'
+  }
+  const { dstRewritten, balance } = sim.context.frame
+  if (egress !== ingress || dstRewritten || balance !== undefined) return undefined
+  const bridge = ingress.peer?.kind === 'bridge' ? ingress.peer.bridge : undefined
+  const isApart = bridge?.outbound !== undefined && bridge.outbound.id === apartChain(bridge.id)
+  return isApart ? 'enable_icc=false denies traffic between containers' : undefined
+}
