@@ -114,9 +114,11 @@ export function createApi(settings: ApiSettings): Express {
     const text = error instanceof Error ? error.message : String(error)
     // What has no name its client may know by another.
     const message = tellNames(text, names?.() ?? new Map(), (id) => id)
-    const code = error instanceof Error && 'code' in error ? String(error.code) : 'INTERNAL'
+    const status = statusOf(error)
+    const unnamed = status < 500 ? 'INVALID_REQUEST' : 'INTERNAL'
+    const code = error instanceof Error && 'code' in error ? String(error.code) : unnamed
     const field = error instanceof InvalidObjectError ? { field: error.field } : {}
-    response.status(statusOf(error)).json({ code, message, ...field })
+    response.status(status).json({ code, message, ...field })
   })
   return app
 }

@@ -1,13 +1,15 @@
 /** The API over TCP: only with TLS, and only for who has a token. Off unless it is asked for. */
-import { readFileSync } from 'node:fs'
+
+import { readFileSync, statSync } from 'node:fs'
 import { createServer, type Server } from 'node:https'
-import type { AddressInfo } from 'node:net'
+import type { AddressInfo, Socket } from 'node:net'
 import createDebug from 'debug'
 import express, { type Express } from 'express'
+import { ConnectionSlots } from './connection-slots.ts'
 import { servePage } from './console-page.ts'
 import { DriverError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
-import { answerRefusal, readTokens, requireToken } from './token.ts'
+import { answerRefusal, readTokens, requireToken, rightOf } from './token.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -36,10 +38,16 @@ export async function listenOnTls(settings: TlsSettings, api: Express): Promise<
   app.use(servePage())
   // The api's own handler of errors comes after: a refusal looks like any other.
   app.use(requireToken(() => tokens))
+  const slots = new ConnectionSlots()
+  app.use((request, response, next) => {
+    slots.authenticate(request, response)
+    next()
+  })
   app.use(api)
   app.use(answerRefusal)
   const server = createServer({ ...readPair(settings), ...bounds }, app)
   server.maxConnections = socketLimits.connectionsMax
+  server.on('connection', (socket: Socket) => slots.accept(socket))
   server.on('tlsClientError', (error) => log('tls: %s', error.message))
   await listen(server, host, port)
   const address = server.address() as AddressInfo
@@ -49,6 +57,7 @@ export async function listenOnTls(settings: TlsSettings, api: Express): Promise<
       const next = readTokens(settings.tokens)
       server.setSecureContext({ ...readPair(settings), minVersion: bounds.minVersion })
       tokens = next
+      slots.revoke(({ headers }) => rightOf(next, headers.authorization) !== undefined)
     },
     close: () => close(server),
   }
@@ -74,7 +83,11 @@ function readPair({ certificate, key }: TlsSettings): {
   readonly cert: Buffer
   readonly key: Buffer
 } {
-  return { cert: read('apiCertificate', certificate), key: read('apiKey', key) }
+  const pair = { cert: read('apiCertificate', certificate), key: read('apiKey', key) }
+  // A group may read it: Debian keeps keys for the group ssl-cert.
+  if ((statSync(key).mode & 0o007) !== 0)
+    throw invalid(`apiKey: all users can access ${key}; run chmod o= ${key}`)
+  return pair
 }
 
 function read(setting: string, path: string): Buffer {

@@ -58,6 +58,8 @@ export interface FastPlan {
   readonly published: readonly { readonly at: SocketAddress; readonly to: SocketAddress }[]
   /** What published UDP ports lead to: these answer by the host, which led the question in. */
   readonly answering: readonly SocketAddress[]
+  /** UDP ports of this host's tunnels. The host's rules decide on packets to them, and none is a source port. */
+  readonly tunnelPorts: readonly number[]
 }
 
 /** `inside` is translated to `outside`; `protocol` is IP's number. */

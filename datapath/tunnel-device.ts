@@ -3,6 +3,7 @@
  * its tunnel header along (action `setTunnel`), and what arrives is handed on with its header as
  * the key's `tunnelId` and `tunnelSrc`. One interface serves all peers.
  */
+import { tunnelPorts } from '../packet/vxlan.ts'
 import { LinkError } from './link.ts'
 import {
   decodeAttributes,
@@ -20,9 +21,6 @@ export interface TunnelDevice {
   /** UDP port; GRE has none. The default is IANA's. */
   readonly port?: number
 }
-
-/** UDP ports that IANA has given them. */
-export const tunnelPorts = { vxlan: 4789, geneve: 6081 } as const
 
 /** As large as the kernel allows: what fits is for the underlay to say, and for the overlay's MTU. */
 const mtu = 65_000

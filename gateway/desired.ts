@@ -1,4 +1,5 @@
 /** What this host should look like, read from the store alone. */
+import { tunnelPorts } from '../packet/vxlan.ts'
 import type { Publication, Uplink } from '../topology/model.ts'
 import { compareReach, everyAddress, loopback6, meets } from '../topology/published.ts'
 import type { Reader } from '../topology/store.ts'
@@ -60,7 +61,15 @@ export interface DesiredPublication {
   readonly port: number
 }
 
+/** This host's end of a tunnel zone. */
+export interface DesiredTunnel {
+  readonly address: string
+  /** Undefined for GRE. */
+  readonly udpPort: number | undefined
+}
+
 export interface DesiredState {
+  readonly tunnels?: readonly DesiredTunnel[] | undefined
   readonly uplinks: readonly DesiredUplink[]
   readonly publications: readonly DesiredPublication[]
 }
@@ -73,6 +82,7 @@ export function desiredState(store: Reader, host: string): DesiredState {
     .map((uplink) => ({ uplink, own: standingOwn(store, uplink.id) ?? nothing }))
   const routed = uplinks.map(({ own }) => own)
   return {
+    tunnels: tunnelsOf(store, host),
     uplinks: uplinks.map(({ uplink, own }) => describeUplink(store, uplink, own, routed)),
     publications: uplinks
       .flatMap(({ uplink, own }) => {
@@ -83,6 +93,18 @@ export function desiredState(store: Reader, host: string): DesiredState {
       })
       .sort(bySpecificAddress),
   }
+}
+
+function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
+  return store.list('zoneMember').flatMap(({ host: member, zone, address }) => {
+    const found = member === host ? store.get('tunnelZone', zone) : undefined
+    if (found === undefined) return []
+    const { encapsulation, udpPort } = found
+    return {
+      address,
+      udpPort: encapsulation === 'gre' ? undefined : (udpPort ?? tunnelPorts[encapsulation]),
+    }
+  })
 }
 
 const nothing: OwnAddresses = { subnets: [], kept: [] }
@@ -204,6 +226,8 @@ export function withKept(
   const isStaying = (one: DesiredPublication) =>
     staying.some((uplink) => uplink.interface === one.interface)
   return {
+    // A store that has lost the uplinks has lost the zones too, and the tunnels still exist.
+    tunnels: now.tunnels?.length === 0 ? before.tunnels : now.tunnels,
     uplinks: [...now.uplinks.filter((uplink) => !kept.has(uplink.interface)), ...staying],
     publications: [
       ...now.publications.filter((one) => !isStaying(one)),

@@ -239,7 +239,10 @@ class HostGateway implements Gateway {
       case 'router':
       case 'uplink':
       case 'loadBalancer':
+      case 'tunnelZone':
         return true
+      case 'zoneMember':
+        return (change.value ?? change.before)?.host === this.#host
       case 'vip':
         return change.value?.published !== undefined || change.before?.published !== undefined
       case 'endpoint':
@@ -260,8 +263,6 @@ class HostGateway implements Gateway {
       case 'portGroup':
       case 'addressGroup':
       case 'groupedAddress':
-      case 'tunnelZone':
-      case 'zoneMember':
       case 'hostAlive':
       case 'hostFormat':
       case 'portActive':
@@ -378,7 +379,11 @@ class HostGateway implements Gateway {
     const { surroundings } = this.#firewalls
     // First: it must know of a published UDP port before the host leads questions there.
     await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
-    await this.#nftables.apply(needed ? renderRuleset(state, surroundings) : undefined)
+    // Containers on Docker's own bridges must not reach the tunnels either.
+    const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && surroundings.closed.length > 0
+    await this.#nftables.apply(
+      needed || guardsTunnels ? renderRuleset(state, surroundings) : undefined,
+    )
     if (this.#moved.size > 0) this.#connections?.forget(protoUdp, this.#moved)
     this.#moved.clear()
     if (checking && (await this.#nftables.repair()))

@@ -4,7 +4,7 @@
  */
 import { createHash } from 'node:crypto'
 import { everyAddress, loopback6, reachOf } from '../topology/published.ts'
-import type { DesiredPublication, DesiredState, DesiredUplink } from './desired.ts'
+import type { DesiredPublication, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import { GatewayError } from './error.ts'
 import type { CommandResult, Run } from './host.ts'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from './link.ts'
@@ -37,16 +37,21 @@ export function renderRuleset(
   state: DesiredState,
   { closed, lookalikes = [], closedSubnets = [], lan }: Surroundings,
 ): string {
+  const { tunnels = [] } = state
   const chains = [
     chain('guard', 'type filter hook prerouting priority raw', [
+      ...tunnelJumps(tunnels),
       ...byUplink('iifname', 'from', state.uplinks),
       ...broadcastRules(state.publications, lan),
     ]),
     ...state.uplinks.map((uplink) =>
       chain(`from_${uplink.interface}`, undefined, guardRules(uplink)),
     ),
+    ...tunnelChains(tunnels, closed, lookalikes),
     // Before Docker's, which would give published ports of Swarm's services to its own balancer.
     chain('prerouting', 'type nat hook prerouting priority dstnat - 10', [
+      // DNAT runs before the kernel drops martians. WSL2 delivers Windows' loopback traffic by that link.
+      'iifname != "loopback0" ip daddr 127.0.0.0/8 return',
       'fib daddr type local jump publish',
     ]),
     chain('output', 'type nat hook output priority -110', [
@@ -142,21 +147,73 @@ function publicationRules(publication: DesiredPublication): readonly string[] {
 
 export const dockerBridgePrefix = 'br-'
 
+function setOf(names: readonly string[]): string {
+  return `{ ${names.map((name) => `"${name}"`).join(', ')} }`
+}
+
+/** Also matches a bridge that Docker has just created, which is not in `closed` until the next check. */
+function newBridges(match: 'iifname' | 'oifname', lookalikes: readonly string[]): string {
+  const exceptions = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
+  return `${match} "${dockerBridgePrefix}*"${exceptions}`
+}
+
+/** What a tunnel's packets match; with `sport`, what would take them for its replies. */
+function tunnelMatch({ udpPort }: DesiredTunnel, port: 'dport' | 'sport'): string {
+  return udpPort === undefined ? 'meta l4proto gre' : `udp ${port} ${udpPort}`
+}
+
+function tunnelJumps(tunnels: readonly DesiredTunnel[]): readonly string[] {
+  const matches = tunnels.flatMap((one) => [tunnelMatch(one, 'dport'), tunnelMatch(one, 'sport')])
+  return [...new Set(matches)].map((match) => `${match} jump tunnel_ingress`)
+}
+
+/**
+ * Hosts trust a tunnel packet because of its source address. So a container must neither forge that of a
+ * host, nor get this host's by NAT. With the tunnel's port as its source, it would receive tunnel packets.
+ */
+function tunnelChains(
+  tunnels: readonly DesiredTunnel[],
+  closed: readonly string[],
+  lookalikes: readonly string[],
+): readonly string[] {
+  if (tunnels.length === 0) return []
+  const drop = `counter drop ${comment('tunnels are for hosts')}`
+  const bridges = [
+    ...(closed.length === 0 ? [] : [`iifname ${setOf(closed)}`]),
+    newBridges('iifname', lookalikes),
+  ]
+  const translated = tunnels.flatMap((tunnel) => {
+    const { address } = tunnel
+    const ip = isIpv6(address) ? 'ip6' : 'ip'
+    const sentBy = (port: 'dport' | 'sport', direction: 'original' | 'reply') =>
+      `${tunnelMatch(tunnel, port)} ${ip} saddr ${address} ct direction ${direction} ` +
+      `ct ${direction} ${ip} saddr != ${address} ${drop}`
+    return [sentBy('dport', 'original'), sentBy('dport', 'reply'), sentBy('sport', 'original')]
+  })
+  return [
+    chain('tunnel_ingress', undefined, [
+      ...bridges.map((from) => `${from} fib saddr . iif oif missing ${drop}`),
+      ...[`iifname ${anyUplink}`, ...bridges].map((from) => `${from} fib daddr type local ${drop}`),
+    ]),
+    chain('tunnel_egress', 'type filter hook postrouting priority srcnat + 10', [
+      'ct status & (snat | dnat) == 0 accept',
+      ...new Set(translated),
+    ]),
+  ]
+}
+
 function forwardRules(closed: readonly string[], lookalikes: readonly string[]): readonly string[] {
-  const setOf = (names: readonly string[]) => `{ ${names.map((name) => `"${name}"`).join(', ')} }`
   const close = (match: string, name: string) => [
     `iifname ${anyUplink} ${match} ct status dnat accept`,
     `iifname ${anyUplink} ${match} counter drop ${comment(name)}`,
   ]
-  const exceptions = lookalikes.length === 0 ? '' : ` oifname != ${setOf(lookalikes)}`
   return [
     `iifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct status dnat counter accept ${comment('published ports')}`,
     `oifname ${anyUplink} counter drop ${comment('neither published nor asked for')}`,
     ...(closed.length === 0 ? [] : close(`oifname ${setOf(closed)}`, 'networks of Docker')),
-    // A bridge that Docker has just created is not in `closed` until the next check.
-    ...close(`oifname "${dockerBridgePrefix}*"${exceptions}`, 'new networks of Docker'),
+    ...close(newBridges('oifname', lookalikes), 'new networks of Docker'),
   ]
 }
 

@@ -38,3 +38,6 @@ export const vxlan: Codec<Vxlan> = {
     writer.u32(vni << 8)
   },
 }
+
+/** The UDP ports that IANA has assigned to the tunnel protocols. */
+export const tunnelPorts = { vxlan: 4789, geneve: 6081 } as const

@@ -26,7 +26,10 @@ export const connection = {
   inside: 0,
   outside: 16,
   expiresAt: 32,
+  /** Of UDP. */
   bornAt: 36,
+  /** Of TCP: the last acknowledgment number from inside, which a valid reset from outside carries. */
+  acknowledged: 36,
   /** All TCP flags that each side has sent: a byte each, so that two processors never write one. */
   said: { inside: 40, outside: 41 },
   isOver: 42,
@@ -44,7 +47,7 @@ export const lifetimes = {
   opening: 120,
   established: 432_000,
   over: 60,
-  /** We do not follow sequence numbers: a reset from outside may be forged. Longer than TCP's keepalive. */
+  /** After a reset from outside with an unexpected number, which may be forged. Longer than TCP's keepalive. */
   reset: 7_440,
   question: 30,
   stream: 180,
@@ -57,6 +60,8 @@ export const lifetimes = {
  * of a container never become one while a server still remembers the first.
  */
 export const ports = { first: 4_096, count: 28_672 } as const
+/** Servers trust source ports below this one. The host's NAT keeps them low, so they are left to it. */
+export const firstUnprivilegedPort = 1_024
 
 /** A value of `ways`. Without a link it is the host's. */
 export const way = {
@@ -101,7 +106,7 @@ export const shapes = {
     valueSize: way.size,
     count: 2 * fastLimits.ways,
   },
-  /** By a tuple without its far end: outside, a published TCP port; inside, one that answers UDP. */
+  /** By a tuple without its far end: outside, a published TCP port; inside, one that answers UDP. By its far port alone: a tunnel. */
   published: {
     ...{ name: 'published', type: 'hash', keySize: tuple.size, valueSize: target.size },
     count: 2 * fastLimits.publications,
@@ -123,6 +128,8 @@ export const stack = {
   fragment: -128,
   /** The key of whatever else is looked up. */
   key: -144,
+  /** Of TCP, in the order of the wire. */
+  acknowledgment: -152,
   /** TCP's data offset, and its flags; zero for UDP. */
   tcp: -148,
   tcpFlags: -147,

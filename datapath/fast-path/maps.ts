@@ -30,6 +30,7 @@ export class FastMaps {
   readonly #slots: Arena
   /** What was last written. */
   #plan = ''
+  #tunnelPorts = ''
 
   /** @throws DatapathError */
   constructor(make: (name: MapName) => BpfMap = (name) => createMap(shapes[name])) {
@@ -63,8 +64,22 @@ export class FastMaps {
     replaceAll(this.byName.published, [
       ...plan.published.map(({ at, to }) => publishedEntry(at, protoTcp, 'outside', to)),
       ...plan.answering.map((one) => publishedEntry(one, protoUdp, 'inside', one)),
+      ...plan.tunnelPorts.map(tunnelEntry),
     ])
+    if (plan.tunnelPorts.join() !== this.#tunnelPorts) this.#forgetOnPorts(plan.tunnelPorts)
+    this.#tunnelPorts = plan.tunnelPorts.join()
     this.#plan = text
+  }
+
+  /** Ends the containers' UDP connections that had these ports before the tunnels did. */
+  #forgetOnPorts(ports: readonly number[]): void {
+    const { view } = this.#slots
+    for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size) {
+      if (view.getUint8(at + connection.inside + tuple.protocol) !== protoUdp) continue
+      const { kind, outside, far } = readConnection(view, at, 0)
+      if (kind === 'out' && (ports.includes(outside.port) || ports.includes(far.port)))
+        view.setUint32(at + connection.expiresAt, 0, true)
+    }
   }
 
   /** New connections are taken for so many seconds from now. */
@@ -152,6 +167,13 @@ function publishedEntry(at: SocketAddress, protocol: number, side: Side, to: Soc
   value.writeUInt32BE(to.address, target.address)
   value.writeUInt16BE(to.port, target.port)
   return [key, value]
+}
+
+function tunnelEntry(port: number): Entry {
+  const key = Buffer.alloc(tuple.size)
+  key.writeUInt16BE(port, tuple.farPort)
+  key.writeUInt8(protoUdp, tuple.protocol)
+  return [key, Buffer.alloc(target.size)]
 }
 
 function readConnection(view: DataView, at: number, leftMs: number): FastConnection {

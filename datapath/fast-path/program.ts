@@ -17,6 +17,7 @@ import { copy, copyTuple, insert, lookUp, readClock, storeBytes } from './emit.t
 import {
   connection,
   control,
+  firstUnprivilegedPort,
   kinds,
   ports,
   type Side,
@@ -28,7 +29,7 @@ import {
   way,
 } from './layout.ts'
 import { frame, ip, readHeader, readQuote, readTuple, wireFragment, writeDatagram } from './read.ts'
-import { choosePort, create, expire, find, findDatagram, renew } from './table.ts'
+import { choosePort, create, expire, find, findDatagram, renew, whenTunnelPort } from './table.ts'
 import { translateAddress, translatePort, translateQuote } from './translate.ts'
 
 /** TC_ACT_UNSPEC, linux/pkt_cls.h */
@@ -127,6 +128,9 @@ function emitGoingOut(a: Assembler): void {
   insert(a, 'left', stack.tuple, 'any').jump('pass')
 
   whenShut(a.label('opening'), 'decline')
+  a.load(16, 1, 10, stack.tuple + tuple.nearPort).swap(1, 16)
+  a.when(1, 'lt', firstUnprivilegedPort, 'decline')
+  whenTunnelPort(a, stack.tuple + tuple.farPort, 'decline')
   beginTuples(a)
   copy(a, 32, stack.outside + tuple.near, [8, way.source])
   choosePort(a, 'decline')

@@ -52,7 +52,7 @@ export function readHeader(a: Assembler): void {
   a.load(32, 1, 6, context.vlanPresent).when(1, 'ne', 0, 'pass')
   // A last fragment may have less than 8 bytes.
   a.store(64, 10, stack.header + 16, 0).store(64, 10, stack.header + 24, 0)
-  a.store(32, 10, stack.tcp, 0).store(32, 10, stack.slot, 0)
+  a.store(64, 10, stack.acknowledgment, 0).store(32, 10, stack.slot, 0)
   loadBytes(a, stack.header, frame.ip, ip.l4)
   a.load(8, 1, 10, stack.header).when(1, 'ne', plainHeader, 'pass')
 }
@@ -65,7 +65,7 @@ export function readTuple(a: Assembler, from: Side): void {
   loadBytes(a, stack.header + ip.l4, frame.l4, 8)
   a.load(8, 1, 10, stack.header + ip.protocol).when(1, 'eq', protoIcmp, 'icmp')
   a.when(1, 'eq', protoUdp, 'ports').when(1, 'ne', protoTcp, 'pass')
-  loadBytes(a, stack.tcp, frame.l4 + 12, 2)
+  loadBytes(a, stack.acknowledgment, frame.l4 + 8, 6)
   a.jump('ports')
 
   a.label('fragment')

@@ -5,7 +5,8 @@
  *
  * r7 is the slot that was found or taken.
  */
-import { protoTcp } from '../../packet/extract.ts'
+
+import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { type Assembler, r0, r1, r2, r3 } from '../ebpf/assembler.ts'
 import { fastLimits } from '../fast-path.ts'
 import { copy, copyTuple, insert, lookUp, readClock, remove } from './emit.ts'
@@ -21,6 +22,7 @@ import {
   tcp,
   tuple,
 } from './layout.ts'
+import { ip } from './read.ts'
 
 /** Slots that the hand looks at, and ports that are tried, for one packet. */
 const tries = 4
@@ -57,6 +59,16 @@ export function expire(a: Assembler): Assembler {
   return a.store(32, 7, connection.expiresAt, 0)
 }
 
+/** Jumps when the packet is UDP and a port on the stack is that of a tunnel. Uses `stack.key`. */
+export function whenTunnelPort(a: Assembler, port: number, label: string): void {
+  const other = a.unique('other')
+  a.load(8, 1, 10, stack.tuple + tuple.protocol).when(1, 'ne', protoUdp, other)
+  a.store(64, 10, stack.key, 0).store(64, 10, stack.key + 8, 0)
+  a.store(8, 10, stack.key + tuple.protocol, protoUdp)
+  copy(a, 16, stack.key + tuple.farPort, port)
+  lookUp(a, 'published', stack.key).when(0, 'ne', 0, label).label(other)
+}
+
 /** Gives `stack.outside` a port that neither we nor the host use towards its far end. */
 export function choosePort(a: Assembler, otherwise: string): void {
   const chosen = a.unique('chosen')
@@ -68,6 +80,7 @@ export function choosePort(a: Assembler, otherwise: string): void {
     a.op32('add', 1, ports.first).swap(1, 16)
     a.store(16, 10, stack.outside + tuple.nearPort, r1)
     lookUp(a, 'left', stack.outside).when(0, 'ne', 0, taken)
+    whenTunnelPort(a, stack.outside + tuple.nearPort, taken)
     find(a, stack.outside, 'outside', chosen)
     a.label(taken)
   }
@@ -132,7 +145,9 @@ export function renew(a: Assembler, from: Side): void {
 
   a.label(isTcp).load(8, 3, 10, stack.tcpFlags).load(8, 1, 7, connection.said[from])
   a.op('or', 1, r3).store(8, 7, connection.said[from], r1)
+  noteNumbers(a, from, over)
   a.load(8, 1, 7, connection.said.inside).when(1, 'set', tcp.rst, over)
+  a.load(8, 2, 7, connection.isOver).when(2, 'ne', 0, over)
   a.load(8, 2, 7, connection.said.outside).op('and', 1, r2).when(1, 'set', tcp.fin, over)
   a.mov(0, lifetimes.opening).op('and', 1, tcp.ack).when(1, 'eq', 0, chosen)
   a.mov(0, lifetimes.reset).when(3, 'set', tcp.rst, chosen)
@@ -141,4 +156,18 @@ export function renew(a: Assembler, from: Side): void {
 
   a.label(chosen).load(32, 1, 10, stack.now).op32('add', 1, r0)
   a.store(32, 7, connection.expiresAt, r1)
+}
+
+/** Jumps to `over` for a reset from outside that has the expected number (RFC 5961). r3 has TCP's flags. */
+function noteNumbers(a: Assembler, from: Side, over: string): void {
+  const done = a.unique('numbers')
+  a.mov(1, r3)
+    .op('and', 1, from === 'inside' ? tcp.ack : tcp.rst)
+    .when(1, 'eq', 0, done)
+  if (from === 'inside') copy(a, 32, [7, connection.acknowledged], stack.acknowledgment)
+  else {
+    a.load(32, 1, 10, stack.header + ip.l4 + 4).load(32, 2, 7, connection.acknowledged)
+    a.when(1, 'eq', r2, over)
+  }
+  a.label(done)
 }

@@ -53,7 +53,8 @@ export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
     return protocol === 'udp' && inside !== undefined ? [{ address: inside, port }] : []
   })
   const published = publishedOn(devices, state)
-  return { ways: withAstray([...ways.values()], state), published, answering }
+  const tunnelPorts = (state.tunnels ?? []).flatMap(({ udpPort }) => udpPort ?? [])
+  return { ways: withAstray([...ways.values()], state), published, answering, tunnelPorts }
 }
 
 /** Clients whom a router takes for its own need the gateway's address, which only the host gives them. */

@@ -48,6 +48,6 @@ for (const track of [true, false])
     t.is(
       listConnections(datapath, forwarder.topology, nowMs),
       'tcp,orig=(src=10.1.0.2,dst=10.1.0.3,sport=40000,dport=5432),' +
-        `reply=(src=10.1.0.3,dst=10.1.0.2,sport=5432,dport=40000),state=new,timeout=240,kept=${track ? 'datapath' : 'agent'},port=web`,
+        `reply=(src=10.1.0.3,dst=10.1.0.2,sport=5432,dport=40000),state=new,timeout=120,kept=${track ? 'datapath' : 'agent'},port=web`,
     )
   })

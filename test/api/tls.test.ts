@@ -1,7 +1,9 @@
 /** The API over TCP: TLS only, and only what a token may. */
+
 import { spawnSync } from 'node:child_process'
+import { once } from 'node:events'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { request } from 'node:https'
+import { get, request } from 'node:https'
 import { connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,6 +13,7 @@ import { DriverError } from '../../api/error.ts'
 import { listenOnTls, type TlsServer } from '../../api/tls.ts'
 import { readTokens, rightOf } from '../../api/token.ts'
 import { openMemoryStore } from '../../topology/memory.ts'
+import { eventually } from '../wait.ts'
 
 const readToken = 'r'.repeat(32)
 const writeToken = 'w'.repeat(32)
@@ -28,7 +31,7 @@ function writeTokenFile(dir: string, text: string, mode = 0o600): string {
   return file
 }
 
-async function serve(t: ExecutionContext): Promise<TlsServer & { readonly tokens: string }> {
+async function serve(t: ExecutionContext): Promise<TlsServer & { tokens: string; key: string }> {
   const dir = folder(t)
   const [key, certificate] = [join(dir, 'key.pem'), join(dir, 'cert.pem')]
   const made = spawnSync('openssl', [
@@ -48,7 +51,7 @@ async function serve(t: ExecutionContext): Promise<TlsServer & { readonly tokens
     await server.close()
     await store.close()
   })
-  return Object.assign(server, { tokens })
+  return Object.assign(server, { tokens, key })
 }
 
 function ask(port: number, method: string, path: string, token?: string, body?: object) {
@@ -80,6 +83,61 @@ test('a token is needed; one may read, another also write', async (t) => {
   writeFileSync(tokens, 'nonsense\n')
   t.throws(reload, { instanceOf: DriverError })
   t.is(await ask(port, 'GET', '/v1/router', 'n'.repeat(32)), 200)
+})
+
+test('revoking a token ends its watch stream, and no other', async (t) => {
+  const { port, tokens, reload } = await serve(t)
+  const watch = async (token: string) => {
+    const headers = { authorization: `Bearer ${token}` }
+    const options = { port, host: '127.0.0.1', path: '/v1/watch?kind=router', headers }
+    const [stream] = await once(
+      get({ ...options, agent: false, rejectUnauthorized: false }),
+      'response',
+    )
+    t.teardown(() => stream.destroy())
+    return stream.on('error', () => undefined)
+  }
+  const [revoked, kept] = [await watch(readToken), await watch(writeToken)]
+  let [leaked, seen] = ['', '']
+  revoked.on('data', (part: Buffer) => {
+    leaked += part
+  })
+  kept.on('data', (part: Buffer) => {
+    seen += part
+  })
+  writeFileSync(tokens, `write ${writeToken}\n`)
+  reload()
+  await ask(port, 'POST', '/v1/router', writeToken, { adminUp: true, name: 'secret' })
+  await eventually(t, () => seen, /secret/)
+  await eventually(t, () => revoked.destroyed, true)
+  t.notRegex(leaked, /secret/)
+})
+
+test('idle connections without a token do not keep a token holder out', async (t) => {
+  const { port } = await serve(t)
+  for (let count = 0; count < 1_100; count++) {
+    const socket = connect(port, '127.0.0.1').on('error', () => undefined)
+    t.teardown(() => socket.destroy())
+    await once(socket, 'connect')
+  }
+  t.is(await ask(port, 'GET', '/v1/router', readToken), 200)
+})
+
+test('a private key that all users can read is refused', async (t) => {
+  const { key, reload } = await serve(t)
+  chmodSync(key, 0o644)
+  t.throws(reload, { message: /chmod o=/ })
+})
+
+test('a body that is too large is an invalid request', async (t) => {
+  const { port } = await serve(t)
+  const headers = { authorization: `Bearer ${writeToken}` }
+  const options = { port, host: '127.0.0.1', method: 'POST', path: '/v1/router', headers }
+  const outgoing = request({ ...options, agent: false, rejectUnauthorized: false })
+  outgoing.on('error', () => undefined).end(JSON.stringify({ name: 'x'.repeat(1_100_000) }))
+  const [response] = await once(outgoing, 'response')
+  const [body] = await once(response, 'data')
+  t.deepEqual([response.statusCode, JSON.parse(body).code], [413, 'INVALID_REQUEST'])
 })
 
 test('without TLS there is no answer', async (t) => {

@@ -1,10 +1,11 @@
 /** What Docker's events bring: names, and the groups that containers' labels ask for. */
 
 import test, { type ExecutionContext } from 'ava'
-import { Containers } from '../../driver/containers.ts'
+import { Containers, limits } from '../../driver/containers.ts'
 import type { DockerContainer } from '../../driver/docker.ts'
 import { DockerError } from '../../driver/docker.ts'
 import { createEndpoint, deleteEndpoint } from '../../driver/endpoint.ts'
+import { hold, isHeld } from '../../driver/hold.ts'
 import { createNetwork } from '../../driver/network.ts'
 import { readNetworkOptions } from '../../driver/options.ts'
 import { eventually } from '../wait.ts'
@@ -57,7 +58,7 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     await containers.pass()
     return store.get('endpoint', endpoint)
   }
-  return { store, fake, containers, says, before }
+  return { context, store, fake, containers, says, before }
 }
 
 test('endpoints and networks have Docker’s names, also while it is silent', async (t) => {
@@ -102,10 +103,7 @@ test('a group that is not there lets nothing pass, and is told, until it is made
   t.is(alone?.groupsLabel, 'nobody')
   t.is(store.get('port', endpoint)?.outboundChain, `${endpoint}-to`)
   const jumps = store.list('rule').filter(({ action }) => action.kind === 'jump')
-  t.deepEqual(
-    jumps.map(({ action }) => (action.kind === 'jump' ? action.chain : '')),
-    [`${endpoint}-source6`],
-  )
+  t.deepEqual(jumps, [])
   t.regex(containers.problems.join(), /container shop: .* no security group nobody.*chain create/)
   await store.transact((draft) => draft.put('chain', { id: 'n', name: 'nobody' }))
   t.like(await says('nobody'), { securityGroups: ['nobody'] })
@@ -156,4 +154,44 @@ test('a label in our name that nobody reads is told', async (t) => {
   t.deepEqual(containers.problems, [
     `container shop: label org.midonet.security-group means nothing; known is ${key}`,
   ])
+})
+
+test('a label that the image sets assigns no group, and nothing reaches the container', async (t) => {
+  const { store, containers, fake, says } = await start(t)
+  await says('web')
+  fake.containers = fake.containers?.map((one) => ({ ...one, imageLabels: { [key]: 'web' } }))
+  await containers.pass()
+  t.like(store.get('endpoint', endpoint), { securityGroups: undefined, groupsLabel: 'web' })
+  t.deepEqual(store.list('addressGroup'), [])
+  t.regex(containers.problems.join(), /container shop: .*its image sets .*use the driver option/)
+})
+
+test('a hold lasts until Docker lists the container, and leaves nothing behind', async (t) => {
+  for (const label of [undefined, 'web', 'removed']) {
+    const { store, containers, says, before } = await start(t)
+    await store.transact((draft) => hold(draft, endpoint))
+    await containers.pass()
+    t.true(isHeld(store, endpoint))
+    if (label !== 'removed') {
+      await says(label)
+      t.false(isHeld(store, endpoint))
+      t.is(store.get('port', endpoint)?.outboundChain, label && `${endpoint}-to`)
+    }
+    await store.transact((draft) => deleteEndpoint(draft, endpoint))
+    t.deepEqual(contents(store), before)
+  }
+})
+
+test('an endpoint is held if a container has the label or Docker does not answer', async (t) => {
+  const { context } = await start(t)
+  const ask = async (hasLabel: () => Promise<boolean>) => {
+    const docker = { networks: async () => [], watch: () => () => {}, hasLabel }
+    const containers = new Containers({ ready: Promise.resolve(context), docker })
+    return [await containers.expectsLabel(context), containers.problems.length]
+  }
+  t.deepEqual(await ask(async () => true), [true, 0])
+  t.deepEqual(await ask(async () => false), [false, 0])
+  t.deepEqual(await ask(() => Promise.reject(new DockerError('no socket'))), [false, 1])
+  const slow = new Promise<boolean>((resolve) => setTimeout(resolve, limits.labelMs + 500, false))
+  t.deepEqual(await ask(() => slow), [true, 0])
 })

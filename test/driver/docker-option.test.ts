@@ -50,7 +50,7 @@ test('enable_icc=false: containers reach their gateway, and it them, but not eac
     const result = forwarder.trace(port, `eth(src=${src},dst=${dst}),eth_type(0x0800),${ip}`)
     return `${result.outcome} ${result.reason}`
   }
-  const dropped = /a rule drops it/
+  const dropped = /a rule drops it|enable_icc=false denies/
   t.regex(outcome(a, mac(a), mac(b), '10.1.0.2', '10.1.0.3'), dropped)
   t.regex(
     outcome(a, mac(a), 'ff:ff:ff:ff:ff:ff', '10.1.0.2', '10.1.0.3'),

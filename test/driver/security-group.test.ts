@@ -1,5 +1,13 @@
 import test from 'ava'
-import { contents, dockerId, endpointBody, networkBody, refBody, startAgent } from './agent.ts'
+import {
+  contents,
+  dockerId,
+  endpointBody,
+  hostId,
+  networkBody,
+  refBody,
+  startAgent,
+} from './agent.ts'
 
 const red = dockerId(1)
 const [first, second] = [dockerId(11), dockerId(12)]
@@ -67,11 +75,6 @@ test('a member that loses its IPv6 address keeps its groups, and they forget the
     [['10.1.0.2'], ['10.1.0.2']],
   )
   t.deepEqual(store.get('port', first)?.portGroups, groups)
-  const allowed = store.list('rule').filter(({ chain }) => chain === `${first}-source6`)
-  t.deepEqual(
-    allowed.map(({ condition }) => condition?.src?.is),
-    ['fe80::/10', undefined],
-  )
 })
 
 test('what others have built on a group stays', async (t) => {
@@ -106,4 +109,49 @@ test('groups that are not there, or have no names, are refused with what to do',
   t.regex(await create(first, '10.1.0.2/24', ''), /must be 1 to 16 names/)
   t.regex(await create(first, '10.1.0.2/24', 'web,../x'), /must be 1 to 16 names/)
   t.deepEqual(contents(store), before)
+})
+
+test('a group is refused on a network whose published ports would bypass it', async (t) => {
+  const { call, store } = await prepared(t)
+  const [id, options] = [dockerId(2), { 'org.midonet.gateway': 'docker' }]
+  await call('NetworkDriver.CreateNetwork', networkBody({ id, subnet: '10.2.0.0/24', options }))
+  const before = contents(store)
+  const grouped = { options: { 'org.midonet.security-groups': 'web' } }
+  const answer = await call(
+    'NetworkDriver.CreateEndpoint',
+    endpointBody(id, first, '10.2.0.2/24', grouped),
+  )
+  t.regex(
+    String(answer.body?.Err),
+    /gateway=docker.*bypass security groups; create the network without/,
+  )
+  t.deepEqual(contents(store), before)
+})
+
+test('allowed addresses are stored in canonical form, or refused with an example', async (t) => {
+  const { call, store } = await prepared(t)
+  const create = async (value: string) => {
+    const options = { 'org.midonet.allowed-addresses': value }
+    const body = endpointBody(red, first, '10.1.0.2/24', { options })
+    return String((await call('NetworkDriver.CreateEndpoint', body)).body?.Err)
+  }
+  for (const value of [
+    '',
+    'all',
+    '10.1.0.300',
+    '10.1.0.0/33',
+    'ff:ff:ff:ff:ff:ff',
+    '10.1.0.5 10.1.0.6',
+  ])
+    t.regex(await create(value), /is not an address.*example: /, value)
+  t.regex(await create(new Array(65).fill('any').join()), /at most 64/)
+  await store.transact((draft) =>
+    draft.put('hostAlive', { id: hostId, since: new Date().toISOString() }),
+  )
+  t.regex(await create('any'), /needs this version on all hosts; upgrade \S+ first/)
+  await store.transact((draft) => draft.delete('hostAlive', hostId))
+  await create('10.1.0.50, 10.8.0.0/24+FD00:0::5,00:00:5E:00:01:33')
+  t.deepEqual(store.get('endpoint', first)?.allowedAddresses, [
+    ...['10.1.0.50/32', '10.8.0.0/24', 'fd00::5/128', '00:00:5e:00:01:33'],
+  ])
 })

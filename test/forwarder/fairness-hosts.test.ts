@@ -89,6 +89,8 @@ interface Segment {
   readonly to?: Station
   /** Another source address than the sender's own. */
   readonly src?: string
+  /** A half-open TCP connection never counts against its target. */
+  readonly isUdp?: boolean
 }
 
 /** Whether a segment, by default a SYN to the target, gets there. */
@@ -96,12 +98,14 @@ function reaches(cluster: Cluster, from: Station, segment: Segment = {}): boolea
   const { port = 50_000, family = 4, flags = tcpSyn, to = target } = segment
   const { src = family === 4 ? ipOf(from) : ip6Of(from) } = segment
   const next = from.network === to.network ? to : routerOn(from.network)
+  const proto = segment.isUdp ? 17 : 6
   const ip =
     family === 4
-      ? `eth_type(0x0800),ipv4(src=${src},dst=${ipOf(to)},proto=6,tos=0,ttl=64,frag=no)`
-      : `eth_type(0x86dd),ipv6(src=${src},dst=${ip6Of(to)},proto=6,tclass=0,hlimit=64,frag=no)`
-  const tcp = `tcp(src=${port},dst=80),tcp_flags(${flags})`
-  const bytes = frame(`eth(src=${macOf(from)},dst=${macOf(next)}),${ip},${tcp}`)
+      ? `eth_type(0x0800),ipv4(src=${src},dst=${ipOf(to)},proto=${proto},tos=0,ttl=64,frag=no)`
+      : `eth_type(0x86dd),ipv6(src=${src},dst=${ip6Of(to)},proto=${proto},tclass=0,hlimit=64,frag=no)`
+  const ports = `(src=${port},dst=80)`
+  const transport = segment.isUdp ? `udp${ports}` : `tcp${ports},tcp_flags(${flags})`
+  const bytes = frame(`eth(src=${macOf(from)},dst=${macOf(next)}),${ip},${transport}`)
   return cluster.exchange(from.id, bytes, 5).some((one) => one.interface === to.id)
 }
 
@@ -137,14 +141,14 @@ for (const family of [4, 6] as const)
 test('nobody uses up the limit of a container of a third host by its address', (t) => {
   const cluster = world()
   cluster.bind(routed2.id, 'h3')
-  t.is(flood(cluster, routed, { src: ipOf(routed2) }), limit)
+  t.is(flood(cluster, routed, { src: ipOf(routed2), isUdp: true }), limit)
   t.deepEqual(counts(cluster), { target: [6, 14] })
   t.true(reaches(cluster, routed2))
 })
 
 test('clients that are on no network of the router share flows, and the target’s limit', (t) => {
   const cluster = world()
-  for (let at = 0; at < 20; at++) reaches(cluster, routed, { src: `203.0.${at}.9` })
+  for (let at = 0; at < 20; at++) reaches(cluster, routed, { src: `203.0.${at}.9`, isUdp: true })
   t.deepEqual(counts(cluster), { target: [6, 14] })
   t.is(cluster.host('h1').forwarder.status().flows, 1)
 })
@@ -152,9 +156,9 @@ test('clients that are on no network of the router share flows, and the target�
 test('an address that becomes a container’s is counted as that from then on', (t) => {
   const cluster = world()
   const late = { id: 'late', network: 2, number: 9 } as const
-  t.true(reaches(cluster, routed, { src: ipOf(late), port: 1 }))
+  t.true(reaches(cluster, routed, { src: ipOf(late), port: 1, isUdp: true }))
   plug(cluster, late)
-  t.true(reaches(cluster, late))
+  t.true(reaches(cluster, late, { isUdp: true }))
   t.deepEqual(counts(cluster), { target: [1, 0], late: [1, 0] })
 })
 
@@ -166,9 +170,9 @@ test('and so is one whose network joins the router', (t) => {
     put('port', { ...onRouter, id: 'up', mac: macOf(routerOn(2)), addresses: ['192.0.2.1/24'] }),
   )
   cluster.bind('up', 'h2')
-  t.true(reaches(cluster, { ...routed, id: 'up' }, { port: 1 }))
+  t.true(reaches(cluster, { ...routed, id: 'up' }, { port: 1, isUdp: true }))
   cluster.put(...linkOf(2))
-  t.true(reaches(cluster, routed))
+  t.true(reaches(cluster, routed, { isUdp: true }))
   t.deepEqual(counts(cluster), { target: [1, 0], routed: [1, 0] })
 })
 
@@ -216,14 +220,14 @@ test('senders beyond the bound count against the target, until idle ones have ma
   )
   t.true(many.every((one) => reaches(cluster, one, { flags: tcpRst })))
   t.true(reaches(cluster, beside))
-  t.true(reaches(cluster, beside2))
+  t.true(reaches(cluster, beside2, { isUdp: true }))
   t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0] })
   // Its flow stays in use.
   for (let ms = 0; ms <= limits.releaseMs; ms += 1_000) {
-    reaches(cluster, beside2)
+    reaches(cluster, beside2, { isUdp: true })
     cluster.run(1_000, 1_000)
   }
-  t.is(flood(cluster, beside2), limit)
+  t.is(flood(cluster, beside2, { isUdp: true }), limit)
   t.is(flood(cluster, many[0] ?? beside), limit)
   t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0], beside2: [6, 14], s0: [6, 14] })
 })

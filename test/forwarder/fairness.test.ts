@@ -61,9 +61,16 @@ for (const way of ['a to the outside', 'a to a member beside it', 'to members el
 test('what comes by a port that leads to a whole network counts against its target', (t) => {
   const net = withGroup(6)
   net.run('port a on red if=a')
-  for (let at = 0; at < 8; at++) net.send({ ...flooder, srcPort: 40_000 + at }, tcpSyn)
+  for (let at = 0; at < 8; at++) net.send({ ...flooder, protocol: 'udp', srcPort: 40_000 + at })
   t.like(net.world.forwarder.status().portConnections, [{ port: 'far1', open: 6, refused: 2 }])
   t.true(opens(net, { ...other, srcPort: 40_000 }))
+})
+
+test('half-open connections from such a port lock nobody out', (t) => {
+  const net = withGroup(6)
+  net.run('port a on red if=a')
+  t.is(flood(net, flooder), 20)
+  t.true(opens(net, { ...answerTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
 })
 
 for (const protocol of ['tcp', 'udp'] as const)

@@ -62,6 +62,7 @@ test('a trickle of connections after a burst lets most blocks go', (t) => {
   open(made, 'in1', 10_000, 1_000)
   t.true(heldBy(made, 'h1') >= 488)
   close(made, 'in1', 10_000, 1_000)
+  made.run(5_000, 1_000)
   for (let at = 0; at < 12; at++) {
     made.run(10_000, 1_000)
     t.is(open(made, 'in1', 20_000 + at * 5, 5).length, 5)

@@ -101,6 +101,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain prerouting {
 		type nat hook prerouting priority dstnat - 10; policy accept;
+		iifname != "loopback0" ip daddr 127.0.0.0/8 return
 		fib daddr type local jump publish
 	}
 	chain output {

@@ -87,6 +87,11 @@ export function addNat(
     { inPorts: byGateway, ethType, dstGroup: { ...isPublic, not: true } },
     { kind: 'drop' },
   ]
+  // SNAT translates only TCP, UDP and ICMP. Nothing else may leave with a tenant's own source.
+  const untranslated: Line = [
+    { outPorts: byGateway, ethType, srcGroup: { ...isPublic, not: true } },
+    { kind: 'drop' },
+  ]
   return {
     inboundChain: plan.addChain(`${router}:in`, [
       ...(isSnat ? [unasked] : []),
@@ -95,6 +100,7 @@ export function addNat(
     ]),
     outboundChain: plan.addChain(`${router}:out`, [
       [{ outPorts: byGateway, ethType }, jump(leave)],
+      ...(isSnat ? [untranslated] : []),
     ]),
   }
 }

@@ -17,10 +17,18 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
     def loadbalancer_create(self, loadbalancer: Any) -> None:
         _require_unicast(loadbalancer.vip_address)
         _require(not loadbalancer.additional_vips, 'a load balancer has one address')
+        self.loadbalancer_update(None, loadbalancer)
         for listener in loadbalancer.listeners or ():
             self.listener_create(listener)
         for pool in loadbalancer.pools or ():
             self.pool_create(pool)
+
+    def loadbalancer_update(self, old_loadbalancer: Any, new_loadbalancer: Any) -> None:
+        # Octavia before version 16 has no such field.
+        _require(not getattr(new_loadbalancer, 'vip_sg_ids', None),
+                 "a VIP has no security groups; filter clients by the members' security groups")
+        _require(not new_loadbalancer.vip_qos_policy_id,
+                 "a VIP has no QoS policy; set one on the members' ports")
 
     def listener_create(self, listener: Any) -> None:
         _require_one('protocol', listener.protocol, 'TCP', 'UDP')
@@ -65,7 +73,7 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
     def _accept(self, *args: Any, **kwargs: Any) -> None:
         pass
 
-    loadbalancer_update = health_monitor_update = _accept
+    health_monitor_update = _accept
     loadbalancer_delete = listener_delete = pool_delete = _accept
     member_delete = health_monitor_delete = _accept
 

@@ -60,9 +60,13 @@ def _send(balancer_id: str) -> Optional[Json]:
     with contextlib.closing(db_api.get_session()) as session:
         balancer = session.get(models.LoadBalancer, balancer_id)
         is_gone = balancer is None or balancer.provisioning_status in GONE
+        # An update does not pass the VIP's security groups to the driver, which would refuse them.
+        has_groups = not is_gone and bool(getattr(balancer.vip, 'sg_ids', None))
         change = {'resource': 'loadbalancers', 'id': balancer_id,
-                  'object': None if is_gone else _describe(balancer)}
+                  'object': None if is_gone or has_groups else _describe(balancer)}
         refused = CLIENT.call('/neutron/changes', {'changes': [change]})['refused']
+        if has_groups:
+            refused = [f'{balancer_id}: a VIP has no security groups; remove them']
         if refused:
             LOG.error('MidoNet does not take a load balancer: %s', refused)
         if balancer is None:

@@ -254,6 +254,17 @@ test("a floating IP is reached by an operator's router on the external network, 
   ])
 })
 
+test('a router with SNAT lets no packet out with an untranslated source', async (t) => {
+  const { cluster, send } = await open(...edge)
+  const stations = [{ mac: mac(22), addresses: ['203.0.113.9'] }]
+  cluster.put(put('port', { id: 'up', kind: 'bridge', bridge: 'public', adminUp: true, stations }))
+  cluster.bind('up', 'h1')
+  const out = (packet: string) => send('p1', eth(1, 5)(packet))
+  t.deepEqual(out(udp('10.1.0.11', '203.0.113.9', 7, 2000)), ['up 203.0.113.2>203.0.113.9'])
+  for (const protocol of [4, 41, 47, 50, 132])
+    t.deepEqual(out(ipv4('10.1.0.11', '203.0.113.9', protocol)), [], `protocol ${protocol}`)
+})
+
 for (const client of [1, 3])
   test(`a forwarded port answers a machine inside, on ${client === 1 ? 'another' : 'its own'} host`, async (t) => {
     const port_forwardings = [

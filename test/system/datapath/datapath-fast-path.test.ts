@@ -3,6 +3,7 @@
  *
  *    in 10.1.0.2 ─ mn… ══ mu… ─ this host ─ eth0 192.0.2.1 ══ out 192.0.2.2 ── MTU 1300 ── far 198.51.100.2
  */
+
 import { spawnSync } from 'node:child_process'
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
@@ -14,6 +15,7 @@ import { interfaceIndex } from '../../../datapath/syscall.ts'
 import { toCidr } from '../../../gateway/link.ts'
 import { askDatagram, Sockets } from '../../lab/sockets.ts'
 import { enterFreshNetwork } from '../../lab/tap-port.ts'
+import { eventually } from '../../wait.ts'
 
 const [mn, mu] = ['mn00000000001', 'mu00000000001']
 const [hostIp, outIp, farIp] = ['192.0.2.1', '192.0.2.2', '198.51.100.2']
@@ -62,6 +64,7 @@ const plan = (source = hostIp): FastPlan => ({
   ],
   published: [{ at: at(hostIp, 8080), to: at('10.1.0.2', 80) }],
   answering: [at('10.1.0.2', 53)],
+  tunnelPorts: [4789],
 })
 
 let path = openFastPath()
@@ -188,6 +191,26 @@ test.serial('when it is shut the host takes new connections, and each keeps its 
 
 test.serial('what answers a published UDP port is left to the host', async (t) => {
   t.like(await askDatagram(await inside.datagrams(53), outIp, 53), { seenAs: `${hostIp}:53` })
+})
+
+test.serial('tunnel ports and privileged source ports are left to the host', async (t) => {
+  await out.serveDatagrams(4789)
+  const seenAs = async (from: number, to: number) =>
+    (await askDatagram(await inside.datagrams(from), outIp, to)).seenAs
+  t.is(await seenAs(47_000, 4789), `${hostIp}:47000`)
+  t.is(shifted(29_365), 4789)
+  t.not(await seenAs(29_365, 53), `${hostIp}:4789`)
+  t.is(await seenAs(700, 53), `${hostIp}:700`)
+  t.is((await inside.connect(outIp, 443, 701)).seenAs, `${hostIp}:701`)
+})
+
+test.serial('a reset from outside with the expected number ends a connection', async (t) => {
+  const talk = await out.connect(hostIp, 8080, 48_000)
+  t.true(await talk.echoes())
+  const state = () => [...path.connections()].find(({ far }) => far.port === 48_000)?.state
+  t.is(state(), 'established')
+  talk.socket.resetAndDestroy()
+  await eventually(t, state, 'closing')
 })
 
 test.serial('UDP that never pauses follows the host to another address', async (t) => {

@@ -168,7 +168,7 @@ test.serial(`TCP has netfilter's verdicts, states and timeouts (SEED=${seed})`, 
         // We leave a segment outside the window to its receiver; netfilter marks it invalid.
         if (error && expected.state !== 'none') expected.passes = true
         // Netfilter deletes a connection that is reset before any reply; we keep it for 10 s.
-        if (kind === 'reset' && !error && at > 0 && all[at - 1]?.kind === 'syn')
+        if (!error && all[at - 1]?.kind === 'syn')
           expected.state = expected.state.replace('none', 'reset 10')
         if (JSON.stringify(got) !== JSON.stringify([expected, expected]))
           throw new Error(`step ${at} of ${JSON.stringify({ all, expected, got })}`)

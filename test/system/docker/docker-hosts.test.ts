@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { Engine, image } from '../../lab/engine.ts'
 import type { EtcdCluster } from '../../lab/etcd-cluster.ts'
-import { joinUnderlay, startStore, stopStore } from '../../lab/hosts.ts'
+import { joinUnderlay, startStore, stopStore, underlayOf } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
 let etcd: EtcdCluster
@@ -84,6 +84,45 @@ test.serial('containers of one network reach each other over engines', async (t)
   const [one, two] = [await addressOn(0, 'shop'), await addressOn(1, 'shop')]
   t.true(await engine(0).reaches('shop0', two))
   t.true(await engine(1).reaches('shop1', one))
+})
+
+test.serial('no container sends to a tunnel, or from its port', async (t) => {
+  const other = underlayOf(1)
+  // Counts what arrives at the other host with this payload, before the tunnel takes it.
+  const probe = `add table ip probe; add chain ip probe in { type filter hook prerouting priority -500; }
+    add rule ip probe in ip protocol udp @th,64,32 0x70726f62 counter`
+  await engine(1).run('nft', probe)
+  t.teardown(() => engine(1).run('nft', 'delete table ip probe'))
+  const arrived = async () =>
+    Number(/packets (\d+)/.exec((await engine(1).run('nft', 'list table ip probe')).stdout)?.[1])
+  await guest(t, 0, 'bridged', 'bridge')
+  await engine(0).exec('bridged', 'ip', 'address', 'add', '192.168.77.99/32', 'dev', 'eth0')
+  const send = async (container: string, ...datagrams: (readonly [string, number, number])[]) => {
+    const script = `(async () => { for (const [address, from, to] of ${JSON.stringify(datagrams)})
+      await new Promise((sent) => { const socket = require('dgram').createSocket('udp4')
+        socket.bind(from, address, () => socket.send('probe', to, '${other}', () => socket.close(sent))) }) })()`
+    const pid = await engine(0).pidOf(container)
+    const { stderr } = await engine(0).run(
+      'nsenter',
+      '-t',
+      pid,
+      '-n',
+      process.execPath,
+      '-e',
+      script,
+    )
+    t.is(stderr, '')
+  }
+  const attempts = [
+    ['', 5000, 4789],
+    ['', 4789, 40_000],
+    ['', 5001, 5002],
+  ] as const
+  await send('shop0', ...attempts)
+  await send('bridged', ['192.168.77.99', 5000, 4789], ...attempts)
+  // The last datagram of each container is an ordinary one.
+  await eventually(t, arrived, (count) => count >= 2)
+  t.is(await arrived(), 2)
 })
 
 /** The names in a container's hosts file. */

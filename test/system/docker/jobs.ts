@@ -8,7 +8,7 @@ const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: t
 
 export const jobs: readonly Job[] = [
   { ...bundle('docker', 'publish', 'compose'), shards: ['default'] },
-  { ...bundle('tenant', 'security-groups', 'way-out'), shards: ['default'] },
+  { ...bundle('tenant', 'security-groups', 'way-out', 'isolation'), shards: ['default'] },
   { files: filesOf('complaints'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['default', 'soaks'] },
@@ -22,6 +22,7 @@ export const jobs: readonly Job[] = [
   },
   { files: filesOf('docker-hosts'), shards: ['default'] },
   { files: filesOf('fast-path'), shards: ['default'] },
+  { files: filesOf('label-at-boot'), shards: ['faults'] },
   { files: filesOf('real-timers'), shards: ['default', 'faults'] },
   { files: filesOf('soak'), shards: ['default', 'soaks'] },
   { files: filesOf('survive'), shards: ['default', 'faults'] },

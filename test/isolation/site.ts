@@ -1,0 +1,203 @@
+/**
+ * One host with networks and containers as the driver writes them, over any datapath. Networks 1 to 3 share
+ * a router that has an uplink; container N.M has the addresses 10.N.0.M and fd00:N::M.
+ */
+import { MemoryDatapath } from '../../datapath/memory.ts'
+import { createEndpoint } from '../../driver/endpoint.ts'
+import { macOfEndpoint, macOfGateway } from '../../driver/mac.ts'
+import { createNetwork } from '../../driver/network.ts'
+import { readNetworkOptions } from '../../driver/options.ts'
+import { Forwarder } from '../../forwarder/forwarder.ts'
+import { noDevices } from '../../forwarder/tunnels.ts'
+import { openMemoryStore } from '../../topology/memory.ts'
+import { type Condition, kinds } from '../../topology/model.ts'
+import type { Change, Draft, Store } from '../../topology/store.ts'
+import { memoryWorld } from '../datapath/memory-world.ts'
+import type { Delivered, World } from '../datapath/net.ts'
+import { ethernet, type Payload } from './frames.ts'
+
+const host = 'h'
+
+export interface Station {
+  readonly id: string
+  readonly network: number
+  readonly mac: string
+  readonly ip: string
+  readonly ip6: string
+}
+
+export function stationAt(network: number, number: number): Station {
+  const ip = `10.${network}.0.${number}`
+  const mac = number === 1 ? macOfGateway(`${ip}/24`) : macOfEndpoint(`${ip}/24`, '')
+  return { id: `c${network}-${number}`, network, mac, ip, ip6: `fd00:${network}::${number}` }
+}
+
+/** The host's end of the uplink. */
+export const outside: Station = {
+  ...{ id: 'uplink', network: 0, mac: '02:00:00:00:00:01' },
+  ...{ ip: '169.254.1.1', ip6: 'fd99::1' },
+}
+
+export type Rule = readonly [action: 'accept' | 'drop', condition?: Condition]
+
+export interface Attachment {
+  readonly groups?: readonly string[]
+  readonly allowed?: readonly string[]
+  readonly sandbox?: string
+}
+
+/** Writes the topology. */
+export class Plan {
+  readonly draft: Draft
+
+  constructor(draft: Draft) {
+    this.draft = draft
+    draft.put('host', { id: host, name: host })
+  }
+
+  /** Network 4 has a router of its own. */
+  network(number: number, options: Record<string, unknown> = {}): void {
+    const gateway = stationAt(number, 1)
+    createNetwork(this.draft, {
+      ...{ id: `n${number}`, host: [], hostId: host, newId: () => 'shared' },
+      options: readNetworkOptions({
+        ...(number < 4 && { 'org.midonet.router': 'shared' }),
+        ...options,
+      }),
+      subnets: [{ subnet: `10.${number}.0.0/24`, gateway: `${gateway.ip}/24` }],
+      subnets6: [{ subnet: `fd00:${number}::/64`, gateway: `${gateway.ip6}/64` }],
+    })
+  }
+
+  uplink(): void {
+    const { id, mac, ip, ip6 } = outside
+    const [router, weight] = ['shared', 100]
+    this.draft.put('port', {
+      ...{ id, kind: 'router', router, adminUp: true, mac: '02:00:00:00:00:02' },
+      ...{ addresses: ['169.254.1.2/30'], addresses6: ['fd99::2/64'] },
+      ...{ neighbors: [{ address: ip, mac }], neighbors6: [{ address: ip6, mac }] },
+    })
+    for (const [all, gateway] of [
+      ['0.0.0.0/0', ip],
+      ['::/0', ip6],
+    ] as const)
+      this.draft.put('route', {
+        id: `to-${gateway}`,
+        router,
+        src: all,
+        dst: all,
+        action: 'port',
+        port: id,
+        gateway,
+        weight,
+      })
+    this.draft.put('uplink', {
+      id,
+      router,
+      host,
+      interface: 'mu0',
+      hostAddress: `${ip}/30`,
+      hostMac: mac,
+    })
+    this.#bind(id)
+  }
+
+  /** The chain of a group, or with `NAME-out` that of its egress. */
+  group(name: string, ...rules: readonly Rule[]): void {
+    this.draft.put('chain', { id: name, name })
+    for (const [position, [kind, condition]] of rules.entries())
+      this.draft.put('rule', {
+        id: `${name}-${position}`,
+        chain: name,
+        position,
+        action: { kind },
+        ...(condition && { condition }),
+      })
+  }
+
+  container(
+    { id, network, ip, ip6 }: Station,
+    { groups = [], allowed, sandbox }: Attachment = {},
+  ): void {
+    const endpoint = createEndpoint(this.draft, {
+      ...{ id, network: `n${network}`, host, address: `${ip}/24`, address6: `${ip6}/64` },
+      ...{ mac: undefined, securityGroups: groups, allowedAddresses: allowed },
+    })
+    if (sandbox !== undefined) this.draft.put('endpoint', { ...endpoint, sandbox })
+    this.#bind(id)
+  }
+
+  /** A port without source validation, such as a host's network card. */
+  cable({ id, network }: Station): void {
+    this.draft.put('port', { id, kind: 'bridge', bridge: `n${network}`, adminUp: true })
+    this.#bind(id)
+  }
+
+  #bind(id: string): void {
+    this.draft.put('binding', { id, host, interface: id })
+  }
+}
+
+export class Site {
+  readonly store: Store
+  readonly forwarder: Forwarder
+  readonly #world: World
+
+  private constructor(store: Store, world: World) {
+    this.store = store
+    this.#world = world
+    const now = () => performance.now()
+    this.forwarder = new Forwarder({
+      datapath: world.datapath,
+      host,
+      now,
+      epoch: 1,
+      tunnels: noDevices,
+    })
+    const changes = kinds.flatMap((kind) =>
+      store.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
+    )
+    this.forwarder.apply({ revision: store.revision, changes })
+    store.watch((batch) => this.forwarder.apply(batch))
+  }
+
+  static async open(
+    write: (plan: Plan) => void,
+    world = memoryWorld(new MemoryDatapath()),
+  ): Promise<Site> {
+    const store = await openMemoryStore()
+    await store.transact((draft) => write(new Plan(draft)))
+    return new Site(store, world)
+  }
+
+  async change(write: (plan: Plan) => void): Promise<void> {
+    await this.store.transact((draft) => write(new Plan(draft)))
+  }
+
+  /** The frames that leave after one has entered. */
+  inject(from: Station, frame: Uint8Array): readonly Delivered[] {
+    this.#world.send(from.id, frame)
+    while (this.forwarder.round(64) > 0);
+    return this.#world.take()
+  }
+
+  /** Whether a packet arrives, sent twice so that the second meets the flow of the first. */
+  delivers(
+    from: Station,
+    to: Station,
+    payload: Payload,
+    tags: readonly number[] = [],
+    mac = from.mac,
+  ): boolean {
+    const next = from.network === to.network ? to : stationAt(from.network, 1)
+    const frame = ethernet(mac, next.mac, payload, tags)
+    return [frame, frame]
+      .flatMap((one) => this.inject(from, one))
+      .some(({ name }) => name === to.id)
+  }
+
+  /** The reasons for which packets were dropped. */
+  get drops(): string {
+    return Object.keys(this.forwarder.status().drops).join('\n')
+  }
+}

@@ -1,0 +1,284 @@
+/** What a container with raw sockets must not achieve, and what must keep working. */
+import type { TestFn } from 'ava'
+import { changeMac } from '../../driver/endpoint.ts'
+import { formatIpv6, parseMac } from '../../packet/address.ts'
+import { linkLocalOf } from '../../packet/address6.ts'
+import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
+import type { World } from '../datapath/net.ts'
+import * as build from './frames.ts'
+import { ip, tcp, udp } from './frames.ts'
+import { outside, type Plan, type Rule, Site, type Station, stationAt } from './site.ts'
+
+export const [gateway, web, db, hostile, cable] = [1, 20, 30, 10, 99].map((number) =>
+  stationAt(1, number),
+) as [Station, Station, Station, Station, Station]
+export const [routed, unrelated] = [stationAt(2, 10), stationAt(4, 20)]
+/** The interfaces that a world needs. */
+export const interfaces = [web, db, hostile, cable, routed, unrelated, outside].map(({ id }) => id)
+
+const families = ['ip', 'ip6'] as const
+const port = (first: number) => ({ dstPorts: { is: { first, last: first } } })
+const only80: Rule = ['accept', port(80)]
+const allBut80: readonly Rule[] = [['drop', port(80)], ['accept']]
+const linkLocal = ({ mac }: Station) => formatIpv6(linkLocalOf(parseMac(mac) ?? 0))
+
+type Open = (write: (plan: Plan) => void) => Promise<Site>
+
+export function testIsolation(test: TestFn, world: () => World, name = ''): void {
+  const open: Open = (write) =>
+    Site.open((plan) => {
+      plan.network(1)
+      plan.uplink()
+      write(plan)
+    }, world())
+  const named = ((title: string, body: never) =>
+    test.serial(name + title, body)) as TestFn['serial']
+  for (const declare of [testSources, testExceptions, testFilters, testNetworks])
+    declare(named, open)
+}
+
+function testSources(test: TestFn['serial'], open: Open): void {
+  test("a container cannot send from another container's address", async (t) => {
+    const site = await open((plan) => {
+      for (const number of [2, 4]) plan.network(number)
+      plan.group('web', only80)
+      for (const member of [web, unrelated]) plan.container(member, { groups: ['web'] })
+      for (const one of [db, hostile, routed]) plan.container(one)
+    })
+    for (const at of families) {
+      const sends = (from: Station, as: Station) =>
+        site.delivers(from, db, ip(as[at], db[at], 17, udp(5, 9)))
+      t.deepEqual([sends(hostile, hostile), sends(routed, routed)], [true, true])
+      for (const victim of [web, gateway, routed, unrelated])
+        t.false(sends(hostile, victim), victim[at])
+      t.false(sends(routed, web))
+    }
+    t.false(site.delivers(hostile, db, ip(hostile.ip, db.ip, 17, udp(5, 9)), [], web.mac))
+    t.false(site.delivers(hostile, db, ip(linkLocal(web), linkLocal(db), 17, udp(5, 9))))
+    t.regex(site.drops, /source address is not allowed; .* org\.midonet\.allowed-addresses=ADDRESS/)
+  })
+
+  test('an address is protected from the moment that it is assigned', async (t) => {
+    const site = await open((plan) => [db, hostile].map((one) => plan.container(one)))
+    const sends = () =>
+      families.map((at) => site.delivers(hostile, db, ip(web[at], db[at], 17, udp(5, 9))))
+    t.deepEqual(sends(), [true, true])
+    await site.change((plan) => plan.container(web))
+    t.deepEqual(sends(), [false, false])
+  })
+
+  for (const groups of [[], ['web']])
+    test(`a ${groups.length > 0 ? 'member' : 'container'} cannot pose as the gateway`, async (t) => {
+      const site = await open((plan) => {
+        plan.group('web', only80)
+        plan.container(web, { groups: ['web'] })
+        plan.container(hostile, { groups })
+      })
+      const arp = (as: Station, hardware = 1) =>
+        build.arpReply(hostile.mac, as.ip, web.mac, web.ip, hardware)
+      const advertisement = (target: string) =>
+        build.neighborAdvertisement(linkLocal(hostile), web.ip6, target, hostile.mac)
+      for (const honest of [arp(hostile), advertisement(hostile.ip6)])
+        t.true(site.delivers(hostile, web, honest))
+      const forged = [
+        ...[
+          arp(gateway),
+          arp(gateway, 6),
+          advertisement(gateway.ip6),
+          advertisement(linkLocal(gateway)),
+        ],
+        build.routerAdvertisement(linkLocal(hostile), web.ip6),
+      ]
+      for (const [at, payload] of forged.entries())
+        t.false(site.delivers(hostile, web, payload), `${at}`)
+      t.false(site.delivers(hostile, web, arp(gateway), [0x88a8]))
+    })
+
+  test('the uplink does not translate an invented source', async (t) => {
+    const site = await open((plan) => plan.container(hostile))
+    const leaves = (src: string, dst: string) =>
+      site.delivers(hostile, outside, ip(src, dst, 17, udp(5, 9)))
+    t.deepEqual([leaves(hostile.ip, '192.0.2.9'), leaves(hostile.ip6, '2001:db8::9')], [true, true])
+    t.deepEqual(
+      [leaves('198.51.100.7', '192.0.2.9'), leaves('fd77::7', '2001:db8::9')],
+      [false, false],
+    )
+  })
+
+  test('a container cannot reserve the MAC address of the next one', async (t) => {
+    const site = await open((plan) => plan.container(hostile))
+    await site.change(({ draft }) => changeMac(draft, hostile.id, hostile.mac, web.mac))
+    await t.notThrowsAsync(site.change((plan) => plan.container(web)))
+  })
+}
+
+function testExceptions(test: TestFn['serial'], open: Open): void {
+  const [virtualIp, virtualMac] = ['10.1.0.50', '00:00:5e:00:01:33']
+
+  test('keepalived, a nested machine and a VPN gateway need no option', async (t) => {
+    const site = await open((plan) => {
+      for (const one of [db, hostile]) plan.container(one)
+      const route = { id: 'vpn', router: 'shared', src: '0.0.0.0/0', dst: '10.8.0.0/24', weight: 1 }
+      plan.draft.put('route', { ...route, action: 'port', port: 'n1:router', gateway: hostile.ip })
+    })
+    t.true(
+      site.delivers(
+        hostile,
+        db,
+        build.arpReply(virtualMac, virtualIp, db.mac, db.ip),
+        [],
+        virtualMac,
+      ),
+    )
+    t.true(site.delivers(hostile, db, ip(virtualIp, db.ip, 17, udp(5, 9)), [], virtualMac))
+    t.true(site.delivers(hostile, db, ip('10.8.0.6', db.ip, 17, udp(5, 9)), [0x8100]))
+    for (const src of [virtualIp, '10.8.0.6'])
+      t.true(site.delivers(hostile, outside, ip(src, '192.0.2.9', 17, udp(5, 9))), src)
+  })
+
+  test('a container on two networks uses either of its addresses on both', async (t) => {
+    const site = await open((plan) => {
+      plan.network(2)
+      for (const one of [hostile, routed]) plan.container(one, { sandbox: '/netns/1' })
+    })
+    t.true(site.delivers(hostile, outside, ip(routed.ip, '192.0.2.9', 17, udp(5, 9))))
+  })
+
+  test('a member uses its own and its allowed addresses, and no others', async (t) => {
+    const site = await open((plan) => {
+      plan.group('web', only80)
+      plan.container(web, { groups: ['web'], allowed: [`${virtualIp}/32`, virtualMac] })
+      plan.container(hostile, { allowed: ['any'] })
+      plan.container(db)
+    })
+    const sends = (src: string, mac: string) =>
+      site.delivers(web, db, ip(src, db.ip, 17, udp(5, 9)), [], mac)
+    t.deepEqual([sends(web.ip, web.mac), sends(virtualIp, virtualMac)], [true, true])
+    t.deepEqual([sends('10.1.0.51', web.mac), sends(web.ip, '02:00:00:00:00:77')], [false, false])
+    t.true(site.delivers(hostile, db, build.routerAdvertisement(linkLocal(hostile), db.ip6)))
+  })
+
+  test('a DHCP server in a container serves all clients but those of the topology', async (t) => {
+    const site = await open((plan) => [db, hostile].map((one) => plan.container(one)))
+    const offers = () =>
+      [db.mac, virtualMac].map((mac) =>
+        site.delivers(hostile, db, build.dhcpOffer(hostile.ip, db.ip, mac)),
+      )
+    t.deepEqual(offers(), [true, true])
+    await site.change(({ draft }) => {
+      draft.put('dhcpSubnet', {
+        id: 's',
+        bridge: 'n1',
+        subnet: '10.1.0.0/24',
+        enabled: true,
+        gateway: gateway.ip,
+      })
+      draft.put('dhcpHost', { id: 'd', subnet: 's', mac: db.mac, address: db.ip })
+    })
+    t.deepEqual(offers(), [false, true])
+  })
+}
+
+function testFilters(test: TestFn['serial'], open: Open): void {
+  const withRules = (rules: readonly Rule[], egress: readonly Rule[] = [['accept']]) =>
+    open((plan) => {
+      plan.group('web', ...rules)
+      plan.group('web-out', ...egress)
+      plan.container(web, { groups: ['web'] })
+      plan.container(hostile)
+      plan.cable(cable)
+    })
+
+  test("a packet forged from the member's address opens no port", async (t) => {
+    const site = await withRules([only80])
+    for (const from of [hostile, cable])
+      for (const at of families)
+        for (const protocol of [6, 17]) {
+          const header = (src: number, dst: number) =>
+            protocol === 6 ? tcp(src, dst, tcpSyn) : udp(src, dst)
+          site.delivers(from, web, ip(web[at], from[at], protocol, header(22, 80)))
+          t.false(site.delivers(from, web, ip(from[at], web[at], protocol, header(80, 22))))
+        }
+  })
+
+  test('tags of VLAN 0 do not hide a packet from rules', async (t) => {
+    const site = await withRules(allBut80, allBut80)
+    for (const [from, to] of [
+      [cable, web],
+      [hostile, web],
+      [web, cable],
+    ] as const) {
+      const sends = (dstPort: number, tags: number[]) =>
+        site.delivers(from, to, ip(from.ip, to.ip, 17, udp(5, dstPort)), tags)
+      t.true(sends(81, [0x8100]))
+      for (const tags of [[0x8100], [0x88a8], [0x8100, 0x8100]]) t.false(sends(80, tags), `${tags}`)
+    }
+  })
+
+  test('a fragment that splits the transport header does not pass a rule about ports', async (t) => {
+    const site = await withRules(allBut80)
+    const sends = (at: 'ip' | 'ip6', dstPort: number, options: build.IpOptions) =>
+      site.delivers(
+        cable,
+        web,
+        ip(cable[at], web[at], 6, [...tcp(5, dstPort, tcpSyn), 0, 0, 0, 0], options),
+      )
+    for (const at of families)
+      t.deepEqual([sends(at, 81, { cut: 24 }), sends(at, 80, { cut: 8 })], [true, false])
+    t.false(sends('ip6', 80, { cut: 8, headers: 1 }))
+    t.false(sends('ip6', 80, { cut: 8, headers: 1, padding: tcp(5, 81, tcpSyn) }))
+  })
+
+  test('a connection from before a group is closed, although the server sends first', async (t) => {
+    const site = await withRules([])
+    for (const flags of [tcpAck, tcpSyn | tcpAck]) {
+      t.true(site.delivers(web, hostile, ip(web.ip, hostile.ip, 6, tcp(22, 5000 + flags, flags))))
+      t.false(site.delivers(hostile, web, ip(hostile.ip, web.ip, 6, tcp(5000 + flags, 22, tcpAck))))
+    }
+  })
+
+  test('an ICMP error does not carry data past egress rules', async (t) => {
+    const site = await withRules([only80], [['drop']])
+    for (const at of families) {
+      const request = ip(hostile[at], web[at], 17, udp(5, 80))
+      t.true(site.delivers(hostile, web, request))
+      t.true(site.delivers(web, hostile, build.errorQuoting(web[at], hostile[at], request)))
+      t.false(site.delivers(web, cable, build.errorQuoting(web[at], cable[at], request)))
+    }
+  })
+}
+
+function testNetworks(test: TestFn['serial'], open: Open): void {
+  for (const allowed of [undefined, ['any']]) {
+    const variant = allowed ? ', also without source validation' : ''
+
+    test(`nothing from an internal network takes the uplink${variant}`, async (t) => {
+      const site = await open((plan) => {
+        plan.network(2, { 'com.docker.network.internal': true })
+        plan.container(routed, allowed && { allowed })
+        plan.container(db)
+      })
+      for (const at of families) {
+        t.true(site.delivers(routed, db, ip(routed[at], db[at], 17, udp(5, 9))))
+        for (const src of [routed[at], cable[at]])
+          for (const dst of [outside[at], at === 'ip' ? '192.0.2.9' : '2001:db8::9'])
+            t.false(site.delivers(routed, outside, ip(src, dst, 17, udp(5, 9))), `${src} to ${dst}`)
+      }
+    })
+
+    test(`the gateway does not relay around enable_icc=false${variant}`, async (t) => {
+      const peer = { ...stationAt(2, 30), id: db.id }
+      const site = await open((plan) => {
+        plan.network(2, { 'com.docker.network.bridge.enable_icc': 'false' })
+        plan.container(routed, allowed && { allowed })
+        for (const one of [peer, hostile]) plan.container(one)
+      })
+      const byGateway = { ...peer, mac: stationAt(2, 1).mac }
+      for (const at of families) {
+        t.true(site.delivers(hostile, peer, ip(hostile[at], peer[at], 17, udp(5, 9))))
+        for (const { [at]: src } of [routed, stationAt(2, 1), stationAt(7, 7)])
+          t.false(site.delivers(routed, byGateway, ip(src, peer[at], 17, udp(5, 9))), src)
+      }
+    })
+  }
+}

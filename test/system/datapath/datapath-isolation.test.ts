@@ -1,0 +1,32 @@
+/** Isolation on the eBPF programs of the kernel that runs. */
+import test from 'ava'
+import { openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
+import type { World } from '../../datapath/net.ts'
+import { isLong, scaled, soakMs } from '../../effort.ts'
+import { testHostilePort } from '../../isolation/hostile.ts'
+import { interfaces, testIsolation } from '../../isolation/suite.ts'
+import { enterFreshNetwork, TapPort } from '../../lab/tap-port.ts'
+
+enterFreshNetwork()
+const taps = interfaces.map((name) => new TapPort(name))
+const datapath = openEbpfDatapath({ connectionLimit: 1024 })
+const world: World = {
+  datapath,
+  interfaces,
+  send: (name, frame) => taps.find((tap) => tap.name === name)?.send(frame),
+  take: () => taps.flatMap((tap) => tap.take().map(({ frame }) => ({ name: tap.name, frame }))),
+  reopen: () => world,
+}
+
+/** The one datapath, without the flows and connections of the previous topology. */
+function restore(): World {
+  for (const { id } of [...datapath.flows()]) datapath.remove(id)
+  for (const one of [...datapath.connections.list()]) datapath.connections.remove(one)
+  return world
+}
+
+testIsolation(test, restore)
+testHostilePort(test, restore, {
+  numRuns: scaled(isLong ? 5_000 : 100),
+  interruptAfterTimeLimit: isLong ? soakMs / 10 : 60_000,
+})
