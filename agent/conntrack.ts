@@ -11,7 +11,12 @@ import { isEstablished, isOver } from '../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import { idleLimitMs, isClosing, type StateEntry, type StateKey } from '../simulator/state/entry.ts'
+import {
+  connectionFlagsOf,
+  idleLimitMs,
+  type StateEntry,
+  type StateKey,
+} from '../simulator/state/entry.ts'
 import { reportLimits, type Talk, type Talks } from '../topology/schema/report.ts'
 import type { Reader } from '../topology/store.ts'
 
@@ -117,8 +122,11 @@ function tellTracked(connection: TrackedConnection): string {
   const there = wayOfTracked(connection)
   const back = turned(wayOfTracked(connection, connection.translated))
   const protocol = word(key, 0) & 0xff
-  const state = isOver(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
-  return tell(protocol, there, back, state, leftMs)
+  return tell(protocol, there, back, stateOf(protocol, flags), leftMs)
+}
+
+function stateOf(protocol: number, flags: number): string {
+  return isOver(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
 }
 
 function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
@@ -130,7 +138,7 @@ function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
 }
 
 function tellEntry(entry: StateEntry, nowMs: number): string {
-  const state = isClosing(entry) ? 'closing' : entry.replied ? 'established' : 'new'
+  const state = stateOf(entry.protocol, connectionFlagsOf(entry))
   const leftMs = idleLimitMs(entry) - (nowMs - entry.lastSeenMs)
   return tell(
     entry.protocol,

@@ -5,7 +5,7 @@ import type { Draft, Reader } from '../topology/store.ts'
 import { uplinkChains } from '../topology/uplink.ts'
 import type { OwnAddresses, OwnSubnet } from './own-address.ts'
 import type { LinkPublication } from './publication.ts'
-import { type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts'
+import { allPorts, type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts'
 import { uplinkRules6 } from './uplink6.ts'
 
 /** A link whose one port translates. */
@@ -48,12 +48,14 @@ export function completeRules(draft: Draft, link: TranslatingLink): void {
 }
 
 function wantedRules(link: TranslatingLink): readonly Rule[] {
+  // All hosts write a tenant's link, and earlier versions would change other ports back.
+  const sourcePorts = link.own === undefined ? undefined : allPorts
   return [
-    ...uplinkRules(link, link.publications),
+    ...uplinkRules(link, link.publications, sourcePorts),
     ...(link.own === undefined
       ? []
       : ownRules(link, link.own.addresses, link.own.subnets, link.publications)),
-    ...uplinkRules6(link.id, link.link6, link.publications),
+    ...uplinkRules6(link.id, link.link6, link.publications, sourcePorts),
   ]
 }
 

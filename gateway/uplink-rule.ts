@@ -32,8 +32,15 @@ export interface LinkEnds extends LinkAddresses {
   readonly link6?: LinkAddresses | undefined
 }
 
+export interface PortRange {
+  readonly first: number
+  readonly last: number
+}
+
 /** Below them are the ports of services, which published ports often have. */
-const ports = { first: 1024, last: 65_535 } as const
+const ports: PortRange = { first: 1024, last: 65_535 }
+/** With these, a privileged source port stays privileged, as NFS exports with `secure` require. */
+export const allPorts: PortRange = { first: 1, last: 65_535 }
 const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: protoIcmpv6 } as const
 /** Positions of own addresses are below it; of all else, of either family, above. */
 export const translated = 100_000
@@ -46,8 +53,13 @@ const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
 export function uplinkRules(
   ends: LinkEnds,
   publications: readonly LinkPublication[],
+  sourcePorts = ports,
 ): readonly Rule[] {
-  return [...inboundRules(ends), ...publishedRules(ends, publications), ...outboundRules(ends)]
+  return [
+    ...inboundRules(ends),
+    ...publishedRules(ends, publications),
+    ...outboundRules(ends, sourcePorts),
+  ]
 }
 
 /** Lets own addresses pass as they are: for the host's own NAT beyond, and for whom it knows. */
@@ -129,7 +141,7 @@ function linkedRules(
       `${last}-${endpoint}`,
       position + places.ofOneKept - 1,
       { src },
-      snatTo(link.inside, 'accept'),
+      snatTo(link.inside, 'accept', allPorts),
     ),
   ]
 }
@@ -174,7 +186,7 @@ function publishedRules(
   })
 }
 
-function outboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
+function outboundRules({ id, inside, outside }: LinkEnds, sourcePorts: PortRange): readonly Rule[] {
   const rule = ruler(uplinkChains(id).outbound)
   const fromLink = { src: { is: `${inside}/32` } }
   const toHost = { dst: { is: `${outside}/32` } }
@@ -189,7 +201,7 @@ function outboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
       { kind: 'accept' },
     ),
     rule('host', translated + 5, { ...toHost, flow: { is: 'return' } }, { kind: 'accept' }),
-    rule('way-out', translated + 6, undefined, snatTo(inside, 'accept')),
+    rule('way-out', translated + 6, undefined, snatTo(inside, 'accept', sourcePorts)),
   ]
 }
 
@@ -208,8 +220,8 @@ export function portPosition(protocol: 'tcp' | 'udp', port: number): number {
 }
 
 /** Gives connections an address and a port of it. */
-export function snatTo(address: string, verdict: Verdict): RuleAction {
-  return { kind: 'snat', targets: [{ first: address, last: address, ports }], verdict }
+export function snatTo(address: string, verdict: Verdict, range = ports): RuleAction {
+  return { kind: 'snat', targets: [{ first: address, last: address, ports: range }], verdict }
 }
 
 /** Leads connections to an address, at a port. */

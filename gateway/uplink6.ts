@@ -3,6 +3,7 @@
  * as it is (own-address.ts). It is there when a network of the router has IPv6 (of a tenant behind a
  * provider: not yet).
  */
+
 import { formatIpv6, parseIp } from '../packet/address.ts'
 import type { Condition, RouterPort, Rule, Uplink } from '../topology/model.ts'
 import type { Draft, Reader } from '../topology/store.ts'
@@ -10,6 +11,7 @@ import { uplinkChains, uplinkRoute } from '../topology/uplink.ts'
 import { defaultWeight } from './addressing.ts'
 import { hostIp, routerAddressOf, servedNetworks } from './link.ts'
 import type { LinkPublication } from './publication.ts'
+import type { PortRange } from './uplink-rule.ts'
 import {
   dnatTo,
   type LinkAddresses,
@@ -65,6 +67,7 @@ export function uplinkRules6(
   id: string,
   link: LinkAddresses | undefined,
   publications: readonly LinkPublication[],
+  sourcePorts?: PortRange,
 ): readonly Rule[] {
   if (link === undefined) return []
   const chains = uplinkChains(id)
@@ -85,7 +88,7 @@ export function uplinkRules6(
     outbound('hairpin6', translated + 10, fromLink, { kind: 'reverseSnat', verdict: 'accept' }),
     outbound('own6', translated + 11, fromLink, { kind: 'accept' }),
     outbound('link6', translated + 12, { src: { is: 'fe80::/10' } }, { kind: 'accept' }),
-    outbound('way-out6', translated + 13, undefined, snatTo(link.inside, 'accept')),
+    outbound('way-out6', translated + 13, undefined, snatTo(link.inside, 'accept', sourcePorts)),
   ]
 }
 

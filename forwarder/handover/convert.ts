@@ -3,7 +3,7 @@ import type { TrackedConnection } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { type Ends, endsOf, keyOf, turnEnds } from '../../packet/connection.ts'
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
-import { etherTypeIpv4 } from '../../packet/extract.ts'
+import { etherTypeIpv4, protoTcp } from '../../packet/extract.ts'
 import { createKey, word } from '../../packet/flow-key.ts'
 import {
   connectionFlagsOf,
@@ -76,6 +76,7 @@ export function entryOf(
     book,
   )
   entry.replied = (flags & connectionFlags.replied) !== 0
+  entry.isHalfOpen = protocol === protoTcp && (flags & connectionFlags.assured) === 0
   entry.finForward = (flags & connectionFlags.finOrigin) !== 0
   entry.finBackward = (flags & connectionFlags.finReply) !== 0
   if ((flags & connectionFlags.reset) !== 0) entry.resetMs = nowMs

@@ -5,7 +5,7 @@
  */
 import { decode, encode } from '../../packet/bytes.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { flagsOf } from '../../simulator/state/entry.ts'
+import { flagsOf, joinFlags } from '../../simulator/state/entry.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import { findKey, isSameEntry, mergeStick } from './merge.ts'
 import { type EntryRecord, type StateRecord, stateMessage, takeFitting } from './message.ts'
@@ -87,7 +87,7 @@ function recallEntry(record: EntryRecord, zone: Zone, thenMs: number): void {
     zone.state.add(remote, seenMs, [])
   } else if (isSameEntry(known, remote)) {
     // Flows do not show whether there was an answer, and how a connection ends.
-    setFlags(known, record.flags | flagsOf(known), seenMs)
+    setFlags(known, joinFlags(record.flags, flagsOf(known)), seenMs)
     known.version = Math.max(known.version, record.version)
   }
 }

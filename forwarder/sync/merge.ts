@@ -13,6 +13,7 @@ import {
   flagsOf,
   isClosing,
   isSameTuple,
+  joinFlags,
   type StateEntry,
   type StateKey,
 } from '../../simulator/state/entry.ts'
@@ -84,7 +85,8 @@ function mergeSame(
 ): Merge {
   const wasClosing = isClosing(entry)
   if (record.version > entry.version) setFlags(entry, record.flags, seenMs)
-  else if (record.version === entry.version) setFlags(entry, record.flags | flagsOf(entry), seenMs)
+  else if (record.version === entry.version)
+    setFlags(entry, joinFlags(record.flags, flagsOf(entry)), seenMs)
   entry.version = Math.max(entry.version, record.version)
   entry.lastSeenMs = Math.max(entry.lastSeenMs, seenMs)
   share(entry, record, teller)

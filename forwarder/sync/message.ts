@@ -14,8 +14,10 @@
  * receiver. Records name zones and ports by index in the list of names. Every message is complete
  * in itself: what is larger than one is several, each acknowledged for itself.
  */
+
 import type { Words6 } from '../../packet/address6.ts'
 import { type Codec, MalformedError, type Reader, type Writer } from '../../packet/bytes.ts'
+import { entryFlags } from '../../simulator/state/entry.ts'
 import type { ZoneKind } from '../../simulator/state/zones.ts'
 
 export const limits = {
@@ -96,6 +98,7 @@ const kinds = { tell: 1, ack: 2 } as const
 const recordKinds = { entry: 1, stick: 2, fetch: 3, done: 4 } as const
 const zoneKinds: readonly ZoneKind[] = ['port', 'bridge', 'router']
 const flagIpv6 = 0x80
+const flagsOfEntry = Object.values(entryFlags).reduce((all: number, one) => all | one, 0)
 const headSize = 6
 const tellSize = headSize + 4 + 1 + 1
 
@@ -246,7 +249,7 @@ function readEntry(reader: Reader, name: () => string): EntryRecord {
   const isIpv6 = (bits & flagIpv6) !== 0
   const there = readTuple(reader, isIpv6)
   const back = readTuple(reader, isIpv6)
-  const flags = bits & 0x0f
+  const flags = bits & flagsOfEntry
   return {
     kind: 'entry',
     zoneKind,

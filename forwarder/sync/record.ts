@@ -86,6 +86,7 @@ function sidesOf(kind: number): readonly [KeyKind, KeyKind] {
 /** Gives an entry the facts of a record; a reset that is new was seen at `resetMs`. */
 export function setFlags(entry: StateEntry, flags: number, resetMs: number): void {
   entry.replied = (flags & entryFlags.replied) !== 0
+  entry.isHalfOpen = (flags & entryFlags.halfOpen) !== 0
   entry.finForward = (flags & entryFlags.finForward) !== 0
   entry.finBackward = (flags & entryFlags.finBackward) !== 0
   const wasReset = entry.resetMs !== undefined

@@ -3,9 +3,10 @@
  * datapath has to do, and ends the chain.
  */
 import type { NatRange } from '../../packet/ct.ts'
-import { etherTypeIpv6 } from '../../packet/extract.ts'
+import { etherTypeIpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { fragLater, word } from '../../packet/flow-key.ts'
 import type { VirtualChain } from '../device/device.ts'
-import type { CheckKind, NatAction, NatTarget } from '../device/rule.ts'
+import { type CheckKind, lowPorts, type NatAction, type NatTarget } from '../device/rule.ts'
 import { mayConnect, type Walk } from '../walk/walk.ts'
 import { isUntranslated } from './nat-fragment.ts'
 
@@ -33,9 +34,23 @@ export class NatPlan {
     if (target !== undefined && (target.base !== undefined) !== (sim.work[8] === etherTypeIpv6))
       return false
     this.isWanted = true
-    this.range = target && rangeOf(action.kind === 'snat' ? 'src' : 'dst', target)
+    const isSource = action.kind === 'snat'
+    this.range =
+      target && (isSource ? rangeOf('src', portClass(sim, target)) : rangeOf('dst', target))
     return true
   }
+}
+
+/** The part of a target's ports that is on the same side of `lowPorts` as the packet's source port. */
+function portClass(sim: Walk, target: NatTarget): NatTarget {
+  if (target.firstPort === 0 || target.firstPort >= lowPorts || target.lastPort < lowPorts)
+    return target
+  const protocol = word(sim.work, 9) & 0xff
+  const hasPort =
+    word(sim.work, 9) >>> 24 !== fragLater && (protocol === protoTcp || protocol === protoUdp)
+  if (hasPort) sim.seeBits(18, 0x1_0000 - lowPorts)
+  const isLow = hasPort && (word(sim.work, 18) & 0xffff) < lowPorts
+  return isLow ? { ...target, lastPort: lowPorts - 1 } : { ...target, firstPort: lowPorts }
 }
 
 /** What `ct` makes of a rule's target. */

@@ -11,7 +11,7 @@ import { etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import { sourceFor } from '../device/address.ts'
 import type { VirtualRule } from '../device/device.ts'
-import { fragmentKindOf, type NatAction, type NatTarget } from '../device/rule.ts'
+import { fragmentKindOf, lowPorts, type NatAction, type NatTarget } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
 import { type KeyKind, keyKinds, type Side, StateEntry, zoneOf } from '../state/entry.ts'
 import type { PortChoice } from '../state/held-ports.ts'
@@ -48,9 +48,6 @@ export const limits = {
   /** Ports tried after one was found that a closed connection had: a fresh one is better. */
   probesPastClosed: 64,
 } as const
-
-/** Ports below are those of services. */
-const lowPorts = 1024
 
 /** Does what a rule says about addresses. */
 export function translate(sim: Simulation, rule: VirtualRule, action: NatAction): NatOutcome {

@@ -73,3 +73,6 @@ export function fragmentKindOf(kind: RuleAction['kind']): FragmentKind | undefin
       return undefined
   }
 }
+
+/** Servers trust source ports below this one, so source NAT keeps a port on its side of it. */
+export const lowPorts = 1024

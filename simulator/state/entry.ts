@@ -81,6 +81,8 @@ export class StateEntry implements StateKey {
   /** Its index among all entries; -1 when it is not among them. */
   place = -1
   replied = false
+  /** A SYN has created it, and its origin has sent nothing else yet. */
+  isHalfOpen = false
   finForward = false
   finBackward = false
   /** When a reset was seen. */
@@ -183,15 +185,16 @@ export function isClosing(entry: StateEntry): boolean {
 }
 
 /**
- * The agent does not see the segment that completes a handshake, so it cannot give TCP the datapath's five
+ * The agent sees no sequence numbers and its table evicts nothing, so it cannot give TCP the datapath's five
  * days. Three hours outlast Linux's first keepalive, which can be 15 minutes later than its two hours.
  */
 const idleMsMax = 10_800_000
 
-/** The entry's state as `connectionFlags`, without `lowBegan`. A reply establishes it. */
+/** The entry's state as `connectionFlags`, without `lowBegan`. */
 export function connectionFlagsOf(entry: StateEntry): number {
   return (
-    (entry.replied ? connectionFlags.replied | connectionFlags.assured : 0) |
+    (entry.replied ? connectionFlags.replied : 0) |
+    (entry.replied && !entry.isHalfOpen ? connectionFlags.assured : 0) |
     (entry.finForward ? connectionFlags.finOrigin : 0) |
     (entry.finBackward ? connectionFlags.finReply : 0) |
     (entry.resetMs === undefined ? 0 : connectionFlags.reset)
@@ -203,15 +206,28 @@ export function idleLimitMs(entry: StateEntry): number {
   return Math.min(idleMsMax, lifetimeOf(entry.protocol, connectionFlagsOf(entry)))
 }
 
-/** Flags of an entry, as they go over the wire. */
-export const entryFlags = { replied: 1, finForward: 2, finBackward: 4, reset: 8 } as const
+/** Flags of an entry, as they go over the wire. Earlier versions ignore `halfOpen`. */
+export const entryFlags = {
+  replied: 1,
+  finForward: 2,
+  finBackward: 4,
+  reset: 8,
+  halfOpen: 16,
+} as const
 
 /** The facts of an entry that change, as one number. */
-export function flagsOf({ replied, finForward, finBackward, resetMs }: StateEntry): number {
+export function flagsOf(entry: StateEntry): number {
+  const { replied, isHalfOpen, finForward, finBackward, resetMs } = entry
   return (
+    (isHalfOpen ? entryFlags.halfOpen : 0) |
     (replied ? entryFlags.replied : 0) |
     (finForward ? entryFlags.finForward : 0) |
     (finBackward ? entryFlags.finBackward : 0) |
     (resetMs === undefined ? 0 : entryFlags.reset)
   )
+}
+
+/** The flags of an entry of which two hosts have each seen some packets. */
+export function joinFlags(one: number, other: number): number {
+  return ((one | other) & ~entryFlags.halfOpen) | (one & other)
 }

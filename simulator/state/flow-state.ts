@@ -6,8 +6,8 @@
  * makes are effects, which `commitState` puts in when the packet goes on. So a packet that is
  * dropped later on its way leaves nothing behind.
  *
- *   new ──reply──▶ established ──both FIN, or RST──▶ closing ──▶ gone
- *                       ▲─────────SYN, or traffic goes on─┘
+ *   new ──reply, and of TCP the origin's ACK──▶ established ──both FIN, or RST──▶ closing ──▶ gone
+ *                                                    ▲─────────SYN, or traffic goes on─┘
  *
  * Time and traffic keep entries: flows that rest on one say when they last carried a packet.
  */
@@ -55,6 +55,8 @@ export class FlowState {
   readonly fragments = new FragmentTable()
   readonly #keys = new TupleTable<StateKey>()
   readonly #entries: StateEntry[] = []
+  /** The oldest first. Another host may have completed some of them. */
+  readonly #halfOpen = new Set<StateEntry>()
   #hand = 0
   /** Says which source ports are this host's; without it all are. */
   ports: PortSource | undefined
@@ -67,8 +69,17 @@ export class FlowState {
     return this.#entries.length
   }
 
+  /** Half-open entries make room for new ones, so that a SYN flood locks nobody out. */
   get isFull(): boolean {
-    return this.#entries.length >= this.limit
+    return this.#entries.length >= this.limit && this.#oldestHalfOpen() === undefined
+  }
+
+  #oldestHalfOpen(): StateEntry | undefined {
+    for (const entry of this.#halfOpen) {
+      if (entry.isHalfOpen) return entry
+      this.#halfOpen.delete(entry)
+    }
+    return undefined
   }
 
   find(
@@ -135,6 +146,9 @@ export class FlowState {
       this.#keys.delete(forward)
       return
     }
+    const evicted = this.#entries.length < this.limit ? undefined : this.#oldestHalfOpen()
+    if (evicted !== undefined) this.remove(evicted, tags)
+    if (entry.isHalfOpen) this.#halfOpen.add(entry)
     entry.lastSeenMs = nowMs
     entry.place = this.#entries.length
     this.#entries.push(entry)
@@ -158,6 +172,13 @@ export class FlowState {
     entry.lastSeenMs = nowMs
     if (!isForward) entry.replied = true
     const isOpening = (flags & tcpSyn) !== 0 && (flags & (tcpFin | tcpRst)) === 0
+    if (isForward && !isOpening) {
+      entry.isHalfOpen = false
+      this.#halfOpen.delete(entry)
+    } else if (isForward && wasClosing) {
+      entry.isHalfOpen = true
+      this.#halfOpen.add(entry)
+    }
     if (wasClosing && (isOpening || (flags === 0 && silentMs >= limits.reviveMs))) {
       entry.finForward = false
       entry.finBackward = false
@@ -180,6 +201,7 @@ export class FlowState {
       last.place = at
     }
     entry.place = -1
+    this.#halfOpen.delete(entry)
     this.#keys.delete(entry.forward)
     this.#keys.delete(entry.backward)
     if ((entry.zoneNumber & zoneIpv6) !== 0)

@@ -18,7 +18,7 @@ import {
 import { copyKey, createKey, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
 import type { IcmpQuote } from '../../packet/icmp-quote.ts'
-import { tcpAck, tcpFin, tcpRst } from '../../packet/tcp.ts'
+import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualPort } from '../device/device.ts'
 import type { NatAction } from '../device/rule.ts'
 import { noNumber } from '../state/address-book.ts'
@@ -381,7 +381,10 @@ export class ChainContext {
     const flags = entry.protocol === protoTcp ? word(walk.work, 19) & 0x07 : 0
     const isEnding = (flags & (tcpFin | tcpRst)) !== 0 || isClosing(entry)
     if (isEnding) this.unkeyed = true
-    if (isEnding || (!key.isForward && !entry.replied))
+    // The SYN has a flow of its own, so that the agent sees the ACK that follows it.
+    const awaitsAck = key.isForward && entry.isHalfOpen
+    if (awaitsAck) walk.seeBits(19, tcpSyn)
+    if (isEnding || (awaitsAck && flags === 0) || (!key.isForward && !entry.replied))
       walk.effects.push({ kind: 'useState', key, flags })
   }
 
@@ -390,8 +393,10 @@ export class ChainContext {
     if (!this.missed.includes(entry.tag)) walk.tag(entry.tag)
     walk.sources.push(entry)
     walk.effects.push({ kind: 'addState', entry, instead })
-    if (entry.protocol === protoTcp && (word(walk.work, 19) & (tcpFin | tcpRst)) !== 0)
-      this.unkeyed = true
+    const flags = entry.protocol === protoTcp ? word(walk.work, 19) : 0
+    if ((flags & (tcpFin | tcpRst)) !== 0) this.unkeyed = true
+    entry.isHalfOpen = (flags & tcpSyn) !== 0
+    if (entry.isHalfOpen) walk.seeBits(19, tcpSyn)
   }
 
   /** Id or quote of an ICMP message; undefined when there is none or the bytes are not at hand. */

@@ -69,7 +69,8 @@ test('what comes by a port that leads to a whole network counts against its targ
 test('half-open connections from such a port lock nobody out', (t) => {
   const net = withGroup(6)
   net.run('port a on red if=a')
-  t.is(flood(net, flooder), 20)
+  for (let srcPort = 40_000; srcPort < 40_020; srcPort++)
+    t.truthy(net.send({ ...flooder, srcPort }, tcpSyn))
   t.true(opens(net, { ...answerTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
 })
 

@@ -119,10 +119,10 @@ test('state is told once for each host and change, and acknowledged', (t) => {
   t.is(world.stateFrames - before, 4)
   world.exchange('up3', back('up3', port, synAck))
   world.exchange('in1', there(4000, ack))
-  // The answer was seen, by h3; the other two are told.
-  t.is(world.stateFrames - before, 8)
+  // The reply and the end of the handshake are each reported to the other two hosts.
+  t.is(world.stateFrames - before, 12)
   world.run(5_000)
-  t.is(world.stateFrames - before, 8)
+  t.is(world.stateFrames - before, 12)
 })
 
 test('who closes a connection is known by all', (t) => {

@@ -5,7 +5,7 @@
  *                        └─ uplink ─ the outside          published: port 8080 of 169.254.1.2 is b's 80
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { uplinkRules } from '../../gateway/uplink-rule.ts'
+import { allPorts, uplinkRules } from '../../gateway/uplink-rule.ts'
 import { formatIp } from '../../packet/address.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
@@ -89,7 +89,7 @@ export class TranslatingWorld {
     const ends = { id: 'up', inside: '169.254.1.2', outside: '169.254.1.1' }
     this.world.put(
       ...Object.values(chains).map((id) => put('chain', { id })),
-      ...uplinkRules(ends, published).map((rule) => put('rule', rule)),
+      ...uplinkRules(ends, published, allPorts).map((rule) => put('rule', rule)),
     )
     this.run('filter port up in=up-in out=up-out')
     this.world.forwarder.adopt()

@@ -123,7 +123,7 @@ export function testHostilePort(
     `${name}a hostile port reaches no service that the rules deny (SEED=${seed})`,
     async (t) => {
       t.timeout(900_000)
-      let connections = 0
+      let delivered = 0
       const property = fc.asyncProperty(anyCase, async ({ attacker, rules, packets }) => {
         const from = attacker === 'routed' ? routed : attacker === 'cable' ? cable : hostile
         const site = await Site.open((plan) => {
@@ -143,10 +143,10 @@ export function testHostilePort(
           if (violation !== undefined)
             throw new Error(`${attacker}, packet ${at}: ${violation}: ${JSON.stringify(previous)}`)
         }
-        connections += site.forwarder.status().connections
+        delivered += site.deliveries
       })
       await fc.assert(property, runs)
-      t.true(connections > 0, 'no packet was ever accepted')
+      t.true(delivered > 0, 'no packet was ever accepted')
     },
   )
 }

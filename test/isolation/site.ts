@@ -141,6 +141,8 @@ export class Plan {
 export class Site {
   readonly store: Store
   readonly forwarder: Forwarder
+  /** Frames that have left by any interface. */
+  deliveries = 0
   readonly #world: World
 
   private constructor(store: Store, world: World) {
@@ -178,7 +180,9 @@ export class Site {
   inject(from: Station, frame: Uint8Array): readonly Delivered[] {
     this.#world.send(from.id, frame)
     while (this.forwarder.round(64) > 0);
-    return this.#world.take()
+    const delivered = this.#world.take()
+    this.deliveries += delivered.length
+    return delivered
   }
 
   /** Whether a packet arrives, sent twice so that the second meets the flow of the first. */
