@@ -9,8 +9,8 @@
 #               -e 'chain create name db' \
 #               -e 'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept'
 #
-# Groups are given by label, which every Docker Compose knows, 1.29 too; a label is followed a moment after the
-# container's start. With Docker Compose 2.27 or later say it at the service's network instead, and the port is
+# Groups are given by label, which every Docker Compose knows, 1.29 too; a label filters egress only from a moment
+# after the container's start. With Docker Compose 2.27 or later say it at the service's network instead, and the port is
 # in its groups from the first packet on:
 #
 #     networks:
