@@ -10,6 +10,11 @@ enterFreshNetwork()
 const taps = ['mda', 'mdb', 'mdc'].map((name) => new TapPort(name))
 let current: OvsDatapath = openOvsDatapath()
 
+/** Creates interfaces in addition to the three that the shared suites use. */
+export function addInterfaces(names: readonly string[]): void {
+  taps.push(...names.map((name) => new TapPort(name)))
+}
+
 /** Upcalls that came while the datapath was only to do its own work. */
 let kept: Upcall[] = []
 

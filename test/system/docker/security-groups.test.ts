@@ -138,7 +138,7 @@ scenario('a container’s label puts it into groups, and its name is known', asy
   )
   t.regex(traced.stdout, /front/, traced.stderr)
   const status = (await engine.midonet('status', '--verbose')).stdout
-  t.regex(status, / labelled +red .* db \(label db\)/)
+  t.regex(status, / labelled +red .* db \(label db; egress unfiltered during start\)/)
   await engine.mustDocker('rm', '-f', 'labelled', 'alone')
   await cli('chain nobody delete')
 })

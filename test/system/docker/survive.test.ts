@@ -122,22 +122,32 @@ async function removeNetwork(t: ExecutionContext, name: string): Promise<void> {
   await engine.mustDocker('network', 'rm', name)
 }
 
-/** Docker answers before it has started all containers again. */
-async function allRun(t: ExecutionContext): Promise<void> {
+/**
+ * Docker answers before it has started all containers again. After a kill it may also report the previous
+ * process as running, so `sinceMs` is the earliest start that counts.
+ */
+async function allRun(t: ExecutionContext, sinceMs = 0): Promise<void> {
   const stateOf = async (name: string) => {
-    type Inspected = { State: { Status: string; Error: string } }
+    type Inspected = { State: { Status: string; Error: string; StartedAt: string } }
     const { State } = await engine.askDocker<Inspected>(`/containers/${name}/json`)
+    if (Date.parse(State.StartedAt) < sinceMs) return 'not restarted'
     return `${State.Status} ${State.Error}`.trim()
   }
   const states = () => Promise.all(['red1', 'red2', 'blue1'].map(stateOf))
   await eventually(t, states, ['running', 'running', 'running'], 60_000)
 }
 
-async function allReach(t: ExecutionContext): Promise<void> {
-  await allRun(t)
+async function allReach(t: ExecutionContext, sinceMs = 0): Promise<void> {
+  await allRun(t, sinceMs)
   const [red2, blue1] = [await engine.address('red2', 'red'), await engine.address('blue1', 'blue')]
-  for (const address of [red2, blue1, outsideAddress])
-    t.true(await engine.reaches('red1', address), address)
+  for (const address of [red2, blue1, outsideAddress]) {
+    const { code, stdout, stderr } = await engine.exec('red1', 'ping', '-c1', '-W5', address)
+    t.is(
+      code,
+      0,
+      code === 0 ? '' : stdout + stderr + (await engine.midonet('status', '--verbose')).stdout,
+    )
+  }
 }
 
 test.serial(
@@ -268,16 +278,18 @@ if (isLong)
   test.serial('Docker killed: containers come back and nothing is left over', async (t) => {
     const before = await engine.leftovers()
     await engine.stopDocker('KILL')
+    const killedMs = Date.now()
     await engine.startDocker()
-    await allReach(t)
+    await allReach(t, killedMs)
     await nothingLeft(t, before)
   })
 
 test.serial('Docker and the agent killed together', async (t) => {
   const before = await engine.leftovers()
   await Promise.all([engine.stopDocker('KILL'), engine.stopAgent('KILL')])
+  const killedMs = Date.now()
   await Promise.all([engine.startAgent(), engine.startDocker()])
-  await allReach(t)
+  await allReach(t, killedMs)
   await nothingLeft(t, before)
 })
 

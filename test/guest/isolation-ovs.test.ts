@@ -1,0 +1,22 @@
+/** Runs in a guest (test/vm): isolation on the Open vSwitch module. */
+import test from 'ava'
+import type { World } from '../datapath/net.ts'
+import { scaled } from '../effort.ts'
+import { testHostilePort } from '../isolation/hostile.ts'
+import { interfaces, testIsolation } from '../isolation/suite.ts'
+import { addInterfaces, restore } from './ovs-world.ts'
+
+addInterfaces(interfaces)
+
+function restoreWithoutConnections(): World {
+  const world = restore()
+  const { connections } = world.datapath
+  for (const one of [...(connections?.list() ?? [])]) connections?.remove(one)
+  return world
+}
+
+testIsolation(test, restoreWithoutConnections)
+testHostilePort(test, restoreWithoutConnections, {
+  numRuns: scaled(100),
+  interruptAfterTimeLimit: 120_000,
+})
