@@ -45,9 +45,16 @@ const anyPacket = fc.record({
 })
 type Packet = typeof anyPacket extends fc.Arbitrary<infer T> ? T : never
 
+const acceptAll: GroupRule = { action: 'accept', protocol: null, port: null, isTrusted: false }
+
+/** A list of exceptions to "accept" fails open where an allow list would fail closed. */
+const anyRules = fc
+  .tuple(fc.array(anyRule, { minLength: 1, maxLength: 3 }), fc.boolean())
+  .map(([rules, isDenyList]) => (isDenyList ? [...rules, acceptAll] : rules))
+
 const anyCase = fc.record({
   attacker: fc.constantFrom('container', 'member', 'routed', 'cable'),
-  rules: fc.array(anyRule, { minLength: 1, maxLength: 3 }),
+  rules: anyRules,
   packets: fc.array(anyPacket, { minLength: 10, maxLength: 40 }),
 })
 

@@ -4,6 +4,7 @@ import { fixture } from '../../fixture.ts'
 import { startRouter } from '../../lab/bgp-world.ts'
 import { image } from '../../lab/engine.ts'
 import { Cloud, manual, type Resource } from '../../lab/openstack/cloud.ts'
+import { suite } from '../../lab/openstack/controller.ts'
 import { Machine, nova, Station } from '../../lab/openstack/machine.ts'
 import { eventually } from '../../wait.ts'
 
@@ -409,6 +410,22 @@ test.serial('containers stand beside machines, and no address is given twice', a
   await eventually(t, reserved, [])
 })
 
+/** Options that the provider cannot apply to a VIP must not be accepted. */
+async function refusesVipOptions(t: ExecutionContext, path: string, vip_subnet_id: string) {
+  const create = (fields: object) =>
+    cloud.create('lbaas/loadbalancers', { vip_subnet_id, ...fields })
+  const qos = { vip_qos_policy_id: (await cloud.create('qos/policies', { name: 'vip' })).id }
+  await t.throwsAsync(create(qos), { message: /a VIP has no QoS policy/ })
+  await t.throwsAsync(cloud.call('PUT', path, { loadbalancer: qos }), { message: /no QoS policy/ })
+  // Octavia has security groups for a VIP from version 16.
+  if (suite === 'bookworm') return
+  const groups = { vip_sg_ids: [(await cloud.create('security-groups', { name: 'vip' })).id] }
+  await t.throwsAsync(create(groups), { message: /a VIP has no security groups/ })
+  await cloud.call('PUT', path, { loadbalancer: groups })
+  await cloud.becomes(path, 'ERROR', 'provisioning_status')
+  t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
+}
+
 test.serial("Octavia's load balancers balance, tell their members' health, and go", async (t) => {
   t.timeout(12 * 60_000)
   await expose()
@@ -445,6 +462,7 @@ test.serial("Octavia's load balancers balance, tell their members' health, and g
   await cloud.call('DELETE', `lbaas/pools/${pool_id}/members/${dead}`)
   await cloud.becomes(path, 'ONLINE', 'operating_status')
   await settled()
+  await refusesVipOptions(t, path, vip.vip_subnet_id)
   await cloud.call('DELETE', `${path}?cascade=true`)
   await eventually(t, () => cloud.list('lbaas/loadbalancers'), [], 60_000)
   t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
