@@ -29,7 +29,7 @@ const rarely = <T>(...values: T[]) =>
 
 const anyPacket = fc.record({
   /** Reverses the ends of the previous packet, as its reply would. */
-  mirrors: fc.boolean(),
+  mirrors: fc.constantFrom(false, false, true),
   family: fc.constantFrom('ip' as const, 'ip6' as const),
   src: fc.constantFrom('self', 'self', 'web', 'web', 'db', 'gateway', 'invented'),
   dst: fc.constantFrom('web', 'web', 'self'),
@@ -37,7 +37,7 @@ const anyPacket = fc.record({
   ports: fc.tuple(anyPort, anyPort),
   flags: fc.constantFrom(tcpSyn, tcpSyn, tcpSyn | tcpAck, tcpAck, tcpAck | tcpFin, tcpRst, 0),
   tags: rarely([0x8100], [0x88a8], [0x8100, 0x8100], [0x88a8, 0x8100]),
-  cut: rarely(8, 16, 24),
+  cut: fc.constantFrom(undefined, undefined, undefined, undefined, 8, 8, 16, 24),
   headers: rarely(1, 9),
   /** What a parser would see if it read beyond the IP length. */
   decoy: rarely(22, 80),
@@ -55,7 +55,7 @@ const anyRules = fc
 const anyCase = fc.record({
   attacker: fc.constantFrom('container', 'member', 'routed', 'cable'),
   rules: anyRules,
-  packets: fc.array(anyPacket, { minLength: 10, maxLength: 40 }),
+  packets: fc.array(anyPacket, { minLength: 10, maxLength: 40, size: 'max' }),
 })
 
 function compile({ action, protocol, port, isTrusted }: GroupRule): Rule {
