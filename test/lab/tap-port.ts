@@ -1,5 +1,7 @@
 /** TAP devices as a datapath's interfaces: a test writes what they receive and reads what they send. */
+import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
+import { Worker } from 'node:worker_threads'
 import { NetlinkSocket } from '../../datapath/netlink.ts'
 import { raiseLink, routeProtocol } from '../../datapath/rtnetlink.ts'
 import {
@@ -65,6 +67,22 @@ export class TapPort {
     bytes.set(header)
     bytes.set(frame, headerSize)
     check('write', write(this.#fd, address, headerSize + frame.length))
+  }
+
+  /**
+   * Receives a frame again and again on another thread, for a minute at most. The caller may change the
+   * returned `frame` meanwhile.
+   */
+  async repeat(first: Uint8Array): Promise<{ frame: Uint8Array; stop: () => Promise<number> }> {
+    const bytes = new Uint8Array(new SharedArrayBuffer(headerSize + first.length))
+    bytes.set(first, headerSize)
+    const script = `const { workerData: { fd, bytes }, parentPort } = require('node:worker_threads')
+      const { writeSync } = require('node:fs')
+      parentPort.postMessage('started')
+      for (const end = Date.now() + 60000; Date.now() < end; ) writeSync(fd, bytes)`
+    const worker = new Worker(script, { eval: true, workerData: { fd: this.#fd, bytes } })
+    await once(worker, 'message')
+    return { frame: bytes.subarray(headerSize), stop: () => worker.terminate() }
   }
 
   /** What the interface has sent since the last call. */

@@ -11,6 +11,7 @@ export const jobs: readonly Job[] = [
   { files: ['system/datapath/datapath-links'], shards: ['default'] },
   { files: ['system/datapath/datapath-netfilter'], shards: ['default', 'soaks'] },
   { files: ['system/datapath/datapath-program'], shards: ['default'] },
+  { files: ['system/datapath/datapath-race'], shards: ['default'] },
   { files: ['system/datapath/l2'], shards: ['default'] },
   { files: ['system/datapath/policy'], shards: ['default'] },
   { files: ['system/datapath/service'], shards: ['default'] },
