@@ -113,15 +113,19 @@ export class SwarmMachines {
       await leader.mustDocker('node', 'update', '--availability', 'active', `m${index + 1}`)
   }
 
-  /** The objects, links and nftables tables that exist for networks and services, on all machines. */
+  /**
+   * The objects, links and nftables chains that exist for networks and services, on all machines. The table
+   * itself stays while a machine is in a tunnel zone, because it guards the tunnel ports.
+   */
   async leftovers(): Promise<readonly string[]> {
     const found: string[] = []
     for (const kind of kinds)
       for (const { id } of await this.leader.objects(kind)) found.push(`${kind} ${id}`)
     for (const [index, engine] of this.engines.entries()) {
-      const { code, stdout, stderr } = await engine.run('sh', '-ec', 'ip -o link; nft list tables')
+      const { code, stdout, stderr } = await engine.run('sh', '-ec', 'ip -o link; nft list chains')
       if (code !== 0) throw new EngineError(stderr)
-      const ours = stdout.match(/(?<=^\d+: )m[npu][0-9a-f]{11}|^table inet midonet$/gm) ?? []
+      const ours =
+        stdout.match(/(?<=^\d+: )m[npu][0-9a-f]{11}|chain (from|to)_mu[0-9a-f]{11}/gm) ?? []
       found.push(...ours.map((name) => `m${index + 1}: ${name}`))
     }
     return found

@@ -118,7 +118,7 @@ test.serial('nothing is left of a removed service and a removed network', async 
   await createWeb(swarm, 'web', '--replicas', String(nodes.length), '--publish', '8083:80')
   await eventually(t, () => activeMembers(swarm.leader), nodes.length)
   const inUse = (await swarm.leftovers()).join('\n')
-  for (const pattern of [/^vip /m, /^m2: mn/m, /^m1: table/m]) t.regex(inUse, pattern)
+  for (const pattern of [/^vip /m, /^m2: mn/m, /^m1: chain from_mu/m]) t.regex(inUse, pattern)
   await swarm.leader.mustDocker('service', 'rm', 'web')
   const balancing = ['vip', 'poolMember', 'balancerPool', 'loadBalancer']
   await eventually(t, () => Promise.all(balancing.map((kind) => swarm.count(kind))), [0, 0, 0, 0])
