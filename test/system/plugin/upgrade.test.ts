@@ -53,7 +53,7 @@ test.serial('TCP connections survive the upgrade from 472bb45', async (t) => {
   await command(engine, [
     'chain create name closed',
     'chain create name web',
-    'chain web add rule proto tcp dst-port 7100-7101 type accept',
+    'chain web add rule proto tcp dst-port 7100-7102 type accept',
   ])
   const inGroup = (group: string) => `name=red,driver-opt=org.midonet.security-groups=${group}`
   await engine.sleeper('client', inGroup('closed'))
@@ -66,10 +66,28 @@ test.serial('TCP connections survive the upgrade from 472bb45', async (t) => {
   const tracked = () => Promise.all([trackedTo(engine, 7100), trackedTo(engine, 7101)])
   const before = await tracked()
   for (const entries of before) t.regex(entries.join('\n'), /established/)
+  // Those two are idle during the upgrade, and this one is not.
+  const busy = await openConnection(engine, {
+    client: 'client',
+    address,
+    server: 'server',
+    serverPort: 7102,
+  })
+  let isUpgrading = true
+  const talk = async () => {
+    while (isUpgrading) await busy.roundTrip()
+    await busy.roundTrip()
+  }
+  const talking = t.notThrowsAsync(talk)
 
-  await upgradePlugin(engine, reference)
-  await copyRootfs(engine, builtPlugin())
-  await enablePlugin(engine)
+  try {
+    await upgradePlugin(engine, reference)
+    await copyRootfs(engine, builtPlugin())
+    await enablePlugin(engine)
+  } finally {
+    isUpgrading = false
+  }
+  await talking
   t.deepEqual(await tracked(), before)
   for (const { roundTrip } of connections) await t.notThrowsAsync(roundTrip)
   await t.notThrowsAsync(openConnection(engine, { port: 8080, server: 'server', serverPort: 7101 }))
