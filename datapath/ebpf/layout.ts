@@ -210,7 +210,10 @@ export const connection = {
   expiresAt: 0,
   mark: 8,
   flags: 12,
-  /** 16 bits: its place in `provisional` plus 1, in `closed` plus `closedMark`, or 0. A word written to `flags` clears it. */
+  /**
+   * 16 bits: its place in `provisional` plus 1, in `closed` plus `closedMark`, or 0. A word written to
+   * `flags` clears it.
+   */
   ringPlace: 14,
   owner: 16,
   other: 20,

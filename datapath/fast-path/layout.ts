@@ -106,7 +106,10 @@ export const shapes = {
     valueSize: way.size,
     count: 2 * fastLimits.ways,
   },
-  /** By a tuple without its far end: outside, a published TCP port; inside, one that answers UDP. By its far port alone: a tunnel. */
+  /**
+   * By a tuple without its far end: outside, a published TCP port; inside, one that answers UDP. By its far
+   * port alone: a tunnel.
+   */
   published: {
     ...{ name: 'published', type: 'hash', keySize: tuple.size, valueSize: target.size },
     count: 2 * fastLimits.publications,

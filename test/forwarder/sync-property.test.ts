@@ -5,6 +5,7 @@
  */
 
 import test from 'ava'
+import { idleMs } from '../../packet/connection-life.ts'
 import { isLong, scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import {
@@ -75,7 +76,12 @@ interface Connection {
   readonly from: 'in1' | 'in4'
   readonly port: number
   readonly nat: number
+  /** When its SYN was sent; undefined once its handshake is complete. */
+  openingMs: number | undefined
 }
+
+/** A half-open connection may expire after this time. */
+const halfOpenMs = idleMs.tcpHalfOpen - 10_000
 
 class Fault extends Error {
   override readonly name = 'Fault'
@@ -87,22 +93,26 @@ function run(steps: readonly Step[], seed: number): { came: number; given: numbe
   const world = cluster(snatRules(5000, 5047), { seed, loss: 0.05, repeat: 0.1, delayMs: 20 })
   const known = new Map<string, Connection>()
   const count = { came: 0, given: 0 }
+  const send = ({ from, port }: Pick<Connection, 'from' | 'port'>, flags: number) => {
+    const packet = { src: addresses[from] ?? '', dst: server, srcPort: port, dstPort: 80 }
+    return world.exchange(from, frame({ from, ...packet, flags }), 2_500)
+  }
   for (const one of steps) {
+    for (const [name, { openingMs }] of known)
+      if (openingMs !== undefined && world.nowMs - openingMs > halfOpenMs) known.delete(name)
     switch (one.kind) {
       case 'ask': {
         const name = `${one.from}:${one.port}`
         const standing = known.get(name)
-        const packet = { src: addresses[one.from] ?? '', dst: server, dstPort: 80 }
-        const flags = standing === undefined ? 2 : 16
-        const bytes = frame({ from: one.from, ...packet, srcPort: one.port, flags })
-        const [out] = world.exchange(one.from, bytes, 2_500)
+        const openingMs = world.nowMs
+        const [out] = send(one, standing === undefined ? 2 : 16)
         if (out === undefined) throw new Fault(`${name}: nothing left`)
         const nat = sourceOf(out)
         if (standing !== undefined && standing.nat !== nat)
           throw new Fault(`${name} was ${standing.nat}, is ${nat}`)
         for (const [other, { nat: taken }] of known)
           if (taken === nat && other !== name) throw new Fault(`${name} and ${other} are ${nat}`)
-        known.set(name, { from: one.from, port: one.port, nat })
+        known.set(name, standing ?? { from: one.from, port: one.port, nat, openingMs })
         break
       }
       case 'answer': {
@@ -118,6 +128,8 @@ function run(steps: readonly Step[], seed: number): { came: number; given: numbe
         const wanted = `${place} ${meant.from}: ${server}:80 > ${addresses[meant.from]}:${meant.port}`
         if (came.map(describe).join() !== wanted)
           throw new Fault(`${came.map(describe).join()} instead of ${wanted}`)
+        if (meant.openingMs !== undefined) send(meant, 16)
+        meant.openingMs = undefined
         break
       }
       case 'restart':

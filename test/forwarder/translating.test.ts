@@ -1,7 +1,9 @@
 /** Connections that the datapath translates: what they cost the agent, and that nothing ends them. */
+
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
 import { listConnections } from '../../agent/conntrack.ts'
+import { streamAfterMs } from '../../packet/connection-life.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -150,6 +152,8 @@ test('whoever keeps a connection, its packets go where the first went, and answe
           const arrived = open(net, step)
           if (arrived === undefined) throw new Error(`not opened: ${JSON.stringify(step)}`)
           standing.set(JSON.stringify(step), [step, arrived])
+          // UDP outlasts idle flows only once it has become a stream.
+          if (step.protocol === 'udp') net.world.wait(streamAfterMs + 500, streamAfterMs + 500)
         }
         for (const [name, [question, arrived]] of standing) {
           // The answer first: a question might make anew what was lost.
