@@ -14,21 +14,23 @@ from midonet_openstack.client import Json
 class MidonetProviderDriver(provider_base.ProviderDriver):
     """TCP and UDP over IPv4. Fields that a request leaves out are false."""
 
+    def create_vip_port(self, loadbalancer_id: str, project_id: str, vip_dictionary: Json,
+                        *additional_vips: Any) -> Any:
+        """Only this call of a creation has all options of the VIP. Octavia creates the port."""
+        _require_plain_vip(vip_dictionary)
+        raise exceptions.NotImplementedError()
+
     def loadbalancer_create(self, loadbalancer: Any) -> None:
         _require_unicast(loadbalancer.vip_address)
         _require(not loadbalancer.additional_vips, 'a load balancer has one address')
-        self.loadbalancer_update(None, loadbalancer)
+        _require_plain_vip(loadbalancer.to_dict())
         for listener in loadbalancer.listeners or ():
             self.listener_create(listener)
         for pool in loadbalancer.pools or ():
             self.pool_create(pool)
 
     def loadbalancer_update(self, old_loadbalancer: Any, new_loadbalancer: Any) -> None:
-        # Octavia before version 16 has no such field.
-        _require(not getattr(new_loadbalancer, 'vip_sg_ids', None),
-                 "a VIP has no security groups; filter clients by the members' security groups")
-        _require(not new_loadbalancer.vip_qos_policy_id,
-                 "a VIP has no QoS policy; set one on the members' ports")
+        _require_plain_vip(new_loadbalancer.to_dict())
 
     def listener_create(self, listener: Any) -> None:
         _require_one('protocol', listener.protocol, 'TCP', 'UDP')
@@ -86,6 +88,13 @@ def _require(holds: bool, otherwise: str) -> None:
 
 def _require_one(what: str, value: Any, *known: str) -> None:
     _require(not value or value in known, f'{what} {value}; use {" or ".join(known)}')
+
+
+def _require_plain_vip(fields: Json) -> None:
+    _require(not fields.get('vip_sg_ids'),
+             "a VIP has no security groups; filter clients by the members' security groups")
+    _require(not fields.get('vip_qos_policy_id'),
+             "a VIP has no QoS policy; set one on the members' ports")
 
 
 def _require_unicast(text: Any) -> None:
