@@ -122,10 +122,7 @@ async function removeNetwork(t: ExecutionContext, name: string): Promise<void> {
   await engine.mustDocker('network', 'rm', name)
 }
 
-/**
- * Docker answers before it has started all containers again. After a kill it may also report the previous
- * process as running, so `sinceMs` is the earliest start that counts.
- */
+/** Docker answers before it has started all containers again. Only a start after `sinceMs` counts. */
 async function allRun(t: ExecutionContext, sinceMs = 0): Promise<void> {
   const stateOf = async (name: string) => {
     type Inspected = { State: { Status: string; Error: string; StartedAt: string } }
