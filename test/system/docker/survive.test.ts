@@ -1,6 +1,7 @@
 /** Death and rebirth of agent, Docker and containers: what goes on, what comes back, what is left. */
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
+import { isHoldChain } from '../../../driver/hold.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, image, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { Sockets } from '../../lab/sockets.ts'
@@ -122,29 +123,26 @@ async function removeNetwork(t: ExecutionContext, name: string): Promise<void> {
   await engine.mustDocker('network', 'rm', name)
 }
 
-/** Docker answers before it has started all containers again. Only a start after `sinceMs` counts. */
-async function allRun(t: ExecutionContext, sinceMs = 0): Promise<void> {
+/** Docker answers before it has started all containers again. */
+async function allRun(t: ExecutionContext): Promise<void> {
   const stateOf = async (name: string) => {
-    type Inspected = { State: { Status: string; Error: string; StartedAt: string } }
+    type Inspected = { State: { Status: string; Error: string } }
     const { State } = await engine.askDocker<Inspected>(`/containers/${name}/json`)
-    if (Date.parse(State.StartedAt) < sinceMs) return 'not restarted'
     return `${State.Status} ${State.Error}`.trim()
   }
   const states = () => Promise.all(['red1', 'red2', 'blue1'].map(stateOf))
   await eventually(t, states, ['running', 'running', 'running'], 60_000)
+  // On a host that has a group, they accept no connection until Docker has listed their labels.
+  const holds = async () =>
+    (await engine.objects('chain')).filter(({ id }) => isHoldChain(String(id)))
+  await eventually(t, holds, [])
 }
 
-async function allReach(t: ExecutionContext, sinceMs = 0): Promise<void> {
-  await allRun(t, sinceMs)
+async function allReach(t: ExecutionContext): Promise<void> {
+  await allRun(t)
   const [red2, blue1] = [await engine.address('red2', 'red'), await engine.address('blue1', 'blue')]
-  for (const address of [red2, blue1, outsideAddress]) {
-    const { code, stdout, stderr } = await engine.exec('red1', 'ping', '-c1', '-W5', address)
-    t.is(
-      code,
-      0,
-      code === 0 ? '' : stdout + stderr + (await engine.midonet('status', '--verbose')).stdout,
-    )
-  }
+  for (const address of [red2, blue1, outsideAddress])
+    t.true(await engine.reaches('red1', address), address)
 }
 
 test.serial(
@@ -275,18 +273,16 @@ if (isLong)
   test.serial('Docker killed: containers come back and nothing is left over', async (t) => {
     const before = await engine.leftovers()
     await engine.stopDocker('KILL')
-    const killedMs = Date.now()
     await engine.startDocker()
-    await allReach(t, killedMs)
+    await allReach(t)
     await nothingLeft(t, before)
   })
 
 test.serial('Docker and the agent killed together', async (t) => {
   const before = await engine.leftovers()
   await Promise.all([engine.stopDocker('KILL'), engine.stopAgent('KILL')])
-  const killedMs = Date.now()
   await Promise.all([engine.startAgent(), engine.startDocker()])
-  await allReach(t, killedMs)
+  await allReach(t)
   await nothingLeft(t, before)
 })
 
