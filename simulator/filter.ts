@@ -117,7 +117,7 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
   }
 }
 
-/** Whether rules could see all that they asked for. */
+/** Whether every field that the rules match was readable. */
 function isClear(sim: Simulation): boolean {
   if (!sim.context.isHidden) return true
   sim.drop('VLAN tags, fragments or extension headers hide fields that rules match')

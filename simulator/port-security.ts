@@ -155,7 +155,7 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   return !container.memberAddresses.has(text)
 }
 
-/** Whether the port may tell its neighbours that it has an address. */
+/** Whether the port may advertise an address to its neighbours. */
 function mayClaim(
   sim: Simulation,
   port: VirtualBridgePort,

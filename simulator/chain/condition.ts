@@ -67,7 +67,7 @@ function holds(sim: Simulation, one: Check): boolean {
       sim.seeVlan()
       return one.a === noVlan ? work[7] === 0 : work[7] !== 0 && (word(work, 7) & 0xfff) === one.a
     case 'ethType':
-      // A rule that names the tag's own type has asked for nothing behind it.
+      // A rule that matches the tag's own type needs no field behind the tag.
       if (work[8] === one.a) sim.seeEthType()
       else noteHiddenByTags(sim)
       return work[8] === one.a

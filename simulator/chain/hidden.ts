@@ -9,13 +9,13 @@ import { etherTypeIpv6, isVlanType, protoTcp } from '../../packet/extract.ts'
 import { fragFirst, fragNone, word } from '../../packet/flow-key.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-/** A rule asks for the type of a frame, or for anything above Ethernet. */
+/** A rule matches the type of a frame, or any field above Ethernet. */
 export function noteHiddenByTags(sim: Simulation): void {
   sim.seeEthType()
   if (isVlanType(word(sim.work, 8))) sim.context.isHidden = true
 }
 
-/** A rule asks for the protocol of an IP packet. */
+/** A rule matches the protocol of an IP packet. */
 export function noteHiddenProtocol(sim: Simulation): void {
   const { work, context } = sim
   if (work[8] !== etherTypeIpv6) return
@@ -25,7 +25,7 @@ export function noteHiddenProtocol(sim: Simulation): void {
 }
 
 /**
- * A rule asks for the ports of an IP packet. Of IPv4 only TCP is at risk: a fragment has at least 8 bytes,
+ * A rule matches the ports of an IP packet. Of IPv4 only TCP is at risk: a fragment has at least 8 bytes,
  * which hold the header of the other protocols.
  */
 export function noteHiddenPorts(sim: Simulation): void {

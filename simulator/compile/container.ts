@@ -32,7 +32,7 @@ export class Containers {
       port.container = isValidated
         ? new Container(endpoint, () => this.#siblingsOf(endpoint), this.#memberAddresses)
         : undefined
-      // Only the flows of the port's own host rest on it.
+      // Only flows on the port's own host depend on its validation.
       if (port.vport !== 0) tags.push(port.tag)
     }
   }
@@ -72,7 +72,7 @@ export class Containers {
 
 type Compiled = Pick<VirtualContainer, 'sources' | 'byMac' | 'subnets'>
 
-/** Compiled when a packet asks: every host has all endpoints of the cluster, and validates its own. */
+/** Compiled on first use: every host has all endpoints of the cluster, and validates its own. */
 class Container implements VirtualContainer {
   readonly isMember: boolean
   readonly memberAddresses: ReadonlyMap<string, number>

@@ -185,7 +185,7 @@ export function isClosing(entry: StateEntry): boolean {
 }
 
 /**
- * The agent sees no sequence numbers and its table evicts nothing, so it cannot give TCP the datapath's five
+ * The agent sees no sequence numbers and evicts no established entry, so it cannot use the datapath's five
  * days. Three hours outlast Linux's first keepalive, which can be 15 minutes later than its two hours.
  */
 const idleMsMax = 10_800_000

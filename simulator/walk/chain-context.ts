@@ -71,7 +71,7 @@ export class ChainContext {
   src = 0
   dst = 0
   ports = 0
-  /** A rule asked for a field that the packet hides: chain/hidden.ts. */
+  /** A rule matches a field that the packet hides: chain/hidden.ts. */
   isHidden = false
   /** Keys of flow state that were looked for in vain. */
   readonly missed: Tag[] = []

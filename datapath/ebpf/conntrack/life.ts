@@ -76,7 +76,7 @@ export function unlessBeginning(a: Assembler, tracker: Tracker, label: string): 
   a.label('.mayBegin')
 }
 
-/** Makes the new connection provisional if it is TCP. For the caller to ask who opened it. Uses r1. */
+/** Makes the new connection provisional if it is TCP. The caller checks who opened it. Uses r1. */
 export function emitMarkProvisional(a: Assembler): void {
   a.load(32, 1, 10, own.protocol).when(1, 'ne', protoTcp, '.judged')
   join(a, own.known, known.isProvisional).label('.judged')
