@@ -4,5 +4,5 @@
 const [word, ...rest] = process.argv.slice(2)
 process.exitCode =
   word === 'cli'
-    ? await (await import('./cli/main.js')).runCli(rest)
-    : await (await import('./agent/command.js')).runCommand(() => import('./main.js'))
+    ? await (await import('./cli/shell/main.js')).runCli(rest)
+    : await (await import('./cli/midonet/main.js')).runCommand(() => import('./main.js'))

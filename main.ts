@@ -6,7 +6,7 @@
  * one again that was killed. So the socket is opened first, and all else is loaded then.
  */
 import { pathToFileURL } from 'node:url'
-import { openWaitingSocket } from './api/waiting-socket.ts'
+import { openWaitingSocket } from './api/early-socket.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
 export async function runAgent(): Promise<void> {

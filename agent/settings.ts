@@ -4,7 +4,7 @@ import { z } from 'zod'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
 import { closest, withoutInvisible } from '../text/typing.ts'
-import { isUnderlay } from './underlay.ts'
+import { isUnderlay } from './host/underlay.ts'
 
 const path = z.string().regex(/^\//, 'must be an absolute path')
 

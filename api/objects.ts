@@ -16,11 +16,12 @@
 import { randomUUID } from 'node:crypto'
 import { type Request, type Response, Router } from 'express'
 import { listWhole } from '../topology/address-group.ts'
-import { referencesOf } from '../topology/mark.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
-import type { Entry, Revision, Store } from '../topology/store.ts'
+import { referencesOf } from '../topology/references.ts'
+import type { Entry, Revision, Store } from '../topology/store/store.ts'
 import { DriverError, within } from './error.ts'
 import { etagOf, names, type Precondition } from './etag.ts'
+import { getWhole } from './expand.ts'
 import { describeApi } from './openapi.ts'
 import {
   applyOperations,
@@ -34,7 +35,6 @@ import { pageOf, readListQuery } from './query.ts'
 import { readRequest } from './request.ts'
 import { tellable, tellableAll } from './secret.ts'
 import { Watchers } from './watch.ts'
-import { getWhole } from './whole.ts'
 
 export const limits = { readyMs: 5_000, commitMs: 12_000 } as const
 

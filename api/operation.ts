@@ -7,14 +7,14 @@ import { deleteWhole } from '../topology/cascade.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { parseObject } from '../topology/parse.ts'
 import { ephemeralKinds } from '../topology/schema/host.ts'
-import type { Draft } from '../topology/store.ts'
+import type { Draft } from '../topology/store/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
 import { plugVtep, unplugVteps } from '../topology/vtep.ts'
 import { DriverError } from './error.ts'
 import { checkPrecondition, type Precondition } from './etag.ts'
+import { getWhole } from './expand.ts'
 import { mergePatch } from './merge-patch.ts'
 import { tellable, withStanding } from './secret.ts'
-import { getWhole } from './whole.ts'
 
 export const limits = { operationsMax: 1000 } as const
 

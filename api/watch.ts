@@ -12,11 +12,11 @@
 import type { Request, Response } from 'express'
 import { listWhole } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
-import type { ChangeBatch, Revision, Store } from '../topology/store.ts'
+import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { DriverError } from './error.ts'
+import { tellChanges } from './expand.ts'
 import { readKind } from './operation.ts'
 import { tellable } from './secret.ts'
-import { tellChanges } from './whole.ts'
 
 export const limits = {
   watchersMax: 64,

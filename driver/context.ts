@@ -3,9 +3,9 @@
 import { within } from '../api/error.ts'
 import type { Links } from '../datapath/link.ts'
 import type { Network } from '../topology/model.ts'
-import type { Revision, Store } from '../topology/store.ts'
-import type { Aside } from './aside.ts'
+import type { Revision, Store } from '../topology/store/store.ts'
 import type { HostPorts } from './host-ports.ts'
+import type { Aside } from './pending-deletion.ts'
 
 export interface DriverContext {
   readonly store: Store

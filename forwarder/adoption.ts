@@ -19,7 +19,7 @@ import { commitState } from './commit.ts'
 import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
-import type { Refusals } from './refusals.ts'
+import type { Refusals } from './observe/denials.ts'
 
 /** What adoption works on. */
 export interface AdoptionWorld {

@@ -5,7 +5,7 @@ import type { Tag } from '../simulator/table/tag.ts'
 import type { Effect } from '../simulator/walk/effect.ts'
 import type { OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
-import { isAnswerable } from './answer.ts'
+import { isAnswerable } from './responder.ts'
 
 /**
  * Whether what a walk wants remembered is to be: of what is dropped nothing, but of what is

@@ -15,13 +15,14 @@ import { stayHere } from '../simulator/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
 import { takeDue } from './announcement.ts'
-import { Answers, isAnswerable } from './answer.ts'
 import { commitState, leavesState } from './commit.ts'
-import { Drops } from './drops.ts'
 import { Executor } from './executor.ts'
 import { actionsOf, branches, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
+import { mayOpen, type Noted, Refusals, reasonOf } from './observe/denials.ts'
+import { Drops } from './observe/drops.ts'
+import { tellStory } from './observe/trace.ts'
 import {
   asReceived,
   type DeliveryCounters,
@@ -30,14 +31,13 @@ import {
   type PacketInHand,
   parkedOf,
   type WalkStart,
-} from './packet-in-hand.ts'
+} from './packet-context.ts'
 import { type Ask, type ParkedPacket, Parking } from './parking.ts'
-import { mayOpen, type Noted, Refusals, reasonOf } from './refusals.ts'
 import { ReplyCheck } from './reply-check.ts'
+import { Answers, isAnswerable } from './responder.ts'
+import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
-import { tellStory } from './trace.ts'
 import { untranslate } from './untranslate.ts'
-import { StateWaiting } from './waiting.ts'
 
 export const limits = {
   /** Packets that were set off by others and wait for their turn. */

@@ -4,7 +4,7 @@ import type { Action } from '../packet/action.ts'
 import { word } from '../packet/flow-key.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { actionsOf, branches, cut, outputsPerPiece, pieces } from './flow/actions.ts'
-import type { PacketInHand } from './packet-in-hand.ts'
+import type { PacketInHand } from './packet-context.ts'
 import { splitTracking } from './reply-check.ts'
 import { forgetTranslation } from './untranslate.ts'
 

@@ -6,7 +6,7 @@ import { parseCidr } from '../packet/address.ts'
 import { buildArpRequest } from '../packet/build.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualRouterPort } from '../simulator/device/device.ts'
-import type { Change } from '../topology/store.ts'
+import type { Change } from '../topology/store/store.ts'
 
 const limits = {
   /** Announcements of one address: other hosts may follow the change later than this one. */

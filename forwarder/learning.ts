@@ -16,7 +16,7 @@ import {
   learnMac,
   learnNeighbor,
   learnNeighbor6,
-} from '../simulator/compile/facts.ts'
+} from '../simulator/compile/learned.ts'
 import type {
   LearnedNeighbor,
   MacEntry,

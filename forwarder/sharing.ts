@@ -1,7 +1,7 @@
 /**
  * What this host has learned and others should know: where MAC addresses are, who a router's
  * neighbours are, which ports have their interface. It goes to the store, and from there to the
- * other hosts (simulator/compile/foreign.ts).
+ * other hosts (simulator/compile/remote-learned.ts).
  *
  * Only hosts that can reach others, or that serve OpenStack, share. What no longer holds is taken back
  * by the host that said it.

@@ -2,7 +2,7 @@
  * Links of containers in the datapath that no binding names. The store may lack them by mistake (it
  * is another one, or an old one), so what an agent before has set up for them stays: ports, meters,
  * tunnels, and the flows from and to them. They are left alone until the store knows them, or their
- * links are removed by whoever judges that (driver/reconciler.ts).
+ * links are removed by whoever judges that (driver/reconcile/reconciler.ts).
  */
 import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
 import { type Action, innerActions } from '../packet/action.ts'

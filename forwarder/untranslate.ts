@@ -6,8 +6,8 @@ import { connectionOf, type Ends, endsOf, turnEnds } from '../packet/connection.
 import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
 import { createKey, turnKey } from '../packet/flow-key.ts'
 import { actionsFor, translateFrame } from '../packet/translate.ts'
-import { originOf } from './handover/convert.ts'
-import { isSameEnds } from './handover/translation.ts'
+import { originOf } from './offload/convert.ts'
+import { isSameEnds } from './offload/translation.ts'
 
 /** How a packet was translated in a zone. */
 interface Translation {

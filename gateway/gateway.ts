@@ -9,22 +9,33 @@
 import createDebug from 'debug'
 import type { Connections, Links } from '../datapath/link.ts'
 import { protoUdp } from '../packet/extract.ts'
-import { HeldRemovals } from '../topology/held-removals.ts'
+import { HeldRemovals } from '../topology/deletion-guard.ts'
 import type { Endpoint, Route } from '../topology/model.ts'
-import type { Change, ChangeBatch, Revision, Store } from '../topology/store.ts'
+import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { uplinkRoute } from '../topology/uplink.ts'
-import { Departures } from './departure.ts'
-import { changedUdpPorts, type DesiredState, desiredState, wayTo, withKept } from './desired.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
-import { FastPathKeeper, type FastPathParts, type FastPathStatus } from './fast-path/keeper.ts'
-import { Firewalls } from './firewall.ts'
-import { closeFirewalld } from './firewalld.ts'
-import { kernelSettings, type Run, runCommand, type Settings } from './host.ts'
-import { contestedSubnets, ensureInterfaces, ensurePair, removeInterfaces } from './interface.ts'
-import { closeForward, type Family } from './iptables.ts'
-import { toCidr } from './link.ts'
-import { Nftables, renderRuleset } from './nftables.ts'
-import { missingUplinks, needsPlan, planUplinks, subnetsReached } from './uplink.ts'
+import { FastPathKeeper, type FastPathParts, type FastPathStatus } from './fast-path/controller.ts'
+import {
+  changedUdpPorts,
+  type DesiredState,
+  desiredState,
+  wayTo,
+  withKept,
+} from './host/desired.ts'
+import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
+import { Firewalls } from './host/firewall.ts'
+import { closeFirewalld } from './host/firewalld.ts'
+import { Departures } from './host/gc.ts'
+import {
+  contestedSubnets,
+  ensureInterfaces,
+  ensurePair,
+  removeInterfaces,
+} from './host/interface.ts'
+import { closeForward, type Family } from './host/iptables.ts'
+import { Nftables, renderRuleset } from './host/nftables.ts'
+import { toCidr } from './uplink/link.ts'
+import { missingUplinks, needsPlan, planUplinks, subnetsReached } from './uplink/uplink.ts'
 
 const log = createDebug('midonet:gateway')
 

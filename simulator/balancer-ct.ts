@@ -25,8 +25,8 @@ import {
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
 import { addressTag } from './table/tag.ts'
+import { stray } from './walk/closed-tuples.ts'
 import type { Simulation } from './walk/simulation.ts'
-import { stray } from './walk/spent.ts'
 import { isIcmpError } from './walk/walk.ts'
 
 /** Whether the datapath keeps the connection that a packet may be of; else flow state does. */

@@ -28,11 +28,11 @@ import type { VirtualRouterPort } from './device/device.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from './state/entry.ts'
 import type { Zone } from './state/zones.ts'
 import { fullTag, stickTag, type Tag } from './table/tag.ts'
+import { isSpent, longerSpent, noFreePort, stateFull } from './walk/closed-tuples.ts'
 import type { Balance } from './walk/frame.ts'
 import type { TupleKind } from './walk/outcome.ts'
 import { heldPortAt, sharedPorts } from './walk/shared-ports.ts'
 import type { Simulation } from './walk/simulation.ts'
-import { isSpent, longerSpent, noFreePort, stateFull } from './walk/spent.ts'
 import { isIcmpError } from './walk/walk.ts'
 
 export const limits = {

@@ -4,7 +4,7 @@
  */
 import { etherTypeIpv6 } from '../packet/extract.ts'
 import { turnKey, word } from '../packet/flow-key.ts'
-import { apartChain } from '../topology/apart.ts'
+import { apartChain } from '../topology/icc.ts'
 import type { VirtualRouterPort } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
 

@@ -14,7 +14,7 @@ import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from './devic
 import { mirrorAt } from './mirror.ts'
 import { ownerOfAddress, sourceOf } from './owner.ts'
 import { isInDatapath } from './recirculate.ts'
-import { mayRefuse } from './refusal.ts'
+import { mayRefuse } from './reject.ts'
 import type { Zone } from './state/zones.ts'
 import { isTracked, judgeTracked, type PortSide } from './tracked.ts'
 import { passUplink } from './uplink.ts'

@@ -21,7 +21,7 @@ import {
 import { fields, fragFirst, fragLater, word } from '../packet/flow-key.ts'
 import { allowedAddressesKey } from '../topology/schema/docker.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
-import type { Sources } from './device/machine.ts'
+import type { Sources } from './device/workload.ts'
 import { ownerOfAddress, ownerOfMac, ownerOfSource, sourceOf } from './owner.ts'
 import { type AnyAddress, formatAny, memberAddressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'

@@ -12,12 +12,12 @@
 import { createHash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import debug from 'debug'
-import { canonicalAddress } from './block.ts'
+import { canonicalAddress } from './cidr.ts'
 import { isReadByAll, readersOf } from './host-format.ts'
-import { referenceMark } from './mark.ts'
 import type { AddressGroup, GroupedAddress, Kind, ObjectOf } from './model.ts'
+import { referenceMark } from './references.ts'
 import { addressesMax } from './schema/policy.ts'
-import type { Draft, Reader, Store } from './store.ts'
+import type { Draft, Reader, Store } from './store/store.ts'
 
 const log = debug('midonet:topology')
 

@@ -1,7 +1,7 @@
 /** Deleting an object with what exists only as part of it. */
 import { TopologyError } from './error.ts'
 import type { Kind, ObjectOf } from './model.ts'
-import type { Draft, Reader } from './store.ts'
+import type { Draft, Reader } from './store/store.ts'
 
 /** By kind of the part: the field that names the whole, and the whole's kind. */
 const parts: readonly { readonly kind: Kind; readonly field: string; readonly of: Kind }[] = [

@@ -2,7 +2,7 @@
  * While a cluster is upgraded host by host, agents of several versions read what each other writes.
  * Each says what it reads, and what came with a later version is written only while all that run do.
  */
-import type { Draft, Reader } from './store.ts'
+import type { Draft, Reader } from './store/store.ts'
 
 /**
  * What this version reads: 2 is `groupedAddress`; 3 chains that observe, and probes of the way between

@@ -1,6 +1,6 @@
 /**
  * Source ports of addresses that several hosts translate to: who has which, and how that changes.
- * Hosts ask (forwarder/nat-blocks.ts), and a transaction decides, so no port is two hosts'.
+ * Hosts ask (forwarder/snat/blocks.ts), and a transaction decides, so no port is two hosts'.
  *
  *   free ──take──▶ in a host's blocks ──close──▶ kept ──no connection has it──▶ free
  *
@@ -12,11 +12,11 @@
  * one could lie in the reserves of hosts that have no use for it.
  */
 import { createHash } from 'node:crypto'
-import { natZoneMark } from './mark.ts'
 import type { NatShare } from './model.ts'
 import { countPorts, covering, piecesOf, type Span, within, without } from './port-span.ts'
+import { natZoneMark } from './references.ts'
 import { natShareLimits } from './schema/nat-share.ts'
-import type { Draft } from './store.ts'
+import type { Draft } from './store/store.ts'
 
 export const limits = {
   /** Ports of a block at most. */

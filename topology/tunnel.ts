@@ -1,10 +1,10 @@
 /** Tunnel keys of ports, and what tunnels leave of the underlay's MTU. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
-import { tunnelKeyMark } from './mark.ts'
 import type { Binding, Host, TunnelZone } from './model.ts'
+import { tunnelKeyMark } from './references.ts'
 import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './schema/host.ts'
-import type { Draft, Reader } from './store.ts'
+import type { Draft, Reader } from './store/store.ts'
 
 /** Keys tried before giving up: with half of all keys taken, one in 2^64 searches fails. */
 const triesMax = 64

@@ -3,7 +3,7 @@
  * tenant's link to its provider's router is like an uplink, whose other end is that router's.
  */
 import { createHash } from 'node:crypto'
-import type { Draft } from './store.ts'
+import type { Draft } from './store/store.ts'
 
 /** A tenant's router has one link to its provider's: the ids of its ends. */
 export function tenantLink(router: string): { readonly id: string; readonly peer: string } {

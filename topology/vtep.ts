@@ -3,7 +3,7 @@ import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
 import { hostsBefore, vtepFormat } from './host-format.ts'
 import type { Vtep, VtepBinding } from './model.ts'
-import type { Draft, Reader } from './store.ts'
+import type { Draft, Reader } from './store/store.ts'
 import { freeTunnelKey, underlayMtu } from './tunnel.ts'
 
 /** IANA's for OVSDB, RFC 7047 section 6. */

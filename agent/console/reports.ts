@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
 import { type HostReport, reportLimits } from '../../topology/schema/report.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 
 const log = createDebug('midonet:console')
 

@@ -7,12 +7,12 @@ import type {
   TopologyView,
 } from '../../api/console-view.ts'
 import { etagOf } from '../../api/etag.ts'
-import { isOfService } from '../../driver/service.ts'
+import { isOfService } from '../../driver/model/service.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Rule } from '../../topology/model.ts'
-import type { Reader } from '../../topology/store.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
-import { describeCondition } from '../refusal-cause.ts'
+import { describeCondition } from '../flows/deny-reason.ts'
 
 /** Docker's names, by the ids of networks and endpoints. */
 export type Names = ReadonlyMap<string, string>

@@ -3,9 +3,9 @@
  * else and goes with the agent. Machines reach neither the host nor its other services by it.
  */
 import { once } from 'node:events'
-import { openContainer } from '../../datapath/container-link.ts'
 import type { ContainerLinks, Links } from '../../datapath/link.ts'
-import { inNewNamespace } from '../../datapath/namespace.ts'
+import { openContainer } from '../../datapath/linux/container-link.ts'
+import { inNewNamespace } from '../../datapath/linux/namespace.ts'
 import { createMetadataProxy, type Nova } from '../../driver/neutron/metadata-proxy.ts'
 import { formatMac } from '../../packet/address.ts'
 import {
@@ -14,7 +14,7 @@ import {
   metadataPortId,
   metadataTcpPort,
 } from '../../topology/metadata.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 
 const [outer, inner] = ['midonet-meta', 'eth0']

@@ -1,7 +1,7 @@
 /** Finds what an agent before has left in this network namespace: ports, and the maps with its flows. */
 import createDebug from 'debug'
-import type { NetlinkSocket } from '../netlink.ts'
-import { listLinks } from '../rtnetlink.ts'
+import type { NetlinkSocket } from '../linux/netlink.ts'
+import { listLinks } from '../linux/rtnetlink.ts'
 import { findAttached } from './attach.ts'
 import { describeProgram } from './bpf.ts'
 import { adoptMaps, type Maps } from './maps.ts'

@@ -8,10 +8,10 @@
  * there is replaced in its own way, so a packet never meets two, and never none.
  */
 import { DatapathError } from '../datapath.ts'
-import { isOwn } from '../lending.ts'
-import { NetlinkError, type NetlinkSocket } from '../netlink.ts'
-import { close } from '../syscall.ts'
-import { type Direction, ensureClsact, findFilter, removeFilter, setFilter } from '../tc.ts'
+import { isOwn } from '../linux/interface-restore.ts'
+import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
+import { close } from '../linux/syscall.ts'
+import { type Direction, ensureClsact, findFilter, removeFilter, setFilter } from '../linux/tc.ts'
 import { describeProgramFd, openProgram } from './bpf.ts'
 import { attachTcx, detachTcx, listTcx } from './tcx.ts'
 

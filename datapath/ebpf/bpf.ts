@@ -4,7 +4,7 @@
  */
 import { release } from 'node:os'
 import { DatapathError } from '../datapath.ts'
-import { type Arena, arena, bpf, close, errnoName, mapShare } from '../syscall.ts'
+import { type Arena, arena, bpf, close, errnoName, mapShare } from '../linux/syscall.ts'
 import type { Program } from './assembler.ts'
 import { describeFunctions } from './btf.ts'
 

@@ -25,9 +25,8 @@ import {
   type Upcall,
   type Vport,
 } from '../datapath.ts'
-import { hashOfKey } from '../nat-choice.ts'
-import { NetlinkSocket } from '../netlink.ts'
-import { decodeTransmitDrops, queryLink, routeProtocol } from '../rtnetlink.ts'
+import { NetlinkSocket } from '../linux/netlink.ts'
+import { decodeTransmitDrops, queryLink, routeProtocol } from '../linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -38,7 +37,8 @@ import {
   eventfd,
   poll,
   read,
-} from '../syscall.ts'
+} from '../linux/syscall.ts'
+import { hashOfKey } from '../nat-choice.ts'
 import { findLeft, type Left } from './adopt.ts'
 import { attach, promote } from './attach.ts'
 import { ConnectionMap } from './conntrack/connection-map.ts'

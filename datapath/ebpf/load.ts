@@ -6,7 +6,7 @@
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { DatapathError, passesMax } from '../datapath.ts'
-import { close, setLimit } from '../syscall.ts'
+import { close, setLimit } from '../linux/syscall.ts'
 import type { Left } from './adopt.ts'
 import type { Program } from './assembler.ts'
 import { type Loaded, programName } from './attach.ts'

@@ -1,7 +1,7 @@
 /** The maps of one datapath: made anew, or found through the programs of an agent before. */
 import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
-import type { Arena } from '../syscall.ts'
+import type { Arena } from '../linux/syscall.ts'
 import { type BpfMap, createMap, describeProgram, type MapShape, openMap } from './bpf.ts'
 import { copyConnections, earlierValueSizes } from './conntrack/migrate.ts'
 import {

@@ -1,7 +1,7 @@
 /** The masks in use, each with an id that the keys of its flows carry. */
 import { createKey, equalKeys, type FlowKey, keyWords } from '../../packet/flow-key.ts'
 import { DatapathError } from '../datapath.ts'
-import type { Arena } from '../syscall.ts'
+import type { Arena } from '../linux/syscall.ts'
 import { masksMax, table } from './layout.ts'
 
 export class MaskTable {

@@ -7,8 +7,8 @@
  * u16 csum_start, u16 csum_offset.
  */
 import { DatapathError, type Upcall } from '../datapath.ts'
-import type { NetlinkSocket } from '../netlink.ts'
-import { raiseLink, silenceIpv6 } from '../rtnetlink.ts'
+import type { NetlinkSocket } from '../linux/netlink.ts'
+import { raiseLink, silenceIpv6 } from '../linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -24,7 +24,7 @@ import {
   setSocketOption,
   socket,
   writeVector,
-} from '../syscall.ts'
+} from '../linux/syscall.ts'
 import { executeMark, upcallHeader, upcallMagic } from './layout.ts'
 
 // fcntl.h: O_RDWR, O_NONBLOCK, O_CLOEXEC

@@ -4,7 +4,7 @@
  * no link holds it; a link would need a mounted file system of BPF's to outlive us, and a managed
  * plugin has none. Offsets are those of union bpf_attr in linux/bpf.h.
  */
-import type { Direction } from '../tc.ts'
+import type { Direction } from '../linux/tc.ts'
 import { beginCall, refusal } from './bpf.ts'
 
 const command = { attach: 8, detach: 9, query: 16 } as const

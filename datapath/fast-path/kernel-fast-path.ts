@@ -5,10 +5,16 @@ import { describeProgramFd, loadProgram } from '../ebpf/bpf.ts'
 import { raiseMemoryLimit } from '../ebpf/load.ts'
 import { listTcx } from '../ebpf/tcx.ts'
 import { type FastPath, type FastPlan, fastLimits } from '../fast-path.ts'
-import { isOwn } from '../lending.ts'
-import { NetlinkSocket } from '../netlink.ts'
-import { listLinks, routeProtocol } from '../rtnetlink.ts'
-import { type Direction, findFilter, hasOtherFilters, removeClsact, removeFilter } from '../tc.ts'
+import { isOwn } from '../linux/interface-restore.ts'
+import { NetlinkSocket } from '../linux/netlink.ts'
+import { listLinks, routeProtocol } from '../linux/rtnetlink.ts'
+import {
+  type Direction,
+  findFilter,
+  hasOtherFilters,
+  removeClsact,
+  removeFilter,
+} from '../linux/tc.ts'
 import { FastMaps } from './maps.ts'
 import { enterProgram, leaveProgram, shareProgram } from './program.ts'
 import { readRouting } from './routing.ts'

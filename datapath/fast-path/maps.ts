@@ -3,7 +3,7 @@ import type { Cidr } from '../../packet/address.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { type BpfMap, createMap, describeProgram, openMap } from '../ebpf/bpf.ts'
 import type { FastConnection, FastPlan, SocketAddress, Way } from '../fast-path.ts'
-import type { Arena } from '../syscall.ts'
+import type { Arena } from '../linux/syscall.ts'
 import {
   connection,
   control,

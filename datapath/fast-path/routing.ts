@@ -1,7 +1,7 @@
 /** How the host routes IPv4, as far as the fast path must follow it or keep out. Of linux/rtnetlink.h. */
 import { readU32 } from '../../packet/bytes.ts'
 import type { HostRouting, RouteInUse } from '../fast-path.ts'
-import { families } from '../kernel-route.ts'
+import { families } from '../linux/kernel-route.ts'
 import {
   decodeAttributes,
   findAttribute,
@@ -9,8 +9,8 @@ import {
   NetlinkSocket,
   PayloadWriter,
   payloadU32,
-} from '../netlink.ts'
-import { SystemCallError } from '../syscall.ts'
+} from '../linux/netlink.ts'
+import { SystemCallError } from '../linux/syscall.ts'
 
 const [getRoute, getRule] = [26, 34]
 const tables = { default: 253, main: 254, local: 255 } as const

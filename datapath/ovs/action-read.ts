@@ -5,7 +5,7 @@ import { readU16, readU32 } from '../../packet/bytes.ts'
 import { etherTypeVlan } from '../../packet/extract.ts'
 import { parseActions, TextError } from '../../packet/text.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
-import { type Attribute, decodeAttributes, findAttribute, payloadU32 } from '../netlink.ts'
+import { type Attribute, decodeAttributes, findAttribute, payloadU32 } from '../linux/netlink.ts'
 import { hostU32 } from './key.ts'
 import {
   actionAttr,

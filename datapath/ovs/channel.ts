@@ -23,7 +23,7 @@ import {
   setSocketOption,
   socket,
   write,
-} from '../syscall.ts'
+} from '../linux/syscall.ts'
 import { genericProtocol } from './protocol.ts'
 import { MessageSlots } from './slots.ts'
 

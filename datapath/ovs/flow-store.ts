@@ -19,8 +19,8 @@ import {
   type InstalledFlow,
   type Offload,
 } from '../datapath.ts'
-import { decodeAck, decodeAttributes, decodeMessages, findAttribute } from '../netlink.ts'
-import { errnoName } from '../syscall.ts'
+import { decodeAck, decodeAttributes, decodeMessages, findAttribute } from '../linux/netlink.ts'
+import { errnoName } from '../linux/syscall.ts'
 import { areOutputs, planActions } from './action.ts'
 import { hasNote, readActions } from './action-read.ts'
 import type { Sender } from './channel.ts'

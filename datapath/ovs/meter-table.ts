@@ -4,7 +4,7 @@
  * vports, also of vports that have gone since, and those that flows name.
  */
 import { DatapathError, type MeterRate, type MeterState } from '../datapath.ts'
-import { type Attribute, decodeAttributes, findAttribute } from '../netlink.ts'
+import { type Attribute, decodeAttributes, findAttribute } from '../linux/netlink.ts'
 import { attributesOf, type Module, readU64 } from './module.ts'
 import { bandAttr, meterAttr, meterBandDrop, meterCommand } from './protocol.ts'
 

@@ -10,7 +10,7 @@ import {
   PayloadWriter,
   payloadText,
   payloadU32,
-} from '../netlink.ts'
+} from '../linux/netlink.ts'
 import { hostU32 } from './key.ts'
 import {
   control,

@@ -1,6 +1,6 @@
 /** Messages to the kernel, one behind the other in memory it reads: no object for each. */
 import type { FlowKey } from '../../packet/flow-key.ts'
-import { type Arena, arena } from '../syscall.ts'
+import { type Arena, arena } from '../linux/syscall.ts'
 import { type PlainLayers, writePlainKey } from './plain-key.ts'
 import { messageHeader } from './protocol.ts'
 

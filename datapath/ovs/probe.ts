@@ -3,7 +3,7 @@
  * kernels and leave some out. Actions are tried in a flow that no packet matches.
  */
 import { type Capabilities, DatapathError } from '../datapath.ts'
-import { findAttribute, type PayloadWriter, payloadU32 } from '../netlink.ts'
+import { findAttribute, type PayloadWriter, payloadU32 } from '../linux/netlink.ts'
 import { attributesOf, type Module } from './module.ts'
 import {
   actionAttr,

@@ -1,5 +1,5 @@
 /** Room for the messages that one system call receives: each has a slot of its own. */
-import { type Arena, arena, receiveMany } from '../syscall.ts'
+import { type Arena, arena, receiveMany } from '../linux/syscall.ts'
 
 // struct mmsghdr with its struct iovec behind; the length received is at 56.
 const headerSize = 64

@@ -1,9 +1,9 @@
 /** The vports: interfaces taken into the datapath, each with a socket for its upcalls. */
 import { DatapathError, type Vport } from '../datapath.ts'
-import { borrow, giveBack } from '../lending.ts'
-import { NetlinkError, NetlinkSocket } from '../netlink.ts'
-import { raiseLink, routeProtocol, silenceIpv6 } from '../rtnetlink.ts'
-import { close, errnoName, interfaceIndex, interfaceName } from '../syscall.ts'
+import { borrow, giveBack } from '../linux/interface-restore.ts'
+import { NetlinkError, NetlinkSocket } from '../linux/netlink.ts'
+import { raiseLink, routeProtocol, silenceIpv6 } from '../linux/rtnetlink.ts'
+import { close, errnoName, interfaceIndex, interfaceName } from '../linux/syscall.ts'
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
 import type { Module } from './module.ts'
 import { vportInternal, vportNetdev, vportsMax } from './protocol.ts'

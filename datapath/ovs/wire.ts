@@ -15,7 +15,7 @@ import {
   sendMany,
   setSocketOption,
   socket,
-} from '../syscall.ts'
+} from '../linux/syscall.ts'
 
 const debug = createDebug('midonet:datapath')
 

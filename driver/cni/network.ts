@@ -6,19 +6,14 @@
 import { createHash } from 'node:crypto'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import {
-  releaseAddress,
-  releasePool,
-  requestAddress,
-  requestPool,
-} from '../../topology/allocate.ts'
+import { releaseAddress, releasePool, requestAddress, requestPool } from '../../topology/ipam.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
-import { addressId } from '../../topology/rule/pool.ts'
-import type { Draft, Reader } from '../../topology/store.ts'
-import { createEndpoint } from '../endpoint.ts'
-import { createNetwork, deleteNetwork, releaseEndpoint } from '../network.ts'
-import { limits } from '../options.ts'
-import type { TakenSpace } from '../subnet.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { addressId } from '../../topology/validate/pool.ts'
+import { createEndpoint } from '../model/endpoint.ts'
+import { createNetwork, deleteNetwork, releaseEndpoint } from '../model/network.ts'
+import { limits } from '../model/options.ts'
+import type { TakenSpace } from '../model/subnet.ts'
 import { CniError } from './error.ts'
 import type { CniConfig, CniRequest, Wishes } from './request.ts'
 

@@ -11,7 +11,7 @@ import {
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
-import { readAllowedAddresses } from '../options.ts'
+import { readAllowedAddresses } from '../model/options.ts'
 import { CniError } from './error.ts'
 
 const text = z.string().max(4096)

@@ -10,8 +10,8 @@ import { pipeline } from 'node:stream'
 import createDebug from 'debug'
 import { parseIp } from '../../packet/address.ts'
 import { readAlias } from '../../topology/metadata.ts'
-import type { Reader } from '../../topology/store.ts'
-import { recordId } from './cloud.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { recordId } from './objects/cloud.ts'
 
 const log = createDebug('midonet:neutron')
 

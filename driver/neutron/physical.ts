@@ -3,9 +3,9 @@
  * would be a loop: the first binds it, and another takes it when that one's agent or link is gone.
  */
 import type { Links } from '../../datapath/link.ts'
-import type { Reader, Store } from '../../topology/store.ts'
+import type { Reader, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import { objectOf } from './cloud.ts'
+import { objectOf } from './objects/cloud.ts'
 import { cableId } from './translate/network.ts'
 
 /** What a host has of physical networks. */

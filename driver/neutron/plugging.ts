@@ -12,9 +12,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { DriverError } from '../../api/error.ts'
 import type { Link, Links } from '../../datapath/link.ts'
-import type { Reader, Revision, Store } from '../../topology/store.ts'
+import type { Reader, Revision, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import { findObject } from './cloud.ts'
+import { findObject } from './objects/cloud.ts'
 
 const log = createDebug('midonet:neutron')
 

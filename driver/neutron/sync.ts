@@ -3,14 +3,14 @@
  * tells all ids and revisions, and sends what differs.
  */
 import { setImmediate } from 'node:timers/promises'
+import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
-import type { HeldRemovals } from '../../topology/held-removals.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import { neutronResources } from '../../topology/schema/neutron.ts'
-import type { Store } from '../../topology/store.ts'
-import { neutronIdOf, recordId } from './cloud.ts'
-import type { NeutronChange, Resource } from './resource.ts'
+import type { Store } from '../../topology/store/store.ts'
+import { neutronIdOf, recordId } from './objects/cloud.ts'
+import type { NeutronChange, Resource } from './objects/resource.ts'
 import { Writer } from './writer.ts'
 
 const limits = {

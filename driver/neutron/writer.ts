@@ -1,13 +1,13 @@
 /** Writes Neutron's objects, and what they and those that have read them come to, on one draft. */
 import { isDeepStrictEqual } from 'node:util'
 import { type Kind, kinds, type NeutronRecord, type ObjectOf } from '../../topology/model.ts'
-import { nameOf } from '../../topology/overlay.ts'
-import type { Draft, Entry } from '../../topology/store.ts'
-import { type Line, numbered } from '../security-group.ts'
-import { Cloud, existenceOf, objectOf, recordId } from './cloud.ts'
-import { keysOf } from './key.ts'
-import { Records } from './records.ts'
-import type { NeutronChange } from './resource.ts'
+import { nameOf } from '../../topology/store/draft.ts'
+import type { Draft, Entry } from '../../topology/store/store.ts'
+import { type Line, numbered } from '../model/security-group.ts'
+import { Cloud, existenceOf, objectOf, recordId } from './objects/cloud.ts'
+import { keysOf } from './objects/key.ts'
+import { Records } from './objects/records.ts'
+import type { NeutronChange } from './objects/resource.ts'
 import { translate } from './translate/translate.ts'
 
 /** No further translation begins after so many writes: etcd takes some 3500 in a transaction. */

@@ -5,7 +5,7 @@
 
 import { placeOf } from '../../simulator/device/remote.ts'
 import { floodBit, readKey } from '../../simulator/device/tunnel-key.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 
 export class StatePeers {
   readonly #own: string

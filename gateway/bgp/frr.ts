@@ -19,7 +19,7 @@ import {
 } from 'node:fs'
 import { dirname } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
-import { type Run, startDaemon } from '../host.ts'
+import { type Run, startDaemon } from '../host/exec.ts'
 import {
   type RoutingDaemon,
   RoutingDaemonError,

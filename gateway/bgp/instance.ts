@@ -1,8 +1,8 @@
 /** One router's daemon on this host: namespace, links, configuration, what it has learned. */
 import type { KernelRoute, Links, RouteMonitor } from '../../datapath/link.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
-import type { Run } from '../host.ts'
+import type { Store } from '../../topology/store/store.ts'
+import type { Run } from '../host/exec.ts'
 import type { RoutingDaemon, Session, SpeakerConfig } from './daemon.ts'
 import { learnedRoutes, writeLearned } from './learned.ts'
 import {

@@ -5,7 +5,7 @@
 import type { KernelRoute } from '../../datapath/link.ts'
 import { learnedWeights, shortHash } from '../../topology/bgp.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import type { SpeakingRouter } from './plan.ts'
 
 /** rtm_protocol of routes that zebra writes for bgpd: RTPROT_BGP of linux/rtnetlink.h. */

@@ -9,7 +9,7 @@ import { existsSync, readdirSync, rmSync, statfsSync } from 'node:fs'
 import type { Link, Links } from '../../datapath/link.ts'
 import { shortHash } from '../../topology/bgp.ts'
 import { GatewayError } from '../error.ts'
-import type { Run } from '../host.ts'
+import type { Run } from '../host/exec.ts'
 import type { SpeakingPort } from './plan.ts'
 
 const folder = '/run/netns'

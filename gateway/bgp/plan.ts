@@ -2,7 +2,7 @@
 import { parseCidr, parseIp } from '../../packet/address.ts'
 import { isSpeakerBinding, peersAt, shortHash, speakerInterface } from '../../topology/bgp.ts'
 import type { BgpPeer, Router, RouterPort } from '../../topology/model.ts'
-import type { Reader } from '../../topology/store.ts'
+import type { Reader } from '../../topology/store/store.ts'
 
 /** A router port with a peer on its network. */
 export interface SpeakingPort {

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import type { Vtep } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { ovsdbPort, vtepName } from '../../topology/vtep.ts'
 import { reasonOf } from './error.ts'
 import { Session } from './session.ts'

@@ -2,7 +2,7 @@
 import createDebug from 'debug'
 import type { Kind, Vtep } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { isVtepPortId, vtepName } from '../../topology/vtep.ts'
 import { Controller, type ControllerSettings } from './controller.ts'
 import { reasonOf } from './error.ts'

@@ -2,9 +2,9 @@
 import type { ObjectOf } from '../../topology/model.ts'
 import { macSchema } from '../../topology/schema/field.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
+import type { LogicalSwitch } from './desired.ts'
 import type { SwitchTables } from './tables.ts'
-import type { LogicalSwitch } from './wanted.ts'
 
 const limits = {
   /** Facts in one transaction: etcd compares each and what it names. */

@@ -5,15 +5,15 @@
 import type { Duplex } from 'node:stream'
 import { isDeepStrictEqual } from 'node:util'
 import type { Vtep, VtepState } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
-import { type Difference, differenceOf } from './difference.ts'
+import type { Store } from '../../topology/store/store.ts'
+import { type LogicalSwitch, wantedSwitches } from './desired.ts'
+import { type Difference, differenceOf } from './diff.ts'
 import { VtepError } from './error.ts'
 import { objectOf } from './json-stream.ts'
 import { LocalMacs } from './local-macs.ts'
 import { type Operation, Ovsdb } from './ovsdb.ts'
 import { describeSwitch, findTunnelIp } from './state.ts'
 import { database, SwitchTables } from './tables.ts'
-import { type LogicalSwitch, wantedSwitches } from './wanted.ts'
 
 const lock = 'midonet'
 const limits = {

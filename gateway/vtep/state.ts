@@ -2,7 +2,7 @@
 import { parseIp } from '../../packet/address.ts'
 import type { Vtep, VtepState } from '../../topology/model.ts'
 import { vtepLimits } from '../../topology/schema/vtep.ts'
-import type { Reader } from '../../topology/store.ts'
+import type { Reader } from '../../topology/store/store.ts'
 import { findMtuProblem } from '../../topology/vtep.ts'
 import type { SwitchTables } from './tables.ts'
 

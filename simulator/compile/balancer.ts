@@ -15,7 +15,7 @@ import type {
   PoolMember,
   Vip,
 } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import {
   anyPort,
   seedOf,
@@ -25,7 +25,7 @@ import {
 } from '../device/balancer.ts'
 import type { Monitored, VirtualRouter } from '../device/device.ts'
 import { poolTag, serverTag, type Tag } from '../table/tag.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 
 const kinds: ReadonlySet<Kind> = new Set([
   'loadBalancer',

@@ -12,7 +12,7 @@ import {
   forgetNeighbors6,
   forgetRemoteNeighbor,
   invalidateDevice,
-} from './facts.ts'
+} from './learned.ts'
 
 /** Puts a new port among its bridge's, in the order of ids. */
 export function joinBridge(port: VirtualBridgePort, tags: Tag[]): void {

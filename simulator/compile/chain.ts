@@ -3,7 +3,7 @@
  * chains indexed. It follows the store; devices hold a chain for good, its rules change in it.
  */
 import type { Chain, Rule } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { VirtualChain, VirtualPort } from '../device/device.ts'
 import { Memberships } from '../table/group-table.ts'
 import { chainTag, type Tag } from '../table/tag.ts'

@@ -3,13 +3,13 @@
  * containers that an earlier version has attached.
  */
 import { parseMac } from '../../packet/address.ts'
-import { canonicalAddress } from '../../topology/block.ts'
+import { canonicalAddress } from '../../topology/cidr.ts'
 import type { Endpoint } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
-import type { Sources, VirtualContainer } from '../device/machine.ts'
+import type { Change } from '../../topology/store/store.ts'
+import type { Sources, VirtualContainer } from '../device/workload.ts'
 import { memberAddressTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
-import { addSource } from './machine.ts'
+import { addSource } from './workload.ts'
 
 export class Containers {
   readonly #endpoints = new Map<string, Endpoint>()

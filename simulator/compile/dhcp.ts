@@ -3,10 +3,10 @@ import { parseCidr, parseIp, parseMac } from '../../packet/address.ts'
 import { encodeNamedOption } from '../../packet/dhcp-named-option.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
 import type { DhcpHost, DhcpSubnet } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import { addressTag, dhcpTag, type Tag } from '../table/tag.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 
 const daySeconds = 86_400
 

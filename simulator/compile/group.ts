@@ -1,7 +1,7 @@
 /** Keeps the table of address groups as the store says. */
 import { formatIpv6, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { Memberships } from '../table/group-table.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 

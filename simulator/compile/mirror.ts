@@ -2,7 +2,7 @@
  * Which devices have mirrors, kept as the store says. Each change pushes the tags of its device.
  */
 import type { Mirror } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type {
   MirrorPoints,
   VirtualBridge,
@@ -12,7 +12,7 @@ import type {
 } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 import { compileChecks, fragmentsOf } from './rule.ts'
 
 type Mirrored = VirtualBridge | VirtualRouter | VirtualPort

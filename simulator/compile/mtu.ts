@@ -2,12 +2,12 @@
  * The MTU of bridges, and the one that stations are told, by DHCP and in router advertisements: the
  * bridge's own, else what fits into the tunnels between hosts if that is less than Ethernet's.
  */
-import { Objects } from '../../topology/objects.ts'
-import type { Change } from '../../topology/store.ts'
+import { Objects } from '../../topology/store/objects.ts'
+import type { Change } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
 import type { VirtualBridge } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 
 const ethernetMtu = 1500
 const underlayKinds: ReadonlySet<string> = new Set(['host', 'tunnelZone', 'zoneMember'])

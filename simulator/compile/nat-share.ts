@@ -8,14 +8,14 @@ import { natShareFormat } from '../../topology/host-format.ts'
 import type { NatShare } from '../../topology/model.ts'
 import { blockSizeOf, isWide, type PortWish, type ZoneShares } from '../../topology/nat-share.ts'
 import { countPorts, joined, type Span, within, without } from '../../topology/port-span.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import {
   HeldPorts,
   type NamedZone,
   type PortChoice,
   type PortSource,
   type PortsAsked,
-} from '../state/held-ports.ts'
+} from '../state/snat-ports.ts'
 import { natSharesTag, type Tag } from '../table/tag.ts'
 import type { Peers } from './peer.ts'
 

@@ -9,7 +9,7 @@ import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { tunnelSourceOf, type UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { probedFormat } from '../../topology/host-format.ts'
 import type { HostFormat, TunnelZone } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import {
   type Place,
   placeOf,

@@ -1,9 +1,9 @@
 /** Which policy each port and bridge has, kept as the store says. */
 import type { QosPolicy } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 
 export class QosPolicies {
   readonly #policies = new Map<string, QosPolicy>()

@@ -1,6 +1,6 @@
 /** The router ports that are gateways of internal networks, and those that are uplinks. */
 import type { Network } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
 import type { VirtualRouterPort } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'

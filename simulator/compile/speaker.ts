@@ -6,7 +6,7 @@
 import { contains, parseIp } from '../../packet/address.ts'
 import { isSpeakerBinding, speakerInterface } from '../../topology/bgp.ts'
 import type { BgpPeer, Binding } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { Speaker, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { RemotePort } from '../device/remote.ts'
 import { Distinguisher } from '../table/distinguisher.ts'

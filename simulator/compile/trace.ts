@@ -1,10 +1,10 @@
 /** Trace requests, kept as the store says, and the stories of the packets that met them. */
 import type { TraceRequest } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge, VirtualPort, VirtualRouter, VirtualTrace } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
-import { invalidateDevice } from './facts.ts'
+import { invalidateDevice } from './learned.ts'
 import { compileChecks, fragmentsOf } from './rule.ts'
 
 export const limits = {

@@ -10,7 +10,7 @@ import { parseIp, parseMac } from '../../packet/address.ts'
 import { type FlowKey, word } from '../../packet/flow-key.ts'
 import { metadataPortId } from '../../topology/metadata.ts'
 import type { Binding, BridgePort, LearnedRoute, Port, Route } from '../../topology/model.ts'
-import type { Change, ChangeBatch } from '../../topology/store.ts'
+import type { Change, ChangeBatch } from '../../topology/store/store.ts'
 import type {
   Filtered,
   VirtualBridge,
@@ -37,20 +37,20 @@ import {
 } from './compile.ts'
 import { Containers } from './container.ts'
 import { DhcpServices } from './dhcp.ts'
-import * as facts from './facts.ts'
-import { addAddress6, removeAddress6 } from './facts.ts'
-import { Foreign } from './foreign.ts'
-import { compileMachine } from './machine.ts'
+import * as facts from './learned.ts'
+import { addAddress6, removeAddress6 } from './learned.ts'
 import { Mirrors } from './mirror.ts'
 import { Mtus } from './mtu.ts'
 import { NatShares } from './nat-share.ts'
 import { Peers } from './peer.ts'
 import { QosPolicies } from './qos.ts'
+import { Foreign } from './remote-learned.ts'
 import { PortRoles } from './role.ts'
 import { addLocalRoutes, ConfiguredRoutes, removeRoutes } from './route.ts'
 import { isSpeakerName, nameSpeakers, portNamed, Speakers } from './speaker.ts'
 import { Traces } from './trace.ts'
 import { Vteps } from './vtep.ts'
+import { compileMachine } from './workload.ts'
 
 type ChangeOf<K extends Change['kind']> = Extract<Change, { kind: K }>
 

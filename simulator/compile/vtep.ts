@@ -2,11 +2,11 @@
 import { parseIp } from '../../packet/address.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import type { VtepPort } from '../../topology/model.ts'
-import type { Change } from '../../topology/store.ts'
+import type { Change } from '../../topology/store/store.ts'
 import type { VirtualPort } from '../device/device.ts'
 import type { VtepEnd } from '../device/remote.ts'
 import { type Tag, vniTag } from '../table/tag.ts'
-import { invalidatePort } from './facts.ts'
+import { invalidatePort } from './learned.ts'
 import type { Peers } from './peer.ts'
 
 /** What the ports' tunnels are made of. */

@@ -23,9 +23,9 @@ import type { RouteEntry, RouteTable } from '../table/route-table.ts'
 import type { RouteEntry6, RouteTable6 } from '../table/route-table6.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 import type { VirtualBalancer } from './balancer.ts'
-import type { VirtualContainer, VirtualMachine } from './machine.ts'
 import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
+import type { VirtualContainer, VirtualMachine } from './workload.ts'
 
 /** What has chains: a port, a bridge, a router. */
 export interface Filtered {

@@ -28,7 +28,7 @@ import {
   zoneWord,
 } from './entry.ts'
 import { FragmentTable } from './fragment-table.ts'
-import type { PortSource } from './held-ports.ts'
+import type { PortSource } from './snat-ports.ts'
 
 export const limits = {
   entries: 262_144,

@@ -7,7 +7,7 @@ import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
-import type { NearEnds } from './near-ends.ts'
+import type { NearEnds } from './local-endpoints.ts'
 import { Waypoints } from './waypoints.ts'
 
 export type ZoneKind = 'port' | 'bridge' | 'router'

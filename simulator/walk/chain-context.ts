@@ -39,11 +39,11 @@ import type { Zone } from '../state/zones.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
 import { isAt } from '../table/tuple-table.ts'
 import { empty } from './action-lists.ts'
+import { stateFull } from './closed-tuples.ts'
 import { createFrame, type Frame, limits } from './frame.ts'
 import { CachedMembership } from './groups.ts'
 import type { TupleKind } from './outcome.ts'
 import { Quotes } from './quotes.ts'
-import { stateFull } from './spent.ts'
 import { isIcmp, isIcmpError, isIp, type Walk } from './walk.ts'
 
 /** What an agent before this one had made of a packet: kept where the rules allow it. */

@@ -6,7 +6,7 @@ import type { VirtualVip } from '../device/balancer.ts'
 import type { Probe, VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { StateEntry, StateKey } from '../state/entry.ts'
 import type { FragmentTrack } from '../state/fragment-table.ts'
-import type { HeldPorts } from '../state/held-ports.ts'
+import type { HeldPorts } from '../state/snat-ports.ts'
 
 /** What happens beside forwarding. Nothing of it is done before the forwarder commits it. */
 export type Effect =

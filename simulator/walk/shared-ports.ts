@@ -1,5 +1,5 @@
 /** Choosing a source port of an address that other hosts translate to as well. */
-import type { HeldPorts, PortChoice, PortsAsked } from '../state/held-ports.ts'
+import type { HeldPorts, PortChoice, PortsAsked } from '../state/snat-ports.ts'
 import type { Zone } from '../state/zones.ts'
 import { natSharesTag } from '../table/tag.ts'
 import type { Simulation } from './simulation.ts'

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { AppliedMark } from '../../agent/applied-mark.ts'
+import { AppliedMark } from '../../agent/worker/applied-mark.ts'
 
 /** The main thread's and the worker's. */
 function bothSides(): readonly [AppliedMark, AppliedMark] {

@@ -1,6 +1,11 @@
 /** Completion in shells: commands, options, names of containers. */
 import test from 'ava'
-import { type CommandTree, complete, completionScript, shells } from '../../agent/completion.ts'
+import {
+  type CommandTree,
+  complete,
+  completionScript,
+  shells,
+} from '../../cli/midonet/completion.ts'
 
 const command = (name: string, more: Partial<CommandTree> = {}): CommandTree => ({
   ...{ name: () => name, commands: [], options: [], registeredArguments: [] },

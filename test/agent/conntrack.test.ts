@@ -1,5 +1,5 @@
 import test from 'ava'
-import { listConnections } from '../../agent/conntrack.ts'
+import { listConnections } from '../../agent/worker/conntrack.ts'
 import { put, World } from '../forwarder/world.ts'
 import { frame } from '../packet/frame.ts'
 

@@ -1,6 +1,6 @@
 /** The agent's log: problems that last, when they are over, repairs; each once. */
 import test from 'ava'
-import { EventLog, limits } from '../../agent/event-log.ts'
+import { EventLog, limits } from '../../agent/status/event-log.ts'
 
 function world() {
   const lines: string[] = []

@@ -1,8 +1,8 @@
 import test from 'ava'
-import { Metrics } from '../../agent/metrics.ts'
 import { readSettings } from '../../agent/settings.ts'
-import { openDocker } from '../../driver/docker.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { Metrics } from '../../agent/status/metrics.ts'
+import { openDocker } from '../../driver/engine/docker.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 
 test('a scrape tells how things stand, and nothing of the scrape before', async (t) => {
   const store = await openMemoryStore()

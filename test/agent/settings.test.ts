@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { loadHostId } from '../../agent/host-id.ts'
+import { loadHostId } from '../../agent/host/host-id.ts'
 import { describeSettings, readSettings } from '../../agent/settings.ts'
 
 const nowhere = '/nonexistent/midonet.json'

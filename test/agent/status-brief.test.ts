@@ -1,9 +1,9 @@
 /** `midonet status` on a terminal of 80 columns and 24 lines. */
 import test from 'ava'
-import { findHostProblems } from '../../agent/host-problems.ts'
-import type { EndpointStatus, Status } from '../../agent/status.ts'
-import { formatBrief } from '../../agent/status-brief.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { findHostProblems } from '../../agent/status/host-problems.ts'
+import type { EndpointStatus, Status } from '../../agent/status/status.ts'
+import { formatBrief } from '../../cli/midonet/status-brief.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 
 const network = (name: string): Status['networks'][number] => ({
   ...{ id: name, name, bridge: name, subnets: ['10.1.0.0/24'], router: 'r', internal: false },

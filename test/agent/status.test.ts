@@ -1,9 +1,9 @@
 import test from 'ava'
 import { readSettings } from '../../agent/settings.ts'
-import { formatStatus } from '../../agent/status.ts'
-import { collectStatus } from '../../agent/status-collect.ts'
-import { HeldRemovals } from '../../topology/held-removals.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { collectStatus } from '../../agent/status/collect.ts'
+import { formatStatus } from '../../agent/status/status.ts'
+import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 
 test('what waits for somebody’s word is a problem, with the command to go on', async (t) => {
   const held = new HeldRemovals()

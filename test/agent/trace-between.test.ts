@@ -1,7 +1,7 @@
 /** The path between two names: what newcomers ask first, answered in the first sentence. */
 import test from 'ava'
-import { traceBetween } from '../../agent/trace-between.ts'
-import type { Draft } from '../../topology/store.ts'
+import { traceBetween } from '../../agent/trace/between.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { dockerId, endpointBody, joinBody, networkBody, startAgent } from '../driver/agent.ts'
 import { forwarderOf } from '../driver/forwarder-of.ts'
 

@@ -1,7 +1,7 @@
 import test from 'ava'
 import { nameIds } from '../../agent/name-ids.ts'
-import { expandTracePacket, findTracePort } from '../../agent/trace-packet.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { expandTracePacket, findTracePort } from '../../agent/trace/packet.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 
 const station = { mac: '02:00:00:00:00:0a', addresses: ['10.1.0.2'] }
 

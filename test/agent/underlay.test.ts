@@ -1,11 +1,11 @@
 /** How a host finds its address of the underlay, and how hosts are listed. */
 
 import test from 'ava'
-import { followHost } from '../../agent/host.ts'
-import { formatHosts } from '../../agent/host-list.ts'
-import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/underlay.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { followHost } from '../../agent/host/host.ts'
+import { isUnderlay, joinDefaultZone, underlayAddress } from '../../agent/host/underlay.ts'
+import { formatHosts } from '../../cli/midonet/host-list.ts'
 import type { Host } from '../../topology/model.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import { eventually } from '../wait.ts'
 
 const host: Host = {

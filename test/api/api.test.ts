@@ -1,5 +1,5 @@
 import test from 'ava'
-import { HeldRemovals } from '../../topology/held-removals.ts'
+import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
 
 test('status and traces are answered by whoever knows', async (t) => {

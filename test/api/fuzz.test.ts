@@ -5,7 +5,7 @@
 
 import test from 'ava'
 import { kinds } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { startAgent } from '../driver/agent.ts'
 import { isLong, isOften, scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'

@@ -12,7 +12,7 @@ import { createApi } from '../../api/api.ts'
 import { DriverError } from '../../api/error.ts'
 import { listenOnTls, type TlsServer } from '../../api/tls.ts'
 import { readTokens, rightOf } from '../../api/token.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import { eventually } from '../wait.ts'
 
 const readToken = 'r'.repeat(32)

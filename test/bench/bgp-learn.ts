@@ -3,7 +3,7 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { openRouteMonitor } from '../../datapath/route-monitor.ts'
+import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
 import { bgpProtocol } from '../../gateway/bgp/learned.ts'
 import type { Stage } from '../lab/stage.ts'
 

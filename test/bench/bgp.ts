@@ -3,7 +3,7 @@
  * added by hand to be seen at the next router, for 10 000 to be learned; and silent loss with BFD.
  */
 
-import { openRouteMonitor } from '../../datapath/route-monitor.ts'
+import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
 import { bgpProtocol } from '../../gateway/bgp/learned.ts'
 import { layCables, sessionsOf, startRouters } from '../lab/bgp-world.ts'
 import { Engine } from '../lab/engine.ts'

@@ -5,8 +5,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createApi } from '../../api/api.ts'
 import { listenOnSocket } from '../../api/socket.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Store } from '../../topology/store/store.ts'
 import type { Row } from './row.ts'
 
 const rounds = 15

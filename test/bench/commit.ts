@@ -8,7 +8,7 @@
  * In turn, so that whatever else the machine does befalls both.
  */
 import { Agent, request } from 'node:http'
-import { EtcdClient } from '../../topology/etcd/client.ts'
+import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { Hosts, HostsError } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
 

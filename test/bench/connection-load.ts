@@ -22,7 +22,7 @@ import {
   setSocketOptionBytes,
   socket,
   write,
-} from '../../datapath/syscall.ts'
+} from '../../datapath/linux/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 

@@ -2,8 +2,8 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { openEtcdStore } from '../../topology/etcd/open.ts'
-import type { EtcdStore } from '../../topology/etcd/store.ts'
+import { openEtcdStore } from '../../topology/store/etcd/open.ts'
+import type { EtcdStore } from '../../topology/store/etcd/store.ts'
 import { ClusterError, EtcdCluster } from '../lab/etcd-cluster.ts'
 import {
   exhaustQuota,

@@ -11,7 +11,7 @@
 import { randomInt } from 'node:crypto'
 import { writeSync } from 'node:fs'
 import koffi from 'koffi'
-import { arena, check, poll, socket, write } from '../../datapath/syscall.ts'
+import { arena, check, poll, socket, write } from '../../datapath/linux/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 

@@ -1,6 +1,6 @@
 /** The time of a commit among 10 000 endpoints, against the same commit among 1000. */
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 import { bridgePort, endpoint, putNetwork } from '../topology/fixture.ts'
 import { median } from './bgp-learn.ts'
 import type { Row } from './row.ts'

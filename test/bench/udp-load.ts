@@ -8,7 +8,7 @@
  */
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'
-import { arena, bind, check, setSocketOption, socket } from '../../datapath/syscall.ts'
+import { arena, bind, check, setSocketOption, socket } from '../../datapath/linux/syscall.ts'
 import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 

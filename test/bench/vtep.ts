@@ -2,7 +2,7 @@
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { VtepControllers } from '../../gateway/vtep/controllers.ts'
-import { operationsMax } from '../../gateway/vtep/difference.ts'
+import { operationsMax } from '../../gateway/vtep/diff.ts'
 import { type Operation, Ovsdb } from '../../gateway/vtep/ovsdb.ts'
 import { database } from '../../gateway/vtep/tables.ts'
 import { freePort } from '../driver/free-port.ts'

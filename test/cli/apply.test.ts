@@ -3,7 +3,7 @@ import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { applyFile } from '../../cli/apply.ts'
+import { applyFile } from '../../cli/shell/apply.ts'
 import { startAgent } from '../driver/agent.ts'
 
 async function world(t: ExecutionContext) {

@@ -3,8 +3,8 @@ import { readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
 import { CliError } from '../../cli/error.ts'
-import { Session } from '../../cli/session.ts'
-import type { Store } from '../../topology/store.ts'
+import { Session } from '../../cli/shell/session.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { startAgent } from '../driver/agent.ts'
 
 export interface Typist {

@@ -1,6 +1,6 @@
 import test from 'ava'
-import { catalog, childrenOf } from '../../cli/catalog.ts'
-import { parseCommand, verbWords } from '../../cli/parse.ts'
+import { catalog, childrenOf } from '../../cli/resource/catalog.ts'
+import { parseCommand, verbWords } from '../../cli/shell/parse.ts'
 
 /** Every word that the command line itself knows. */
 const known = [

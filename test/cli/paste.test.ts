@@ -1,9 +1,9 @@
 /** Scripts as people save and paste them do what the clean ones do, or say what is wrong with which line. */
 import test, { type ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
-import { readScript } from '../../cli/paste.ts'
-import { splitWords } from '../../cli/words.ts'
-import { exportText } from '../../topology/transfer.ts'
+import { readScript } from '../../cli/shell/paste.ts'
+import { splitWords } from '../../cli/shell/words.ts'
+import { exportText } from '../../topology/store/transfer.ts'
 import { dockerId, networkBody, startAgent } from '../driver/agent.ts'
 import { type Bench, check, open, openSession } from './bench.ts'
 

@@ -1,6 +1,6 @@
 /** Chains, rules, groups, VLANs and mirrors, typed: one session a test. */
 import test from 'ava'
-import { complete } from '../../cli/complete.ts'
+import { complete } from '../../cli/shell/complete.ts'
 import { check, open } from './bench.ts'
 
 test('rules: the words of the original, positions, inversion, translation', async (t) => {

@@ -1,6 +1,6 @@
 /** Commands and what they print and do, as documentation: one session a test. */
 import test from 'ava'
-import { complete } from '../../cli/complete.ts'
+import { complete } from '../../cli/shell/complete.ts'
 import { check, open } from './bench.ts'
 
 test('the walk through a router with an uplink', async (t) => {

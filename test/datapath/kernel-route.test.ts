@@ -1,5 +1,5 @@
 import test from 'ava'
-import { decodeKernelRoute } from '../../datapath/kernel-route.ts'
+import { decodeKernelRoute } from '../../datapath/linux/kernel-route.ts'
 import fc from '../fast-check.ts'
 import { fromHex } from '../packet/captures.ts'
 

@@ -1,5 +1,5 @@
 import test from 'ava'
-import { readNote } from '../../datapath/lending.ts'
+import { readNote } from '../../datapath/linux/interface-restore.ts'
 import fc from '../fast-check.ts'
 
 const before = {

@@ -1,5 +1,5 @@
 /** A memory datapath as the tests of datapaths see it. */
-import type { MemoryDatapath } from '../../datapath/memory.ts'
+import type { MemoryDatapath } from './memory-datapath.ts'
 import type { World } from './net.ts'
 
 export function memoryWorld(datapath: MemoryDatapath): World {

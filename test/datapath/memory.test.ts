@@ -1,7 +1,7 @@
 import test from 'ava'
 import { DatapathError } from '../../datapath/datapath.ts'
-import { MemoryDatapath } from '../../datapath/memory.ts'
 import { captures, fromHex } from '../packet/captures.ts'
+import { MemoryDatapath } from './memory-datapath.ts'
 import { memoryWorld } from './memory-world.ts'
 import { exact } from './net.ts'
 import { testDatapath } from './suite.ts'

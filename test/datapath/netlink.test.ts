@@ -16,8 +16,8 @@ import {
   PayloadWriter,
   payloadText,
   payloadU32,
-} from '../../datapath/netlink.ts'
-import { errnoName } from '../../datapath/syscall.ts'
+} from '../../datapath/linux/netlink.ts'
+import { errnoName } from '../../datapath/linux/syscall.ts'
 import fc from '../fast-check.ts'
 import { fromHex, hexOf } from '../packet/captures.ts'
 

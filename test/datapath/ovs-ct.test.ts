@@ -1,6 +1,6 @@
 /** What is said to the module about connections, as far as it needs no kernel. */
 import test from 'ava'
-import { encodeMessage } from '../../datapath/netlink.ts'
+import { encodeMessage } from '../../datapath/linux/netlink.ts'
 import { planActions, writeActions, writeNote } from '../../datapath/ovs/action.ts'
 import { readActions } from '../../datapath/ovs/action-read.ts'
 import { type Entry, readEntry, writeEntry } from '../../datapath/ovs/ct/entry.ts'

@@ -1,9 +1,9 @@
 /** Absence from a list is no proof: what others have no more, though traffic may rest on it. */
 import test from 'ava'
-import { ipamCalls } from '../../driver/ipam-driver.ts'
-import { networkCalls } from '../../driver/network-driver.ts'
-import { limits } from '../../driver/reconciler.ts'
-import type { Store } from '../../topology/store.ts'
+import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
+import { networkCalls } from '../../driver/plugin/network-driver.ts'
+import { limits } from '../../driver/reconcile/reconciler.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { contents, dockerId, dockerNetwork, endpointBody, networkBody, portsBody } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
 

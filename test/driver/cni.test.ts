@@ -2,10 +2,10 @@
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { answerCni } from '../../driver/cni/cni.ts'
-import { endFinder, findAttachments } from '../../driver/cni/lost.ts'
 import { readCniConfig } from '../../driver/cni/request.ts'
-import { findDifferences } from '../../driver/reconcile.ts'
-import { limits, Reconciler } from '../../driver/reconciler.ts'
+import { endFinder, findAttachments } from '../../driver/reconcile/cni.ts'
+import { findDifferences } from '../../driver/reconcile/diff.ts'
+import { limits, Reconciler } from '../../driver/reconcile/reconciler.ts'
 import { contents, contextOf, dockerId, hostId, networkBody, post, startAgent } from './agent.ts'
 import { FakeContainers } from './fake-container.ts'
 

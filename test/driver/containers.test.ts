@@ -1,13 +1,13 @@
 /** What Docker's events bring: names, and the groups that containers' labels ask for. */
 
 import test, { type ExecutionContext } from 'ava'
-import { Containers, limits } from '../../driver/containers.ts'
-import type { DockerContainer } from '../../driver/docker.ts'
-import { DockerError } from '../../driver/docker.ts'
-import { createEndpoint, deleteEndpoint } from '../../driver/endpoint.ts'
-import { hold, isHeld } from '../../driver/hold.ts'
-import { createNetwork } from '../../driver/network.ts'
-import { readNetworkOptions } from '../../driver/options.ts'
+import { Containers, limits } from '../../driver/engine/containers.ts'
+import type { DockerContainer } from '../../driver/engine/docker.ts'
+import { DockerError } from '../../driver/engine/docker.ts'
+import { createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
+import { hold, isHeld } from '../../driver/model/label-hold.ts'
+import { createNetwork } from '../../driver/model/network.ts'
+import { readNetworkOptions } from '../../driver/model/options.ts'
 import { eventually } from '../wait.ts'
 import { contents, contextOf, dockerId, hostId } from './agent.ts'
 

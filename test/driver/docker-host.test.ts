@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { openDocker } from '../../driver/docker.ts'
+import { openDocker } from '../../driver/engine/docker.ts'
 
 test('Docker is asked at the socket that is set, whatever DOCKER_… says', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-docker-'))

@@ -3,7 +3,7 @@ import { createServer, type RequestListener } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { openDocker } from '../../driver/docker.ts'
+import { openDocker } from '../../driver/engine/docker.ts'
 import { eventually } from '../wait.ts'
 
 /** A Docker that answers by `handler`; returns its socket. */

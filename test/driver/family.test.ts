@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { connect, createServer } from 'node:net'
 import { text } from 'node:stream/consumers'
 import test, { type ExecutionContext } from 'ava'
-import { linkNames } from '../../driver/endpoint.ts'
+import { linkNames } from '../../driver/model/endpoint.ts'
 import { type Agent, dockerId, joinBody, portsBody, refBody, startAgent } from './agent.ts'
 import { freePort, listen } from './free-port.ts'
 

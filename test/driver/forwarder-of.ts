@@ -1,9 +1,10 @@
 /** A forwarder over a datapath in memory, with the topology that a driver has written. */
-import { MemoryDatapath } from '../../datapath/memory.ts'
+
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
 import { kinds } from '../../topology/model.ts'
-import type { Change, Store } from '../../topology/store.ts'
+import type { Change, Store } from '../../topology/store/store.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { hostId } from './agent.ts'
 
 /** What forwards by what the store has. */

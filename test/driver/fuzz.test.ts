@@ -2,8 +2,8 @@
 
 import { connect } from 'node:net'
 import test from 'ava'
-import { ipamCalls } from '../../driver/ipam-driver.ts'
-import { lenientNetworkCalls, networkCalls } from '../../driver/network-driver.ts'
+import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
+import { lenientNetworkCalls, networkCalls } from '../../driver/plugin/network-driver.ts'
 import { scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 import {

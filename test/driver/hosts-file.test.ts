@@ -13,14 +13,14 @@ import {
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { holdFile } from '../../datapath/file-lease.ts'
+import { holdFile } from '../../datapath/linux/file-lease.ts'
 import {
   type HostEntry,
   limits,
   renewFile,
   type Wanted,
   withEntries,
-} from '../../driver/hosts-file.ts'
+} from '../../driver/dns/hosts-file.ts'
 import fc from '../fast-check.ts'
 import { eventually } from '../wait.ts'
 

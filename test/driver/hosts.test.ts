@@ -1,11 +1,11 @@
 /** Docker engines of several hosts that share a store: one network, no address twice. */
 import test from 'ava'
-import { createNetwork, deleteNetwork } from '../../driver/network.ts'
-import { readNetworkOptions } from '../../driver/options.ts'
-import { findDifferences } from '../../driver/reconcile.ts'
-import { releaseAddress, requestAddress, requestPool } from '../../topology/allocate.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Store } from '../../topology/store.ts'
+import { createNetwork, deleteNetwork } from '../../driver/model/network.ts'
+import { readNetworkOptions } from '../../driver/model/options.ts'
+import { findDifferences } from '../../driver/reconcile/diff.ts'
+import { releaseAddress, requestAddress, requestPool } from '../../topology/ipam.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Store } from '../../topology/store/store.ts'
 
 const subnet = '10.7.0.0/24'
 

@@ -2,7 +2,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { isRecognized, KnownEngine, madeHere } from '../../driver/known-engine.ts'
+import { isRecognized, KnownEngine, madeHere } from '../../driver/engine/known-engine.ts'
 import { contextOf, dockerId, dockerNetwork, hostId } from './agent.ts'
 
 test('the engine is known to the next agent, and to this one when nothing can be written', (t) => {

@@ -1,7 +1,7 @@
 import test from 'ava'
 import dns from 'dns-packet'
-import { nameFilter } from '../../driver/name-filter.ts'
-import { answerQuestion } from '../../driver/name-server.ts'
+import { nameFilter } from '../../driver/dns/redirect.ts'
+import { answerQuestion } from '../../driver/dns/server.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 

@@ -1,11 +1,15 @@
 /** One host with network `red` and endpoint `first` on it, a Docker that says what it is told, a clock. */
 
 import type { ExecutionContext } from 'ava'
-import { type DockerContainer, DockerError, type DockerNetwork } from '../../driver/docker.ts'
-import type { DockerEngine } from '../../driver/docker-swarm.ts'
-import { KnownEngine } from '../../driver/known-engine.ts'
-import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconciler.ts'
-import { HeldRemovals } from '../../topology/held-removals.ts'
+import {
+  type DockerContainer,
+  DockerError,
+  type DockerNetwork,
+} from '../../driver/engine/docker.ts'
+import type { DockerEngine } from '../../driver/engine/docker-swarm.ts'
+import { KnownEngine } from '../../driver/engine/known-engine.ts'
+import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconcile/reconciler.ts'
+import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
 
 export const red = dockerId(1)

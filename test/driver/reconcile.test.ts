@@ -1,6 +1,6 @@
 import test from 'ava'
-import { findDifferences } from '../../driver/reconcile.ts'
-import { limits } from '../../driver/reconciler.ts'
+import { findDifferences } from '../../driver/reconcile/diff.ts'
+import { limits } from '../../driver/reconcile/reconciler.ts'
 import { eventually } from '../wait.ts'
 import { contents, dockerId, dockerNetwork, hostId } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'

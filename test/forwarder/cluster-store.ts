@@ -1,8 +1,8 @@
 /** What the store is to a cluster's requests for source ports, and to hosts that cannot reach it. */
 import { type NatRequest, writeNatRequest } from '../../topology/nat-share.ts'
-import { Objects } from '../../topology/objects.ts'
-import { Overlay } from '../../topology/overlay.ts'
-import type { Change, ChangeBatch } from '../../topology/store.ts'
+import { Overlay } from '../../topology/store/draft.ts'
+import { Objects } from '../../topology/store/objects.ts'
+import type { Change, ChangeBatch } from '../../topology/store/store.ts'
 
 interface Away {
   readonly replica: ChangeBatch

@@ -2,13 +2,14 @@
  * Several hosts in one process, each a forwarder over a datapath in memory, joined by tunnels over a
  * network that loses, repeats and delays; one clock, one topology.
  */
-import { MemoryDatapath } from '../../datapath/memory.ts'
+
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { formatIp } from '../../packet/address.ts'
 import { readU32, writeU32 } from '../../packet/bytes.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
 import type { Kind } from '../../topology/model.ts'
-import type { ChangeBatch } from '../../topology/store.ts'
+import type { ChangeBatch } from '../../topology/store/store.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { ClusterStore } from './cluster-store.ts'
 import { LossyNetwork, type LossyOptions } from './lossy-network.ts'
 import { type Item, put, Topology } from './world.ts'

@@ -5,9 +5,9 @@
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
-import { listConnections } from '../../agent/conntrack.ts'
+import { listConnections } from '../../agent/worker/conntrack.ts'
 import { flowActions } from '../../forwarder/flow/actions.ts'
-import { limits } from '../../forwarder/handover/remote-senders.ts'
+import { limits } from '../../forwarder/offload/remote-senders.ts'
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { formatFlow } from '../../packet/text.ts'

@@ -1,6 +1,6 @@
 /** What one container's flood or scan costs the others, and the agent. */
 import test from 'ava'
-import { listConnections } from '../../agent/conntrack.ts'
+import { listConnections } from '../../agent/worker/conntrack.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { answerTo, type Packet, TranslatingWorld, ways } from './translating-world.ts'
 

@@ -1,9 +1,9 @@
 /** What an invalidation asks of the datapath: as much as there are flows of its tag, and no more. */
 import test from 'ava'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { MemoryDatapath } from '../../datapath/memory.ts'
 import { FlowInstaller } from '../../forwarder/flow/installer.ts'
 import { createKey } from '../../packet/flow-key.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 
 const [everyone, ours, unused] = [1, 2, 3]
 

@@ -1,8 +1,8 @@
 import test from 'ava'
-import { MemoryDatapath } from '../../datapath/memory.ts'
 import { FlowInstaller } from '../../forwarder/flow/installer.ts'
 import { createKey } from '../../packet/flow-key.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 
 for (const count of [0, 1, 2, 3])
   test(`a flow keeps what it rests on, ${count} of it, while it carries packets`, (t) => {

@@ -1,6 +1,6 @@
 /** Isolation on the memory datapath, with its own tracker and with flow state. */
 import test from 'ava'
-import { MemoryDatapath } from '../../datapath/memory.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import { scaled } from '../effort.ts'
 import { testHostilePort } from '../isolation/hostile.ts'

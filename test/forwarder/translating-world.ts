@@ -5,7 +5,7 @@
  *                        └─ uplink ─ the outside          published: port 8080 of 169.254.1.2 is b's 80
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { allPorts, uplinkRules } from '../../gateway/uplink-rule.ts'
+import { allPorts, uplinkRules } from '../../gateway/uplink/uplink-rule.ts'
 import { formatIp } from '../../packet/address.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { uplinkChains } from '../../topology/uplink.ts'

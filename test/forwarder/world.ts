@@ -1,12 +1,6 @@
 /** A forwarder over a datapath in memory, with a clock of its own, for tests. */
 
 import type { Datapath } from '../../datapath/datapath.ts'
-import {
-  MemoryDatapath,
-  type MemoryDatapathOptions,
-  type Origin,
-  type SentFrame,
-} from '../../datapath/memory.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
 import { extractKey } from '../../packet/extract.ts'
@@ -14,7 +8,13 @@ import { createKey } from '../../packet/flow-key.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
 import { type Kind, type ObjectOf, schemas } from '../../topology/model.ts'
-import type { Change, ChangeBatch } from '../../topology/store.ts'
+import type { Change, ChangeBatch } from '../../topology/store/store.ts'
+import {
+  MemoryDatapath,
+  type MemoryDatapathOptions,
+  type Origin,
+  type SentFrame,
+} from '../datapath/memory-datapath.ts'
 
 export const host = 'host-1'
 

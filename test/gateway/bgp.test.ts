@@ -8,7 +8,7 @@ import { VtyReader } from '../../gateway/bgp/frr-vty.ts'
 import { learnedRoutes, writeLearned } from '../../gateway/bgp/learned.ts'
 import { planRouters, unspokenPeers } from '../../gateway/bgp/plan.ts'
 import { speakerInterface } from '../../topology/bgp.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import fc from '../fast-check.ts'
 
 const peerOf = (address: string, more: Partial<PeerConfig> = {}): PeerConfig => ({

@@ -1,6 +1,6 @@
 /** A host in memory: links, commands and kernel settings, as far as the gateway uses them. */
 import type { HostRoute, Link, Links, VethRequest } from '../../datapath/link.ts'
-import type { CommandResult, Run, Settings } from '../../gateway/host.ts'
+import type { CommandResult, Run, Settings } from '../../gateway/host/exec.ts'
 
 export class FakeHost {
   readonly #links = new Map<string, Link>()

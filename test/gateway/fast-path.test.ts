@@ -1,11 +1,11 @@
 import test from 'ava'
 import type { RouteInUse } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
-import type { DesiredPublication, DesiredUplink } from '../../gateway/desired.ts'
+import { findWatcher } from '../../gateway/fast-path/foreign-rules.ts'
 import { type HostNow, planFastPath } from '../../gateway/fast-path/plan.ts'
-import { findWatcher } from '../../gateway/fast-path/watchers.ts'
-import type { Run } from '../../gateway/host.ts'
-import { toCidr } from '../../gateway/link.ts'
+import type { DesiredPublication, DesiredUplink } from '../../gateway/host/desired.ts'
+import type { Run } from '../../gateway/host/exec.ts'
+import { toCidr } from '../../gateway/uplink/link.ts'
 import { formatCidr, formatIp, parseIp } from '../../packet/address.ts'
 
 const uplink: DesiredUplink = {

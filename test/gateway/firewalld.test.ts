@@ -1,6 +1,6 @@
 import test from 'ava'
-import { closeFirewalld, openFirewalld } from '../../gateway/firewalld.ts'
-import type { CommandResult, Run } from '../../gateway/host.ts'
+import type { CommandResult, Run } from '../../gateway/host/exec.ts'
+import { closeFirewalld, openFirewalld } from '../../gateway/host/firewalld.ts'
 
 /** firewalld with its own command, or without; `ours` is the zone that uplinks are in. */
 function firewalld(zones: string | undefined, ours: { zone?: string; lasting?: boolean } = {}) {

@@ -1,7 +1,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll, startGateway } from '../../gateway/gateway.ts'
-import { HeldRemovals } from '../../topology/held-removals.ts'
-import type { Store } from '../../topology/store.ts'
+import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'
 import { FakeHost } from './fake.ts'
 import {

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { runCommand, startDaemon } from '../../gateway/host.ts'
+import { runCommand, startDaemon } from '../../gateway/host/exec.ts'
 
 test('a daemon has started when its command ends, though it keeps the output open', async (t) => {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-daemon-'))

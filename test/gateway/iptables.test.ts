@@ -1,7 +1,7 @@
 /** Others' firewalls: which of their tables stand in the way, and what they keep closed. */
 import test, { type ExecutionContext } from 'ava'
 import { removeAll, startGateway } from '../../gateway/gateway.ts'
-import { closedInterfaces } from '../../gateway/iptables.ts'
+import { closedInterfaces } from '../../gateway/host/iptables.ts'
 import { FakeHost } from './fake.ts'
 import { host as hostId, openTopology, putNetwork } from './topology.ts'
 

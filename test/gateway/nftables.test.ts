@@ -1,6 +1,6 @@
 import test from 'ava'
-import type { DesiredState, DesiredUplink } from '../../gateway/desired.ts'
-import { Nftables, renderRuleset } from '../../gateway/nftables.ts'
+import type { DesiredState, DesiredUplink } from '../../gateway/host/desired.ts'
+import { Nftables, renderRuleset } from '../../gateway/host/nftables.ts'
 import { FakeHost } from './fake.ts'
 
 const uplink: DesiredUplink = {

@@ -1,7 +1,7 @@
 import test from 'ava'
-import { desiredState } from '../../gateway/desired.ts'
-import { needsPlan, planUplinks } from '../../gateway/uplink.ts'
-import type { Store } from '../../topology/store.ts'
+import { desiredState } from '../../gateway/host/desired.ts'
+import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
 import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } from './topology.ts'
 

@@ -1,7 +1,8 @@
 /** Topologies as the driver makes them, in few words. */
-import { openMemoryStore } from '../../topology/memory.ts'
+
 import type { Network, Publication, Vip } from '../../topology/model.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 
 export const host = 'host1'
 

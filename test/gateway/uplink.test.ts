@@ -1,8 +1,8 @@
 import test from 'ava'
-import { desiredState } from '../../gateway/desired.ts'
-import { needsPlan, planUplinks } from '../../gateway/uplink.ts'
+import { desiredState } from '../../gateway/host/desired.ts'
+import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 import {
   deleteNetwork,
   host,

@@ -2,9 +2,9 @@
 import { applyOperations } from '../../api/operation.ts'
 import { formatMac } from '../../packet/address.ts'
 import { announceAgent } from '../../topology/host-format.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
 import type { Kind, Vtep } from '../../topology/model.ts'
-import type { Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Store } from '../../topology/store/store.ts'
 
 export const tunnelIp = '192.0.2.9'
 export const macOf = (n: number): string => formatMac(0x0200_0000_0000 + n)

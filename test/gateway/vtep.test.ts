@@ -1,7 +1,7 @@
 /** What may be asked of a switch, and what its tables are to hold then. */
 import test from 'ava'
-import { wantedSwitches } from '../../gateway/vtep/wanted.ts'
-import type { Store } from '../../topology/store.ts'
+import { wantedSwitches } from '../../gateway/vtep/desired.ts'
+import type { Store } from '../../topology/store/store.ts'
 import { vtepPortId } from '../../topology/vtep.ts'
 import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from './vtep-world.ts'
 

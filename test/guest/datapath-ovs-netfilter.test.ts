@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { type Connections, DatapathError, type Upcall } from '../../datapath/datapath.ts'
-import { flag } from '../../datapath/netlink.ts'
+import { flag } from '../../datapath/linux/netlink.ts'
 import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
 import { writeEntry } from '../../datapath/ovs/ct/entry.ts'
 import { ConntrackTable, tableMessage } from '../../datapath/ovs/ct/table.ts'

@@ -2,7 +2,7 @@
  * New connections without the ends' TCP, which is most of what a real one costs: frames of UDP from ever
  * new ports, and their echoes, by packet sockets in both stations of group-world.ts.
  */
-import { inNamespace } from '../../datapath/namespace.ts'
+import { inNamespace } from '../../datapath/linux/namespace.ts'
 import {
   arena,
   bind,
@@ -12,7 +12,7 @@ import {
   read,
   socket,
   write,
-} from '../../datapath/syscall.ts'
+} from '../../datapath/linux/syscall.ts'
 import { etherTypeIpv4 } from '../../packet/extract.ts'
 import { frame } from '../packet/frame.ts'
 import { LoadError, runTool } from './flow-sides.ts'

@@ -3,11 +3,12 @@
  * simulation costs whose flow goes into the datapath in memory, every packet a new flow. Prints a
  * line for each row, or for those named, and all of them as JSON.
  */
-import { MemoryDatapath } from '../../datapath/memory.ts'
+
 import { FlowInstaller } from '../../forwarder/flow/installer.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
 import { BenchError, installed, type SimWorld, simWorlds } from '../bench/sim-world.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 
 const batch = 4_032
 const warmUps = 50

@@ -6,10 +6,10 @@
  * with its input; the kernel goes on.
  */
 import { createInterface } from 'node:readline'
-import { NetlinkSocket } from '../../datapath/netlink.ts'
+import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
+import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
+import { ensureTunnelDevice, type TunnelDevice } from '../../datapath/linux/tunnel-device.ts'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
-import { routeProtocol } from '../../datapath/rtnetlink.ts'
-import { ensureTunnelDevice, type TunnelDevice } from '../../datapath/tunnel-device.ts'
 import { readField } from '../../packet/flow-key.ts'
 import { formatKey, parseActions, parseKey } from '../../packet/text.ts'
 

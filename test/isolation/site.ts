@@ -2,16 +2,17 @@
  * One host with networks and containers as the driver writes them, over any datapath. Networks 1 to 3 share
  * a router that has an uplink; container N.M has the addresses 10.N.0.M and fd00:N::M.
  */
-import { MemoryDatapath } from '../../datapath/memory.ts'
-import { createEndpoint } from '../../driver/endpoint.ts'
-import { macOfEndpoint, macOfGateway } from '../../driver/mac.ts'
-import { createNetwork } from '../../driver/network.ts'
-import { readNetworkOptions } from '../../driver/options.ts'
+
+import { createEndpoint } from '../../driver/model/endpoint.ts'
+import { macOfEndpoint, macOfGateway } from '../../driver/model/mac.ts'
+import { createNetwork } from '../../driver/model/network.ts'
+import { readNetworkOptions } from '../../driver/model/options.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
 import { type Condition, kinds } from '../../topology/model.ts'
-import type { Change, Draft, Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Change, Draft, Store } from '../../topology/store/store.ts'
+import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'
 import type { Delivered, World } from '../datapath/net.ts'
 import { ethernet, type Payload } from './frames.ts'

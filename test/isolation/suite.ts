@@ -1,6 +1,6 @@
 /** What a container with raw sockets must not achieve, and what must keep working. */
 import type { TestFn } from 'ava'
-import { changeMac } from '../../driver/endpoint.ts'
+import { changeMac } from '../../driver/model/endpoint.ts'
 import { formatIpv6, parseMac } from '../../packet/address.ts'
 import { linkLocalOf } from '../../packet/address6.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'

@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { connect, createServer, type Server } from 'node:net'
 import { type Browser, chromium } from 'playwright-core'
-import { inNamespace } from '../../datapath/namespace.ts'
+import { inNamespace } from '../../datapath/linux/namespace.ts'
 
 export function openBrowser(): Promise<Browser> {
   const executablePath = execFileSync('which', ['chromium'], { encoding: 'utf8' }).trim()

@@ -1,5 +1,5 @@
 /** Loads that take etcd to its limits, for the tests and the benchmark of the store. */
-import { EtcdClient } from '../../topology/etcd/client.ts'
+import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { ClusterError, type EtcdCluster } from './etcd-cluster.ts'
 
 /** Options of etcd for `exhaustQuota` and for `writeRevisions`. */

@@ -3,7 +3,7 @@
  * Answers each line of standard input with one of JSON: the uplinks and repairs as they are then.
  */
 import { createInterface } from 'node:readline'
-import { openLinks } from '../../datapath/rtnetlink.ts'
+import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { removeAll, startGateway } from '../../gateway/gateway.ts'
 import {
   host as hostId,

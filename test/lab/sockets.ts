@@ -4,8 +4,8 @@ import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer, type Server, Socket } from 'node:net'
 import type { ExecutionContext } from 'ava'
-import { inNamespace } from '../../datapath/namespace.ts'
-import { bind, check, setSocketOption, socket } from '../../datapath/syscall.ts'
+import { inNamespace } from '../../datapath/linux/namespace.ts'
+import { bind, check, setSocketOption, socket } from '../../datapath/linux/syscall.ts'
 import { socketAddress } from '../bench/socket-address.ts'
 
 const [afInet, sockStream, sockDgram] = [2, 1, 2]

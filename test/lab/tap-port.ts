@@ -2,8 +2,8 @@
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
-import { NetlinkSocket } from '../../datapath/netlink.ts'
-import { raiseLink, routeProtocol } from '../../datapath/rtnetlink.ts'
+import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
+import { raiseLink, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -17,7 +17,7 @@ import {
   read,
   unshare,
   write,
-} from '../../datapath/syscall.ts'
+} from '../../datapath/linux/syscall.ts'
 
 const newNetwork = 0x4000_0000 // sched.h: CLONE_NEWNET
 const headerSize = 10 // struct virtio_net_hdr

@@ -1,5 +1,5 @@
 /** Shortened periods for an agent under test, and waiting for its periodic passes. */
-import type { Status } from '../../agent/status.ts'
+import type { Status } from '../../agent/status/status.ts'
 import { type Timers, timersVariable } from '../../agent/timers.ts'
 import { waitFor } from '../wait.ts'
 

@@ -1,8 +1,8 @@
 /** A station whose interface gets another MAC address is followed by the topology. */
 import test from 'ava'
-import { changeMac } from '../../driver/endpoint.ts'
+import { changeMac } from '../../driver/model/endpoint.ts'
 import { formatMac } from '../../packet/address.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { frame } from '../packet/frame.ts'
 import { endpoint, putNetwork } from '../topology/fixture.ts'

@@ -8,17 +8,42 @@ const root = new URL('../../..', import.meta.url).pathname
 const devices = ['simulator/table', 'simulator/state', 'simulator/device'] as const
 const walks = [...devices, 'simulator/walk', 'simulator/chain'] as const
 const simulator = [...walks, 'simulator', 'simulator/compile'] as const
-const forwarder = ['packet', 'topology', 'datapath/datapath.ts', ...simulator] as const
+const basics = ['packet', 'text', 'topology'] as const
+const forwarding = [...basics, 'datapath/datapath.ts', ...simulator] as const
+const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
+const driverBase = [
+  ...basics,
+  'api',
+  'datapath/link.ts',
+  'driver',
+  'driver/engine/docker.ts',
+] as const
+const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
+const driverParts = [
+  ...['driver/engine', 'driver/plugin', 'driver/swarm', 'driver/dns', 'driver/cni'],
+  ...['driver/reconcile', 'driver/neutron'],
+] as const
+const gatewayBase = [...basics, 'datapath/link.ts', 'gateway/error.ts'] as const
+const gatewayHost = [...gatewayBase, 'gateway/uplink', 'gateway/host'] as const
+const client = ['text', 'cli'] as const
 
 /**
- * From the ground up: each folder, and what of the floors below it its files may import. Files at the root
- * wire and may import all.
+ * The layers from the bottom up: a folder or a file, followed by the lower layers that it may import. A
+ * subfolder belongs to the layer of its parent unless it is listed. Files at the root may import anything.
  */
 const floors: readonly (readonly [folder: string, ...below: readonly string[]])[] = [
   ['packet'],
   ['text'],
-  ['topology', 'packet'],
-  ['datapath', 'packet'],
+  ['topology', 'packet', 'text'],
+  ['datapath/datapath.ts', 'packet'],
+  ['datapath/link.ts'],
+  ['datapath/fast-path.ts', 'packet'],
+  ['datapath/linux', 'packet', 'text', 'datapath/link.ts'],
+  [
+    'datapath',
+    ...['packet', 'text', 'datapath/linux'],
+    ...['datapath/datapath.ts', 'datapath/link.ts', 'datapath/fast-path.ts'],
+  ],
   ['simulator/table', 'packet'],
   ['simulator/state', 'packet', 'simulator/table'],
   ['simulator/device', 'packet', 'topology', 'simulator/table', 'simulator/state'],
@@ -26,54 +51,67 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['simulator/chain', 'packet', ...devices, 'simulator/walk'],
   ['simulator', 'packet', 'topology', ...walks],
   ['simulator/compile', 'packet', 'topology', ...devices],
-  ['forwarder/flow', ...forwarder],
-  ['forwarder/sync', ...forwarder],
-  ['forwarder', ...forwarder, 'forwarder/flow', 'forwarder/sync'],
-  ['api', 'packet', 'text', 'topology'],
-  ['driver', 'packet', 'text', 'topology', 'datapath/link.ts', 'api'],
-  [
-    'gateway',
-    'packet',
-    'topology',
-    'datapath/link.ts',
-    'datapath/sysctl.ts',
-    'datapath/fast-path.ts',
-  ],
+  ['forwarder/flow', ...forwarding],
+  ['forwarder/sync', ...forwarding],
+  ['forwarder', ...forwarding, 'forwarder/flow', 'forwarder/sync'],
+  ['api', ...basics],
+  ['driver', ...basics, 'api', 'datapath/link.ts'],
+  ['driver/engine/docker-swarm.ts', ...basics, 'api', 'driver'],
+  ['driver/engine/docker.ts', ...basics, 'api', 'driver', 'driver/engine/docker-swarm.ts'],
+  ['driver/neutron/objects', ...basics, 'api'],
+  ['driver/model', ...driverBase, 'driver/engine/docker-swarm.ts', 'driver/neutron/objects'],
+  ['driver/engine', ...driverModel],
+  ['driver/plugin', ...driverModel],
+  ['driver/dns', ...driverModel],
+  ['driver/swarm', ...driverModel, 'driver/engine', 'driver/plugin'],
+  ['driver/cni', ...driverModel, 'driver/plugin'],
+  ['driver/reconcile', ...driverModel, 'driver/engine', 'driver/plugin', 'driver/cni'],
+  ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
+  ['driver/driver.ts', ...driverModel, ...driverParts, 'api'],
+  ['gateway/error.ts', 'text', 'datapath/link.ts'],
+  ['gateway/uplink', ...gatewayBase],
+  ['gateway/host', ...gatewayBase, 'gateway/uplink', 'datapath/linux'],
+  ['gateway/fast-path', ...gatewayHost, 'datapath/fast-path.ts'],
+  ['gateway', ...gatewayHost, 'gateway/fast-path'],
   ['cli', 'text'],
+  ['cli/resource', ...client],
+  ['cli/shell', ...client, 'cli/resource'],
+  ['cli/command.ts', 'cli/shell'],
   ['console', 'api/console-view.ts'],
-  // Wires, as the files at the root do.
-  ['packaging'],
+  ['packaging', 'text'],
   [
     'agent',
-    ...['packet', 'text', 'topology', 'datapath', ...simulator],
-    ...['forwarder/flow', 'forwarder/sync', 'forwarder', 'api', 'driver', 'gateway'],
-    ...['cli/client.ts', 'cli/agent-socket.ts'],
+    ...[...forwarding, ...forwarder, 'api'],
+    ...['datapath', 'datapath/linux', 'datapath/fast-path.ts'],
+    ...[...driverModel, ...driverParts, 'driver/neutron/objects', 'driver/driver.ts'],
+    ...[...gatewayHost, 'gateway/fast-path', 'gateway'],
   ],
+  ['cli/midonet', ...client, 'topology', 'datapath/linux', 'api', 'agent'],
 ]
 const folders = floors.map(([folder]) => folder)
 
 /** Packages, and the one place that may import each. */
 const packages: Record<string, readonly string[]> = {
-  koffi: ['datapath/syscall.ts'],
-  '@grpc/grpc-js': ['topology/etcd/client.ts'],
-  'classic-level': ['topology/leveldb.ts'],
+  koffi: ['datapath/linux/syscall.ts'],
+  '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
+  'classic-level': ['topology/store/leveldb.ts'],
   zod: [
     'topology/',
     'api/operation.ts',
     'api/request.ts',
     'driver/request.ts',
     'driver/cni/request.ts',
-    'driver/neutron/resource.ts',
+    'driver/neutron/objects/resource.ts',
     'agent/settings.ts',
   ],
-  express: ['api/', 'driver/server.ts'],
-  dockerode: ['driver/docker.ts', 'driver/docker-swarm.ts'],
-  'dns-packet': ['driver/name-server.ts'],
-  'prom-client': ['agent/metrics.ts'],
+  express: ['api/', 'driver/plugin/server.ts'],
+  dockerode: ['driver/engine/docker.ts', 'driver/engine/docker-swarm.ts'],
+  'dns-packet': ['driver/dns/server.ts'],
+  'prom-client': ['agent/status/metrics.ts'],
   preact: ['console/'],
   'preact/hooks': ['console/'],
   '@dagrejs/dagre': ['console/page/map.tsx'],
-  commander: ['agent/command.ts'],
+  commander: ['cli/midonet/main.ts'],
   debug: [
     'topology/',
     'datapath/',
@@ -114,7 +152,7 @@ function resolve(path: string, target: string): string {
 
 /** The floor that a file is on; empty for files at the root. */
 function folderOf(path: string): string {
-  for (let folder = dirname(path); folder !== '.'; folder = dirname(folder))
+  for (let folder = path; folder !== '.'; folder = dirname(folder))
     if (folders.includes(folder)) return folder
   return ''
 }
@@ -142,7 +180,7 @@ function isAllowed(path: string, target: string): boolean {
 test('each floor rests on floors below it', (t) => {
   for (const [at, [folder, ...below]] of floors.entries())
     for (const one of below)
-      t.true(folders.slice(0, at).includes(one.endsWith('.ts') ? dirname(one) : one), folder)
+      t.true(folders.slice(0, at).includes(folderOf(one)), `${folder} imports ${one}`)
 })
 
 test('imports go down', (t) => {
@@ -153,13 +191,15 @@ test('a wrong import is found', (t) => {
   const bad = (path: string, target: string) =>
     wrongImports([{ path, text: '', imports: [target] }])
   t.is(bad('packet/arp.ts', '../topology/model.ts').length, 1)
-  t.is(bad('driver/server.ts', '../simulator/bridge.ts').length, 1)
+  t.is(bad('driver/plugin/server.ts', '../../simulator/bridge.ts').length, 1)
   t.is(bad('simulator/bridge.ts', '../datapath/datapath.ts').length, 1)
-  t.is(bad('simulator/bridge.ts', './compile/facts.ts').length, 1)
+  t.is(bad('simulator/bridge.ts', './compile/learned.ts').length, 1)
   t.is(bad('simulator/walk/walk.ts', '../chain/chain.ts').length, 1)
   t.is(bad('forwarder/sync/sync.ts', '../forwarder.ts').length, 1)
-  t.is(bad('forwarder/forwarder.ts', '../datapath/rtnetlink.ts').length, 1)
-  t.is(bad('driver/server.ts', 'koffi').length, 1)
+  t.is(bad('forwarder/forwarder.ts', '../datapath/linux/rtnetlink.ts').length, 1)
+  t.is(bad('driver/model/network.ts', '../swarm/swarm.ts').length, 1)
+  t.is(bad('agent/run.ts', '../cli/midonet/main.ts').length, 1)
+  t.is(bad('driver/plugin/server.ts', 'koffi').length, 1)
   t.is(bad('simulator/bridge.ts', '../packet/address.ts').length, 0)
   t.is(bad('forwarder/forwarder.ts', './sync/sync.ts').length, 0)
 })
@@ -224,7 +264,7 @@ const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] 
 function isPure(path: string): boolean {
   return (
     /^(packet|simulator|forwarder|driver\/neutron\/translate)\//.test(path) ||
-    path === 'topology/rule/rules.ts'
+    path === 'topology/validate/validate.ts'
   )
 }
 
@@ -250,7 +290,7 @@ test('a managed plugin’s socket is open before much is loaded', (t) => {
     for (const [, target = ''] of read(path).text.matchAll(/^import (?!type)[^;]*?'([^']+)'/gm))
       if (target.startsWith('.')) loaded.add(resolve(path, target))
       else if (!target.startsWith('node:')) packagesLoaded.add(target)
-  t.deepEqual([...loaded].sort(), ['api/socket.ts', 'api/waiting-socket.ts', 'main.ts'])
+  t.deepEqual([...loaded].sort(), ['api/early-socket.ts', 'api/socket.ts', 'main.ts'])
   t.deepEqual([...packagesLoaded], ['debug'])
 })
 
@@ -264,9 +304,9 @@ const limits = { fileLines: 600, functionLines: 70, columns: 120 } as const
 const tables: ReadonlySet<string> = new Set([
   'agent/run.ts runAgent',
   'driver/driver.ts startDriver',
-  'topology/mark.ts referencesOf',
-  'topology/mark.ts claimsOf',
-  'topology/rule/object.ts checkObject',
+  'topology/references.ts referencesOf',
+  'topology/references.ts claimsOf',
+  'topology/validate/object.ts checkObject',
   'datapath/ovs/key.ts readAttribute',
   'datapath/ovs/plain-key.ts readPlainKey',
 ])

@@ -12,9 +12,9 @@ import {
   wholeGroup,
 } from '../../topology/address-group.ts'
 import { announceAgent } from '../../topology/host-format.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Change, Draft, Reader, Store } from '../../topology/store.ts'
-import { exportText, importText } from '../../topology/transfer.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Change, Draft, Reader, Store } from '../../topology/store/store.ts'
+import { exportText, importText } from '../../topology/store/transfer.ts'
 import { scaled } from '../effort.ts'
 import { eventually } from '../wait.ts'
 import { ScaleWorld } from './scale.ts'

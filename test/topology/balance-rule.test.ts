@@ -1,7 +1,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { deleteWhole } from '../../topology/cascade.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 
 const balancer = { id: 'lb', router: 'r', adminUp: true } as const
 const pool = { id: 'web', loadBalancer: 'lb', adminUp: true, healthMonitor: 'hm' } as const

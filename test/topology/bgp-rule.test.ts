@@ -2,10 +2,10 @@
 import test from 'ava'
 import { deleteWhole } from '../../topology/cascade.ts'
 import { InvalidObjectError } from '../../topology/error.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
 import type { BgpNetwork, BgpPeer } from '../../topology/model.ts'
 import { parseObject } from '../../topology/parse.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { testRefusals } from './refusal.ts'
 
 const peer: BgpPeer = { id: 'peer', router: 'edge', asn: 3, address: '10.0.1.2' }

@@ -3,8 +3,8 @@
  * argv[3] on, each on several objects that must agree, and prints a number when it is acknowledged.
  */
 import { writeSync } from 'node:fs'
-import { openLevelDbStore } from '../../topology/leveldb.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openLevelDbStore } from '../../topology/store/leveldb.ts'
+import type { Draft } from '../../topology/store/store.ts'
 
 /** Objects that one transaction touches, all of them with its number. */
 export const partCount = 5

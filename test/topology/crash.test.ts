@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { openLevelDbStore } from '../../topology/leveldb.ts'
+import { openLevelDbStore } from '../../topology/store/leveldb.ts'
 import { scaled } from '../effort.ts'
 import { partCount } from './crash-writer.ts'
 

@@ -1,10 +1,10 @@
 /** Facts of a host that went with its lease come back, also when the store refuses at first. */
 import test from 'ava'
 import { StoreError, TopologyError } from '../../topology/error.ts'
-import { LostFacts } from '../../topology/etcd/facts.ts'
-import { Objects } from '../../topology/objects.ts'
-import { Overlay } from '../../topology/overlay.ts'
-import type { Change, Draft, Store } from '../../topology/store.ts'
+import { Overlay } from '../../topology/store/draft.ts'
+import { LostFacts } from '../../topology/store/etcd/facts.ts'
+import { Objects } from '../../topology/store/objects.ts'
+import type { Change, Draft, Store } from '../../topology/store/store.ts'
 import { VirtualClock } from './virtual-clock.ts'
 
 function gone(id: string, host = 'h1'): Change {

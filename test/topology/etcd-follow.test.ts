@@ -1,9 +1,9 @@
 /** Following etcd after a pause: what a host knows may be far behind, or of a history that is no more. */
 import test from 'ava'
-import type { EtcdCalls, WatchListener } from '../../topology/etcd/client.ts'
-import { Follow, type Follower } from '../../topology/etcd/follow.ts'
-import { Guards, headKey, type Origin } from '../../topology/etcd/history.ts'
-import type { KeyValue, RangeQuery, WatchAnswer } from '../../topology/etcd/message.ts'
+import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
+import { Follow, type Follower } from '../../topology/store/etcd/follow.ts'
+import { Guards, headKey, type Origin } from '../../topology/store/etcd/history.ts'
+import type { KeyValue, RangeQuery, WatchAnswer } from '../../topology/store/etcd/message.ts'
 import { VirtualClock } from './virtual-clock.ts'
 
 const alive: WatchAnswer = {

@@ -1,10 +1,10 @@
 /** Topologies of more objects than a transaction holds, imported into an etcd in memory. */
 import test from 'ava'
-import type { EtcdCalls } from '../../topology/etcd/client.ts'
-import { etcdError, unreachable } from '../../topology/etcd/error.ts'
-import { importToEtcd } from '../../topology/etcd/import.ts'
-import { encodeTxn } from '../../topology/etcd/message.ts'
-import type { ChangeBatch } from '../../topology/store.ts'
+import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
+import { etcdError, unreachable } from '../../topology/store/etcd/error.ts'
+import { importToEtcd } from '../../topology/store/etcd/import.ts'
+import { encodeTxn } from '../../topology/store/etcd/message.ts'
+import type { ChangeBatch } from '../../topology/store/store.ts'
 import { ScaleWorld } from './scale.ts'
 
 const count = 5_000

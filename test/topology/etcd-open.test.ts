@@ -4,8 +4,8 @@ import { createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { openEtcdStore } from '../../topology/etcd/open.ts'
-import { openLevelReplica } from '../../topology/leveldb.ts'
+import { openEtcdStore } from '../../topology/store/etcd/open.ts'
+import { openLevelReplica } from '../../topology/store/leveldb.ts'
 
 /** The URL of a server that takes connections, and says nothing or ends them. */
 async function silent(t: ExecutionContext, isEnding: boolean): Promise<string> {

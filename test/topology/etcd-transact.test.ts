@@ -1,6 +1,6 @@
 /** Transactions whose reply is lost, against an etcd in memory. */
 import test from 'ava'
-import { unreachable } from '../../topology/etcd/error.ts'
+import { unreachable } from '../../topology/store/etcd/error.ts'
 import { ScaleWorld } from './scale.ts'
 
 test('a commit that the watch has confirmed is not sent again', async (t) => {

@@ -5,8 +5,8 @@
  *   client ── network ── member ── commit, one after the other ── each watch of the member in turn
  */
 
-import type { EtcdCalls, WatchListener } from '../../topology/etcd/client.ts'
-import type { Clock } from '../../topology/etcd/clock.ts'
+import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
+import type { Clock } from '../../topology/store/etcd/clock.ts'
 import {
   type Comparison,
   decodeWatch,
@@ -16,8 +16,8 @@ import {
   type RangeAnswer,
   type RangeQuery,
   type TxnAnswer,
-} from '../../topology/etcd/message.ts'
-import { MessageWriter } from '../../topology/etcd/protobuf.ts'
+} from '../../topology/store/etcd/message.ts'
+import { MessageWriter } from '../../topology/store/etcd/protobuf.ts'
 
 /** Milliseconds, and bytes in a millisecond. */
 export const costs = {

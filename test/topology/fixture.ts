@@ -1,6 +1,6 @@
 /** Objects that topology tests start from. */
 import type { BridgePort, Endpoint, Network, Route, RouterPort } from '../../topology/model.ts'
-import type { Draft } from '../../topology/store.ts'
+import type { Draft } from '../../topology/store/store.ts'
 
 export function bridgePort(id: string, over: Partial<BridgePort> = {}): BridgePort {
   return { id, kind: 'bridge', bridge: 'br', adminUp: true, ...over }

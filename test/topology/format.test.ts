@@ -3,10 +3,10 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { formatOf, type Migration, migrate } from '../../topology/format.ts'
-import { openLevelDbStore } from '../../topology/leveldb.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import { exportText, importText } from '../../topology/transfer.ts'
+import { formatOf, type Migration, migrate } from '../../topology/store/format.ts'
+import { openLevelDbStore } from '../../topology/store/leveldb.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import { exportText, importText } from '../../topology/store/transfer.ts'
 
 /** A format whose bridges have no names, and one in which each has a router. */
 const steps: readonly Migration[] = [

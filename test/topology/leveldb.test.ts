@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { ClassicLevel } from 'classic-level'
 import { StoreError } from '../../topology/error.ts'
-import { openLevelDbStore } from '../../topology/leveldb.ts'
+import { openLevelDbStore } from '../../topology/store/leveldb.ts'
 import { writeNumber } from './crash-writer.ts'
 import { putNetwork } from './fixture.ts'
 

@@ -1,9 +1,9 @@
 /** Rules about mirrors, and about VLANs of ports. */
 import test from 'ava'
 import { InvalidObjectError } from '../../topology/error.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
 import type { Mirror } from '../../topology/model.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { testRefusals } from './refusal.ts'
 
 function putPorts(draft: Draft): void {

@@ -1,13 +1,13 @@
 /** Sets of ports, and what the store makes of hosts' requests for them. */
 
 import test from 'ava'
-import { NatWriter } from '../../agent/nat-writer.ts'
+import { NatWriter } from '../../agent/writeback/nat-writer.ts'
 import { StoreError } from '../../topology/error.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
 import { type NatRequest, natShareId, writeNatRequest } from '../../topology/nat-share.ts'
 import { countPorts, covering, joined, type Span, without } from '../../topology/port-span.ts'
-import type { Store } from '../../topology/store.ts'
-import { exportText } from '../../topology/transfer.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Store } from '../../topology/store/store.ts'
+import { exportText } from '../../topology/store/transfer.ts'
 import fc from '../fast-check.ts'
 import { eventually } from '../wait.ts'
 

@@ -1,7 +1,7 @@
 import test from 'ava'
-import { openMemoryStore } from '../../topology/memory.ts'
 import type { Condition, RuleAction } from '../../topology/model.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork } from './fixture.ts'
 import { type Refusal, testRefusals } from './refusal.ts'
 

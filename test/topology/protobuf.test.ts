@@ -1,6 +1,6 @@
 /** Numbers and bytes on the wire, against a slow reading of the same. */
 import test from 'ava'
-import { MessageWriter, readFields } from '../../topology/etcd/protobuf.ts'
+import { MessageWriter, readFields } from '../../topology/store/etcd/protobuf.ts'
 import fc from '../fast-check.ts'
 
 /** Around where a varint gets longer, and where numbers end. */

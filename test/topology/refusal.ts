@@ -1,8 +1,8 @@
 /** Transactions that a rule refuses, as rows of tables. */
 import test from 'ava'
 import { TopologyError } from '../../topology/error.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { putNetwork } from './fixture.ts'
 
 export type Refusal = readonly [

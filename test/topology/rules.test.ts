@@ -1,6 +1,6 @@
 import test from 'ava'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork, putSecondRouter, route, routerPort, station } from './fixture.ts'
 
 const allowed: readonly (readonly [title: string, work: (draft: Draft) => void])[] = [

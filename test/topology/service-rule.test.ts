@@ -1,6 +1,6 @@
 import test, { type ExecutionContext } from 'ava'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft } from '../../topology/store/store.ts'
 
 async function refuses(
   t: ExecutionContext,

@@ -2,7 +2,7 @@
 import type { ExecutionContext } from 'ava'
 import { InvalidObjectError, StoreError, TopologyError } from '../../topology/error.ts'
 import type { Bridge } from '../../topology/model.ts'
-import type { ChangeBatch, Draft, Store } from '../../topology/store.ts'
+import type { ChangeBatch, Draft, Store } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork } from './fixture.ts'
 
 export interface StoreCase {

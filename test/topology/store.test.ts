@@ -2,7 +2,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { openStore } from '../../topology/open.ts'
+import { openStore } from '../../topology/store/open.ts'
 import { storeCases } from './store-suite.ts'
 
 for (const { title, run } of storeCases) {

@@ -1,9 +1,9 @@
 /** Groups of transactions and what their drafts find, against going through all objects. */
 import test from 'ava'
 import type { NeutronRecord } from '../../topology/model.ts'
-import { Objects } from '../../topology/objects.ts'
-import type { Draft } from '../../topology/store.ts'
-import { type Job, stageJobs } from '../../topology/transaction.ts'
+import { Objects } from '../../topology/store/objects.ts'
+import type { Draft } from '../../topology/store/store.ts'
+import { type Job, stageJobs } from '../../topology/store/transaction.ts'
 import fc from '../fast-check.ts'
 
 const words = ['a', 'b', 'c']

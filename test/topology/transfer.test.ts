@@ -1,7 +1,7 @@
 /** A topology to text and back, and what is refused. */
 import test from 'ava'
-import { openMemoryStore } from '../../topology/memory.ts'
-import { exportText, importText } from '../../topology/transfer.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import { exportText, importText } from '../../topology/store/transfer.ts'
 import { putNetwork } from './fixture.ts'
 
 test('what was exported is the same after the import, but facts of hosts', async (t) => {

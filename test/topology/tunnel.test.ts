@@ -1,8 +1,8 @@
 /** Hosts in tunnel zones, and tunnel keys: each taken once, kept by a port that moves. */
 import test from 'ava'
 import { TopologyError } from '../../topology/error.ts'
-import { openMemoryStore } from '../../topology/memory.ts'
-import type { Draft, Store } from '../../topology/store.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+import type { Draft, Store } from '../../topology/store/store.ts'
 import { bindPort, clusterMtu, overlayMtu } from '../../topology/tunnel.ts'
 import { bridgePort } from './fixture.ts'
 

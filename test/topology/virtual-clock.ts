@@ -1,6 +1,6 @@
 /** A clock that goes on only when told to: what is due happens in the order of its time. */
 import { setImmediate } from 'node:timers/promises'
-import type { Clock } from '../../topology/etcd/clock.ts'
+import type { Clock } from '../../topology/store/etcd/clock.ts'
 
 interface Due {
   readonly at: number

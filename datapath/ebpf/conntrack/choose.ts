@@ -8,7 +8,7 @@ import { hashFactor, portStep, probes } from '../../nat-choice.ts'
 import { type Assembler, r1, r2, r3, r4, r9 } from '../assembler.ts'
 import { connection, connectionKey, ctFlags, ctSlot, natRange } from '../layout.ts'
 import { compare, copy, known, loadKnown, lookUp, own, place } from './frame.ts'
-import { whenExpired, whenOver } from './life.ts'
+import { whenExpired, whenOver } from './lifetime.ts'
 
 const otherPorts = own.other + connectionKey.ports
 /**

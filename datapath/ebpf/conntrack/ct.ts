@@ -23,7 +23,6 @@ import {
   table,
 } from '../layout.ts'
 import { emitChoice } from './choose.ts'
-import { emitEnds } from './ends.ts'
 import { begin, compare, copy, join, known, loadKnown, lookUp, own, turnPorts } from './frame.ts'
 import {
   emitBirth,
@@ -37,9 +36,10 @@ import {
   emitNote,
   emitRememberFirst,
   unlessBeginning,
-} from './life.ts'
+} from './lifetime.ts'
 import { emitRewrite } from './rewrite.ts'
 import { unlessSet } from './tcp.ts'
+import { emitEnds } from './tuple.ts'
 
 const { lowBegan: isOrigin, assured, replied } = connectionFlags
 const otherEnds = own.other + connectionKey.ports

@@ -4,7 +4,7 @@
  * would push out connections that stand and are silent. No connection needs this to stay.
  */
 import { connectionFlags, isCounted } from '../../../packet/connection-life.ts'
-import type { Arena } from '../../syscall.ts'
+import type { Arena } from '../../linux/syscall.ts'
 import type { Batch, BpfMap } from '../bpf.ts'
 import { connection, connectionKey, table } from '../layout.ts'
 import type { ZoneLimits } from './zone-limits.ts'

@@ -6,7 +6,6 @@ import { connectionFlags } from '../../../packet/connection-life.ts'
 import { type Assembler, r0, r1, r2, r3, r5 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import { connection, connectionKey, numbers, slot, slotPayload } from '../layout.ts'
-import { emitEnds } from './ends.ts'
 import { begin, copy, join, known, loadKnown, own, type Place, turnPorts } from './frame.ts'
 import {
   emitBirth,
@@ -21,7 +20,8 @@ import {
   emitRememberFirst,
   unlessBeginning,
   unlessOpening,
-} from './life.ts'
+} from './lifetime.ts'
+import { emitEnds } from './tuple.ts'
 
 export const trackResult = { pass: 0, other: 1, stale: 2, refused: 3 } as const
 

@@ -8,7 +8,7 @@ import { readU16, readU32 } from '../../../packet/bytes.ts'
 import { type Ends, turnEnds } from '../../../packet/connection.ts'
 import { bothFins, connectionFlags, isOver, openedBy } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../../packet/extract.ts'
-import { PayloadWriter } from '../../netlink.ts'
+import { PayloadWriter } from '../../linux/netlink.ts'
 import { hostU32 } from '../key.ts'
 import { hasPorts } from '../match.ts'
 

@@ -6,7 +6,7 @@
  */
 import type { Action } from '../../../packet/action.ts'
 import { createKey } from '../../../packet/flow-key.ts'
-import { findAttribute, type PayloadWriter } from '../../netlink.ts'
+import { findAttribute, type PayloadWriter } from '../../linux/netlink.ts'
 import { writeActions } from '../action.ts'
 import { hostU32, writeKey } from '../key.ts'
 import { canonize, createMatch, type KernelMatch, need } from '../match.ts'

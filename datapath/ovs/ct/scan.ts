@@ -3,7 +3,7 @@
  * next part of a dump when the one before has been received. Entries that come or go meanwhile may
  * be missed.
  */
-import { encodeMessage, flag } from '../../netlink.ts'
+import { encodeMessage, flag } from '../../linux/netlink.ts'
 import {
   type Arena,
   arena,
@@ -13,7 +13,7 @@ import {
   receiveInto,
   socket,
   write,
-} from '../../syscall.ts'
+} from '../../linux/syscall.ts'
 import { hostU32 } from '../key.ts'
 import { netfilterProtocol, tableMessage } from './table.ts'
 

@@ -8,7 +8,7 @@ import {
   NetlinkError,
   NetlinkSocket,
   type PayloadWriter,
-} from '../../netlink.ts'
+} from '../../linux/netlink.ts'
 import { type Entry, nameEntry, readEntry, type Tuple, writeEntry } from './entry.ts'
 
 /** NETLINK_NETFILTER */

@@ -6,7 +6,7 @@
 import { idleMs } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { DatapathError } from '../../datapath.ts'
-import { flag, PayloadWriter } from '../../netlink.ts'
+import { flag, PayloadWriter } from '../../linux/netlink.ts'
 import { be16, be32 } from './entry.ts'
 import type { ConntrackTable } from './table.ts'
 

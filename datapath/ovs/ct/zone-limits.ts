@@ -7,7 +7,7 @@
  * only guards the last `limits.near` places of a zone, and counts from when it is set.
  */
 import type { ZoneUse } from '../../datapath.ts'
-import { findAttribute, type PayloadWriter } from '../../netlink.ts'
+import { findAttribute, type PayloadWriter } from '../../linux/netlink.ts'
 import { hostU32 } from '../key.ts'
 import { attributesOf, type Module } from '../module.ts'
 import { limitAttr, limitCommand } from '../protocol.ts'

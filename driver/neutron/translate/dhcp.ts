@@ -7,9 +7,9 @@ import { MalformedError } from '../../../packet/bytes.ts'
 import { encodeNamedOption } from '../../../packet/dhcp-named-option.ts'
 import { metadataAddress } from '../../../topology/metadata.ts'
 import type { DhcpHost } from '../../../topology/model.ts'
-import { isHostOf, limits } from '../../../topology/rule/dhcp.ts'
-import type { Cloud } from '../cloud.ts'
-import { hostCidr, isIpv4, type Neutron } from '../resource.ts'
+import { isHostOf, limits } from '../../../topology/validate/dhcp.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import type { Plan } from './plan.ts'
 
 export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']): void {

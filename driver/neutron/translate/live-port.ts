@@ -1,7 +1,7 @@
 /** Which ports, and which of their addresses, are in the topology. */
-import type { Cloud } from '../cloud.ts'
-import { keys, roleOf } from '../key.ts'
-import type { Neutron } from '../resource.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys, roleOf } from '../objects/key.ts'
+import type { Neutron } from '../objects/resource.ts'
 
 type Port = Neutron['ports']
 

@@ -2,9 +2,9 @@
  * A load balancer of Octavia's lives on the router of its subnet; where that has none, on a router of
  * its own with the VIP's port as its only one. A listener is a VIP, and one more for a floating IP.
  */
-import type { Cloud } from '../cloud.ts'
-import { keys, roleOf } from '../key.ts'
-import type { Neutron } from '../resource.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys, roleOf } from '../objects/key.ts'
+import type { Neutron } from '../objects/resource.ts'
 import { livePort } from './live-port.ts'
 import type { Plan } from './plan.ts'
 import { addLink, addRoute, isNeighbor } from './router.ts'

@@ -8,10 +8,10 @@
  *   from inside          leave ──▶ enter
  */
 import type { Condition, RuleAction } from '../../../topology/model.ts'
-import { etherTypes, type Line } from '../../security-group.ts'
-import type { Cloud } from '../cloud.ts'
-import { keys } from '../key.ts'
-import { hostCidr, isIpv4, type Neutron } from '../resource.ts'
+import { etherTypes, type Line } from '../../model/security-group.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys } from '../objects/key.ts'
+import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import type { Plan } from './plan.ts'
 import { protocolOf } from './security-group.ts'
 

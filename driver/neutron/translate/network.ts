@@ -6,9 +6,9 @@
  *   vlan network ── VLAN 7 ────┴─ physical network ── cable
  */
 import { shortHash } from '../../../topology/bgp.ts'
-import type { Cloud } from '../cloud.ts'
-import { keys } from '../key.ts'
-import type { Neutron } from '../resource.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys } from '../objects/key.ts'
+import type { Neutron } from '../objects/resource.ts'
 import { nameOf, type Plan } from './plan.ts'
 
 /** The id of a physical network's bridge, and of the port that is its cable. */

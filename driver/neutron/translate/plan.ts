@@ -1,7 +1,7 @@
 /** What the translation of one of Neutron's objects comes to. */
 import type { Kind, ObjectOf, Port } from '../../../topology/model.ts'
-import type { Entry } from '../../../topology/store.ts'
-import type { Line } from '../../security-group.ts'
+import type { Entry } from '../../../topology/store/store.ts'
+import type { Line } from '../../model/security-group.ts'
 
 /** A chain and the change of all its rules fit into one transaction. */
 export const rulesMax = 3_000

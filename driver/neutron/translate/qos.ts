@@ -1,5 +1,5 @@
 /** A QoS policy. What enters by a port is what Neutron calls the machine's egress. */
-import type { Neutron } from '../resource.ts'
+import type { Neutron } from '../objects/resource.ts'
 import { nameOf, type Plan } from './plan.ts'
 
 export function translateQosPolicy(plan: Plan, policy: Neutron['qos_policies']): void {

@@ -1,9 +1,9 @@
 /** A router is one of the same id. Each of its ports is a link: `<port>` on the bridge, `<port>:router`. */
-import { blockHas, blocksOverlap, parseAddress, parseBlock } from '../../../topology/block.ts'
+import { blockHas, blocksOverlap, parseAddress, parseBlock } from '../../../topology/cidr.ts'
 import type { RouterPort } from '../../../topology/model.ts'
-import type { Cloud } from '../cloud.ts'
-import { keys, roleOf } from '../key.ts'
-import { hostCidr, isIpv4, type Neutron } from '../resource.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys, roleOf } from '../objects/key.ts'
+import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import { livePort } from './live-port.ts'
 import { addNat, floatingIpsOf } from './nat.ts'
 import { nameOf, type Plan } from './plan.ts'

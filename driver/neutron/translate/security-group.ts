@@ -5,10 +5,10 @@
 import { createHash } from 'node:crypto'
 import { protoIcmp, protoIcmpv6 } from '../../../packet/extract.ts'
 import type { Condition } from '../../../topology/model.ts'
-import { etherTypes, type Line, ofDiscovery } from '../../security-group.ts'
-import { byAge, type Cloud } from '../cloud.ts'
-import { keys, widePairsOf } from '../key.ts'
-import { isIpv4, type Neutron } from '../resource.ts'
+import { etherTypes, type Line, ofDiscovery } from '../../model/security-group.ts'
+import { byAge, type Cloud } from '../objects/cloud.ts'
+import { keys, widePairsOf } from '../objects/key.ts'
+import { isIpv4, type Neutron } from '../objects/resource.ts'
 import { nameOf, type Plan, rulesMax } from './plan.ts'
 
 type GroupRule = Neutron['security_groups']['security_group_rules'][number]

@@ -3,8 +3,8 @@
  * read. They take any mix of old and new, since changes come in any order and some never: what lacks
  * its network, router or group waits for it, and of two that have one address the newer does.
  */
-import type { Cloud } from '../cloud.ts'
-import type { Neutron, Resource } from '../resource.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import type { Neutron, Resource } from '../objects/resource.ts'
 import { translateSubnet } from './dhcp.ts'
 import { translateLoadBalancer } from './load-balancer.ts'
 import { translateNetwork } from './network.ts'

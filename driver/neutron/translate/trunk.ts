@@ -6,10 +6,10 @@
  *   machine ◀─ parent ◀ with tag 7 ────────────────────── end ◁
  */
 import type { BridgePort } from '../../../topology/model.ts'
-import type { Line } from '../../security-group.ts'
-import type { Cloud } from '../cloud.ts'
-import { keys } from '../key.ts'
-import type { Neutron } from '../resource.ts'
+import type { Line } from '../../model/security-group.ts'
+import type { Cloud } from '../objects/cloud.ts'
+import { keys } from '../objects/key.ts'
+import type { Neutron } from '../objects/resource.ts'
 import { livePort, machinePort } from './live-port.ts'
 import type { Plan } from './plan.ts'
 

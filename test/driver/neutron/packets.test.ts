@@ -1,6 +1,6 @@
 /** Packets through what Neutron's objects come to, over two hosts in memory. */
 import test from 'ava'
-import type { NeutronChange } from '../../../driver/neutron/resource.ts'
+import type { NeutronChange } from '../../../driver/neutron/objects/resource.ts'
 import { formatIp, parseIpv6, parseMac } from '../../../packet/address.ts'
 import { buildNeighborAdvertisement, buildNeighborSolicitation } from '../../../packet/build6.ts'
 import { readField } from '../../../packet/flow-key.ts'

@@ -2,9 +2,9 @@
 
 import assert from 'node:assert/strict'
 import test from 'ava'
-import type { NeutronChange, Resource } from '../../../driver/neutron/resource.ts'
+import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
 import { kinds } from '../../../topology/model.ts'
-import type { Reader } from '../../../topology/store.ts'
+import type { Reader } from '../../../topology/store/store.ts'
 import { isLong, scaled } from '../../effort.ts'
 import fc from '../../fast-check.ts'
 import { given, gone, mac, openSync } from './world.ts'

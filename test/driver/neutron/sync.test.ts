@@ -1,8 +1,8 @@
 /** Words of Neutron's that come late, twice or never, and what others do to the topology meanwhile. */
 import test from 'ava'
-import { collectNews } from '../../../driver/neutron/news.ts'
 import { findLooseCables } from '../../../driver/neutron/physical.ts'
-import { operationsMax } from '../../../topology/etcd/message.ts'
+import { collectNews } from '../../../driver/neutron/status-report.ts'
+import { operationsMax } from '../../../topology/store/etcd/message.ts'
 import { given, gone, network, openGroup, openSync, port } from './world.ts'
 
 const red = (revision_number: number, mtu: number) =>

@@ -1,9 +1,9 @@
 /** Neutron's objects for tests, a store that takes them, and hosts in memory that forward by it. */
 import assert from 'node:assert/strict'
-import type { NeutronChange, Resource } from '../../../driver/neutron/resource.ts'
+import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
 import { NeutronSync } from '../../../driver/neutron/sync.ts'
-import { HeldRemovals } from '../../../topology/held-removals.ts'
-import { openMemoryStore } from '../../../topology/memory.ts'
+import { HeldRemovals } from '../../../topology/deletion-guard.ts'
+import { openMemoryStore } from '../../../topology/store/memory.ts'
 
 export const mac = (n: number): string =>
   `fa:16:3e:00:${n.toString(16).padStart(4, '0').replace(/../, '$&:')}`

@@ -2,8 +2,17 @@
  * Hands frames between two TAP devices: `relay-child NAMESPACE TAP NAMESPACE TAP [VLAN]`. It stands in
  * for QEMU; with a VLAN, which the first has as a tag, for the devices that not every kernel has.
  */
-import { inNamespace } from '../../../datapath/namespace.ts'
-import { arena, check, eAgain, ioctl, open, poll, read, write } from '../../../datapath/syscall.ts'
+import { inNamespace } from '../../../datapath/linux/namespace.ts'
+import {
+  arena,
+  check,
+  eAgain,
+  ioctl,
+  open,
+  poll,
+  read,
+  write,
+} from '../../../datapath/linux/syscall.ts'
 
 const { bytes, view, address, size } = arena(1 << 16)
 const parent = process.ppid

@@ -3,9 +3,9 @@
  * to its provider, with what is published and the subnets that the host reaches.
  */
 
-import type { LinkPublication } from '../../../gateway/publication.ts'
-import { ownRules, uplinkRules } from '../../../gateway/uplink-rule.ts'
-import { uplinkRules6 } from '../../../gateway/uplink6.ts'
+import type { LinkPublication } from '../../../gateway/uplink/port-mapping.ts'
+import { ownRules, uplinkRules } from '../../../gateway/uplink/uplink-rule.ts'
+import { uplinkRules6 } from '../../../gateway/uplink/uplink6.ts'
 import { formatIp, parseCidr } from '../../../packet/address.ts'
 import type { Rule } from '../../../topology/model.ts'
 import { uplinkChains } from '../../../topology/uplink.ts'

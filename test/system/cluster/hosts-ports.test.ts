@@ -4,7 +4,7 @@
  *   a (host 1), b (host 3) ─ red ─ router ─ up (host 2) ─ outside
  */
 import test, { type ExecutionContext } from 'ava'
-import { EtcdClient } from '../../../topology/etcd/client.ts'
+import { EtcdClient } from '../../../topology/store/etcd/client.ts'
 import { isLong } from '../../effort.ts'
 import { Hosts } from '../../lab/hosts.ts'
 import { eventually, waitFor } from '../../wait.ts'

@@ -8,8 +8,8 @@ const bundle = (...names: string[]) => ({ files: filesOf(...names), isBundled: t
 
 export const jobs: readonly Job[] = [
   { ...bundle('docker', 'publish', 'compose'), shards: ['default'] },
-  { ...bundle('tenant', 'security-groups', 'way-out', 'isolation'), shards: ['default'] },
-  { files: filesOf('complaints'), shards: ['faults'] },
+  { ...bundle('tenant', 'security-groups', 'egress', 'isolation'), shards: ['default'] },
+  { files: filesOf('user-reports'), shards: ['faults'] },
   { files: filesOf('compose'), shards: ['versions'], needs: ['docker-sid'] },
   { files: filesOf('connections'), shards: ['default', 'soaks'] },
   // One job for all cases would be the longest of the default run.

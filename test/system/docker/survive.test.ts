@@ -1,7 +1,7 @@
 /** Death and rebirth of agent, Docker and containers: what goes on, what comes back, what is left. */
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
-import { isHoldChain } from '../../../driver/hold.ts'
+import { isHoldChain } from '../../../driver/model/label-hold.ts'
 import { isLong } from '../../effort.ts'
 import { Engine, image, type Leftovers, outsideAddress } from '../../lab/engine.ts'
 import { Sockets } from '../../lab/sockets.ts'

@@ -5,10 +5,10 @@
 
 import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
-import { releaseAddress, requestAddress, requestPool } from '../../../topology/allocate.ts'
 import { InvalidObjectError, TopologyError } from '../../../topology/error.ts'
-import { openEtcdStore } from '../../../topology/etcd/open.ts'
-import type { EtcdStore } from '../../../topology/etcd/store.ts'
+import { releaseAddress, requestAddress, requestPool } from '../../../topology/ipam.ts'
+import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
+import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import { isLong, seed } from '../../effort.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { clusterFaults } from '../../lab/etcd-faults.ts'

@@ -1,7 +1,7 @@
 /** The suite of all stores, on a real etcd of one member. */
 import test from 'ava'
-import { openEtcdStore } from '../../../topology/etcd/open.ts'
 import { learnedMacId } from '../../../topology/schema/host.ts'
+import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { bridgePort } from '../../topology/fixture.ts'
 import { storeCases } from '../../topology/store-suite.ts'

@@ -4,8 +4,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'no
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { cleanDatapath, openDatapath } from '../../../agent/open-datapath.ts'
 import type { Settings } from '../../../agent/settings.ts'
+import { cleanDatapath, openDatapath } from '../../../agent/worker/open-datapath.ts'
 import { removeDatapath } from '../../../datapath/ovs/module.ts'
 import { openOvsDatapath } from '../../../datapath/ovs/ovs-datapath.ts'
 

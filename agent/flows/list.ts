@@ -1,0 +1,76 @@
+/** `midonet flows`: who talks to whom on this host, and who is not let. */
+import type { FlowFilter } from '../../api/api.ts'
+import type { Traffic, TrafficFlow } from '../../forwarder/observe/traffic.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { RefusedFlow } from './denied.ts'
+import { protocolName } from './deny-reason.ts'
+import { type End, EndNames } from './peer-name.ts'
+
+/**
+ * A conversation that is refused, or one that passes: of that both ways count together, and protocol and port
+ * are known only where a rule has asked for them.
+ */
+export interface FlowLine extends Omit<RefusedFlow, 'verdict' | 'first'> {
+  readonly verdict: 'passed' | RefusedFlow['verdict']
+}
+
+/** Of the last minute, as flows that carry nothing for longer go. */
+export function passedFlows(
+  reader: Reader,
+  names: ReadonlyMap<string, string>,
+  { flows }: Traffic,
+  nowMs: number,
+): readonly FlowLine[] {
+  const ends = new EndNames(reader, names)
+  const lines = new Map<string, FlowLine>()
+  for (const flow of flows) {
+    const line = describe(flow, ends, nowMs)
+    const name = [line.from, line.to, line.protocol, line.port].join('\n')
+    const back = [line.to, line.from, line.protocol, line.port].join('\n')
+    const key = lines.has(back) ? back : name
+    const known = lines.get(key)
+    if (known === undefined) lines.set(key, line)
+    else {
+      const last = known.last > line.last ? known.last : line.last
+      lines.set(key, { ...known, packets: known.packets + line.packets, last })
+    }
+  }
+  return [...lines.values()]
+}
+
+/** The latest first. */
+export function chooseFlows(
+  passed: readonly FlowLine[],
+  refused: readonly RefusedFlow[],
+  { from, to, port, dropped }: FlowFilter,
+): readonly FlowLine[] {
+  const isMeant = (wanted: string | undefined, name: string, address: string) =>
+    wanted === undefined || wanted === name || wanted === address || name.startsWith(`${wanted}.`)
+  return [...(dropped === true ? [] : passed), ...refused]
+    .filter((flow) => {
+      const isPort = port === undefined || port === flow.port
+      return isPort && isMeant(from, flow.from, flow.src) && isMeant(to, flow.to, flow.dst)
+    })
+    .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
+}
+
+function describe(flow: TrafficFlow, ends: EndNames, nowMs: number): FlowLine {
+  const { protocol, srcPort, dstPort, packets, idleMs } = flow
+  const there: End = { port: flow.from, address: flow.src }
+  const back: End = { port: flow.to, address: flow.dst }
+  // Of two ports the lower one is nearly always the service's.
+  const isAnswer = srcPort !== 0 && srcPort < dstPort
+  const [from, to] = isAnswer ? [back, there] : [there, back]
+  return {
+    from: ends.nameOf(from, to),
+    to: ends.nameOf(to, from),
+    src: from.address,
+    dst: to.address,
+    protocol: protocol === 0 ? '' : protocolName(protocol),
+    port: isAnswer ? srcPort : dstPort,
+    verdict: 'passed',
+    cause: '',
+    packets,
+    last: new Date(nowMs - idleMs).toISOString(),
+  }
+}

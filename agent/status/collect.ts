@@ -1,0 +1,268 @@
+/** Gathers what `status.ts` shows; every part may still be missing while the agent starts. */
+import { existsSync } from 'node:fs'
+import { hostname, release } from 'node:os'
+import { basename } from 'node:path'
+import { tellNames } from '../../api/names.ts'
+import type { Links } from '../../datapath/link.ts'
+import type { Driver } from '../../driver/driver.ts'
+import type { DockerNetwork, DockerView } from '../../driver/engine/docker.ts'
+import { namesIn } from '../../driver/engine/names.ts'
+import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
+import { findCutOff } from '../../driver/reconcile/diagnostics.ts'
+import type { Speakers } from '../../gateway/bgp/speakers.ts'
+import type { Gateway } from '../../gateway/gateway.ts'
+import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
+import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { kinds } from '../../topology/model.ts'
+import type { Store } from '../../topology/store/store.ts'
+import type { OpenStack } from '../openstack/openstack.ts'
+import type { Settings } from '../settings.ts'
+import { version } from '../version.ts'
+import type { Forwarding, ForwardingStatus } from '../worker/supervisor.ts'
+import { findHostProblems, findPathProblems } from './host-problems.ts'
+import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
+
+/** The agent's parts, filled in as they start. */
+export interface Parts {
+  readonly settings: Settings
+  readonly docker: DockerView
+  readonly held?: HeldRemovals
+  readonly links?: Links
+  readonly hostId?: string
+  readonly store?: Store
+  readonly forwarding?: Forwarding
+  readonly gateway?: Gateway
+  readonly speakers?: Speakers
+  readonly vteps?: VtepControllers
+  readonly openStack?: OpenStack
+  readonly driver?: Driver
+}
+
+/** A host without Docker has no socket of it, and nothing in the store that Docker has asked for. */
+function expectsDocker({ settings, store, hostId }: Parts): boolean {
+  if (existsSync(settings.dockerSocket)) return true
+  const endpoints = store?.list('endpoint') ?? []
+  const networks = store?.list('network') ?? []
+  const isOfDocker = ({ host, cni }: { host?: string | undefined; cni?: unknown }) =>
+    host === hostId && cni === undefined
+  return endpoints.some(isOfDocker) || networks.some(isOfDocker)
+}
+
+/** Docker is asked for names; without an answer in time they are left out. */
+const dockerMs = 1_500
+
+export async function collectStatus(parts: Parts): Promise<Status> {
+  const { store, settings } = parts
+  const [forwarding, asked] = await Promise.all([parts.forwarding?.status(), askDocker(parts)])
+  const seen = asked ?? parts.driver?.reconciler.known
+  const problems = problemsOf(parts, forwarding, seen)
+  if (expectsDocker(parts) && asked === undefined && parts.driver?.reconciler.problem === undefined)
+    problems.push('Docker does not answer')
+  return {
+    version,
+    host: { id: parts.hostId ?? '', name: hostname() },
+    pid: process.pid,
+    upS: Math.round(process.uptime()),
+    versions: { node: process.versions.node, kernel: release() },
+    ready: store !== undefined && forwarding?.running === true,
+    // What is held the store says, too.
+    problems: [...new Set(problems)],
+    datapath: forwarding?.datapath ?? {
+      kind: 'none',
+      why: 'forwarding does not run yet',
+      features: [],
+    },
+    store: {
+      url: settings.store,
+      revision: store?.revision ?? 0,
+      objects: Object.fromEntries(kinds.map((kind) => [kind, store?.list(kind).length ?? 0])),
+    },
+    networks: networksOf(store, seen),
+    endpoints: endpointsOf(store, seen, parts.driver?.containers.names),
+    uplinks: uplinksOf(store),
+    fastPath: parts.gateway?.fastPath,
+    sessions: parts.speakers?.sessions() ?? [],
+    vteps: parts.vteps?.status() ?? [],
+    forwarding,
+    repairs: repairsOf(parts),
+    passes: {
+      reconciler: parts.driver?.reconciler.passes ?? 0,
+      gateway: parts.gateway?.passes ?? 0,
+    },
+  }
+}
+
+/** What keeps the agent or containers from working now, without asking Docker. */
+export async function findProblems(parts: Parts): Promise<readonly string[]> {
+  const forwarding = await parts.forwarding?.status()
+  return [...new Set(problemsOf(parts, forwarding, parts.driver?.reconciler.known))]
+}
+
+/** Oldest first. */
+export function repairsOf({
+  driver,
+  forwarding,
+  gateway,
+  speakers,
+  openStack,
+}: Parts): Status['repairs'] {
+  const others = [...(gateway?.repairs ?? []), ...(speakers?.repairs ?? [])].map(
+    ({ time, what }) => ({ time: new Date(time).toISOString(), what }),
+  )
+  return [
+    ...(driver?.reconciler.repairs ?? []),
+    ...(forwarding?.repairs ?? []),
+    ...(openStack?.repairs ?? []),
+    ...others,
+  ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
+}
+
+/** The host's own addresses and routes, asked of the kernel: that takes longer with each container. */
+export function spacesOfHost({ links }: Parts): readonly TakenSpace[] {
+  return links === undefined ? [] : takenByHost(links)
+}
+
+/** The same as `findProblems` for who has asked the forwarding side already; one may stand twice. */
+export function problemsOf(
+  parts: Parts,
+  forwarding: ForwardingStatus | undefined,
+  seen: readonly DockerNetwork[] | undefined,
+  taken = spacesOfHost(parts),
+): string[] {
+  const { store, driver } = parts
+  const problems: string[] = []
+  if (store === undefined) problems.push('the agent is starting')
+  if (store?.problem !== undefined) problems.push(store.problem)
+  problems.push(...(parts.held?.problems ?? []))
+  if (forwarding !== undefined && !forwarding.running)
+    problems.push(`forwarding does not run: ${forwarding.lastError}`)
+  const { connectionProblem, paths = [] } = forwarding?.forwarder ?? {}
+  if (connectionProblem !== undefined) problems.push(connectionProblem)
+  if (store !== undefined) problems.push(...findPathProblems(store, paths))
+  problems.push(...(parts.gateway?.status().problems ?? []))
+  problems.push(...(parts.speakers?.problems ?? []))
+  problems.push(...(parts.vteps?.problems ?? []))
+  problems.push(...(parts.openStack?.problems ?? []))
+  const unseen = driver?.reconciler.problem
+  if (expectsDocker(parts) && unseen !== undefined) problems.push(unseen)
+  problems.push(...(driver?.reconciler.aside ?? []))
+  problems.push(...(driver?.containers.problems ?? []))
+  const unnamed = driver?.otherHosts.problem
+  if (unnamed !== undefined) problems.push(unnamed)
+  problems.push(...cutOff(parts, seen, taken))
+  const unserved = driver?.services?.problem
+  if (unserved !== undefined && unserved !== unseen) problems.push(unserved)
+  return problems
+}
+
+/** What keeps networks and containers of this host from working, in names that `midonet cli` takes, too. */
+function cutOff(
+  { store, hostId, driver, settings }: Parts,
+  seen: readonly DockerNetwork[] | undefined,
+  taken: readonly TakenSpace[],
+): readonly string[] {
+  if (store === undefined || hostId === undefined) return []
+  const names = new Map([...namesIn(seen ?? []), ...(driver?.containers.names ?? [])])
+  const all = [
+    ...findCutOff(store, hostId),
+    ...findHostProblems(store, hostId, taken, settings.underlay),
+  ]
+  return all.map((what) => tellNames(what, names, (id) => id))
+}
+
+/** Docker's networks and their endpoints: as it says now, else as it said last. */
+export async function namesFromDocker(
+  parts: Pick<Parts, 'docker' | 'settings' | 'driver'>,
+): Promise<readonly DockerNetwork[] | undefined> {
+  return (await askDocker(parts)) ?? parts.driver?.reconciler.known
+}
+
+/** Undefined when Docker does not answer in time. */
+async function askDocker({
+  docker,
+  settings,
+}: Pick<Parts, 'docker' | 'settings'>): Promise<readonly DockerNetwork[] | undefined> {
+  const driver = basename(settings.pluginSocket, '.sock')
+  let timer: NodeJS.Timeout | undefined
+  const late = new Promise<undefined>((resolve) => {
+    timer = setTimeout(() => resolve(undefined), dockerMs)
+  })
+  const answer = await Promise.race([docker.networks(driver).catch(() => undefined), late])
+  clearTimeout(timer)
+  return answer
+}
+
+function routerName(store: Store | undefined, id: string | undefined): string | undefined {
+  return id === undefined ? undefined : (store?.get('router', id)?.name ?? id.slice(0, 12))
+}
+
+/** As this host's Docker calls it, or another's that has it. */
+function nameOfNetwork(
+  store: Store | undefined,
+  seen: readonly DockerNetwork[] | undefined,
+  id: string,
+): string | undefined {
+  const own = store?.get('network', id)?.cni?.name ?? seen?.find((one) => one.id === id)?.name
+  return own ?? store?.get('dockerName', id)?.names[0]
+}
+
+function networksOf(
+  store: Store | undefined,
+  seen: readonly DockerNetwork[] | undefined,
+): NetworkStatus[] {
+  const counts = new Map<string, number>()
+  for (const { network } of store?.list('endpoint') ?? [])
+    counts.set(network, (counts.get(network) ?? 0) + 1)
+  return (store?.list('network') ?? []).map((network) => ({
+    id: network.id,
+    name: nameOfNetwork(store, seen, network.id),
+    bridge: network.bridge,
+    subnets: [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet),
+    router: routerName(store, network.router),
+    internal: network.internal,
+    gateway: network.gatewayMode,
+    mtu: network.mtu,
+    endpoints: counts.get(network.id) ?? 0,
+    host: network.host,
+  }))
+}
+
+function endpointsOf(
+  store: Store | undefined,
+  seen: readonly DockerNetwork[] | undefined,
+  names: ReadonlyMap<string, string> | undefined,
+): EndpointStatus[] {
+  const containers = new Map([
+    ...(seen ?? []).flatMap(({ endpoints }) =>
+      endpoints.map(({ id, container }) => [id, container] as const),
+    ),
+    ...(names ?? []),
+  ])
+  const nameElsewhere = (id: string) => store?.get('dockerName', id)?.names[0]
+  return (store?.list('endpoint') ?? []).map((endpoint) => ({
+    id: endpoint.id,
+    network: nameOfNetwork(store, seen, endpoint.network) ?? endpoint.network.slice(0, 12),
+    host: store?.get('host', endpoint.host)?.name ?? endpoint.host,
+    container:
+      endpoint.cni?.container.slice(0, 24) ??
+      containers.get(endpoint.id) ??
+      nameElsewhere(endpoint.id),
+    address: endpoint.address,
+    mac: endpoint.mac,
+    interface: endpoint.interface,
+    published: endpoint.publications.map(
+      ({ protocol, hostAddress, hostPort, port }) =>
+        `${hostAddress === '' ? '' : `${hostAddress}:`}${hostPort}->${port}/${protocol}`,
+    ),
+    groups: endpoint.securityGroups ?? [],
+    groupsLabel: endpoint.groupsLabel,
+  }))
+}
+
+function uplinksOf(store: Store | undefined): Status['uplinks'] {
+  return (store?.list('uplink') ?? []).map((uplink) => ({
+    router: routerName(store, uplink.router) ?? uplink.router,
+    interface: uplink.interface,
+    address: uplink.hostAddress,
+  }))
+}

@@ -1,0 +1,152 @@
+/** Metrics for Prometheus. Events are counted as they come; all else is read when it is asked for. */
+import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
+import type { TakenSpace } from '../../driver/model/subnet.ts'
+import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { memberOfChain } from '../flows/deny-reason.ts'
+import { type Parts, repairsOf, spacesOfHost } from './collect.ts'
+import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
+
+/** Of one metric; further ones are left out. */
+const seriesMax = 2_000
+/** How long the host's addresses and routes are taken to be as they were; they only add to `problems`. */
+const spacesMs = 60_000
+
+/** Refused packets of one series; ids become names when they are told. */
+interface Tally {
+  readonly network: string
+  readonly endpoint: string
+  readonly labels: Readonly<Record<string, string>>
+  packets: number
+}
+
+export class Metrics {
+  readonly #parts: () => Parts
+  readonly #byGroup = new Map<string, Tally>()
+  readonly #byContainer = new Map<string, Tally>()
+  readonly #registry = new Registry()
+  /** Those that are set anew for each scrape, by name. */
+  readonly #measured = new Map<string, Counter | Gauge>()
+  #spaces: { readonly taken: readonly TakenSpace[]; readonly untilMs: number } | undefined
+  #lastRepair = ''
+  readonly #repairs = new Counter({
+    name: 'midonet_repairs_total',
+    help: 'Repairs that the agent has made.',
+    registers: [this.#registry],
+  })
+  readonly #upcalls = new Histogram({
+    name: 'midonet_upcall_duration_seconds',
+    help: 'Time that the agent takes for the packets that came up together; 100 samples a second at most.',
+    buckets: exponentialBuckets(0.000_025, 4, 8),
+    registers: [this.#registry],
+  })
+  readonly #calls = new Histogram({
+    name: 'midonet_docker_call_duration_seconds',
+    help: "Time to answer Docker's calls of the driver.",
+    labelNames: ['call', 'outcome'],
+    buckets: exponentialBuckets(0.001, 5, 7),
+    registers: [this.#registry],
+  })
+
+  constructor(parts: () => Parts) {
+    this.#parts = parts
+  }
+
+  timeUpcalls(seconds: readonly number[]): void {
+    for (const one of seconds) this.#upcalls.observe(one)
+  }
+
+  timeCall(call: string, outcome: 'ok' | 'error', seconds: number): void {
+    this.#calls.observe({ call, outcome }, seconds)
+  }
+
+  countRefused(refusals: readonly Refusal[]): void {
+    const { store } = this.#parts()
+    if (store === undefined) return
+    this.#forgetGone(store)
+    for (const { by, from, to, isObserved, packets } of refusals) {
+      const chain = store.get('rule', by)?.chain ?? ''
+      const member = memberOfChain(store, chain)
+      const { id = '', network = '' } =
+        member ?? store.get('endpoint', to) ?? store.get('endpoint', from) ?? {}
+      const group = member?.securityGroups?.join() ?? store.get('chain', chain)?.name ?? ''
+      const verdict = isObserved ? 'observed' : 'refused'
+      add(this.#byGroup, { network, endpoint: '', labels: { group, verdict }, packets })
+      if (id !== '') add(this.#byContainer, { network, endpoint: id, labels: { verdict }, packets })
+    }
+  }
+
+  /** In Prometheus's text format, version 0.0.4. */
+  async text(): Promise<string> {
+    const parts = this.#parts()
+    const repairs = repairsOf(parts).filter(({ time }) => time > this.#lastRepair)
+    this.#repairs.inc(repairs.length)
+    this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
+    const all: readonly Measured[] = [
+      ...(await measure(parts, this.#spacesOf(parts))),
+      [
+        'refused_packets_total',
+        'Packets refused on this host, by group and network.',
+        this.#samplesOf(this.#byGroup),
+      ],
+      [
+        'container_refused_packets_total',
+        'The same by the container whose port refused them.',
+        this.#samplesOf(this.#byContainer),
+      ],
+    ]
+    for (const one of all) this.#set(one)
+    return this.#registry.metrics()
+  }
+
+  /** A metric without samples is not told at all. */
+  #set([name, help, value]: Measured): void {
+    const samples: readonly Sample[] = typeof value === 'number' ? [[{}, value]] : (value ?? [])
+    let metric = this.#measured.get(name)
+    if (samples[0] === undefined) {
+      if (this.#measured.delete(name)) this.#registry.removeSingleMetric(`midonet_${name}`)
+      return
+    }
+    if (metric === undefined) {
+      const labelNames = Object.keys(samples[0][0])
+      const options = { name: `midonet_${name}`, help, labelNames, registers: [this.#registry] }
+      metric = name.endsWith('_total') ? new Counter(options) : new Gauge(options)
+      this.#measured.set(name, metric)
+    }
+    metric.reset()
+    for (const [labels, figure] of samples.slice(0, seriesMax)) metric.inc(labels, figure)
+  }
+
+  #spacesOf(parts: Parts): readonly TakenSpace[] {
+    const nowMs = performance.now()
+    if (this.#spaces === undefined || nowMs > this.#spaces.untilMs)
+      this.#spaces = { taken: spacesOfHost(parts), untilMs: nowMs + spacesMs }
+    return this.#spaces.taken
+  }
+
+  #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {
+    const { store, driver } = this.#parts()
+    if (store === undefined || tallies.size === 0) return []
+    this.#forgetGone(store)
+    const names = driver?.names() ?? new Map()
+    return [...tallies.values()].map(({ network, endpoint, labels, packets }) => {
+      const container =
+        endpoint === '' ? {} : { container: names.get(endpoint) ?? endpoint.slice(0, 12) }
+      return [{ ...container, network: networkNameOf(store, names, network), ...labels }, packets]
+    })
+  }
+
+  #forgetGone(reader: Reader): void {
+    for (const [key, { network }] of this.#byGroup)
+      if (network !== '' && reader.get('network', network) === undefined) this.#byGroup.delete(key)
+    for (const [key, { endpoint }] of this.#byContainer)
+      if (reader.get('endpoint', endpoint) === undefined) this.#byContainer.delete(key)
+  }
+}
+
+function add(tallies: Map<string, Tally>, tally: Tally): void {
+  const key = [tally.network, tally.endpoint, ...Object.values(tally.labels)].join('\n')
+  const known = tallies.get(key)
+  if (known !== undefined) known.packets += tally.packets
+  else if (tallies.size < seriesMax) tallies.set(key, tally)
+}

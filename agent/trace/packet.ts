@@ -1,0 +1,179 @@
+/**
+ * A packet to trace, in a form people type: `icmp 10.1.0.2 -> 10.2.0.2`,
+ * `tcp 10.1.0.2:40000 -> 10.2.0.2:80`, `udp fd00::2 -> [fd00::3]:53`. MAC addresses come from the topology.
+ * Anything else (hex bytes, a flow key in Open vSwitch's notation) goes on as it is.
+ */
+
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { canonicalAddress, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import type { BridgePort, ObjectOf, Port, RouterPort } from '../../topology/model.ts'
+import { learnedMacId } from '../../topology/schema/host.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** The packet or port to trace cannot be understood; the message says what can. */
+export class TracePacketError extends Error {
+  override readonly name = 'TracePacketError'
+  readonly code = 'INVALID_TRACE'
+}
+
+const protocols: Readonly<Record<string, number>> = {
+  icmp: protoIcmp,
+  tcp: protoTcp,
+  udp: protoUdp,
+}
+/** An address of IPv6 with a port behind it stands in brackets. */
+const end = String.raw`(?:\[([0-9a-f:.]+)\](?::(\d{1,5}))?|([0-9.]+)(?::(\d{1,5}))?|([0-9a-f:.]*:[0-9a-f:.]*))`
+const form = new RegExp(`^(icmp|tcp|udp) +${end} *[-=]?> *${end}$`, 'i')
+
+/**
+ * The id of the port that `text` names: its id, a prefix of it that only one has, its interface, or
+ * the only container of that name in `endpoints`.
+ */
+export function findTracePort(
+  reader: Reader,
+  text: string,
+  endpoints: readonly { readonly id: string; readonly container: string }[],
+): string {
+  if (reader.get('port', text) !== undefined) return text
+  const named = endpoints.filter(({ container }) => container === text)
+  if (named.length === 1 && named[0] !== undefined) return named[0].id
+  const bound = reader.list('binding').find((binding) => binding.interface === text)
+  if (bound !== undefined) return bound.id
+  const matching = reader.list('port').filter(({ id }) => text.length > 3 && id.startsWith(text))
+  if (matching.length === 1 && matching[0] !== undefined) return matching[0].id
+  const several = matching.length > 1 || named.length > 1
+  const problem = several ? 'names several ports' : 'is no port'
+  throw new TracePacketError(
+    `${text} ${problem}; midonet status --verbose lists ports and interfaces`,
+  )
+}
+
+/** The packet as a flow key in text, MAC addresses filled in, when it is in the short form. */
+export function expandTracePacket(reader: Reader, portId: string, text: string): string {
+  const match = form.exec(text.trim())
+  if (match === null) return text
+  const [protocol = '', ...ends] = match.slice(1)
+  const [src, dst] = [endOf(ends.slice(0, 5), 32_768), endOf(ends.slice(5), 80)]
+  return tracePacketOf(reader, portId, { protocol: protocol.toLowerCase(), src, dst })
+}
+
+function endOf(
+  [bracketed, port6, plain, port, bare]: readonly (string | undefined)[],
+  usual: number,
+): PacketEnd {
+  return { address: bracketed ?? plain ?? bare ?? '', port: Number(port6 ?? port ?? usual) }
+}
+
+/** An address and a port of TCP or UDP. */
+export interface PacketEnd {
+  readonly address: string
+  readonly port: number
+}
+
+interface TracedPacket {
+  /** `icmp`, `tcp` or `udp`; an echo request stands for all of ICMP. */
+  readonly protocol: string
+  readonly src: PacketEnd
+  readonly dst: PacketEnd
+}
+
+/** A packet as a flow key in text, as the station behind a port would send it. @throws TracePacketError */
+export function tracePacketOf(
+  reader: Reader,
+  portId: string,
+  { protocol, src, dst }: TracedPacket,
+): string {
+  const isIpv6 = src.address.includes(':')
+  for (const { address, port } of [src, dst]) {
+    const isRight = isIpv6 ? parseIpv6(address) !== undefined : parseIp(address) !== undefined
+    if (!isRight)
+      throw new TracePacketError(`${address} is not an ${isIpv6 ? 'IPv6' : 'IPv4'} address`)
+    if (port > 65_535) throw new TracePacketError(`${port} is not a port: at most 65535`)
+  }
+  const macs = macsFor(reader, portId, src.address, dst.address)
+  const eth = `eth(src=${macs.srcMac},dst=${macs.dstMac})`
+  const ends = `src=${src.address},dst=${dst.address}`
+  const ports = `${protocol}(src=${src.port},dst=${dst.port})`
+  if (isIpv6) {
+    const number = protocol === 'icmp' ? protoIcmpv6 : protocols[protocol]
+    const l4 = protocol === 'icmp' ? 'icmpv6(type=128,code=0)' : ports
+    return `${eth},eth_type(0x86dd),ipv6(${ends},proto=${number},tclass=0,hlimit=64,frag=no),${l4}`
+  }
+  const l4 = protocol === 'icmp' ? 'icmp(type=8,code=0)' : ports
+  const ip = `${ends},proto=${protocols[protocol]},tos=0,ttl=64,frag=no`
+  return `${eth},eth_type(0x0800),ipv4(${ip}),${l4}`
+}
+
+function macsFor(reader: Reader, portId: string, src: string, dst: string) {
+  const port = reader.get('port', portId)
+  if (port === undefined) throw new TracePacketError(`${portId} is no port`)
+  if (port.kind === 'router') {
+    const neighbors = [...(port.neighbors ?? []), ...(port.neighbors6 ?? [])]
+    const neighbor = neighbors.find(({ address }) => address === src) ?? neighbors[0]
+    return { srcMac: neighbor?.mac ?? '02:00:00:00:00:01', dstMac: port.mac }
+  }
+  const onBridge = reader.list('port').filter((other) => isOn(other, port.bridge))
+  const learned = (address: string) =>
+    findLearned(reader, address).find(({ bridge }) => bridge === port.bridge)?.mac
+  const srcMac =
+    stationMac([port], src) ?? stationMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
+  const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
+  const sharesLink = gateways.some((one) => networksOf(one).some((network) => isIn(network, dst)))
+  const gateway = gateways[0]
+  // For its VIPs a router answers itself.
+  const isVip = reader.list('vip').some(({ address }) => address === dst)
+  const dstMac =
+    stationMac(onBridge, dst) ??
+    gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
+    (sharesLink && !isVip ? learned(dst) : gateway?.mac)
+  if (srcMac === undefined || dstMac === undefined) {
+    const address = srcMac === undefined ? src : dst
+    throw new TracePacketError(
+      `no MAC address is known for ${address}; give the packet as a flow key: eth(src=…,dst=…),…`,
+    )
+  }
+  return { srcMac, dstMac }
+}
+
+/** Where routers have found a machine that the topology does not declare, such as a switch's server. */
+export function findLearned(reader: Reader, address: string): readonly ObjectOf<'learnedMac'>[] {
+  return reader.list('learnedNeighbor').flatMap((neighbor) => {
+    if (neighbor.address !== address) return []
+    const link = reader.get('port', reader.get('port', neighbor.port)?.peer ?? '')
+    if (link?.kind !== 'bridge') return []
+    return reader.get('learnedMac', learnedMacId(link.bridge, link.vlan ?? 0, neighbor.mac)) ?? []
+  })
+}
+
+function networksOf({ addresses, addresses6 }: RouterPort): readonly string[] {
+  return [...addresses, ...(addresses6 ?? [])]
+}
+
+function addressIn(network: string): string {
+  return canonicalAddress(network.split('/')[0] ?? '')
+}
+
+function isOn(port: Port, bridge: string): port is BridgePort {
+  return port.kind === 'bridge' && port.bridge === bridge
+}
+
+function stationMac(ports: readonly BridgePort[], address: string): string | undefined {
+  const text = canonicalAddress(address)
+  for (const { stations } of ports)
+    for (const { mac, addresses, addresses6 = [] } of stations ?? [])
+      if (addresses.includes(text) || addresses6.some((own) => canonicalAddress(own) === text))
+        return mac
+  return undefined
+}
+
+function routerPortBehind(reader: Reader, port: BridgePort): RouterPort | undefined {
+  const peer = port.peer === undefined ? undefined : reader.get('port', port.peer)
+  return peer?.kind === 'router' ? peer : undefined
+}
+
+function isIn(network: string, address: string): boolean {
+  const [block, one] = [parseBlock(network), parseAddress(address)]
+  if (block === undefined || one === undefined || block.bits !== one.bits) return false
+  return block.first <= one.value && one.value <= block.last
+}

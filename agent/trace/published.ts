@@ -1,0 +1,78 @@
+/**
+ * Published ports as the end of a path. The host gives what comes for one to the uplink of the container's
+ * router; so the path that the topology decides begins there. Containers whose addresses the host knows have
+ * it from the host, others from the uplink's NAT:
+ *
+ *   client ─▶ host 192.0.2.1:8080 ─▶ uplink ─▶ container:80
+ *                                 ─▶ uplink's address:8080 ─▶ container:80
+ */
+import { type LinkPublication, publicationsOf } from '../../gateway/uplink/port-mapping.ts'
+import { canonicalAddress, parseAddress } from '../../topology/cidr.ts'
+import type { Host, Uplink } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { uplinkChains } from '../../topology/uplink.ts'
+import type { TraceTarget } from './endpoint.ts'
+import type { PacketEnd } from './packet.ts'
+
+/** A published port, and the way that its packets take into the topology. */
+export interface PublishedEnd {
+  readonly uplink: Uplink
+  readonly publication: LinkPublication
+  /** What the host makes of the destination. */
+  readonly dst: PacketEnd
+}
+
+/** Stands for whoever is no container: RFC 5737 keeps the address for examples. */
+export const outside = { name: 'outside', address: '203.0.113.1' } as const
+
+/** `:8080`, `m1:8080`, `192.0.2.1:8080/udp`: undefined when no host is meant, or nobody publishes the port. */
+export function findPublished(reader: Reader, text: string): PublishedEnd | undefined {
+  const match = /^(?:\[([^\]]+)\]|([^:]*)):(\d{1,5})(?:\/(tcp|udp))?$/i.exec(text)
+  if (match === null) return undefined
+  const name = match[1] ?? match[2] ?? ''
+  const [port, protocol] = [Number(match[3]), match[4]?.toLowerCase() ?? 'tcp']
+  const hosts = new Set(reader.list('host').filter((host) => isMeant(host, name)))
+  for (const uplink of reader.list('uplink')) {
+    const host = reader.get('host', uplink.host)
+    const end = reader.get('port', uplink.id)
+    const inside = end?.kind === 'router' ? end.addresses[0]?.split('/')[0] : undefined
+    if (host === undefined || !hosts.has(host) || inside === undefined) continue
+    const publication = publicationsOf(reader, uplink).find(
+      (one) => one.hostPort === port && one.protocol === protocol,
+    )
+    if (publication === undefined) continue
+    const { address, linkPort } = publication
+    const isLinks = reader
+      .list('rule')
+      .some(
+        ({ chain, condition }) =>
+          chain === uplinkChains(uplink.id).published && condition?.dstPorts?.is.first === linkPort,
+      )
+    const dst =
+      isLinks || address === undefined
+        ? { address: inside, port: linkPort }
+        : { address, port: publication.port }
+    return { uplink, publication, dst }
+  }
+  return undefined
+}
+
+function isMeant({ id, name, interfaces = [] }: Host, text: string): boolean {
+  if (text === '' || text === 'localhost' || text === name || text === id) return true
+  if (parseAddress(text) === undefined) return false
+  const wanted = canonicalAddress(text)
+  return interfaces.some(({ addresses }) =>
+    addresses.some((cidr) => canonicalAddress(cidr.split('/')[0] ?? '') === wanted),
+  )
+}
+
+/** By which published ports a container is reached from outside, in a sentence. */
+export function adviceFor(reader: Reader, { name, ends, service }: TraceTarget): string {
+  const published = ends.flatMap(
+    ({ port }) => reader.get('endpoint', port ?? '')?.publications ?? [],
+  )
+  const meant = published.find(({ port }) => port === service?.port) ?? published[0]
+  if (meant === undefined)
+    return `${name} publishes no port, so nobody outside reaches it; publish one: docker run -p`
+  return `from outside ${name} is reached by its published port: midonet trace outside :${meant.hostPort}`
+}

@@ -1,0 +1,126 @@
+/** The choice of this host's datapath, and the reason that `midonet status` prints. */
+import { existsSync, rmSync, writeFileSync, writeSync } from 'node:fs'
+import { join } from 'node:path'
+import { DatapathError } from '../../datapath/datapath.ts'
+import { findLeft } from '../../datapath/ebpf/adopt.ts'
+import { detach } from '../../datapath/ebpf/attach.ts'
+import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
+import { closeMaps } from '../../datapath/ebpf/maps.ts'
+import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
+import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
+import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
+import { removeDatapath } from '../../datapath/ovs/module.ts'
+import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
+import type { Settings } from '../settings.ts'
+
+export interface OpenedDatapath {
+  readonly datapath: ReturnType<typeof openEbpfDatapath | typeof openOvsDatapath>
+  readonly why: string
+}
+
+export type DatapathSettings = Pick<Settings, 'datapath' | 'connectionLimit' | 'stateDir'>
+
+const name = 'midonet'
+
+/**
+ * Opens the datapath that the settings select, and removes what the other one left in the kernel.
+ * @throws DatapathError when the one asked for, or none, can be had
+ */
+export function openDatapath(settings: DatapathSettings): OpenedDatapath {
+  const opened = choose(settings)
+  const isOvs = opened.datapath.kind === 'ovs'
+  try {
+    if (isOvs) detachPrograms()
+    else if (hasOvsDatapath()) removeOvsDatapath()
+  } catch (error) {
+    opened.datapath.close()
+    throw error
+  }
+  recordChoice(settings.stateDir, isOvs)
+  return opened
+}
+
+/** Removes the Open vSwitch datapath and the record of it, so that `keep` chooses eBPF again. */
+export function cleanDatapath(stateDir: string): void {
+  if (hasOvsDatapath()) removeOvsDatapath()
+  recordChoice(stateDir, false)
+}
+
+function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSettings): OpenedDatapath {
+  const ebpf = (why: string) => ({ datapath: openEbpfDatapath({ name, connectionLimit }), why })
+  const ovs = (why: string) => ({ datapath: openOvsDatapath({ name }), why })
+  if (choice === 'ebpf') return ebpf('MIDONET_DATAPATH is ebpf')
+  if (choice === 'ovs') return ovs('MIDONET_DATAPATH is ovs')
+  if (countPrograms() > 0)
+    return ebpf(
+      'an earlier agent used it and its flows still run; `midonet agent --clean` resets the choice',
+    )
+  if (choice === 'keep' && !hasOvsDatapath() && !existsSync(ovsMarkerOf(stateDir)))
+    return ebpf('the default; MIDONET_DATAPATH=ovs selects Open vSwitch')
+  try {
+    return ovs(
+      choice === 'keep'
+        ? 'this host already used it; MIDONET_DATAPATH=ebpf selects eBPF'
+        : "the kernel has Open vSwitch's module",
+    )
+  } catch (error) {
+    // Another agent's datapath is not one to forward beside.
+    if (!(error instanceof DatapathError) || error.code === 'EBUSY') throw error
+    return ebpf(`ovs cannot be had: ${error.message}`)
+  }
+}
+
+/** Looks for the datapath's interface, because any request to the module would load the module. */
+function hasOvsDatapath(): boolean {
+  return withLinks(listLinks).some((link) => link.name === name && link.kind === 'openvswitch')
+}
+
+function removeOvsDatapath(): void {
+  if (removeDatapath(name)) removeConnections()
+}
+
+/** This empty file exists on a host that uses Open vSwitch. Unlike the datapath, it survives a reboot. */
+function ovsMarkerOf(stateDir: string): string {
+  return join(stateDir, 'uses-ovs')
+}
+
+/** A full or read-only disk must not stop forwarding, so a failure is only reported. */
+function recordChoice(stateDir: string, isOvs: boolean): void {
+  const marker = ovsMarkerOf(stateDir)
+  if (existsSync(marker) === isOvs) return
+  try {
+    if (isOvs) writeFileSync(marker, '')
+    else rmSync(marker)
+  } catch (error) {
+    const reason = error instanceof Error ? error.message : error
+    const remedy = `set MIDONET_DATAPATH to ${isOvs ? 'ovs' : 'ebpf'} to keep it after a reboot`
+    // The worker thread never returns to its event loop, which console.error needs.
+    writeSync(2, `midonet: cannot record the datapath (${reason}); ${remedy}\n`)
+  }
+}
+
+/** Interfaces that still run the eBPF datapath's program: it would have their packets first. */
+function countPrograms(): number {
+  return withLinks((links) => {
+    const { ports, maps } = findLeft(links, name)
+    if (maps !== undefined) closeMaps(maps)
+    return ports.length
+  })
+}
+
+function detachPrograms(): void {
+  withLinks((links) => {
+    const { ports, maps } = findLeft(links, name)
+    if (maps !== undefined) closeMaps(maps)
+    for (const { index } of ports) detach(links, index, name)
+  })
+}
+
+function withLinks<T>(run: (links: NetlinkSocket) => T): T {
+  const links = new NetlinkSocket(routeProtocol)
+  try {
+    return run(links)
+  } finally {
+    links.close()
+  }
+}

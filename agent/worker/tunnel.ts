@@ -1,0 +1,47 @@
+/** Tunnel interfaces of this host: one for each kind and UDP port that its zones use. */
+import { type Link, LinkError } from '../../datapath/link.ts'
+import type { NetlinkSocket } from '../../datapath/linux/netlink.ts'
+import { pathMtu6 } from '../../datapath/linux/path-mtu.ts'
+import { listLinks, openLinks } from '../../datapath/linux/rtnetlink.ts'
+import { ensureTunnelDevice } from '../../datapath/linux/tunnel-device.ts'
+import type { TunnelDevices } from '../../forwarder/tunnels.ts'
+
+/** Whether a tunnel interface is ours, and not somebody else's of such a name. */
+function isOurs({ name, kind }: Link): boolean {
+  const [, tunnel] = /^mt-(vxlan|gre|geneve)\d{0,5}$/.exec(name) ?? []
+  return tunnel !== undefined && kind?.startsWith(tunnel) === true
+}
+
+/** The kernel's, over a socket of the calling thread. */
+export function tunnelDevices(links: NetlinkSocket): TunnelDevices {
+  return {
+    ensure: (name, need) => ensureTunnelDevice(links, { name, ...need }),
+    remove: removeTunnel,
+    list: () =>
+      listLinks(links)
+        .filter(isOurs)
+        .map(({ name }) => name),
+    pathMtu: (address) => (typeof address === 'bigint' ? pathMtu6(links, address) : 0),
+  }
+}
+
+/** Removes what agents before have left. */
+export function removeTunnels(): void {
+  const links = openLinks()
+  try {
+    for (const link of links.list()) if (isOurs(link)) removeTunnel(link.name)
+  } finally {
+    links.close()
+  }
+}
+
+function removeTunnel(name: string): void {
+  const links = openLinks()
+  try {
+    links.remove(name)
+  } catch (error) {
+    if (!(error instanceof LinkError) || error.code !== 'ENODEV') throw error
+  } finally {
+    links.close()
+  }
+}

@@ -1,0 +1,76 @@
+/** Completion of `midonet` in shells: a few lines for each, which ask the program what may follow. */
+import type { Client } from '../client.ts'
+import { CommandError } from './error.ts'
+
+export const shells = ['bash', 'zsh', 'fish'] as const
+
+const scripts: Readonly<Record<string, string>> = {
+  bash: `_midonet() {
+  local IFS=$'\\n'
+  COMPREPLY=($(midonet completion words -- "\${COMP_WORDS[@]:1:COMP_CWORD}" 2>/dev/null))
+}
+complete -o default -F _midonet midonet`,
+  zsh: `#compdef midonet
+_midonet() {
+  local -a found
+  found=("\${(@f)$(midonet completion words -- "\${(@)words[2,CURRENT]}" 2>/dev/null)}")
+  (( \${#found} )) && compadd -- "\${found[@]}" || _files
+}
+compdef _midonet midonet`,
+  fish: `complete -c midonet -a '(midonet completion words -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'`,
+}
+
+/** @throws CommandError for a shell that nobody knows */
+export function completionScript(shell: string): string {
+  const script = scripts[shell]
+  if (script !== undefined) return script
+  throw new CommandError(`no completion for ${shell}; there is one for ${shells.join(', ')}`)
+}
+
+/** A command as far as completion looks at it; commander's are such. */
+export interface CommandTree {
+  name(): string
+  readonly commands: readonly CommandTree[]
+  readonly options: readonly { readonly long?: string | null | undefined }[]
+  readonly registeredArguments: readonly { readonly description: string }[]
+}
+
+/** What is followed by a container: options, and arguments of commands. */
+const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in'])
+const namedArguments: ReadonlySet<string> = new Set(['trace'])
+
+/** What the last of the words may become. */
+export async function complete(
+  program: CommandTree,
+  words: readonly string[],
+  client: Pick<Client, 'names'>,
+): Promise<readonly string[]> {
+  const last = words.at(-1) ?? ''
+  let command = program
+  for (const word of words.slice(0, -1))
+    command = command.commands.find((one) => one.name() === word) ?? command
+  const before = words.at(-2) ?? ''
+  const isOption = last.startsWith('-')
+  const isNamed = namedOptions.has(before) || (namedArguments.has(command.name()) && !isOption)
+  const candidates = isNamed
+    ? await namesOf(client)
+    : [
+        ...command.commands.map((one) => one.name()),
+        // `dpctl` and `completion` describe their first word by what it may be.
+        ...(before === command.name() ? choicesOf(command) : []),
+        ...command.options.flatMap(({ long }) => long ?? []),
+      ]
+  return candidates
+    .filter((one) => one.startsWith(last) && (isOption || !one.startsWith('-')))
+    .sort()
+}
+
+function choicesOf({ registeredArguments }: CommandTree): readonly string[] {
+  const words = registeredArguments[0]?.description.split(', ') ?? []
+  return words.every((word) => /^[a-z-]+$/.test(word)) ? words : []
+}
+
+/** None without an agent. */
+async function namesOf(client: Pick<Client, 'names'>): Promise<readonly string[]> {
+  return [...new Set(Object.values(await client.names().catch(() => ({}))))]
+}

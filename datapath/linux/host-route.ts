@@ -1,0 +1,83 @@
+/**
+ * Routes of the main table, of either family, as requests of rtnetlink.
+ * Numbers without another source are of linux/rtnetlink.h.
+ */
+import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
+import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
+import { writeU32 } from '../../packet/bytes.ts'
+import { type HostRoute, LinkError } from '../link.ts'
+import { ip6Bytes } from './ip6-bytes.ts'
+import { decodeKernelRoute, families } from './kernel-route.ts'
+import { type NetlinkSocket, PayloadWriter } from './netlink.ts'
+
+const getRoute = 26
+const rta = { dst: 1, outInterface: 4, gateway: 5, source: 7 }
+const tableMain = 254
+const protocolStatic = 4
+const scopes = { universe: 0, link: 253, nowhere: 255 } as const
+const routeUnicast = 1
+
+/** What adds or replaces a route by the interface of an index. @throws LinkError `EINVAL` */
+export function routeToSet(route: HostRoute, index: number | undefined): Uint8Array {
+  // To a neighbour of IPv4 alone: routes of IPv6 have no scope.
+  const isOnLink = route.gateway === undefined && !route.dst.includes(':')
+  const payload = head(route, protocolStatic, isOnLink ? scopes.link : scopes.universe)
+  if (route.source !== undefined) payload.attribute(rta.source, bytesOf(route.source))
+  return finish(payload, index)
+}
+
+/** What removes one, whoever made it: it names no protocol and no type. @throws LinkError `EINVAL` */
+export function routeToRemove(route: HostRoute, index: number | undefined): Uint8Array {
+  return finish(head(route, 0, scopes.nowhere), index)
+}
+
+/** One for each next hop; `names` are interfaces by index. @throws NetlinkError */
+export function listRoutes(
+  socket: NetlinkSocket,
+  family: keyof typeof families,
+  names: ReadonlyMap<number, string>,
+): readonly HostRoute[] {
+  const payload = new PayloadWriter().u8(families[family]).bytes(new Uint8Array(11)).finish()
+  return socket.dump('list routes', getRoute, payload).flatMap((reply) => {
+    const route = decodeKernelRoute(reply.payload, family)
+    if (route === undefined) return []
+    const { dst, source, hops } = route
+    return hops.map(({ gateway, index }) => ({
+      ...{ dst, gateway, interface: names.get(index) },
+      ...(source !== undefined && { source }),
+    }))
+  })
+}
+
+/** struct rtmsg, and where the route leads. */
+function head({ dst, gateway }: HostRoute, protocol: number, scope: number): PayloadWriter {
+  const [ipv4, ipv6] = [parseCidr(dst), parseCidr6(dst)]
+  const prefixLength = ipv4?.prefixLength ?? ipv6?.prefixLength
+  if (prefixLength === undefined) throw new LinkError('EINVAL', `${dst} is no network`)
+  const payload = new PayloadWriter().u8(families[ipv4 === undefined ? 6 : 4])
+  payload.u8(prefixLength).u8(0).u8(0).u8(tableMain).u8(protocol).u8(scope)
+  payload.u8(protocol === 0 ? 0 : routeUnicast).u32(0)
+  const network =
+    ipv4 === undefined ? ip6Bytes(ipv6 === undefined ? 0n : networkOf6(ipv6)) : undefined
+  payload.attribute(rta.dst, network ?? ipBytes(ipv4 === undefined ? 0 : networkOf(ipv4)))
+  if (gateway !== undefined) payload.attribute(rta.gateway, bytesOf(gateway))
+  return payload
+}
+
+function finish(payload: PayloadWriter, index: number | undefined): Uint8Array {
+  if (index !== undefined) payload.attributeU32(rta.outInterface, index)
+  return payload.finish()
+}
+
+function bytesOf(text: string): Uint8Array {
+  const [ipv4, ipv6] = [parseIp(text), text.includes(':') ? parseIpv6(text) : undefined]
+  if (ipv4 !== undefined) return ipBytes(ipv4)
+  if (ipv6 !== undefined) return ip6Bytes(ipv6)
+  throw new LinkError('EINVAL', `${text} is no address`)
+}
+
+function ipBytes(address: number): Uint8Array {
+  const bytes = new Uint8Array(4)
+  writeU32(bytes, 0, address)
+  return bytes
+}

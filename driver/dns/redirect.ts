@@ -1,0 +1,67 @@
+/**
+ * The nftables table in a container that leads questions for certain names to another port. It compares
+ * the name in each question, and rewrites ports without connection tracking: one socket may ask for
+ * names of both servers.
+ */
+import { groupBy } from '../../topology/group-by.ts'
+
+/** Where containers ask for names. */
+export const dockerResolver = '127.0.0.11'
+
+/** Behind the headers of UDP and DNS (RFC 1035, 4.1). */
+const nameOffset = 8 + 12
+/** The most bytes that nftables compares at once, and the last offset that it reads at. */
+const [chunkSize, offsetMax] = [16, 255]
+/** Without the bit that tells a letter's cases apart. */
+const caseless = 0xdf
+
+/** A script for `nft -f` that replaces the table; without names it removes it. */
+export function nameFilter(names: readonly string[], port: number): string {
+  const removal = 'table ip midonet\ndelete table ip midonet\n'
+  if (names.length === 0) return removal
+  const questions = matchesOf(names).map(
+    (match) => `    ${match} notrack udp dport set ${port} accept\n`,
+  )
+  return `${removal}table ip midonet {
+  chain questions {
+${questions.join('')}  }
+  chain output {
+    type filter hook output priority raw;
+    ip daddr ${dockerResolver} udp dport 53 jump questions
+    ip saddr ${dockerResolver} udp sport ${port} notrack udp sport set 53
+  }
+}
+`
+}
+
+/** One for each rule. Names of a size share one, and a set, when they differ in one chunk only. */
+function matchesOf(names: readonly string[]): readonly string[] {
+  const sizes = groupBy(names.flatMap(chunksOf), (chunks) => String(chunks.join('').length))
+  return [...sizes.values()].flatMap((alike) => {
+    const variety = (alike[0] ?? []).map((_, at) => new Set(alike.map((chunks) => chunks[at])).size)
+    const varying = variety.indexOf(Math.max(...variety))
+    const rules = groupBy(alike, (chunks) => chunks.with(varying, '').join())
+    return [...rules.values()].map((members) => {
+      const set = `{ ${members.map((chunks) => `0x${chunks[varying]}`).join(', ')} }`
+      const compare = (chunk: string, at: number) => {
+        const read = `@th,${8 * (nameOffset + at * chunkSize)},${4 * chunk.length}`
+        const mask = caseless.toString(16).repeat(chunk.length / 2)
+        return `${read} & 0x${mask} == ${at === varying ? set : `0x${chunk}`}`
+      }
+      return (members[0] ?? []).map(compare).join(' ')
+    })
+  })
+}
+
+/** A name as questions have it, in chunks of hex digits; nothing for what no question can hold. */
+function chunksOf(name: string): readonly (readonly string[])[] {
+  const labels = name.split('.').map((label) => Buffer.from(label))
+  const bytes = [...labels.flatMap((label) => [label.length, ...label]), 0]
+  const isName = labels.every(({ length }) => length > 0 && length < 64)
+  if (!isName || nameOffset + bytes.length > offsetMax) return []
+  const folded = Buffer.from(bytes.map((byte) => byte & caseless))
+  const length = Math.ceil(bytes.length / chunkSize)
+  return [
+    Array.from({ length }, (_, at) => folded.toString('hex', at * chunkSize, (at + 1) * chunkSize)),
+  ]
+}

@@ -1,0 +1,97 @@
+/**
+ * What hosts tell each other of their containers' names. A network that stands on one virtual bridge at several
+ * hosts, whose engines share no Swarm, is a network of each engine, which knows its own containers only.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { DockerName, Network } from '../../topology/model.ts'
+import type { Reader, Store } from '../../topology/store/store.ts'
+import type { DockerContainer } from '../engine/docker.ts'
+import type { NamedContainer } from './container-names.ts'
+import type { HostEntry } from './hosts-file.ts'
+
+const limits = {
+  /** Objects of one transaction. */
+  written: 500,
+  names: 32,
+} as const
+
+/** As the store and hosts files take them: one word. */
+const namePattern = /^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/
+
+/** Whose networks and containers are this host's. */
+interface Here {
+  readonly store: Reader
+  readonly host: string
+}
+
+/** A network of one engine: Docker knows all containers of Swarm's, and none of CNI's. */
+function isOfEngine(network: Network | undefined): network is Network {
+  return network !== undefined && network.swarm !== true && network.cni === undefined
+}
+
+/** This host's networks that other hosts have, too, by their bridges. */
+export function sharedNetworks({ store, host }: Here): readonly Network[] {
+  const networks = store.list('network').filter(isOfEngine)
+  const elsewhere = new Set(
+    networks.filter((one) => (one.host ?? host) !== host).map(({ bridge }) => bridge),
+  )
+  return networks.filter((one) => one.host === host && elsewhere.has(one.bridge))
+}
+
+/** The containers that other hosts have on virtual bridges that they share with this one, by the bridge. */
+export function farContainers(here: Here): ReadonlyMap<string, readonly HostEntry[]> {
+  const { store, host } = here
+  const found = new Map<string, HostEntry[]>(sharedNetworks(here).map(({ bridge }) => [bridge, []]))
+  if (found.size === 0) return found
+  for (const { id, host: theirs, network: on, address, address6 } of store.list('endpoint')) {
+    const network = theirs === host ? undefined : store.get('network', on)
+    if (!isOfEngine(network)) continue
+    const names = store.get('dockerName', id)?.names ?? []
+    for (const cidr of [address, address6])
+      if (cidr !== undefined)
+        found.get(network.bridge)?.push({ address: cidr.replace(/\/.*/, ''), names })
+  }
+  return found
+}
+
+/** Writes by what names this host's Docker knows its networks and containers, for other hosts. */
+export async function writeNames(
+  { store, host }: Here & { readonly store: Store },
+  networkNames: ReadonlyMap<string, string>,
+  containers: Iterable<NamedContainer>,
+  listed: readonly DockerContainer[],
+): Promise<void> {
+  const shared = new Set(sharedNetworks({ store, host }).map(({ id }) => id))
+  const wanted: DockerName[] = []
+  const want = (id: string, given: readonly string[]) => {
+    const names = given.filter((name) => namePattern.test(name)).slice(0, limits.names)
+    const value = { id, host, names }
+    if (names.length > 0 && !isDeepStrictEqual(store.get('dockerName', id), value))
+      wanted.push(value)
+  }
+  for (const id of shared) want(id, [networkNames.get(id) ?? ''])
+  for (const { networks } of containers)
+    for (const one of networks)
+      if (shared.has(one.id) && store.get('endpoint', one.endpoint) !== undefined)
+        want(one.endpoint, one.names)
+  // Those of a Swarm, and of networks that only a router joins: traces and flows tell them by name, too.
+  for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
+    for (const { id, network } of endpoints)
+      if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])
+  // An earlier version has removed what they name.
+  const left = store
+    .list('dockerName')
+    .filter((one) => one.host === host && !isNamed(store, one.id))
+    .map(({ id }) => id)
+  while (wanted.length + left.length > 0) {
+    const [values, ids] = [wanted.splice(0, limits.written), left.splice(0, limits.written)]
+    await store.transact((draft) => {
+      for (const value of values) if (isNamed(draft, value.id)) draft.put('dockerName', value)
+      for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)
+    })
+  }
+}
+
+function isNamed(reader: Reader, id: string): boolean {
+  return reader.get('endpoint', id) !== undefined || reader.get('network', id) !== undefined
+}

@@ -1,0 +1,144 @@
+/**
+ * A name server inside one container's network, for the names of containers on other hosts.
+ *
+ *   question to 127.0.0.11:53 ─┬─ for one of these names ──▶ our socket
+ *                              └─ all others ──────────────▶ Docker's name server
+ *
+ * The kernel tells them apart (name-filter.ts), so no other name ever depends on the agent.
+ */
+import { createSocket, type Socket } from 'node:dgram'
+import { once } from 'node:events'
+import createDebug from 'debug'
+import dns from 'dns-packet'
+import { dockerResolver, nameFilter } from './redirect.ts'
+
+const log = createDebug('midonet:driver')
+
+const limits = {
+  /** Short, since a name goes with its container. */
+  ttlS: 5,
+  /** RFC 1035, 4.2.1. */
+  messageSize: 512,
+  /** Of one container in a second; further ones are dropped. */
+  questions: 1_000,
+} as const
+
+const serverFailure = 2
+
+/** Addresses of both families by name, in lower case. */
+export type NameTable = ReadonlyMap<string, readonly string[]>
+
+/** How containers' network namespaces are reached, by the paths that Docker has for them. */
+export interface Sandboxes {
+  /** Runs `work`, which must not wait, in a namespace. */
+  enter<T>(sandbox: string, work: () => T): T
+  /** Runs `nft -f` where it is called. */
+  nft(script: string): Promise<{ readonly code: number | undefined; readonly stderr: string }>
+}
+
+/** Questions cannot be led to the name server; the message has the words of nft. */
+export class NameServerError extends Error {
+  override readonly name = 'NameServerError'
+  readonly code = 'NAME_FILTER'
+}
+
+export class NameServer {
+  readonly sandbox: string
+  readonly #sandboxes: Sandboxes
+  #socket: Socket | undefined
+  #names: NameTable = new Map()
+  /** The names that the kernel leads here; undefined until it was told. */
+  #filtered: string | undefined
+  #asked = { second: 0, count: 0 }
+
+  constructor(sandboxes: Sandboxes, sandbox: string) {
+    this.#sandboxes = sandboxes
+    this.sandbox = sandbox
+  }
+
+  /** Answers for these names from now on; with none, nothing of ours stays. Rejects with why not. */
+  async serve(names: NameTable): Promise<void> {
+    if (names.size > 0) this.#socket ??= await this.#listen()
+    this.#names = names
+    const filtered = [...names.keys()].join()
+    if (filtered === this.#filtered) return
+    const filter = nameFilter([...names.keys()], this.#socket?.address().port ?? 0)
+    const { code, stderr } = await this.#sandboxes.enter(this.sandbox, () =>
+      this.#sandboxes.nft(filter),
+    )
+    if (code !== 0) throw new NameServerError(`nft: ${stderr.split('\n')[0] || 'not installed'}`)
+    this.#filtered = filtered
+  }
+
+  /** The socket would keep the namespace of a container that has gone. */
+  close(): void {
+    this.#socket?.close()
+    this.#socket = undefined
+  }
+
+  async #listen(): Promise<Socket> {
+    // Node makes the socket after looking its address up; that must happen before the thread is back.
+    const socket = createSocket({
+      type: 'udp4',
+      lookup: (address, _, found) => found(null, address, 4),
+    })
+    socket.on('error', (error) => log('name server in %s: %s', this.sandbox, error))
+    socket.on('message', (question, { address, port }) => {
+      const answer =
+        port !== 0 && this.#mayAsk() ? answerQuestion(question, this.#names) : undefined
+      if (answer !== undefined) socket.send(answer, port, address)
+    })
+    try {
+      const listening = once(socket, 'listening')
+      this.#sandboxes.enter(this.sandbox, () => socket.bind(0, dockerResolver))
+      await listening
+      return socket.unref()
+    } catch (error) {
+      socket.close()
+      throw error
+    }
+  }
+
+  #mayAsk(): boolean {
+    const second = Math.floor(performance.now() / 1000)
+    if (second !== this.#asked.second) this.#asked = { second, count: 0 }
+    return ++this.#asked.count <= limits.questions
+  }
+}
+
+/** The answer to a DNS message; undefined for what is no question. */
+export function answerQuestion(message: Buffer, names: NameTable): Buffer | undefined {
+  const { id = 0, type: kind, flags: asked = 0, questions = [] } = decode(message) ?? {}
+  const [question] = questions
+  if (kind !== 'query' || question === undefined || questions.length > 1) return undefined
+  const { name, type } = question
+  const addresses = names.get(name.toLowerCase())
+  const all = (addresses ?? [])
+    .map(
+      (data) =>
+        ({ name, type: data.includes(':') ? 'AAAA' : 'A', ttl: limits.ttlS, data }) as const,
+    )
+    .filter((record) => record.type === type)
+  // Clients take the first, and their ids are random: so they spread over a service's containers.
+  const first = id % (all.length || 1)
+  // A name that has just gone may be Docker's now: its client is to ask again, and not remember.
+  const outcome = addresses === undefined ? serverFailure : dns.AUTHORITATIVE_ANSWER
+  const flags = (asked & dns.RECURSION_DESIRED) | dns.RECURSION_AVAILABLE | outcome
+  const answers: dns.Answer[] = []
+  const response = { id, type: 'response', flags, questions, answers } as const
+  // As many as fit, and no word of the rest: a question by TCP would go to Docker.
+  for (const record of [...all.slice(first), ...all.slice(0, first)]) {
+    if (dns.encodingLength({ ...response, answers: [...answers, record] }) > limits.messageSize)
+      break
+    answers.push(record)
+  }
+  return dns.encode(response)
+}
+
+function decode(message: Buffer): dns.Packet | undefined {
+  try {
+    return message.length > limits.messageSize ? undefined : dns.decode(message)
+  } catch {
+    return undefined
+  }
+}

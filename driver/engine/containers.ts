@@ -1,0 +1,250 @@
+/**
+ * Docker's containers as its events tell them, watched outside of driver calls: their names, for
+ * people, and the policy that their labels ask for. Events only say that something changed: however
+ * many come, one question is asked after them, and the next when that is answered.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import createDebug from 'debug'
+import type { Endpoint } from '../../topology/model.ts'
+import type { DriverContext } from '../context.ts'
+import { bypassesGroups, bypassProblem } from '../model/endpoint.ts'
+import { isHeld, liftHold } from '../model/label-hold.ts'
+import { groupsKey, readGroupsLabel, unknownLabels } from '../model/options.ts'
+import { type GroupsLabel, labelGroups, missingGroups } from '../model/security-group.ts'
+import { Passes } from '../poller.ts'
+import type { DockerContainer, DockerView } from './docker.ts'
+
+const log = createDebug('midonet:driver')
+
+export const limits = {
+  /** From an event to the question. */
+  eventMs: 50,
+  /** Between questions without an event, for what was missed. */
+  passMs: 30_000,
+  namesMax: 65_536,
+  /** How long a new endpoint waits for Docker to say whether a container has the label. */
+  labelMs: 1_500,
+  /** Between questions while an endpoint is held. */
+  heldMs: 250,
+  /** A longer hold is reported as a problem. */
+  longHoldMs: 15_000,
+} as const
+
+export interface ContainersSettings {
+  readonly ready: Promise<DriverContext>
+  readonly docker: DockerView | undefined
+  /** Is told of all containers that run, as often as Docker is asked. */
+  readonly hear?: (containers: readonly DockerContainer[]) => void
+  /** Replaces `limits.passMs`. */
+  readonly passMs?: number | undefined
+}
+
+/** Names by id, of endpoints and of networks. */
+export type Names = ReadonlyMap<string, string>
+
+export class Containers {
+  readonly #settings: ContainersSettings
+  readonly #stops: (() => void)[] = []
+  #names: Names = new Map()
+  #problems: readonly string[] = []
+  /** When each endpoint that is held was first seen to be. */
+  #held: ReadonlyMap<string, number> = new Map()
+  /** A question for the label that has outlasted `limits.labelMs`. */
+  #overdue: Promise<boolean> | undefined
+  /** Why the last such question failed. */
+  #labelProblem: string | undefined
+  readonly #passes = new Passes(async () => {
+    await this.#pass()
+    return this.#held.size > 0 ? limits.heldMs : (this.#settings.passMs ?? limits.passMs)
+  })
+
+  constructor(settings: ContainersSettings) {
+    this.#settings = settings
+  }
+
+  /** As Docker said last; empty until it has said something. */
+  get names(): Names {
+    return this.#names
+  }
+
+  /** What labels ask for and cannot get, in sentences. */
+  get problems(): readonly string[] {
+    const isLong = ([, sinceMs]: [string, number]) =>
+      performance.now() - sinceMs > limits.longHoldMs
+    const held = [...this.#held]
+      .filter(isLong)
+      .map(
+        ([id]) =>
+          `endpoint ${id.slice(0, 12)} accepts no inbound connections until Docker lists its container ` +
+          'with its labels; check that docker ps answers',
+      )
+    return [...this.#problems, ...held, ...(this.#labelProblem ? [this.#labelProblem] : [])]
+  }
+
+  /**
+   * Whether a new endpoint must be held (hold.ts). At boot Docker starts containers before it answers
+   * requests, so no answer means yes.
+   */
+  async expectsLabel({ store }: DriverContext): Promise<boolean> {
+    const { docker } = this.#settings
+    if (docker?.hasLabel === undefined) return false
+    if (!store.list('chain').some(({ name }) => name !== undefined)) return false
+    const isExpected = this.#overdue !== undefined || (await this.#ask(docker.hasLabel(groupsKey)))
+    if (isExpected) this.#passes.within(limits.heldMs)
+    return isExpected
+  }
+
+  async #ask(question: Promise<boolean>): Promise<boolean> {
+    const answer = question.then(
+      (hasLabel) => ({ hasLabel, problem: undefined }),
+      (error: unknown) => ({ hasLabel: false, problem: String(error) }),
+    )
+    const timely = await Promise.race([answer, sleep(limits.labelMs, undefined, { ref: false })])
+    if (timely === undefined) {
+      this.#overdue = answer.then(({ hasLabel }) => {
+        this.#overdue = undefined
+        return hasLabel
+      })
+      return true
+    }
+    // Without access to Docker nothing could ever lift a hold.
+    this.#labelProblem =
+      timely.problem &&
+      `the label ${groupsKey} cannot be applied; use the driver option: ${timely.problem}`
+    return timely.hasLabel
+  }
+
+  start(): void {
+    const { docker, ready } = this.#settings
+    if (this.#passes.isStarted || docker?.containers === undefined) return
+    this.#passes.start(limits.eventMs)
+    const soon = () => this.#passes.within(limits.eventMs)
+    this.#stops.push(docker.watch(soon, ['network', 'container']))
+    // A group that was missing is made.
+    const watching = ready.then(({ store }) =>
+      store.watch((batch) => {
+        if (batch.changes.some(({ kind }) => kind === 'chain') && this.#problems.length > 0) soon()
+      }),
+    )
+    watching.then(
+      (stop) => (this.#passes.isStarted ? this.#stops.push(stop) : stop()),
+      () => undefined,
+    )
+  }
+
+  stop(): void {
+    this.#passes.stop()
+    for (const stop of this.#stops.splice(0)) stop()
+  }
+
+  /** Asks once and acts on the answer; with Docker silent all stays as it was. Never rejects. */
+  pass(): Promise<void> {
+    return this.#passes.run()
+  }
+
+  async #pass(): Promise<void> {
+    try {
+      const context = await this.#settings.ready
+      const containers = (await this.#settings.docker?.containers?.()) ?? []
+      this.#names = namesOf(containers)
+      this.#settings.hear?.(containers)
+      this.#labelProblem = undefined
+      this.#problems = await followLabels(context, containers)
+    } catch (error) {
+      log('containers are not followed: %s', error)
+    }
+    await this.#settings.ready.then(
+      (context) => this.#findHeld(context),
+      () => undefined,
+    )
+  }
+
+  #findHeld({ store, host }: DriverContext): void {
+    const held = store.list('endpoint').filter((one) => one.host === host && isHeld(store, one.id))
+    this.#held = new Map(held.map(({ id }) => [id, this.#held.get(id) ?? performance.now()]))
+  }
+}
+
+function namesOf(containers: readonly DockerContainer[]): Names {
+  const names = containers.flatMap(({ name, endpoints }) =>
+    endpoints.flatMap(({ id, network, networkName }) => [
+      [id, name] as const,
+      [network, networkName] as const,
+    ]),
+  )
+  return new Map(names.slice(0, limits.namesMax))
+}
+
+/** Puts ports into the groups that labels name. Returns what is wrong. */
+async function followLabels(
+  context: DriverContext,
+  containers: readonly DockerContainer[],
+): Promise<readonly string[]> {
+  const problems: string[] = []
+  for (const container of containers) {
+    const { name, labels, endpoints } = container
+    if (endpoints.some(({ id }) => context.store.get('endpoint', id) !== undefined))
+      problems.push(...unknownLabels(labels).map((what) => `container ${name}: ${what}`))
+    for (const { id } of endpoints) {
+      const endpoint = context.store.get('endpoint', id)
+      if (endpoint === undefined || endpoint.host !== context.host) continue
+      // What was said at the endpoint itself counts more.
+      if (endpoint.securityGroups !== undefined && endpoint.groupsLabel === undefined) continue
+      const label = readLabel(container)
+      if (label === undefined) {
+        if (isHeld(context.store, id))
+          await context.turns.take(id, () => context.store.transact((draft) => liftHold(draft, id)))
+        continue
+      }
+      problems.push(...problemsOf(context, name, label))
+      const network = context.store.get('network', endpoint.network)
+      if (network !== undefined && bypassesGroups(network))
+        problems.push(`container ${name}: ${bypassProblem}`)
+      await context.turns.take(id, () => follow(context, endpoint.id, label))
+    }
+  }
+  return [...new Set(problems)]
+}
+
+function readLabel({ labels, imageLabels }: DockerContainer): LabelRead | undefined {
+  const text = labels[groupsKey]?.slice(0, 4096)
+  // An image must not choose its groups. The user may have meant the same ones, so this fails closed.
+  if (text !== undefined && labels[groupsKey] === imageLabels?.[groupsKey]) {
+    const problem = `its image sets ${groupsKey}, which only the user may; use the driver option`
+    return { text, names: [], problem }
+  }
+  try {
+    return readGroupsLabel(labels)
+  } catch (error) {
+    const problem = error instanceof Error ? error.message : String(error)
+    return { text: text ?? '', names: [], problem }
+  }
+}
+
+type LabelRead = GroupsLabel & { readonly problem?: string }
+
+function problemsOf({ store }: DriverContext, name: string, label: LabelRead): readonly string[] {
+  const { names, problem } = label
+  if (problem !== undefined) return [`container ${name}: label: ${problem}; nothing reaches it`]
+  return missingGroups(store, names).map(
+    (group) =>
+      `container ${name}: label org.midonet.security-groups: there is no security group ${group}, ` +
+      `so it lets nothing pass; make its chain: midonet cli -e 'chain create name ${group}'`,
+  )
+}
+
+async function follow({ store }: DriverContext, id: string, label: GroupsLabel): Promise<void> {
+  const isAsSaid = (endpoint: Endpoint) => {
+    const missing = missingGroups(store, label.names)
+    const wanted = label.names.filter((name) => !missing.includes(name))
+    const given = endpoint.securityGroups ?? []
+    return endpoint.groupsLabel === label.text && wanted.join() === given.join()
+  }
+  const current = store.get('endpoint', id)
+  if (current === undefined || isAsSaid(current)) return
+  await store.transact((draft) => {
+    const endpoint = draft.get('endpoint', id)
+    liftHold(draft, id)
+    if (endpoint !== undefined) labelGroups(draft, endpoint, label)
+  })
+}

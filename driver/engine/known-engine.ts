@@ -1,0 +1,82 @@
+/**
+ * Which Docker Engine made what is on this host. Another one that answers in its place (a socket that was
+ * configured anew, an engine that was installed anew) has none of it, which proves nothing.
+ */
+
+import { readFileSync, renameSync, writeFileSync } from 'node:fs'
+import createDebug from 'debug'
+import type { DriverContext } from '../context.ts'
+import type { DockerNetwork } from './docker.ts'
+import type { DockerEngine } from './docker-swarm.ts'
+
+const log = createDebug('midonet:driver')
+
+export class KnownEngine {
+  readonly #path: string | undefined
+  #id: string | undefined
+
+  /** `path`: a file that outlives agents; without it the engine is known to this one alone. */
+  constructor(path?: string) {
+    this.#path = path
+    try {
+      this.#id = path === undefined ? undefined : readFileSync(path, 'utf8').trim() || undefined
+    } catch (error) {
+      log('no engine is known yet: %s', error)
+    }
+  }
+
+  /** Whether an engine with this number is it, or none is known yet. */
+  mayBe(id: string): boolean {
+    return this.#id === undefined || this.#id === id
+  }
+
+  /** Whether an engine with this number is it for certain. */
+  is(id: string): boolean {
+    return this.#id === id
+  }
+
+  /** A disk that is full costs the file, not the memory of this agent. */
+  remember(id: string): void {
+    if (id === this.#id || id === '') return
+    this.#id = id
+    if (this.#path === undefined) return
+    try {
+      writeFileSync(`${this.#path}.new`, `${id}\n`, { mode: 0o644 })
+      renameSync(`${this.#path}.new`, this.#path)
+    } catch (error) {
+      log('the engine is not written down: %s', error)
+    }
+  }
+}
+
+/** What this host's Docker has asked for, which its next answers could take away. */
+export function madeHere({ store, host }: Pick<DriverContext, 'store' | 'host'>) {
+  const all = store.list('network')
+  const networks = all.filter(({ cni }) => cni === undefined)
+  const ofCni = new Set(all.flatMap(({ cni }) => cni?.pools ?? []))
+  const addresses = store.list('address').filter((one) => (one.host ?? host) === host)
+  const used = new Set(addresses.map(({ pool }) => pool))
+  return {
+    local: networks.filter((one) => one.swarm !== true && (one.host ?? host) === host),
+    swarm: networks.filter((one) => one.swarm === true),
+    endpoints: store.list('endpoint').filter((one) => one.host === host && one.cni === undefined),
+    pools: store.list('pool').filter(({ id }) => used.has(id) && !ofCni.has(id)),
+  }
+}
+
+/**
+ * Whether an engine with another number is the one of this host all the same: it has something that only
+ * that one can have. Its number is new when its files were put back without it.
+ */
+export function isRecognized(
+  made: ReturnType<typeof madeHere>,
+  { swarm }: DockerEngine,
+  networks: readonly DockerNetwork[],
+): boolean {
+  const ids = new Set(networks.flatMap(({ id, endpoints }) => [id, ...endpoints.map((e) => e.id)]))
+  const own = [...made.local, ...made.endpoints]
+  if (own.length > 0) return own.some(({ id }) => ids.has(id))
+  const subnets = new Set(networks.flatMap((network) => network.subnets))
+  if (made.pools.length > 0) return made.pools.some(({ subnet }) => subnets.has(subnet))
+  return swarm !== 'all' || made.swarm.length === 0 || made.swarm.some(({ id }) => ids.has(id))
+}

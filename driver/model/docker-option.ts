@@ -1,0 +1,182 @@
+/**
+ * Options of Docker's own drivers. People keep them when they change one word, `driver: midonet`. Each is
+ * obeyed, or refused with what to use instead: taken in silence, one that protects would leave a network open.
+ */
+
+import { DriverError } from '../../api/error.ts'
+import { parseIp, parseIpv6 } from '../../packet/address.ts'
+import type { Network } from '../../topology/model.ts'
+import { everyAddress } from '../../topology/published.ts'
+import { readHostAddress } from '../request.ts'
+
+const docker = 'com.docker.network.'
+const bridge = `${docker}bridge.`
+
+/** What is kept with the network, as it was given. */
+export const dockerKeys = {
+  mtu: `${docker}driver.mtu`,
+  /** Whether containers of the network talk to each other. */
+  talk: `${bridge}enable_icc`,
+  binding: `${bridge}host_binding_ipv4`,
+  prefix: `${docker}container_iface_prefix`,
+  /** As Docker's documentation had it. */
+  prefixBefore: `${docker}container_interface_prefix`,
+} as const
+
+/** Those of the network's that count for the others. */
+interface Around {
+  readonly internal: boolean
+  readonly gatewayMode: 'virtual' | 'docker'
+}
+
+/** Says what is wrong with a value, and what to do; undefined when it is obeyed. */
+type Check = (value: string, around: Around) => string | undefined
+
+const checks: Readonly<Record<string, Check>> = {
+  [dockerKeys.mtu]: () => undefined,
+  [dockerKeys.talk]: notBoolean,
+  [dockerKeys.binding]: checkBinding,
+  [dockerKeys.prefix]: checkPrefix,
+  [dockerKeys.prefixBefore]: checkPrefix,
+  // Docker does these itself.
+  [`${docker}advertise_addr_nmsgs`]: () => undefined,
+  [`${docker}advertise_addr_ms`]: () => undefined,
+  [`${bridge}name`]: never(
+    'there is no Linux bridge to name; -o org.midonet.bridge=NAME names the virtual one',
+  ),
+  [`${bridge}enable_ip_masquerade`]: only(
+    true,
+    'containers reach the outside under an address of the host; use --internal for no way out',
+  ),
+  [`${bridge}inhibit_ipv4`]: only(
+    false,
+    'the gateway is the virtual router, which has its address; use --internal for no way out',
+  ),
+  [`${bridge}default_bridge`]: only(false, "only a network of Docker's own can be the default"),
+  [`${bridge}gateway_mode_ipv4`]: checkGatewayMode,
+  [`${bridge}gateway_mode_ipv6`]: checkGatewayMode,
+  [`${bridge}trusted_host_interfaces`]: never(
+    'others reach published ports only; publish what they may reach, with -p',
+  ),
+  [`${bridge}firewalld_zone`]: never('there is no Linux bridge to put into a zone'),
+  [`${docker}host_ipv4`]: never("containers leave under the address of the host's own route"),
+  [`${docker}host_ipv6`]: never("containers leave under the address of the host's own route"),
+  [`${docker}enable_ipv4`]: never('say so with --ipv4'),
+  [`${docker}enable_ipv6`]: never('say so with --ipv6'),
+  [`${docker}internal`]: never('say so with --internal'),
+  [`${docker}driver.overlay.vxlanid_list`]: never('tunnels between hosts number themselves'),
+  encrypted: never(
+    'packets between hosts are not encrypted; have MIDONET_UNDERLAY on a network that is, such as WireGuard',
+  ),
+  parent: never(
+    'an interface of the host joins the virtual bridge by midonet ctl --bind-port PORT INTERFACE',
+  ),
+}
+
+/**
+ * Checks what a new network is given besides our own options. `own` are the names of those.
+ * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ */
+export function checkOthers(
+  given: Readonly<Record<string, unknown>>,
+  around: Around,
+  own: readonly string[],
+): void {
+  for (const [key, value] of Object.entries(given)) {
+    if (own.includes(key)) continue
+    const check = Object.hasOwn(checks, key) ? checks[key] : undefined
+    if (check === undefined) throw unknownOption(key, [...own, ...Object.values(dockerKeys)])
+    const problem = check(String(value), around)
+    if (problem === undefined) continue
+    const what = `midonet: option ${key}=${String(value).slice(0, 80)}`
+    throw new DriverError('INVALID_OPTION', `${what}: ${problem}`)
+  }
+}
+
+/**
+ * Checks what an endpoint is given besides our own options: Docker's own word on it, and what was typed.
+ * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ */
+export function checkEndpointOthers(
+  given: Readonly<Record<string, unknown>>,
+  own: readonly string[],
+): void {
+  for (const key of Object.keys(given)) {
+    if (own.includes(key)) continue
+    if (key === `${docker}endpoint.ifname`)
+      throw new DriverError(
+        'INVALID_OPTION',
+        `midonet: option ${key}: Docker lets only its own drivers name an interface; the network's ` +
+          `option ${dockerKeys.prefix} gives the name before its number`,
+      )
+    if (Object.hasOwn(checks, key))
+      throw new DriverError(
+        'INVALID_OPTION',
+        `midonet: option ${key} is for networks; give it to docker network create, with -o`,
+      )
+    if (!key.startsWith(docker)) throw unknownOption(key, own)
+  }
+}
+
+/** Names the option that was meant, when only the first part of its name is missing. */
+export function unknownOption(key: string, known: readonly string[]): DriverError {
+  const meant = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
+  const list = known.length === 0 ? 'there are none here' : `known are ${known.join(', ')}`
+  const hint = meant === undefined ? list : `did you mean ${meant}?`
+  return new DriverError('UNKNOWN_OPTION', `midonet: unknown option ${key.slice(0, 80)}; ${hint}`)
+}
+
+/** Whether containers are kept apart: `enable_icc=false`. */
+export function isApart({ options }: Pick<Network, 'options'>): boolean {
+  return readBoolean(options[dockerKeys.talk] ?? '') === false
+}
+
+/** Where ports are published that name no address. */
+export function bindingOf(network: Pick<Network, 'options'> | undefined): string {
+  const value = network?.options[dockerKeys.binding]
+  return value === undefined ? everyAddress : readHostAddress(value)
+}
+
+/** What containers' interfaces are called, before their number. */
+export function interfacePrefixOf({ options }: Pick<Network, 'options'>): string {
+  return options[dockerKeys.prefix] ?? options[dockerKeys.prefixBefore] ?? 'eth'
+}
+
+/** As Go's `strconv.ParseBool`, by which Docker reads them. */
+function readBoolean(value: string): boolean | undefined {
+  if (['1', 't', 'T', 'true', 'TRUE', 'True'].includes(value)) return true
+  if (['0', 'f', 'F', 'false', 'FALSE', 'False'].includes(value)) return false
+  return undefined
+}
+
+function notBoolean(value: string): string | undefined {
+  return readBoolean(value) === undefined ? 'must be true or false' : undefined
+}
+
+function never(remedy: string): Check {
+  return () => `${remedy}; leave this option out`
+}
+
+function only(wanted: boolean, remedy: string): Check {
+  const refuse = never(remedy)
+  return (value, around) =>
+    notBoolean(value) ?? (readBoolean(value) === wanted ? undefined : refuse(value, around))
+}
+
+function checkBinding(value: string, { gatewayMode }: Around): string | undefined {
+  if (parseIp(value) === undefined && parseIpv6(value) === undefined)
+    return 'must be an address of this host, such as 127.0.0.1'
+  if (gatewayMode === 'virtual') return undefined
+  return "with org.midonet.gateway=docker Docker's gateway bridge publishes ports; give each its address, with -p"
+}
+
+/** Docker adds a number, and a name has 15 characters. */
+function checkPrefix(value: string): string | undefined {
+  return /^[^\s/:%]{1,12}$/.test(value) ? undefined : 'must be 1 to 12 characters without / : %'
+}
+
+function checkGatewayMode(value: string, { internal }: Around): string | undefined {
+  if (value === 'nat') return undefined
+  if (value === 'isolated') return internal ? undefined : 'needs --internal'
+  return 'containers are reached by published ports only; leave this option out, and publish them with -p'
+}

@@ -1,0 +1,268 @@
+/**
+ * What a Docker endpoint is in the topology, written on a draft: a port with the endpoint's id that
+ * knows its one station, and, while a container has it, a binding to the host end of a veth pair.
+ */
+
+import { createHash } from 'node:crypto'
+import { DriverError } from '../../api/error.ts'
+import { parseCidr } from '../../packet/address.ts'
+import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
+import type { Endpoint, Network, Publication } from '../../topology/model.ts'
+import { meets } from '../../topology/published.ts'
+import { stationMark } from '../../topology/references.ts'
+import { allowedAddressesKey } from '../../topology/schema/docker.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { bindPort } from '../../topology/tunnel.ts'
+import { liftHold } from './label-hold.ts'
+import { isDerivedMac, macOfEndpoint } from './mac.ts'
+import { refuseNeutronAddress } from './neutron-network.ts'
+import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
+import { subnetOf } from './subnet.ts'
+
+export interface EndpointPlan {
+  readonly id: string
+  readonly network: string
+  readonly host: string
+  /** With prefix length. */
+  readonly address: string | undefined
+  readonly address6: string | undefined
+  /** Undefined leaves the choice to us. */
+  readonly mac: string | undefined
+  readonly securityGroups: readonly string[]
+  readonly allowedAddresses?: readonly string[] | undefined
+}
+
+/** Names of the veth pair: the end that stays and the end that Docker takes. */
+export function linkNames(id: string): { readonly host: string; readonly peer: string } {
+  const hex = /^[0-9a-f]{11}/.exec(id)?.[0] ?? createHash('sha256').update(id).digest('hex')
+  return { host: `mn${hex.slice(0, 11)}`, peer: `mp${hex.slice(0, 11)}` }
+}
+
+/** An endpoint that must be there. @throws DriverError code `NOT_FOUND` */
+export function requireEndpoint(reader: Reader, network: string, id: string): Endpoint {
+  const endpoint = reader.get('endpoint', id)
+  if (endpoint !== undefined && endpoint.network === network) return endpoint
+  const what = `midonet: endpoint ${id.slice(0, 12)} of network ${network.slice(0, 12)} is unknown`
+  throw new DriverError('NOT_FOUND', `${what}; start the container again`)
+}
+
+/** A network that must be there. @throws DriverError code `NOT_FOUND` */
+export function requireNetwork(reader: Reader, id: string): Network {
+  const network = reader.get('network', id)
+  if (network !== undefined) return network
+  const what = `midonet: network ${id.slice(0, 12)} is unknown`
+  throw new DriverError('NOT_FOUND', `${what}; remove it (docker network rm) and create it again`)
+}
+
+/** Writes an endpoint; the same again changes nothing. @throws DriverError code `CONFLICT` */
+export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
+  const network = requireNetwork(draft, plan.network)
+  const mac = plan.mac ?? macOfEndpoint(plan.address, plan.address6 ?? plan.id)
+  const endpoint: Endpoint = {
+    id: plan.id,
+    network: network.id,
+    host: plan.host,
+    mac,
+    ...(plan.address !== undefined && { address: plan.address }),
+    ...(plan.address6 !== undefined && { address6: plan.address6 }),
+    publications: [],
+    ...(plan.securityGroups.length > 0 && { securityGroups: [...plan.securityGroups] }),
+    ...(plan.allowedAddresses !== undefined && { allowedAddresses: [...plan.allowedAddresses] }),
+  }
+  const existing = draft.get('endpoint', plan.id)
+  if (existing !== undefined) {
+    if (isSame(existing, endpoint)) return existing
+    const what = `midonet: endpoint ${plan.id.slice(0, 12)} exists with other settings`
+    throw new DriverError('CONFLICT', `${what}; start the container again`)
+  }
+  refuseAddress(network, plan.address)
+  refuseOptions(draft, network, plan)
+  for (const cidr of [plan.address, plan.address6])
+    refuseNeutronAddress(draft, network.bridge, cidr)
+  draft.put('port', {
+    id: plan.id,
+    kind: 'bridge',
+    bridge: network.bridge,
+    adminUp: true,
+    ...(plan.securityGroups.length > 0 && joinGroups(draft, endpoint, plan.securityGroups)),
+    stations: [
+      {
+        mac,
+        addresses: plan.address === undefined ? [] : [hostPart(plan.address)],
+        ...(plan.address6 !== undefined && { addresses6: [hostPart(plan.address6)] }),
+      },
+    ],
+  })
+  draft.put('endpoint', endpoint)
+  return endpoint
+}
+
+function isSame(a: Endpoint, b: Endpoint): boolean {
+  const facts = (e: Endpoint) => [
+    ...[e.network, e.host, e.mac, e.address, e.address6, e.allowedAddresses],
+    // Of a label the driver's calls know nothing.
+    e.groupsLabel === undefined ? e.securityGroups : undefined,
+  ]
+  return JSON.stringify(facts(a)) === JSON.stringify(facts(b))
+}
+
+/** Whether Docker's own gateway bridge carries a network's egress and published ports, past our filters. */
+export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
+  return gatewayMode === 'docker' && !internal
+}
+
+/** Why security groups do not protect the containers of such a network, and the remedy. */
+export const bypassProblem =
+  'with org.midonet.gateway=docker, published ports and egress bypass security groups; ' +
+  'create the network without that option'
+
+function refuseOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
+  if (plan.securityGroups.length > 0 && bypassesGroups(network))
+    throw new DriverError('INVALID_OPTION', `midonet: ${bypassProblem}`)
+  if (plan.allowedAddresses === undefined) return
+  const hosts = hostsBefore(reader, allowedAddressesFormat).join(', ')
+  if (hosts === '') return
+  const what = `midonet: ${allowedAddressesKey} needs this version on all hosts`
+  throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
+}
+
+function hostPart(cidr: string): string {
+  return cidr.split('/')[0] ?? ''
+}
+
+function refuseAddress(network: Network, address: string | undefined): void {
+  const parsed = parseCidr(address ?? '')
+  // Without subnets (IPAM driver null) any address may be used.
+  if (parsed === undefined || network.subnets.length === 0) return
+  if (subnetOf(network, parsed.address) !== undefined) return
+  const subnets = network.subnets.map(({ subnet }) => subnet).join(', ')
+  throw new DriverError(
+    'CONFLICT',
+    `midonet: address ${address} is outside the network's ${subnets}`,
+  )
+}
+
+/** Who holds an address of either family on a network. Its port, which has the endpoint's id, claims it. */
+export function holderOf(draft: Draft, network: Network, address: string): Endpoint | undefined {
+  for (const { kind, id } of draft.holders(stationMark(network.bridge, hostPart(address)))) {
+    const endpoint = kind === 'port' ? draft.get('endpoint', id) : undefined
+    if (endpoint?.network !== network.id) continue
+    if (endpoint.address === address || endpoint.address6 === address) return endpoint
+  }
+  return undefined
+}
+
+/**
+ * Writes that a container's interface has got another MAC address. Of ports that somebody else declares the
+ * word stands, and members of security groups speak under their first one only.
+ */
+export function changeMac(draft: Draft, id: string, from: string, to: string): void {
+  const [endpoint, port] = [draft.get('endpoint', id), draft.get('port', id)]
+  if (endpoint?.mac !== from || port?.kind !== 'bridge') return
+  if (endpoint.securityGroups !== undefined || endpoint.groupsLabel !== undefined) return
+  // Such an address is reserved for the container that will get the IP address in it.
+  if (isDerivedMac(to) && to !== macOfEndpoint(endpoint.address, endpoint.address6 ?? id)) return
+  const stations = port.stations?.map((one) => (one.mac === from ? { ...one, mac: to } : one))
+  draft.put('port', { ...port, stations })
+  draft.put('endpoint', { ...endpoint, mac: to })
+}
+
+/** Takes its IPv6 address from an endpoint, which keeps all else. */
+export function dropAddress6(draft: Draft, endpoint: Endpoint): void {
+  const { address6: _, ...rest } = endpoint
+  const port = draft.get('port', endpoint.id)
+  if (port?.kind === 'bridge' && port.stations !== undefined)
+    draft.put('port', {
+      ...port,
+      stations: port.stations.map(({ addresses6: __, ...station }) => station),
+    })
+  draft.put('endpoint', rest)
+  renewGroups(draft, endpoint, rest)
+}
+
+/** Writes that a container has the endpoint, by the link `name`. */
+export function bindEndpoint(
+  draft: Draft,
+  endpoint: Endpoint,
+  name: string,
+  sandbox: string | undefined,
+): void {
+  draft.put('endpoint', {
+    ...endpoint,
+    interface: name,
+    ...(sandbox !== undefined && { sandbox }),
+  })
+  bindPort(draft, { id: endpoint.id, host: endpoint.host, interface: name })
+}
+
+/** Writes that no container has the endpoint. */
+export function unbindEndpoint(draft: Draft, id: string): void {
+  const endpoint = draft.get('endpoint', id)
+  if (endpoint === undefined) return
+  draft.delete('binding', id)
+  const { interface: link, sandbox: _, ...rest } = endpoint
+  if (link === undefined && endpoint.publications.length === 0) return
+  draft.put('endpoint', { ...rest, publications: [] })
+}
+
+/** Removes an endpoint. Returns the links that are left without a use. */
+export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
+  const endpoint = draft.get('endpoint', id)
+  if (endpoint === undefined) return []
+  draft.delete('binding', id)
+  draft.delete('endpoint', id)
+  draft.delete('dockerName', id)
+  draft.delete('port', id)
+  // Its host may not be there to take it back, or may have written it again with a new lease.
+  draft.delete('portActive', id)
+  leaveGroups(draft, endpoint)
+  liftHold(draft, id)
+  return [endpoint.interface ?? linkNames(id).host]
+}
+
+/** Writes an endpoint's published ports. @throws DriverError code `PORT_IN_USE` */
+export function publish(draft: Draft, id: string, publications: readonly Publication[]): void {
+  const endpoint = draft.get('endpoint', id)
+  if (endpoint === undefined) return
+  for (const publication of publications) {
+    const holder = publisherOf(draft, endpoint, publication)
+    if (holder !== undefined) throw portTaken(publication)
+  }
+  if (JSON.stringify(endpoint.publications) !== JSON.stringify(publications))
+    draft.put('endpoint', { ...endpoint, publications: [...publications] })
+}
+
+/** The endpoint of another container of the same host that publishes the same port of it. */
+export function publisherOf(
+  reader: Reader,
+  endpoint: Endpoint,
+  wanted: Publication,
+): Endpoint | undefined {
+  return reader
+    .list('endpoint')
+    .find(
+      (other) =>
+        other.id !== endpoint.id &&
+        other.host === endpoint.host &&
+        other.publications.some((publication) => collides(publication, wanted)) &&
+        !isSibling(endpoint, other),
+    )
+}
+
+/** Whether both are one container's, by Docker's word. */
+export function isSibling(a: Endpoint, b: Endpoint): boolean {
+  if (a.sandbox === undefined || a.cni !== undefined || b.cni !== undefined) return false
+  return a.id !== b.id && a.host === b.host && a.sandbox === b.sandbox
+}
+
+/** Whether two published ports would be the same port of the host. */
+export function collides(a: Publication, b: Publication): boolean {
+  if (a.protocol !== b.protocol || a.hostPort !== b.hostPort) return false
+  return meets(a.hostAddress, b.hostAddress)
+}
+
+/** The sentence that Docker's users know. */
+export function portTaken({ hostAddress, hostPort }: Publication): DriverError {
+  const what = `Bind for ${hostAddress}:${hostPort} failed: port is already allocated`
+  return new DriverError('PORT_IN_USE', what)
+}

@@ -1,0 +1,74 @@
+/**
+ * Networks whose containers are kept apart (`enable_icc=false`), written on a draft. Their bridge has an
+ * outbound chain by which its ports reach the gateway, and the gateway them, and nobody anybody else:
+ *
+ *   container ──▶ gateway ──▶ container     but not what one container sends the other by way of it
+ */
+
+import { DriverError } from '../../api/error.ts'
+import { apartChain } from '../../topology/icc.ts'
+import type { Condition, Network, Rule } from '../../topology/model.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { isApart } from './docker-option.ts'
+import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
+
+/** Gives a bridge the chain that its networks ask for, or takes it away. @throws DriverError */
+export function keepApart(draft: Draft, bridge: string): void {
+  const id = apartChain(bridge)
+  const device = draft.get('bridge', bridge)
+  const networks = draft.list('network').filter((network) => network.bridge === bridge)
+  const isWanted = networks.some(isApart)
+  if (!isWanted && draft.get('chain', id) === undefined) return
+  for (const rule of draft.list('rule')) if (rule.chain === id) draft.delete('rule', rule.id)
+  const { outboundChain, ...rest } = device ?? {}
+  if (device !== undefined && isWanted) {
+    refuseOthers(networks, outboundChain === undefined || outboundChain === id)
+    draft.put('chain', { id })
+    for (const rule of rulesOf(draft, id, networks)) draft.put('rule', rule)
+    draft.put('bridge', { ...device, outboundChain: id })
+  } else {
+    draft.delete('chain', id)
+    if (device !== undefined && outboundChain === id)
+      draft.put('bridge', { ...rest, id: bridge, adminUp: device.adminUp })
+  }
+}
+
+/** A bridge has one chain for all that is on it. @throws DriverError code `CONFLICT` */
+function refuseOthers(networks: readonly Network[], isFree: boolean): void {
+  const one = networks.find((network) => !isApart(network))
+  const why = isFree
+    ? one && `network ${one.id} on the same bridge has not; give both the same`
+    : 'the bridge has an outbound chain of its own; let that chain keep containers apart'
+  if (why === undefined) return
+  throw new DriverError('CONFLICT', `midonet: enable_icc=false keeps containers apart: ${why}`)
+}
+
+function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): readonly Rule[] {
+  const gateways = new Set(networks.flatMap(({ routerPort }) => routerPort ?? []))
+  const ports = [...gateways].flatMap((id) => reader.get('port', id)?.peer ?? [])
+  const subnets = networks.flatMap((network) => [...network.subnets, ...network.subnets6])
+  const bySubnet = new Map(subnets.map((one) => [one.subnet, one]))
+  return numbered(chain, [
+    [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],
+    [ofDiscovery, { kind: 'accept' }],
+    ...(ports.length === 0 ? [] : byGateway(ports, [...bySubnet.values()])),
+    [undefined, { kind: 'drop' }],
+  ])
+}
+
+/** What the gateway itself says is let through; what it only hands back to the subnet is not. */
+function byGateway(is: string[], subnets: Network['subnets']): readonly Line[] {
+  const inPorts = { is }
+  const lines = subnets.flatMap(({ subnet, gateway }): Line[] => {
+    const own = gateway?.replace(/\/.*/, subnet.includes(':') ? '/128' : '/32')
+    return [
+      ...(own === undefined ? [] : [line({ inPorts, src: { is: own } }, 'accept')]),
+      line({ inPorts, src: { is: subnet } }, 'drop'),
+    ]
+  })
+  return [line({ outPorts: { is } }, 'accept'), ...lines, line({ inPorts }, 'accept')]
+}
+
+function line(condition: Condition, kind: 'accept' | 'drop'): Line {
+  return [condition, { kind }]
+}

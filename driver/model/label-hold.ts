@@ -1,0 +1,52 @@
+/**
+ * Docker does not tell a driver which container an endpoint is for, so a label is known only after the
+ * container has started. An endpoint that may carry one is held until then: it accepts no new inbound
+ * connection. Its egress stays open, because most held containers have no label.
+ */
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { memberRules, numbered } from './security-group.ts'
+
+function chainsOf(id: string) {
+  return { outboundChain: `${id}-hold`, inboundChain: `${id}-hold-egress` } as const
+}
+
+function rulesOf(id: string) {
+  const { outboundChain, inboundChain } = chainsOf(id)
+  // Asking for the direction makes the datapath track the connection, so that its replies pass.
+  const egress = numbered(inboundChain, [[{ flow: { is: 'return' } }, { kind: 'accept' }]])
+  return [...memberRules(outboundChain, []), ...egress]
+}
+
+/** Holds an endpoint that has no chains. */
+export function hold(draft: Draft, id: string): void {
+  const port = draft.get('port', id)
+  if (port === undefined || (port.inboundChain ?? port.outboundChain) !== undefined) return
+  const chains = chainsOf(id)
+  for (const chain of Object.values(chains)) draft.put('chain', { id: chain })
+  for (const rule of rulesOf(id)) draft.put('rule', rule)
+  draft.put('port', { ...port, ...chains })
+}
+
+/** Removes the hold of an endpoint, if it has one. Its port may be gone. */
+export function liftHold(draft: Draft, id: string): void {
+  if (!isHeld(draft, id)) return
+  const [port, chains] = [draft.get('port', id), chainsOf(id)]
+  if (port !== undefined) {
+    const { inboundChain, outboundChain, ...bare } = port
+    draft.put('port', {
+      ...bare,
+      ...(inboundChain && inboundChain !== chains.inboundChain && { inboundChain }),
+      ...(outboundChain && outboundChain !== chains.outboundChain && { outboundChain }),
+    })
+  }
+  for (const rule of rulesOf(id)) draft.delete('rule', rule.id)
+  for (const chain of Object.values(chains)) draft.delete('chain', chain)
+}
+
+export function isHeld(reader: Pick<Reader, 'get'>, id: string): boolean {
+  return reader.get('chain', chainsOf(id).outboundChain) !== undefined
+}
+
+export function isHoldChain(chain: string): boolean {
+  return /^[0-9a-f]{64}-hold$/.test(chain)
+}

@@ -1,0 +1,76 @@
+/**
+ * Containers on a network of Neutron's. Both give out addresses, so containers stay outside of the
+ * allocation pools; the plugin then reserves theirs (news.ts), against a user who asks for one by number.
+ */
+
+import { DriverError } from '../../api/error.ts'
+import {
+  blockHas,
+  canonicalAddress,
+  formatBlock,
+  parseAddress,
+  parseBlock,
+} from '../../topology/cidr.ts'
+import type { Network } from '../../topology/model.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { Cloud, findObject } from '../neutron/objects/cloud.ts'
+import { keys } from '../neutron/objects/key.ts'
+import { Records } from '../neutron/objects/records.ts'
+
+/** Whether a bridge stands for a network of Neutron's. */
+export function isNeutronBridge(reader: Reader, bridge: string): boolean {
+  return findObject(reader, 'networks', bridge) !== undefined
+}
+
+/** A Docker network there must be of Neutron's subnets. @throws DriverError code `INVALID_OPTION` */
+export function checkNeutronNetwork(draft: Draft, network: Network): void {
+  const refuse = (problem: string) =>
+    new DriverError('INVALID_OPTION', `midonet: network ${network.bridge} is Neutron's: ${problem}`)
+  const option = Object.keys(network.options).find((key) =>
+    /\.(router|provider|enable_icc)$/.test(key),
+  )
+  if (option !== undefined)
+    throw refuse(`its routers and filters are made there; leave out ${option}`)
+  const theirs = new Cloud(new Records(draft)).find('subnets', keys.network(network.bridge))
+  for (const { subnet, gateway = '' } of [...network.subnets, ...network.subnets6]) {
+    const block = parseBlock(subnet)
+    const same = theirs.find(({ cidr }) => block !== undefined && cidr === formatBlock(block))
+    if (same === undefined)
+      throw refuse(
+        `it has no subnet ${subnet}; give --subnet ${theirs.map(({ cidr }) => cidr).join(' or ') || 'once it has one'}`,
+      )
+    if (same.gateway_ip !== undefined && same.gateway_ip !== addressOf(gateway))
+      throw refuse(`give --gateway ${same.gateway_ip}, which is that of ${subnet}`)
+  }
+}
+
+/** @throws DriverError code `CONFLICT` for an address (with its length) that Neutron has, or may give */
+export function refuseNeutronAddress(draft: Draft, bridge: string, cidr: string | undefined): void {
+  const text = addressOf(cidr ?? '')
+  const address = parseAddress(text)
+  if (address === undefined || !isNeutronBridge(draft, bridge)) return
+  const cloud = new Cloud(new Records(draft))
+  const holder = cloud.holderOf(bridge, text)
+  if (holder !== undefined)
+    throw new DriverError(
+      'CONFLICT',
+      `midonet: Neutron has given ${text} to ${holder}; choose another with --ip`,
+    )
+  const numberOf = (ip: string) => parseAddress(ip)?.value ?? 0n
+  for (const subnet of cloud.find('subnets', keys.network(bridge))) {
+    const block = parseBlock(subnet.cidr)
+    if (block === undefined || !blockHas(block, address)) continue
+    for (const { start, end } of subnet.allocation_pools) {
+      if (address.value < numberOf(start) || address.value > numberOf(end)) continue
+      const problem = `midonet: ${text} is in Neutron's allocation pool ${start} to ${end}`
+      throw new DriverError(
+        'CONFLICT',
+        `${problem}; create the network with an --ip-range outside of it`,
+      )
+    }
+  }
+}
+
+function addressOf(cidr: string): string {
+  return canonicalAddress(cidr.replace(/\/.*/, ''))
+}

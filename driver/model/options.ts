@@ -1,0 +1,207 @@
+/** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
+
+import { DriverError } from '../../api/error.ts'
+import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/cidr.ts'
+import { allowedAddressesKey } from '../../topology/schema/docker.ts'
+import { macSchema, nameSchema } from '../../topology/schema/field.ts'
+import { checkEndpointOthers, checkOthers, dockerKeys, unknownOption } from './docker-option.ts'
+
+export interface NetworkOptions {
+  /** A router's name; it is made when no router has it. */
+  readonly router: string | undefined
+  /** The name of the router by which the network's own reaches the outside; made if absent. */
+  readonly provider: string | undefined
+  /** A bridge's name or id; it is made when no bridge has it. */
+  readonly bridge: string | undefined
+  readonly mtu: number
+  readonly gatewayMode: 'virtual' | 'docker'
+  /** `--internal`: no way out. */
+  readonly internal: boolean
+  /** Those that we obey as given, to be kept with the network. */
+  readonly given: Readonly<Record<string, string>>
+}
+
+const prefix = 'org.midonet.'
+const genericKey = 'com.docker.network.generic'
+const internalKey = 'com.docker.network.internal'
+
+const networkKeys = ['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key)
+export const groupsKey = `${prefix}security-groups`
+const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey]
+const poolKeys = [`${prefix}space`]
+
+export const limits = {
+  mtuMin: 576,
+  mtuMax: 65_535,
+  mtuDefault: 1500,
+  groupsMax: 16,
+  allowedAddressesMax: 64,
+} as const
+
+/** Reads CreateNetwork's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
+export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
+  const generic = options[genericKey]
+  const values = { ...(isRecord(generic) ? generic : {}), ...options }
+  refuseUnknown(values, networkKeys)
+  const given: Record<string, string> = {}
+  for (const key of [...networkKeys, ...Object.values(dockerKeys)]) {
+    const value = values[key]
+    if (value !== undefined) given[key] = readText(key, value)
+  }
+  const mtuKey = given[`${prefix}mtu`] === undefined ? dockerKeys.mtu : `${prefix}mtu`
+  return {
+    router: readName(given, `${prefix}router`),
+    provider: readProvider(given),
+    bridge: readBridge(given),
+    mtu: readMtu(mtuKey, given[mtuKey]),
+    gatewayMode: readGatewayMode(given[`${prefix}gateway`]),
+    internal: options[internalKey] === true,
+    given,
+  }
+}
+
+/**
+ * Checks what was typed for a new network and is not ours. Those that are there keep what they were made
+ * with, whatever that was. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ */
+export function checkTyped(
+  options: Readonly<Record<string, unknown>>,
+  network: Pick<NetworkOptions, 'internal' | 'gatewayMode'>,
+): void {
+  const typed = options[genericKey]
+  if (isRecord(typed)) checkOthers(typed, network, networkKeys)
+}
+
+export interface EndpointOptions {
+  /** In the order given, each once. */
+  readonly securityGroups: readonly string[]
+  readonly allowedAddresses: readonly string[] | undefined
+}
+
+/** Reads CreateEndpoint's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
+export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
+  refuseUnknown(options, endpointKeys)
+  checkEndpointOthers(options, endpointKeys)
+  const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
+  return {
+    securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),
+    allowedAddresses:
+      allowed === undefined
+        ? undefined
+        : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
+  }
+}
+
+/** Reads the value of option `key`, in canonical form. @throws DriverError code `INVALID_OPTION` */
+export function readAllowedAddresses(key: string, text: string): readonly string[] {
+  const refuse = (problem: string): never => {
+    const example = 'example: 10.1.0.50+10.8.0.0/24+00:00:5e:00:01:33, or any'
+    throw new DriverError('INVALID_OPTION', `midonet: ${key}: ${problem}; ${example}`)
+  }
+  const entries = text.split(/[,+]/).map((typed) => {
+    const entry = typed.trim().toLowerCase()
+    if (entry === 'any' || macSchema.safeParse(entry).success) return entry
+    const address = parseAddress(entry)
+    const block = address ? blockOf(address.bits, address.value, address.bits) : parseBlock(entry)
+    const shown = JSON.stringify(typed.slice(0, 60))
+    return block
+      ? formatBlock(block)
+      : refuse(`${shown} is not an address, network or unicast MAC address`)
+  })
+  const max = limits.allowedAddressesMax
+  return entries.length <= max
+    ? [...new Set(entries)]
+    : refuse(`at most ${max} entries are allowed`)
+}
+
+/** The label of a container that says the same. @throws DriverError code `INVALID_OPTION` */
+export function readGroupsLabel(
+  labels: Readonly<Record<string, string>>,
+): { readonly text: string; readonly names: readonly string[] } | undefined {
+  const text = labels[groupsKey]
+  return text === undefined ? undefined : { text, names: readGroups(text) }
+}
+
+/** What labels of a container say in our name that nobody reads. */
+export function unknownLabels(labels: Readonly<Record<string, string>>): readonly string[] {
+  return Object.keys(labels)
+    .filter((key) => key.startsWith(prefix) && key !== groupsKey)
+    .map((key) => `label ${key.slice(0, 80)} means nothing; known is ${groupsKey}`)
+}
+
+/** Names with commas between them, or with `+`, which needs no quotes in `--network name=…,…`. */
+function readGroups(text: string): readonly string[] {
+  const names = new Set(text.split(/[,+]/).map((name) => name.trim()))
+  // A name ends in -out where the group has a chain for what its members send.
+  const isName = (name: string) => nameSchema.safeParse(name).success && name.length <= 59
+  if (names.size <= limits.groupsMax && [...names].every(isName)) return [...names]
+  const want = `1 to ${limits.groupsMax} names of 1 to 59 letters, digits, spaces or _ . -`
+  throw new DriverError('INVALID_OPTION', `midonet: ${groupsKey} must be ${want}: web,db or web+db`)
+}
+
+/**
+ * The address space of a pool: Docker's, or with `--ipam-opt org.midonet.space=NAME` one of its own,
+ * whose subnets may be others' too. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ */
+export function readSpace(space: string, options: Readonly<Record<string, unknown>>): string {
+  refuseUnknown(options, poolKeys)
+  const key = `${prefix}space`
+  const value = options[key]
+  if (value === undefined) return space
+  const name = readText(key, value)
+  if (/^[0-9A-Za-z][0-9A-Za-z._-]{0,30}$/.test(name)) return `${space}.${name}`
+  throw new DriverError(
+    'INVALID_OPTION',
+    `midonet: ${key} must be 1 to 31 letters, digits or . _ -`,
+  )
+}
+
+/** A key of ours that nobody knows is a mistake. */
+function refuseUnknown(options: object, known: readonly string[]): void {
+  for (const key of Object.keys(options))
+    if (key.startsWith(prefix) && !known.includes(key)) throw unknownOption(key, known)
+}
+
+function readText(key: string, value: unknown): string {
+  if (typeof value === 'string' && value.length <= 4096) return value
+  throw new DriverError('INVALID_OPTION', `midonet: option ${key} must be a text`)
+}
+
+function readName(given: Readonly<Record<string, string>>, key: string): string | undefined {
+  const value = given[key]
+  if (value === undefined) return undefined
+  const result = nameSchema.safeParse(value)
+  if (result.success) return value
+  throw new DriverError('INVALID_OPTION', `midonet: ${key} ${result.error.issues[0]?.message}`)
+}
+
+function readProvider(given: Readonly<Record<string, string>>): string | undefined {
+  const name = readName(given, `${prefix}provider`)
+  if (name === undefined || name !== given[`${prefix}router`]) return name
+  const what = `midonet: ${prefix}provider and ${prefix}router are both ${name}`
+  throw new DriverError('INVALID_OPTION', `${what}; a provider is another router`)
+}
+
+/** A bridge may also be named by its id, which is longer than a name may be. */
+function readBridge(given: Readonly<Record<string, string>>): string | undefined {
+  const value = given[`${prefix}bridge`]
+  if (value !== undefined && /^[0-9A-Za-z._:-]{64,192}$/.test(value)) return value
+  return readName(given, `${prefix}bridge`)
+}
+
+function readMtu(key: string, value: string | undefined): number {
+  if (value === undefined) return limits.mtuDefault
+  const mtu = Number(value)
+  if (/^\d{1,5}$/.test(value) && mtu >= limits.mtuMin && mtu <= limits.mtuMax) return mtu
+  const range = `${limits.mtuMin} to ${limits.mtuMax}`
+  throw new DriverError('INVALID_OPTION', `midonet: ${key} must be a number of bytes, ${range}`)
+}
+
+function readGatewayMode(value: string | undefined): 'virtual' | 'docker' {
+  if (value === undefined || value === 'virtual' || value === 'docker') return value ?? 'virtual'
+  throw new DriverError('INVALID_OPTION', `midonet: ${prefix}gateway must be virtual or docker`)
+}
+
+function isRecord(value: unknown): value is Record<string, unknown> {
+  return typeof value === 'object' && value !== null && !Array.isArray(value)
+}

@@ -1,0 +1,163 @@
+/** Host ports for published container ports: where they can be published, and which they are. */
+
+import { DriverError } from '../../api/error.ts'
+import type { Endpoint, Publication } from '../../topology/model.ts'
+import { everyAddress, everyIpv4, everyIpv6, loopback6, reachOf } from '../../topology/published.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { PortRequest } from '../request.ts'
+import { collides, isSibling, portTaken, publisherOf } from './endpoint.ts'
+
+export const limits = {
+  /** Linux's own ephemeral ports, as Docker uses them for `-P`. */
+  chosenMin: 32_768,
+  chosenMax: 60_999,
+  /** Ports tried for one publication before giving up. */
+  triesMax: 256,
+} as const
+
+/** Takes a port of the host; tells what keeps us from it, undefined when it is ours. */
+export type TakePort = (publication: Publication) => Promise<string | undefined>
+
+/** Port requests as an endpoint can serve them. */
+export interface Placed {
+  readonly requests: readonly PortRequest[]
+  /** What neither this endpoint nor another one of the container can serve. */
+  readonly left: readonly PortRequest[]
+}
+
+/**
+ * Says on which addresses of the host an endpoint publishes what is asked for. Docker 28 and later may
+ * have a container's way out by IPv4 on one network and that by IPv6 on another, and asks the endpoints
+ * of both for all ports: each serves its family.
+ */
+export function placeRequests(
+  reader: Reader,
+  endpoint: Endpoint,
+  requests: readonly PortRequest[],
+  hasOtherGateway6 = false,
+): Placed {
+  // Docker 28 says so to the other gateway, too.
+  const isIpv4Only = hasOtherGateway6 && endpoint.address !== undefined
+  const others = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
+  const left: PortRequest[] = []
+  const placed = requests.flatMap((request) => {
+    const isServed = others.some((other) => other.publications.some((one) => isFor(one, request)))
+    const serves = familiesOf(reader, endpoint, request)
+    const hostAddress = placeOf(request, {
+      ipv4: serves.ipv4 && (isIpv4Only || !isServed),
+      ipv6: serves.ipv6 && !isIpv4Only,
+      isDual: serves.ipv4 && serves.ipv6,
+    })
+    if (hostAddress !== undefined) return [{ ...request, hostAddress }]
+    if (!isServed && !isIpv4Only) left.push(request)
+    return []
+  })
+  return { requests: placed, left }
+}
+
+interface Families {
+  readonly ipv4: boolean
+  readonly ipv6: boolean
+}
+
+function familiesOf(reader: Reader, endpoint: Endpoint, { protocol }: PortRequest): Families {
+  const { address, address6 } = endpoint
+  // Behind a provider, and for SCTP, there is no NAT of IPv6.
+  const isPlain = reader.get('network', endpoint.network)?.provider === undefined
+  return {
+    ipv4: address !== undefined || address6 === undefined,
+    ipv6: address6 !== undefined && isPlain && protocol !== 'sctp',
+  }
+}
+
+function placeOf(
+  { hostAddress, protocol }: PortRequest,
+  { ipv4, ipv6, isDual }: Families & { readonly isDual: boolean },
+): string | undefined {
+  const reach = reachOf(hostAddress)
+  // The agent itself hands on what comes to this one, by either family.
+  if (hostAddress === loopback6)
+    return protocol === 'tcp' && (ipv4 || ipv6) ? hostAddress : undefined
+  const [isFour, isSix] = [reach.ipv4 && ipv4, reach.ipv6 && ipv6]
+  if (!isFour && !isSix) return undefined
+  if (reach.address !== undefined) return hostAddress
+  if (!isFour) return everyIpv6
+  // Without an IPv6 address there is nothing to leave out.
+  return isSix || !isDual ? everyAddress : everyIpv4
+}
+
+/**
+ * Chooses a host port for each request; what the endpoint has already stays as it is.
+ * @throws DriverError code `PORT_IN_USE`
+ */
+export async function choosePublications(
+  reader: Reader,
+  endpoint: Endpoint,
+  requests: readonly PortRequest[],
+  take: TakePort,
+): Promise<readonly Publication[]> {
+  const own = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
+  const known = [endpoint, ...own].flatMap(({ publications }) => publications)
+  const chosen: Publication[] = []
+  for (const request of requests) {
+    const kept = endpoint.publications.find((publication) => answers(publication, request))
+    const isTaken = (candidate: Publication) =>
+      chosen.some((publication) => collides(publication, candidate)) ||
+      publisherOf(reader, endpoint, candidate) !== undefined
+    if (kept !== undefined && !isTaken(kept)) chosen.push(kept)
+    else {
+      // Of both families a container has the same port.
+      const first = known.find((publication) => isFor(publication, request))?.hostPort
+      chosen.push(await choose(request, first, isTaken, take))
+    }
+  }
+  return chosen
+}
+
+function answers(publication: Publication, request: PortRequest): boolean {
+  return isFor(publication, request) && publication.hostAddress === request.hostAddress
+}
+
+/** Whether a publication is of the container's port and within the host's ports that are asked for. */
+function isFor({ protocol, port, hostPort }: Publication, request: PortRequest): boolean {
+  const range = rangeOf(request)
+  if (protocol !== request.protocol || port !== request.port) return false
+  return hostPort >= range.hostPort && hostPort <= range.hostPortEnd
+}
+
+function rangeOf({ hostPort, hostPortEnd }: PortRequest) {
+  return hostPort === 0
+    ? { hostPort: limits.chosenMin, hostPortEnd: limits.chosenMax }
+    : { hostPort, hostPortEnd }
+}
+
+async function choose(
+  request: PortRequest,
+  first: number | undefined,
+  isTaken: (candidate: Publication) => boolean,
+  take: TakePort,
+): Promise<Publication> {
+  const { hostPort: start } = rangeOf(request)
+  let problem: DriverError | undefined
+  let tries = 0
+  for (const hostPort of candidates(request, first)) {
+    if (tries === limits.triesMax) break
+    const { protocol, hostAddress, port } = request
+    const candidate: Publication = { protocol, hostAddress, hostPort, port }
+    if (isTaken(candidate)) {
+      problem ??= portTaken(candidate)
+      continue
+    }
+    tries++
+    const reason = await take(candidate)
+    if (reason === undefined) return candidate
+    problem ??= new DriverError('PORT_IN_USE', reason)
+  }
+  throw problem ?? portTaken({ ...request, hostPort: start })
+}
+
+function* candidates(request: PortRequest, first: number | undefined): Generator<number> {
+  const { hostPort, hostPortEnd } = rangeOf(request)
+  if (first !== undefined) yield first
+  for (let port = hostPort; port <= hostPortEnd; port++) if (port !== first) yield port
+}

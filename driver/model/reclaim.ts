@@ -1,0 +1,116 @@
+/** New use goes before what is aside: Docker gives a subnet or a port again when it has it free. */
+
+import { blocksOverlap, canonicalAddress, parseBlock } from '../../topology/cidr.ts'
+import { type AddressRequest, requestAddress } from '../../topology/ipam.ts'
+import type { Address, Endpoint, Network } from '../../topology/model.ts'
+import type { Draft } from '../../topology/store/store.ts'
+import { addressId } from '../../topology/validate/pool.ts'
+import type { DriverContext } from '../context.ts'
+import type { Aside, AsideKind } from '../pending-deletion.ts'
+import type { PortRequest } from '../request.ts'
+import { publish } from './endpoint.ts'
+import { deleteNetwork } from './network.ts'
+
+/** Removes networks that are aside and in the way of these subnets. Returns links left without a use. */
+export function clearSubnets(
+  draft: Draft,
+  aside: Aside,
+  plan: Pick<Network, 'id' | 'subnets' | 'subnets6'>,
+): readonly string[] {
+  if (aside.size === 0) return []
+  const blocks = ({ subnets, subnets6 }: typeof plan) =>
+    [...subnets, ...subnets6].map(({ subnet }) => subnet)
+  return draft
+    .list('network')
+    .filter(({ id }) => aside.has('network', id) && id !== plan.id)
+    .filter((old) => blocks(old).some((one) => blocks(plan).some((own) => meets(one, own))))
+    .flatMap(({ id }) => deleteNetwork(draft, id))
+}
+
+/** Removes pools that are aside and in the way of a subnet, with the addresses given out of them. */
+export function clearPools(draft: Draft, context: Sides, subnet: string): void {
+  if (context.aside.size === 0) return
+  for (const pool of draft.list('pool')) {
+    if (!isAside(context, 'pool', pool.id) || !meets(pool.subnet, subnet)) continue
+    for (const { id } of draft.list('address').filter((one) => one.pool === pool.id))
+      draft.delete('address', id)
+    draft.delete('pool', pool.id)
+  }
+}
+
+/** Gives an address; those that are aside only when somebody asks for that one, or no other is free. */
+export function takeAddress(
+  draft: Draft,
+  context: Sides,
+  pool: string,
+  request: AddressRequest,
+): string {
+  const held =
+    context.aside.size === 0
+      ? []
+      : draft
+          .list('address')
+          .filter((one) => one.pool === pool && isAside(context, 'address', one.id))
+  const wanted = request.address && addressId(pool, canonicalAddress(request.address))
+  if (held.some(({ id }) => id === wanted)) draft.delete('address', wanted ?? '')
+  try {
+    return requestAddress(draft, pool, request)
+  } catch (error) {
+    if (wanted !== undefined || held.length === 0) throw error
+    return takeHeld(draft, pool, request, held)
+  }
+}
+
+/** Takes one of those that are aside; the others stay whose they are. @throws TopologyError */
+function takeHeld(
+  draft: Draft,
+  pool: string,
+  request: AddressRequest,
+  held: readonly Address[],
+): string {
+  let refusal: unknown
+  for (const one of held) {
+    draft.delete('address', one.id)
+    try {
+      return requestAddress(draft, pool, request)
+    } catch (error) {
+      draft.put('address', one)
+      refusal = error
+    }
+  }
+  throw refusal
+}
+
+/** Whether it is aside still: what was given again a moment ago has the same id. */
+function isAside({ aside, recent }: Sides, kind: AsideKind, id: string): boolean {
+  return aside.has(kind, id) && !recent.has(id)
+}
+
+type Sides = Pick<DriverContext, 'aside' | 'recent'>
+
+/** Withdraws published ports of this host from endpoints that are aside, if they are wanted. */
+export async function clearPorts(
+  { store, aside, host }: DriverContext,
+  wanted: readonly PortRequest[],
+): Promise<void> {
+  if (aside.size === 0) return
+  const isWanted = ({ publications }: Endpoint) =>
+    publications.some(({ protocol, hostPort }) =>
+      wanted.some(
+        (one) =>
+          one.protocol === protocol && one.hostPort <= hostPort && hostPort <= one.hostPortEnd,
+      ),
+    )
+  const inTheWay = store
+    .list('endpoint')
+    .filter((one) => one.host === host && aside.has('endpoint', one.id) && isWanted(one))
+  if (inTheWay.length === 0) return
+  await store.transact((draft) => {
+    for (const { id } of inTheWay) publish(draft, id, [])
+  })
+}
+
+function meets(a: string, b: string): boolean {
+  const [one, other] = [parseBlock(a), parseBlock(b)]
+  return one !== undefined && other !== undefined && blocksOverlap(one, other)
+}

@@ -1,0 +1,230 @@
+/**
+ * What the services of a Swarm are in the topology, written on a draft. Docker gives a service an
+ * address of its own on each of its networks (`--endpoint-mode vip`) and tells it to whoever asks by
+ * name, but serves it for its own overlay driver only. On our networks the network's router does:
+ *
+ *   router ── loadBalancer `swarm:<router>` ── vip, TCP and UDP, all ports
+ *                                └── balancerPool `swarm:<service>:<network>` ── a member a task
+ *
+ * A task that Docker says is running takes connections: of one with a health check that means that
+ * it is healthy. One that is to end keeps those it has. What a service publishes in mode ingress is
+ * published by its VIP, on all hosts: on the network by which its tasks answer.
+ */
+import { deleteWhole, partsOf } from '../../topology/cascade.ts'
+import type { Kind, Network, ObjectOf } from '../../topology/model.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import type { DockerService, DockerTask } from '../engine/docker-swarm.ts'
+
+/** Ids of what is made here begin so. */
+const prefix = 'swarm:'
+const protocols = ['tcp', 'udp'] as const
+
+export const limits = {
+  /** Members of one service. */
+  tasks: 4096,
+  /** Ports that a service publishes, of each protocol. */
+  ports: 256,
+} as const
+
+/**
+ * The networks whose services we serve: Swarm's that have a router, also those that are marked as freed,
+ * until their services have gone.
+ */
+export function networksServed(reader: Reader): readonly Network[] {
+  return reader
+    .list('network')
+    .filter(({ swarm, router }) => swarm === true && router !== undefined)
+}
+
+/** Services and tasks by their ids. */
+export interface Absent {
+  readonly services: readonly string[]
+  readonly tasks: readonly string[]
+}
+
+/** What is served and is not in Docker's list, not even as ended: there may be less in it than there is. */
+export function findAbsent(reader: Reader, services: readonly DockerService[]): Absent {
+  const listed = new Set(services.map(({ id }) => id))
+  const tasks = new Set(
+    services.flatMap((one) => [...one.tasks.map(({ id }) => id), ...(one.ended ?? [])]),
+  )
+  const served = reader.list('balancerPool').filter(({ id }) => id.startsWith(prefix))
+  const pools = new Set(served.filter(({ id }) => listed.has(idOf(id))).map(({ id }) => id))
+  const members = reader.list('poolMember').filter(({ pool }) => pools.has(pool))
+  const absent = (ids: readonly string[], known: ReadonlySet<string>) => [
+    ...new Set(ids.filter((id) => !known.has(id))),
+  ]
+  return {
+    services: absent(
+      served.map(({ id }) => idOf(id)),
+      listed,
+    ),
+    tasks: absent(
+      members.map(({ id }) => idOf(id)),
+      tasks,
+    ),
+  }
+}
+
+/** The service's or task's own id, of a pool or member that is made here. */
+function idOf(id: string): string {
+  return id.split(':')[1] ?? ''
+}
+
+/** Whether `planServices` would write anything. */
+export function needsServices(
+  reader: Reader,
+  services: readonly DockerService[],
+  kept: Kept = nothing,
+): boolean {
+  let needed = false
+  const write = () => {
+    needed = true
+  }
+  planServices(
+    {
+      get: (kind, id) => reader.get(kind, id),
+      list: (kind) => reader.list(kind),
+      put: write,
+      delete: write,
+      isClaimed: () => false,
+      holders: () => [],
+      recordsWith: () => [],
+    },
+    services,
+    kept,
+  )
+  return needed
+}
+
+/** Ids of services and tasks that the list lacks and that may be there. */
+export type Kept = ReadonlySet<string>
+
+const nothing: Kept = new Set()
+
+/**
+ * Makes balancers, VIPs and members what the services are, and removes those of services gone; of those
+ * `kept` all stays as it is.
+ */
+export function planServices(
+  draft: Draft,
+  services: readonly DockerService[],
+  kept: Kept = nothing,
+): void {
+  const pools = new Set<string>()
+  for (const network of networksServed(draft))
+    for (const service of services) {
+      const vip = service.virtualIps.find((one) => one.network === network.id)
+      if (vip === undefined) continue
+      regain(draft, network.id)
+      if (vip.address.includes(':')) continue
+      pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
+    }
+  for (const { id } of draft.list('balancerPool'))
+    if (id.startsWith(prefix) && !pools.has(id) && !kept.has(idOf(id)))
+      deleteWhole(draft, 'balancerPool', id)
+  for (const { id } of draft.list('loadBalancer'))
+    if (id.startsWith(prefix) && partsOf(draft, 'loadBalancer', id).length === 0)
+      draft.delete('loadBalancer', id)
+}
+
+/** Docker frees no network that a service is on: it was marked so by mistake. */
+function regain(draft: Draft, id: string): void {
+  const network = draft.get('network', id)
+  if (network?.freed !== true) return
+  const { freed: _, ...regained } = network
+  draft.put('network', regained)
+}
+
+function putService(
+  draft: Draft,
+  network: Network,
+  service: DockerService & { readonly address: string },
+  kept: Kept,
+): string {
+  const { address } = service
+  const pool = `${prefix}${service.id}:${network.id}`
+  const loadBalancer = balancerOf(draft, network.router ?? '')
+  const ports = publishes(draft, network, service) ? service.ports : []
+  put(draft, 'balancerPool', { id: pool, loadBalancer, adminUp: true })
+  for (const protocol of protocols) {
+    const published = ports
+      .filter((one) => one.protocol === protocol)
+      .slice(0, limits.ports)
+      .map(({ hostPort, port }) => ({ hostPort, port }))
+    put(draft, 'vip', {
+      id: `${pool}:${protocol}`,
+      loadBalancer,
+      pool,
+      address,
+      protocol,
+      port: 0,
+      persistence: 'none',
+      ...(published.length > 0 && { published }),
+      adminUp: true,
+    })
+  }
+  const members = service.tasks
+    .slice(0, limits.tasks)
+    .flatMap((task) => memberOf(task, pool, network.id))
+  for (const member of members) put(draft, 'poolMember', member)
+  const known = new Set(members.map(({ id }) => id))
+  for (const { id, pool: of } of draft.list('poolMember'))
+    if (of === pool && !known.has(id) && !kept.has(idOf(id))) draft.delete('poolMember', id)
+  return pool
+}
+
+/** Whether a network is the first of a service's that leads to the hosts: no other serves its ports. */
+function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
+  const leads = (one: Network | undefined) =>
+    one?.swarm === true &&
+    one.router !== undefined &&
+    one.provider === undefined &&
+    !one.internal &&
+    one.gatewayMode === 'virtual'
+  return virtualIps.find((one) => leads(reader.get('network', one.network)))?.network === network.id
+}
+
+/** A router has one balancer: the operator's, if there is one, or ours. */
+function balancerOf(draft: Draft, router: string): string {
+  const found = draft.list('loadBalancer').find((balancer) => balancer.router === router)
+  if (found !== undefined) return found.id
+  const id = `${prefix}${router}`
+  draft.put('loadBalancer', { id, router, adminUp: true })
+  return id
+}
+
+function memberOf(task: DockerTask, pool: string, network: string): ObjectOf<'poolMember'>[] {
+  const address = task.addresses.find((one) => one.network === network)?.address
+  if (address === undefined || address.includes(':')) return []
+  return [
+    {
+      id: `${prefix}${task.id}:${network}`,
+      pool,
+      address,
+      port: 0,
+      weight: 1,
+      adminUp: !task.ending,
+      status: task.running ? 'active' : 'inactive',
+    },
+  ]
+}
+
+function put<K extends Kind>(draft: Draft, kind: K, value: ObjectOf<K>): void {
+  const standing = draft.get(kind, value.id)
+  if (JSON.stringify(sorted(standing)) !== JSON.stringify(sorted(value))) draft.put(kind, value)
+}
+
+function sorted(value: object | undefined): readonly unknown[] {
+  return Object.entries(value ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
+}
+
+/** Removes what serves a router's services; the operator's own balancer keeps the router. */
+export function removeServices(draft: Draft, router: string): void {
+  deleteWhole(draft, 'loadBalancer', `${prefix}${router}`)
+}
+
+/** Whether an object of load balancing is kept for a service of Swarm's. */
+export function isOfService(id: string): boolean {
+  return id.startsWith(prefix)
+}

@@ -1,0 +1,111 @@
+/**
+ * Neutron's objects as a translation sees them. It notes what was looked for, as the simulator does for
+ * a flow: a translation is done again when, and only when, one of these changes.
+ */
+
+import type { NeutronRecord } from '../../../topology/model.ts'
+import type { Reader } from '../../../topology/store/store.ts'
+import { keys } from './key.ts'
+import type { Records } from './records.ts'
+import { type Neutron, type Resource, readObject } from './resource.ts'
+
+/** The id of an object's record; as something that was read, its content. */
+export function recordId(resource: Resource, id: string): string {
+  return `${resource}:${id}`
+}
+
+/** Neutron's own id of a record's object. */
+export function neutronIdOf({ id, resource }: NeutronRecord): string {
+  return id.slice(resource.length + 1)
+}
+
+/** What was read by who asked only whether a record's object is there. */
+export function existenceOf(record: string): string {
+  return `has ${record}`
+}
+
+/** By what was given, which never changes. */
+const parsed = new WeakMap<object, Neutron[Resource]>()
+
+/** Undefined when it is deleted, or of another resource. */
+export function objectOf<R extends Resource>(
+  resource: R,
+  record: Pick<NeutronRecord, 'resource' | 'given'> | undefined,
+): Neutron[R] | undefined {
+  if (record?.given === undefined || record.resource !== resource) return undefined
+  // A record's resource never changes; the type system cannot see it.
+  const known = parsed.get(record.given) as Neutron[R] | undefined
+  const object = known ?? readObject(resource, record.given)
+  if (known === undefined) parsed.set(record.given, object)
+  return object
+}
+
+/** One object, outside of any translation. */
+export function findObject<R extends Resource>(
+  reader: Reader,
+  resource: R,
+  id: string,
+): Neutron[R] | undefined {
+  return objectOf(resource, reader.get('neutron', recordId(resource, id)))
+}
+
+/** What one translation reads. */
+export class Cloud {
+  readonly reads = new Set<string>()
+  readonly #records: Records
+
+  constructor(records: Records) {
+    this.#records = records
+  }
+
+  has(resource: Resource, id: string): boolean {
+    this.reads.add(existenceOf(recordId(resource, id)))
+    return this.#records.get(recordId(resource, id))?.given !== undefined
+  }
+
+  get<R extends Resource>(resource: R, id: string): Neutron[R] | undefined {
+    const record = recordId(resource, id)
+    this.reads.add(record)
+    return objectOf(resource, this.#records.get(record))
+  }
+
+  /** Those with a key (key.ts), oldest first. */
+  find<R extends Resource>(resource: R, key: string): Neutron[R][] {
+    this.reads.add(key)
+    const found: Neutron[R][] = []
+    for (const id of this.#records.withKey(key)) {
+      const object = objectOf(resource, this.#records.get(id))
+      if (object !== undefined) found.push(object)
+    }
+    return found.sort(byAge)
+  }
+
+  /**
+   * The id of the port or floating IP that has a MAC or IP address. Where two have, we have missed
+   * that the older one gave it up.
+   */
+  holderOf(network: string, address: string): string | undefined {
+    const key = keys.address(network, address)
+    this.reads.add(key)
+    let newest: Dated | undefined
+    for (const id of this.#records.withKey(key)) {
+      const record = this.#records.get(id)
+      const holder = objectOf('ports', record) ?? objectOf('floatingips', record)
+      if (holder !== undefined && (newest === undefined || byAge(newest, holder) < 0))
+        newest = holder
+    }
+    return newest?.id
+  }
+}
+
+interface Dated {
+  readonly id: string
+  readonly created_at?: string
+  readonly updated_at?: string
+}
+
+/** Sorts the oldest first, in the same way on every host. */
+export function byAge(a: Dated, b: Dated): number {
+  const ageOf = (one: Dated) => `${one.updated_at ?? one.created_at} ${one.id}`
+  return ageOf(a) < ageOf(b) ? -1 : 1
+}

@@ -1,0 +1,90 @@
+/**
+ * What Neutron does not know yet. Its objects are here as given, status and all, so this is the
+ * difference between them and the facts; once the plugin has written and sent it, it is gone.
+ */
+import { canonicalAddress } from '../../topology/cidr.ts'
+import type { NeutronRecord } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { findObject, neutronIdOf, objectOf } from './objects/cloud.ts'
+import { containerOwner, roleOf } from './objects/key.ts'
+import type { Resource } from './objects/resource.ts'
+
+export interface News {
+  /** Names of the hosts whose agents run. */
+  readonly hosts: readonly string[]
+  readonly statuses: readonly {
+    readonly resource: Resource
+    readonly id: string
+    readonly status: 'ACTIVE' | 'DOWN'
+  }[]
+  /** Containers' addresses that no port reserves, and the ids of ports that reserve one for nobody. */
+  readonly reserve: readonly Reservation[]
+  readonly release: readonly string[]
+}
+
+interface Reservation {
+  readonly network: string
+  readonly address: string
+}
+
+/** Everything that the plugin is to write into Neutron. */
+export function collectNews(reader: Reader): News {
+  const records = reader.list('neutron')
+  const isActive = activityOf(reader)
+  const statuses = records.flatMap((record) => {
+    const active = isActive(record)
+    const status = active ? 'ACTIVE' : 'DOWN'
+    if (active === undefined || record.given?.status === status) return []
+    return [{ resource: record.resource, id: neutronIdOf(record), status } as const]
+  })
+  const wanted = new Map(containersOf(reader).map((one) => [`${one.network} ${one.address}`, one]))
+  const release: string[] = []
+  for (const record of records) {
+    const port = objectOf('ports', record)
+    if (port?.device_owner !== containerOwner) continue
+    if (!wanted.delete(`${port.network_id} ${port.fixed_ips[0]?.ip_address}`)) release.push(port.id)
+  }
+  const hosts = reader.list('hostAlive').flatMap(({ id }) => reader.get('host', id)?.name ?? [])
+  return { hosts, statuses, reserve: [...wanted.values()], release }
+}
+
+/** Tells whether an object forwards; undefined where that is not ours to say. */
+function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefined {
+  const trunks = reader.list('neutron').flatMap((record) => objectOf('trunks', record) ?? [])
+  const parents = new Map(
+    trunks.flatMap((trunk) => trunk.sub_ports.map((one) => [one.port_id, trunk.port_id])),
+  )
+  const isUp = (port: string) => reader.get('port', port)?.adminUp === true
+  const isPlugged = (port: string) => {
+    const host = reader.get('portActive', port)?.host
+    if (host === undefined || reader.get('binding', port)?.host !== host) return false
+    return isUp(port) && findObject(reader, 'ports', port)?.['binding:host_id'] !== ''
+  }
+  return (record) => {
+    const port = objectOf('ports', record)
+    if (port !== undefined) {
+      const role = roleOf(port)
+      // Other mechanism drivers speak for the ports that they have bound.
+      const isOurs = /^(midonet|unbound|binding_failed)$/.test(
+        `${record.given?.['binding:vif_type'] ?? 'unbound'}`,
+      )
+      if (role === 'reservation' || !isOurs) return undefined
+      return isUp(port.id) && (role !== 'machine' || isPlugged(parents.get(port.id) ?? port.id))
+    }
+    const trunk = objectOf('trunks', record)
+    if (trunk !== undefined) return isPlugged(trunk.port_id)
+    const floating = objectOf('floatingips', record)
+    if (floating === undefined) return undefined
+    const served = reader.get('addressGroup', `${floating.router_id}:public`)?.addresses ?? []
+    return served.includes(floating.floating_ip_address)
+  }
+}
+
+function containersOf(reader: Reader): readonly Reservation[] {
+  return reader.list('endpoint').flatMap((endpoint) => {
+    const network = reader.get('network', endpoint.network)?.bridge ?? ''
+    if (findObject(reader, 'networks', network) === undefined) return []
+    const cidrs = [endpoint.address, endpoint.address6].filter((cidr) => cidr !== undefined)
+    return cidrs.map((cidr) => ({ network, address: canonicalAddress(cidr.replace(/\/.*/, '')) }))
+  })
+}

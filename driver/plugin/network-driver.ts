@@ -1,0 +1,241 @@
+/**
+ * Docker's NetworkDriver calls. Each may come again, in any order, for unknown ids; those that undo
+ * (Leave, Delete…, Revoke…) succeed always: Docker shows their errors to nobody and never tries
+ * again.
+ */
+
+import { DriverError } from '../../api/error.ts'
+import { readRequest } from '../../api/request.ts'
+import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../packet/address.ts'
+import { parseCidr6 } from '../../packet/address6.ts'
+import type { Endpoint } from '../../topology/model.ts'
+import type { Draft } from '../../topology/store/store.ts'
+import type { Call, DriverContext } from '../context.ts'
+import {
+  createEndpoint,
+  deleteEndpoint,
+  dropAddress6,
+  type EndpointPlan,
+  holderOf,
+} from '../model/endpoint.ts'
+import { hold } from '../model/label-hold.ts'
+import {
+  createNetwork,
+  deleteNetwork,
+  type NetworkPlan,
+  releaseEndpoint,
+} from '../model/network.ts'
+import { checkTyped, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
+import { clearSubnets } from '../model/reclaim.ts'
+import { takenByHost } from '../model/subnet.ts'
+import { type NetworkRequest, requests } from '../request.ts'
+import { joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
+import { publishCall, revokeCall } from './ports.ts'
+
+/** By name, as Docker calls them. */
+export const networkCalls: Readonly<Record<string, Call>> = {
+  'NetworkDriver.CreateNetwork': createNetworkCall,
+  'NetworkDriver.DeleteNetwork': deleteNetworkCall,
+  'NetworkDriver.CreateEndpoint': createEndpointCall,
+  'NetworkDriver.DeleteEndpoint': deleteEndpointCall,
+  'NetworkDriver.Join': joinCall,
+  'NetworkDriver.Leave': leaveCall,
+  'NetworkDriver.ProgramExternalConnectivity': publishCall,
+  'NetworkDriver.RevokeExternalConnectivity': revokeCall,
+  'NetworkDriver.AllocateNetwork': () => {
+    throw new DriverError(
+      'INVALID_REQUEST',
+      'midonet: networks of this name are local to one host; in Swarm name the managed plugin, with its tag',
+    )
+  },
+  'NetworkDriver.FreeNetwork': () => ({}),
+}
+
+/** An error of these would stop a container's start (EndpointOperInfo), or be of use to nobody. */
+export const lenientNetworkCalls: Readonly<Record<string, Call>> = {
+  'NetworkDriver.EndpointOperInfo': operInfoCall,
+  'NetworkDriver.DiscoverNew': () => ({}),
+  'NetworkDriver.DiscoverDelete': () => ({}),
+}
+
+export async function createNetworkCall(context: DriverContext, body: unknown): Promise<object> {
+  const request = readRequest('CreateNetwork', requests.createNetwork, body)
+  const plan = { ...planOf(context, request), hostId: context.host }
+  checkNew(context, request, plan)
+  context.recent.touch(plan.id)
+  await context.turns.take(plan.id, async () => {
+    const { value } = await context.store.transact((draft) => {
+      const links = clearSubnets(draft, context.aside, plan)
+      createNetwork(draft, plan)
+      return links
+    })
+    removeLinks(context, value)
+  })
+  return {}
+}
+
+/** Of a network that is there Docker may ask again, with whatever it was made. @throws DriverError */
+export function checkNew(
+  { store }: DriverContext,
+  { NetworkID, Options }: NetworkRequest,
+  { options }: NetworkPlan,
+): void {
+  if (store.get('network', NetworkID) === undefined) checkTyped(Options, options)
+}
+
+/** What a network is to be. @throws DriverError when Docker asks for what cannot be */
+export function planOf(
+  { links }: Pick<DriverContext, 'links'>,
+  request: NetworkRequest,
+): NetworkPlan {
+  return {
+    id: request.NetworkID,
+    options: readNetworkOptions(request.Options),
+    subnets: request.IPv4Data.flatMap(readSubnet),
+    subnets6: request.IPv6Data.map(({ Pool, Gateway }) => ({
+      subnet: Pool,
+      ...(Gateway ? { gateway: Gateway } : {}),
+    })),
+    host: takenByHost(links),
+    newId: () => crypto.randomUUID(),
+  }
+}
+
+function readSubnet({ Pool, Gateway }: { Pool: string; Gateway?: string | null | undefined }) {
+  // IPAM driver null: the network has no addresses.
+  if (Pool === '0.0.0.0/0') return []
+  const pool = parseCidr(Pool)
+  if (pool === undefined || networkOf(pool) !== pool.address)
+    throw new DriverError('INVALID_REQUEST', `CreateNetwork: ${Pool} is not an IPv4 subnet`)
+  if (!Gateway) return [{ subnet: formatCidr(pool) }]
+  const gateway = parseCidr(Gateway)
+  if (gateway === undefined || gateway.prefixLength !== pool.prefixLength)
+    throw new DriverError('INVALID_REQUEST', `CreateNetwork: ${Gateway} is no gateway of ${Pool}`)
+  return [{ subnet: formatCidr(pool), gateway: formatCidr(gateway) }]
+}
+
+export async function deleteNetworkCall(context: DriverContext, body: unknown): Promise<object> {
+  const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
+  await context.turns.take(NetworkID, async () => {
+    if (context.store.get('network', NetworkID) === undefined) return
+    const { value } = await context.store.transact((draft) => deleteNetwork(draft, NetworkID))
+    removeLinks(context, value)
+  })
+  return {}
+}
+
+async function createEndpointCall(context: DriverContext, body: unknown): Promise<object> {
+  const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
+  const { securityGroups, allowedAddresses } = readEndpointOptions(request.Options)
+  const given = request.Interface?.MacAddress || undefined
+  const plan = {
+    id: request.EndpointID,
+    network: request.NetworkID,
+    host: context.host,
+    address: readAddress(request.Interface?.Address),
+    address6: readAddress6(request.Interface?.AddressIPv6),
+    mac: readMac(given),
+    securityGroups,
+    allowedAddresses,
+  }
+  context.recent.touch(plan.id)
+  const endpoint = await context.turns.take(plan.id, async () => {
+    const isNew = context.store.get('endpoint', plan.id) === undefined
+    const mayBeLabelled = isNew && securityGroups.length === 0 && (await context.expectsLabel?.())
+    const { value } = await context.store.transact((draft) => {
+      const stale = clearHolders(draft, context.host, plan)
+      const created = createEndpoint(draft, plan)
+      if (mayBeLabelled === true) hold(draft, plan.id)
+      return { endpoint: created, ...stale }
+    })
+    removeLinks(context, value.links)
+    for (const what of value.repairs) context.report(`${what}: Docker gave the address again`)
+    return value.endpoint
+  })
+  // A value that Docker gave must not be repeated to it.
+  return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
+}
+
+/**
+ * Takes a new endpoint's addresses from those of this host (of Swarm: of any) that hold them. Docker
+ * gives an address again only after it has forgotten who had it, whatever it still owes us of its
+ * farewell (it owes some after it was killed); the new one must not be refused for that. An IPv6 address
+ * it also takes back from a container that lives on by IPv4, where a setting turns IPv6 off.
+ */
+function clearHolders(draft: Draft, host: string, plan: EndpointPlan) {
+  const links: string[] = []
+  const repairs: string[] = []
+  for (const address of [plan.address, plan.address6]) {
+    const holder = staleHolder(draft, host, plan, address)
+    if (holder === undefined) continue
+    const what = `endpoint ${holder.id.slice(0, 12)}`
+    if (address === holder.address6 && holder.address !== undefined) {
+      dropAddress6(draft, holder)
+      repairs.push(`${what} does not hold ${address} any more`)
+    } else {
+      links.push(...deleteEndpoint(draft, holder.id))
+      repairs.push(`${what}, which held ${address}, was removed`)
+    }
+  }
+  return { links, repairs }
+}
+
+function staleHolder(
+  draft: Draft,
+  host: string,
+  plan: EndpointPlan,
+  address: string | undefined,
+): Endpoint | undefined {
+  const network = draft.get('network', plan.network)
+  if (address === undefined || network === undefined) return undefined
+  const holder = holderOf(draft, network, address)
+  if (holder === undefined || holder.id === plan.id) return undefined
+  // Swarm's addresses are given by one for all hosts: who held it may be on one that is lost.
+  return holder.host === host || network.swarm === true ? holder : undefined
+}
+
+function readAddress(text: string | null | undefined): string | undefined {
+  if (!text) return undefined
+  const cidr = parseCidr(text)
+  if (cidr !== undefined) return formatCidr(cidr)
+  throw new DriverError('INVALID_REQUEST', `CreateEndpoint: ${text} is not an IPv4 address`)
+}
+
+function readAddress6(text: string | null | undefined): string | undefined {
+  if (!text) return undefined
+  const cidr = parseCidr6(text)
+  if (cidr !== undefined) return `${formatIpv6(cidr.address)}/${cidr.prefixLength}`
+  throw new DriverError('INVALID_REQUEST', `CreateEndpoint: ${text} is not an IPv6 address`)
+}
+
+function readMac(text: string | undefined): string | undefined {
+  if (text === undefined || parseMac(text) !== undefined) return text?.toLowerCase()
+  throw new DriverError('INVALID_REQUEST', `CreateEndpoint: ${text} is not a MAC address`)
+}
+
+async function deleteEndpointCall(context: DriverContext, body: unknown): Promise<object> {
+  const { EndpointID } = readRequest('DeleteEndpoint', requests.endpointRef, body)
+  const links = await context.turns.take(EndpointID, async () => {
+    if (context.store.get('endpoint', EndpointID) === undefined) return []
+    const { value } = await context.store.transact((draft) => releaseEndpoint(draft, EndpointID))
+    return value
+  })
+  void removeLinksLater(context, EndpointID, links)
+  return {}
+}
+
+function operInfoCall({ store }: DriverContext, body: unknown): object {
+  const { EndpointID } = readRequest('EndpointOperInfo', requests.endpointRef, body)
+  const endpoint = store.get('endpoint', EndpointID)
+  if (endpoint === undefined) return { Value: {} }
+  const network = store.get('network', endpoint.network)
+  return {
+    Value: {
+      'org.midonet.port': endpoint.id,
+      'org.midonet.bridge': network?.bridge ?? '',
+      'org.midonet.router': network?.router ?? '',
+      'org.midonet.interface': endpoint.interface ?? '',
+      'org.midonet.mac': endpoint.mac,
+    },
+  }
+}

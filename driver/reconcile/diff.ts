@@ -1,0 +1,244 @@
+/** What the store, the kernel's links and Docker disagree about. Pure: it finds, others act. */
+import type { Link } from '../../datapath/link.ts'
+import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
+import { type DockerNetwork, isDriver } from '../engine/docker.ts'
+import { linkNames } from '../model/endpoint.ts'
+import { globalSpace } from '../plugin/ipam-driver.ts'
+import { findAttachments } from './cni.ts'
+import type { Finding, Picture } from './finding.ts'
+
+/** Every disagreement, in an order in which they can be put right. */
+export function findDifferences(picture: Picture): readonly Finding[] {
+  const docker =
+    picture.docker === undefined
+      ? []
+      : [
+          ...findEndpoints(picture, picture.docker),
+          ...findNetworks(picture, picture.docker),
+          ...findPools(picture, picture.docker),
+        ].map((finding): Finding => ({ ...finding, lackedBy: 'docker' }))
+  return [...docker, ...findAttachments(picture), ...findLinks(picture)]
+}
+
+function findEndpoints(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+  const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
+  const links = new Map(picture.links.map((link) => [link.name, link]))
+  const known = new Set(ours.flatMap((network) => network.endpoints.map(({ id }) => id)))
+  const gone = endpointsHere(picture)
+    .filter(({ id, cni }) => cni === undefined && !known.has(id))
+    .map(
+      (endpoint): Finding => ({
+        kind: 'endpoint',
+        id: endpoint.id,
+        what: `endpoint ${short(endpoint.id)} (${addressOf(endpoint)}): Docker has it no more`,
+        ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
+      }),
+    )
+  const broken = ours.flatMap((network) =>
+    network.endpoints.flatMap(({ id, container }): Finding[] => {
+      const where = `container ${container} on network ${network.name}`
+      const endpoint = picture.store.get('endpoint', id)
+      if (endpoint === undefined)
+        return [report(id, `${where} has an endpoint unknown here; restart the container`)]
+      const link = endpoint.interface
+      if (link === undefined || links.has(link)) return []
+      return [report(id, `${where} has lost its link ${link}; restart the container`)]
+    }),
+  )
+  return [...gone, ...broken]
+}
+
+/** Whether a container has the other end of a link: with its network namespace both would go. */
+export function isAttached(link: Link | undefined): boolean {
+  return link?.peerElsewhere === true
+}
+
+function findNetworks(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+  const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
+  const known = new Set(ours.map((network) => network.id))
+  const links = new Map(picture.links.map((link) => [link.name, link]))
+  const used = new Set(
+    endpointsHere(picture)
+      .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
+      .map(({ network }) => network),
+  )
+  const gone = picture.store
+    .list('network')
+    .filter((network) => isJudgedHere(picture, network) && !known.has(network.id))
+    .map((network): Finding => {
+      const what = `network ${short(network.id)}${subnetsOf(network)}: Docker has it no more`
+      // Of Swarm's, removing takes no endpoint away.
+      const inUse = network.swarm !== true && used.has(network.id)
+      return { kind: 'network', id: network.id, what, ...(inUse && { inUse }) }
+    })
+  const unknown = ours
+    .filter(({ id, swarm, endpoints }) => {
+      // Of Swarm's the first host with a task writes it.
+      if (swarm === true && endpoints.length === 0) return false
+      return picture.store.get('network', id) === undefined
+    })
+    .map(({ id, name }) =>
+      report(id, `network ${name} is unknown here; remove it and create it again`),
+    )
+  const labelled = ours.flatMap(({ id, name, labels = [] }) =>
+    labels.map((label) => {
+      const what = `network ${name}: label ${label} has no effect; make it with this option, by -o`
+      return report(`${id} ${label}`, `${what} or driver_opts`)
+    }),
+  )
+  return [...gone, ...unknown, ...labelled, ...findRegained(picture, ours)]
+}
+
+/**
+ * Networks that are marked as freed and that the Swarm has. An engine shows a freed one as well while
+ * tasks of its own are on it, so only one without any can tell.
+ */
+function findRegained(picture: Picture, ours: readonly DockerNetwork[]): Finding[] {
+  if (picture.swarm !== 'all') return []
+  const used = new Set(endpointsHere(picture).map(({ network }) => network))
+  return ours
+    .filter(({ id, endpoints }) => {
+      const isFreed = picture.store.get('network', id)?.freed === true
+      return isFreed && endpoints.length === 0 && !used.has(id)
+    })
+    .map(({ id, name }) => ({ kind: 'freed', id, what: `network ${name}: the Swarm has it` }))
+}
+
+/** Whether this host's Docker would know the network, if it is there. */
+export function isJudgedHere(
+  { host, swarm, store }: Pick<Picture, 'host' | 'swarm' | 'store'>,
+  network: Network,
+): boolean {
+  if (network.cni !== undefined) return false
+  if (network.swarm !== true) return (network.host ?? host) === host
+  if (network.freed === true) return false
+  // Without a Swarm here it may be that of other hosts.
+  return swarm === 'all' || (swarm === 'none' && store.list('host').length <= 1)
+}
+
+function subnetsOf({ subnets }: Network): string {
+  return subnets.length === 0 ? '' : ` (${subnets.map(({ subnet }) => subnet).join(', ')})`
+}
+
+/** Any driver's networks may have their addresses from us. */
+function findPools(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+  const ours = docker.filter((network) => isDriver(network.ipamDriver, picture.driver))
+  const addresses = new Map<string, Address[]>()
+  for (const address of picture.store.list('address')) {
+    const others = addresses.get(address.pool)
+    if (others === undefined) addresses.set(address.pool, [address])
+    else others.push(address)
+  }
+  const attached = new Set(endpointsHere(picture).flatMap(({ cni }) => cni?.addresses ?? []))
+  const mayBeUsed = attachedAddresses(picture)
+  const cni = picture.store.list('network').flatMap((network) => network.cni ?? [])
+  return picture.store.list('pool').flatMap((pool): Finding[] => {
+    const isOfCni = cni.some(({ pools }) => pools.includes(pool.id))
+    const users = ours.filter((network) => network.subnets.includes(pool.subnet))
+    const held = addresses.get(pool.id) ?? []
+    if (users.length === 0 && isOfCni) return []
+    // Of a Swarm's networks, which this engine may not know at present.
+    if (users.length === 0 && picture.swarm === 'own' && isOfSwarm(pool)) return []
+    if (users.length === 0 && isOfOthers(picture, pool.subnet, held)) return []
+    if (users.length === 0) {
+      const inUse = held.some(({ gateway }) => !gateway)
+      const what = `pool ${pool.subnet}: no network of Docker uses it`
+      return [{ kind: 'pool', id: pool.id, what, ...(inUse && { inUse }) }]
+    }
+    // Each engine shows the endpoints of its own host.
+    if (users.some(({ swarm }) => swarm === true)) return []
+    const used = new Set(
+      users.flatMap((network) => [
+        ...network.reserved,
+        ...network.endpoints.flatMap(({ addresses }) => addresses),
+      ]),
+    )
+    return held
+      .filter(({ host = picture.host }) => host === picture.host)
+      .filter(({ id, gateway, address }) => !gateway && !used.has(address) && !attached.has(id))
+      .map(({ id, address }) => ({
+        kind: 'address',
+        id,
+        what: `address ${address} of pool ${pool.subnet}: no endpoint of Docker has it`,
+        ...(mayBeUsed(users, address) && { inUse: true }),
+      }))
+  })
+}
+
+/** By the address space that Docker asks for its Swarm's networks in. */
+function isOfSwarm({ space }: Pool): boolean {
+  return space.split('.')[0] === globalSpace
+}
+
+/**
+ * Whether a container may still have an address that Docker lists no endpoint for: on networks of ours its
+ * link tells, of those of other drivers nothing is known here.
+ */
+function attachedAddresses(picture: Picture) {
+  const links = new Map(picture.links.map((link) => [link.name, link]))
+  const held = new Set(
+    endpointsHere(picture)
+      .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
+      .flatMap(({ network, address, address6 }) =>
+        [address, address6].map((one) => `${network} ${one?.split('/')[0]}`),
+      ),
+  )
+  return (users: readonly DockerNetwork[], address: string): boolean =>
+    users.some(
+      ({ id, driver }) => !isDriver(driver, picture.driver) || held.has(`${id} ${address}`),
+    )
+}
+
+/** Whether another host's Docker has a network with the subnet, or addresses of its pool. */
+function isOfOthers({ store, host }: Picture, subnet: string, held: readonly Address[]): boolean {
+  const others = [...held, ...store.list('network').filter((network) => has(network, subnet))]
+  return others.some((one) => one.host !== undefined && one.host !== host)
+}
+
+function has({ subnets, subnets6 }: Network, subnet: string): boolean {
+  return [...subnets, ...subnets6].some((one) => one.subnet === subnet)
+}
+
+/**
+ * Links with our names that nothing in the store stands for. One whose endpoint Docker has belongs to a
+ * container that runs: then it is the store that lacks something, and may have it again.
+ */
+function findLinks(picture: Picture): Finding[] {
+  const used = new Set(
+    picture.store
+      .list('binding')
+      .filter((binding) => binding.host === picture.host)
+      .map((binding) => binding.interface),
+  )
+  for (const { id, interface: link } of endpointsHere(picture)) {
+    if (link === undefined) continue
+    used.add(link)
+    used.add(linkNames(id).peer)
+  }
+  for (const { endpoints } of picture.docker ?? [])
+    for (const { id } of endpoints) used.add(linkNames(id).host)
+  return picture.links
+    .filter(({ name }) => /^m[np][0-9a-f]{11}$/.test(name) && !used.has(name))
+    .map((link) => ({
+      kind: 'link',
+      id: link.name,
+      what: `link ${link.name}: no endpoint has it`,
+      ...(isAttached(link) && { lackedBy: 'store', inUse: true }),
+    }))
+}
+
+function endpointsHere({ store, host }: Picture): readonly Endpoint[] {
+  return store.list('endpoint').filter((endpoint) => endpoint.host === host)
+}
+
+function addressOf({ address, address6, mac }: Endpoint): string {
+  return address ?? address6 ?? mac
+}
+
+function report(id: string, what: string): Finding {
+  return { kind: 'report', id, what }
+}
+
+function short(id: string): string {
+  return id.slice(0, 12)
+}

@@ -1,0 +1,46 @@
+/**
+ * What Docker has of networks, by two of its lists: a network's own may lack containers that run, as
+ * after a restart of Docker under them. The list of containers is asked for only then.
+ */
+import type { DriverContext } from '../context.ts'
+import type { DockerNetwork, DockerView } from '../engine/docker.ts'
+
+/** Networks with the endpoints that only Docker's containers tell of. @throws DockerError */
+export async function withContainers(
+  docker: DockerView,
+  networks: readonly DockerNetwork[],
+  context: Pick<DriverContext, 'store' | 'host'>,
+): Promise<readonly DockerNetwork[]> {
+  if (docker.containers === undefined || !lacksAny(networks, context)) return networks
+  const containers = await docker.containers()
+  return networks.map((network) => {
+    const listed = new Set(network.endpoints.map(({ id }) => id))
+    const others = containers.flatMap(({ name: container, endpoints }) =>
+      endpoints
+        .filter((one) => one.network === network.id && !listed.has(one.id))
+        .map(({ id, addresses }) => ({ id, container, addresses })),
+    )
+    return others.length === 0
+      ? network
+      : { ...network, endpoints: [...network.endpoints, ...others] }
+  })
+}
+
+/** Whether an endpoint or an address that this host's Docker was given is in no network's list. */
+function lacksAny(
+  networks: readonly DockerNetwork[],
+  { store, host }: Pick<DriverContext, 'store' | 'host'>,
+): boolean {
+  const endpoints = networks.flatMap((network) => network.endpoints)
+  const ids = new Set(endpoints.map(({ id }) => id))
+  const used = new Set([
+    ...networks.flatMap(({ reserved }) => reserved),
+    ...endpoints.flatMap(({ addresses }) => addresses),
+  ])
+  return (
+    store.list('endpoint').some((one) => !one.cni && one.host === host && !ids.has(one.id)) ||
+    store
+      .list('address')
+      .some((one) => !one.gateway && (one.host ?? host) === host && !used.has(one.address))
+  )
+}

@@ -1,0 +1,121 @@
+/** Who talks to whom on this host, as the datapath's flows show it. */
+import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
+import { type Action, innerActions } from '../../packet/action.ts'
+import { formatIp } from '../../packet/address.ts'
+import { addressAt, formatWords6 } from '../../packet/address6.ts'
+import {
+  etherTypeIpv4,
+  etherTypeIpv6,
+  protoSctp,
+  protoTcp,
+  protoUdp,
+} from '../../packet/extract.ts'
+import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { readKey } from '../../simulator/device/tunnel-key.ts'
+import { recirculates } from '../flow/actions.ts'
+
+export const limits = {
+  /** Flows looked at: reading them keeps new packets waiting. */
+  flows: 5_000,
+} as const
+
+/** Packets one way between two ports. What no rule and no device asked for is not known. */
+export interface TrafficFlow {
+  /** Ids of ports; empty where a packet comes from, or goes to, another host or several ports. */
+  readonly from: string
+  readonly to: string
+  /** Addresses as they came; empty when flows do not tell them apart. */
+  readonly src: string
+  readonly dst: string
+  /** Of IP; 0 when it is not known. */
+  readonly protocol: number
+  /** Ports, 0 when they are not known. */
+  readonly srcPort: number
+  readonly dstPort: number
+  readonly packets: number
+  readonly bytes: number
+  /** Since the last packet. */
+  readonly idleMs: number
+}
+
+export interface Traffic {
+  readonly flows: readonly TrafficFlow[]
+  /** There were more flows than are looked at. */
+  readonly isCut: boolean
+}
+
+/** The IP traffic that the datapath's flows let pass. */
+export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traffic {
+  const flows: TrafficFlow[] = []
+  const receiverOf = receivers(topology)
+  let left: number = limits.flows
+  for (const flow of datapath.flows()) {
+    if (left-- === 0) return { flows, isCut: true }
+    const { key, mask } = flow
+    // Within a bridge flows are the same for all protocols.
+    const isIp = mask[8] === 0 || key[8] === etherTypeIpv4 || key[8] === etherTypeIpv6
+    // A recirculated packet is counted by the last flow that it meets.
+    if (isIp && flow.stats.packets > 0 && flow.actions?.length && !recirculates(flow.actions))
+      flows.push(describe(flow, topology, receiverOf))
+  }
+  return { flows, isCut: false }
+}
+
+function describe(
+  { key, mask, actions = [], stats }: InstalledFlow,
+  topology: VirtualTopology,
+  receiverOf: (actions: readonly Action[]) => string,
+): TrafficFlow {
+  const protocol = (word(mask, 9) & 0xff) === 0xff ? word(key, 9) & 0xff : 0
+  const hasPorts = [protoTcp, protoUdp, protoSctp].includes(protocol)
+  const portAt = (shift: number) =>
+    hasPorts &&
+    word(key, 9) >>> 24 !== fragLater &&
+    ((word(mask, 18) >>> shift) & 0xffff) === 0xffff
+      ? (word(key, 18) >>> shift) & 0xffff
+      : 0
+  return {
+    from: topology.ingressOf(key)?.id ?? '',
+    to: receiverOf(actions),
+    src: addressOf(key, mask, 10),
+    dst: addressOf(key, mask, 14),
+    protocol,
+    srcPort: portAt(0),
+    dstPort: portAt(16),
+    packets: stats.packets,
+    bytes: stats.bytes,
+    idleMs: stats.idleMs,
+  }
+}
+
+function addressOf(key: FlowKey, mask: FlowKey, at: 10 | 14): string {
+  const isIpv6 = key[8] === etherTypeIpv6
+  for (let next = at; next < at + (isIpv6 ? 4 : 1); next++)
+    if (word(mask, next) !== 0xffff_ffff) return ''
+  return isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
+}
+
+/** Says which port, here or on another host, actions lead to; empty for several. */
+function receivers(topology: VirtualTopology) {
+  const far = new Map<number, string>()
+  for (const { id, remote } of topology.ports.values())
+    if (remote !== undefined) far.set(remote.key, id)
+  const find = (actions: readonly Action[], found: Set<string>) => {
+    let receiver = ''
+    for (const action of actions) {
+      for (const inner of innerActions(action)) find(inner, found)
+      if (action.kind === 'setTunnel')
+        receiver =
+          topology.vteps.portAt(action.dst, action.id) ??
+          readKey(action.id, (key) => far.get(key))?.port ??
+          ''
+      if (action.kind === 'output') found.add(topology.portOf(action.port)?.id ?? receiver)
+    }
+    return found
+  }
+  return (actions: readonly Action[]): string => {
+    const [first = '', ...others] = find(actions, new Set())
+    return others.length === 0 ? first : ''
+  }
+}

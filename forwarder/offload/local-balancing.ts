@@ -1,0 +1,131 @@
+/** Which clients and pools of a router's balancer are on this host (simulator/state/local-endpoints.ts). */
+import { macHigh, macLow } from '../../packet/address.ts'
+import { invalidateDevice } from '../../simulator/compile/learned.ts'
+import { hasAddress, sharesLink } from '../../simulator/device/address.ts'
+import type { VirtualVip } from '../../simulator/device/balancer.ts'
+import type {
+  VirtualPort,
+  VirtualRouter,
+  VirtualRouterPort,
+} from '../../simulator/device/device.ts'
+import { NearEnds } from '../../simulator/state/local-endpoints.ts'
+import { addressTag, type Tag } from '../../simulator/table/tag.ts'
+import { isTracked } from '../../simulator/tracked.ts'
+
+/** Whether a port is this host's, and no other host is to know its connections. */
+export type IsHere = (port: string) => boolean
+
+/** Undefined where no pool is all here. */
+export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | undefined {
+  const { balancer } = router
+  if (balancer?.fitsDatapath !== true) return undefined
+  const services = new Map<number, ReadonlySet<string>>()
+  for (const vips of groupsOf(balancer.vips)) {
+    const links = vips.flatMap(({ members }) =>
+      members.map(({ address }) => {
+        const link = linkTo(router, address)
+        return link !== undefined && isNear(link, address, isHere) ? link.id : ''
+      }),
+    )
+    // Answers to the router's own address may be those of another host's connections.
+    const isOwn = vips.some(({ address }) =>
+      [...router.ports].some((port) => hasAddress(port, address)),
+    )
+    if (isOwn || links.length === 0 || links.includes('')) continue
+    const all = new Set(links)
+    for (const address of vips.flatMap(addressesOf)) services.set(address | 0, all)
+  }
+  if (services.size === 0) return undefined
+  const clients = new Map<number, string>()
+  for (const link of router.ports) {
+    if (link.peer?.kind !== 'bridge') continue
+    for (const address of link.peer.bridge.addresses.keys())
+      if (isNear(link, address, isHere) && isClient(link, address >>> 0))
+        clients.set(address, link.id)
+  }
+  const networks = [...router.ports].map(({ addresses }) => addresses)
+  return new NearEnds(clients, services, JSON.stringify(networks))
+}
+
+/** What a change comes to: the flows to remove, and whether connections become near, or stop being so. */
+export function compareNear(
+  router: VirtualRouter,
+  before: NearEnds | undefined,
+  after: NearEnds | undefined,
+): { readonly tags: readonly Tag[]; readonly come: boolean; readonly gone: boolean } {
+  const tags: Tag[] = []
+  if (before === undefined || after === undefined || before.shape !== after.shape) {
+    invalidateDevice(router, tags)
+    return { tags, come: after !== undefined, gone: before !== undefined }
+  }
+  const only = (one: NearEnds, other: NearEnds) =>
+    [...one.clients].flatMap(([address, link]) =>
+      other.clients.get(address) === link ? [] : address >>> 0,
+    )
+  const [come, gone] = [only(after, before), only(before, after)]
+  for (const address of [...come, ...gone]) tags.push(addressTag(router.id, address))
+  // A port that is removed takes its connections along: for that nobody reads the table.
+  return { tags, come: come.length > 0, gone: gone.some((one) => stationOf(router, one)) }
+}
+
+/** The port of a container or machine on one of a router's links, by its address; on whatever host. */
+export function stationOf(router: VirtualRouter, address: number): VirtualPort | undefined {
+  const link = [...router.ports].find((one) => sharesLink(one, address >>> 0))
+  return link && stationOn(link, address)
+}
+
+function isClient(link: VirtualRouterPort, address: number): boolean {
+  const { router } = link
+  if (router.balancer?.listens(address) === true) return false
+  return sharesLink(link, address) && linkTo(router, address) === link
+}
+
+/** VIPs that have an address in common, their own or a member's, fare alike: packets are told by these. */
+function groupsOf(vips: readonly VirtualVip[]): ReadonlySet<readonly VirtualVip[]> {
+  const groups = new Map<number, readonly VirtualVip[]>()
+  for (const vip of vips) {
+    const met = new Set(addressesOf(vip).map((address) => groups.get(address) ?? []))
+    const group = [vip, ...[...met].flat()]
+    for (const address of group.flatMap(addressesOf)) groups.set(address, group)
+  }
+  return new Set(groups.values())
+}
+
+function addressesOf({ address, members }: VirtualVip): readonly number[] {
+  return [address, ...members.map((member) => member.address)]
+}
+
+/** The port by which all packets for an address leave, whoever sends them, and with no next hop. */
+function linkTo({ routes }: VirtualRouter, address: number): VirtualRouterPort | undefined {
+  let isSame = true
+  const route = routes.lookup(0, address, {
+    seeIpSrc(bits) {
+      isSame &&= bits === 0
+    },
+    hash() {
+      isSame = false
+      return 0
+    },
+    seeIpDst() {},
+    tag() {},
+  })
+  return isSame && route?.action === 'port' && route.gateway === undefined ? route.port : undefined
+}
+
+/** What is learned may be elsewhere any time, and nobody would hear of it before. */
+function stationOn({ peer }: VirtualRouterPort, address: number): VirtualPort | undefined {
+  const bridge = peer?.kind === 'bridge' ? peer.bridge : undefined
+  const known = bridge?.addresses.get(address | 0)
+  if (bridge === undefined || known?.learned !== false) return undefined
+  const station = bridge.macs.find(macHigh(known.mac), macLow(known.mac))
+  return station?.learned === false ? station.port : undefined
+}
+
+/** Chains on the way between router and station could lead its packets over another host. */
+function isNear(link: VirtualRouterPort, address: number, isHere: IsHere): boolean {
+  const port = stationOn(link, address)
+  if (port?.kind !== 'bridge' || !isHere(port.id) || !isTracked(port)) return false
+  return [link, link.peer, port.bridge].every(
+    (one) => (one?.inbound ?? one?.outbound) === undefined,
+  )
+}

@@ -1,0 +1,122 @@
+/**
+ * Gives source ports back (topology/nat-share.ts): closes this host's blocks that no connection
+ * uses, keeps ports whose connections have outlived their block or its host, and removes the shares
+ * of hosts that are gone.
+ */
+import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import type { NatRequest } from '../../topology/nat-share.ts'
+import { covering, joined, type Span, without } from '../../topology/port-span.ts'
+import { natShareLimits } from '../../topology/schema/nat-share.ts'
+import { PortsInUse, takeCensus } from './port-usage.ts'
+
+export const limits = {
+  /** How long a block stays without a connection: a new agent has heard of all of them by then. */
+  idleMs: 30_000,
+  /** How long the shares of a host that the store has no more stay: others keep what they use. */
+  removedMs: 120_000,
+  /** How long those of a silent host stay: longer than it uses them, and than silent TCP lives. */
+  silentMs: 3 * 3_600_000,
+} as const
+
+/** Since when something has been what it is. */
+interface Since {
+  readonly state: string
+  readonly sinceMs: number
+}
+
+/** Looks now and then at who has which ports, and says what is to change. */
+export class NatReturn {
+  readonly #topology: VirtualTopology
+  readonly #ask: (name: string, request: NatRequest) => void
+  /** Since when blocks have had no connection, by zone and first port. */
+  #idle = new Map<string, number>()
+  /** This host's blocks at the last look, by zone: a restored store may have lost them since. */
+  #held = new Map<string, readonly Span[]>()
+  /** Hosts without an agent that have shares. */
+  #silent = new Map<string, Since>()
+
+  constructor(topology: VirtualTopology, ask: (name: string, request: NatRequest) => void) {
+    this.#topology = topology
+    this.#ask = ask
+  }
+
+  /** With `isFirst`, connections may have any port: it was given before this host, or theirs, took blocks. */
+  look(nowMs: number, isFirst: boolean): void {
+    const { natShares, host } = this.#topology
+    const zones = new Set(this.#held.keys())
+    for (const [zone, shares] of natShares.shares)
+      if ([...shares.keys()].some((one) => one === host || this.#isSilent(one))) zones.add(zone)
+    const orphaned = [...natShares.reserves.values()]
+      .filter((one) => natShares.nameOf(one.host) === undefined)
+      .flatMap(({ blocks }) => blocks)
+    const everywhere = isFirst ? [allPorts] : orphaned
+    const isMeant = (zone: string) => everywhere.length > 0 || zones.has(zone)
+    const isNeeded = !natShares.isAlone && everywhere.length + zones.size > 0
+    const census = isNeeded ? takeCensus(this.#topology, isMeant) : new Map<string, PortsInUse>()
+    const [idle, held] = [new Map<string, number>(), new Map<string, readonly Span[]>()]
+    for (const zone of new Set([...zones, ...census.keys()])) {
+      const used = census.get(zone) ?? new PortsInUse()
+      const own = natShares.shares.get(zone)?.get(host)
+      if (own !== undefined) held.set(zone, own.blocks)
+      const closed = (own?.blocks ?? []).filter((block) => {
+        if (used.touches(block)) return false
+        const sinceMs = this.#idle.get(`${zone} ${block.first}`) ?? nowMs
+        idle.set(`${zone} ${block.first}`, sinceMs)
+        return nowMs - sinceMs >= limits.idleMs
+      })
+      const [keptBefore, kept] = [own?.kept ?? [], this.#keptOf(zone, used, everywhere)]
+      if (closed.length > 0 || JSON.stringify(kept) !== JSON.stringify(keptBefore))
+        this.#ask(`tidy ${zone}`, { kind: 'tidy', zone, closed, keptBefore, kept })
+    }
+    this.#idle = idle
+    this.#held = held
+    this.#removeGone(nowMs)
+  }
+
+  /** The ports that connections have and that no host with an agent answers for. */
+  #keptOf(zone: string, used: PortsInUse, everywhere: readonly Span[]): readonly Span[] {
+    const { natShares, host } = this.#topology
+    const loose = [...everywhere, ...(this.#held.get(zone) ?? [])]
+    const held: Span[] = []
+    for (const share of natShares.shares.get(zone)?.values() ?? []) {
+      const isSilent = this.#isSilent(share.host)
+      if (isSilent || share.host === host) loose.push(...share.kept)
+      if (isSilent) loose.push(...share.blocks)
+      else held.push(...share.blocks)
+    }
+    const watched = without(joined(loose), held)
+    if (watched.length === 0) return []
+    const kept = without(joined(used.open()), without([allPorts], watched))
+    return covering(kept, natShareLimits.kept)
+  }
+
+  #isSilent(other: string): boolean {
+    const { natShares, peers, host } = this.#topology
+    return other !== host && (!peers.isAlive(other) || natShares.nameOf(other) === undefined)
+  }
+
+  /** A silent host's reserve stays: that it may use for however long it is without the store. */
+  #removeGone(nowMs: number): void {
+    const { natShares } = this.#topology
+    const all = [...natShares.shares.values()].flatMap((shares) => [...shares.values()])
+    // Last, since the removal of a host's other shares is checked against it.
+    all.push(...natShares.reserves.values())
+    const silent = new Map<string, Since>()
+    let isOurTask: boolean | undefined
+    for (const { id, host, zone } of all) {
+      if (!this.#isSilent(host)) continue
+      const isRemoved = natShares.nameOf(host) === undefined
+      const renewals = natShares.reserves.get(host)?.renewals
+      const [state, before] = [`${isRemoved} ${renewals}`, this.#silent.get(host)]
+      const since = before?.state === state ? before : { state, sinceMs: nowMs }
+      silent.set(host, since)
+      if (zone === undefined && !isRemoved) continue
+      if (nowMs - since.sinceMs < (isRemoved ? limits.removedMs : limits.silentMs)) continue
+      isOurTask ??= this.#topology.isFirstHost
+      if (isOurTask) this.#ask(`remove ${id}`, { kind: 'remove', id, renewals })
+    }
+    this.#silent = silent
+  }
+}
+
+const allPorts: Span = { first: 1, last: 65_535 }

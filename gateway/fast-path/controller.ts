@@ -1,0 +1,124 @@
+/**
+ * Keeps the fast path open while nothing on this host needs to see the packets. When something does, or it is
+ * turned off, new connections go the host's way, and the programs stay until the last of theirs has ended.
+ */
+import { type FastPath, type FastPlan, fastLimits } from '../../datapath/fast-path.ts'
+import type { Links } from '../../datapath/link.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import type { DesiredState } from '../host/desired.ts'
+import { servedNetworks } from '../uplink/link.ts'
+import { findWatcher, type Host } from './foreign-rules.ts'
+import { devicesOf, planFastPath } from './plan.ts'
+
+/** Changes of the store may come faster than firewalls should be listed. */
+const lookAgainMs = 2_000
+
+/** What `midonet status` tells; `connections` are those that are not over. */
+export interface FastPathStatus {
+  /** Interfaces by which new connections take it; none when they go the host's way. */
+  readonly devices: readonly string[]
+  /** Why they do. */
+  readonly obstacle: string | undefined
+  readonly connections: number
+}
+
+/** What the agent gives its gateway for it. */
+export interface FastPathParts {
+  readonly path: FastPath
+  /** Whether the operator has turned it on. */
+  readonly isWanted: boolean
+}
+
+/** Opens, shuts and removes the fast path; `follow` is called in each of the gateway's rounds. */
+export class FastPathKeeper {
+  readonly #path: FastPath
+  readonly #isWanted: boolean
+  readonly #links: Links
+  readonly #store: Reader
+  #devices: readonly string[] = []
+  #obstacle: string | undefined = 'no network has a way out yet'
+  #watcher: string | undefined
+  #lookedAtMs = Number.NEGATIVE_INFINITY
+
+  constructor({ path, isWanted }: FastPathParts, links: Links, store: Reader) {
+    this.#path = path
+    this.#isWanted = isWanted
+    this.#links = links
+    this.#store = store
+    if (!isWanted) path.shut()
+  }
+
+  /** Undefined where it is off and has nothing left. */
+  get status(): FastPathStatus | undefined {
+    if (!this.#isWanted && !this.#path.isInstalled) return undefined
+    const [obstacle, connections] = [this.#obstacle, this.#path.countConnections()]
+    return { devices: obstacle === undefined ? this.#devices : [], obstacle, connections }
+  }
+
+  /** Never rejects: what goes wrong is an obstacle, and the host's way is there. */
+  async follow(state: DesiredState, host: Host): Promise<void> {
+    if (!this.#isWanted && !this.#path.isInstalled) return
+    try {
+      if (this.#isWanted && state.uplinks.length > 0) await this.#look(host)
+      this.#obstacle = this.#arrange(state)
+    } catch (error) {
+      this.#obstacle = error instanceof Error ? error.message : String(error)
+    }
+    if (this.#obstacle === undefined) this.#path.open()
+    else this.#path.shut()
+  }
+
+  async #look(host: Host): Promise<void> {
+    if (performance.now() - this.#lookedAtMs < lookAgainMs) return
+    this.#watcher = await findWatcher(host)
+    this.#lookedAtMs = performance.now()
+  }
+
+  /** Says what keeps new connections from it. */
+  #arrange(state: DesiredState): string | undefined {
+    const { routes, hasRules, hasIpsec } = this.#path.readRouting()
+    const host = { links: this.#links.list(), addresses: this.#links.addresses(), routes }
+    const devices = devicesOf(host).map(({ link }) => link)
+    const plan = planFastPath(state, host)
+    const filtered = devices.find(({ index }) => this.#path.isFiltered(index))
+    const [, obstacle] =
+      (
+        [
+          [!this.#isWanted, 'it is turned off'],
+          [state.uplinks.length === 0, 'no network has a way out'],
+          [devices.length === 0, 'no default route leads by a plain Ethernet device'],
+          [hasRules, 'the host routes by policy (ip rule)'],
+          [hasIpsec, 'the host has IPsec policies'],
+          [filtered !== undefined, `${filtered?.name} has tc filters or eBPF programs of others`],
+          [
+            isTooLarge(plan),
+            `the host has over ${fastLimits.ways} routes or ${fastLimits.publications} published ports`,
+          ],
+          [this.#mixesSizes(state), 'networks of one router differ in their MTU'],
+          [this.#watcher !== undefined, this.#watcher],
+        ] as const
+      ).find(([holds]) => holds) ?? []
+    this.#devices = devices.map(({ name }) => name)
+    const isNeeded =
+      obstacle === undefined || (state.uplinks.length > 0 && this.#path.countConnections() > 0)
+    // A default route that is gone for a moment comes back, and the connections are still there.
+    const isRouted = routes.some(({ dst }) => dst.prefixLength === 0)
+    if (!isNeeded && this.#path.isInstalled) this.#path.remove()
+    if (isNeeded && isRouted && !isTooLarge(plan)) this.#path.install(plan)
+    return obstacle
+  }
+
+  /** Then it is the host that tells senders outside how much fits. */
+  #mixesSizes({ uplinks }: DesiredState): boolean {
+    return uplinks.some(({ id, mtu }) => {
+      const router = this.#store.get('uplink', id)?.router ?? ''
+      return servedNetworks(this.#store, router).some((network) => network.mtu !== mtu)
+    })
+  }
+}
+
+function isTooLarge({ ways, published, answering }: FastPlan): boolean {
+  return (
+    ways.length > fastLimits.ways || published.length + answering.length > fastLimits.publications
+  )
+}

@@ -1,0 +1,82 @@
+/**
+ * Who besides Docker and us has rules for what this host forwards. The fast path would hide packets from them,
+ * so whatever is not known to leave ours alone counts, and what cannot be read.
+ */
+import type { Run, Settings } from '../host/exec.ts'
+import type { Surroundings } from '../host/nftables.ts'
+import { lengthOf, meets } from '../uplink/link.ts'
+
+const hooks = /^type \S+ hook (prerouting|forward|postrouting|ingress|egress)\b/
+const ownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
+const ofIptables = /^ip (raw|mangle|nat|filter|security) (PREROUTING|FORWARD|POSTROUTING)$/
+
+/** How the host is asked, and which of its networks are Docker's. */
+export interface Host {
+  readonly run: Run
+  readonly settings: Settings
+  readonly surroundings: Surroundings
+}
+
+/** The first one that is found, as a sentence. */
+export async function findWatcher(host: Host): Promise<string | undefined> {
+  const { code, stdout } = await host.run('nft', ['-s', '-t', 'list', 'ruleset'])
+  if (code !== 0) return 'nft cannot list the rules of this host'
+  const chains = busyChains(stdout)
+  const native = chains.find((name) => !ofIptables.test(name))
+  if (native !== undefined) return `nftables has rules in ${native}`
+  const tables = new Set(chains.map((name) => name.split(' ')[1] ?? ''))
+  if (tables.size > 0 && !(await host.run('iptables', ['-V'])).stdout.includes('nf_tables'))
+    return `iptables cannot list the rules in ${chains[0]} of nftables`
+  const legacy = host.settings.tables('ip_tables_names').filter((name) => name !== '')
+  for (const [command, names] of [
+    ['iptables', [...tables]],
+    ['iptables-legacy', legacy],
+  ] as const)
+    for (const table of names) {
+      const listed = await host.run(command, ['-w', '5', '-t', table, '-S'])
+      if (listed.code !== 0) return `${command} cannot list its table ${table}`
+      const rule = listed.stdout.split('\n').find((line) => watches(line, table, host.surroundings))
+      if (rule !== undefined) return `${command} has the rule -t ${table} ${rule.slice(0, 200)}`
+    }
+  return undefined
+}
+
+/** Others' base chains that forwarded IPv4 passes and that do something, as `FAMILY TABLE CHAIN`. */
+function busyChains(ruleset: string): readonly string[] {
+  return ruleset.split(/^table /m).flatMap((text) => {
+    const table = /^\S+ \S+/.exec(text)?.[0] ?? ''
+    if (!/^(ip|inet|netdev) /.test(table) || ownTables.includes(table)) return []
+    return [...text.matchAll(/^\tchain (\S+) \{.*\n((?:\t\t.*\n)*)/gm)].flatMap(
+      ([, name, body]) => {
+        const lines = (body ?? '').split('\n').map((line) => line.trim())
+        const hook = lines.find((line) => hooks.test(line))
+        if (hook === undefined) return []
+        const hasRules = lines.some((line) => line !== hook && !/^(comment ".*")?$/.test(line))
+        return hasRules || !hook.includes('policy accept') ? [`${table} ${name}`] : []
+      },
+    )
+  })
+}
+
+/** Whether a line of `iptables -S` may do something to a packet between an uplink and the outside. */
+function watches(line: string, table: string, around: Surroundings): boolean {
+  const policy = /^-P (PREROUTING|FORWARD|POSTROUTING) DROP$/.test(line)
+  // Rules of ours let uplinks through that of the filter table.
+  if (policy) return table !== 'filter'
+  if (line.startsWith('-A DOCKER-USER ')) return line !== '-A DOCKER-USER -j RETURN'
+  if (!/^-A (PREROUTING|FORWARD|POSTROUTING) /.test(line)) return false
+  if (/--comment (midonet -j ACCEPT|"midonet [a-z ]+")$/.test(line)) return false
+  const rule = line.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""')
+  if (/ -j DOCKER(-[A-Z0-9-]+)?$| --match-set docker-/.test(rule)) return false
+  const { closed, closedSubnets = [] } = around
+  const isOthers = (subnet: string) =>
+    [...closedSubnets, '127.0.0.0/8'].some(
+      (one) => meets(one, subnet) && lengthOf(one) <= lengthOf(subnet),
+    )
+  // One for Docker's own networks alone.
+  return ![...rule.matchAll(/(?<!!) -([iosd]) (\S+)/g)].some(([, option, value = '']) =>
+    option === 'i' || option === 'o'
+      ? closed.includes(value)
+      : /\/\d+$/.test(value) && isOthers(value),
+  )
+}

@@ -1,0 +1,106 @@
+/** Others' firewalls on this host: uplinks get through, and what is closed to all stays closed. */
+
+import type { Links } from '../../datapath/link.ts'
+import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
+import { subnetOf } from '../uplink/link.ts'
+import type { Run, Settings } from './exec.ts'
+import { closeFirewalld, openFirewalld } from './firewalld.ts'
+import {
+  closedInterfaces,
+  closedLinks,
+  closeForward,
+  enableForwarding,
+  type Family,
+  type FilterTable,
+  listFilters,
+  openForward,
+} from './iptables.ts'
+import type { LanAddress, Surroundings } from './nftables.ts'
+import { dockerBridgePrefix } from './nftables.ts'
+
+export class Firewalls {
+  readonly #run: Run
+  readonly #settings: Settings
+  readonly #links: Links
+  /** Families that uplinks get through in; undefined before the first look. */
+  #opened: readonly Family[] | undefined
+  #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
+  /** Of networks that others close to everybody. */
+  #closed: readonly string[] = []
+  #problem: string | undefined
+
+  constructor(run: Run, settings: Settings, links: Links) {
+    this.#run = run
+    this.#settings = settings
+    this.#links = links
+  }
+
+  /** What our own rules heed of this host. */
+  get surroundings(): Surroundings {
+    const closed = closedLinks(this.#links, this.#closed)
+    const held = this.#links.addresses().filter((one) => closed.includes(one.interface))
+    const closedSubnets = [...new Set(held.map(({ cidr }) => subnetOf(cidr)))].sort()
+    const lookalikes = this.#links
+      .list()
+      .map(({ name }) => name)
+      .filter((name) => name.startsWith(dockerBridgePrefix) && !closed.includes(name))
+      .sort()
+    return { closed, lookalikes, closedSubnets, lan: lanAddresses(this.#links, closed) }
+  }
+
+  get problems(): readonly string[] {
+    return this.#problem === undefined ? [] : [this.#problem]
+  }
+
+  /**
+   * Turns forwarding on, and looks at what others do to it; again only when it is `checking`. Says
+   * what it did. Nothing gets through that did not before: `open` comes once `closed` is heeded.
+   */
+  async look(families: readonly Family[], checking: boolean): Promise<readonly string[]> {
+    const isNew = families.some((family) => !this.#opened?.includes(family))
+    this.#tables = new Map()
+    if (!checking && !isNew) return []
+    const names = this.#links.list().map(({ name }) => name)
+    const notes: string[] = []
+    const found = new Map<Family, readonly FilterTable[]>()
+    for (const family of families) {
+      if (await enableForwarding(this.#run, this.#settings, family, names))
+        notes.push(`forwarding of IPv${family} turned on`)
+      found.set(family, await listFilters(this.#run, this.#settings, family))
+    }
+    this.#tables = found
+    this.#closed = closedInterfaces([...found.values()].flat())
+    return notes
+  }
+
+  /** Lets uplinks through where `look` has found that they are not; says what it did. */
+  async open(families: readonly Family[]): Promise<readonly string[]> {
+    if (families.length === 0 && this.#opened?.length !== 0) {
+      await closeForward(this.#run, this.#settings)
+      await closeFirewalld(this.#run)
+      this.#problem = undefined
+    }
+    const notes: string[] = []
+    for (const [family, tables] of this.#tables)
+      if (await openForward(this.#run, family, tables))
+        notes.push(`iptables: rules for uplinks of IPv${family} written`)
+    if (this.#tables.size > 0) {
+      const { changed, problem } = await openFirewalld(this.#run)
+      if (changed) notes.push('firewalld: uplinks put into a zone')
+      this.#problem = problem
+    }
+    this.#opened = families
+    return notes
+  }
+}
+
+/** Addresses by which the host is on networks with others. */
+function lanAddresses(links: Links, closed: readonly string[]): readonly LanAddress[] {
+  return links.addresses().flatMap(({ interface: name, cidr }) => {
+    const network = parseCidr(cidr)
+    if (network === undefined || network.prefixLength > 30) return []
+    if (/^(lo|m[bnpu][0-9a-f]{11}|veth.*)$/.test(name) || closed.includes(name)) return []
+    const [address, broadcast] = [formatIp(network.address), formatIp(broadcastOf(network))]
+    return [{ interface: name, address, broadcast }]
+  })
+}

@@ -1,0 +1,48 @@
+/**
+ * firewalld drops what is forwarded between its zones, and within one to interfaces that are in it
+ * only because they are in no other. So uplinks are put into a zone, where Docker has its bridges:
+ * an administrator's policies stand before it, and hold for both. What is published firewalld lets
+ * in by itself; what is not, our own table keeps out.
+ */
+import { GatewayError } from '../error.ts'
+import type { Run } from './exec.ts'
+
+/** Every uplink's host end, as firewalld writes it and as its rules have it. */
+const uplinks = { named: 'mu+', matched: '"mu*"' } as const
+
+/** What came of letting uplinks out. */
+export interface Opened {
+  readonly changed: boolean
+  /** A sentence that says what to do where only the host's own command can. */
+  readonly problem?: string
+}
+
+/** Puts uplinks into a zone unless they are in one. Does nothing where there is no firewalld. */
+export async function openFirewalld(run: Run): Promise<Opened> {
+  const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
+  if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
+  const zones = await run('firewall-cmd', ['--get-zones'])
+  // The managed plugin has only commands of its own.
+  if (zones.code === undefined) return { changed: false, problem: advice }
+  const zone = zones.stdout.split(/\s+/).includes('docker') ? 'docker' : 'trusted'
+  const added = await run('firewall-cmd', [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
+  if (added.code === 0) return { changed: true }
+  const reason = added.stderr.trim().slice(0, 200)
+  throw new GatewayError('COMMAND_FAILED', `firewalld takes no uplinks into a zone: ${reason}`)
+}
+
+const advice =
+  'firewalld keeps containers from the outside; tell it once that they may get there: ' +
+  `firewall-cmd --permanent --zone=trusted --add-interface=${uplinks.named} && firewall-cmd --reload`
+
+/** Takes uplinks out of their zone, unless an administrator has put them there for good. */
+export async function closeFirewalld(run: Run): Promise<void> {
+  const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
+  if (code !== 0 || !stdout.includes(uplinks.matched)) return
+  const asked = `--get-zone-of-interface=${uplinks.named}`
+  const lasting = await run('firewall-cmd', ['--permanent', asked])
+  const zone = await run('firewall-cmd', [asked])
+  if (lasting.code === 0 || zone.code !== 0) return
+  const name = zone.stdout.trim()
+  await run('firewall-cmd', [`--zone=${name}`, `--remove-interface=${uplinks.named}`])
+}

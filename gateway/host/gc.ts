@@ -1,0 +1,59 @@
+/**
+ * Uplinks that nothing needs any more. One whose last network was removed goes at once. Where the
+ * store merely knows nothing of many of them, it is the likelier mistake: another store, or one that
+ * was emptied; then they stay until somebody says that they may go.
+ */
+import type { Links } from '../../datapath/link.ts'
+import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
+import { isServed } from '../uplink/link.ts'
+import { interfaceFor, routersServed } from '../uplink/uplink.ts'
+import { isUplinkEnd } from './interface.ts'
+
+export class Departures {
+  readonly #host: string
+  readonly #held: HeldRemovals
+  /** Host ends of those whose networks were seen to go. */
+  readonly #removed = new Set<string>()
+
+  constructor(host: string, held: HeldRemovals) {
+    this.#host = host
+    this.#held = held
+  }
+
+  /** Notes what a commit takes the reason for an uplink from. */
+  hear({ changes }: ChangeBatch): void {
+    // A store that forgets this very host was not told to remove its networks.
+    const isLost = ({ kind, id, value }: ChangeBatch['changes'][number]) =>
+      kind === 'host' && id === this.#host && value === undefined
+    if (changes.some(isLost)) return
+    for (const change of changes) {
+      if (change.kind === 'uplink' && change.before?.host === this.#host)
+        this.#removed.add(change.before.interface)
+      if (change.kind !== 'network' || change.before === undefined) continue
+      const { provider, router } = change.before
+      if (!isServed(change.before)) continue
+      for (const one of [provider, router])
+        if (one !== undefined) this.#removed.add(interfaceFor(this.#host, one))
+    }
+  }
+
+  /** Host ends of uplinks that nothing needs, as far as is known, and that stay all the same. */
+  kept(reader: Reader, links: Links): ReadonlySet<string> {
+    const needed = new Set(
+      [...routersServed(reader)].map((router) => interfaceFor(this.#host, router)),
+    )
+    for (const name of needed) this.#removed.delete(name)
+    const own = reader.list('uplink').filter(({ host }) => host === this.#host)
+    const standing = new Set([
+      ...own.map((uplink) => uplink.interface),
+      ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
+    ])
+    const unproven = [...standing].filter((name) => !needed.has(name) && !this.#removed.has(name))
+    const what =
+      `the store knows no network behind ${unproven.length} of ${standing.size} uplinks of this host ` +
+      `(${unproven.slice(0, 3).join(', ')}…); look whether MIDONET_STORE leads to the right store`
+    const removal = { gone: unproven.length, all: standing.size, what }
+    return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
+  }
+}

@@ -1,0 +1,186 @@
+/** The kernel's side of an uplink: veth pair, address, routes and settings of its host end. */
+import type { Link, Links } from '../../datapath/link.ts'
+import { hostCidr, isIpv6, meets } from '../uplink/link.ts'
+import { cidr6Of } from '../uplink/uplink6.ts'
+import type { DesiredState, DesiredUplink } from './desired.ts'
+import type { Settings } from './exec.ts'
+
+/** Whether a link is the host's end of an uplink, and not somebody else's of such a name. */
+export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
+  return kind === 'veth' && /^mu[0-9a-f]{11}$/.test(name)
+}
+
+/**
+ * Makes the kernel's links, addresses and routes what they should be; says what it changed. Of
+ * uplinks that the state has not, those in `kept` stay as they are.
+ */
+export function ensureInterfaces(
+  links: Links,
+  settings: Settings,
+  state: DesiredState,
+  kept: ReadonlySet<string>,
+): readonly string[] {
+  const changes = state.uplinks.flatMap((uplink) => ensureUplink(links, settings, uplink))
+  const wanted = new Set(state.uplinks.map((uplink) => uplink.interface))
+  for (const link of links.list()) {
+    if (!isUplinkEnd(link) || wanted.has(link.name) || kept.has(link.name)) continue
+    links.remove(link.name)
+    changes.push(`${link.name}: removed, no router needs it`)
+  }
+  return changes
+}
+
+/**
+ * Subnets that the host has a network of its own for, each with that network's interface: a route to
+ * the containers there would cut off whatever the host reaches by it.
+ */
+export function contestedSubnets(
+  links: Links,
+  uplinks: readonly { readonly interface: string; readonly subnets: readonly string[] }[],
+): ReadonlyMap<string, string> {
+  const speaks6 = uplinks.some(({ subnets }) => subnets.some(isIpv6))
+  // What leads to all that has no better way names no network: ::/0 and 2000::/3, 0.0.0.0/1 of VPNs.
+  const routes = [...links.routes(), ...(speaks6 ? links.routes6() : [])].filter(
+    ({ dst }) => !/\/[01]$|:\/3$/.test(dst),
+  )
+  const others = routes.filter((route) => !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? ''))
+  const contested = new Map<string, string>()
+  for (const { interface: own, subnets } of uplinks)
+    for (const subnet of subnets) {
+      // Ours was there first.
+      if (routes.some((route) => route.interface === own && route.dst === subnet)) continue
+      const other = others.find(
+        ({ dst, gateway }) => dst === subnet || (gateway === undefined && meets(dst, subnet)),
+      )
+      if (other !== undefined) contested.set(subnet, other.interface ?? 'none')
+    }
+  return contested
+}
+
+/** Removes every uplink from the kernel, with addresses and routes. */
+export function removeInterfaces(links: Links): void {
+  for (const link of links.list()) if (isUplinkEnd(link)) links.remove(link.name)
+}
+
+/** The part of an uplink that the datapath needs before it hears of the uplink. */
+type Pair = Pick<DesiredUplink, 'interface' | 'datapathInterface' | 'hostMac' | 'mtu'>
+
+/** Makes the veth pair when it is not there, or not whole; says whether it had to. */
+export function ensurePair(links: Links, pair: Pair): boolean {
+  const found = links.find(pair.interface)
+  const other = links.find(pair.datapathInterface)
+  if (found !== undefined && other !== undefined && found.mac === pair.hostMac) return false
+  // Half a pair, or somebody else's: neither end is of use.
+  links.remove(pair.interface)
+  links.remove(pair.datapathInterface)
+  links.createVeth({
+    name: pair.datapathInterface,
+    peerName: pair.interface,
+    peerMac: pair.hostMac,
+    mtu: pair.mtu,
+  })
+  return true
+}
+
+function ensureUplink(links: Links, settings: Settings, uplink: DesiredUplink): string[] {
+  const name = uplink.interface
+  const changes: string[] = []
+  const note = (what: string): void => {
+    changes.push(`${name} of router ${uplink.router}: ${what}`)
+  }
+  if (ensurePair(links, uplink)) note('made')
+  ensureMtu(links, uplink, note)
+  for (const [setting, value] of interfaceSettings(uplink, settings))
+    changes.push(...ensureSetting(settings, setting, value))
+  for (const end of [name, uplink.datapathInterface]) {
+    if (links.find(end)?.up === true) continue
+    links.setUp(end)
+    note(`${end} set up`)
+  }
+  ensureAddresses(links, uplink, note)
+  ensureRoutes(links, uplink, note)
+  return changes
+}
+
+/** The link's address comes first: the kernel takes it where nothing names another. */
+function ensureAddresses(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
+  const { link6 } = uplink
+  const gateways = uplink.subnets.flatMap(({ gateway }) =>
+    gateway === undefined ? [] : [hostCidr(gateway)],
+  )
+  const own6 = link6 === undefined ? [] : [cidr6Of(link6.outside)]
+  const wanted = new Set([uplink.hostCidr, ...own6, ...gateways])
+  const held = [...links.addresses(), ...(link6 === undefined ? [] : links.addresses6())].flatMap(
+    (one) => (one.interface === uplink.interface ? [one.cidr] : []),
+  )
+  for (const cidr of wanted) {
+    if (held.includes(cidr)) continue
+    links.addAddress(uplink.interface, cidr)
+    note(`address ${cidr} added`)
+  }
+  for (const cidr of held) {
+    if (wanted.has(cidr) || !/[.]\d+\/32$|\/128$/.test(cidr)) continue
+    links.removeAddress(uplink.interface, cidr)
+    note(`address ${cidr} removed`)
+  }
+}
+
+function ensureMtu(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
+  for (const name of [uplink.interface, uplink.datapathInterface]) {
+    if (links.find(name)?.mtu === uplink.mtu) continue
+    links.setMtu(name, uplink.mtu)
+    note(`MTU of ${name} set to ${uplink.mtu}`)
+  }
+}
+
+function ensureRoutes(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
+  const { routerAddress, link6, interface: name } = uplink
+  const all = [...links.routes(), ...(link6 === undefined ? [] : links.routes6())]
+  const held = all.filter((route) => route.interface === name)
+  const gatewayTo = (dst: string) => (isIpv6(dst) ? link6?.inside : routerAddress)
+  for (const { dst, source } of uplink.routes) {
+    const gateway = gatewayTo(dst)
+    const found = held.find((route) => route.dst === dst && route.gateway === gateway)
+    if (found !== undefined && found.source === source) continue
+    links.setRoute({ dst, gateway, interface: name, ...(source !== undefined && { source }) })
+    note(`route to ${dst} set`)
+  }
+  for (const route of held) {
+    // Those by another gateway are not ours, or the kernel's own, of the link's address.
+    if (route.gateway === undefined || route.gateway !== gatewayTo(route.dst)) continue
+    if (uplink.routes.some(({ dst }) => dst === route.dst)) continue
+    links.removeRoute(route)
+    note(`route to ${route.dst} removed`)
+  }
+}
+
+function interfaceSettings(
+  { interface: name, link6 }: DesiredUplink,
+  settings: Settings,
+): readonly (readonly [string, string])[] {
+  const filterOf = (what: string) => `net/ipv4/conf/${what}/rp_filter`
+  // The kernel takes the higher of the two.
+  const isFiltered = ['all', name].some((what) => settings.read(filterOf(what)) !== '0')
+  return [
+    // Loose, if at all: answers may leave by another interface than the one the question came by. Even that
+    // costs each packet a look at the routes, and adds nothing to the table's guard.
+    [filterOf(name), isFiltered ? '2' : '0'],
+    // For 127.0.0.1 on a published port; the table's guard keeps containers from the host's loopback.
+    [`net/ipv4/conf/${name}/route_localnet`, '1'],
+    // The router answers nobody who asks for it from an address that is not the link's.
+    [`net/ipv4/conf/${name}/arp_announce`, '2'],
+    // A container that asks for its own published port gets no advice to go another way.
+    [`net/ipv4/conf/${name}/send_redirects`, '0'],
+    // No neighbour or router solicitations into a link that has no IPv6.
+    [`net/ipv6/conf/${name}/disable_ipv6`, link6 === undefined ? '1' : '0'],
+    // Nobody there tells the host anything.
+    [`net/ipv6/conf/${name}/accept_ra`, '0'],
+  ]
+}
+
+function ensureSetting(settings: Settings, path: string, value: string): readonly string[] {
+  const found = settings.read(path)
+  if (found === undefined || found === value) return []
+  settings.write(path, value)
+  return [`${path} set to ${value}`]
+}

@@ -1,0 +1,211 @@
+/**
+ * Tables of iptables, in which others drop what is forwarded: Docker sets the policy of FORWARD to
+ * DROP, others end it with a rule that refuses the rest. There, and only there, rules of ours let
+ * uplinks through: behind all that an administrator has written, in DOCKER-USER or elsewhere, whenever
+ * that was. What else may pass uplinks is decided by our own table.
+ *
+ * The kernel has two kinds of these tables, and a packet must get through both: `iptables` writes one
+ * of them, and Docker may have written the other, above all when the agent is in a container.
+ */
+import createDebug from 'debug'
+import type { Links } from '../../datapath/link.ts'
+import { GatewayError } from '../error.ts'
+import type { Run, Settings } from './exec.ts'
+
+const log = createDebug('midonet:gateway')
+
+const families = {
+  4: { command: 'iptables', legacy: 'ip_tables_names', forwarding: 'net/ipv4/ip_forward' },
+  6: {
+    command: 'ip6tables',
+    legacy: 'ip6_tables_names',
+    forwarding: 'net/ipv6/conf/all/forwarding',
+  },
+} as const
+export type Family = keyof typeof families
+
+/** One kernel table named filter, as the command that writes it lists it. */
+export interface FilterTable {
+  readonly command: string
+  readonly lines: readonly string[]
+}
+
+/** In every rule of ours that accepts. */
+const comment = ['-m', 'comment', '--comment', 'midonet']
+/** A rule that does nothing: it says that the policy DROP is ours, for whoever looks, us included. */
+const policyComment = 'midonet turned forwarding on for itself'
+const policyMark = `-A FORWARD -m comment --comment "${policyComment}"`
+
+/** The tables that there are. Without the command there are no rules of Docker's either. */
+export async function listFilters(
+  run: Run,
+  settings: Settings,
+  family: Family,
+): Promise<readonly FilterTable[]> {
+  const { command, legacy } = families[family]
+  // Asking for a table of the old kind would make it.
+  const hasLegacy = settings.tables(legacy).includes('filter')
+  const tables: FilterTable[] = []
+  for (const name of hasLegacy ? [command, `${command}-legacy`] : [command]) {
+    const { code, stdout } = await run(name, ['-w', '5', '-S'])
+    const lines = code === 0 ? stdout.trim().split('\n') : []
+    // `iptables` itself may be of the old kind.
+    if (code === 0 && !tables.some((table) => table.lines.join() === lines.join()))
+      tables.push({ command: name, lines })
+  }
+  return tables
+}
+
+/**
+ * Interfaces of networks that Docker or libvirt close to everybody outside. Their rules come after
+ * ours, which would open them.
+ */
+export function closedInterfaces(tables: readonly FilterTable[]): readonly string[] {
+  const lines = tables.flatMap((table) => table.lines)
+  const closing =
+    /^-A (?:DOCKER(?!-USER )\S*|LIBVIRT_FWI) (?:! -i \S+ )?-o (\S+) -j (?:DROP|REJECT)/
+  const names = lines.flatMap((line) => closing.exec(line)?.[1] ?? [])
+  // libvirt's routed networks are open to all.
+  const isOpen = (name: string) =>
+    lines.some((line) => /^-A LIBVIRT_FWI -d \S+ -o (\S+) -j ACCEPT$/.exec(line)?.[1] === name)
+  return [...new Set(names)].filter((name) => !isOpen(name)).sort()
+}
+
+/**
+ * Bridges of other container networks: what is behind them is published by their owner, or not at
+ * all. Docker's have names of its choice or those that its rules name.
+ */
+export function closedLinks(links: Links, named: readonly string[]): readonly string[] {
+  const bridges = links.list().flatMap(({ kind, name }) => (kind === 'bridge' ? [name] : []))
+  // One with a network card in it may be this host's way out, too.
+  const out = new Set(
+    links.routes().flatMap((route) => (route.gateway === undefined ? [] : [route.interface])),
+  )
+  const isDocker = (name: string) => /^(docker0|docker_gwbridge|br-[0-9a-f]{12})$/.test(name)
+  return bridges.filter((name) => isDocker(name) || (named.includes(name) && !out.has(name))).sort()
+}
+
+/** Rules of ours that a table should have, as it lists them. `others` are Docker's bridges. */
+function wantedRules({ lines }: FilterTable, others: readonly string[]): readonly string[] {
+  if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => refusesRest(line, lines)))
+    return []
+  // Docker guards its bridges in another table, and would not know of a policy that is ours.
+  const guarded = lines.includes(policyMark) ? others : []
+  return ['mu+', ...guarded].flatMap((name) =>
+    ['-i', '-o'].map((way) => `-A FORWARD ${way} ${name} ${comment.join(' ')} -j ACCEPT`),
+  )
+}
+
+/** Whether nothing gets past a rule of FORWARD; ufw has such a one in a chain of its own. */
+function refusesRest(line: string, lines: readonly string[]): boolean {
+  if (/^-A FORWARD -j (DROP|REJECT)\b/.test(line)) return true
+  const isReached = lines.some((one) => one.startsWith('-A ufw-reject-forward -j '))
+  return isReached && line === '-A FORWARD -j ufw-reject-forward'
+}
+
+/**
+ * Lets the kernel forward; says whether it had to. Whoever turns forwarding on closes it for all
+ * others, as Docker does, or this host would become a router for its neighbours.
+ */
+export async function enableForwarding(
+  run: Run,
+  settings: Settings,
+  family: Family,
+  interfaces: readonly string[] = [],
+): Promise<boolean> {
+  const { command, forwarding } = families[family]
+  if (settings.read(forwarding) !== '0') return false
+  if (family === 6) keepAdvertised(settings, interfaces)
+  const { code } = await run(command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
+  const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]
+  if (code === 0) await run(command, ['-w', '5', ...mark])
+  log('forwarding of IPv%d turned on, policy %s', family, code === 0 ? 'DROP' : 'unchanged')
+  settings.write(forwarding, '1')
+  return true
+}
+
+/**
+ * A host that forwards takes no routes from router advertisements unless it is told to (accept_ra
+ * 2), so it is, wherever it took them before.
+ */
+function keepAdvertised(settings: Settings, interfaces: readonly string[]): void {
+  for (const name of ['default', ...interfaces]) {
+    const advertised = `net/ipv6/conf/${name}/accept_ra`
+    if (settings.read(advertised) === '1') settings.write(advertised, '2')
+  }
+}
+
+/** Gives tables the rules of ours that they should have, and no others; says whether it had to. */
+export async function openForward(
+  run: Run,
+  family: Family,
+  tables: readonly FilterTable[],
+): Promise<boolean> {
+  const isOurs = tables.some(({ lines }) => lines.includes(policyMark))
+  const others = isOurs
+    ? [...closedInterfaces(tables), ...(await bridgesInNftables(run, family))]
+    : []
+  let hasChanged = false
+  for (const table of tables)
+    if (await arrange(run, table, wantedRules(table, [...new Set(others)]))) hasChanged = true
+  return hasChanged
+}
+
+/** Puts our rules last, or before the one that refuses the rest; says whether they were not there. */
+async function arrange(run: Run, table: FilterTable, wanted: readonly string[]): Promise<boolean> {
+  const { lines } = table
+  const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
+  const last = forward.findIndex((line) => refusesRest(line, lines))
+  const end = last < 0 ? forward.length : last
+  const found = ownRules(table)
+  const placed = forward.slice(Math.max(0, end - wanted.length), end)
+  if (found.length === wanted.length && wanted.every((rule) => placed.includes(rule))) return false
+  // Where they do nothing they go first: what is removed is the first of two that are alike.
+  const isVain = (rule: string) => last >= 0 && forward.indexOf(rule) > last
+  const vain = found.filter(isVain)
+  for (const rule of vain) await change(run, table, '-D', rule)
+  for (const [at, rule] of wanted.entries()) await change(run, table, '-I', rule, end + at + 1)
+  for (const rule of found) if (!isVain(rule)) await change(run, table, '-D', rule)
+  return true
+}
+
+/** Removes our rules wherever they are. Forwarding stays as it is, and with it its policy. */
+export async function closeForward(run: Run, settings: Settings): Promise<void> {
+  for (const family of [4, 6] as const)
+    for (const table of await listFilters(run, settings, family))
+      for (const rule of ownRules(table)) await change(run, table, '-D', rule)
+}
+
+function ownRules({ lines }: FilterTable): readonly string[] {
+  const end = ` ${comment.join(' ')} -j ACCEPT`
+  return lines.filter(
+    (line) => /^-A (DOCKER-USER|FORWARD) -[io] \S+ /.test(line) && line.endsWith(end),
+  )
+}
+
+/** With `firewall-backend: nftables` (29.0) Docker has tables of its own, each bridge in a map. */
+async function bridgesInNftables(run: Run, family: Family): Promise<readonly string[]> {
+  const table = [family === 4 ? 'ip' : 'ip6', 'docker-bridges', 'filter-forward-in-jumps']
+  const { code, stdout } = await run('nft', ['list', 'map', ...table])
+  if (code !== 0) return []
+  return [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
+}
+
+/** Puts a rule into its chain as number `place`, or removes it. @throws GatewayError */
+async function change(
+  run: Run,
+  { command }: FilterTable,
+  verb: '-I' | '-D',
+  rule: string,
+  place?: number,
+): Promise<void> {
+  const [, chain = '', ...rest] = rule.split(' ')
+  const words = [verb, chain, ...(place === undefined ? [] : [String(place)]), ...rest]
+  const { code, stderr } = await run(command, ['-w', '5', ...words])
+  if (code === 0) return
+  const reason = stderr.trim().slice(0, 200)
+  throw new GatewayError(
+    'COMMAND_FAILED',
+    `${command} ${words.join(' ')} failed: ${reason}; way out and published ports may be cut off`,
+  )
+}

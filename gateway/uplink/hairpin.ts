@@ -1,0 +1,45 @@
+/**
+ * Clients of published ports to whom their router answers at once, past the host that led them in: those
+ * of its own networks. The host asks for them under its own address. Who is behind another way out is
+ * answered by the way of the question (simulator/return-path.ts). Pure.
+ */
+import type { Uplink } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { hostCidr, meets, servedNetworks, subnetOf } from './link.ts'
+import type { OwnAddresses } from './routed-subnet.ts'
+
+/** The networks of such clients, in order. `routed` is what the host's uplinks pass without NAT. */
+export function strayClients(
+  reader: Reader,
+  { router }: Uplink,
+  routed: readonly OwnAddresses[],
+): readonly string[] {
+  const uplinks = new Set(reader.list('uplink').map(({ id }) => id))
+  const linked = reader.list('port').flatMap((port) => {
+    if (port.kind !== 'router' || port.router !== router || uplinks.has(port.id)) return []
+    return [...port.addresses, ...(port.addresses6 ?? [])].map(subnetOf)
+  })
+  return [...new Set([...linked, ...inTenantSubnets(reader, router, routed)])].sort()
+}
+
+/**
+ * Routed containers whose addresses also belong to a tenant behind this provider router. The tenant's
+ * server would take such a client for a neighbour on its own network.
+ */
+function inTenantSubnets(
+  reader: Reader,
+  router: string,
+  routed: readonly OwnAddresses[],
+): readonly string[] {
+  const tenantSubnets = servedNetworks(reader, router)
+    .filter((network) => network.router !== router)
+    .flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet))
+  if (tenantSubnets.length === 0) return []
+  const distinct = [...new Set(tenantSubnets)]
+  return routed
+    .flatMap(({ subnets, kept }) => [
+      ...subnets,
+      ...kept.filter(({ isOwn }) => isOwn).map(({ address }) => hostCidr(address)),
+    ])
+    .filter((client) => distinct.some((subnet) => meets(client, subnet)))
+}

@@ -1,0 +1,71 @@
+/**
+ * By whose uplink networks leave. A tenant's router whose subnets mean one thing to the host has uplinks of
+ * its own, like any other: the host and its containers see each other as they are. The provider's router
+ * leads out what is left: tenants that share subnets, and all when it has ways of its own. Pure.
+ */
+import type { Network, Port } from '../../topology/model.ts'
+import type { Reader } from '../../topology/store/store.ts'
+import { uplinkRoute } from '../../topology/uplink.ts'
+import { isServed, meets } from './link.ts'
+
+/** Says which router's uplinks lead the host to a network's containers, and back. */
+export function uplinkRouters(reader: Reader): (network: Network) => string | undefined {
+  const known = new Map<string, boolean>()
+  return ({ router, provider }) => {
+    if (provider === undefined || router === undefined) return router
+    const hasUplinks = known.get(router) ?? deservesUplinks(reader, router)
+    known.set(router, hasUplinks)
+    return hasUplinks ? router : provider
+  }
+}
+
+/**
+ * Once it has one it keeps to it. None comes while containers are there that have begun behind their
+ * provider's: their connections would break.
+ */
+function deservesUplinks(reader: Reader, tenant: string): boolean {
+  if (reader.list('uplink').some(({ router }) => router === tenant)) return true
+  const networks = reader.list('network').filter(isServed)
+  const own = networks.filter(({ router }) => router === tenant)
+  const ids = new Set(own.map(({ id }) => id))
+  if (reader.list('endpoint').some(({ network }) => ids.has(network))) return false
+  const others = networks.filter(({ router }) => router !== tenant).flatMap(subnetsOf)
+  return !own.flatMap(subnetsOf).some((subnet) => others.some((other) => meets(subnet, other)))
+}
+
+function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
+  return [...subnets, ...subnets6].map(({ subnet }) => subnet)
+}
+
+/** Whether a router's way out is its provider's, although it has uplinks. */
+export function leavesByProvider(reader: Reader, router: string): boolean {
+  const network = reader.list('network').find((one) => one.router === router && isServed(one))
+  return network?.provider !== undefined && !handsOnOnly(reader, network.provider)
+}
+
+/** Whether a provider's router does nothing but lead to the host: no ways, filters or services of its own. */
+function handsOnOnly(reader: Reader, provider: string): boolean {
+  const router = reader.get('router', provider)
+  // One that is down keeps its tenants in.
+  if (router?.adminUp !== true) return false
+  if (router.inboundChain !== undefined || router.outboundChain !== undefined) return false
+  const networks = reader.list('network')
+  const gateways = new Set(networks.map(({ routerPort }) => routerPort))
+  const tenants = new Set(
+    networks.flatMap((one) => (one.provider === provider ? [one.router] : [])),
+  )
+  const isOurs = ({ id, peer = '' }: Port) => {
+    const other = reader.get('port', peer)
+    const isTenants = other?.kind === 'router' && tenants.has(other.router)
+    return isTenants || gateways.has(id) || reader.get('uplink', id) !== undefined
+  }
+  return (
+    !reader
+      .list('port')
+      .some((port) => port.kind === 'router' && port.router === provider && !isOurs(port)) &&
+    !reader
+      .list('route')
+      .some((route) => route.router === provider && !route.id.includes(uplinkRoute(''))) &&
+    !reader.list('loadBalancer').some((balancer) => balancer.router === provider)
+  )
+}

@@ -1,0 +1,249 @@
+/**
+ * An uplink, as the two chains of its port. Own addresses (own-address.ts) pass as they are. All else
+ * behind the router is one address outside of it, the router's on the link; so it does not matter who
+ * else uses the same subnets.
+ *
+ *   in:  to own addresses ▸ answers ▸ the link's own address comes from itself (hairpin) ▸
+ *        published ports ▸ the host
+ *   out: from own addresses ▸ answers of published ports ▸ answers to the host ▸
+ *        all else gets the link's address
+ */
+import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
+import { uplinkChains } from '../../topology/uplink.ts'
+import { hostCidr, isIpv6, isWithin } from './link.ts'
+import type { LinkPublication } from './port-mapping.ts'
+import {
+  type KeptEndpoint,
+  type OwnAddresses,
+  type OwnSubnet,
+  ownRuleNames,
+} from './routed-subnet.ts'
+
+/** The router's address on the link, and the address at its other end. */
+export interface LinkAddresses {
+  readonly inside: string
+  readonly outside: string
+}
+
+export interface LinkEnds extends LinkAddresses {
+  readonly id: string
+  /** Undefined while nothing behind the link has IPv6. */
+  readonly link6?: LinkAddresses | undefined
+}
+
+export interface PortRange {
+  readonly first: number
+  readonly last: number
+}
+
+/** Below them are the ports of services, which published ports often have. */
+const ports: PortRange = { first: 1024, last: 65_535 }
+/** With these, a privileged source port stays privileged, as NFS exports with `secure` require. */
+export const allPorts: PortRange = { first: 1, last: 65_535 }
+const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: protoIcmpv6 } as const
+/** Positions of own addresses are below it; of all else, of either family, above. */
+export const translated = 100_000
+const places = { vip: 500, kept: 1_000, ofOneKept: 8, single: 80_000, subnet: 90_000 } as const
+/** Types of ICMP, RFC 792, and of ICMPv6, RFC 4443. */
+const echoTypes = { echo: 8, 'echo-reply': 0 } as const
+const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
+
+/** All rules of an uplink's chains. */
+export function uplinkRules(
+  ends: LinkEnds,
+  publications: readonly LinkPublication[],
+  sourcePorts = ports,
+): readonly Rule[] {
+  return [
+    ...inboundRules(ends),
+    ...publishedRules(ends, publications),
+    ...outboundRules(ends, sourcePorts),
+  ]
+}
+
+/** Lets own addresses pass as they are: for the host's own NAT beyond, and for whom it knows. */
+export function ownRules(
+  ends: LinkEnds,
+  { subnets, kept }: OwnAddresses,
+  gateways: readonly OwnSubnet[],
+  publications: readonly LinkPublication[],
+): readonly Rule[] {
+  const chains = uplinkChains(ends.id)
+  const [inbound, outbound] = [ruler(chains.inbound), ruler(chains.outbound)]
+  const pass = (name: string, position: number, address: string): readonly Rule[] => [
+    inbound(name, position, { dst: { is: address } }, { kind: 'accept' }),
+    outbound(name, position, { src: { is: address } }, { kind: 'accept' }),
+  ]
+  const textOf = (subnet: string) => subnet.replace('/', '-')
+  // Published by the link although their subnet passes: VIPs. What they answer is the link's to give back.
+  const published = new Set(publications.flatMap(({ address }) => address ?? []))
+  const vips = [...published].filter(
+    (address) =>
+      subnets.some((subnet) => isWithin(address, subnet)) &&
+      !kept.some((one) => one.address === address),
+  )
+  return [
+    ...vips.map((address) =>
+      outbound(
+        `answers-of-${address}`,
+        places.vip,
+        { src: { is: hostCidr(address) } },
+        { kind: 'reverseDnat', verdict: 'accept' },
+      ),
+    ),
+    ...subnets.flatMap((subnet, at) =>
+      pass(`${ownRuleNames.subnet}-${textOf(subnet)}`, places.subnet + at, subnet),
+    ),
+    ...kept.flatMap((one, at) => {
+      if (!one.isOwn) return linkedRules(ends, one, places.kept + at * places.ofOneKept, gateways)
+      const name = isIpv6(one.address) ? ownRuleNames.own6 : ownRuleNames.own
+      return pass(`${name}-${one.endpoint}`, places.single + at, hostCidr(one.address))
+    }),
+  ]
+}
+
+/**
+ * An endpoint among own addresses that goes on under the link's. What it says to the host as its
+ * gateway began under its own, as do pings, which flows cannot tell apart.
+ */
+function linkedRules(
+  { id, link6, ...link4 }: LinkEnds,
+  { endpoint, address }: KeptEndpoint,
+  position: number,
+  gateways: readonly OwnSubnet[],
+): readonly Rule[] {
+  const rule = ruler(uplinkChains(id).outbound)
+  const isSix = isIpv6(address)
+  const link = isSix ? link6 : link4
+  if (link === undefined) return []
+  const src = { is: hostCidr(address) }
+  const accept = { kind: 'accept' } as const
+  const gateway = gateways.find(({ subnet }) => isWithin(address, subnet))?.gateway
+  const protocol = { is: isSix ? protocols.icmpv6 : protocols.icmp }
+  const lines: readonly (readonly [string, Condition, RuleAction])[] = [
+    ...(gateway === undefined
+      ? []
+      : [['gateway', { src, dst: { is: hostCidr(gateway) } }, accept] as const]),
+    ...Object.entries(isSix ? echoTypes6 : echoTypes).map(([name, type]) => {
+      const srcPorts = { is: { first: type, last: type } }
+      return [name, { src, protocol, srcPorts }, accept] as const
+    }),
+    ['answers', { src }, { kind: 'reverseDnat', verdict: 'continue' }],
+    ['host', { src, dst: { is: hostCidr(link.outside) }, flow: { is: 'return' } }, accept],
+  ]
+  const last = isSix ? ownRuleNames.translated6 : ownRuleNames.translated
+  return [
+    ...lines.map(([name, condition, action], at) =>
+      rule(`${name}${isSix ? 6 : ''}-of-${endpoint}`, position + at, condition, action),
+    ),
+    rule(
+      `${last}-${endpoint}`,
+      position + places.ofOneKept - 1,
+      { src },
+      snatTo(link.inside, 'accept', allPorts),
+    ),
+  ]
+}
+
+function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
+  const chains = uplinkChains(id)
+  const rule = ruler(chains.inbound)
+  const toLink = { dst: { is: `${inside}/32` } }
+  return [
+    rule('answers', translated + 1, undefined, { kind: 'reverseSnat', verdict: 'accept' }),
+    // A container asks for what its own router publishes: the answer must come by the link.
+    rule('hairpin', translated + 2, { src: { is: `${inside}/32` } }, snatTo(outside, 'continue')),
+    // Without ports they meet none of the rules behind.
+    rule(
+      'fragments',
+      translated + 3,
+      { ...toLink, fragments: 'nonHeader' },
+      dnatTo(inside, undefined),
+    ),
+    // A chain of its own, so that flows of the way out do not rest on what is published.
+    rule('published', translated + 4, toLink, { kind: 'jump', chain: chains.published }),
+    // Remembered, so that the answers are known for what they are.
+    rule(
+      'host',
+      translated + 5,
+      { src: { is: `${outside}/32` }, dst: { is: `${inside}/32`, not: true }, flow: forward },
+      { kind: 'accept' },
+    ),
+  ]
+}
+
+function publishedRules(
+  { id, inside }: LinkEnds,
+  publications: readonly LinkPublication[],
+): readonly Rule[] {
+  const rule = ruler(uplinkChains(id).published)
+  return publications.flatMap(({ protocol, linkPort, address, port }) => {
+    if (protocol === 'sctp' || address === undefined) return []
+    const condition = { dst: { is: `${inside}/32` }, ...portCondition(protocol, linkPort) }
+    const position = portPosition(protocol, linkPort)
+    return rule(`${protocol}-${linkPort}`, position, condition, dnatTo(address, port))
+  })
+}
+
+function outboundRules({ id, inside, outside }: LinkEnds, sourcePorts: PortRange): readonly Rule[] {
+  const rule = ruler(uplinkChains(id).outbound)
+  const fromLink = { src: { is: `${inside}/32` } }
+  const toHost = { dst: { is: `${outside}/32` } }
+  return [
+    rule('answers', translated + 1, undefined, { kind: 'reverseDnat', verdict: 'continue' }),
+    rule('hairpin', translated + 2, fromLink, { kind: 'reverseSnat', verdict: 'accept' }),
+    rule('own', translated + 3, fromLink, { kind: 'accept' }),
+    rule(
+      'host-fragments',
+      translated + 4,
+      { ...toHost, fragments: 'nonHeader' },
+      { kind: 'accept' },
+    ),
+    rule('host', translated + 5, { ...toHost, flow: { is: 'return' } }, { kind: 'accept' }),
+    rule('way-out', translated + 6, undefined, snatTo(inside, 'accept', sourcePorts)),
+  ]
+}
+
+const forward = { is: 'forward' } as const
+
+type Verdict = 'accept' | 'continue'
+
+/** What packets to a published port are. */
+export function portCondition(protocol: 'tcp' | 'udp', port: number): Condition {
+  return { protocol: { is: protocols[protocol] }, dstPorts: { is: { first: port, last: port } } }
+}
+
+/** Where the rule of a published port stands. */
+export function portPosition(protocol: 'tcp' | 'udp', port: number): number {
+  return (protocol === 'udp' ? 0x1_0000 : 0) + port
+}
+
+/** Gives connections an address and a port of it. */
+export function snatTo(address: string, verdict: Verdict, range = ports): RuleAction {
+  return { kind: 'snat', targets: [{ first: address, last: address, ports: range }], verdict }
+}
+
+/** Leads connections to an address, at a port. */
+export function dnatTo(address: string, port: number | undefined): RuleAction {
+  const target = { first: address, last: address }
+  const targets =
+    port === undefined ? [target] : [{ ...target, ports: { first: port, last: port } }]
+  return { kind: 'dnat', targets, verdict: 'accept' }
+}
+
+/** Makes rules of a chain. */
+export function ruler(chain: string) {
+  return (
+    name: string,
+    position: number,
+    condition: Condition | undefined,
+    action: RuleAction,
+  ): Rule => ({
+    id: `${chain}-${name}`,
+    chain,
+    position,
+    ...(condition !== undefined && { condition }),
+    action,
+  })
+}

@@ -1,0 +1,263 @@
+/**
+ * Uplinks as objects of the store: which routers need one on this host, and the transaction that
+ * makes or removes router port, chains, binding and default route. Pure.
+ */
+import { createHash } from 'node:crypto'
+import { isDeepStrictEqual } from 'node:util'
+import { type Cidr, formatIp } from '../../packet/address.ts'
+import type { Route, Uplink } from '../../topology/model.ts'
+import type { Draft, Reader } from '../../topology/store/store.ts'
+import { bindPort } from '../../topology/tunnel.ts'
+import { removeUplink, uplinkRoute } from '../../topology/uplink.ts'
+import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
+import {
+  hostCidr,
+  hostIp,
+  isIpv6,
+  isServed,
+  routerAddressOf,
+  servedNetworks,
+  toCidr,
+} from './link.ts'
+import { publicationsOf } from './port-mapping.ts'
+import { isSeenAsItIs, ownSubnets, planOwn, unsharedSubnets } from './routed-subnet.ts'
+import { leavesByProvider, uplinkRouters } from './select.ts'
+import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
+import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
+import { completeRoute6, hasItsRoute6, link6Of, withLink6 } from './uplink6.ts'
+
+/** What of an uplink follows from host and router alone. */
+interface Names {
+  readonly id: string
+  readonly router: string
+  readonly interface: string
+  readonly datapathInterface: string
+  readonly hostMac: string
+}
+
+/** Ids of all routers that need an uplink. */
+export function routersServed(reader: Reader): ReadonlySet<string> {
+  const uplinkOf = uplinkRouters(reader)
+  const served = reader
+    .list('network')
+    .filter(isServed)
+    .flatMap((network) => [uplinkOf(network), network.provider].flatMap((one) => one ?? []))
+  return new Set(served)
+}
+
+/** What the host has that the store does not say. */
+export interface Around {
+  /** Host ends of uplinks that stay although nothing needs them. */
+  readonly kept: ReadonlySet<string>
+  /** Subnets of routers that it has a way of its own to. */
+  readonly foreign: ReadonlySet<string>
+}
+
+const nothing: Around = { kept: new Set(), foreign: new Set() }
+
+/** Whether `planUplinks` would write anything: most changes need no transaction. */
+export function needsPlan(reader: Reader, host: string, around = nothing): boolean {
+  const { kept, foreign } = around
+  if (needsTenants(reader)) return true
+  const served = routersServed(reader)
+  const uplinks = uplinksOf(reader, host).filter((uplink) => !kept.has(uplink.interface))
+  if (uplinks.some((uplink) => !served.has(uplink.router) || !isWhole(reader, uplink, foreign)))
+    return true
+  return routersWithout(reader, host).length > 0
+}
+
+/** Routers that need an uplink on `host` and have none, each with the names its uplink will have. */
+export function missingUplinks(
+  reader: Reader,
+  host: string,
+): readonly (Names & { readonly mtu: number })[] {
+  return routersWithout(reader, host).map((router) => ({
+    ...namesFor(host, router),
+    mtu: smallestMtu(servedNetworks(reader, router)),
+  }))
+}
+
+/** Host ends of uplinks with what the host would reach by each. */
+export function subnetsReached(
+  reader: Reader,
+  host: string,
+): readonly { readonly interface: string; readonly subnets: readonly string[] }[] {
+  return [...routersServed(reader)].map((router) => ({
+    interface: interfaceFor(host, router),
+    subnets: unsharedSubnets(reader, router),
+  }))
+}
+
+function uplinksOf(reader: Reader, host: string): readonly Uplink[] {
+  return reader.list('uplink').filter((uplink) => uplink.host === host)
+}
+
+function routersWithout(reader: Reader, host: string): readonly string[] {
+  const present = new Set(uplinksOf(reader, host).map((uplink) => uplink.router))
+  return [...routersServed(reader)].filter((router) => !present.has(router))
+}
+
+function isWhole(reader: Reader, uplink: Uplink, foreign: Around['foreign']): boolean {
+  if (reader.get('binding', uplink.id) === undefined) return false
+  const ours = reader.get('route', uplinkRoute(uplink.id)) !== undefined
+  if (ours === hasOtherDefault(reader, uplink)) return false
+  const link = describe(reader, uplink, foreign)
+  const port = reader.get('port', uplink.id)
+  const speaks = port?.kind === 'router' && port.addresses6 !== undefined
+  if (speaks !== (link.link6 !== undefined)) return false
+  if (!hasItsRoute6(reader, uplink, link.link6) || !hasItsRules(reader, link)) return false
+  return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
+}
+
+/** Makes and removes uplinks of `host` in `draft`; new ones avoid the networks `taken`. */
+export function planUplinks(
+  draft: Draft,
+  host: string,
+  taken: readonly Cidr[],
+  around = nothing,
+): void {
+  const { kept, foreign } = around
+  const served = routersServed(draft)
+  // First the links that uplinks lead to.
+  planTenants(draft, taken)
+  for (const uplink of uplinksOf(draft, host)) {
+    if (served.has(uplink.router)) completeUplink(draft, uplink, foreign)
+    else if (!kept.has(uplink.interface)) removeUplink(draft, uplink.id)
+  }
+  for (const router of routersWithout(draft, host))
+    completeUplink(draft, newUplink(draft, host, router, taken), foreign)
+}
+
+function newUplink(draft: Draft, host: string, router: string, taken: readonly Cidr[]): Uplink {
+  const { id, interface: name, hostMac } = namesFor(host, router)
+  const others = draft.list('uplink').map((uplink) => toCidr(uplink.hostAddress))
+  const network = chooseNetwork(id, [...taken, ...others, ...tenantLinks(draft)])
+  return { id, router, host, interface: name, hostMac, hostAddress: `${formatIp(network + 1)}/30` }
+}
+
+/** What the host calls its end of a router's uplink. */
+export function interfaceFor(host: string, router: string): string {
+  return namesFor(host, router).interface
+}
+
+/** The same host and router give the same names, so that a second try finds the first one's links. */
+function namesFor(host: string, router: string): Names {
+  const id = createHash('sha256').update(`${host}/${router}`).digest('hex').slice(0, 32)
+  return {
+    id,
+    router,
+    interface: `mu${id.slice(0, 11)}`,
+    datapathInterface: datapathInterface({ id }),
+    hostMac: macOf(id, 0),
+  }
+}
+
+function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']): void {
+  const { id, router, host } = uplink
+  const known = draft.get('port', id)
+  if (known === undefined)
+    draft.put('port', {
+      id,
+      kind: 'router',
+      router,
+      adminUp: true,
+      mac: macOf(id, 1),
+      addresses: [`${routerAddressOf(uplink)}/30`],
+      neighbors: [{ address: hostIp(uplink), mac: uplink.hostMac }],
+    })
+  if (draft.get('uplink', id) === undefined) draft.put('uplink', uplink)
+  if (draft.get('binding', id) === undefined)
+    bindPort(draft, { id, host, interface: datapathInterface(uplink) })
+  const link = describe(draft, uplink, foreign)
+  // Before the address that they rest on.
+  for (const route of staleRoutes(draft, uplink, link)) draft.delete('route', route)
+  const port = draft.get('port', id)
+  if (port?.kind === 'router' && (port.addresses6 === undefined) !== (link.link6 === undefined)) {
+    // The route rests on the address.
+    if (link.link6 === undefined) completeRoute6(draft, uplink, undefined)
+    draft.put('port', withLink6(port, uplink, link.link6))
+  }
+  completeRoute6(draft, uplink, link.link6)
+  completeRules(draft, link)
+  for (const route of missingRoutes(draft, uplink, link)) draft.put('route', route)
+  const ours = draft.get('route', uplinkRoute(id)) !== undefined
+  const others = hasOtherDefault(draft, uplink)
+  if (others && ours) draft.delete('route', uplinkRoute(id))
+  if (!others && !ours) draft.put('route', defaultRoute(uplink))
+}
+
+function describe(reader: Reader, uplink: Uplink, foreign: Around['foreign']): TranslatingLink {
+  const ends = { id: uplink.id, inside: routerAddressOf(uplink), outside: hostIp(uplink) }
+  const addresses = planOwn(reader, uplink, foreign)
+  const subnets = ownSubnets(reader, uplink.router, addresses)
+  // What the host leads to own addresses itself is no matter of the link.
+  const translated = (endpoint: string, address: string | undefined) =>
+    address !== undefined && isSeenAsItIs(reader, addresses, endpoint, address)
+      ? undefined
+      : address
+  const publications = publicationsOf(reader, uplink).map((one) => ({
+    ...one,
+    address: translated(one.endpoint, one.address),
+    address6: translated(one.endpoint, one.address6),
+  }))
+  return { ...ends, publications, own: { addresses, subnets }, link6: link6Of(reader, uplink) }
+}
+
+/** What a subnet asks of its gateway is the host's to answer; other subnets have gateways of their own. */
+function gatewayRoutes(uplink: Uplink, { own, link6 }: TranslatingLink): readonly Route[] {
+  return (own?.subnets ?? []).flatMap(({ subnet, gateway }): readonly Route[] => {
+    const host = isIpv6(subnet) ? link6?.outside : hostIp(uplink)
+    if (gateway === undefined || host === undefined) return []
+    return [
+      {
+        ...{ id: `${uplinkRoute(uplink.id)}-${subnet.replace('/', '-')}`, action: 'port' },
+        ...{ router: uplink.router, src: subnet, dst: hostCidr(gateway) },
+        ...{ port: uplink.id, gateway: host, weight: 0 },
+      },
+    ]
+  })
+}
+
+function missingRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): readonly Route[] {
+  return gatewayRoutes(uplink, link).filter(
+    (route) => !isDeepStrictEqual(reader.get('route', route.id), route),
+  )
+}
+
+/** Ids of those that nobody needs any more. */
+function staleRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): readonly string[] {
+  const wanted = new Set(gatewayRoutes(uplink, link).map(({ id }) => id))
+  const start = `${uplinkRoute(uplink.id)}-`
+  return reader
+    .list('route')
+    .flatMap(({ id }) => (id.startsWith(start) && !wanted.has(id) ? [id] : []))
+}
+
+function defaultRoute(uplink: Uplink): Route {
+  return {
+    id: uplinkRoute(uplink.id),
+    router: uplink.router,
+    src: anywhere,
+    dst: anywhere,
+    action: 'port',
+    port: uplink.id,
+    gateway: hostIp(uplink),
+    weight: defaultWeight,
+  }
+}
+
+/** Whether the router has another default route. Other hosts' uplinks are not another. */
+function hasOtherDefault(reader: Reader, uplink: Uplink): boolean {
+  const isOther = (route: Route) =>
+    route.router === uplink.router &&
+    route.dst === anywhere &&
+    route.src === anywhere &&
+    // Ours are named after their port, and leave by it.
+    (route.port === undefined || route.id !== uplinkRoute(route.port))
+  return leavesByProvider(reader, uplink.router) || reader.list('route').some(isOther)
+}
+
+/** The end of the veth pair that the datapath takes. */
+export function datapathInterface(uplink: { readonly id: string }): string {
+  return `mn${uplink.id.slice(0, 11)}`
+}

@@ -1,0 +1,116 @@
+/** What a switch's tables are to hold: a pure function of the topology. */
+import { createHash } from 'node:crypto'
+import { groupBy } from '../../topology/group-by.ts'
+import type { BridgePort, Vtep, VtepBinding, VtepPort } from '../../topology/model.ts'
+import type { Replication } from '../../topology/schema/vtep.ts'
+import type { Reader } from '../../topology/store/store.ts'
+
+/** A bridge as a switch knows it. */
+export interface LogicalSwitch {
+  readonly name: string
+  /** The switch's port on the bridge, with the tunnel that hosts are to use. */
+  readonly port: VtepPort & { readonly tunnel: NonNullable<VtepPort['tunnel']> }
+  readonly bindings: readonly Pick<VtepBinding, 'physicalPort' | 'vlan'>[]
+  /** Tunnel addresses by MAC address. */
+  readonly macs: ReadonlyMap<string, string>
+  /** Tunnel addresses that get broadcasts, multicasts and unknown unicasts; sorted. */
+  readonly floodTo: readonly string[]
+}
+
+/** What only the switch can tell. */
+export interface SwitchTraits {
+  readonly tunnelIp: string
+  readonly hasReplicationMode: boolean
+}
+
+/** The logical switches of a VTEP whose zone has a host. */
+export function wantedSwitches(
+  reader: Reader,
+  vtep: Vtep,
+  traits: SwitchTraits,
+): readonly LogicalSwitch[] {
+  const members = new Map(
+    reader
+      .list('zoneMember')
+      .flatMap((one) => (one.zone === vtep.zone ? [[one.host, one.address]] : [])),
+  )
+  const own = reader.list('vtepPort').filter((port) => port.vtep === vtep.id)
+  const ports = byBridge(reader.list('port').filter((port) => port.kind === 'bridge'))
+  const learned = byBridge(reader.list('learnedMac'))
+  const bindings = byBridge(reader.list('vtepBinding').filter((one) => one.vtep === vtep.id))
+  return own.map((port) => {
+    const onBridge = ports.get(port.bridge) ?? []
+    // Also hosts whose agents are dead: their kernels go on forwarding.
+    const hosts = new Set(onBridge.flatMap(({ id }) => reader.get('binding', id)?.host ?? []))
+    const proxy = chooseProxy(reader, port, [...members.keys()], hosts)
+    const mayReplicate = traits.hasReplicationMode && [...hosts].every((host) => members.has(host))
+    const replication: Replication = mayReplicate
+      ? (vtep.replication ?? 'source_node')
+      : 'service_node'
+    const flooded = new Set([proxy, ...(replication === 'source_node' ? hosts : [])])
+    const macs = new Map<string, string>()
+    for (const [mac, behind] of placesOf(reader, port, onBridge, learned.get(port.bridge) ?? [])) {
+      const other = reader.get('vtepPort', behind)?.tunnel
+      const direct =
+        other?.zone === vtep.zone
+          ? other.address
+          : members.get(reader.get('binding', behind)?.host ?? '')
+      if (behind !== port.id) macs.set(mac, direct ?? members.get(proxy) ?? '')
+    }
+    return {
+      name: `mn-${port.bridge}`,
+      port: { ...port, tunnel: { zone: vtep.zone, address: traits.tunnelIp, replication, proxy } },
+      bindings: bindings.get(port.bridge) ?? [],
+      macs,
+      floodTo: [...flooded].flatMap((host) => members.get(host) ?? []).sort(),
+    }
+  })
+}
+
+function byBridge<T extends { readonly bridge: string }>(objects: readonly T[]) {
+  return groupBy(objects, ({ bridge }) => bridge)
+}
+
+/** Ids of ports by MAC address, in the VLAN of the switch's port. The topology knows better than packets. */
+function placesOf(
+  reader: Reader,
+  own: VtepPort,
+  ports: readonly BridgePort[],
+  learned: readonly { readonly mac: string; readonly port: string; readonly vlan: number }[],
+): ReadonlyMap<string, string> {
+  const vlan = ports.find(({ id }) => id === own.id)?.vlan ?? 0
+  const places = new Map<string, string>()
+  for (const fact of learned)
+    if (fact.vlan === vlan && reader.get('port', fact.port) !== undefined)
+      places.set(fact.mac, fact.port)
+  for (const port of ports) {
+    if ((port.vlan ?? 0) !== vlan) continue
+    const peer = reader.get('port', port.peer ?? '')
+    if (peer?.kind === 'router') places.set(peer.mac, port.id)
+    for (const { mac } of port.stations ?? []) places.set(mac, port.id)
+  }
+  return places
+}
+
+/**
+ * The proxy stays while its agent runs, since connections through its routers and its way out rest on it.
+ * A new one is a host of the bridge if there is one; a hash spreads bridges over those that are equal.
+ */
+function chooseProxy(
+  reader: Reader,
+  { bridge, tunnel }: VtepPort,
+  members: readonly string[],
+  onBridge: ReadonlySet<string>,
+): string {
+  const preferences = [
+    (host: string) => reader.get('hostAlive', host) !== undefined,
+    (host: string) => host === tunnel?.proxy,
+    (host: string) => onBridge.has(host),
+  ]
+  const best = preferences.reduce(
+    (hosts, prefers) => (hosts.some(prefers) ? hosts.filter(prefers) : hosts),
+    members,
+  )
+  const hash = createHash('sha256').update(bridge).digest().readUInt32BE(0)
+  return best[hash % best.length] ?? ''
+}

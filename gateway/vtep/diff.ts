@@ -1,0 +1,227 @@
+/**
+ * The next transactions that bring a switch's tables closer to what they are to hold. Ours are the
+ * logical switches with our description, their remote MAC addresses, and VLANs bound to them.
+ */
+import type { Vtep } from '../../topology/model.ts'
+import type { LogicalSwitch } from './desired.ts'
+import type { JsonObject } from './json-stream.ts'
+import type { Operation } from './ovsdb.ts'
+import type { SwitchTables } from './tables.ts'
+
+/** A switch's time for a transaction grows faster than its size. */
+export const operationsMax = 1_000
+
+const unknownDst = 'unknown-dst'
+const macTables = ['Ucast_Macs_Local', 'Ucast_Macs_Remote', 'Mcast_Macs_Local', 'Mcast_Macs_Remote']
+
+/** A row, or one that the same transaction inserts. */
+type Reference = readonly ['uuid' | 'named-uuid', string]
+
+export interface Difference {
+  /** None when all is as it can be. */
+  readonly transactions: readonly (readonly Operation[])[]
+  /** They are several, and bring all remote MAC addresses to what they are to be. */
+  readonly isBulk: boolean
+  /** What cannot be as it is wanted, with what to do; complete when there are no transactions. */
+  readonly problems: readonly string[]
+  /** Those that the switch has, by their UUIDs. */
+  readonly standing: ReadonlyMap<string, LogicalSwitch>
+}
+
+/** To be asked again after its transactions, until there is nothing to do. `hasMacs` skips remote MACs. */
+export function differenceOf(
+  tables: SwitchTables,
+  vtep: Pick<Vtep, 'id' | 'managementIp'>,
+  wanted: readonly LogicalSwitch[],
+  hasMacs = false,
+): Difference {
+  const plan = new Plan(tables, vtep)
+  // Each step rests on the rows of those before. Servers are joined last, when all else is ready.
+  const steps = [
+    () => plan.removeSwitches(wanted),
+    () => plan.putSwitches(wanted),
+    () => plan.putFloods(),
+    () => hasMacs || plan.putMacs(),
+    () => plan.bindVlans(),
+  ]
+  for (const step of steps) if (plan.transactions.length === 0) step()
+  return plan
+}
+
+class Plan implements Difference {
+  isBulk = false
+  readonly problems: string[] = []
+  readonly standing = new Map<string, LogicalSwitch>()
+  /** Transactions that are full, and the one that is being made. */
+  readonly #closed: Operation[][] = []
+  #operations: Operation[] = []
+  #hasNamedRows = false
+  readonly #tables: SwitchTables
+  readonly #managementIp: string
+  readonly #description: string
+  /** By address. A second row for one is refused, and one that nothing names goes by itself. */
+  readonly #locators = new Map<string, Reference>()
+
+  constructor(tables: SwitchTables, { id, managementIp }: Pick<Vtep, 'id' | 'managementIp'>) {
+    this.#tables = tables
+    this.#managementIp = managementIp
+    this.#description = `kept by midonet for vtep ${id}`
+    for (const [uuid, { dst_ip, tunnel_key }] of tables.rows('Physical_Locator'))
+      if (tunnel_key === undefined) this.#locators.set(dst_ip, ['uuid', uuid])
+  }
+
+  get transactions(): readonly Operation[][] {
+    return this.#operations.length === 0 ? this.#closed : [...this.#closed, this.#operations]
+  }
+
+  removeSwitches(wanted: readonly LogicalSwitch[]): void {
+    const names = new Set(wanted.map(({ name }) => name))
+    for (const [uuid, { name, description }] of this.#tables.rows('Logical_Switch')) {
+      if (description !== this.#description || names.has(name) || !this.#makeRoom()) continue
+      for (const [port, { vlan_bindings }] of this.#tables.rows('Physical_Port'))
+        for (const [vlan, bound] of vlan_bindings)
+          if (bound === uuid) this.#mutateVlan(port, 'delete', vlan, uuid)
+      // What the switch has learned would keep it from going.
+      const where = [['logical_switch', '==', ['uuid', uuid]]]
+      for (const table of macTables) this.#operations.push({ op: 'delete', table, where })
+      this.#delete('Logical_Switch', uuid)
+    }
+  }
+
+  putSwitches(wanted: readonly LogicalSwitch[]): void {
+    const rows = [...this.#tables.rows('Logical_Switch')]
+    const byName = new Map(rows.map(([uuid, row]) => [row.name, { uuid, ...row }]))
+    const names = new Set(wanted.map(({ name }) => name))
+    const others = [...byName.values()].filter(({ name }) => !names.has(name))
+    for (const one of wanted) {
+      const { vni, tunnel } = one.port
+      const holder = others.find(({ tunnel_key }) => tunnel_key === String(vni))
+      if (holder !== undefined) {
+        const what = `VNI ${vni} is taken by its logical switch ${holder.name}, which is not ours`
+        this.problems.push(`${what}; remove that, or give it a VNI below 10000`)
+        continue
+      }
+      const mode = this.#tables.hasReplicationMode ? tunnel.replication : undefined
+      const [found, description] = [byName.get(one.name), this.#description]
+      const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
+      if (isSame && found.description === description) this.standing.set(found.uuid, one)
+      else if (this.#makeRoom()) {
+        const row = { name: one.name, description, tunnel_key: vni, replication_mode: mode }
+        this.#put('Logical_Switch', found?.uuid, row)
+      }
+    }
+  }
+
+  putFloods(): void {
+    const found = new Map<string, { uuid: string; locator_set: string }>()
+    for (const [uuid, row] of this.#tables.rows('Mcast_Macs_Remote'))
+      if (row.MAC === unknownDst) found.set(row.logical_switch, { uuid, ...row })
+    for (const [uuid, { floodTo }] of this.standing) {
+      const row = found.get(uuid)
+      const set = this.#tables.rows('Physical_Locator_Set').get(row?.locator_set ?? '')
+      const flooded = set?.locators.map((locator) => this.#addressOf(locator)).sort()
+      if (String(flooded) === String(floodTo) || !this.#makeRoom()) continue
+      const locators = ['set', floodTo.map((address) => this.#locator(address))]
+      this.#put('Mcast_Macs_Remote', row?.uuid, {
+        MAC: unknownDst,
+        logical_switch: ['uuid', uuid],
+        locator_set: this.#insertNamed('Physical_Locator_Set', { locators }),
+      })
+    }
+  }
+
+  putMacs(): void {
+    const table = 'Ucast_Macs_Remote'
+    const told = new Map([...this.standing.keys()].map((uuid) => [uuid, new Set<string>()]))
+    for (const [uuid, { MAC, logical_switch, locator }] of this.#tables.rows(table)) {
+      if (!this.#makeRoom()) return
+      const macs = told.get(logical_switch)
+      if (macs === undefined) continue
+      const address = this.standing.get(logical_switch)?.macs.get(MAC)
+      if (address === undefined || macs.has(MAC)) this.#delete(table, uuid)
+      else if (address !== this.#addressOf(locator))
+        this.#put(table, uuid, { locator: this.#locator(address) })
+      macs.add(MAC)
+    }
+    for (const [uuid, { macs }] of this.standing)
+      for (const [MAC, address] of macs) {
+        if (!this.#makeRoom()) return
+        if (told.get(uuid)?.has(MAC)) continue
+        const row = { MAC, logical_switch: ['uuid', uuid], locator: this.#locator(address) }
+        this.#put(table, undefined, row)
+      }
+    this.isBulk = this.#closed.length > 0
+  }
+
+  bindVlans(): void {
+    const wanted = new Map<string, Map<number, string>>()
+    for (const [uuid, { bindings }] of this.standing)
+      for (const { physicalPort, vlan } of bindings)
+        wanted.set(physicalPort, (wanted.get(physicalPort) ?? new Map()).set(vlan, uuid))
+    for (const [port, { name, vlan_bindings }] of this.#tables.physicalPorts(this.#managementIp)) {
+      if (!this.#makeRoom()) return
+      const vlans = wanted.get(name)
+      wanted.delete(name)
+      for (const [vlan, bound] of vlan_bindings)
+        if (this.standing.has(bound) && vlans?.get(vlan) !== bound)
+          this.#mutateVlan(port, 'delete', vlan, bound)
+      for (const [vlan, uuid] of vlans ?? []) {
+        const bound = vlan_bindings.get(vlan)
+        if (bound !== undefined && !this.standing.has(bound)) {
+          const other = this.#tables.rows('Logical_Switch').get(bound)?.name
+          const what = `VLAN ${vlan} of port ${name} is bound to logical switch ${other}`
+          this.problems.push(`${what}, which is not ours; unbind it there, or take another VLAN`)
+        } else if (bound !== uuid) this.#mutateVlan(port, 'insert', vlan, uuid)
+      }
+    }
+    for (const name of wanted.keys())
+      this.problems.push(`it has no port ${name}; put that under OVSDB's control, or bind another`)
+  }
+
+  /** Begins the next transaction when one is full. False if that must wait for the UUIDs of new rows. */
+  #makeRoom(): boolean {
+    if (this.#operations.length < operationsMax) return true
+    if (this.#hasNamedRows) return false
+    this.#closed.push(this.#operations)
+    this.#operations = []
+    return true
+  }
+
+  #addressOf(locator: string): string | undefined {
+    return this.#tables.rows('Physical_Locator').get(locator)?.dst_ip
+  }
+
+  #locator(dst_ip: string): Reference {
+    const locator =
+      this.#locators.get(dst_ip) ??
+      this.#insertNamed('Physical_Locator', { encapsulation_type: 'vxlan_over_ipv4', dst_ip })
+    this.#locators.set(dst_ip, locator)
+    return locator
+  }
+
+  #insertNamed(table: string, row: JsonObject): Reference {
+    this.#hasNamedRows = true
+    const name = `row${this.#operations.length}`
+    this.#operations.push({ op: 'insert', table, row, 'uuid-name': name })
+    return ['named-uuid', name]
+  }
+
+  #put(table: string, uuid: string | undefined, row: JsonObject): void {
+    if (uuid === undefined) this.#operations.push({ op: 'insert', table, row })
+    else this.#operations.push({ op: 'update', table, where: whereIs(uuid), row })
+  }
+
+  #delete(table: string, uuid: string): void {
+    this.#operations.push({ op: 'delete', table, where: whereIs(uuid) })
+  }
+
+  /** Neither mutation touches a VLAN that somebody has bound elsewhere meanwhile (RFC 7047, 5.1). */
+  #mutateVlan(port: string, mutator: 'insert' | 'delete', vlan: number, uuid: string): void {
+    const mutations = [['vlan_bindings', mutator, ['map', [[vlan, ['uuid', uuid]]]]]]
+    this.#operations.push({ op: 'mutate', table: 'Physical_Port', where: whereIs(port), mutations })
+  }
+}
+
+function whereIs(uuid: string): readonly unknown[] {
+  return [['_uuid', '==', ['uuid', uuid]]]
+}

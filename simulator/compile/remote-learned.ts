@@ -1,0 +1,183 @@
+/** What other hosts have learned, as the store tells it. They forget it; here it does not age. */
+import { macLow, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
+import { wordsOf6 } from '../../packet/address6.ts'
+import type { ObjectOf } from '../../topology/model.ts'
+import type { Change } from '../../topology/store/store.ts'
+import { isVtepPortId } from '../../topology/vtep.ts'
+import type {
+  MacEntry,
+  VirtualBridgePort,
+  VirtualPort,
+  VirtualRouterPort,
+} from '../device/device.ts'
+import { resolveNextHop, resolveNextHop6 } from '../device/neighbor.ts'
+import { scopedHigh } from '../table/mac-table.ts'
+import { neighborTag, type Tag } from '../table/tag.ts'
+import { forgetMac, learnMac, removeAddress } from './learned.ts'
+
+type Fact =
+  | { readonly kind: 'learnedMac'; readonly value: ObjectOf<'learnedMac'> }
+  | { readonly kind: 'learnedNeighbor'; readonly value: ObjectOf<'learnedNeighbor'> }
+
+interface Known {
+  readonly fact: Fact
+  /** Of a MAC address: what it has on its bridge. */
+  entry: MacEntry | undefined
+}
+
+type Ports = ReadonlyMap<string, VirtualPort>
+
+export class Foreign {
+  readonly #host: string
+  readonly #known = new Map<string, Known>()
+  /** Names of facts by port: applied again when their port is replaced. */
+  readonly #byPort = new Map<string, Set<string>>()
+  readonly #own = new Map<string, Fact>()
+
+  constructor(host: string) {
+    this.#host = host
+  }
+
+  /** What this host itself has shared, perhaps by an earlier agent. */
+  get own(): Iterable<Fact> {
+    return this.#own.values()
+  }
+
+  /** Follows the store; `renewed` are ports that may have been replaced. */
+  apply(changes: readonly Change[], renewed: Iterable<string>, ports: Ports, tags: Tag[]): void {
+    for (const change of changes) {
+      if (change.kind !== 'learnedMac' && change.kind !== 'learnedNeighbor') continue
+      const name = `${change.kind} ${change.id}`
+      this.#drop(name, ports, tags)
+      this.#own.delete(name)
+      if (change.value === undefined) continue
+      // Kind and value are of one change; the type system loses that.
+      const fact = { kind: change.kind, value: change.value } as Fact
+      // What a switch has learned comes by the store to its controller's host, too.
+      if (fact.value.host === this.#host && !isVtepPortId(fact.value.port))
+        this.#own.set(name, fact)
+      else this.#add(name, fact, ports, tags)
+    }
+    if (this.#known.size === 0) return
+    for (const id of renewed) {
+      for (const known of this.#at(id)) place(known, ports, tags)
+      const port = ports.get(id)
+      if (port?.kind === 'bridge') this.recall(port, tags)
+    }
+  }
+
+  /**
+   * Routers forgot the neighbours behind a port that nobody had. It is back, and the store still
+   * has what its host said of them: that host has found them again, and does not tell it twice.
+   */
+  recall(port: VirtualBridgePort, tags: Tag[]): void {
+    if (this.#known.size === 0) return
+    const { routerPorts, macs } = port.bridge
+    for (const router of routerPorts)
+      for (const { fact } of this.#at(router.id)) {
+        if (fact.kind !== 'learnedNeighbor' || fact.value.router !== router.router.id) continue
+        const mac = parseMac(fact.value.mac)
+        if (mac === undefined || isKnown(router, fact.value.address)) continue
+        const entry = macs.find(scopedHigh({ mac, vlan: port.vlan }), macLow(mac))
+        if (entry?.port === port) setNeighbor(router, fact.value.address, mac, tags)
+      }
+  }
+
+  *#at(port: string): IterableIterator<Known> {
+    for (const name of this.#byPort.get(port) ?? []) {
+      const known = this.#known.get(name)
+      if (known !== undefined) yield known
+    }
+  }
+
+  #add(name: string, fact: Fact, ports: Ports, tags: Tag[]): void {
+    const known: Known = { fact, entry: undefined }
+    this.#known.set(name, known)
+    const { port } = fact.value
+    this.#byPort.set(port, (this.#byPort.get(port) ?? new Set()).add(name))
+    place(known, ports, tags)
+  }
+
+  #drop(name: string, ports: Ports, tags: Tag[]): void {
+    const known = this.#known.get(name)
+    if (known === undefined) return
+    this.#known.delete(name)
+    const { fact, entry } = known
+    const names = this.#byPort.get(fact.value.port)
+    names?.delete(name)
+    if (names?.size === 0) this.#byPort.delete(fact.value.port)
+    if (fact.kind === 'learnedMac') {
+      if (entry !== undefined && isCurrent(entry)) forgetMac(entry, tags)
+      return
+    }
+    const port = ports.get(fact.value.port)
+    if (port?.kind === 'router') setNeighbor(port, fact.value.address, undefined, tags)
+  }
+}
+
+function place(known: Known, ports: Ports, tags: Tag[]): void {
+  const { fact } = known
+  const port = ports.get(fact.value.port)
+  const mac = parseMac(fact.value.mac)
+  if (port === undefined || mac === undefined) return
+  if (fact.kind === 'learnedNeighbor') {
+    if (port.kind === 'router' && port.router.id === fact.value.router)
+      setNeighbor(port, fact.value.address, mac, tags)
+  } else if (port.kind === 'bridge' && port.bridge.id === fact.value.bridge) {
+    if (known.entry !== undefined && isCurrent(known.entry)) return
+    known.entry = learnMac(port, { mac, vlan: fact.value.vlan }, 0, tags)
+  }
+}
+
+function isCurrent(entry: MacEntry): boolean {
+  const { mac, port } = entry
+  return port.bridge.macs.find(scopedHigh(entry), macLow(mac)) === entry
+}
+
+function isKnown(port: VirtualRouterPort, text: string): boolean {
+  const ipv4 = parseIp(text)
+  if (ipv4 !== undefined) return resolveNextHop(port, ipv4) !== undefined
+  const ipv6 = parseIpv6(text)
+  return ipv6 !== undefined && resolveNextHop6(port, wordsOf6(ipv6)) !== undefined
+}
+
+/** Sets a router port's neighbour as another host has learned it, or removes it. */
+function setNeighbor(
+  port: VirtualRouterPort,
+  text: string,
+  mac: number | undefined,
+  tags: Tag[],
+): void {
+  const ipv4 = parseIp(text)
+  if (ipv4 !== undefined) {
+    if (mac === undefined) port.remoteNeighbors.delete(ipv4 | 0)
+    else {
+      port.remoteNeighbors.set(ipv4 | 0, mac)
+      dropOlder(port, ipv4, mac, tags)
+    }
+    port.nextHops.delete(ipv4 | 0)
+    tags.push(neighborTag(port.id, ipv4))
+    return
+  }
+  const ipv6 = parseIpv6(text)
+  if (ipv6 === undefined || port.ipv6 === undefined) return
+  const words = wordsOf6(ipv6)
+  if (mac === undefined) port.ipv6.remoteNeighbors.delete(words)
+  else {
+    port.ipv6.remoteNeighbors.set(words, { address: words, mac })
+    const own = port.ipv6.learned.get(words)
+    if (own !== undefined && own.mac !== mac) port.ipv6.learned.delete(words)
+  }
+  port.ipv6.nextHops.delete(words)
+  tags.push(neighborTag(port.id, words))
+}
+
+/** A fact from another host is newer than what this host has learned of the same address. */
+function dropOlder(port: VirtualRouterPort, address: number, mac: number, tags: Tag[]): void {
+  const own = port.learned.get(address | 0)
+  if (own !== undefined && own.mac !== mac) port.learned.delete(address | 0)
+  const { peer } = port
+  const known = peer?.kind === 'bridge' ? peer.bridge.addresses.get(address | 0) : undefined
+  if (peer?.kind === 'bridge' && known?.learned === true && known.mac !== mac)
+    removeAddress(peer.bridge, address, tags)
+}

@@ -1,0 +1,113 @@
+/** Refused traffic by name: kept over restarts, in the flow log, chosen by `midonet flows`. */
+import { mkdtempSync, readFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test from 'ava'
+import { limits, type RefusedFlow, RefusedTraffic } from '../../agent/flows/denied.ts'
+import { chooseFlows } from '../../agent/flows/list.ts'
+import { FlowLog, limits as logLimits } from '../../agent/flows/log.ts'
+import type { Refusal } from '../../forwarder/observe/denials.ts'
+import { openMemoryStore } from '../../topology/store/memory.ts'
+
+const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
+
+async function storeWithRule() {
+  const store = await openMemoryStore()
+  await store.transact((draft) => {
+    draft.put('chain', { id: 'c', name: 'shop' })
+    draft.put('rule', { id: 'r', chain: 'c', position: 7, action: { kind: 'drop' } })
+  })
+  return store
+}
+
+const refusal = (n: number, more: Partial<Refusal> = {}): Refusal => ({
+  ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
+  ...{ reason: 'a rule drops it', by: 'r', isObserved: false, packets: 2 },
+  ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
+  ...more,
+})
+
+test('it is told with its cause, adds up, and outlives the agent', async (t) => {
+  const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
+  const told: number[] = []
+  const open = () =>
+    new RefusedTraffic({
+      ...{ file, reader: () => store, names: () => new Map() },
+      told: (_, packets) => told.push(packets),
+    })
+  const before = open()
+  before.hear([refusal(1)])
+  before.hear([refusal(1, { packets: 3 }), refusal(2)])
+  before.close()
+  const [latest, first] = open().list()
+  t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
+  t.like(first, {
+    ...{ from: '192.0.2.1', to: '10.0.0.2', packets: 5, verdict: 'refused' },
+    cause: 'rule 7 of chain shop refuses all the rest',
+  })
+  t.deepEqual(told, [2, 3, 2])
+})
+
+test('however many there are, so many are kept', async (t) => {
+  const store = await storeWithRule()
+  const traffic = new RefusedTraffic({
+    ...{ file: join(folder(), 'refused'), reader: () => store },
+    ...{ names: () => new Map(), told: () => undefined },
+  })
+  traffic.hear(Array.from({ length: limits.kept + 500 }, (_, n) => refusal(n)))
+  t.is(traffic.list().length, limits.kept)
+  traffic.close()
+})
+
+test('a conversation has a line in the log, and another one each minute', (t) => {
+  const file = join(folder(), 'flows.log')
+  let nowMs = 0
+  const log = new FlowLog(file, () => nowMs)
+  const flow: RefusedFlow = {
+    ...{ from: 'we"b\n', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 22 },
+    ...{ verdict: 'refused', cause: 'security group db accepts nothing', packets: 9 },
+    ...{ first: '2026-01-01T00:00:00.000Z', last: '2026-01-01T00:00:01.000Z' },
+  }
+  for (let n = 0; n < 10; n++) log.add(flow, 1)
+  nowMs = logLimits.againMs
+  log.add(flow, 1)
+  const lines = readFileSync(file, 'utf8').trim().split('\n')
+  t.deepEqual(
+    lines.map((line) => JSON.parse(line).packets),
+    [1, 10],
+  )
+  t.like(JSON.parse(lines[0] ?? ''), { from: 'we"b\n', to: 'db', port: 22, verdict: 'refused' })
+})
+
+test('midonet flows: by name, by address, by port, refused ones alone', (t) => {
+  const line = {
+    src: '10.0.0.1',
+    dst: '10.0.0.2',
+    protocol: 'tcp',
+    port: 80,
+    cause: '',
+    packets: 1,
+  }
+  const passed = [{ ...line, from: 'web', to: 'db', verdict: 'passed', last: '2' }] as const
+  const refused = [
+    ...[
+      {
+        ...line,
+        from: 'shop.2.abc',
+        to: 'db',
+        port: 22,
+        verdict: 'refused',
+        first: '1',
+        last: '3',
+      },
+    ],
+  ] as RefusedFlow[]
+  const ports = (filter: Parameters<typeof chooseFlows>[2]) =>
+    chooseFlows(passed, refused, filter).map(({ port }) => port)
+  t.deepEqual(ports({}), [22, 80])
+  t.deepEqual(ports({ dropped: true }), [22])
+  t.deepEqual(ports({ from: 'shop' }), [22])
+  t.deepEqual(ports({ from: 'web' }), [80])
+  t.deepEqual(ports({ to: '10.0.0.2' }), [22, 80])
+  t.deepEqual(ports({ port: 80 }), [80])
+})

@@ -1,0 +1,267 @@
+/** Two engines that share a store and no Swarm: each one's containers find the other's by name. */
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import test, { type ExecutionContext } from 'ava'
+import type { DriverContext } from '../../driver/context.ts'
+import { OtherHosts } from '../../driver/dns/sync.ts'
+import type { DockerContainer } from '../../driver/engine/docker.ts'
+import { bindEndpoint, createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
+import { createNetwork } from '../../driver/model/network.ts'
+import { readNetworkOptions } from '../../driver/model/options.ts'
+import type { Store } from '../../topology/store/store.ts'
+import { contextOf, dockerId } from './agent.ts'
+
+const own = '127.0.0.1\tlocalhost\n'
+const hosts = ['h1', 'h2'] as const
+type HostName = (typeof hosts)[number]
+const networks = { h1: dockerId(1), h2: dockerId(2) }
+
+/** An engine with a folder for its containers, as Docker has one. */
+class FakeEngine {
+  readonly root = mkdtempSync(join(tmpdir(), 'midonet-other-'))
+  readonly containers: DockerContainer[] = []
+  /** What was given to nft in its containers. */
+  readonly filters: string[] = []
+  readonly #aliases = new Map<string, readonly string[]>()
+
+  /** What `docker create` leaves, and, with an endpoint, `docker start`. */
+  add(id: string, name: string, network: string, endpoint: string, aliases: readonly string[]) {
+    mkdirSync(join(this.root, 'var/lib/docker/containers', id), { recursive: true })
+    this.#aliases.set(id, aliases)
+    writeFileSync(this.file(id, 'hosts'), own)
+    const endpoints = [{ id: endpoint, network, networkName: 'shop', addresses: [] }]
+    const container = { id, name, labels: {}, endpoints }
+    writeFileSync(this.file(id, 'config.v2.json'), JSON.stringify(this.describe(container, false)))
+    if (endpoint !== '') this.containers.push(container)
+  }
+
+  describe({ id, name, endpoints }: DockerContainer, runs = true) {
+    const Networks = Object.fromEntries(
+      endpoints.map((one) => [
+        one.networkName,
+        {
+          ...(runs && { NetworkID: one.network, EndpointID: one.id }),
+          Aliases: this.#aliases.get(id),
+        },
+      ]),
+    )
+    const HostsPath = `/var/lib/docker/containers/${id}/hosts`
+    return { Name: `/${name}`, HostsPath, NetworkSettings: { Networks } }
+  }
+
+  file(id: string, name: string): string {
+    return join(this.root, 'var/lib/docker/containers', id, name)
+  }
+
+  hosts(id: string): string {
+    return readFileSync(this.file(id, 'hosts'), 'utf8')
+  }
+}
+
+interface Host {
+  readonly context: DriverContext
+  readonly engine: FakeEngine
+  readonly names: OtherHosts
+  /** Starts a container; its id, and its endpoint's, follow from the number. */
+  run(number: number, name: string, ...aliases: string[]): Promise<string>
+  look(): Promise<void>
+}
+
+async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { store: Store }> {
+  const shared = await contextOf(t)
+  const { store } = shared
+  await store.transact((draft) => {
+    for (const host of hosts) {
+      draft.put('host', { id: host, name: host })
+      createNetwork(draft, {
+        id: networks[host],
+        options: readNetworkOptions({ 'org.midonet.bridge': 'shop' }),
+        subnets: [{ subnet: '10.7.0.0/24', gateway: '10.7.0.1/24' }],
+        subnets6: [],
+        host: [],
+        hostId: host,
+        newId: () => 'shop',
+      })
+    }
+  })
+  const open = (host: HostName): Host => {
+    const context = { ...shared, host }
+    const engine = new FakeEngine()
+    t.teardown(() => rmSync(engine.root, { recursive: true, force: true }))
+    const names = new OtherHosts({
+      ready: Promise.resolve(context),
+      driver: 'midonet',
+      files: { root: engine.root, hold: () => false },
+      sandboxes: {
+        enter: (_, work) => work(),
+        async nft(script) {
+          engine.filters.push(script)
+          return { code: 0, stderr: '' }
+        },
+      },
+      docker: {
+        networks: async () => [
+          {
+            ...{ id: networks[host], name: 'shop', driver: 'midonet', ipamDriver: 'default' },
+            ...{ subnets: [], reserved: [], endpoints: [] },
+          },
+        ],
+        describe: async (id) => {
+          const found = engine.containers.find((one) => one.id === id)
+          return found && engine.describe(found)
+        },
+        watch: () => () => {},
+      },
+    })
+    return {
+      context,
+      engine,
+      names,
+      async run(number, name, ...aliases) {
+        const [id, endpoint] = [dockerId(number), dockerId(number + 100)]
+        await store.transact((draft) =>
+          createEndpoint(draft, {
+            ...{ id: endpoint, network: networks[host], host, address: `10.7.0.${number}/24` },
+            ...{ address6: undefined, mac: undefined, securityGroups: [] },
+          }),
+        )
+        engine.add(id, name, networks[host], endpoint, aliases)
+        return id
+      },
+      async look() {
+        names.hear(engine.containers)
+        await names.pass()
+      },
+    }
+  }
+  return { store, h1: open('h1'), h2: open('h2') }
+}
+
+test('a description that is newer than the list is read again', async (t) => {
+  const { h1, h2 } = await start(t)
+  const id = await h1.run(10, 'here')
+  await h2.run(20, 'web1')
+  await h2.look()
+  // The container is disconnected when Docker describes it, and connected in both lists.
+  const listed = h1.engine.containers.splice(0)
+  h1.engine.containers.push(...listed.map((one) => ({ ...one, endpoints: [] })))
+  h1.names.hear(listed)
+  await h1.names.pass()
+  t.is(h1.engine.hosts(id), own)
+  h1.engine.containers.splice(0, 1, ...listed)
+  await h1.look()
+  t.regex(h1.engine.hosts(id), /web1/)
+})
+
+test('a container of another host is found until the store says that it is gone', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  const id = await h1.run(10, 'here')
+  await h2.run(20, 'web1', 'db')
+  for (const host of [h1, h2, h1]) await host.look()
+  const text = `${own}10.7.0.20 web1 db ${dockerId(20).slice(0, 12)} # kept by midonet\n`
+  t.is(h1.engine.hosts(id), text)
+  // Docker over there lists nothing, as after its restart.
+  h2.engine.containers.length = 0
+  await h2.look()
+  await h1.look()
+  t.is(h1.engine.hosts(id), text)
+  await store.transact((draft) => deleteEndpoint(draft, dockerId(120)))
+  await h1.look()
+  t.is(h1.engine.hosts(id), own)
+  t.deepEqual(
+    store.list('dockerName').filter((one) => one.id === dockerId(120)),
+    [],
+  )
+})
+
+test('a list that lacks a container’s endpoint takes no name from it', async (t) => {
+  const { h1, h2 } = await start(t)
+  const id = await h1.run(10, 'here')
+  await h2.run(20, 'web1')
+  for (const host of [h2, h1]) await host.look()
+  const text = h1.engine.hosts(id)
+  t.regex(text, /web1/)
+  const [container] = h1.engine.containers
+  if (container !== undefined) h1.engine.containers[0] = { ...container, endpoints: [] }
+  await h1.look()
+  t.is(h1.engine.hosts(id), text)
+})
+
+test('a store that cannot be reached removes nothing', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  const id = await h1.run(10, 'here')
+  await h2.run(20, 'web1')
+  for (const host of [h2, h1]) await host.look()
+  Object.defineProperty(store, 'problem', { value: 'etcd does not answer', configurable: true })
+  await store.transact((draft) => deleteEndpoint(draft, dockerId(120)))
+  await h1.look()
+  t.regex(h1.engine.hosts(id), /web1/)
+  Object.defineProperty(store, 'problem', { value: undefined })
+  await h1.look()
+  t.is(h1.engine.hosts(id), own)
+})
+
+test('a container has the names before it runs, but those that its own engine answers', async (t) => {
+  const { h1, h2 } = await start(t)
+  await h2.run(20, 'web-2', 'web')
+  await h2.run(21, 'db')
+  for (const host of [h2, h1]) await host.look()
+  const network = h1.context.store.get('network', networks.h1)
+  h1.engine.add(dockerId(10), 'web-1', networks.h1, '', ['web'])
+  h1.engine.add(dockerId(11), 'apart', dockerId(3), '', [])
+  writeFileSync(
+    h1.engine.file(dockerId(11), 'config.v2.json'),
+    JSON.stringify({ Name: '/apart', NetworkSettings: { Networks: { other: {} } } }),
+  )
+  if (network !== undefined) h1.names.greet(h1.context, network)
+  const text = h1.engine.hosts(dockerId(10))
+  t.regex(text, /10\.7\.0\.21 db /)
+  t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'it is one of those called web itself')
+  t.is(h1.engine.hosts(dockerId(11)), own)
+})
+
+test('names that are no words are told to nobody, and what an earlier version left goes', async (t) => {
+  const { store, h2 } = await start(t)
+  await h2.run(20, 'web1', 'a b', 'x\n10.0.0.1 evil', '#', 'fine_too')
+  await store.transact((draft) =>
+    draft.put('dockerName', { id: dockerId(9), host: 'h2', names: ['old'] }),
+  )
+  await h2.look()
+  t.deepEqual(store.get('dockerName', dockerId(120))?.names, [
+    'web1',
+    'fine_too',
+    dockerId(20).slice(0, 12),
+  ])
+  t.is(store.get('dockerName', dockerId(9)), undefined)
+})
+
+test('files out of reach are a problem that says what to do', async (t) => {
+  const { h1, h2 } = await start(t)
+  await h1.run(10, 'here')
+  await h2.run(20, 'web1')
+  rmSync(join(h1.engine.root, 'var'), { recursive: true })
+  await h1.look()
+  for (const host of [h2, h1]) await host.look()
+  t.regex(h1.names.problem ?? '', /by name: .*ENOENT.* --add-host/)
+  t.is(h2.names.problem, undefined)
+})
+
+test('a name server ends with its container’s endpoint, not when a list lacks the container', async (t) => {
+  const { store, h1, h2 } = await start(t)
+  await h1.run(10, 'here')
+  await h2.run(20, 'db')
+  const endpoint = store.get('endpoint', dockerId(110))
+  await store.transact((draft) => endpoint && bindEndpoint(draft, endpoint, 'mn0', '/sandbox'))
+  for (const host of [h2, h1]) await host.look()
+  const port = Number(/dport set (\d+)/.exec(h1.engine.filters.join())?.[1])
+  const socket = `0B00007F:${port.toString(16).toUpperCase().padStart(4, '0')}`
+  const listens = () => readFileSync('/proc/net/udp', 'utf8').includes(socket)
+  t.true(listens())
+  h1.engine.containers.length = 0
+  await h1.look()
+  t.true(listens(), 'while the list lacks it')
+  await store.transact((draft) => deleteEndpoint(draft, dockerId(110)))
+  await h1.look()
+  t.false(listens())
+})

@@ -1,4 +1,0 @@
-/** The outbound chain of a bridge whose networks have `enable_icc=false`; driver/apart.ts writes it. */
-export function apartChain(bridge: string): string {
-  return `${bridge}:apart`
-}

@@ -1,0 +1,51 @@
+/** Opens an etcd store: `etcd://h1:2379,h2:2379,h3:2379`. */
+import { randomUUID } from 'node:crypto'
+import type { HeldRemovals } from '../../deletion-guard.ts'
+import { StoreError } from '../../error.ts'
+import { type EtcdAccess, EtcdClient } from './client.ts'
+import { Lease } from './lease.ts'
+import { openReplicaFile } from './replica.ts'
+import { EtcdStore } from './store.ts'
+
+/** What an etcd store needs besides its URL. */
+export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
+  /** Whose lease ephemeral facts are tied to; without it, this process's own. */
+  readonly host?: string | undefined
+  /** Folder of the replica; without it the store cannot start while etcd is out of reach. */
+  readonly replicaDir?: string | undefined
+  /** Where what etcd would take away waits for somebody's word. */
+  readonly held?: HeldRemovals | undefined
+  /** The lifetime of the host's lease, a multiple of 1000; for tests. */
+  readonly leaseMs?: number | undefined
+}
+
+/** How long opening waits for etcd: with a replica at hand, and without. */
+const limits = { withReplicaMs: 2_500, withoutMs: 10_000 } as const
+
+/** @throws StoreError: UNREACHABLE without etcd and replica, UNSUPPORTED for a URL that is none */
+export async function openEtcdStore(url: string, options: EtcdOptions = {}): Promise<EtcdStore> {
+  const client = new EtcdClient({ ...options, endpoints: endpointsOf(url) })
+  const { file, snapshot, origin } = await openReplicaFile(options.replicaDir)
+  const host = options.host ?? randomUUID()
+  const lease = new Lease(client, host, options.leaseMs)
+  const { objects, revision } = snapshot
+  const { held } = options
+  const store = new EtcdStore({
+    ...{ client, lease, host, held, replica: file },
+    ...{ objects, revision, origin },
+  })
+  const waitMs = origin === undefined ? limits.withoutMs : limits.withReplicaMs
+  if ((await store.reached(waitMs)) || origin !== undefined) return store
+  const { failure } = store
+  await store.close()
+  throw failure
+}
+
+/** The endpoints that a URL names. @throws StoreError code `UNSUPPORTED` */
+export function endpointsOf(url: string): readonly string[] {
+  const endpoints = url.slice('etcd://'.length).split(',')
+  const isEndpoint = (one: string) => /^(\[[0-9a-fA-F:]+\]|[0-9A-Za-z.-]+):\d{1,5}$/.test(one)
+  if (url.startsWith('etcd://') && endpoints.every(isEndpoint)) return endpoints
+  const message = 'name host and port of each member, as in etcd://h1:2379,h2:2379,h3:2379'
+  throw new StoreError('UNSUPPORTED', message)
+}

@@ -1,0 +1,268 @@
+/**
+ * The engine for more than one host: etcd is the truth, and each host has all of it in memory and
+ * in a LevelDB replica.
+ *
+ *   transact ──> draft ──> rules ──> etcd: "if nobody changed the head since" ──> watch ──> objects
+ *                  ^                     └─ no: wait until seen, run again ─┘        ├──> watchers
+ *                  └────────────────────────────────────────────────────────────────┘ └──> replica
+ *
+ * Every transaction on durable objects compares and writes one key, the head, so no two can miss
+ * each other's writes: what one read stands when it commits. Facts that are tied to a host's lease
+ * compare only their own keys and those they name, so hosts do not hinder each other.
+ */
+import debug from 'debug'
+import { HeldRemovals } from '../../deletion-guard.ts'
+import type { StoreError } from '../../error.ts'
+import type { Kind, ObjectOf } from '../../model.ts'
+import { nameOf } from '../draft.ts'
+import type { Objects } from '../objects.ts'
+import { TransactionQueue } from '../queue.ts'
+import type { Change, ChangeBatch, Draft, Revision, Store } from '../store.ts'
+import { type Group, Watchers } from '../transaction.ts'
+import type { EtcdCalls } from './client.ts'
+import { type Clock, realClock } from './clock.ts'
+import { decodeObject, differences } from './decode.ts'
+import { unreachable } from './error.ts'
+import { LostFacts } from './facts.ts'
+import { Follow, type Follower } from './follow.ts'
+import { headKey, type Origin } from './history.ts'
+import type { Lease } from './lease.ts'
+import { checkLoss, endLoss } from './loss.ts'
+import type { KeyValue, WatchEvent } from './message.ts'
+import type { ReplicaFile } from './replica.ts'
+import { EtcdTransactions } from './transact.ts'
+
+const log = debug('midonet:etcd')
+
+/** How long a transaction waits for etcd that was there a moment ago. */
+const graceMs = 2_000
+
+/** Codes of errors that waiting does not mend. */
+const refusals: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENTICATED'])
+
+/** What an etcd store is made of. */
+export interface EtcdParts {
+  readonly client: EtcdCalls
+  readonly replica: ReplicaFile
+  readonly lease: Lease
+  readonly host: string
+  readonly objects: Objects
+  readonly revision: Revision
+  readonly origin: Origin | undefined
+  readonly clock?: Clock | undefined
+  /** Where what etcd would take away waits for somebody's word. */
+  readonly held?: HeldRemovals | undefined
+}
+
+export class EtcdStore implements Store {
+  readonly #parts: EtcdParts
+  readonly #clock: Clock
+  readonly #objects: Objects
+  readonly #watchers = new Watchers()
+  readonly #queue: TransactionQueue
+  readonly #waits = new Set<() => void>()
+  readonly #follow: Follow
+  readonly #facts: LostFacts
+  readonly #transactions: EtcdTransactions
+  readonly #held: HeldRemovals
+  #origin: Origin | undefined
+  #revision: Revision
+  #online = false
+  #offlineSince: number
+  #why: StoreError = unreachable('it was not reached yet')
+  #closed: Promise<void> | undefined
+
+  constructor(parts: EtcdParts) {
+    this.#parts = parts
+    this.#clock = parts.clock ?? realClock
+    this.#offlineSince = this.#clock.now()
+    this.#objects = parts.objects
+    this.#revision = parts.revision
+    this.#origin = parts.origin
+    this.#held = parts.held ?? new HeldRemovals(() => this.#clock.now())
+    this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#ground())
+    const store = this
+    this.#queue = new TransactionQueue({
+      get revision() {
+        return store.#revision
+      },
+      commit: (jobs) => this.#transactions.run(jobs),
+    })
+    this.#facts = new LostFacts(this, { ...parts, clock: this.#clock })
+    this.#follow = new Follow(parts.client, this.#follower(), this.#clock)
+  }
+
+  get revision(): Revision {
+    return this.#revision
+  }
+
+  /** Why etcd cannot be used, or what is wrong with the replica; undefined when all is well. */
+  get problem(): string | undefined {
+    if (!this.#online) return this.#why.message
+    return this.#transactions.problem ?? this.#parts.replica.problem
+  }
+
+  /** The revision of etcd that the objects are those of. */
+  get etcdRevision(): number {
+    return this.#origin?.revision ?? 0
+  }
+
+  get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
+    return this.#objects.get(kind, id)
+  }
+
+  list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
+    return this.#objects.list(kind)
+  }
+
+  transact<T>(
+    work: (draft: Draft) => T,
+  ): Promise<{ readonly value: T; readonly revision: Revision }> {
+    return this.#queue.transact(work)
+  }
+
+  watch(listener: (batch: ChangeBatch) => void): () => void {
+    return this.#watchers.add(listener)
+  }
+
+  close(): Promise<void> {
+    this.#closed ??= (async () => {
+      this.#facts.close()
+      await this.#queue.close()
+      this.#transactions.close()
+      this.#watchers.clear()
+      this.#parts.lease.close()
+      const followed = this.#follow.close()
+      // Ends the calls that it waits for.
+      this.#parts.client.close()
+      await followed
+      await this.#parts.replica.close()
+    })()
+    return this.#closed
+  }
+
+  /** Resolves when etcd is followed, refuses the user, or after `ms`; with whether it is followed. */
+  async reached(ms: number): Promise<boolean> {
+    const isRefused = () => refusals.has(this.#why.code)
+    await this.#until(() => this.#online || isRefused(), this.#clock.now() + ms)
+    return this.#online
+  }
+
+  /** Why etcd could not be reached. */
+  get failure(): StoreError {
+    return this.#why
+  }
+
+  #ground() {
+    const store = this
+    return {
+      objects: this.#objects,
+      get etcdRevision() {
+        return store.etcdRevision
+      },
+      get failure() {
+        return store.failure
+      },
+      waitOnline: () => this.#waitOnline(),
+      until: (holds: () => boolean, deadline: number) => this.#until(holds, deadline),
+      forget: (names: readonly string[]) => this.#facts.forget(names),
+    }
+  }
+
+  #follower(): Follower {
+    const store = this
+    return {
+      get origin() {
+        return store.#origin
+      },
+      replace: (entries, origin) => this.#replace(entries, origin),
+      apply: (events, origin) => this.#apply(events, origin),
+      online: (isOnline, why) => this.#setOnline(isOnline, why),
+    }
+  }
+
+  #setOnline(isOnline: boolean, why: StoreError | undefined): void {
+    if (this.#online && !isOnline) this.#offlineSince = this.#clock.now()
+    if (this.#online !== isOnline) log(isOnline ? 'etcd is followed' : 'etcd is out of reach')
+    this.#online = isOnline
+    if (isOnline) endLoss(this.#held)
+    if (why !== undefined) this.#why = why
+    this.#wake()
+  }
+
+  /** @throws StoreError code `HELD` when that would take away what users surely want */
+  #replace(entries: readonly KeyValue[], origin: Origin): void {
+    const changes = differences(this.#objects, entries)
+    const hasHead = entries.some(({ key }) => key === headKey)
+    checkLoss(this.#held, this.#objects, changes, hasHead)
+    log('read revision %d: %d keys, %d changes', origin.revision, entries.length, changes.length)
+    this.#origin = origin
+    const commit = this.#transactions.underWay
+    if (commit !== undefined && entries.some(({ value }) => value === commit.id))
+      commit.landed = true
+    this.#publish(changes)
+    this.#parts.replica.write(this.#revision, changes, this.#origin)
+    this.#wake()
+    this.#facts.hear(changes)
+    if (commit?.landed) this.#facts.forget(withdrawnBy(commit.group))
+  }
+
+  #apply(events: readonly WatchEvent[], origin: Origin): void {
+    this.#origin = origin
+    const commit = this.#transactions.underWay
+    let changes: readonly Change[]
+    if (commit !== undefined && events.some(({ value }) => value === commit.id)) {
+      commit.landed = true
+      changes = commit.written
+      // They may have gone with the lease before.
+      this.#facts.forget(withdrawnBy(commit.group))
+      for (const one of commit.group.staged) {
+        this.#publish(one.changes)
+        if (one.failure === undefined) one.job.resolve()
+      }
+    } else {
+      changes = events.flatMap((event) => decodeObject(this.#objects, event.key, event.value))
+      this.#publish(changes)
+      this.#facts.hear(changes)
+    }
+    this.#parts.replica.write(this.#revision, changes, this.#origin)
+    this.#wake()
+  }
+
+  #publish(changes: readonly Change[]): void {
+    if (changes.length === 0) return
+    this.#revision += 1
+    this.#objects.apply(changes)
+    this.#watchers.tell(Object.freeze({ revision: this.#revision, changes }))
+  }
+
+  async #waitOnline(): Promise<boolean> {
+    if (this.#online) return true
+    await this.#until(() => this.#online, this.#offlineSince + graceMs)
+    return this.#online
+  }
+
+  async #until(holds: () => boolean, deadline: number): Promise<void> {
+    while (!holds()) {
+      const left = deadline - this.#clock.now()
+      if (left <= 0) return
+      await new Promise<void>((resolve) => {
+        const done = () => {
+          stop()
+          this.#waits.delete(done)
+          resolve()
+        }
+        const stop = this.#clock.after(left, done)
+        this.#waits.add(done)
+      })
+    }
+  }
+
+  #wake(): void {
+    for (const done of [...this.#waits]) done()
+  }
+}
+
+function withdrawnBy({ changes }: Group): readonly string[] {
+  return changes.filter(({ value }) => value === undefined).map(nameOf)
+}

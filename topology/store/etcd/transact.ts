@@ -1,0 +1,249 @@
+/**
+ * Transactions at etcd: run on what this host knows, written if nobody changed that since, run again
+ * otherwise. Those that wait share a commit, and never each other's refusal.
+ */
+import { randomUUID } from 'node:crypto'
+import debug from 'debug'
+import { StoreError } from '../../error.ts'
+import type { Written } from '../leveldb.ts'
+import type { Objects } from '../objects.ts'
+import { type Group, type Job, type Staged, stageJobs } from '../transaction.ts'
+import type { EtcdCalls } from './client.ts'
+import type { Clock } from './clock.ts'
+import { describeLargest, never, planCommit } from './commit.ts'
+import { headKey, writerKey } from './history.ts'
+import type { Lease } from './lease.ts'
+import type { Comparison, Operation } from './message.ts'
+
+const log = debug('midonet:etcd')
+
+const limits = {
+  /** How long a transaction waits for its outcome. */
+  outcomeMs: 10_000,
+  attempts: 200,
+  backoffMs: 4,
+  backoffMsMax: 200,
+  /** Between looks whether etcd without space takes changes again. */
+  spaceMs: 5_000,
+} as const
+
+/** Codes of refusals for what other objects are now. */
+const doubtful: ReadonlySet<string> = new Set(['CONFLICT', 'IN_USE', 'PRECONDITION_FAILED'])
+
+/** A commit under way, which the store looks for among what etcd tells. */
+export interface Commit {
+  readonly id: string
+  readonly group: Group
+  /** The group's changes. */
+  readonly written: readonly Written[]
+  landed: boolean
+}
+
+/** What the store knows, and how to wait for more. */
+export interface Ground {
+  readonly objects: Objects
+  readonly etcdRevision: number
+  /** Why etcd cannot be reached. */
+  readonly failure: StoreError
+  waitOnline(): Promise<boolean>
+  until(holds: () => boolean, deadline: number): Promise<void>
+  /** Facts that the host withdraws; whether one of them was to be written again. */
+  forget(names: readonly string[]): boolean
+}
+
+interface Parts {
+  readonly client: EtcdCalls
+  readonly lease: Lease
+  readonly host: string
+  readonly clock: Clock
+}
+
+export class EtcdTransactions {
+  readonly #parts: Parts
+  readonly #ground: Ground
+  readonly #clock: Clock
+  #commit: Commit | undefined
+  /** Why etcd takes no changes, and how to stop looking whether it does again. */
+  #full: { readonly why: StoreError; readonly stop: () => void } | undefined
+
+  constructor(parts: Parts, ground: Ground) {
+    this.#parts = parts
+    this.#ground = ground
+    this.#clock = parts.clock
+  }
+
+  get underWay(): Commit | undefined {
+    return this.#commit
+  }
+
+  /** Why etcd is followed, but takes no changes. */
+  get problem(): string | undefined {
+    return this.#full?.why.message
+  }
+
+  close(): void {
+    this.#full?.stop()
+  }
+
+  /** Runs the group until nothing came between, which is bounded. */
+  async run(jobs: readonly Job[]): Promise<void> {
+    const deadline = this.#clock.now() + limits.outcomeMs
+    let isCurrent = false
+    for (let attempt = 0; attempt < limits.attempts; attempt++) {
+      const isOnline = await this.#ground.waitOnline()
+      if (!isOnline) return this.#refuse(jobs)
+      const group = stageJobs(this.#ground.objects, jobs)
+      // What is withdrawn while it is to be written again stays away: the group may do both.
+      if (this.#ground.forget(group.staged.flatMap(({ missed }) => [...missed]))) continue
+      const writes = group.staged.filter(({ changes }) => changes.length > 0).length
+      // What failed or found nothing to do must not have looked at what is old.
+      if (writes < jobs.length && !isCurrent) {
+        isCurrent = await this.#catchUp(deadline)
+        continue
+      }
+      try {
+        if (writes === 0 || (await this.#try(group, deadline))) return settle(group)
+      } catch (error) {
+        if (codeOf(error) !== 'TOO_LARGE') throw error
+        if (jobs.length > 1) return this.#runApart(jobs)
+        throw tooLarge(group, error)
+      }
+      isCurrent = false
+      await this.#clock.sleep(
+        Math.random() * Math.min(limits.backoffMs * 1.5 ** attempt, limits.backoffMsMax),
+      )
+      if (this.#clock.now() > deadline) break
+    }
+    throw new StoreError('BUSY', 'other hosts change the topology all the time; try again later')
+  }
+
+  /** Each half for itself: together they are more than etcd takes at once. */
+  async #runApart(jobs: readonly Job[]): Promise<void> {
+    const middle = jobs.length >> 1
+    for (const half of [jobs.slice(0, middle), jobs.slice(middle)])
+      await this.run(half).catch((error) => {
+        for (const job of half) job.reject(error)
+      })
+  }
+
+  /**
+   * Without etcd what changes nothing is answered from what is known, each for itself, since none of
+   * the others is done. What another host may have changed is no reason to refuse anything, and none
+   * to say that what is to go is gone: it may have come after what is known.
+   */
+  #refuse(jobs: readonly Job[]): void {
+    for (const job of jobs) {
+      const { staged } = stageJobs(this.#ground.objects, [job])
+      const isDoubtful = staged.some(
+        ({ changes, failure, missed }) =>
+          changes.length > 0 || missed.size > 0 || doubtful.has(codeOf(failure?.reason)),
+      )
+      if (isDoubtful) job.reject(this.#ground.failure)
+      else settle({ staged })
+    }
+  }
+
+  /** Waits until all that etcd has now is seen. True when there was nothing to wait for or it came. */
+  async #catchUp(deadline: number): Promise<boolean> {
+    const before = this.#ground.etcdRevision
+    const { entries } = await this.#parts.client.range({ key: headKey })
+    const last = entries[0]?.modRevision ?? 0
+    await this.#seen(last, deadline)
+    return before === this.#ground.etcdRevision || this.#ground.etcdRevision >= last
+  }
+
+  /** Commits; false when another transaction came between. @throws StoreError */
+  async #try(group: Group, deadline: number): Promise<boolean> {
+    const id = randomUUID()
+    const { compare, operations, needsLease, written } = planCommit(id, group.changes, {
+      writer: writerKey(this.#parts.host),
+      modifiedBy: this.#ground.etcdRevision,
+      lease: this.#parts.lease.id,
+    })
+    const commit: Commit = { id, group, written, landed: false }
+    if (needsLease) await this.#parts.lease.take()
+    this.#commit = commit
+    try {
+      while (true) {
+        const answer = await this.#send(compare, operations, deadline)
+        if (answer !== undefined) {
+          await this.#seen(answer.succeeded ? answer.revision : answer.seen, deadline)
+          if (commit.landed || !answer.succeeded) return commit.landed
+        }
+        if (this.#clock.now() > deadline) throw outcomeUnknown()
+        await this.#clock.sleep(limits.backoffMs)
+        // The reply was lost. Unless the watch has confirmed the commit, it is sent again, and its
+        // comparisons prevent it from being applied twice.
+        if (commit.landed) return true
+      }
+    } finally {
+      this.#commit = undefined
+    }
+  }
+
+  /** Undefined when it is not known whether it was done. */
+  async #send(compare: readonly Comparison[], operations: readonly Operation[], deadline: number) {
+    try {
+      return await this.#parts.client.txn(compare, operations)
+    } catch (error) {
+      if (!(error instanceof StoreError)) throw error
+      if (error.code === 'NO_SPACE') this.#noteFull(error)
+      if (error.code === 'NOT_FOUND') {
+        // The lease is gone; the transaction was refused for it, so it can be sent again.
+        this.#parts.lease.lost()
+        await this.#parts.lease.take()
+        return undefined
+      }
+      if (error.code !== 'UNREACHABLE') throw error
+      // It may have been done: whoever waits for it must not be told that it was not.
+      if (this.#clock.now() > deadline) throw outcomeUnknown()
+      return undefined
+    }
+  }
+
+  /** Says so until etcd would take a change: one is offered that can never be done. */
+  #noteFull(why: StoreError): void {
+    this.#full?.stop()
+    log('%s', why.message)
+    const stop = this.#clock.every(limits.spaceMs, async () => {
+      try {
+        await this.#parts.client.txn([never], [{ put: headKey, value: '' }])
+        stop()
+        this.#full = undefined
+      } catch (error) {
+        log('still no space: %s', error)
+      }
+    })
+    this.#full = { why, stop }
+  }
+
+  async #seen(revision: number, deadline: number): Promise<void> {
+    await this.#ground.until(() => this.#ground.etcdRevision >= revision, deadline)
+    if (this.#ground.etcdRevision < revision) throw outcomeUnknown()
+  }
+}
+
+/** Answers those that are not answered with the commit itself. */
+function settle({ staged }: { readonly staged: readonly Staged[] }): void {
+  for (const { job, failure } of staged) {
+    if (failure === undefined) job.resolve()
+    else job.reject(failure.reason)
+  }
+}
+
+function codeOf(reason: unknown): string {
+  return reason instanceof Error && 'code' in reason ? String(reason.code) : ''
+}
+
+function tooLarge({ changes }: Group, cause: unknown): StoreError {
+  const reason = cause instanceof Error ? cause.message : String(cause)
+  const message = `${describeLargest(changes)}; split it up (${reason})`
+  return new StoreError('TOO_LARGE', message, { cause })
+}
+
+function outcomeUnknown(): StoreError {
+  return new StoreError(
+    'OUTCOME_UNKNOWN',
+    'etcd broke off while the change was written; look whether it is there before trying again',
+  )
+}

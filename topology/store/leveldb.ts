@@ -1,0 +1,324 @@
+/**
+ * The embedded engine: LevelDB in a folder of one host.
+ *
+ *   /midonet/v1/<kind>/<id>   one object as JSON
+ *   /midonet/meta/format      of the objects (format.ts)
+ *   /midonet/meta/revision    the last commit
+ *   /midonet/meta/digest      over all objects: LevelDB skips damaged records of its log in silence
+ *
+ *   file midonet.data         there once something was written: LevelDB takes a damaged log for an
+ *                             empty one, and would begin anew
+ *
+ * Each write is one synchronous batch with the metadata in it, so a crash leaves whole
+ * transactions only. After a write that failed nobody knows what the disk has: it is made what memory
+ * is as soon as it takes that.
+ */
+import { existsSync } from 'node:fs'
+import { mkdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { ClassicLevel } from 'classic-level'
+import { StoreError } from '../error.ts'
+import { type Kind, kinds } from '../model.ts'
+import { parseObject } from '../parse.ts'
+import { isEphemeral } from '../schema/host.ts'
+import { Digest } from './digest.ts'
+import { formatOf, type Migration, migrate, refuseNewer, type Stored } from './format.ts'
+import { Objects } from './objects.ts'
+import { type Journal, ReplicaStore, type Snapshot } from './replica.ts'
+import type { Change, Entry, Revision, Store } from './store.ts'
+
+export const objectPrefix = '/midonet/v1/'
+const formatKey = '/midonet/meta/format'
+const revisionKey = '/midonet/meta/revision'
+const digestKey = '/midonet/meta/digest'
+/** Of a replica of etcd: which cluster, and which of its revisions. */
+const originKey = '/midonet/meta/origin'
+/** A file beside LevelDB's own. */
+const markName = 'midonet.data'
+const metaKeys: readonly string[] = [formatKey, revisionKey, digestKey, originKey]
+
+type Level = ClassicLevel<string, string>
+type Batch = ReturnType<Level['batch']>
+
+interface Meta {
+  readonly revision: Revision
+  readonly origin: string | undefined
+  readonly digest: Digest
+}
+
+/** A change with its value as JSON, where that has been made already. */
+export type Written = Change & { readonly text?: string | undefined }
+
+/** Opens the store in folder `dir`, made when it is not there; one process at a time. */
+export async function openLevelDbStore(dir: string, steps?: readonly Migration[]): Promise<Store> {
+  const { journal, snapshot } = await openJournal(dir, steps)
+  return new ReplicaStore(journal, snapshot)
+}
+
+/** What an etcd engine keeps on this host, so that it can start without etcd. */
+export interface LevelReplica {
+  readonly snapshot: Snapshot
+  /** What was written with the last batch; undefined when it is new. */
+  readonly origin: string | undefined
+  write(revision: Revision, changes: readonly Written[], origin: string): Promise<void>
+  /** Makes the disk what memory is, which `now` tells once the disk can be written. */
+  mend(now: () => State): Promise<void>
+  close(): Promise<void>
+}
+
+/** Opens the replica in `dir`, made when it is not there. @throws StoreError */
+export async function openLevelReplica(dir: string): Promise<LevelReplica> {
+  const { journal, snapshot, origin } = await openJournal(dir)
+  return replicaOf(journal, snapshot, origin)
+}
+
+/** A replica whose folder cannot be opened now; `mend` tries again. */
+export function unopenedReplica(dir: string): LevelReplica {
+  const snapshot = { revision: 0, objects: new Objects() }
+  return replicaOf(new LevelJournal(dir), snapshot, undefined)
+}
+
+function replicaOf(
+  journal: LevelJournal,
+  snapshot: Snapshot,
+  origin: string | undefined,
+): LevelReplica {
+  return {
+    snapshot,
+    origin,
+    write: (revision, changes, at) => journal.write(revision, changes, at),
+    mend: (now) => journal.mend(now),
+    close: () => journal.close(),
+  }
+}
+
+async function openJournal(dir: string, steps?: readonly Migration[]) {
+  const level = await openLevel(dir)
+  try {
+    const digest = new Digest()
+    const { isEarlier, ...snapshot } = await load(level, { dir, digest, steps })
+    const journal = new LevelJournal(dir, { level, digest }, formatOf(steps))
+    const origin = await level.get(originKey)
+    if (isEarlier) await journal.overwrite(() => ({ ...snapshot, origin }))
+    return { journal, snapshot, origin }
+  } catch (error) {
+    await level.close()
+    throw error
+  }
+}
+
+/** What memory has; `origin` is there for a replica only. */
+export interface State extends Snapshot {
+  readonly origin?: string | undefined
+}
+
+interface Opened {
+  readonly level: Level
+  readonly digest: Digest
+}
+
+class LevelJournal implements Journal {
+  readonly #dir: string
+  readonly #format: number
+  /** Undefined while the folder cannot be opened. */
+  #opened: Opened | undefined
+  #isMarked: boolean
+
+  constructor(dir: string, opened?: Opened, format = formatOf()) {
+    this.#dir = dir
+    this.#opened = opened
+    this.#format = format
+    this.#isMarked = existsSync(join(dir, markName))
+  }
+
+  /** With `origin` everything is written, and the system may lose the last batches in a crash. */
+  async write(revision: Revision, changes: readonly Written[], origin?: string): Promise<void> {
+    const { level, digest } = this.#whole()
+    const batch = level.batch()
+    for (const { kind, id, value, text: known } of changes) {
+      if (isEphemeral(kind) && origin === undefined) continue
+      const key = objectKey(kind, id)
+      const text = value === undefined ? undefined : (known ?? JSON.stringify(value))
+      digest.set(key, text)
+      if (text === undefined) batch.del(key)
+      else batch.put(key, text)
+    }
+    await this.#commit(batch, { revision, origin, digest })
+  }
+
+  async mend(now: () => State): Promise<void> {
+    await this.close()
+    this.#opened = { level: await openLevel(this.#dir), digest: new Digest() }
+    await this.overwrite(now)
+  }
+
+  /** Writes what `now` tells over whatever is there, in one batch. */
+  async overwrite(now: () => State): Promise<void> {
+    const { level } = this.#whole()
+    const held = new Map<string, string>()
+    for await (const [key, value] of level.iterator({ gte: objectPrefix })) held.set(key, value)
+    const { objects, revision, origin } = now()
+    const digest = new Digest()
+    const batch = level.batch()
+    for (const kind of kinds.filter((one) => !isEphemeral(one) || origin !== undefined))
+      for (const value of objects.list(kind)) {
+        const key = objectKey(kind, value.id)
+        const text = JSON.stringify(value)
+        digest.set(key, text)
+        if (held.get(key) !== text) batch.put(key, text)
+        held.delete(key)
+      }
+    for (const key of held.keys()) batch.del(key)
+    this.#opened = { level, digest }
+    await this.#commit(batch, { revision: Math.max(revision, 1), origin, digest })
+  }
+
+  async close(): Promise<void> {
+    await this.#opened?.level.close()
+    this.#opened = undefined
+  }
+
+  #whole(): Opened {
+    if (this.#opened !== undefined) return this.#opened
+    throw new StoreError('OPEN_FAILED', `the store ${this.#dir} is not open`)
+  }
+
+  async #commit(batch: Batch, { revision, origin, digest }: Meta): Promise<void> {
+    batch.put(formatKey, String(this.#format))
+    batch.put(revisionKey, String(revision))
+    batch.put(digestKey, digest.text)
+    if (origin !== undefined) batch.put(originKey, origin)
+    await batch.write({ sync: origin === undefined })
+    if (this.#isMarked) return
+    await writeFile(join(this.#dir, markName), 'this folder holds a store\n')
+    this.#isMarked = true
+  }
+}
+
+/** Where an object is kept, in every engine. */
+export function objectKey(kind: Kind, id: string): string {
+  return `${objectPrefix}${kind}/${id}`
+}
+
+async function openLevel(dir: string): Promise<Level> {
+  try {
+    // Of a read-only disk Node says ENOENT when it makes all folders, and the reason when it makes one.
+    await mkdir(dir, { recursive: true, mode: 0o700 }).catch(() => mkdir(dir, { mode: 0o700 }))
+    const level: Level = new ClassicLevel(dir)
+    await level.open()
+    return level
+  } catch (error) {
+    throw openError(dir, error)
+  }
+}
+
+/** What LevelDB says about a folder it cannot open is in the innermost cause. */
+function openError(dir: string, error: unknown): StoreError {
+  const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error
+  const code = cause instanceof Error && 'code' in cause ? cause.code : undefined
+  const reason = cause instanceof Error ? cause.message : String(cause)
+  switch (code) {
+    case 'LEVEL_LOCKED':
+      return new StoreError(
+        'LOCKED',
+        `the store ${dir} is open in another process; stop the agent that uses it`,
+        { cause: error },
+      )
+    case 'LEVEL_CORRUPTION':
+      return corrupt(dir, reason, error)
+    default:
+      return new StoreError(
+        'OPEN_FAILED',
+        `the store ${dir} cannot be opened: ${reason}; let its disk be written, or name another ` +
+          'folder (MIDONET_STATE_DIR)',
+        { cause: error },
+      )
+  }
+}
+
+function corrupt(dir: string, what: string, cause?: unknown): StoreError {
+  const message =
+    `the store ${dir} is damaged: ${what}; ` +
+    'restore the folder from a backup, or move it away to start empty'
+  return new StoreError('CORRUPT', message, { cause })
+}
+
+interface Loading {
+  readonly dir: string
+  readonly digest: Digest
+  readonly steps: readonly Migration[] | undefined
+}
+
+async function load(
+  level: Level,
+  { dir, digest, steps }: Loading,
+): Promise<Snapshot & { readonly isEarlier: boolean }> {
+  const objects = new Objects()
+  const meta = new Map<string, string>()
+  for await (const [key, value] of level.iterator({ lt: objectPrefix })) meta.set(key, value)
+  const format = readFormat(dir, meta, steps)
+  for await (const [key, value] of level.iterator({ gte: objectPrefix })) {
+    for (const { kind, value: object } of readObjects(dir, key, value, (stored) =>
+      migrate(stored, format, steps),
+    ))
+      objects.set(kind, object)
+    digest.set(key, value)
+  }
+  if (meta.size === 0 && objects.count === 0) {
+    if (existsSync(join(dir, markName))) throw corrupt(dir, 'nothing of what it held can be read')
+    return { revision: 0, objects, isEarlier: false }
+  }
+
+  const revision = Number(meta.get(revisionKey))
+  if (!Number.isSafeInteger(revision) || revision < 1) {
+    throw corrupt(dir, `${revisionKey} is no revision`)
+  }
+  if (meta.get(digestKey) !== digest.text) {
+    throw corrupt(dir, `its objects are not those of revision ${revision}`)
+  }
+  return { revision, objects, isEarlier: format < formatOf(steps) }
+}
+
+/** The format of what the store has. @throws StoreError */
+function readFormat(
+  dir: string,
+  meta: ReadonlyMap<string, string>,
+  steps: readonly Migration[] | undefined,
+): number {
+  if (meta.size === 0) return formatOf(steps)
+  const format = Number(meta.get(formatKey))
+  if (!Number.isSafeInteger(format) || format < 1) throw corrupt(dir, `${formatKey} is no format`)
+  refuseNewer(`the store ${dir}`, format, steps)
+  for (const key of meta.keys()) {
+    if (!metaKeys.includes(key)) throw corrupt(dir, `${key} does not belong here`)
+  }
+  return format
+}
+
+/** What a key has, which an earlier version may have written. @throws StoreError */
+function readObjects(
+  dir: string,
+  key: string,
+  text: string,
+  update: (stored: Stored) => readonly Stored[],
+): readonly Entry[] {
+  const [, name, id] = key.match(/^\/midonet\/v1\/([A-Za-z]+)\/(.+)$/) ?? []
+  try {
+    const value: unknown = JSON.parse(text)
+    if (name === undefined || Object(value).id !== id)
+      throw corrupt(dir, `${key} has the id ${Object(value).id}`)
+    return update({ kind: name, value }).map((stored) => entryOf(dir, key, stored))
+  } catch (error) {
+    if (error instanceof StoreError) throw error
+    const reason = error instanceof Error ? error.message : String(error)
+    throw corrupt(dir, `${key}: ${reason}`, error)
+  }
+}
+
+function entryOf(dir: string, key: string, { kind: name, value }: Stored): Entry {
+  const kind = kinds.find((one) => one === name)
+  if (kind === undefined) throw corrupt(dir, `${key} is of no kind this version knows`)
+  const object = parseObject(kind, value)
+  // Kind and value belong together; the type system cannot see it.
+  return { kind, id: object.id, value: object } as Entry
+}

@@ -1,0 +1,90 @@
+/**
+ * A topology as text, and from one store to another: a line of JSON for each object,
+ * `{"kind":"bridge","value":{…}}`, after a first line that names the format. Facts that live only
+ * while a host does are left out. Address groups have all their addresses in their lists.
+ */
+import { listWhole } from '../address-group.ts'
+import { StoreError, TopologyError } from '../error.ts'
+import { type Kind, kinds, type ObjectOf } from '../model.ts'
+import { parseObject } from '../parse.ts'
+import { isEphemeral } from '../schema/host.ts'
+import { formatOf, type Migration, migrate, refuseNewer, type Stored } from './format.ts'
+import type { Draft, Reader, Store } from './store.ts'
+
+const headerPattern = /^\{"midonet":"topology","format":(\d+)\}$/
+
+/** Kinds that earlier versions would refuse: written within others here, or told again by agents. */
+const leftOut: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
+
+/** All that is durable, as text. */
+export function exportText(reader: Reader): string {
+  const lines = kinds
+    .filter((kind) => !isEphemeral(kind) && !leftOut.includes(kind))
+    .flatMap((kind) => listWhole(reader, kind).map((value) => JSON.stringify({ kind, value })))
+  const header = `{"midonet":"topology","format":${formatOf()}}`
+  return `${[header, ...lines].join('\n')}\n`
+}
+
+/**
+ * Writes all objects of a text into an empty store, in one transaction. Returns how many.
+ * @throws StoreError NOT_EMPTY, FORMAT, or TOO_LARGE at etcd; TopologyError for what breaks a rule
+ */
+export async function importText(
+  store: Store,
+  text: string,
+  steps?: readonly Migration[],
+): Promise<number> {
+  const [first = '', ...lines] = text.split(/\r?\n/)
+  const format = Number(headerPattern.exec(first)?.[1])
+  if (!(format >= 1))
+    throw new StoreError('FORMAT', 'this is no topology; make one with: midonet store export FILE')
+  refuseNewer('the topology', format, steps)
+  let count = 0
+  await store.transact((draft) => {
+    count = 0
+    refuseFull(draft)
+    for (const [at, line] of lines.entries()) {
+      if (line === '') continue
+      for (const object of migrate(parseLine(line, at + 2), format, steps)) {
+        putStored(draft, object, at + 2)
+        count++
+      }
+    }
+  })
+  return count
+}
+
+function refuseFull(draft: Draft): void {
+  const held = kinds.find((kind) => !isEphemeral(kind) && draft.list(kind).length > 0)
+  if (held === undefined) return
+  const message = `the target has objects already (${held}); import into an empty store`
+  throw new StoreError('NOT_EMPTY', message)
+}
+
+function parseLine(line: string, number: number): Stored {
+  const object: unknown = parseJson(line, number)
+  const field = (name: string): unknown =>
+    Object.getOwnPropertyDescriptor(Object(object), name)?.value
+  return { kind: String(field('kind')), value: field('value') }
+}
+
+function putStored(draft: Draft, { kind: name, value }: Stored, number: number): void {
+  const kind = kinds.find((one) => one === name)
+  if (kind === undefined)
+    throw new TopologyError('INVALID', `line ${number}: ${name} is no kind of this version`)
+  put(draft, kind, value)
+}
+
+function put<K extends Kind>(draft: Draft, kind: K, value: unknown): void {
+  const object: ObjectOf<K> = parseObject(kind, value)
+  draft.put(kind, object)
+}
+
+function parseJson(line: string, number: number): unknown {
+  try {
+    return JSON.parse(line)
+  } catch (cause) {
+    const message = `line ${number} is no JSON; the file was cut or changed`
+    throw new StoreError('FORMAT', message, { cause })
+  }
+}

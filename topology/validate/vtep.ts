@@ -1,0 +1,30 @@
+/** Rules about hardware switches and their ports. */
+import { TopologyError } from '../error.ts'
+import type { Vtep, VtepPort } from '../model.ts'
+import type { Reader } from '../store/store.ts'
+import { vtepName } from '../vtep.ts'
+
+const vxlanPort = 4789
+
+/** Switches know one encapsulation only: `vxlan_over_ipv4` of vtep(5). */
+export function checkVtep(vtep: Vtep, outcome: Reader): void {
+  const { encapsulation, udpPort = vxlanPort, name } = outcome.get('tunnelZone', vtep.zone) ?? {}
+  const isOverIpv6 = outcome
+    .list('zoneMember')
+    .some(({ zone, address }) => zone === vtep.zone && address.includes(':'))
+  if (encapsulation === 'vxlan' && udpPort === vxlanPort && !isOverIpv6) return
+  throw new TopologyError(
+    'INVALID',
+    `vtep ${vtepName(vtep)}: switches speak VXLAN over IPv4 on UDP port ${vxlanPort} only, and ` +
+      `tunnel zone ${name ?? vtep.zone} does not; give the switch a zone that does`,
+  )
+}
+
+/** The port leads to the switch and nowhere else. */
+export function checkVtepPort({ id, bridge }: VtepPort, outcome: Reader): void {
+  const port = outcome.get('port', id)
+  const isFree = port?.peer === undefined && outcome.get('binding', id) === undefined
+  if (isFree && port?.kind === 'bridge' && port.bridge === bridge) return
+  const message = `port ${id} leads to a switch, so it cannot be linked, bound or moved; add another port`
+  throw new TopologyError('INVALID', message)
+}
