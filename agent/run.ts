@@ -1,4 +1,5 @@
 /** The agent of one host: wires driver, topology, gateway and the forwarding worker. */
+
 import { mkdirSync, rmSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
@@ -15,40 +16,36 @@ import { inNamespace } from '../datapath/linux/namespace.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
 import { openDocker } from '../driver/engine/docker.ts'
-import { namesIn } from '../driver/engine/names.ts'
 import { removeSpeakers, type Speakers } from '../gateway/bgp/speakers.ts'
 import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
+import { errorMessage } from '../text/error.ts'
 import { HeldRemovals } from '../topology/deletion-guard.ts'
 import { StoreError } from '../topology/error.ts'
-import type { Store } from '../topology/store/store.ts'
+import type { Revision, Store } from '../topology/store/store.ts'
+import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
+import { diagnosticHandlers } from './diagnostics.ts'
 import { RefusedTraffic } from './flows/denied.ts'
-import { chooseFlows, passedFlows } from './flows/list.ts'
 import { FlowLog } from './flows/log.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
 import { offerHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
-import { nameIds } from './name-ids.ts'
 import { OpenStack } from './openstack/openstack.ts'
 import { doubtfulVariables, readSettings, type Settings } from './settings.ts'
 import {
   collectStatus,
   findProblems,
-  namesFromDocker,
+  listDockerNetworks,
   type Parts,
   repairsOf,
 } from './status/collect.ts'
 import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
 import { readTimers, type Timers } from './timers.ts'
-import { traceBetween } from './trace/between.ts'
-import { findTraceRequest, formatStories, listTraces } from './trace/list.ts'
-import { expandTracePacket, findTracePort } from './trace/packet.ts'
-import { listFastConnections } from './worker/conntrack.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
 import { Forwarding, type ForwardingListener } from './worker/supervisor.ts'
 import { removeTunnels } from './worker/tunnel.ts'
@@ -96,14 +93,19 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   // Told to whoever needs it; here it must only not be unhandled before somebody asks.
   opening.catch(() => {})
   let parts: Parts = { settings, docker, held, links }
+  const store = opening.then((opened) => opened.store)
+  const settled = async (revision: Revision) => {
+    const { store, forwarding, gateway } = await opening
+    await gateway.settled(revision)
+    // The gateway may have written a later revision with the NAT rules of its uplinks.
+    await forwarding.settled(Math.max(revision, store.revision))
+  }
 
   // The sockets first: Docker gives a plugin only seconds to answer.
   const driver = await startDriver({
     socketPath: settings.pluginSocket,
     managed: managedOf(settings, waiting),
-    apiSocketPath: join(settings.runDir, 'agent.sock'),
-    apiTls: apiTlsOf(settings),
-    store: opening.then(({ store }) => store),
+    store,
     hostId: opening.then(({ hostId }) => hostId),
     links,
     held,
@@ -113,62 +115,31 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     openContainer,
     ...containerAccessOf(settings),
     wayTo: async (hostPort) => (await opening).gateway.wayTo(hostPort),
-    settled: async (revision) => {
-      const { store, forwarding, gateway } = await opening
-      await gateway.settled(revision)
-      // What the gateway wrote upon it, too: the NAT of its uplinks.
-      await forwarding.settled(Math.max(revision, store.revision))
-    },
+    settled,
+    timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
+  })
+  const dockerNetworks = () => listDockerNetworks(parts)
+  const api = await startApi({
+    socketPath: join(settings.runDir, 'agent.sock'),
+    tls: apiTlsOf(settings),
+    driver,
+    held,
+    store,
+    settled,
     status: () => collectStatus(parts),
     neutron: async (call, body) => (await opening).openStack.answer(call, body),
     console: () => pages,
     metrics: () => metrics.text(),
-    timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
-    trace: async (port, packet) => {
-      const { store, forwarding } = await opening
-      const seen = await namesFromDocker(parts)
-      const attached = store
-        .list('endpoint')
-        .flatMap(({ id, cni }) => (cni === undefined ? [] : [{ id, container: cni.container }]))
-      const endpoints = [...(seen?.flatMap((network) => network.endpoints) ?? []), ...attached]
-      const id = findTracePort(store, port, endpoints)
-      const result = await forwarding.trace(id, expandTracePacket(store, id, packet))
-      return { ...result, text: nameIds(result.text, seen) }
-    },
-    path: async (from, to) => {
-      const { store, forwarding } = await opening
-      const known = namesIn((await namesFromDocker(parts)) ?? [])
-      const names = new Map([...driver.names(), ...known])
-      return traceBetween(store, { from, to }, names, (port, packet) =>
-        forwarding.converse(port, packet),
-      )
-    },
-    flows: async (filter) => {
-      const { store, forwarding } = await opening
-      const traffic = await forwarding.traffic()
-      const passed = passedFlows(store, driver.names(), traffic, Date.now())
-      return { flows: chooseFlows(passed, refused.list(), filter), isCut: traffic.isCut }
-    },
-    traces: async (request) => {
-      const { store, forwarding } = await opening
-      if (request === undefined) return { text: listTraces(store, await forwarding.stories()) }
-      const answer = await forwarding.stories(findTraceRequest(store, request))
-      const text = formatStories(answer)
-      return { ...answer, text: nameIds(text, await namesFromDocker(parts)) }
-    },
-    dpctl: async (command, words) => {
-      const { forwarding, fastPath, store } = await opening
-      const text = await forwarding.dpctl(command, words)
-      if (command !== 'dump-conntrack') return { text }
-      const all = [text, ...listFastConnections(fastPath, store)].join('\n').trimStart()
-      return { text: nameIds(all, await namesFromDocker(parts)) }
-    },
+    ...diagnosticHandlers({ opened: opening, driver, denied: refused, dockerNetworks }),
+  }).catch(async (error: unknown) => {
+    await driver.close()
+    throw error
   })
   process.on('SIGHUP', () => {
     try {
-      driver.reload()
+      api.reload()
     } catch (error) {
-      console.error(`midonet: not read again: ${error instanceof Error ? error.message : error}`)
+      console.error(`midonet: not read again: ${errorMessage(error)}`)
     }
   })
   writePidFile(settings.runDir)
@@ -181,7 +152,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     events.close()
     pages?.close()
     parts.openStack?.close()
-    await driver.close()
+    await Promise.all([driver.close(), api.close()])
     const opened = await opening.catch(() => undefined)
     opened?.stopFollowing()
     await opened?.vteps.close()
@@ -200,7 +171,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     log('ready')
     events.start(async () => describeReady(await collectStatus(parts)))
   } catch (error) {
-    console.error(`midonet: ${error instanceof Error ? error.message : error}`)
+    console.error(`midonet: ${errorMessage(error)}`)
     await stop(1)
   }
 }

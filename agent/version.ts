@@ -1,6 +1,7 @@
+/** The product version. */
 import { readFileSync } from 'node:fs'
 
-/** This build's version, from package.json beside or above the built files. */
+/** The version in package.json, which is two folders above the built file. */
 export const version: string = JSON.parse(
   readFileSync(new URL('../../package.json', import.meta.url), 'utf8'),
 ).version

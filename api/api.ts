@@ -1,15 +1,17 @@
 /** The agent's own API on a unix socket for root: status, traces, and the topology. */
+
 import createDebug from 'debug'
 import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
+import { errorMessage } from '../text/error.ts'
+import { replaceKnownIds } from '../text/names.ts'
 import { InvalidObjectError, StoreError, TopologyError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { exportText } from '../topology/store/transfer.ts'
 import { LoopbackConsole } from './console-loopback.ts'
 import type { ConsoleView, Preview } from './console-view.ts'
-import { DriverError, within } from './error.ts'
+import { ApiError, within } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
-import { tellNames } from './names.ts'
 import { createObjectsRouter } from './objects.ts'
 import { type Operation, readOperations, transactionSchema } from './operation.ts'
 import { readRequest, requests } from './request.ts'
@@ -74,7 +76,7 @@ export function createApi(settings: ApiSettings): Express {
     response.json(await within(limits.answerMs, late, work))
   }
   app.post('/neutron/:call', ...readJsonBodies(limits.neutronSizeMax), (request, response) => {
-    if (neutron === undefined) throw new DriverError('NOT_FOUND', 'no cloud is served here')
+    if (neutron === undefined) throw new ApiError('NOT_FOUND', 'no cloud is served here')
     return answer(response, neutron(String(request.params.call), request.body))
   })
   app.use(...readJsonBodies(limits.bodySizeMax))
@@ -82,7 +84,7 @@ export function createApi(settings: ApiSettings): Express {
   // All of one revision, secrets too, for `midonet store export` beside a running agent.
   app.get('/topology', (request, response) => {
     if (request.secure)
-      throw new DriverError('FORBIDDEN', 'the whole topology holds secrets; ask on the host itself')
+      throw new ApiError('FORBIDDEN', 'the whole topology holds secrets; ask on the host itself')
     return answer(
       response,
       store.then((opened) => ({ text: exportText(opened) })),
@@ -93,27 +95,27 @@ export function createApi(settings: ApiSettings): Express {
   app.post('/repair', (request, response) => {
     const { source } = readRequest('repair', requests.repair, request.body)
     const sources = confirm?.(source) ?? []
-    if (sources.length === 0) throw new DriverError('NOT_FOUND', nothingHeld(source))
+    if (sources.length === 0) throw new ApiError('NOT_FOUND', nothingHeld(source))
     response.json({ text: `${sources.join(', ')}: what is gone there will be removed` })
   })
   app.get('/names', (_, response) => {
     response.json(Object.fromEntries(names?.() ?? []))
   })
   app.post('/cni', async (request, response) => {
-    if (cni === undefined) throw new DriverError('NOT_FOUND', 'no containers are attached here')
+    if (cni === undefined) throw new ApiError('NOT_FOUND', 'no containers are attached here')
     response.json(await cni(request.body))
   })
   app.use('/v1', createObjectsRouter({ store, settled }))
   app.use((request) => {
     const what = `${request.method} ${request.path.slice(0, 80)}`
-    throw new DriverError('NOT_FOUND', `no such resource: ${what}`)
+    throw new ApiError('NOT_FOUND', `no such resource: ${what}`)
   })
   app.use((error: unknown, _: Request, response: Response, next: NextFunction) => {
     log('api: %s', error)
     if (response.headersSent) return next(error)
-    const text = error instanceof Error ? error.message : String(error)
+    const text = errorMessage(error)
     // What has no name its client may know by another.
-    const message = tellNames(text, names?.() ?? new Map(), (id) => id)
+    const message = replaceKnownIds(text, names?.() ?? new Map())
     const status = statusOf(error)
     const unnamed = status < 500 ? 'INVALID_REQUEST' : 'INTERNAL'
     const code = error instanceof Error && 'code' in error ? String(error.code) : unnamed
@@ -135,22 +137,22 @@ function serveForwarding(
   })
   app.post('/path', (request, response) => {
     const { from, to } = readRequest('path', requests.path, request.body)
-    if (path === undefined) throw new DriverError('NOT_FOUND', 'no forwarding runs here')
+    if (path === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
     return answer(response, refusing(path(from, to)))
   })
   app.get('/flows', (request, response) => {
     const filter = readRequest('flows', requests.flows, request.query)
-    if (flows === undefined) throw new DriverError('NOT_FOUND', 'no forwarding runs here')
+    if (flows === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
     return answer(response, flows(filter))
   })
   app.get(['/traces', '/traces/:id'], (request, response) => {
-    if (traces === undefined) throw new DriverError('NOT_FOUND', 'no forwarding runs here')
+    if (traces === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
     const id: unknown = request.params.id
     return answer(response, refusing(traces(typeof id === 'string' ? id : undefined)))
   })
   app.post('/dpctl', (request, response) => {
     const { command, words } = readRequest('dpctl', requests.dpctl, request.body)
-    if (dpctl === undefined) throw new DriverError('NOT_FOUND', 'no datapath runs here')
+    if (dpctl === undefined) throw new ApiError('NOT_FOUND', 'no datapath runs here')
     return answer(response, refusing(dpctl(command, words)))
   })
 }
@@ -164,11 +166,11 @@ function serveScreens(
   const loopback = new LoopbackConsole(app)
   const source = () => {
     const found = settings.console?.()
-    if (found === undefined) throw new DriverError('BUSY', 'the agent is starting; try again')
+    if (found === undefined) throw new ApiError('BUSY', 'the agent is starting; try again')
     return found
   }
   app.post('/console', async (request, response) => {
-    if (request.secure) throw new DriverError('FORBIDDEN', 'the console is at this address already')
+    if (request.secure) throw new ApiError('FORBIDDEN', 'the console is at this address already')
     const { port } = readRequest('console', requests.console, request.body)
     response.json({ url: await loopback.open(port) })
   })
@@ -180,8 +182,7 @@ function serveScreens(
     return answer(response, source().preview(readOperations(body)))
   })
   app.get('/metrics', async (_, response) => {
-    if (settings.metrics === undefined)
-      throw new DriverError('NOT_FOUND', 'nothing is measured here')
+    if (settings.metrics === undefined) throw new ApiError('NOT_FOUND', 'nothing is measured here')
     const text = await within(limits.answerMs, late, settings.metrics())
     response.type('text/plain; version=0.0.4').send(text)
   })
@@ -197,12 +198,12 @@ async function refusing(work: Promise<unknown>): Promise<unknown> {
   try {
     return await work
   } catch (error) {
-    const message = error instanceof Error ? error.message : String(error)
-    throw new DriverError('INVALID_REQUEST', message, { cause: error })
+    const message = errorMessage(error)
+    throw new ApiError('INVALID_REQUEST', message, { cause: error })
   }
 }
 
-const statuses: Partial<Record<DriverError['code'], number>> = {
+const statuses: Partial<Record<ApiError['code'], number>> = {
   INVALID_REQUEST: 400,
   UNAUTHORIZED: 401,
   FORBIDDEN: 403,
@@ -214,7 +215,7 @@ const statuses: Partial<Record<DriverError['code'], number>> = {
 }
 
 function statusOf(error: unknown): number {
-  if (error instanceof DriverError) return statuses[error.code] ?? 500
+  if (error instanceof ApiError) return statuses[error.code] ?? 500
   if (error instanceof InvalidObjectError) return 400
   if (error instanceof TopologyError) return error.code === 'INVALID' ? 400 : 409
   if (error instanceof StoreError) return 503

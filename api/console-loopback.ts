@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
 import express, { type Express } from 'express'
 import { servePage } from './console-page.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
 import { answerRefusal, digestOf, requireToken } from './token.ts'
 
@@ -21,14 +21,14 @@ export class LoopbackConsole {
     this.#api = api
   }
 
-  /** The page's address with its token; port 0 takes a free one. @throws DriverError code `CONFLICT` */
+  /** The page's address with its token; port 0 takes a free one. @throws ApiError code `CONFLICT` */
   async open(port: number): Promise<string> {
     if (this.#open?.server.listening && [0, Number(this.#open.url.port)].includes(port))
       return this.#open.url.href
     const token = randomBytes(24).toString('base64url')
     const server = this.#serve(token).listen(port, '127.0.0.1').unref()
     await once(server, 'listening').catch((cause) => {
-      throw new DriverError('CONFLICT', `${cause.message}; choose another --port`, { cause })
+      throw new ApiError('CONFLICT', `${cause.message}; choose another --port`, { cause })
     })
     this.#open?.server.close().closeAllConnections()
     const url = new URL(`http://127.0.0.1:${Object(server.address()).port}/#token=${token}`)
@@ -49,7 +49,7 @@ export class LoopbackConsole {
     )
     app.use((request, _, next) => {
       if (!asked.includes(request.path))
-        throw new DriverError('FORBIDDEN', 'this port serves the console only')
+        throw new ApiError('FORBIDDEN', 'this port serves the console only')
       idle.refresh()
       next()
     })

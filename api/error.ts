@@ -1,36 +1,27 @@
-/** A call is refused; the message goes to Docker's user and says what to change. */
-export class DriverError extends Error {
-  override readonly name = 'DriverError'
+/** The error class of the agent's HTTP API. */
+import { withTimeout } from '../text/error.ts'
+
+/** A rejected API request. The client receives the code and the message. */
+export class ApiError extends Error {
+  override readonly name = 'ApiError'
   readonly code:
     | 'INVALID_REQUEST'
-    | 'UNKNOWN_OPTION'
     | 'INVALID_OPTION'
     | 'NOT_FOUND'
     | 'CONFLICT'
-    | 'OVERLAP'
-    | 'PORT_IN_USE'
-    | 'NOT_READY'
     | 'TIMEOUT'
     | 'BUSY'
     | 'PRECONDITION_FAILED'
     | 'UNAUTHORIZED'
     | 'FORBIDDEN'
 
-  constructor(code: DriverError['code'], message: string, options?: ErrorOptions) {
+  constructor(code: ApiError['code'], message: string, options?: ErrorOptions) {
     super(message, options)
     this.code = code
   }
 }
 
-/** Waits at most `ms`. @throws DriverError code `TIMEOUT` with `message` */
-export async function within<T>(ms: number, message: string, work: Promise<T>): Promise<T> {
-  let timer: NodeJS.Timeout | undefined
-  const late = new Promise<never>((_, reject) => {
-    timer = setTimeout(() => reject(new DriverError('TIMEOUT', message)), ms)
-  })
-  try {
-    return await Promise.race([work, late])
-  } finally {
-    clearTimeout(timer)
-  }
+/** Waits at most `ms` for `work`. @throws ApiError code `TIMEOUT` with `message` */
+export function within<T>(ms: number, message: string, work: Promise<T>): Promise<T> {
+  return withTimeout(ms, work, () => new ApiError('TIMEOUT', message))
 }

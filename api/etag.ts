@@ -1,6 +1,6 @@
 /** Entity tags (RFC 9110 section 8.8.3): the same object has the same tag with every agent. */
 import { createHash } from 'node:crypto'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
 /** A strong tag of an object, quotes included. */
 export function etagOf(value: object): string {
@@ -18,19 +18,19 @@ export interface Precondition {
 
 /**
  * Holds a change back when the object is not as its sender saw it.
- * @throws DriverError code `PRECONDITION_FAILED`
+ * @throws ApiError code `PRECONDITION_FAILED`
  */
 export function checkPrecondition(
   { ifMatch, ifNoneMatch }: Precondition,
   standing: object | undefined,
 ): void {
   if (ifMatch !== undefined && !names(ifMatch, standing))
-    throw new DriverError(
+    throw new ApiError(
       'PRECONDITION_FAILED',
       'the object has changed or gone since it was read (If-Match); read it again',
     )
   if (ifNoneMatch !== undefined && names(ifNoneMatch, standing))
-    throw new DriverError('PRECONDITION_FAILED', 'the object is there already (If-None-Match)')
+    throw new ApiError('PRECONDITION_FAILED', 'the object is there already (If-None-Match)')
 }
 
 /** Whether a list of tags, or `*`, names the object. */

@@ -2,9 +2,9 @@
 import express, { type RequestHandler } from 'express'
 import { decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
-/** @throws DriverError code `INVALID_REQUEST`, to the handler of errors */
+/** @throws ApiError code `INVALID_REQUEST`, to the handler of errors */
 export function readJsonBodies(sizeMax: number): readonly RequestHandler[] {
   return [
     express.raw({ type: () => true, limit: sizeMax, inflate: false }),
@@ -22,6 +22,6 @@ function parse(body: Buffer): unknown {
   } catch (error) {
     if (!(error instanceof TextError)) throw error
     const message = `the body is not JSON: ${error.message}`
-    throw new DriverError('INVALID_REQUEST', message, { cause: error })
+    throw new ApiError('INVALID_REQUEST', message, { cause: error })
   }
 }

@@ -19,7 +19,7 @@ import { listWhole } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { referencesOf } from '../topology/references.ts'
 import type { Entry, Revision, Store } from '../topology/store/store.ts'
-import { DriverError, within } from './error.ts'
+import { ApiError, within } from './error.ts'
 import { etagOf, names, type Precondition } from './etag.ts'
 import { getWhole } from './expand.ts'
 import { describeApi } from './openapi.ts'
@@ -117,7 +117,7 @@ function applyFor(caller: Response, store: Store, operations: readonly Operation
   return store.transact((draft) => {
     // Nobody would expect it any more, and what they have done instead must stand.
     if (caller.destroyed || caller.headersSent)
-      throw new DriverError('BUSY', 'its caller has gone before the change was made')
+      throw new ApiError('BUSY', 'its caller has gone before the change was made')
     return applyOperations(draft, operations)
   })
 }
@@ -132,13 +132,13 @@ function operationOf(op: Operation['op'], kind: Kind, id: string, request: Reque
 
 function readBody({ body }: Request): object {
   if (typeof body === 'object' && body !== null && !Array.isArray(body)) return body
-  throw new DriverError('INVALID_REQUEST', 'the body must be a JSON object')
+  throw new ApiError('INVALID_REQUEST', 'the body must be a JSON object')
 }
 
 function find(store: Store, kind: Kind, id: string): ObjectOf<Kind> {
   const value = getWhole(store, kind, id)
   if (value !== undefined) return tellable(kind, value)
-  throw new DriverError('NOT_FOUND', `no ${kind} has the id ${id.slice(0, 192)}`)
+  throw new ApiError('NOT_FOUND', `no ${kind} has the id ${id.slice(0, 192)}`)
 }
 
 /** The objects of `part` that name object `id` of `kind`. */
@@ -162,7 +162,7 @@ function sendPage(request: Request, response: Response, list: readonly ObjectOf<
 }
 
 function sendDone(response: Response, done: Done | undefined): void {
-  if (done?.value === undefined) throw new DriverError('NOT_FOUND', 'the object is gone')
+  if (done?.value === undefined) throw new ApiError('NOT_FOUND', 'the object is gone')
   response.set('ETag', etagOf(done.value))
   if (done.created) response.status(201).location(`/v1/${done.kind}/${encodeURIComponent(done.id)}`)
   response.json(done.value)

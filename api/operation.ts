@@ -10,7 +10,7 @@ import { ephemeralKinds } from '../topology/schema/host.ts'
 import type { Draft } from '../topology/store/store.ts'
 import { bindPort } from '../topology/tunnel.ts'
 import { plugVtep, unplugVteps } from '../topology/vtep.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 import { checkPrecondition, type Precondition } from './etag.ts'
 import { getWhole } from './expand.ts'
 import { mergePatch } from './merge-patch.ts'
@@ -78,14 +78,14 @@ export function isWritable(kind: Kind): boolean {
   return !kept.has(kind)
 }
 
-/** @throws DriverError code `NOT_FOUND` that lists the kinds */
+/** @throws ApiError code `NOT_FOUND` that lists the kinds */
 export function readKind(text: string): Kind {
   const kind = kinds.find((name) => name === text)
   if (kind !== undefined) return kind
-  throw new DriverError('NOT_FOUND', `no kind ${text.slice(0, 40)}; there are ${kinds.join(', ')}`)
+  throw new ApiError('NOT_FOUND', `no kind ${text.slice(0, 40)}; there are ${kinds.join(', ')}`)
 }
 
-/** The operations of a transaction's body. @throws DriverError */
+/** The operations of a transaction's body. @throws ApiError */
 export function readOperations({
   operations,
 }: z.infer<typeof transactionSchema>): readonly Operation[] {
@@ -94,9 +94,9 @@ export function readOperations({
     const inside = Object.getOwnPropertyDescriptor(object, 'id')?.value
     const name = given ?? (typeof inside === 'string' ? inside : undefined)
     if (name === undefined && op !== 'create')
-      throw new DriverError('INVALID_REQUEST', `operations.${at}: ${op} needs an id`)
+      throw new ApiError('INVALID_REQUEST', `operations.${at}: ${op} needs an id`)
     if (op !== 'delete' && value === undefined)
-      throw new DriverError('INVALID_REQUEST', `operations.${at}: ${op} needs a value`)
+      throw new ApiError('INVALID_REQUEST', `operations.${at}: ${op} needs a value`)
     return {
       op,
       kind: readKind(kind),
@@ -108,7 +108,7 @@ export function readOperations({
   })
 }
 
-/** @throws DriverError, InvalidObjectError; the rules of the topology are checked at the commit. */
+/** @throws ApiError, InvalidObjectError; the rules of the topology are checked at the commit. */
 export function applyOperations(draft: Draft, operations: readonly Operation[]): readonly Done[] {
   const done = operations.map((operation) => applyOperation(draft, operation))
   // At the end: a switch keeps its port when one binding replaces another.
@@ -120,13 +120,13 @@ export function applyOperations(draft: Draft, operations: readonly Operation[]):
 function applyOperation(draft: Draft, operation: Operation): Done {
   const { op, kind, id: name, value, precondition, cascade } = operation
   if (!isWritable(kind))
-    throw new DriverError('FORBIDDEN', `${kind} objects are kept by the agents; they can be read`)
+    throw new ApiError('FORBIDDEN', `${kind} objects are kept by the agents; they can be read`)
   const standing = getWhole(draft, kind, name)
   checkPrecondition(precondition, standing && tellable(kind, standing))
   if (op === 'create' && standing !== undefined)
-    throw new DriverError('CONFLICT', `${kind} ${name} is there already; choose another id`)
+    throw new ApiError('CONFLICT', `${kind} ${name} is there already; choose another id`)
   if ((op === 'patch' || op === 'delete') && standing === undefined)
-    throw new DriverError('NOT_FOUND', `no ${kind} has the id ${name}`)
+    throw new ApiError('NOT_FOUND', `no ${kind} has the id ${name}`)
   if (op === 'delete') {
     // Addresses that are written beside a group are no parts to be asked about.
     if (cascade === true || kind === 'addressGroup') deleteWhole(draft, kind, name)
@@ -140,7 +140,7 @@ function applyOperation(draft: Draft, operation: Operation): Done {
 function put(draft: Draft, kind: Kind, id: string, value: unknown, created: boolean): Done {
   const inside = fieldOf(value, 'id')
   if (inside !== undefined && inside !== id)
-    throw new DriverError('INVALID_REQUEST', `${kind}: id: must be ${id}, or left out`)
+    throw new ApiError('INVALID_REQUEST', `${kind}: id: must be ${id}, or left out`)
   const whole = { ...speakerOf(draft, kind, id), ...Object(value), id }
   if (kind === 'addressGroup') putGroup(draft, parseObject(kind, whole))
   else draft.put(kind, parseObject(kind, whole))

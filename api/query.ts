@@ -1,6 +1,6 @@
 /** Lists: which objects, how many, and where the next page begins. */
 import type { Kind, ObjectOf } from '../topology/model.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
 export const limits = { pageDefault: 1000, pageMax: 10_000, filters: 16 } as const
 
@@ -18,7 +18,7 @@ export interface Page {
   readonly next: string | undefined
 }
 
-/** Reads `?limit=&after=&FIELD=VALUE…`. @throws DriverError code `INVALID_REQUEST` */
+/** Reads `?limit=&after=&FIELD=VALUE…`. @throws ApiError code `INVALID_REQUEST` */
 export function readListQuery(query: Readonly<Record<string, unknown>>): ListQuery {
   const { limit, after, ...filters } = query
   const count = limit === undefined ? limits.pageDefault : Number(limit)
@@ -71,6 +71,6 @@ function fits(value: unknown, [path, text]: readonly [readonly string[], string]
   return typeof part !== 'object' && String(part) === text
 }
 
-function invalid(message: string): DriverError {
-  return new DriverError('INVALID_REQUEST', message)
+function invalid(message: string): ApiError {
+  return new ApiError('INVALID_REQUEST', message)
 }

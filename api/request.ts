@@ -1,7 +1,9 @@
 /** Requests of the agent's own API besides objects, and how the bodies of all requests are checked. */
+
 import { z } from 'zod'
+import { describeInvalidField } from '../text/error.ts'
 import { dpctlCommands } from './dpctl-command.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
 /** Schemas of the requests that need a body. */
 export const requests = {
@@ -24,11 +26,9 @@ export const requests = {
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 
-/** Checks a body. @throws DriverError code `INVALID_REQUEST` naming call and field */
+/** Checks a body. @throws ApiError code `INVALID_REQUEST` naming call and field */
 export function readRequest<T>(call: string, schema: z.ZodType<T>, body: unknown): T {
   const result = schema.safeParse(body)
   if (result.success) return result.data
-  const issue = result.error.issues[0]
-  const field = issue?.path.map(String).join('.') || 'body'
-  throw new DriverError('INVALID_REQUEST', `${call}: ${field}: ${issue?.message ?? 'not valid'}`)
+  throw new ApiError('INVALID_REQUEST', `${call}: ${describeInvalidField(result.error)}`)
 }

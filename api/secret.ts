@@ -3,7 +3,7 @@
  * not by entity tags. Where one stands, `(hidden)` is told; written back it leaves what stands.
  */
 import type { Kind, ObjectOf } from '../topology/model.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
 export const hidden = '(hidden)'
 
@@ -22,12 +22,12 @@ export function tellableAll(kind: Kind, list: readonly ObjectOf<Kind>[]): typeof
   return secrets[kind] === undefined ? list : list.map((value) => tellable(kind, value))
 }
 
-/** What a request writes, with the secret that stands where it leaves that. @throws DriverError */
+/** What a request writes, with the secret that stands where it leaves that. @throws ApiError */
 export function withStanding(kind: Kind, value: unknown, standing: object | undefined): unknown {
   const field = secrets[kind]
   if (field === undefined || typeof value !== 'object' || value === null) return value
   if (Object.getOwnPropertyDescriptor(value, field)?.value !== hidden) return value
   const secret: unknown = Object.getOwnPropertyDescriptor(standing ?? {}, field)?.value
   if (secret !== undefined) return { ...value, [field]: secret }
-  throw new DriverError('INVALID_REQUEST', `${kind}: ${field}: ${hidden} stands for none here`)
+  throw new ApiError('INVALID_REQUEST', `${kind}: ${field}: ${hidden} stands for none here`)
 }

@@ -5,6 +5,7 @@
  * then moved to its place: there is no moment of wider access, and a stale socket is replaced
  * without a moment of absence. A socket at which somebody listens is left to them.
  */
+
 import {
   chmodSync,
   linkSync,
@@ -20,6 +21,7 @@ import { createServer, type RequestListener, type Server } from 'node:http'
 import { connect } from 'node:net'
 import { dirname, join } from 'node:path'
 import createDebug from 'debug'
+import { errorMessage } from '../text/error.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -113,7 +115,7 @@ async function bind(path: string, handler: RequestListener): Promise<Bound> {
   } catch (error) {
     server.close()
     if (error instanceof SocketError) throw error
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     throw new SocketError('FAILED', `cannot listen at ${path}: ${reason}`, { cause: error })
   } finally {
     if (staging !== undefined) rmSync(staging, { recursive: true, force: true })

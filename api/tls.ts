@@ -5,9 +5,10 @@ import { createServer, type Server } from 'node:https'
 import type { AddressInfo, Socket } from 'node:net'
 import createDebug from 'debug'
 import express, { type Express } from 'express'
+import { errorMessage } from '../text/error.ts'
 import { ConnectionSlots } from './connection-slots.ts'
 import { servePage } from './console-page.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
 import { answerRefusal, readTokens, requireToken, rightOf } from './token.ts'
 
@@ -29,7 +30,7 @@ export interface TlsServer {
   close(): Promise<void>
 }
 
-/** @throws DriverError code `INVALID_OPTION` that says which file or setting is wrong */
+/** @throws ApiError code `INVALID_OPTION` that says which file or setting is wrong */
 export async function listenOnTls(settings: TlsSettings, api: Express): Promise<TlsServer> {
   const { host, port } = readListen(settings.listen)
   let tokens = readTokens(settings.tokens)
@@ -94,7 +95,7 @@ function read(setting: string, path: string): Buffer {
   try {
     return readFileSync(path)
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     throw invalid(`${setting}: ${reason}`)
   }
 }
@@ -121,6 +122,6 @@ function close(server: Server): Promise<void> {
   })
 }
 
-function invalid(message: string): DriverError {
-  return new DriverError('INVALID_OPTION', message)
+function invalid(message: string): ApiError {
+  return new ApiError('INVALID_OPTION', message)
 }

@@ -1,10 +1,12 @@
 /** Who may do what over TCP: tokens out of a file that only root reads. */
+
 import { createHash, timingSafeEqual } from 'node:crypto'
 import { readFileSync, statSync } from 'node:fs'
 import type { ErrorRequestHandler, RequestHandler } from 'express'
 import { decodeText } from '../text/decode.ts'
+import { errorMessage } from '../text/error.ts'
 import { unquote } from '../text/typing.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 
 /** `read` may look; `write` may also change. */
 export type Right = 'read' | 'write'
@@ -19,7 +21,7 @@ const limits = { tokens: 1024, lengthMin: 24, lengthMax: 512 } as const
 
 /**
  * Reads a file of lines `read TOKEN` or `write TOKEN`; empty lines and those with # are left out.
- * @throws DriverError code `INVALID_OPTION` when it is not there, others can read it, or a line is none of these;
+ * @throws ApiError code `INVALID_OPTION` when it is not there, others can read it, or a line is none of these;
  * never with a token in the message
  */
 export function readTokens(path: string): readonly Token[] {
@@ -37,7 +39,7 @@ function modeOf(path: string): number {
   try {
     return statSync(path).mode
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     throw invalid(path, `${reason}; write it, with a line \`write TOKEN\`, and chmod 600 it`)
   }
 }
@@ -85,20 +87,20 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
       response.set('WWW-Authenticate', 'Bearer realm="midonet"')
       const what =
         request.headers.authorization === undefined ? 'a token is needed' : 'the token is not known'
-      throw new DriverError('UNAUTHORIZED', `${what}: Authorization: Bearer TOKEN`)
+      throw new ApiError('UNAUTHORIZED', `${what}: Authorization: Bearer TOKEN`)
     }
     // To trace is to look: nothing is sent.
     const isLook =
       ['GET', 'HEAD'].includes(request.method) ||
       /^\/(trace|path|console\/preview)$/.test(request.path)
-    if (right === 'read' && !isLook) throw new DriverError('FORBIDDEN', 'this token may only read')
+    if (right === 'read' && !isLook) throw new ApiError('FORBIDDEN', 'this token may only read')
     next()
   }
 }
 
 /** Answers what `requireToken` throws. */
 export const answerRefusal: ErrorRequestHandler = (error, _, response, next) => {
-  if (response.headersSent || !(error instanceof DriverError)) return next(error)
+  if (response.headersSent || !(error instanceof ApiError)) return next(error)
   const status = error.code === 'UNAUTHORIZED' ? 401 : 403
   response.status(status).json({ code: error.code, message: error.message })
 }
@@ -108,6 +110,6 @@ export function digestOf(token: string): Buffer {
   return createHash('sha256').update(token).digest()
 }
 
-function invalid(path: string, problem: string): DriverError {
-  return new DriverError('INVALID_OPTION', `tokens ${path}: ${problem}`)
+function invalid(path: string, problem: string): ApiError {
+  return new ApiError('INVALID_OPTION', `tokens ${path}: ${problem}`)
 }

@@ -13,7 +13,7 @@ import type { Request, Response } from 'express'
 import { listWhole } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
-import { DriverError } from './error.ts'
+import { ApiError } from './error.ts'
 import { tellChanges } from './expand.ts'
 import { readKind } from './operation.ts'
 import { tellable } from './secret.ts'
@@ -37,12 +37,12 @@ export class Watchers {
     this.#settled = settled
   }
 
-  /** Answers a request with changes until its sender goes. @throws DriverError */
+  /** Answers a request with changes until its sender goes. @throws ApiError */
   async serve(request: Request, response: Response): Promise<void> {
     const { kind, list, applied } = request.query
     const wanted = typeof kind === 'string' ? kind.split(',').map(readKind) : undefined
     if (this.#count >= limits.watchersMax)
-      throw new DriverError('BUSY', `${limits.watchersMax} watch already; try again later`)
+      throw new ApiError('BUSY', `${limits.watchersMax} watch already; try again later`)
     this.#count++
     try {
       const store = await this.#store

@@ -1,9 +1,9 @@
 /** What the calls of both drivers work with, and the small tools they share. */
 
-import { within } from '../api/error.ts'
 import type { Links } from '../datapath/link.ts'
 import type { Network } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
+import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
 import type { Aside } from './pending-deletion.ts'
 

@@ -4,12 +4,10 @@
  */
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
-import { type ApiSettings, createApi } from '../api/api.ts'
 import type { WaitingSocket } from '../api/early-socket.ts'
-import { tellNames } from '../api/names.ts'
 import { listenOnSocket } from '../api/socket.ts'
-import { listenOnTls, type TlsSettings } from '../api/tls.ts'
 import type { Links, OpenContainer } from '../datapath/link.ts'
+import { type Names, replaceIds } from '../text/names.ts'
 import type { HeldRemovals } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { answerCni } from './cni/cni.ts'
@@ -17,9 +15,9 @@ import { type DriverContext, Recent, Turns } from './context.ts'
 import type { Sandboxes } from './dns/server.ts'
 import { type HostsFiles, OtherHosts } from './dns/sync.ts'
 import { Containers } from './engine/containers.ts'
-import type { DockerView } from './engine/docker.ts'
+import type { DockerNetwork, DockerView } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
-import { namesIn, namesInStore } from './engine/names.ts'
+import { collectNames } from './engine/names.ts'
 import { HostPorts, type WayTo } from './host-ports.ts'
 import { Aside } from './pending-deletion.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
@@ -46,33 +44,12 @@ export interface DriverSettings {
   readonly socketPath: string
   /** The managed plugin's own socket and the scope of its networks; absent outside of one. */
   readonly managed?: ManagedSettings | undefined
-  /** The agent's own API, for `midonet status` and `midonet trace`. */
-  readonly apiSocketPath: string
-  /** Where the API listens besides, for who has a token. */
-  readonly apiTls?: TlsSettings | undefined
   /** Calls that come before wait for it, up to 5 s; its rejection is told to Docker. */
   readonly store: Promise<Store>
   readonly links: Links
   readonly hostId: string | Promise<string>
   /** Resolves when datapath and gateway reflect a revision; Join and ports wait for it. */
   readonly settled: (revision: Revision) => Promise<void>
-  /** Answers `GET /status` of the API, as JSON. */
-  readonly status: () => Promise<unknown>
-  /** Answers `POST /trace` of the API, as JSON; its rejection becomes a 400 with the message. */
-  readonly trace: (port: string, packet: string) => Promise<unknown>
-  /** Answers `GET /traces` of the API. */
-  readonly traces?: ApiSettings['traces']
-  /** Answers `POST /path` of the API. */
-  readonly path?: ApiSettings['path']
-  /** Answers `GET /flows` of the API. */
-  readonly flows?: ApiSettings['flows']
-  /** Answers `POST /dpctl` of the API. */
-  readonly dpctl?: ApiSettings['dpctl']
-  /** Answers `POST /neutron/…` of the API. */
-  readonly neutron?: ApiSettings['neutron']
-  /** Answer the console and `GET /metrics`. */
-  readonly console?: ApiSettings['console']
-  readonly metrics?: ApiSettings['metrics']
   readonly timed?: PluginCalls['timed']
   /** How containers' network namespaces are entered; without it CNI is not served. */
   readonly openContainer?: OpenContainer | undefined
@@ -94,14 +71,16 @@ export interface DriverSettings {
 }
 
 export interface Driver {
-  /** Docker's names of networks, and of containers by their endpoints, of all hosts. */
-  names(): ReadonlyMap<string, string>
+  /** Returns the names of all hosts' networks and containers. `networks` replaces Docker's last listing. */
+  names(networks?: readonly DockerNetwork[]): Names
+  /** Records a repair for `midonet status`. */
+  report(repair: string): void
+  /** Handles a CNI call. It is undefined if the driver cannot enter network namespaces. */
+  readonly cni: ((body: unknown) => Promise<unknown>) | undefined
   readonly reconciler: Reconciler
   readonly containers: Containers
   readonly otherHosts: OtherHosts
   readonly services: ServiceWatch | undefined
-  /** Reads certificate and tokens of the API again. @throws DriverError when they are wrong */
-  reload(): void
   /** Stops answering; links and the store stay as they are. The store is not closed. */
   close(): Promise<void>
 }
@@ -111,10 +90,10 @@ export interface Driver {
  * @throws SocketError code `IN_USE` when another agent listens there
  */
 export async function startDriver(settings: DriverSettings): Promise<Driver> {
-  let inStore: () => ReturnType<typeof namesInStore> = () => []
-  const names = () =>
-    new Map([...inStore(), ...namesIn(reconciler.known ?? []), ...containers.names])
-  const report = (what: string) => reconciler.report(tellNames(what, names()))
+  let openStore: Store | undefined
+  const names = (networks = reconciler.known): Names =>
+    collectNames({ store: openStore, networks, containers: containers.names })
+  const report = (what: string) => reconciler.report(replaceIds(what, names()))
   const ready = prepare(settings, report).then(
     (context): DriverContext => ({
       ...context,
@@ -125,7 +104,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   // Each call tells the failure to Docker; here it must only not end the process.
   ready.then(
     ({ store }) => {
-      inStore = () => namesInStore(store)
+      openStore = store
     },
     () => undefined,
   )
@@ -146,15 +125,6 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const containers = new Containers({ ready, docker, passMs, hear: (all) => otherHosts.hear(all) })
   const services = docker && new ServiceWatch(ready, docker, engine)
   const cni = openContainer && ((body: unknown) => answerCni({ ready, openContainer, names }, body))
-  const app = createApi({
-    ...settings,
-    cni,
-    names,
-    confirm: (source) => {
-      reconciler.soon()
-      return settings.held?.confirm(source) ?? []
-    },
-  })
   const opened: { close(): Promise<void> }[] = []
   const close = async () => {
     await Promise.all(opened.map((server) => server.close()))
@@ -177,9 +147,6 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       settings.limits,
     )
     opened.push(await listenOnSocket(settings.socketPath, pluginApp, report))
-    opened.push(await listenOnSocket(settings.apiSocketPath, app, report))
-    const tls = settings.apiTls && (await listenOnTls(settings.apiTls, app))
-    if (tls !== undefined) opened.push(tls)
     const following = ready.then(followPorts, () => () => undefined)
     reconciler.start()
     containers.start()
@@ -191,7 +158,8 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       containers,
       otherHosts,
       services,
-      reload: () => tls?.reload(),
+      report,
+      cni,
       async close() {
         reconciler.stop()
         containers.stop()

@@ -1,9 +1,9 @@
 /** Docker's requests: one schema a call. Unknown fields are ignored: newer engines send more. */
 import { z } from 'zod'
-import { DriverError } from '../api/error.ts'
-import { readRequest } from '../api/request.ts'
 import { formatIpv6, parseIp, parseIpv6 } from '../packet/address.ts'
+import { describeInvalidField } from '../text/error.ts'
 import { everyAddress } from '../topology/published.ts'
+import { DriverError } from './error.ts'
 
 /** Docker's ids: 64 hexadecimal digits, or 25 letters and digits for Swarm's networks. */
 const id = z
@@ -150,4 +150,11 @@ export function readHostAddress(text: string): string {
  */
 export function readHasOtherGateway6(values: Readonly<Record<string, unknown>>): boolean {
   return values['com.docker.network.driver.private.no_proxy_6to4'] === true
+}
+
+/** Validates the body of a call. @throws DriverError code `INVALID_REQUEST`, which names the call and the field */
+export function readRequest<T>(call: string, schema: z.ZodType<T>, body: unknown): T {
+  const result = schema.safeParse(body)
+  if (result.success) return result.data
+  throw new DriverError('INVALID_REQUEST', `${call}: ${describeInvalidField(result.error)}`)
 }

@@ -1,4 +1,5 @@
 import { LinkError } from '../datapath/link.ts'
+import { errorMessage } from '../text/error.ts'
 
 /** The way out and in cannot be made or kept; the message says what to do. */
 export class GatewayError extends Error {
@@ -25,7 +26,7 @@ export function stopped(): GatewayError {
 /** Any fault as one of the gateway, with the first one as its cause. */
 export function asGatewayError(error: unknown): GatewayError {
   if (error instanceof GatewayError) return error
-  const message = error instanceof Error ? error.message : String(error)
+  const message = errorMessage(error)
   const what = error instanceof LinkError ? 'an uplink cannot be made' : 'the gateway failed'
   return new GatewayError('FAILED', `${what}: ${message}`, { cause: error })
 }

@@ -2,6 +2,7 @@
 import { createHash } from 'node:crypto'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
 import type { Operation } from '../../api/operation.ts'
+import type { Names } from '../../text/names.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -9,7 +10,7 @@ import type { RefusedTraffic } from '../flows/denied.ts'
 import { type Parts, problemsOf } from '../status/collect.ts'
 import { version } from '../version.ts'
 import { Reports } from './reports.ts'
-import { type Names, viewTopology } from './topology-view.ts'
+import { viewTopology } from './topology-view.ts'
 
 /** Docker's names change without the store: they are looked at so often. */
 const namesMs = 2_000

@@ -1,4 +1,5 @@
 /** The topology as the console shows it: by names, and a network of several hosts once. */
+
 import type {
   ContainerView,
   GroupView,
@@ -8,14 +9,12 @@ import type {
 } from '../../api/console-view.ts'
 import { etagOf } from '../../api/etag.ts'
 import { isOfService } from '../../driver/model/service.ts'
+import type { Names } from '../../text/names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { vtepName } from '../../topology/vtep.ts'
 import { describeCondition } from '../flows/deny-reason.ts'
-
-/** Docker's names, by the ids of networks and endpoints. */
-export type Names = ReadonlyMap<string, string>
 
 const collator = new Intl.Collator('en', { numeric: true })
 const byName = (a: { name: string }, b: { name: string }) => collator.compare(a.name, b.name)

@@ -2,9 +2,11 @@
  * Refused traffic by name: who wanted to reach whom, what refused it, how often. It is kept in a file, so
  * that it outlives the agent, and told to the flow log.
  */
+
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import createDebug from 'debug'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { causeOf, protocolName } from './deny-reason.ts'
 import { EndNames } from './peer-name.ts'
@@ -113,7 +115,7 @@ export class RefusedTraffic {
       this.#problem = ''
     } catch (error) {
       rmSync(`${file}.new`, { force: true })
-      const problem = error instanceof Error ? error.message : String(error)
+      const problem = errorMessage(error)
       if (problem !== this.#problem)
         console.error(`midonet: refused traffic is not kept for the next agent: ${problem}`)
       this.#problem = problem

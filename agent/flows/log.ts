@@ -2,7 +2,9 @@
  * The flow log: a line of JSON for each conversation that is refused, when that begins and once a minute
  * while it goes on. Off unless MIDONET_FLOW_LOG names a file, or `journal`: systemd keeps what services print.
  */
+
 import { appendFileSync, renameSync, statSync } from 'node:fs'
+import { errorMessage } from '../../text/error.ts'
 import type { RefusedFlow } from './denied.ts'
 
 export const limits = {
@@ -74,7 +76,7 @@ export class FlowLog {
       if (statSync(this.#target).size >= limits.size) renameSync(this.#target, `${this.#target}.1`)
       this.#problem = ''
     } catch (error) {
-      const problem = error instanceof Error ? error.message : String(error)
+      const problem = errorMessage(error)
       if (problem !== this.#problem)
         console.error(`midonet: the flow log is not written: ${problem}`)
       this.#problem = problem

@@ -1,7 +1,9 @@
 /** This host's identity in the topology: made once, kept in the state directory. */
+
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
+import { errorMessage } from '../../text/error.ts'
 
 /** The host has no id, and can get none; the message says what to do. */
 export class HostIdError extends Error {
@@ -38,7 +40,7 @@ function makeHostId(stateDir: string): string {
     renameSync(`${file}.new`, file)
     return id
   } catch (error) {
-    const reason = error instanceof Error ? error.message : error
+    const reason = errorMessage(error)
     throw new HostIdError(
       'UNWRITABLE',
       `${stateDir} cannot be written (${reason}); make room, let root write there, or set MIDONET_STATE_DIR`,

@@ -1,8 +1,10 @@
 /** What this host says of itself in the topology, and opening the store as this host. */
+
 import { readFileSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import { serveEarlierAgents } from '../../topology/address-group.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { announceAgent } from '../../topology/host-format.ts'
@@ -132,7 +134,7 @@ export function followHost(store: Store, view: HostView): () => void {
       await registerHost(store, describe(), underlay)
       known = now
     } catch (error) {
-      log('not written: %s', error instanceof Error ? error.message : error)
+      log('not written: %s', errorMessage(error))
     } finally {
       isWriting = false
     }

@@ -1,6 +1,8 @@
 /** The number of the agent's process, for scripts and for `agent --clean`. */
+
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { errorMessage } from '../../text/error.ts'
 
 const fileOf = (runDir: string): string => join(runDir, 'agent.pid')
 
@@ -10,7 +12,7 @@ export function writePidFile(runDir: string): void {
     writeFileSync(fileOf(runDir), `${process.pid}\n`, { mode: 0o644 })
   } catch (error) {
     removePidFile(runDir)
-    const reason = error instanceof Error ? error.message : error
+    const reason = errorMessage(error)
     console.error(
       `midonet: ${fileOf(runDir)} is not written (${reason}); the agent runs without it`,
     )

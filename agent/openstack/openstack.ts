@@ -1,9 +1,10 @@
 /** OpenStack's side of the agent: answers Neutron's plugin and `mm-ctl`, keeps cables and metadata. */
+
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
-import { DriverError } from '../../api/error.ts'
+import { ApiError } from '../../api/error.ts'
 import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
 import { requests } from '../../driver/neutron/objects/resource.ts'
@@ -11,6 +12,7 @@ import { findLooseCables, tendCables } from '../../driver/neutron/physical.ts'
 import { Plugging, type PluggingHost } from '../../driver/neutron/plugging.ts'
 import { collectNews, type News } from '../../driver/neutron/status-report.ts'
 import { NeutronSync } from '../../driver/neutron/sync.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Settings } from '../settings.ts'
@@ -60,7 +62,7 @@ export class OpenStack {
     return this.#sync.repairs
   }
 
-  /** Answers `POST /neutron/CALL`. @throws DriverError, TopologyError, StoreError */
+  /** Answers `POST /neutron/CALL`. @throws ApiError, TopologyError, StoreError */
   async answer(call: string, body: unknown): Promise<object> {
     switch (call) {
       case 'changes': {
@@ -84,7 +86,7 @@ export class OpenStack {
         await this.#plugging.unplug(readRequest(call, requests.unplug, body).port)
         return {}
       default:
-        throw new DriverError(
+        throw new ApiError(
           'NOT_FOUND',
           `no such call; there are ${Object.keys(requests).join(', ')}`,
         )
@@ -101,7 +103,7 @@ export class OpenStack {
   /** What a host that is cut off knows is old: the plugin is to ask another. */
   #requireStore(): void {
     const { problem } = this.#host.store
-    if (problem !== undefined) throw new DriverError('BUSY', problem)
+    if (problem !== undefined) throw new ApiError('BUSY', problem)
   }
 
   /** Answers when the news are others than those of the digest `known`, or after a while. */
@@ -137,7 +139,7 @@ export class OpenStack {
         this.#problem = undefined
         if (url === undefined && interfaces.size === 0) return
       } catch (error) {
-        const why = error instanceof Error ? error.message : error
+        const why = errorMessage(error)
         this.#problem = `physical networks or metadata of OpenStack are not served: ${why}`
       }
       await sleep(limits.tendMs, undefined, { ref: false })

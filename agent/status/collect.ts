@@ -2,16 +2,15 @@
 import { existsSync } from 'node:fs'
 import { hostname, release } from 'node:os'
 import { basename } from 'node:path'
-import { tellNames } from '../../api/names.ts'
 import type { Links } from '../../datapath/link.ts'
 import type { Driver } from '../../driver/driver.ts'
 import type { DockerNetwork, DockerView } from '../../driver/engine/docker.ts'
-import { namesIn } from '../../driver/engine/names.ts'
 import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
 import { findCutOff } from '../../driver/reconcile/diagnostics.ts'
 import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
+import { replaceKnownIds } from '../../text/names.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -162,16 +161,16 @@ function cutOff(
   taken: readonly TakenSpace[],
 ): readonly string[] {
   if (store === undefined || hostId === undefined) return []
-  const names = new Map([...namesIn(seen ?? []), ...(driver?.containers.names ?? [])])
+  const names = driver?.names(seen) ?? new Map()
   const all = [
     ...findCutOff(store, hostId),
     ...findHostProblems(store, hostId, taken, settings.underlay),
   ]
-  return all.map((what) => tellNames(what, names, (id) => id))
+  return all.map((what) => replaceKnownIds(what, names))
 }
 
 /** Docker's networks and their endpoints: as it says now, else as it said last. */
-export async function namesFromDocker(
+export async function listDockerNetworks(
   parts: Pick<Parts, 'docker' | 'settings' | 'driver'>,
 ): Promise<readonly DockerNetwork[] | undefined> {
   return (await askDocker(parts)) ?? parts.driver?.reconciler.known

@@ -2,6 +2,7 @@
 
 import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
+import type { Names } from '../../text/names.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { version } from '../version.ts'
@@ -15,8 +16,6 @@ export type Measured = readonly [
   help: string,
   value: number | readonly Sample[] | undefined,
 ]
-
-type Names = ReadonlyMap<string, string>
 
 /** `taken` is what the host has of addresses and routes. */
 export async function measure(

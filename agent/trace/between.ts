@@ -1,9 +1,9 @@
 /** `midonet trace A B`: the path between two names, both ways, with its verdict first. */
 
 import type { PathView } from '../../api/console-view.ts'
-import { tellNames } from '../../api/names.ts'
 import type { Conversation } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
+import { replaceIds } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { causeOf } from '../flows/deny-reason.ts'
 import {
@@ -54,10 +54,15 @@ export async function traceBetween(
   const known = new Map([...hosts, ...names])
   const ways = waysOf(reader, ends, conversation).map((way) => ({
     ...way,
-    steps: way.steps.map((step) => tellNames(step, known)),
-    refusal: way.refusal && tellNames(way.refusal, known),
+    steps: way.steps.map((step) => replaceIds(step, known)),
+    refusal: way.refusal && replaceIds(way.refusal, known),
   }))
-  return { ...conversation, ways, verdict: tellNames(verdict, known), text: tellNames(text, known) }
+  return {
+    ...conversation,
+    ways,
+    verdict: replaceIds(verdict, known),
+    text: replaceIds(text, known),
+  }
 }
 
 function waysOf(

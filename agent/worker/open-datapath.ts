@@ -1,4 +1,5 @@
 /** The choice of this host's datapath, and the reason that `midonet status` prints. */
+
 import { existsSync, rmSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatapathError } from '../../datapath/datapath.ts'
@@ -11,6 +12,7 @@ import { listLinks, routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { removeConnections } from '../../datapath/ovs/ct/clean.ts'
 import { removeDatapath } from '../../datapath/ovs/module.ts'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Settings } from '../settings.ts'
 
 export interface OpenedDatapath {
@@ -92,7 +94,7 @@ function recordChoice(stateDir: string, isOvs: boolean): void {
     if (isOvs) writeFileSync(marker, '')
     else rmSync(marker)
   } catch (error) {
-    const reason = error instanceof Error ? error.message : error
+    const reason = errorMessage(error)
     const remedy = `set MIDONET_DATAPATH to ${isOvs ? 'ovs' : 'ebpf'} to keep it after a reboot`
     // The worker thread never returns to its event loop, which console.error needs.
     writeSync(2, `midonet: cannot record the datapath (${reason}); ${remedy}\n`)

@@ -5,9 +5,11 @@
  *
  *   "midonet flow state 1\n"   f64 ms of the monotonic clock   { u16 length   message } …
  */
+
 import { closeSync, openSync, readFileSync, renameSync, rmSync, writeSync } from 'node:fs'
 import createDebug from 'debug'
 import type { Remembered } from '../../forwarder/sync/memory.ts'
+import { errorMessage } from '../../text/error.ts'
 
 const log = createDebug('midonet:forwarding')
 
@@ -129,7 +131,7 @@ export class StateFile {
     } catch (error) {
       this.#abandon()
       this.#isEmpty = false
-      const problem = error instanceof Error ? error.message : String(error)
+      const problem = errorMessage(error)
       if (problem !== this.#problem)
         console.error(
           `midonet: connections are not kept for the next agent: ${problem}; let root write there, and make room`,

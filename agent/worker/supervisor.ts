@@ -12,6 +12,7 @@ import type { Refusal } from '../../forwarder/observe/denials.ts'
 import type { Conversation } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import type { Traffic } from '../../forwarder/observe/traffic.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { Talks } from '../../topology/schema/report.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
@@ -200,7 +201,7 @@ export class Forwarding {
       const forwarder = answer?.kind === 'status' ? answer.value : undefined
       return { running: true, ...base, forwarder }
     } catch (error) {
-      const message = error instanceof Error ? error.message : String(error)
+      const message = errorMessage(error)
       return {
         running: false,
         ...base,

@@ -1,19 +1,20 @@
-/** Times some of the worker's rounds, for the metrics; the others do not pay for a clock. */
+/** Sampling of the worker's upcall processing time for the metrics. */
 
-const limits = { sampleMs: 10, tellMs: 1_000 } as const
+const limits = { sampleMs: 10, reportMs: 1_000 } as const
 
+/** Times at most one round every 10 ms, so that the other rounds do not read the clock. */
 export class UpcallTimer {
-  readonly #tell: (seconds: readonly number[]) => void
+  readonly #report: (seconds: readonly number[]) => void
   #samples: number[] = []
   #isDue = true
   #sampledMs = 0
-  #toldMs = 0
+  #reportedMs = 0
 
-  constructor(tell: (seconds: readonly number[]) => void) {
-    this.#tell = tell
+  constructor(report: (seconds: readonly number[]) => void) {
+    this.#report = report
   }
 
-  /** Runs a round, which says how many packets it has handled. */
+  /** Runs `round`, which returns the number of packets that it handled. */
   time(round: () => number): number {
     if (!this.#isDue) return round()
     const startMs = performance.now()
@@ -25,12 +26,12 @@ export class UpcallTimer {
     return handled
   }
 
-  /** To be called after each round. */
+  /** Reports the collected samples once a second. Call it after each round. */
   tick(nowMs: number): void {
     this.#isDue = nowMs - this.#sampledMs >= limits.sampleMs
-    if (this.#samples.length === 0 || nowMs - this.#toldMs < limits.tellMs) return
-    this.#toldMs = nowMs
-    this.#tell(this.#samples)
+    if (this.#samples.length === 0 || nowMs - this.#reportedMs < limits.reportMs) return
+    this.#reportedMs = nowMs
+    this.#report(this.#samples)
     this.#samples = []
   }
 }

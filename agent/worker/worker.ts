@@ -25,6 +25,7 @@ import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import { listTraffic, type Traffic } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Talks } from '../../topology/schema/report.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { Timers } from '../timers.ts'
@@ -279,7 +280,7 @@ function orRefuse(request: number, answer: (message: WorkerAnswer) => void, run:
   try {
     run()
   } catch (error) {
-    const text = error instanceof Error ? error.message : String(error)
+    const text = errorMessage(error)
     answer({ kind: 'refused', request, error: text })
   }
 }

@@ -3,6 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import type { SharedFact } from '../../forwarder/sharing.ts'
+import { errorMessage } from '../../text/error.ts'
 import { referencesOf } from '../../topology/references.ts'
 import type { Draft, Entry, Store } from '../../topology/store/store.ts'
 import { MacWriter } from './mac-writer.ts'
@@ -76,7 +77,7 @@ export class FactWriter {
         for (const [name, fact] of batch)
           if (this.#waiting.get(name) === fact) this.#waiting.delete(name)
       } catch (error) {
-        log('%d facts: %s', batch.length, error instanceof Error ? error.message : String(error))
+        log('%d facts: %s', batch.length, errorMessage(error))
         await sleep(limits.retryMs)
       }
     }

@@ -5,6 +5,7 @@ import createDebug from 'debug'
 import { changeMac } from '../../driver/model/endpoint.ts'
 import { formatMac } from '../../packet/address.ts'
 import type { ChangedMac } from '../../simulator/walk/effect.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Store } from '../../topology/store/store.ts'
 
 const log = createDebug('midonet:facts')
@@ -49,7 +50,7 @@ export class MacWriter {
       await this.#store.transact((draft) => changeMac(draft, port, formatMac(from), formatMac(to)))
       log('port %s: the interface has %s now', port, formatMac(to))
     } catch (error) {
-      log('port %s: %s', port, error instanceof Error ? error.message : String(error))
+      log('port %s: %s', port, errorMessage(error))
     }
   }
 }

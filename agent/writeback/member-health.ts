@@ -1,6 +1,8 @@
 /** Writes down what the forwarding side has found of members of pools. */
+
 import createDebug from 'debug'
 import type { MemberHealth } from '../../forwarder/health.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Store } from '../../topology/store/store.ts'
 
 const log = createDebug('midonet:health')
@@ -19,6 +21,6 @@ export async function writeMemberHealth(
     log('member %s is %s', member, status)
   } catch (error) {
     // It is found again by the next check.
-    log('member %s: %s', member, error instanceof Error ? error.message : String(error))
+    log('member %s: %s', member, errorMessage(error))
   }
 }

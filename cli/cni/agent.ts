@@ -1,6 +1,8 @@
 /** Asks the agent of this host. */
+
 import { fstatSync, openSync } from 'node:fs'
 import { request } from 'node:http'
+import { errorMessage } from '../../text/error.ts'
 import { CniCommandError, codes } from './error.ts'
 import type { Config, Environment } from './input.ts'
 import { isRecord } from './result.ts'
@@ -21,7 +23,7 @@ export async function askAgent(
   try {
     answer = JSON.parse(await post(socketPath, JSON.stringify(body)))
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     const what = `the agent of this host does not answer at ${socketPath}: ${reason}`
     throw new CniCommandError(unreachable, what, { cause: error })
   }
@@ -66,7 +68,7 @@ export function openNetns(path: string): object {
     const { dev, ino } = fstatSync(fd)
     return { path, pid: process.pid, fd, device: dev, inode: ino }
   } catch (error) {
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     throw new CniCommandError(codes.unknownContainer, `CNI_NETNS: ${reason}`, { cause: error })
   }
 }

@@ -2,7 +2,9 @@
  * One call of CNI (specification 1.1): the agent does it, an IPAM plugin that the configuration
  * names gives the addresses. The answer, or the error, is one JSON object on standard output.
  */
+
 import type { Writable } from 'node:stream'
+import { errorMessage } from '../../text/error.ts'
 import { askAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import {
@@ -42,7 +44,7 @@ export async function runCni(
     answer = command === 'VERSION' ? tellVersions(text) : await call(command, text, env, seen)
   } catch (error) {
     const code = error instanceof CniCommandError ? error.number : 199
-    const msg = error instanceof Error ? error.message : String(error)
+    const msg = errorMessage(error)
     answer = { cniVersion: seen.version, code, msg }
     status = 1
   }

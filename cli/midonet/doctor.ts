@@ -2,6 +2,7 @@
  * `midonet doctor`: tries what containers need, and says of each thing that does not work what to do. It
  * leaves nothing behind: what it makes in the topology, and its two test containers, it removes.
  */
+
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { request } from 'node:http'
@@ -10,6 +11,7 @@ import { readSettings } from '../../agent/settings.ts'
 import type { Status } from '../../agent/status/status.ts'
 import { table } from '../../agent/status/status.ts'
 import { version } from '../../agent/version.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Client } from '../client.ts'
 import { streamBetweenEnds } from './doctor-stream.ts'
 
@@ -40,7 +42,7 @@ export async function examine(
     try {
       findings.push({ what, ...(await find()) })
     } catch (error) {
-      findings.push({ what, state: 'problem', detail: messageOf(error) })
+      findings.push({ what, state: 'problem', detail: errorMessage(error) })
     }
   }
   // The agent's own answer, of the same version.
@@ -110,7 +112,7 @@ async function judgeDocker(): Promise<Found> {
     if (code === 'ENOENT') return { state: 'not tried', detail: `no Docker at ${dockerSocket}` }
     return {
       state: 'problem',
-      detail: `Docker does not answer at ${dockerSocket}: ${messageOf(error)}; look at its log`,
+      detail: `Docker does not answer at ${dockerSocket}: ${errorMessage(error)}; look at its log`,
     }
   }
   const name = pluginSocket
@@ -182,8 +184,4 @@ function judgeTunnels(status: Status | undefined): Found {
   // Each is told among the problems of the agent.
   const detail = `${paths.length - poor.length} of ${paths.length} hosts get full-size packets`
   return { state: poor.length === 0 ? 'ok' : 'problem', detail }
-}
-
-function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
 }

@@ -1,10 +1,12 @@
 /** The `midonet` command but for `midonet cli`: starts the agent, or asks a running one. */
+
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
 import { Command } from 'commander'
 import { formatStatus, type Status } from '../../agent/status/status.ts'
 import { version } from '../../agent/version.ts'
 import { dpctlCommands } from '../../api/dpctl-command.ts'
+import { errorMessage } from '../../text/error.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client } from '../client.ts'
 import { complete, completionScript, shells } from './completion.ts'
@@ -373,7 +375,7 @@ export async function runCommand(agent: LoadAgent): Promise<number> {
     await program.parseAsync()
     return Number(process.exitCode ?? 0)
   } catch (error) {
-    console.error(`midonet: ${error instanceof Error ? error.message : error}`)
+    console.error(`midonet: ${errorMessage(error)}`)
     return 1
   }
 }

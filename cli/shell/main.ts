@@ -2,9 +2,11 @@
  * `midonet cli`, also `midonet-cli`: the topology in the words of the original's command line.
  * Loads little: scripts call it often.
  */
+
 import { homedir } from 'node:os'
 import { createInterface } from 'node:readline'
 import { parseArgs } from 'node:util'
+import { errorMessage } from '../../text/error.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client, type ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -184,6 +186,6 @@ function fail(error: unknown, where = ''): number {
     process.stderr.write(`${where}${error.message}\n`)
     return error.status
   }
-  process.stderr.write(`${where}${error instanceof Error ? error.message : error}\n`)
+  process.stderr.write(`${where}${errorMessage(error)}\n`)
   return error instanceof TypeError && 'code' in error ? 2 : 1
 }

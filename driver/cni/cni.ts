@@ -4,8 +4,6 @@
  * ports it publishes. DEL and GC succeed for what is unknown; ADD leaves nothing when it fails.
  */
 
-import { within } from '../../api/error.ts'
-import { tellNames } from '../../api/names.ts'
 import {
   type ContainerLinks,
   LinkError,
@@ -13,8 +11,11 @@ import {
   type OpenContainer,
 } from '../../datapath/link.ts'
 import { parseIp } from '../../packet/address.ts'
+import { errorMessage } from '../../text/error.ts'
+import { replaceKnownIds } from '../../text/names.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { type DriverContext, settle } from '../context.ts'
+import { within } from '../error.ts'
 import { bindEndpoint, linkNames, requireNetwork } from '../model/endpoint.ts'
 import { gatewaysFor } from '../model/network.ts'
 import { takenByHost } from '../model/subnet.ts'
@@ -79,7 +80,7 @@ export async function answerCni(settings: CniSettings, body: unknown): Promise<C
     return await within(limits.answerMs, late, call(settings, body))
   } catch (error) {
     const { code, msg } = describeCniError(error)
-    return { error: { code, msg: tellNames(msg, settings.names?.() ?? new Map(), (id) => id) } }
+    return { error: { code, msg: replaceKnownIds(msg, settings.names?.() ?? new Map()) } }
   }
 }
 
@@ -323,7 +324,7 @@ async function status(request: CniRequest, ready: Promise<DriverContext>): Promi
     await within(limits.statusMs, late, works())
     return {}
   } catch (error) {
-    const what = error instanceof Error ? error.message : String(error)
+    const what = errorMessage(error)
     throw new CniError('unavailable', what, { cause: error })
   }
 }

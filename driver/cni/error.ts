@@ -1,8 +1,9 @@
 /** What CNI's calls are refused with: the specification's codes, and ours from 100 on. */
 
-import { DriverError } from '../../api/error.ts'
 import { LinkError } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import { StoreError, TopologyError } from '../../topology/error.ts'
+import { DriverError } from '../error.ts'
 
 /** CNI specification 1.1, "Error"; from `exists` on they are our own. */
 export const cniCodes = {
@@ -41,7 +42,7 @@ export interface CniErrorAnswer {
 
 /** Any fault as the answer of a CNI command: its code (specification, section 5) and a sentence. */
 export function describeCniError(error: unknown): CniErrorAnswer {
-  const msg = error instanceof Error ? error.message : String(error)
+  const msg = errorMessage(error)
   return { code: error instanceof CniError ? error.number : cniCodes[codeOf(error)], msg }
 }
 

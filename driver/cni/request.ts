@@ -1,7 +1,6 @@
 /** What `midonet-cni` asks the agent for, and the keys of a network configuration of CNI. */
 
 import { z } from 'zod'
-import { DriverError } from '../../api/error.ts'
 import { parseMac } from '../../packet/address.ts'
 import {
   cidr6Schema,
@@ -11,6 +10,7 @@ import {
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
+import { DriverError } from '../error.ts'
 import { readAllowedAddresses } from '../model/options.ts'
 import { CniError } from './error.ts'
 

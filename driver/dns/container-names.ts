@@ -4,8 +4,7 @@
  */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
-import { readRequest } from '../../api/request.ts'
-import { requests } from '../request.ts'
+import { readRequest, requests } from '../request.ts'
 
 /** A hosts file is made anew just before its container's networks are asked to take it. */
 const freshMs = 30_000

@@ -3,8 +3,10 @@
  * people, and the policy that their labels ask for. Events only say that something changed: however
  * many come, one question is asked after them, and the next when that is answered.
  */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { DriverContext } from '../context.ts'
 import { bypassesGroups, bypassProblem } from '../model/endpoint.ts'
@@ -216,7 +218,7 @@ function readLabel({ labels, imageLabels }: DockerContainer): LabelRead | undefi
   try {
     return readGroupsLabel(labels)
   } catch (error) {
-    const problem = error instanceof Error ? error.message : String(error)
+    const problem = errorMessage(error)
     return { text: text ?? '', names: [], problem }
   }
 }

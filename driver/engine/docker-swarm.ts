@@ -1,6 +1,6 @@
 /** What Docker's API tells of a Swarm: services, their tasks, and whether this node leads. */
 import type Dockerode from 'dockerode'
-import { within } from '../../api/error.ts'
+import { within } from '../error.ts'
 
 /** A service of Swarm. */
 export interface DockerService {

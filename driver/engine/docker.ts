@@ -2,10 +2,12 @@
  * The little of Docker's API that reconciling needs. Docker holds locks during a driver call, so only
  * `hasLabel`, which takes none, may be called from inside one.
  */
+
 import createDebug from 'debug'
 import Dockerode from 'dockerode'
-import { within } from '../../api/error.ts'
+import { errorMessage } from '../../text/error.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../topology/cidr.ts'
+import { within } from '../error.ts'
 import {
   type DockerEngine,
   type DockerService,
@@ -130,7 +132,7 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
     try {
       return await within(answerMs, 'no answer in time', answer)
     } catch (error) {
-      const reason = error instanceof Error ? error.message : String(error)
+      const reason = errorMessage(error)
       const problem = `Docker at ${socketPath} cannot be asked for ${what}: ${reason}`
       throw new DockerError(problem, { cause: error })
     }

@@ -1,26 +1,29 @@
-/** What people call networks and containers, by the ids that our texts have. */
-
+/** The table of network and container names, collected from the store and from Docker. */
+import type { Names } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DockerNetwork } from './docker.ts'
 
-/** Docker's names of networks, and of containers by their endpoints' ids. */
-export function namesIn(networks: readonly DockerNetwork[]): Map<string, string> {
-  const containers = networks.flatMap(({ endpoints }) => endpoints)
-  return new Map([
-    ...networks.map(({ id, name }) => [id, name] as const),
-    ...containers.flatMap(({ id, container }) =>
-      container === id ? [] : [[id, container] as const],
-    ),
-  ])
+/** The sources of names. If two of them disagree, the later one in this list wins. */
+export interface NameSources {
+  /** The store has the names of CNI attachments and of containers on other hosts. */
+  readonly store?: Reader | undefined
+  /** The networks that Docker listed last. */
+  readonly networks?: readonly DockerNetwork[] | undefined
+  /** Container names by endpoint id, which follow Docker's events. */
+  readonly containers?: Names | undefined
 }
 
-/** The same of what this host's Docker does not know: what is at other hosts, or attached by CNI. */
-export function namesInStore(reader: Reader): readonly (readonly [string, string])[] {
-  return [
-    ...reader.list('dockerName').map(({ id, names }) => [id, names[0] ?? id] as const),
-    ...reader.list('network').flatMap(({ id, cni }) => (cni ? [[id, cni.name] as const] : [])),
-    ...reader
-      .list('endpoint')
-      .flatMap(({ id, cni }) => (cni ? [[id, cni.container] as const] : [])),
-  ]
+/** Merges all sources into one table. */
+export function collectNames({ store, networks = [], containers }: NameSources): Names {
+  const names = new Map<string, string>()
+  for (const { id, names: all } of store?.list('dockerName') ?? []) names.set(id, all[0] ?? id)
+  for (const { id, cni } of store?.list('network') ?? []) if (cni) names.set(id, cni.name)
+  for (const { id, cni } of store?.list('endpoint') ?? []) if (cni) names.set(id, cni.container)
+  for (const network of networks) {
+    names.set(network.id, network.name)
+    for (const { id, container } of network.endpoints)
+      if (container !== id) names.set(id, container)
+  }
+  for (const [id, name] of containers ?? []) names.set(id, name)
+  return names
 }

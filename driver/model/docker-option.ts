@@ -3,10 +3,10 @@
  * obeyed, or refused with what to use instead: taken in silence, one that protects would leave a network open.
  */
 
-import { DriverError } from '../../api/error.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
 import { everyAddress } from '../../topology/published.ts'
+import { DriverError } from '../error.ts'
 import { readHostAddress } from '../request.ts'
 
 const docker = 'com.docker.network.'

@@ -4,7 +4,6 @@
  */
 
 import { createHash } from 'node:crypto'
-import { DriverError } from '../../api/error.ts'
 import { parseCidr } from '../../packet/address.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Publication } from '../../topology/model.ts'
@@ -13,6 +12,7 @@ import { stationMark } from '../../topology/references.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
+import { DriverError } from '../error.ts'
 import { liftHold } from './label-hold.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import { refuseNeutronAddress } from './neutron-network.ts'

@@ -5,10 +5,10 @@
  *   container ──▶ gateway ──▶ container     but not what one container sends the other by way of it
  */
 
-import { DriverError } from '../../api/error.ts'
 import { apartChain } from '../../topology/icc.ts'
 import type { Condition, Network, Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
+import { DriverError } from '../error.ts'
 import { isApart } from './docker-option.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 

@@ -9,13 +9,13 @@
  * is no router of ours.
  */
 
-import { DriverError } from '../../api/error.ts'
 import { parseCidr } from '../../packet/address.ts'
 import { contains6, formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import type { Bridge, Endpoint, Network, Router } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
 import { removeTenantLink, removeUplink } from '../../topology/uplink.ts'
+import { DriverError } from '../error.ts'
 import { deleteEndpoint } from './endpoint.ts'
 import { keepApart } from './icc.ts'
 import { macOfGateway } from './mac.ts'

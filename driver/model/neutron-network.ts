@@ -3,7 +3,6 @@
  * allocation pools; the plugin then reserves theirs (news.ts), against a user who asks for one by number.
  */
 
-import { DriverError } from '../../api/error.ts'
 import {
   blockHas,
   canonicalAddress,
@@ -13,6 +12,7 @@ import {
 } from '../../topology/cidr.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
+import { DriverError } from '../error.ts'
 import { Cloud, findObject } from '../neutron/objects/cloud.ts'
 import { keys } from '../neutron/objects/key.ts'
 import { Records } from '../neutron/objects/records.ts'

@@ -1,9 +1,9 @@
 /** The `-o` options of a network and the `--driver-opt` options of an endpoint. */
 
-import { DriverError } from '../../api/error.ts'
 import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../topology/schema/field.ts'
+import { DriverError } from '../error.ts'
 import { checkEndpointOthers, checkOthers, dockerKeys, unknownOption } from './docker-option.ts'
 
 export interface NetworkOptions {

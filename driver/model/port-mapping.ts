@@ -1,9 +1,9 @@
 /** Host ports for published container ports: where they can be published, and which they are. */
 
-import { DriverError } from '../../api/error.ts'
 import type { Endpoint, Publication } from '../../topology/model.ts'
 import { everyAddress, everyIpv4, everyIpv6, loopback6, reachOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
+import { DriverError } from '../error.ts'
 import type { PortRequest } from '../request.ts'
 import { collides, isSibling, portTaken, publisherOf } from './endpoint.ts'
 

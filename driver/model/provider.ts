@@ -1,8 +1,8 @@
 /** The router by which a network's own router reaches the outside, found or made on a draft. */
 
-import { DriverError } from '../../api/error.ts'
 import type { Network, Router } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
+import { DriverError } from '../error.ts'
 import type { NetworkOptions } from './options.ts'
 
 /** What a network that is to be made says of it. */

@@ -11,12 +11,12 @@
  * addresses are validated before them, in simulator/port-security.ts.
  */
 
-import { DriverError } from '../../api/error.ts'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
 import { moveAddresses } from '../../topology/address-group.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
+import { DriverError } from '../error.ts'
 
 /** What a member's port names. */
 export interface Membership {

@@ -1,10 +1,10 @@
 /** Which subnets a new network may have on this host. */
 
-import { DriverError } from '../../api/error.ts'
 import type { Links } from '../../datapath/link.ts'
 import { type Cidr, contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import { overlaps6, parseCidr6 } from '../../packet/address6.ts'
 import type { Network } from '../../topology/model.ts'
+import { DriverError } from '../error.ts'
 
 /** A piece of address space that something on this host uses already. */
 export interface TakenSpace {

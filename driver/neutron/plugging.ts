@@ -10,7 +10,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
-import { DriverError } from '../../api/error.ts'
+import { ApiError } from '../../api/error.ts'
 import type { Link, Links } from '../../datapath/link.ts'
 import type { Reader, Revision, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
@@ -59,16 +59,16 @@ export class Plugging {
     if (host.store.list('neutron').length > 0) this.#survey()
   }
 
-  /** The same again changes nothing. @throws DriverError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
+  /** The same again changes nothing. @throws ApiError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
   async plug(port: string, name: string): Promise<void> {
     const { store, links } = this.#host
     if (name !== tapOf(port) && links.find(name) === undefined)
-      throw new DriverError('NOT_FOUND', `this host has no interface ${name}; make it first`)
+      throw new ApiError('NOT_FOUND', `this host has no interface ${name}; make it first`)
     const deadline = performance.now() + limits.portMs
     while (store.get('port', port) === undefined && performance.now() < deadline)
       await sleep(limits.lookMs)
     if (store.get('port', port) === undefined)
-      throw new DriverError(
+      throw new ApiError(
         'NOT_FOUND',
         `there is no port ${port}; see in Neutron's log whether it reaches an agent`,
       )

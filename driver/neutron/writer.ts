@@ -35,7 +35,7 @@ export class Writer {
     this.#due = new Set(due)
   }
 
-  /** Keeps an object, unless a later word about it is known. `now` is ISO 8601. @throws DriverError */
+  /** Keeps an object, unless a later word about it is known. `now` is ISO 8601. @throws ApiError */
   take({ resource, id: own, object: given, replaces }: NeutronChange, now: string): void {
     const id = recordId(resource, own)
     const before = this.#records.get(id)

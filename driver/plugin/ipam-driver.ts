@@ -3,15 +3,14 @@
  * is never given twice. Releases succeed always.
  */
 
-import { DriverError } from '../../api/error.ts'
-import { readRequest } from '../../api/request.ts'
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { Call, DriverContext } from '../context.ts'
+import { DriverError } from '../error.ts'
 import { readSpace } from '../model/options.ts'
 import { clearPools, takeAddress } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
-import { requests } from '../request.ts'
+import { readRequest, requests } from '../request.ts'
 
 const addressType = 'RequestAddressType'
 const gatewayType = 'com.docker.network.gateway'

@@ -1,7 +1,8 @@
 /** Join and Leave: a container takes an endpoint by one end of a veth pair, and lets go of it. */
+
 import { setImmediate } from 'node:timers/promises'
-import { readRequest } from '../../api/request.ts'
 import { LinkError, type Links, type VethRequest } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { interfacePrefixOf } from '../model/docker-option.ts'
@@ -13,7 +14,7 @@ import {
   unbindEndpoint,
 } from '../model/endpoint.ts'
 import { gatewaysFor, siblingRoutes } from '../model/network.ts'
-import { requests } from '../request.ts'
+import { readRequest, requests } from '../request.ts'
 
 /** Answers Join: makes the link, binds it, waits for the datapath, tells Docker its end. */
 export async function joinCall(context: DriverContext, body: unknown): Promise<object> {
@@ -117,7 +118,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
   context.recent.touch(linkNames(EndpointID).host)
   const leaving = context.turns.take(EndpointID, () => unbind(context, EndpointID))
   leaving.catch((error) => {
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     context.report(
       `endpoint ${EndpointID.slice(0, 12)} was left, but is bound still, until Docker deletes it: ${reason}`,
     )
@@ -149,7 +150,7 @@ export function removeLinks({ links, report }: DriverContext, names: readonly st
     try {
       links.remove(name)
     } catch (error) {
-      report(`link ${name} could not be removed: ${error instanceof Error ? error.message : error}`)
+      report(`link ${name} could not be removed: ${errorMessage(error)}`)
     }
   }
 }

@@ -4,13 +4,12 @@
  * again.
  */
 
-import { DriverError } from '../../api/error.ts'
-import { readRequest } from '../../api/request.ts'
 import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../packet/address.ts'
 import { parseCidr6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import type { Call, DriverContext } from '../context.ts'
+import { DriverError } from '../error.ts'
 import {
   createEndpoint,
   deleteEndpoint,
@@ -28,7 +27,7 @@ import {
 import { checkTyped, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
 import { clearSubnets } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
-import { type NetworkRequest, requests } from '../request.ts'
+import { type NetworkRequest, readRequest, requests } from '../request.ts'
 import { joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { publishCall, revokeCall } from './ports.ts'
 

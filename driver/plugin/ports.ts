@@ -1,16 +1,22 @@
 /** ProgramExternalConnectivity and its revocation: published ports, kept with the endpoint. */
 
-import { DriverError } from '../../api/error.ts'
-import { readRequest } from '../../api/request.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Publication } from '../../topology/model.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
+import { DriverError } from '../error.ts'
 import { bindingOf } from '../model/docker-option.ts'
 import { publish, requireEndpoint } from '../model/endpoint.ts'
 import { isNeutronBridge } from '../model/neutron-network.ts'
 import { choosePublications, placeRequests } from '../model/port-mapping.ts'
 import { clearPorts } from '../model/reclaim.ts'
-import { type PortRequest, readHasOtherGateway6, readPortMap, requests } from '../request.ts'
+import {
+  type PortRequest,
+  readHasOtherGateway6,
+  readPortMap,
+  readRequest,
+  requests,
+} from '../request.ts'
 
 /** The turn of those who choose host ports; no id of Docker's looks like it. */
 const publishing = '/publications'
@@ -93,7 +99,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   const revision = await context.turns.take(EndpointID, () => withdraw(context, EndpointID, []))
   if (revision !== undefined)
     await settle(context, revision, revokeMs).catch((error) => {
-      const reason = error instanceof Error ? error.message : String(error)
+      const reason = errorMessage(error)
       context.report(`ports may still lead to endpoint ${EndpointID.slice(0, 12)}: ${reason}`)
     })
   return {}

@@ -6,12 +6,14 @@
  * connection Docker sends a call again, but with an empty body: that is a 400 as well, never a call
  * with nothing in it.
  */
+
 import createDebug from 'debug'
 import type { Express, NextFunction, Request, Response } from 'express'
 import express from 'express'
-import { DriverError, within } from '../../api/error.ts'
-import { tellNames } from '../../api/names.ts'
+import { errorMessage } from '../../text/error.ts'
+import { replaceIds } from '../../text/names.ts'
 import type { Call, DriverContext } from '../context.ts'
+import { DriverError, within } from '../error.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -83,7 +85,7 @@ export function createPluginApp(
       log('%s: %s', name, error)
       outcome = 'error'
       if (isLenient) send(response, 200, {})
-      else refuse(response, statusOf(error), tellNames(messageOf(error), names()))
+      else refuse(response, statusOf(error), replaceIds(errorMessage(error), names()))
     } finally {
       running--
       timed?.(name, outcome, (performance.now() - startMs) / 1000)
@@ -94,7 +96,7 @@ export function createPluginApp(
   })
   app.use((error: unknown, _: Request, response: Response, next: NextFunction) => {
     if (response.headersSent) next(error)
-    else refuse(response, httpStatus(error), `midonet: ${messageOf(error)}`)
+    else refuse(response, httpStatus(error), `midonet: ${errorMessage(error)}`)
   })
   return app
 }
@@ -103,7 +105,7 @@ function answerWith(response: Response, work: () => object): void {
   try {
     send(response, 200, work())
   } catch (error) {
-    refuse(response, statusOf(error), messageOf(error))
+    refuse(response, statusOf(error), errorMessage(error))
   }
 }
 
@@ -148,10 +150,6 @@ function statusOf(error: unknown): number {
 function httpStatus(error: unknown): number {
   const status = error instanceof Error && 'status' in error ? error.status : undefined
   return typeof status === 'number' && status >= 400 && status < 500 ? status : 500
-}
-
-function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
 }
 
 function refuse(response: Response, status: number, message: string): void {

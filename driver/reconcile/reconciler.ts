@@ -3,7 +3,9 @@
  * changed, and every half minute; repairs what has been wrong twice, some seconds apart, unless a
  * call touched it a moment ago. While Docker cannot be asked nothing is judged.
  */
+
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
@@ -193,7 +195,7 @@ export class Reconciler {
       for (const finding of due.slice(0, limits.repairsPerPass))
         await this.#repair(context, finding)
     } catch (error) {
-      this.#problem = error instanceof Error ? error.message : String(error)
+      this.#problem = errorMessage(error)
       log('no pass: %s', this.#problem)
       // What was wrong before the gap must be seen twice again.
       this.#seen.clear()
@@ -219,7 +221,7 @@ export class Reconciler {
       this.#known = docker ?? this.#known
       return { docker, swarm: engine?.swarm }
     } catch (error) {
-      this.#problem = error instanceof Error ? error.message : String(error)
+      this.#problem = errorMessage(error)
       log('Docker is not compared with: %s', this.#problem)
       return undefined
     }

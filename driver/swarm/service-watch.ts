@@ -3,7 +3,9 @@
  * there are networks of ours that could have them, and writes what they are into the topology. One
  * host of all does it, the leader of the moment.
  */
+
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerView } from '../engine/docker.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
@@ -84,7 +86,7 @@ export class ServiceWatch {
         await store.transact((draft) => planServices(draft, services, kept))
       return true
     } catch (error) {
-      this.#problem = error instanceof Error ? error.message : String(error)
+      this.#problem = errorMessage(error)
       log('services: %s', this.#problem)
       return false
     }

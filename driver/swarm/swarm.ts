@@ -10,7 +10,6 @@
  * comes again with each new leader, FreeNetwork some seconds before the last tasks end.
  */
 import createDebug from 'debug'
-import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Call, DriverContext } from '../context.ts'
@@ -18,7 +17,7 @@ import { deleteEndpoint } from '../model/endpoint.ts'
 import { createNetwork, freeNetwork, regainNetwork } from '../model/network.ts'
 import { removeLinks } from '../plugin/join.ts'
 import { checkNew, createNetworkCall, deleteNetworkCall, planOf } from '../plugin/network-driver.ts'
-import { type NetworkRequest, requests } from '../request.ts'
+import { type NetworkRequest, readRequest, requests } from '../request.ts'
 
 const log = createDebug('midonet:driver')
 

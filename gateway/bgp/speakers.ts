@@ -2,8 +2,10 @@
  * BGP on this host: a routing daemon for each router that has an AS number and a peer on the network
  * of a port bound here. What should be there follows from the store; what is learned goes there.
  */
+
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
@@ -302,7 +304,7 @@ export class Speakers {
   }
 
   #fail(error: unknown): void {
-    const message = error instanceof Error ? error.message : String(error)
+    const message = errorMessage(error)
     if (this.#problem !== message) console.error(`midonet: BGP: ${message}`)
     this.#problem = message
     this.#due.retry = performance.now() + this.#retryMs

@@ -2,8 +2,10 @@
  * Keeps the fast path open while nothing on this host needs to see the packets. When something does, or it is
  * turned off, new connections go the host's way, and the programs stay until the last of theirs has ended.
  */
+
 import { type FastPath, type FastPlan, fastLimits } from '../../datapath/fast-path.ts'
 import type { Links } from '../../datapath/link.ts'
+import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DesiredState } from '../host/desired.ts'
 import { servedNetworks } from '../uplink/link.ts'
@@ -62,7 +64,7 @@ export class FastPathKeeper {
       if (this.#isWanted && state.uplinks.length > 0) await this.#look(host)
       this.#obstacle = this.#arrange(state)
     } catch (error) {
-      this.#obstacle = error instanceof Error ? error.message : String(error)
+      this.#obstacle = errorMessage(error)
     }
     if (this.#obstacle === undefined) this.#path.open()
     else this.#path.shut()

@@ -1,4 +1,5 @@
 /** A switch cannot be reached or did not do what it was asked; the message says what it said. */
+import { errorMessage } from '../../text/error.ts'
 export class VtepError extends Error {
   override readonly name = 'VtepError'
   readonly code: 'CONNECTION' | 'PROTOCOL' | 'REFUSED'
@@ -11,5 +12,5 @@ export class VtepError extends Error {
 
 /** An error's own words. */
 export function reasonOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error)
+  return errorMessage(error)
 }

@@ -1,6 +1,7 @@
 import test from 'ava'
-import { nameIds } from '../../agent/name-ids.ts'
 import { expandTracePacket, findTracePort } from '../../agent/trace/packet.ts'
+import { collectNames } from '../../driver/engine/names.ts'
+import { replaceIds } from '../../text/names.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
 const station = { mac: '02:00:00:00:00:0a', addresses: ['10.1.0.2'] }
@@ -93,5 +94,8 @@ test('ids become names where Docker knows them', (t) => {
   const base = { driver: 'midonet', ipamDriver: 'default', subnets: [], reserved: [] }
   const endpoints = [{ id: endpoint ?? '', container: 'web', addresses: [] }]
   const known = [{ ...base, id: network ?? '', name: 'red', endpoints }]
-  t.is(nameIds(`${network}:router ${endpoint} ${other}`, known), 'red:router web cccccccccccc')
+  t.is(
+    replaceIds(`${network}:router ${endpoint} ${other}`, collectNames({ networks: known })),
+    'red:router web cccccccccccc',
+  )
 })

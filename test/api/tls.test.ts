@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { createApi } from '../../api/api.ts'
-import { DriverError } from '../../api/error.ts'
+import { ApiError } from '../../api/error.ts'
 import { listenOnTls, type TlsServer } from '../../api/tls.ts'
 import { readTokens, rightOf } from '../../api/token.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -81,7 +81,7 @@ test('a token is needed; one may read, another also write', async (t) => {
   t.is(await ask(port, 'GET', '/v1/router', writeToken), 401)
   t.is(await ask(port, 'GET', '/v1/router', 'n'.repeat(32)), 200)
   writeFileSync(tokens, 'nonsense\n')
-  t.throws(reload, { instanceOf: DriverError })
+  t.throws(reload, { instanceOf: ApiError })
   t.is(await ask(port, 'GET', '/v1/router', 'n'.repeat(32)), 200)
 })
 
@@ -164,11 +164,11 @@ test('tokens that others could read, and lines that are none, are refused withou
     ['\n', 0o600],
   ] as const) {
     const error = t.throws(() => readTokens(writeTokenFile(dir, text, mode)), {
-      instanceOf: DriverError,
+      instanceOf: ApiError,
     })
     t.notRegex(error?.message ?? '', /www|short/)
   }
-  const missing = t.throws(() => readTokens(join(dir, 'none')), { instanceOf: DriverError })
+  const missing = t.throws(() => readTokens(join(dir, 'none')), { instanceOf: ApiError })
   t.regex(missing?.message ?? '', /no such file.*chmod 600/)
   const tokens = readTokens(writeTokenFile(dir, `read ${readToken}\nwrite ${writeToken}\n`))
   t.is(readFileSync(join(dir, 'tokens'), 'utf8').length, 77)

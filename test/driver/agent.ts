@@ -1,9 +1,11 @@
 /** A driver on sockets of its own, store and links in memory, and a client that plays Docker. */
+
 import { mkdtempSync, rmSync } from 'node:fs'
 import { request } from 'node:http'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
+import { type ApiServerSettings, startApi } from '../../agent/api.ts'
 import { type DriverContext, Recent, Turns } from '../../driver/context.ts'
 import { type Driver, type DriverSettings, startDriver } from '../../driver/driver.ts'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
@@ -36,26 +38,25 @@ export const hostId = 'host-1'
 /** Starts an agent for one test; it ends with the test. */
 export async function startAgent(
   t: ExecutionContext,
-  settings: Partial<DriverSettings> = {},
+  settings: Partial<DriverSettings & Pick<ApiServerSettings, 'status' | 'trace'>> = {},
 ): Promise<Agent> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   const store = await openMemoryStore()
   const links = new FakeLinks()
   const socketPath = join(dir, 'plugins', 'midonet.sock')
   const apiSocketPath = join(dir, 'run', 'agent.sock')
-  const driver = await startDriver({
-    socketPath,
-    apiSocketPath,
-    store: Promise.resolve(store),
-    links,
-    hostId,
-    settled: async () => {},
+  const shared = { store: Promise.resolve(store), settled: async () => {} }
+  const driver = await startDriver({ socketPath, links, hostId, ...shared, ...settings })
+  const api = await startApi({
     status: async () => ({ ready: true }),
     trace: async (port, packet) => ({ text: `${port} ${packet}` }),
+    ...shared,
     ...settings,
+    socketPath: apiSocketPath,
+    driver,
   })
   t.teardown(async () => {
-    await driver.close()
+    await Promise.all([driver.close(), api.close()])
     await store.close()
     rmSync(dir, { recursive: true, force: true })
   })

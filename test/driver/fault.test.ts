@@ -1,6 +1,6 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { DriverError } from '../../api/error.ts'
+import { DriverError } from '../../driver/error.ts'
 import { eventually } from '../wait.ts'
 import {
   contents,

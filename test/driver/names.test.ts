@@ -1,6 +1,6 @@
 /** What people are told names things as they do. */
 import test from 'ava'
-import { tellNames } from '../../api/names.ts'
+import { replaceIds } from '../../text/names.ts'
 import {
   dockerId,
   dockerNetwork,
@@ -42,5 +42,5 @@ test('refusals name networks and containers, to Docker and to people', async (t)
 
 test('what has no name is told by its first digits', (t) => {
   const names = new Map([[red, 'red']])
-  t.is(tellNames(`${red} ${red.slice(0, 12)} ${blue}`, names), `red red ${blue.slice(0, 12)}`)
+  t.is(replaceIds(`${red} ${red.slice(0, 12)} ${blue}`, names), `red red ${blue.slice(0, 12)}`)
 })

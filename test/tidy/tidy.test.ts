@@ -11,13 +11,7 @@ const simulator = [...walks, 'simulator', 'simulator/compile'] as const
 const basics = ['packet', 'text', 'topology'] as const
 const forwarding = [...basics, 'datapath/datapath.ts', ...simulator] as const
 const forwarder = ['forwarder/flow', 'forwarder/sync', 'forwarder'] as const
-const driverBase = [
-  ...basics,
-  'api',
-  'datapath/link.ts',
-  'driver',
-  'driver/engine/docker.ts',
-] as const
+const driverBase = [...basics, 'datapath/link.ts', 'driver', 'driver/engine/docker.ts'] as const
 const driverModel = [...driverBase, 'driver/engine/docker-swarm.ts', 'driver/model'] as const
 const driverParts = [
   ...['driver/engine', 'driver/plugin', 'driver/swarm', 'driver/dns', 'driver/cni'],
@@ -49,15 +43,15 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['simulator/device', 'packet', 'topology', 'simulator/table', 'simulator/state'],
   ['simulator/walk', 'packet', ...devices],
   ['simulator/chain', 'packet', ...devices, 'simulator/walk'],
-  ['simulator', 'packet', 'topology', ...walks],
+  ['simulator', 'packet', 'text', 'topology', ...walks],
   ['simulator/compile', 'packet', 'topology', ...devices],
   ['forwarder/flow', ...forwarding],
   ['forwarder/sync', ...forwarding],
   ['forwarder', ...forwarding, 'forwarder/flow', 'forwarder/sync'],
   ['api', ...basics],
-  ['driver', ...basics, 'api', 'datapath/link.ts'],
-  ['driver/engine/docker-swarm.ts', ...basics, 'api', 'driver'],
-  ['driver/engine/docker.ts', ...basics, 'api', 'driver', 'driver/engine/docker-swarm.ts'],
+  ['driver', ...basics, 'datapath/link.ts'],
+  ['driver/engine/docker-swarm.ts', ...basics, 'driver'],
+  ['driver/engine/docker.ts', ...basics, 'driver', 'driver/engine/docker-swarm.ts'],
   ['driver/neutron/objects', ...basics, 'api'],
   ['driver/model', ...driverBase, 'driver/engine/docker-swarm.ts', 'driver/neutron/objects'],
   ['driver/engine', ...driverModel],
@@ -67,7 +61,7 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['driver/cni', ...driverModel, 'driver/plugin'],
   ['driver/reconcile', ...driverModel, 'driver/engine', 'driver/plugin', 'driver/cni'],
   ['driver/neutron', ...driverModel, 'driver/neutron/objects', 'api'],
-  ['driver/driver.ts', ...driverModel, ...driverParts, 'api'],
+  ['driver/driver.ts', ...driverModel, ...driverParts, 'api/socket.ts', 'api/early-socket.ts'],
   ['gateway/error.ts', 'text', 'datapath/link.ts'],
   ['gateway/uplink', ...gatewayBase],
   ['gateway/host', ...gatewayBase, 'gateway/uplink', 'datapath/linux'],
@@ -290,7 +284,12 @@ test('a managed plugin’s socket is open before much is loaded', (t) => {
     for (const [, target = ''] of read(path).text.matchAll(/^import (?!type)[^;]*?'([^']+)'/gm))
       if (target.startsWith('.')) loaded.add(resolve(path, target))
       else if (!target.startsWith('node:')) packagesLoaded.add(target)
-  t.deepEqual([...loaded].sort(), ['api/early-socket.ts', 'api/socket.ts', 'main.ts'])
+  t.deepEqual([...loaded].sort(), [
+    'api/early-socket.ts',
+    'api/socket.ts',
+    'main.ts',
+    'text/error.ts',
+  ])
   t.deepEqual([...packagesLoaded], ['debug'])
 })
 

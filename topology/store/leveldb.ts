@@ -13,10 +13,12 @@
  * transactions only. After a write that failed nobody knows what the disk has: it is made what memory
  * is as soon as it takes that.
  */
+
 import { existsSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
+import { errorMessage } from '../../text/error.ts'
 import { StoreError } from '../error.ts'
 import { type Kind, kinds } from '../model.ts'
 import { parseObject } from '../parse.ts'
@@ -216,7 +218,7 @@ async function openLevel(dir: string): Promise<Level> {
 function openError(dir: string, error: unknown): StoreError {
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error
   const code = cause instanceof Error && 'code' in cause ? cause.code : undefined
-  const reason = cause instanceof Error ? cause.message : String(cause)
+  const reason = errorMessage(cause)
   switch (code) {
     case 'LEVEL_LOCKED':
       return new StoreError(
@@ -310,7 +312,7 @@ function readObjects(
     return update({ kind: name, value }).map((stored) => entryOf(dir, key, stored))
   } catch (error) {
     if (error instanceof StoreError) throw error
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     throw corrupt(dir, `${key}: ${reason}`, error)
   }
 }

@@ -7,6 +7,7 @@
  * A transaction sees those before it in its group although they are not durable yet; readers and
  * watchers see a transaction only when it is.
  */
+import { errorMessage } from '../../text/error.ts'
 import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'
@@ -153,7 +154,7 @@ export class ReplicaStore implements Store {
 }
 
 function notWritten(cause: unknown): StoreError {
-  const reason = cause instanceof Error ? cause.message : String(cause)
+  const reason = errorMessage(cause)
   const message =
     `the store could not be written (${reason}): make room on its disk; forwarding goes on, and ` +
     'changes are taken again as soon as it can be written'

@@ -194,7 +194,7 @@ const readers: { readonly [R in Resource]: z.ZodType<Neutron[R]> } = {
   ports: z.compile(schemas.ports),
 }
 
-/** @throws DriverError code `INVALID_REQUEST` that names the field */
+/** @throws ApiError code `INVALID_REQUEST` that names the field */
 export function readObject<R extends Resource>(resource: R, given: unknown): Neutron[R] {
   return readRequest(resource, readers[resource], given)
 }

@@ -1,6 +1,8 @@
 /** The host's lease: kept alive while the process lives, taken again when it was lost. */
+
 import { createHash } from 'node:crypto'
 import debug from 'debug'
+import { errorMessage } from '../../../text/error.ts'
 import type { EtcdCalls } from './client.ts'
 
 const log = debug('midonet:etcd')
@@ -50,7 +52,7 @@ export class Lease {
       this.lost()
       await this.take()
     } catch (error) {
-      log('the lease could not be kept: %s', error instanceof Error ? error.message : error)
+      log('the lease could not be kept: %s', errorMessage(error))
     }
   }
 }

@@ -3,8 +3,10 @@
  * damaged one is thrown away, and a disk that fails holds up nobody. When it can be written again, it
  * gets all that memory has.
  */
+
 import { rename, rm } from 'node:fs/promises'
 import debug from 'debug'
+import { errorMessage } from '../../../text/error.ts'
 import { StoreError } from '../../error.ts'
 import {
   type LevelReplica,
@@ -111,7 +113,7 @@ export class ReplicaFile {
         console.error('midonet: the replica on disk is written again')
       }
     } catch (error) {
-      this.fail(error instanceof Error ? error.message : String(error))
+      this.fail(errorMessage(error))
     }
   }
 
@@ -152,7 +154,7 @@ export async function openReplicaFile(dir: string | undefined): Promise<Found> {
     throw new StoreError('CORRUPT', `${dir} is no replica of etcd`)
   } catch (error) {
     if (error instanceof StoreError && error.code === 'LOCKED') throw error
-    const reason = error instanceof Error ? error.message : String(error)
+    const reason = errorMessage(error)
     if (unwritable.test(reason)) return unopened(dir, reason)
     const aside = `${dir}.damaged`
     console.error(`midonet: ${reason}; moved to ${aside}, the replica is made again from etcd`)

@@ -2,8 +2,10 @@
  * Transactions at etcd: run on what this host knows, written if nobody changed that since, run again
  * otherwise. Those that wait share a commit, and never each other's refusal.
  */
+
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
+import { errorMessage } from '../../../text/error.ts'
 import { StoreError } from '../../error.ts'
 import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'
@@ -236,7 +238,7 @@ function codeOf(reason: unknown): string {
 }
 
 function tooLarge({ changes }: Group, cause: unknown): StoreError {
-  const reason = cause instanceof Error ? cause.message : String(cause)
+  const reason = errorMessage(cause)
   const message = `${describeLargest(changes)}; split it up (${reason})`
   return new StoreError('TOO_LARGE', message, { cause })
 }

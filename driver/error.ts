@@ -1,0 +1,28 @@
+/** The error class of the network, IPAM and CNI drivers. */
+import { withTimeout } from '../text/error.ts'
+
+/** A rejected driver call. Docker shows the message to the user, so it should include a remedy. */
+export class DriverError extends Error {
+  override readonly name = 'DriverError'
+  readonly code:
+    | 'INVALID_REQUEST'
+    | 'UNKNOWN_OPTION'
+    | 'INVALID_OPTION'
+    | 'NOT_FOUND'
+    | 'CONFLICT'
+    | 'OVERLAP'
+    | 'PORT_IN_USE'
+    | 'NOT_READY'
+    | 'TIMEOUT'
+    | 'BUSY'
+
+  constructor(code: DriverError['code'], message: string, options?: ErrorOptions) {
+    super(message, options)
+    this.code = code
+  }
+}
+
+/** Waits at most `ms` for `work`. @throws DriverError code `TIMEOUT` with `message` */
+export function within<T>(ms: number, message: string, work: Promise<T>): Promise<T> {
+  return withTimeout(ms, work, () => new DriverError('TIMEOUT', message))
+}

@@ -1,0 +1,33 @@
+/** Helpers for errors that every layer needs. */
+
+/** Returns the message of a caught value, which need not be an `Error`. */
+export function errorMessage(error: unknown): string {
+  return error instanceof Error ? error.message : String(error)
+}
+
+/** Waits for `work`, and rejects with the result of `createError` after `ms`. The work is not cancelled. */
+export async function withTimeout<T>(
+  ms: number,
+  work: Promise<T>,
+  createError: () => Error,
+): Promise<T> {
+  let timer: NodeJS.Timeout | undefined
+  const timeout = new Promise<never>((_, reject) => {
+    timer = setTimeout(() => reject(createError()), ms)
+  })
+  try {
+    return await Promise.race([work, timeout])
+  } finally {
+    clearTimeout(timer)
+  }
+}
+
+/** The part of a zod error that `describeInvalidField` reads. */
+interface SchemaError {
+  readonly issues: readonly { readonly path: readonly PropertyKey[]; readonly message: string }[]
+}
+
+/** Describes the first invalid field of a request body as `field: problem`. */
+export function describeInvalidField({ issues: [issue] }: SchemaError): string {
+  return `${issue?.path.map(String).join('.') || 'body'}: ${issue?.message ?? 'invalid value'}`
+}

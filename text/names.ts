@@ -1,0 +1,32 @@
+/** Resolution of ids to the names that users know. `Driver.names` builds the table. */
+
+/** Network names by network id, and container names by endpoint id. */
+export type Names = ReadonlyMap<string, string>
+
+/** The length to which Docker abbreviates an id. */
+const shortIdLength = 12
+
+/** Docker ids (64 hexadecimal digits, or the first 12), uplink ids (32 digits) and UUIDs. */
+const idPattern =
+  /\b([0-9a-f]{64}|[0-9a-f]{32}|[0-9a-f]{12}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\b/g
+
+/** Returns the name of an object, or its abbreviated id if it has no known name. */
+export function displayName(id: string, names: Names): string {
+  return names.get(id) ?? id.slice(0, shortIdLength)
+}
+
+/** Replaces each id in a text with its name, and abbreviates the ids that have none. */
+export function replaceIds(text: string, names: Names): string {
+  return text.replace(idPattern, (id) => findName(id, names) ?? id.slice(0, shortIdLength))
+}
+
+/** Replaces each id in a text with its name. Other ids stay complete, so that they can be used in a command. */
+export function replaceKnownIds(text: string, names: Names): string {
+  return text.replace(idPattern, (id) => findName(id, names) ?? id)
+}
+
+function findName(id: string, names: Names): string | undefined {
+  if (id.length !== shortIdLength || names.has(id)) return names.get(id)
+  for (const [fullId, name] of names) if (fullId.startsWith(id)) return name
+  return undefined
+}
