@@ -110,15 +110,27 @@ export interface Preview {
   })[]
 }
 
-/** Of the answer to `POST /path`, what is drawn. */
+/** The part of the response to `POST /path` that the console draws. */
 export interface PathView {
   readonly verdict: string
-  /** There, and back if it comes to that. */
-  readonly ways: readonly {
-    readonly from: string
-    readonly to: string
-    readonly steps: readonly string[]
-    /** What ends it; undefined when the packet arrives. */
-    readonly refusal: string | undefined
-  }[]
+  /** The request's path, followed by the reply's path if the request arrives. */
+  readonly ways: readonly PathDirection[]
+}
+
+/** One direction of a traced round trip. */
+export interface PathDirection {
+  readonly from: string
+  readonly to: string
+  readonly steps: readonly string[]
+  /** The devices and remote hosts that the packet crosses, in order. */
+  readonly hops: readonly PathHop[]
+  /** The reason for which the packet is dropped, or undefined if it arrives. */
+  readonly refusal: string | undefined
+}
+
+/** A device or remote host on a path. */
+export interface PathHop {
+  readonly kind: 'bridge' | 'router' | 'host'
+  readonly id: string
+  readonly name: string
 }

@@ -79,7 +79,8 @@ export class Delivery {
       simulations: this.#simulations,
       parked: this.parking.count,
       awaited: this.waiting.count,
-      drops: this.#drops.counts,
+      drops: this.#drops.byLabel,
+      dropsByCode: this.#drops.byCode,
       executeFailures: this.#executor.failures,
       ...this.#answers.counters,
     }
@@ -94,7 +95,7 @@ export class Delivery {
   receive({ reason, packet, key, offload, keyComplete }: Upcall): void {
     this.#packets++
     if (packet.length < 14) {
-      this.#drops.count('malformed frame')
+      this.#drops.count('malformed-frame')
       return
     }
     const { topology, flows, states } = this.#world
@@ -176,7 +177,7 @@ export class Delivery {
 
   #enqueue(work: () => void): void {
     if (this.#queue.length < limits.queued) this.#queue.push(work)
-    else this.#drops.count('too many packets at once')
+    else this.#drops.count('queue-full')
   }
 
   /** Simulates; once more when the packet itself taught something that the walk may use. */
@@ -192,7 +193,7 @@ export class Delivery {
     }
     const traced = sim.traces.length === 0 ? undefined : sim.traces.slice()
     if (traced !== undefined) {
-      sim.story = []
+      sim.steps = []
       outcome = this.#run(key, from)
     }
     if (!sim.looped && (sim.effects.length > 0 || sim.sources.length > 0)) {
@@ -251,11 +252,12 @@ export class Delivery {
         return
       case 'drop':
         if (this.#awaitPorts(hand)) return
-        this.#drops.countPacket(sim, this.#world.now())
+        this.#drops.countSimulated(sim)
+        this.#drops.noteShortage(sim, this.#world.now())
         this.#installRefusing(hand)
         return
       case 'forward': {
-        if (!sim.delivered) this.#drops.count(sim.reason)
+        if (!sim.delivered) this.#drops.countSimulated(sim)
         if (sim.check !== undefined && !this.#isAnswer(hand)) {
           this.#refuse(hand)
           return
@@ -318,7 +320,7 @@ export class Delivery {
         this.#world.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
     } else if (outcome === 'forward') this.#executor.forward(sim, hand)
-    else this.#drops.count(sim.reason)
+    else this.#drops.countSimulated(sim)
     sim.length = 0
     sim.mayCut = false
     sim.context.packet = undefined
@@ -328,7 +330,7 @@ export class Delivery {
   #recordTraces(traces: readonly VirtualTrace[]): void {
     const { sim, topology } = this.#world
     const text = tellStory(sim)
-    sim.story = undefined
+    sim.steps = undefined
     for (const trace of traces)
       this.#follow(topology.traces.record(trace, text, this.#world.now(), topology))
   }
@@ -373,7 +375,7 @@ export class Delivery {
     if (missing === undefined || hand.start === undefined) return
     const nowMs = this.#world.now()
     const result = this.parking.park(missing, parkedOf(hand, hand.start, nowMs), nowMs)
-    if (result === 'full') this.#drops.count('too many packets wait for ARP')
+    if (result === 'full') this.#drops.count('neighbor-queue-full')
     else if (result !== 'asked') this.#ask(result)
   }
 
@@ -464,7 +466,7 @@ export class Delivery {
     const { key, generated } = parked
     const port = topology.ports.get(parked.start)
     if (port === undefined && parked.start !== '') {
-      this.#drops.count('port is gone')
+      this.#drops.count('port-deleted')
       return
     }
     const isPatient = !generated && parked.hasWaited !== true

@@ -1,9 +1,11 @@
 /** What delivery has in hand: a packet, and what it works on. */
+
 import type { Datapath, Offload } from '../datapath/datapath.ts'
 import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../simulator/device/device.ts'
+import type { Reason } from '../simulator/explain/reason.ts'
 import type { Missing } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import type { FlowInstaller } from './flow/installer.ts'
@@ -21,6 +23,8 @@ export interface DeliveryCounters extends AnswerCounters {
   readonly awaited: number
   /** Packets dropped by reason; flows drop more without the agent seeing them. */
   readonly drops: Readonly<Record<string, number>>
+  /** The same counts by reason code. */
+  readonly dropsByCode: Readonly<Partial<Record<Reason, number>>>
   readonly executeFailures: number
 }
 

@@ -7,13 +7,15 @@
  *                         └▶ routed ▸ back by its port: source NAT in zone `source`
  *   from a member:  to the router: answer in zone `source`? ▸ answer in zone `balance`? ▸ routed
  */
+
 import { type CtAction, ctStates } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { fields, fragNone, readField, word } from '../packet/flow-key.ts'
-import { type BalanceOutcome, chooseSticky, limits, mayKeep } from './balancer.ts'
+import { type BalanceOutcome, chooseSticky, limits, mayKeep, rejectFor } from './balancer.ts'
 import { hasAddress, sourceFor } from './device/address.ts'
 import type { VirtualBalancer, VirtualMember, VirtualVip } from './device/balancer.ts'
 import type { VirtualRouter, VirtualRouterPort } from './device/device.ts'
+import { ref } from './explain/step.ts'
 import {
   hasState,
   isInDatapath,
@@ -25,7 +27,6 @@ import {
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
 import { addressTag } from './table/tag.ts'
-import { stray } from './walk/closed-tuples.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIcmpError } from './walk/walk.ts'
 
@@ -78,8 +79,10 @@ export function balanceInDatapath(
   sim.seeIpDst(balancer.listening.bitsFor(dst))
   if (balancer.listens(dst)) {
     sim.seeFragment()
-    if (word(sim.work, 9) >>> 24 !== fragNone)
-      return sim.drop('a fragment cannot be balanced') ?? 'ended'
+    if (word(sim.work, 9) >>> 24 !== fragNone) {
+      sim.drop('balancer-fragment')
+      return 'ended'
+    }
     const port = word(sim.work, 18) >>> 16
     sim.seeTpDstWithin(balancer.ports.bitsFor(port))
     const vip = balancer.vip(protocol, dst, port)
@@ -159,7 +162,10 @@ function admit(
   waypoint: Waypoint,
 ): BalanceOutcome {
   const vip = balancer.vips.find(({ id }) => id === waypoint.vip)
-  if (vip === undefined) return sim.drop('the VIP is gone') ?? 'ended'
+  if (vip === undefined) {
+    sim.drop('vip-deleted')
+    return 'ended'
+  }
   if (!hasState(sim, ctStates.dstNat))
     return hasState(sim, ctStates.invalid) ? endStray(sim) : open(sim, ingress, vip)
   sim.seeIpDst(32)
@@ -169,15 +175,15 @@ function admit(
   if (member === undefined || !mayKeep(vip, member))
     return renew(sim, waypoint, () => lookForMember(sim, ingress, vip)) ?? 'ended'
   if (vip.isSticky) keepSticking(sim, vip, member)
-  sim.story?.push(`a connection of member ${member.id}`)
+  sim.steps?.push({ code: 'balance-existing', member: member.id })
   return goOn(sim, ingress, 'question')
 }
 
 function open(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): BalanceOutcome {
   sim.tag(vip.poolTag)
   const member = vip.isSticky ? chooseForClient(sim, vip) : chooseByHash(sim, vip)
-  if (member === undefined) return 'refused'
-  sim.story?.push(`VIP ${vip.name}: a new connection, for member ${member.id}`)
+  if (member === undefined) return rejectFor(sim, vip)
+  sim.steps?.push({ code: 'balance-new', vip: ref(vip), member: member.id })
   const { address, port } = member
   const ends = { firstAddress: address, lastAddress: address, firstPort: port, lastPort: port }
   const nat = { side: 'dst', ...ends } as const
@@ -228,7 +234,8 @@ function goOn(
 }
 
 function endStray(sim: Simulation): 'ended' {
-  return sim.drop(stray) ?? 'ended'
+  sim.drop('ct-invalid')
+  return 'ended'
 }
 
 function lookUp({ router }: VirtualRouterPort, which: CtZone): CtAction {

@@ -13,6 +13,7 @@
  * would pass us by (then it is the router's own), and when the client uses one port towards two
  * VIPs with the same server behind (then only its port is another one).
  */
+
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { fragLater, fragNone, word } from '../packet/flow-key.ts'
 import { changeDst, changeSrc } from './chain/nat.ts'
@@ -25,10 +26,12 @@ import {
   type VirtualVip,
 } from './device/balancer.ts'
 import type { VirtualRouterPort } from './device/device.ts'
+import type { DropReason } from './explain/reason.ts'
+import { ref } from './explain/step.ts'
 import { keyKinds, StateEntry, type StateKey, zoneOf } from './state/entry.ts'
 import type { Zone } from './state/zones.ts'
 import { fullTag, stickTag, type Tag } from './table/tag.ts'
-import { isSpent, longerSpent, noFreePort, stateFull } from './walk/closed-tuples.ts'
+import { isSpent, longerSpent } from './walk/closed-tuples.ts'
 import type { Balance } from './walk/frame.ts'
 import type { TupleKind } from './walk/outcome.ts'
 import { heldPortAt, sharedPorts } from './walk/shared-ports.ts'
@@ -71,7 +74,7 @@ function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone)
   const protocol = word(work, 9) & 0xff
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
   sim.seeFragment()
-  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'a fragment cannot be balanced')
+  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'balancer-fragment')
   sim.seeTpDst()
   const vip = balancer.vip(protocol, word(work, 14), word(work, 18) >>> 16)
   return vip === undefined ? 'none' : admit(sim, vip, zone)
@@ -88,14 +91,20 @@ function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
   if (stick !== undefined) sim.sources.push(stick)
   if (key !== undefined && keeper !== undefined) return goOn(sim, key, keeper, 'plain')
   const member = choose(sim, vip)
-  if (member === undefined) return 'refused'
+  if (member === undefined) return rejectFor(sim, vip)
   sim.tag(member.tag)
   if (vip.isSticky && stick?.member !== member.id)
     sim.effects.push({ kind: 'stick', vip, client: context.src, member: member.id })
-  sim.story?.push(`VIP ${vip.name}: a new connection, for member ${member.id}`)
+  sim.steps?.push({ code: 'balance-new', vip: ref(vip), member: member.id })
   changeDst(sim, 'plain', member.address, portOf(member, context.ports >>> 16))
   context.frame.balance = { kind: 'new', member, stale: key?.entry }
   return 'balanced'
+}
+
+/** Records the VIP whose pool has no member for a new connection. */
+export function rejectFor(sim: Simulation, vip: VirtualVip): 'refused' {
+  sim.refusedBy = vip
+  return 'refused'
 }
 
 function portOf({ port }: VirtualMember, asked: number): number {
@@ -124,7 +133,7 @@ function goOn(
   found: TupleKind,
 ): BalanceOutcome {
   sim.context.use(sim, key, found)
-  sim.story?.push(`a connection of member ${member.id}`)
+  sim.steps?.push({ code: 'balance-existing', member: member.id })
   changeDst(sim, found, member.address, key.entry.backward.ports & 0xffff)
   sim.context.frame.balance = { kind: 'known', entry: key.entry, found }
   return 'balanced'
@@ -175,10 +184,10 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
   if (found === 'none') return 'none'
   const key = context.find(sim, keyKinds.reverseBalance)
   if (key === undefined) return 'none'
-  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'a fragment cannot be balanced')
+  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'balancer-fragment')
   context.use(sim, key, found)
   const { forward } = key.entry
-  sim.story?.push('an answer of a member')
+  sim.steps?.push({ code: 'balance-reply' })
   changeSrc(sim, found, forward.dst, forward.ports >>> 16)
   if (isSourceChanged(key.entry)) changeDst(sim, found, forward.src, forward.ports & 0xffff)
   context.frame.balance = { kind: 'back', entry: key.entry }
@@ -240,14 +249,14 @@ function open(
   if (zone === undefined) return undefined
   if (zone.state.isFull) {
     sim.tag(fullTag(0))
-    return sim.drop(stateFull)
+    return sim.drop('flow-state-full')
   }
   const own = ingress === egress ? sourceFor(egress, member.address)?.address : undefined
   const source = own ?? src
   const found = findPort(sim, zone, member, source, own !== undefined)
   if (found === undefined || (stale !== undefined && typeof found !== 'number')) {
     sim.tag(fullTag(zoneOf(zone.number, false)))
-    return sim.drop(noFreePort)
+    return sim.drop('nat-ports-exhausted')
   }
   const [port, closed] =
     typeof found === 'number' ? [found, undefined] : [found.backward.ports >>> 16, found]
@@ -307,7 +316,7 @@ function holderOf(
   return context.look(sim, keyKinds.reverseBalance, member.address, source, answer)
 }
 
-function drop(sim: Simulation, reason: string): 'ended' {
+function drop(sim: Simulation, reason: DropReason): 'ended' {
   sim.drop(reason)
   return 'ended'
 }

@@ -6,6 +6,7 @@
  * reply and sent back; as that is a flow like any other, the kernel goes on answering while the
  * agent is dead. Solicitations for addresses that it knows are answered in bridge6.ts.
  */
+
 import { joinMac } from '../packet/address.ts'
 import { arpRequest } from '../packet/arp.ts'
 import { etherTypeArp } from '../packet/extract.ts'
@@ -15,6 +16,7 @@ import { simulateSolicitation } from './bridge6.ts'
 import { sharesLink } from './device/address.ts'
 import { isActive, placeTag, type VirtualBridge, type VirtualBridgePort } from './device/device.ts'
 import { dhcpServerMac } from './dhcp.ts'
+import { ref } from './explain/step.ts'
 import { noteOwnMac } from './own-mac.ts'
 import { readdressStale } from './stale.ts'
 import { addressTag, macTag } from './table/tag.ts'
@@ -34,13 +36,13 @@ export function simulateBridge(
   const { bridge } = ingress
   const { work } = sim
   sim.seeEthSrc()
-  if (isGroup(word(work, 5))) return sim.drop('source is a group address')
+  if (isGroup(word(work, 5))) return sim.drop('multicast-source')
   sim.seeEthDst()
   // Before the source is learned: a port that spanning trees block sends these, and nothing else.
   if (isLinkLocal(sim)) return simulateLinkLocal(sim, ingress)
   const vlan = vlanOf(sim, bridge)
   if (ingress.vtep === undefined) noteSource(sim, ingress, vlan)
-  else if (isElsewhere(sim, ingress, vlan)) return sim.drop('source is not behind the switch')
+  else if (isElsewhere(sim, ingress, vlan)) return sim.drop('vtep-wrong-source')
 
   if (isGroup(word(work, 3))) {
     if (isForStationsOnly(sim, ingress)) {
@@ -50,7 +52,7 @@ export function simulateBridge(
     if (isBroadcast(sim)) return simulateBroadcast(sim, bridge, ingress)
     if (work[3] === 0x3333 && word(work, 4) >>> 24 === 0xff)
       return simulateSolicitation(sim, ingress)
-    sim.story?.push(`bridge ${bridge.name}: multicast goes to all ports`)
+    sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
     return flood
   }
   let entry = bridge.macs.find(vlan * 0x1_0000 + word(work, 3), word(work, 4))
@@ -61,12 +63,12 @@ export function simulateBridge(
     if (vlan === 0 && bridge.formerMacs.has(mac)) entry = readdressStale(sim, bridge)
   }
   if (entry === undefined) {
-    sim.story?.push(`bridge ${bridge.name}: destination is unknown, so it goes to all ports`)
+    sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'unknown-unicast' })
     return flood
   }
   if (entry.learned) sim.tag(entry.tag)
-  if (entry.port === ingress) return sim.drop('destination is behind the ingress port')
-  sim.story?.push(`bridge ${bridge.name}: destination is behind port ${entry.port.id}`)
+  if (entry.port === ingress) return sim.drop('same-port')
+  sim.steps?.push({ code: 'mac-lookup', bridge: ref(bridge), port: entry.port.id })
   return entry.port
 }
 
@@ -102,15 +104,15 @@ export function floodExterior(
       sim.restore(devices)
       continue
     }
-    sim.story?.push(`port ${port.id}: sent out of vport ${port.vport}`)
+    sim.steps?.push({ code: 'output', port: port.id, vport: port.vport })
     sim.output(output)
   }
 }
 
 /** Of frames that are not for bridges to pass on, only those of spanning trees go, over trunks. */
 function simulateLinkLocal(sim: Simulation, ingress: VirtualBridgePort): typeof flood | undefined {
-  if (!isCarried(sim, ingress)) return sim.drop('frame is for the link alone')
-  sim.story?.push(`bridge ${ingress.bridge.name}: spanning-tree frame goes to all other trunks`)
+  if (!isCarried(sim, ingress)) return sim.drop('link-local-frame')
+  sim.steps?.push({ code: 'flood-trunks', bridge: ref(ingress.bridge) })
   return flood
 }
 
@@ -157,7 +159,7 @@ function simulateBroadcast(
   const { work } = sim
   sim.seeEthType()
   if (work[7] !== 0 || work[8] !== etherTypeArp) {
-    sim.story?.push(`bridge ${bridge.name}: broadcast goes to all ports`)
+    sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'broadcast' })
     return flood
   }
   sim.see(fields.arpOp)
@@ -174,7 +176,7 @@ function simulateGratuitousArp(
   ingress: VirtualBridgePort,
 ): typeof flood {
   noteAddress(sim, ingress)
-  sim.story?.push(`bridge ${bridge.name}: gratuitous ARP goes to all ports`)
+  sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'gratuitous-arp' })
   return flood
 }
 
@@ -223,12 +225,12 @@ function answerArp(
   const entry = bridge.addresses.get(address | 0)
   sim.tag(entry?.tag ?? addressTag(bridge.id, address))
   if (entry === undefined && bridge.dhcp?.servers.includes(address) === true) {
-    sim.story?.push(`bridge ${bridge.name}: answers the ARP request for its DHCP server`)
+    sim.steps?.push({ code: 'dhcp-server-arp', bridge: ref(bridge) })
     sim.rewriteToArpReply(dhcpServerMac)
     return ingress
   }
   if (entry === undefined) {
-    sim.story?.push(`bridge ${bridge.name}: ARP for an unknown address goes to all ports`)
+    sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'unknown-arp' })
     return flood
   }
   // A probe for its own address must get no answer, or the station would give it up.
@@ -239,7 +241,7 @@ function answerArp(
   // The router learns the sender of a request for its address.
   for (const port of bridge.routerPorts)
     if (port.mac === entry.mac && sharesLink(port, word(work, 10))) noteNeighbor(sim, port, false)
-  sim.story?.push(`bridge ${bridge.name}: answers the ARP request from what it knows`)
+  sim.steps?.push({ code: 'proxy-arp', bridge: ref(bridge) })
   sim.rewriteToArpReply(entry.mac)
   return ingress
 }

@@ -6,12 +6,14 @@
  * alone most are known to be for nobody here, and are flooded by flows. The whole address is in the
  * packet and not in the flow key, so for the others the agent looks at each.
  */
+
 import { joinMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
 import { etherTypeIpv6, protoIcmpv6 } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
 import type { VirtualBridgePort } from './device/device.ts'
 import { noteSender } from './discovery6.ts'
+import { ref } from './explain/step.ts'
 import { noteOwnMac } from './own-mac.ts'
 import { solicitedTag } from './table/tag.ts'
 import { flood } from './walk/outcome.ts'
@@ -31,7 +33,7 @@ export function simulateSolicitation(
   const low = word(work, 4) & 0xff_ffff
   sim.tag(solicitedTag(bridge.id, low))
   if (!bridge.solicited.has(low)) {
-    sim.story?.push(`bridge ${bridge.name}: multicast goes to all ports`)
+    sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
     return flood
   }
   const asked = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
@@ -49,7 +51,7 @@ export function simulateSolicitation(
   if (isRouter && asked !== undefined)
     for (const port of bridge.routerPorts) if (port.mac === mac) noteSender(sim, port, asked)
   sim.effects.push({ kind: 'advertise', port: ingress, mac, isRouter })
-  return sim.consume('neighbour solicitation is answered from what the bridge knows')
+  return sim.consume('proxied-neighbor-solicitation')
 }
 
 function isSolicitation(sim: Simulation): boolean {

@@ -2,10 +2,12 @@
  * What a router must not forward for Docker's networks. These checks go by the ingress port, because a
  * container chooses its source address itself.
  */
+
 import { etherTypeIpv6 } from '../packet/extract.ts'
 import { turnKey, word } from '../packet/flow-key.ts'
 import { apartChain } from '../topology/icc.ts'
 import type { VirtualRouterPort } from './device/device.ts'
+import type { DropReason } from './explain/reason.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /**
@@ -29,14 +31,14 @@ export function findConfinement(
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
   isDefaultRoute: boolean,
-): string | undefined {
+): DropReason | undefined {
   if (ingress.role === 'internal') {
     sim.tag(egress.tag)
-    if (egress.role === 'uplink' || isDefaultRoute) return 'an internal network has no egress'
+    if (egress.role === 'uplink' || isDefaultRoute) return 'internal-network'
   }
   const { dstRewritten, balance } = sim.context.frame
   if (egress !== ingress || dstRewritten || balance !== undefined) return undefined
   const bridge = ingress.peer?.kind === 'bridge' ? ingress.peer.bridge : undefined
   const isApart = bridge?.outbound !== undefined && bridge.outbound.id === apartChain(bridge.id)
-  return isApart ? 'enable_icc=false denies traffic between containers' : undefined
+  return isApart ? 'icc-disabled' : undefined
 }

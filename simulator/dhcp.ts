@@ -6,10 +6,12 @@
  * Few flows pay for it with their masks: broadcasts, and what is sent to a server's MAC address as
  * far as the IP address goes that tells it from the server's.
  */
+
 import { joinMac, macHigh, macLow } from '../packet/address.ts'
 import { etherTypeIpv4, protoUdp } from '../packet/extract.ts'
 import { fragNone, word } from '../packet/flow-key.ts'
 import type { DhcpService, VirtualBridge, VirtualBridgePort } from './device/device.ts'
+import { ref } from './explain/step.ts'
 import { addressTag, dhcpTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -35,12 +37,12 @@ export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: Dhc
   sim.tag(dhcpTag(bridge.id, mac))
   const lease = service.leases.get(mac)
   if (lease === undefined) {
-    sim.story?.push(`bridge ${bridge.name}: no DHCP host has the source's MAC address`)
+    sim.steps?.push({ code: 'dhcp-unknown-client', bridge: ref(bridge) })
     return false
   }
   const serverMac = serverMacOf(sim, bridge, lease.server)
   sim.effects.push({ kind: 'dhcp', port, lease, serverMac, changes: sim.changes() })
-  sim.consume('DHCP message is answered')
+  sim.consume('dhcp-request')
   return true
 }
 

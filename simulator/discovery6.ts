@@ -28,30 +28,29 @@ export function isDiscovery(sim: Simulation): boolean {
 /** Takes such a packet; it ends here. */
 export function simulateDiscovery(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const { work } = sim
-  if (!ingress.adminUp || !ingress.router.adminUp) return sim.drop('router or its port is down')
+  if (!ingress.adminUp || !ingress.router.adminUp) return sim.drop('router-or-port-down')
   sim.seeTtl()
   sim.seeFragment()
   sim.seeTpDst()
   const isFromLink = ((word(work, 9) >>> 16) & 0xff) === hopLimitMax
   if (!isFromLink || word(work, 9) >>> 24 !== fragNone || word(work, 18) >>> 16 !== 0)
-    return sim.drop('neighbour discovery from beyond the link')
+    return sim.drop('nd-invalid-header')
   switch (word(work, 18) & 0xffff) {
     case types.routerSolicitation:
-      if (ingress.ipv6?.advertisement === undefined)
-        return sim.drop('router port advertises nothing')
+      if (ingress.ipv6?.advertisement === undefined) return sim.drop('nd-advertisements-disabled')
       sim.effects.push({ kind: 'advertiseRouter', port: ingress })
-      return sim.consume('router solicitation is answered')
+      return sim.consume('router-solicitation')
     case types.solicitation:
     case types.advertisement:
       return takeMessage(sim, ingress)
     default:
-      return sim.drop('router takes no redirects and no advertisements of routers')
+      return sim.drop('nd-ignored')
   }
 }
 
 function takeMessage(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const message = sim.context.neighborMessage(sim)
-  if (message === undefined) return sim.drop('neighbour discovery is malformed')
+  if (message === undefined) return sim.drop('nd-malformed')
   return message.kind === 'neighborSolicitation'
     ? answer(sim, ingress, message)
     : learn(sim, ingress, message)
@@ -62,16 +61,15 @@ function answer(
   ingress: VirtualRouterPort,
   { src, target, linkMac }: NeighborMessage,
 ): undefined {
-  if (!hasAddress6(ingress, wordsOf6(target)))
-    return sim.drop('neighbour solicitation is not for this router')
+  if (!hasAddress6(ingress, wordsOf6(target))) return sim.drop('nd-other-target')
   const sender = wordsOf6(src)
   // A station without an address asks whether this one is free.
   if (src !== 0n && !sharesLink6(ingress, sender) && !isRouters(ingress, sender))
-    return sim.drop('neighbour solicitation is from outside the link')
+    return sim.drop('nd-solicitation-off-link')
   if (src !== 0n && linkMac !== undefined && sharesLink6(ingress, sender))
     note(sim, ingress, sender, linkMac)
   sim.effects.push({ kind: 'advertise', port: ingress, mac: ingress.mac, isRouter: true })
-  return sim.consume('neighbour solicitation is answered')
+  return sim.consume('neighbor-solicitation')
 }
 
 /** A host that has a gateway's address for its own asks under it, on the link of its uplink. */
@@ -90,15 +88,14 @@ function learn(
   { target, linkMac, solicited, override }: NeighborMessage,
 ): undefined {
   const words = wordsOf6(target)
-  if (hasAddress6(ingress, words)) return sim.drop('another station has the address of this router')
-  if (!sharesLink6(ingress, words))
-    return sim.drop('neighbour advertisement is from outside the link')
+  if (hasAddress6(ingress, words)) return sim.drop('nd-duplicate-address')
+  if (!sharesLink6(ingress, words)) return sim.drop('nd-advertisement-off-link')
   const known = knownMac(ingress, words)
   const mac = linkMac ?? known
   const isOwn = ingress.ipv6?.learned.get(words) !== undefined
   const isNews = (solicited && !isOwn) || (known !== undefined && (override || known === mac))
   if (mac !== undefined && isNews) note(sim, ingress, words, mac)
-  return sim.consume('neighbour advertisement is taken')
+  return sim.consume('neighbor-advertisement')
 }
 
 /** Learns a solicitation's sender if it was known with another MAC address. */

@@ -48,8 +48,10 @@ function passPort(
   const zone = port.kind === 'bridge' ? vlanZone(sim, port.zone, port.bridge) : port.zone
   sim.context.begin(zone, sim.work)
   if (!run(sim, chain)) return false
-  if (sender === 'peer' && opensAsWorkload(sim, port))
-    return sim.drop('the source address is that of the receiver') ?? false
+  if (sender === 'peer' && opensAsWorkload(sim, port)) {
+    sim.drop('source-is-receiver')
+    return false
+  }
   return sim.context.end(sim)
 }
 
@@ -120,13 +122,13 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
 /** Whether every field that the rules match was readable. */
 function isClear(sim: Simulation): boolean {
   if (!sim.context.isHidden) return true
-  sim.drop('VLAN tags, fragments or extension headers hide fields that rules match')
+  sim.drop('hidden-fields')
   return false
 }
 
 /** Drops the packet and tells its sender, where that makes sense. */
 function refuse(sim: Simulation): void {
   const { inPort } = sim.context.frame
-  if (inPort === undefined || !mayRefuse(sim)) sim.drop('a rule rejects it')
-  else sim.refuse(inPort, 'a rule rejects it')
+  if (inPort === undefined || !mayRefuse(sim)) sim.drop('rule-reject')
+  else sim.refuse(inPort, 'rule-reject')
 }

@@ -12,8 +12,10 @@
  * Where the link that a packet came in by carries nothing bigger than the one it leaves by, flows
  * ask nothing: a link's MTU is a promise of what comes in by it, too, and interfaces keep it.
  */
+
 import type { VirtualPort, VirtualRouterPort } from './device/device.ts'
 import type { Way } from './device/remote.ts'
+import { ref } from './explain/step.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** A VLAN tag goes through a tunnel within the frame. */
@@ -43,7 +45,7 @@ export function fitsLink(
   if (from !== 0 && from <= mtu) return true
   if (sim.length > mtu) {
     if (!mayCut) return false
-    sim.story?.push(`router ${egress.router.name}: cut into fragments for an MTU of ${mtu}`)
+    sim.steps?.push({ code: 'fragment', router: ref(egress.router), mtu })
   }
   if (sim.pathMtu === 0 || mtu < sim.pathMtu) sim.pathMtu = mtu
   return true
@@ -61,8 +63,8 @@ export function fitsWay(sim: Simulation, port: VirtualPort, { host, mtu }: Way):
   if (promised !== 0 && promised <= lengthMax) return true
   if (sim.length > lengthMax && !sim.mayCut) {
     const { inPort } = sim.context.frame
-    const reason = 'packet is too big for the way to another host'
-    sim.story?.push(`host ${host}: the way there takes packets of up to ${lengthMax} bytes`)
+    const reason = 'tunnel-mtu-exceeded'
+    sim.steps?.push({ code: 'path-mtu', host, mtu: lengthMax })
     if (inPort === undefined || sim.consumed) sim.drop(reason)
     else sim.refuse(inPort, reason, lengthMax)
     return false

@@ -46,7 +46,7 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
   if (index < 0 || tunnelKey === undefined) return false
   sim.tag(port.tag)
   sim.tag(tunnelKeyTag(tunnelKey))
-  sim.story?.push(`port ${port.id}: a request for the metadata proxy`)
+  sim.steps?.push({ code: 'metadata-request', port: port.id })
   sim.rewriteIpSrc(aliasOf(tunnelKey, index))
   deliver(sim, proxy, metadataMac)
   return true
@@ -77,7 +77,7 @@ function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort)
     exitPort(sim, proxy)
     return undefined
   }
-  if (sim.work[8] !== etherTypeIpv4) return sim.drop('the metadata proxy speaks IPv4 only')
+  if (sim.work[8] !== etherTypeIpv4) return sim.drop('metadata-not-ipv4')
   sim.seeIpDst(32)
   const { tunnelKey, index } = readAlias(word(sim.work, 14))
   sim.tag(tunnelKeyTag(tunnelKey))
@@ -85,7 +85,7 @@ function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort)
   if (port !== undefined) sim.tag(port.tag)
   const address = port?.machine?.addresses[index]
   if (port?.machine === undefined || address === undefined || !port.adminUp)
-    return sim.drop('the alias is of no machine of this host')
+    return sim.drop('metadata-unknown-alias')
   sim.rewriteIpDst(address)
   deliver(sim, port, port.machine.mac)
   return undefined

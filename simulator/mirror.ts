@@ -7,6 +7,7 @@
  * ports of it: nothing is learned from copies, nobody answers them, no chain and no mirror takes
  * them, and they end at routers. So mirrors do not change what happens to the packet itself.
  */
+
 import { word } from '../packet/flow-key.ts'
 import { meets } from './chain/condition.ts'
 import type {
@@ -17,6 +18,7 @@ import type {
   VirtualPort,
 } from './device/device.ts'
 import { errands, withErrand } from './device/tunnel-key.ts'
+import { ref } from './explain/step.ts'
 import { enterVlan, isReached, leaveVlan, vlanScope } from './vlan.ts'
 import { limits as simulationLimits } from './walk/frame.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -34,7 +36,7 @@ export function mirrorAt(sim: Simulation, device: Filtered, point: Point): void 
   sim.context.zone ??= device.zone
   for (const one of mirrors)
     if (isWanted(sim, one)) {
-      sim.story?.push(`mirror ${one.mirror.name ?? one.mirror.id}: a copy leaves`)
+      sim.steps?.push({ code: 'mirror', mirror: ref(one.mirror) })
       copyOut(sim, one.to, 0)
     }
 }
@@ -53,7 +55,7 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   const tag = word(sim.work, 7)
   if (port.kind === 'bridge') leaveVlan(sim, port)
   if (port.output !== undefined) {
-    sim.story?.push(`port ${port.id}: the copy is sent out of vport ${port.vport}`)
+    sim.steps?.push({ code: 'mirror-output', port: port.id, vport: port.vport })
     sim.outputCopy(port.output)
   } else if (port.remote?.way !== undefined && port.remote.tunnel !== undefined) {
     sim.outputCopy(withErrand(port.remote.tunnel, errands.copy))
@@ -72,9 +74,10 @@ function copyIn(sim: Simulation, ingress: VirtualBridgePort, depth: number): voi
   const { bridge } = ingress
   sim.tag(bridge.floodTag)
   if (depth > simulationLimits.devices || !ingress.adminUp || !bridge.adminUp) return
-  const { reason } = sim
+  const { reason, accessVlan } = sim
   const isTaken = enterVlan(sim, ingress)
   sim.reason = reason
+  sim.accessVlan = accessVlan
   if (!isTaken) return
   const scope = vlanScope(sim, bridge)
   for (const port of bridge.ports)

@@ -5,6 +5,7 @@
  * A machine and a member of a security group use only the addresses that are listed for their port. Any
  * other container may also use addresses that the topology has not assigned, as on Docker's bridge.
  */
+
 import { contains, joinMac } from '../packet/address.ts'
 import { commonBits, isLinkLocal6, wordsOf6 } from '../packet/address6.ts'
 import { readU16, readU32 } from '../packet/bytes.ts'
@@ -19,9 +20,9 @@ import {
   protoUdp,
 } from '../packet/extract.ts'
 import { fields, fragFirst, fragLater, word } from '../packet/flow-key.ts'
-import { allowedAddressesKey } from '../topology/schema/docker.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/workload.ts'
+import type { DropReason } from './explain/reason.ts'
 import { ownerOfAddress, ownerOfMac, ownerOfSource, sourceOf } from './owner.ts'
 import { type AnyAddress, formatAny, memberAddressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -35,28 +36,21 @@ const icmp6 = { routerAdvertisement: 134, neighborAdvertisement: 136, redirect: 
 /** What is sent before there is an address: listener reports and solicitations. */
 const typesWithoutAddress: readonly number[] = [131, 133, 135, 143]
 
-/** Each violation, and the value of the endpoint option that would allow it. */
-const violations = {
-  mac: ['the source MAC address is not allowed', 'MAC'],
-  address: ['the source address is not allowed', 'ADDRESS'],
-  noReturnRoute: ['no route leads back to the source address', 'ADDRESS'],
-  server: ['this port may not act as a router or DHCP server', 'any'],
-  unreadable: ['VLAN tags or extension headers hide the source', 'any'],
-} as const
-type Violation = keyof typeof violations
+type Violation = 'mac' | 'address' | 'server' | 'unreadable'
 
-/** The drop reason for a container's packet. */
-export function containerReason(violation: Violation): string {
-  const [what, value] = violations[violation]
-  return `port security: ${what}; to allow it, set ${allowedAddressesKey}=${value}`
-}
+/** The drop reason of each violation. Containers have separate reasons, which name the remedy. */
+const reasons = {
+  mac: { vm: 'vm-spoofed-mac', container: 'container-spoofed-mac' },
+  address: { vm: 'vm-spoofed-address', container: 'container-spoofed-address' },
+  server: { vm: 'vm-rogue-server', container: 'container-rogue-server' },
+  unreadable: { vm: 'vm-hidden-source', container: 'container-hidden-source' },
+} as const
 
 /** Why the workload behind a port may not send a frame; undefined when it may. */
-export function findSpoofing(sim: Simulation, port: VirtualBridgePort): string | undefined {
+export function findSpoofing(sim: Simulation, port: VirtualBridgePort): DropReason | undefined {
   const violation = findViolation(sim, port)
   if (violation === undefined) return undefined
-  if (port.container !== undefined) return containerReason(violation)
-  return `port security: ${violations[violation][0]}`
+  return port.container === undefined ? reasons[violation].vm : reasons[violation].container
 }
 
 function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | undefined {

@@ -15,7 +15,7 @@ import type { Simulation } from './walk/simulation.ts'
 /** Lets the packet out by a port. Returns the port where it enters the next device, if it does. */
 export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | undefined {
   sim.tag(port.tag)
-  if (!port.adminUp) return sim.drop('port is down')
+  if (!port.adminUp) return sim.drop('port-down')
   sim.context.frame.outPort = port
   if (port.kind === 'bridge') leaveVlan(sim, port)
   // Its chain and its mirrors are the other host's.
@@ -32,13 +32,12 @@ export function exitPort(sim: Simulation, port: VirtualPort): VirtualPort | unde
     return sendAway(sim, port, port.remote, errands.past)
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'postOut')
   if (port.peer !== undefined) {
-    sim.story?.push(`port ${port.id}: linked to port ${port.peer.id}`)
+    sim.steps?.push({ code: 'link', port: port.id, peer: port.peer.id })
     return port.peer
   }
   if (port.vtep !== undefined) return sendToVtep(sim, port, port.vtep)
-  if (port.output === undefined)
-    return sim.drop(port.bound ? 'port has no interface on this host' : 'port is not plugged in')
-  sim.story?.push(`port ${port.id}: sent out of vport ${port.vport}`)
+  if (port.output === undefined) return sim.drop(port.bound ? 'port-no-interface' : 'port-unbound')
+  sim.steps?.push({ code: 'output', port: port.id, vport: port.vport })
   sim.output(port.output)
   return undefined
 }
@@ -52,9 +51,8 @@ export function sendAway(
 ): undefined {
   const { id } = port
   const { host, key, tunnel, way } = remote
-  if (tunnel === undefined || way === undefined)
-    return sim.drop('port is on another host that no tunnel leads to')
-  sim.story?.push(`port ${id}: out to host ${host} by tunnel key ${key}`)
+  if (tunnel === undefined || way === undefined) return sim.drop('no-tunnel')
+  sim.steps?.push({ code: 'tunnel-output', port: id, host, key })
   if (fitsWay(sim, port, way)) sim.send(host, tunnel, way.output, errand)
   return undefined
 }

@@ -16,12 +16,12 @@ export function markIn(sim: Simulation, port: VirtualBridgePort): void {
   if (dscp === undefined) return
   sim.seeEthType()
   if (sim.work[8] !== etherTypeIpv4) return
-  sim.story?.push(`port ${port.id}: marked with DSCP ${dscp}`)
+  sim.steps?.push({ code: 'dscp', port: port.id, dscp })
   sim.rewriteDscp(dscp)
 }
 
 /** Limits what comes in from an interface. */
 export function meterIn(sim: Simulation, meter: Action): void {
-  sim.story?.push('passes the meter of the port')
+  sim.steps?.push({ code: 'meter' })
   sim.passMeter(meter)
 }

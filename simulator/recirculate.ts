@@ -48,8 +48,8 @@ export function recirculate(
     vip,
   })
   sim.tag(waypointsTag)
-  if (id === undefined) return sim.drop('too many ways through translations at once')
-  sim.story?.push(`the datapath ${ct.commit ? 'keeps' : 'looks for'} the connection, and goes on`)
+  if (id === undefined) return sim.drop('waypoints-exhausted')
+  sim.steps?.push({ code: ct.commit ? 'ct-commit' : 'ct-lookup' })
   sim.recirculate(vip === '' ? [ct] : [ct, hash], id)
   return undefined
 }
@@ -89,7 +89,7 @@ export function ownerOf({ context }: Simulation): Pick<CtAction, 'owner'> {
  * the packet its first ends back, and sends it through the actions so far and `again`.
  */
 export function renew(sim: Simulation, { ct }: Waypoint, again: () => void): undefined {
-  sim.story?.push('the connection is led where it may not go any more: it begins anew')
+  sim.steps?.push({ code: 'ct-stale' })
   sim.context.unkeyed = true
   sim.effects.push({ kind: 'forgetConnection', zone: ct.zone })
   again()

@@ -8,10 +8,12 @@
  * Nothing is remembered while the way back is the same by the routes alone. It is this host's ports
  * that count; a port without chains is as good as any other.
  */
+
 import { protoTcp } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
 import { tcpAck, tcpSyn } from '../packet/tcp.ts'
 import type { VirtualRoute, VirtualRouterPort } from './device/device.ts'
+import { ref } from './explain/step.ts'
 import { keyKinds, StateEntry } from './state/entry.ts'
 import { swapPorts } from './state/tuple.ts'
 import type { RouteObserver } from './table/route-table.ts'
@@ -23,7 +25,7 @@ export function wayOf(
   ingress: VirtualRouterPort,
   route: VirtualRoute,
 ): VirtualRoute {
-  const { exits, routes, name } = ingress.router
+  const { exits, routes } = ingress.router
   if (sim.context.frame.balance !== undefined) return route
   if (exits.ports.has(ingress) && !isInside(ingress)) {
     if (route.port !== ingress && isKeeper(ingress)) remember(sim, ingress)
@@ -38,7 +40,7 @@ export function wayOf(
     const own =
       routes.lookupBy(port, word(sim.work, 10), word(sim.work, 14), sim) ?? nextHopOf(sim, port)
     if (own === undefined) continue
-    sim.story?.push(`router ${name}: an answer, back by port ${port.id}`)
+    sim.steps?.push({ code: 'return-path', router: ref(ingress.router), port: port.id })
     return own
   }
   return route

@@ -33,9 +33,10 @@ import { hasAddress, sharesLink, sourceFor } from './device/address.ts'
 import type { VirtualBalancer } from './device/balancer.ts'
 import type { VirtualRoute, VirtualRouterPort } from './device/device.ts'
 import { resolveNextHop } from './device/neighbor.ts'
+import type { DropReason } from './explain/reason.ts'
+import { ref, routeStep } from './explain/step.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
-import { containerReason } from './port-security.ts'
 import { isProbed, noteAnswer } from './probe.ts'
 import { wayOf } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
@@ -68,7 +69,7 @@ export function simulateRouter(
   const vlan = word(work, 7)
   if (vlan !== 0) {
     // A tag with VLAN 0 carries a priority only (802.1Q).
-    if ((vlan & 0xfff) !== 0) return sim.drop('router takes no VLAN-tagged frames')
+    if ((vlan & 0xfff) !== 0) return sim.drop('router-tagged')
     sim.setVlan(0)
   }
   sim.seeEthDst()
@@ -76,18 +77,17 @@ export function simulateRouter(
   const isArp = work[8] === etherTypeArp
   if ((word(work, 3) & 0x100) !== 0) {
     if (isArp && work[3] === 0xffff && work[4] === 0xffff_ffff) return simulateArp(sim, ingress)
-    return sim.drop('router takes no broadcasts but ARP')
+    return sim.drop('router-broadcast')
   }
-  if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow)
-    return sim.drop('frame is for another MAC address')
+  if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow) return sim.drop('other-mac')
   if (isArp) return simulateArp(sim, ingress)
   if (work[8] === etherTypeIpv4) return simulateIpv4(sim, ingress)
-  return sim.drop('router forwards IP only')
+  return sim.drop('router-not-ip')
 }
 
 function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouterPort | undefined {
   const { work } = sim
-  if (!ingress.adminUp || !ingress.router.adminUp) return sim.drop('router or its port is down')
+  if (!ingress.adminUp || !ingress.router.adminUp) return sim.drop('router-or-port-down')
   sim.see(fields.arpOp)
   sim.see(fields.ipSrc)
   sim.see(fields.ipDst)
@@ -96,12 +96,11 @@ function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouter
   const isOurs = answersFor(ingress, word(work, 14))
   const isNear = sharesLink(ingress, sender)
   if (isNear) noteNeighbor(sim, ingress, isOurs)
-  if (!isOurs) return sim.drop('ARP is not for this router')
-  if (op === arpReply) return sim.consume('ARP reply is taken')
+  if (!isOurs) return sim.drop('arp-other-target')
+  if (op === arpReply) return sim.consume('arp-reply')
   // Address 0.0.0.0 asks whether an address is free (RFC 5227).
-  if (op !== arpRequest || !(isNear || sender === 0))
-    return sim.drop('ARP sender is outside the link')
-  sim.story?.push(`router ${ingress.router.name}: answers the ARP request for its own address`)
+  if (op !== arpRequest || !(isNear || sender === 0)) return sim.drop('arp-off-link')
+  sim.steps?.push({ code: 'router-arp', router: ref(ingress.router) })
   sim.rewriteToArpReply(ingress.mac)
   return ingress
 }
@@ -110,12 +109,12 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   const { work } = sim
   const { router } = ingress
   sim.seeIpSrc(8)
-  if (isMartian(word(work, 10) >>> 24)) return sim.drop('source address cannot be routed')
+  if (isMartian(word(work, 10) >>> 24)) return sim.drop('martian-source')
   sim.seeIpDst(8)
-  if (isMartian(word(work, 14) >>> 24)) return sim.drop('destination address cannot be routed')
-  if (!router.adminUp) return prohibit(sim, ingress, 'router is down')
-  if (!ingress.adminUp) return prohibit(sim, ingress, 'router port is down')
-  if (!hasReturnRoute(sim, ingress)) return sim.drop(containerReason('noReturnRoute'))
+  if (isMartian(word(work, 14) >>> 24)) return sim.drop('martian-destination')
+  if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
+  if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
+  if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const { balancer, zone } = router
   if (balancer === undefined) return routeIpv4(sim, ingress, 'none')
   const balanced = isBalancedInDatapath(sim, balancer, router)
@@ -132,9 +131,9 @@ export function resumeRouter(
 ): VirtualRouterPort | undefined {
   const { balancer, zone } = ingress.router
   const isKept = zone.isInDatapath || zone.near !== undefined
-  if (balancer === undefined || !isKept) return sim.drop('the balancer has changed')
+  if (balancer === undefined || !isKept) return sim.drop('balancer-changed')
   sim.seeEthType()
-  if (sim.work[8] !== etherTypeIpv4) return sim.drop('only IPv4 is balanced')
+  if (sim.work[8] !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
   // What refuses a packet reads this.
   sim.seeProtocol()
   sim.seeFragment()
@@ -149,7 +148,7 @@ function routeIpv4(
   const { router } = ingress
   const { balancer } = router
   if (balanced === 'ended') return undefined
-  if (balanced === 'refused') return refuse(sim, ingress, 'no member of the pool may have it')
+  if (balanced === 'refused') return refuse(sim, ingress, 'no-healthy-member')
   if (balanced === 'none') {
     if (!enterDevice(sim, router)) return undefined
     if (balancer !== undefined && isListening(sim, balancer)) return simulateLocal(sim, ingress)
@@ -158,13 +157,13 @@ function routeIpv4(
   const via = wayBack(sim.context.frame.balance)
   const entered = sim.work
   const route = router.routes.lookup(word(entered, 10), word(entered, 14), sim, via)
-  if (route === undefined) return unreachable(sim, ingress, icmp.network, 'no route')
+  if (route === undefined) return unreachable(sim, ingress, icmp.network, 'no-route')
   if (route.action === 'blackhole' || route.action === 'reject') sim.refusedBy = route
   switch (route.action) {
     case 'blackhole':
-      return sim.drop('blackhole route')
+      return sim.drop('blackhole-route')
     case 'reject':
-      return prohibit(sim, ingress, 'reject route')
+      return prohibit(sim, ingress, 'reject-route')
     case 'local': {
       const host = isProbed(sim, router.probes)
         ? undefined
@@ -184,20 +183,20 @@ function forwardIpv4(
   const { work } = sim
   const { router } = ingress
   const egress = route.port
-  if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route has no port')
+  if (egress === undefined) return unreachable(sim, ingress, icmp.network, 'route-without-port')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
   const ttl = (word(work, 9) >>> 16) & 0xff
-  if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'TTL is used up')
+  if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
 
   if (egress === ingress && sim.context.frame.balance === undefined && isOrphan(sim, ingress))
-    return refuse(sim, ingress, 'no such connection')
+    return refuse(sim, ingress, 'unknown-connection')
 
   const address = route.gateway ?? word(work, 14)
   if (route.gateway === undefined) {
     sim.seeIpDst(32)
-    if (isDirectedBroadcast(egress, address)) return sim.drop('directed broadcast')
+    if (isDirectedBroadcast(egress, address)) return sim.drop('directed-broadcast')
   }
   if (!fitsLink(sim, ingress, egress, sim.mayCut)) return tooBig(sim, ingress, linkMtu(egress))
   if (!leave(sim, ingress, egress)) {
@@ -208,7 +207,7 @@ function forwardIpv4(
   const hop = resolveNextHop(egress, address)
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address, route)
   sim.tag(hop.tag)
-  sim.story?.push(`router ${router.name}: ${describe(route)}, out of port ${egress.id}`)
+  sim.steps?.push(routeStep(router, route, egress))
   sim.rewriteTtl(ttl - 1)
   sim.rewriteEth(hop.action, hop.words)
   return egress
@@ -232,10 +231,10 @@ function waitForNeighbor(
   const tag = neighborTag(egress.id, address)
   if (sim.unreachable?.tag === tag) {
     const code = route.gateway === undefined ? icmp.host : icmp.network
-    return unreachable(sim, ingress, code, 'next hop does not answer ARP')
+    return unreachable(sim, ingress, code, 'arp-timeout')
   }
   sim.missing = { port: egress, address, tag }
-  sim.story?.push(`router ${ingress.router.name}: waits for the next hop to answer ARP`)
+  sim.steps?.push({ code: 'await-arp', router: ref(ingress.router) })
   return undefined
 }
 
@@ -248,22 +247,22 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const protocol = word(work, 9) & 0xff
   const { probes } = ingress.router
   if (probes !== undefined && protocol === protoTcp) noteAnswer(sim, probes)
-  if (protocol !== protoIcmp) return refuse(sim, ingress, 'router serves nothing on this address')
-  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router does not reassemble fragments')
+  if (protocol !== protoIcmp) return refuse(sim, ingress, 'no-service')
+  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router-fragment')
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (work[18] !== icmp.echoRequest) return sim.drop('ICMP message needs no answer')
+  if (work[18] !== icmp.echoRequest) return sim.drop('icmp-ignored')
   sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
-  return sim.consume('echo request is answered')
+  return sim.consume('echo-request')
 }
 
 /** Nobody serves the packet: a reset of TCP, else "unreachable" for port or protocol. */
-function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: string): undefined {
+function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   const { work } = sim
   const protocol = word(work, 9) & 0xff
   if (protocol === protoTcp && word(work, 9) >>> 24 !== fragLater) {
     sim.seeBits(19, tcpRst)
-    if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router has no such connection')
+    if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router-reset')
     return sim.refuse(ingress, reason)
   }
   const code = protocol === protoUdp ? icmp.port : icmp.protocol
@@ -276,13 +275,13 @@ function isListening(sim: Simulation, balancer: VirtualBalancer): boolean {
   return balancer.listens(word(sim.work, 14))
 }
 
-function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: string): undefined {
+function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   return unreachable(sim, ingress, icmp.prohibited, reason)
 }
 
 /** RFC 1191 section 4: fragmentation needed, with the MTU of the next hop. */
 function tooBig(sim: Simulation, ingress: VirtualRouterPort, mtu: number): undefined {
-  const reason = 'packet is too big for the next link'
+  const reason = 'link-mtu-exceeded'
   return icmpError(sim, ingress, icmp.unreachable, icmp.tooBig, reason, mtu)
 }
 
@@ -290,7 +289,7 @@ function unreachable(
   sim: Simulation,
   ingress: VirtualRouterPort,
   code: number,
-  reason: string,
+  reason: DropReason,
 ): undefined {
   return icmpError(sim, ingress, icmp.unreachable, code, reason)
 }
@@ -301,7 +300,7 @@ function icmpError(
   ingress: VirtualRouterPort,
   type: number,
   code: number,
-  reason: string,
+  reason: DropReason,
   parameter = 0,
 ): undefined {
   const source = sourceFor(ingress, word(sim.work, 10))?.address
@@ -350,8 +349,4 @@ function isDirectedBroadcast(port: VirtualRouterPort, address: number): boolean 
 function answersFor(port: VirtualRouterPort, address: number): boolean {
   if (hasAddress(port, address)) return true
   return port.router.balancer?.listens(address) === true && sharesLink(port, address)
-}
-
-function describe(route: VirtualRoute): string {
-  return route.id.startsWith('connected:') ? 'destination is on the link' : `route ${route.id}`
 }

@@ -16,9 +16,10 @@ import { hasAddress6, sourceFor6 } from './device/address.ts'
 import type { VirtualRoute6, VirtualRouterPort } from './device/device.ts'
 import { resolveNextHop6 } from './device/neighbor.ts'
 import { isDiscovery, simulateDiscovery } from './discovery6.ts'
+import type { DropReason } from './explain/reason.ts'
+import { ref, routeStep } from './explain/step.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
-import { containerReason } from './port-security.ts'
 import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -45,33 +46,32 @@ export function simulateIpv6(
   ingress: VirtualRouterPort,
 ): VirtualRouterPort | undefined {
   const { work } = sim
-  if (ingress.ipv6 === undefined) return sim.drop('router port speaks no IPv6')
+  if (ingress.ipv6 === undefined) return sim.drop('ipv6-disabled')
   if ((word(work, 3) & 0x100) !== 0) {
-    if (work[3] !== 0x3333) return sim.drop('router takes no IPv6 but to its groups')
-  } else if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow)
-    return sim.drop('frame is for another MAC address')
+    if (work[3] !== 0x3333) return sim.drop('ipv6-bad-multicast-mac')
+  } else if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow) return sim.drop('other-mac')
   if (isDiscovery(sim)) return simulateDiscovery(sim, ingress)
-  if (work[3] === 0x3333) return sim.drop('router forwards no multicast')
-  if (isMartian(sim, 10, seeSrc)) return sim.drop('source address cannot be routed')
-  if (isMartian(sim, 14, seeDst)) return sim.drop('destination address cannot be routed')
+  if (work[3] === 0x3333) return sim.drop('router-multicast')
+  if (isMartian(sim, 10, seeSrc)) return sim.drop('martian-source')
+  if (isMartian(sim, 14, seeDst)) return sim.drop('martian-destination')
   const { router } = ingress
-  if (!router.adminUp) return prohibit(sim, ingress, 'router is down')
-  if (!ingress.adminUp) return prohibit(sim, ingress, 'router port is down')
+  if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
+  if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
   if (!enterDevice(sim, router)) return undefined
   sim.seeIpv6Dst(16)
   if (isLinkLocal6(word(sim.work, 14))) {
     sim.seeIpv6Dst(128)
     if (hasAddress6(ingress, addressAt(sim.work, 14))) return simulateLocal(sim, ingress)
-    return sim.drop('link-local destination is not on this port')
+    return sim.drop('link-local-destination')
   }
   const route = router.routes6.lookup(sim.work, sim)
-  if (route === undefined) return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'no route')
+  if (route === undefined) return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'no-route')
   if (route.action === 'blackhole' || route.action === 'reject') sim.refusedBy = route
   switch (route.action) {
     case 'blackhole':
-      return sim.drop('blackhole route')
+      return sim.drop('blackhole-route')
     case 'reject':
-      return error(sim, ingress, icmp.unreachable, icmp.rejected, 'reject route')
+      return error(sim, ingress, icmp.unreachable, icmp.rejected, 'reject-route')
     case 'local': {
       const host = router.routes6.beyond(route, sim.work, sim)
       return host === undefined ? simulateLocal(sim, ingress) : forward(sim, ingress, host)
@@ -90,22 +90,22 @@ function forward(
   const { router } = ingress
   const egress = route.port
   if (egress?.ipv6 === undefined)
-    return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'route has no port for IPv6')
+    return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'route-without-ipv6-port')
   sim.seeIpv6Src(16)
   if (isLinkLocal6(word(work, 10))) {
-    const reason = 'link-local source stays on its link'
+    const reason = 'link-local-source'
     return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
   }
-  if (!hasReturnRoute(sim, ingress)) return sim.drop(containerReason('noReturnRoute'))
+  if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
   const hopLimit = (word(work, 9) >>> 16) & 0xff
-  if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop limit is used up')
+  if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop-limit-exceeded')
   if (route.gateway === undefined) sim.seeIpv6Dst(128)
   const address = route.gateway ?? addressAt(sim.work, 14)
   if (!fitsLink(sim, ingress, egress, false)) {
-    const reason = 'packet is too big for the next link'
+    const reason = 'link-mtu-exceeded'
     return error(sim, ingress, icmp.tooBig, 0, reason, linkMtu(egress))
   }
   if (!leaveDevice(sim, router, egress)) {
@@ -116,7 +116,7 @@ function forward(
   const hop = resolveNextHop6(egress, address)
   if (hop === undefined) return waitForNeighbor(sim, ingress, egress, address)
   sim.tag(hop.tag)
-  sim.story?.push(`router ${router.name}: ${describe(route)}, out of port ${egress.id}`)
+  sim.steps?.push(routeStep(router, route, egress))
   sim.rewriteTtl(hopLimit - 1)
   sim.rewriteEth(hop.action, hop.words)
   return egress
@@ -130,11 +130,11 @@ function waitForNeighbor(
 ): undefined {
   const tag = neighborTag(egress.id, address)
   if (sim.unreachable?.tag === tag) {
-    const reason = 'next hop does not answer neighbour discovery'
+    const reason = 'nd-timeout'
     return error(sim, ingress, icmp.unreachable, icmp.address, reason)
   }
   sim.missing = { port: egress, address, tag }
-  sim.story?.push(`router ${ingress.router.name}: waits for the next hop to answer`)
+  sim.steps?.push({ code: 'await-neighbor', router: ref(ingress.router) })
   return undefined
 }
 
@@ -144,13 +144,13 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   sim.seeIpv6Dst(128)
   sim.seeProtocol()
   sim.seeFragment()
-  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router does not reassemble fragments')
+  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router-fragment')
   const protocol = word(work, 9) & 0xff
-  const reason = 'router serves nothing on this address'
+  const reason = 'no-service'
   switch (protocol) {
     case protoTcp:
       sim.seeBits(19, tcpRst)
-      if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router has no such connection')
+      if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router-reset')
       return sim.refuse(ingress, reason)
     case protoUdp:
       return errorFrom(sim, ingress, icmp.unreachable, icmp.port, reason, addressAt(sim.work, 14))
@@ -165,12 +165,12 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   }
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (work[18] !== echoRequest) return sim.drop('ICMP message needs no answer')
+  if (work[18] !== echoRequest) return sim.drop('icmp-ignored')
   sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
-  return sim.consume('echo request is answered')
+  return sim.consume('echo-request')
 }
 
-function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: string): undefined {
+function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   return error(sim, ingress, icmp.unreachable, icmp.prohibited, reason)
 }
 
@@ -180,7 +180,7 @@ function error(
   ingress: VirtualRouterPort,
   type: number,
   code: number,
-  reason: string,
+  reason: DropReason,
   parameter = 0,
 ): undefined {
   sim.seeIpv6Src(128)
@@ -194,7 +194,7 @@ function errorFrom(
   ingress: VirtualRouterPort,
   type: number,
   code: number,
-  reason: string,
+  reason: DropReason,
   source: Words6,
   parameter = 0,
 ): undefined {
@@ -236,8 +236,4 @@ function isMartian(sim: Simulation, at: 10 | 14, see: See): boolean {
   if (first >>> 24 !== 0) return false
   see(sim, 32)
   return first === 0
-}
-
-function describe(route: VirtualRoute6): string {
-  return route.id.startsWith('connected6:') ? 'destination is on the link' : `route ${route.id}`
 }

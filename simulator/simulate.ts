@@ -62,7 +62,7 @@ export function simulateRecirculated(
   if (waypoint !== undefined && returnTo(sim, topology, waypoint)) resume(sim, waypoint)
   else {
     sim.context.unkeyed = true
-    sim.drop('its way has changed while the datapath looked for its connection')
+    sim.drop('path-changed')
   }
   return finish(sim)
 }
@@ -90,7 +90,7 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
 /** The vport is no port's: it may be that of a routing daemon. */
 function enterUnbound(sim: Simulation, port: VirtualRouterPort | undefined): void {
   sim.tag(vportTag(word(sim.key, 0)))
-  if (port === undefined) sim.drop('no port is bound to the vport')
+  if (port === undefined) sim.drop('vport-unbound')
   else {
     const next = fromDaemon(sim, port)
     if (next !== undefined) walk(sim, next)
@@ -141,13 +141,13 @@ function start(sim: Simulation, key: FlowKey): void {
 
 function finish(sim: Simulation): OutcomeKind {
   if (sim.actionCount === 0 && sim.reason === '' && sim.missing === undefined)
-    sim.drop('no port to send it to')
+    sim.drop('no-egress-port')
   return sim.outcome
 }
 
 /** Walks from the port that received the packet. One that is only traced has come by no tunnel. */
 function arrive(sim: Simulation, port: VirtualPort): void {
-  if (port.vtep !== undefined && sim.key[2] !== 0) receiveFromVtep(sim, port)
+  if (port.vtep !== undefined && sim.key[2] !== 0) receiveFromVtep(sim, port, port.vtep)
   walk(sim, port)
 }
 
@@ -163,7 +163,7 @@ function divert(sim: Simulation): void {
   const { port, isInward } = sim.redirection
   sim.redirection.port = undefined
   if (port === undefined) return
-  sim.story?.push(`redirected: ${isInward ? 'in by' : 'out of'} port ${port.id}`)
+  sim.steps?.push({ code: isInward ? 'redirect-in' : 'redirect-out', port: port.id })
   const next = isInward ? port : exitPort(sim, port)
   if (next !== undefined) walk(sim, next, isInward)
 }
@@ -176,15 +176,15 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
   // which the packet has left by.
   sim.tag(port.tag)
   while (port !== undefined) {
-    if (++sim.devices > limits.devices || ++sim.steps > limits.steps) {
+    if (++sim.devices > limits.devices || ++sim.visits > limits.steps) {
       sim.looped = true
-      sim.drop(`more than ${limits.devices} devices: a loop`)
+      sim.drop('device-loop')
       return
     }
-    sim.story?.push(`port ${port.id}: enters ${port.kind}`)
+    sim.steps?.push({ code: 'enter', port: port.id, device: port.kind })
     sim.context.enter(sim.devices, port)
     if (!isFiltered && !(serve(sim, port) && filterIn(sim, port))) break
-    if (isFiltered && sim.isLedIn && sim.steps === 1) sim.context.frame.dstRewritten = true
+    if (isFiltered && sim.isLedIn && sim.visits === 1) sim.context.frame.dstRewritten = true
     isFiltered = false
     if (port.mirrors !== undefined && port.adminUp) mirrorAt(sim, port, 'postIn')
     if (port.kind === 'bridge') markIn(sim, port)
@@ -209,8 +209,11 @@ function filterIn(sim: Simulation, port: VirtualPort): boolean {
     const isTagged = port.container === undefined && sim.work[7] !== 0
     // A trunk's chain hands tagged frames to other ports, which check them themselves.
     if (isTagged && port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
-    const refusal = isTagged ? 'port security: the frame is tagged' : findSpoofing(sim, port)
-    if (refusal !== undefined) return sim.drop(refusal) ?? false
+    const violation = isTagged ? 'vm-tagged' : findSpoofing(sim, port)
+    if (violation !== undefined) {
+      sim.drop(violation)
+      return false
+    }
   }
   return port.inbound === undefined || passIn(sim, port, port.inbound)
 }
@@ -229,15 +232,15 @@ function serve(sim: Simulation, port: VirtualPort): boolean {
 }
 
 function enterBridge(sim: Simulation, port: VirtualBridgePort) {
-  if (!port.adminUp) return sim.drop('port is down')
+  if (!port.adminUp) return sim.drop('port-down')
   const { bridge } = port
-  if (!bridge.adminUp) return sim.drop('bridge is down')
+  if (!bridge.adminUp) return sim.drop('bridge-down')
   if (!enterVlan(sim, port) || !enterDevice(sim, bridge, vlanZone(sim, bridge.zone, bridge)))
     return undefined
   const egress = simulateBridge(sim, port)
   if (egress === undefined) return undefined
   if (egress.kind === 'flood') return leaveDevice(sim, bridge, undefined) ? egress : undefined
-  if (!isServedHere(sim, port, egress)) sim.drop('another host forwards this for the switch')
+  if (!isServedHere(sim, port, egress)) sim.drop('vtep-other-host')
   else if (leaveDevice(sim, bridge, egress)) return egress
   sim.tag(egress.tag)
   return undefined

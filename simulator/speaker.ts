@@ -51,9 +51,9 @@ export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: S
 function sendToDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker): void {
   const { output, remote, vport } = speaker
   if (remote !== undefined) sendAway(sim, port, remote, errands.deliver)
-  else if (output === undefined) sim.drop('the routing daemon is not there')
+  else if (output === undefined) sim.drop('daemon-not-running')
   else {
-    sim.story?.push(`port ${port.id}: sent to the routing daemon, vport ${vport}`)
+    sim.steps?.push({ code: 'to-daemon', port: port.id, vport })
     sim.output(output)
   }
 }
@@ -61,7 +61,7 @@ function sendToDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker
 /** Takes what another host has heard for the daemon of a linked port. */
 export function toDaemon(sim: Simulation, port: VirtualRouterPort): void {
   sim.tag(port.tag)
-  if (port.speaker === undefined) sim.drop('the routing daemon is not there')
+  if (port.speaker === undefined) sim.drop('daemon-not-running')
   else sendToDaemon(sim, port, port.speaker)
 }
 
@@ -87,14 +87,13 @@ function isFromPeer(sim: Simulation, { own, peers }: Speaker): boolean {
 export function fromDaemon(sim: Simulation, port: VirtualRouterPort): VirtualPort | undefined {
   const { work } = sim
   sim.tag(port.tag)
-  if (!port.adminUp || !port.router.adminUp) return sim.drop('router or its port is down')
+  if (!port.adminUp || !port.router.adminUp) return sim.drop('router-or-port-down')
   sim.seeEthSrc()
-  if (joinMac(word(work, 5), word(work, 6)) !== port.mac)
-    return sim.drop('the routing daemon uses another MAC address')
+  if (joinMac(word(work, 5), word(work, 6)) !== port.mac) return sim.drop('daemon-wrong-mac')
   sim.seeEthType()
   const isUntagged = word(work, 7) === 0
   if (!isUntagged || (work[8] !== etherTypeIpv4 && work[8] !== etherTypeArp))
-    return sim.drop('the routing daemon speaks IPv4 only')
-  sim.story?.push(`port ${port.id}: the routing daemon sends`)
+    return sim.drop('daemon-not-ipv4')
+  sim.steps?.push({ code: 'from-daemon', port: port.id })
   return exitPort(sim, port)
 }

@@ -3,10 +3,12 @@
  * station of the topology had and nobody has now, for an IP address that the topology says another
  * station has. They get that one's MAC address; Linux would ask for it after half a minute at best.
  */
+
 import { joinMac, macHigh, macLow } from '../packet/address.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
 import type { MacEntry, VirtualBridge } from './device/device.ts'
+import { ref } from './explain/step.ts'
 import { addressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -19,7 +21,7 @@ export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry
   if (mac === undefined) return undefined
   const station = bridge.macs.find(macHigh(mac), macLow(mac))
   if (station === undefined) return undefined
-  sim.story?.push(`bridge ${bridge.name}: the address has moved, the sender has not heard of it`)
+  sim.steps?.push({ code: 'stale-mac', bridge: ref(bridge) })
   const src = joinMac(word(work, 5), word(work, 6))
   const words = Uint32Array.of(macHigh(mac), macLow(mac), word(work, 5), word(work, 6))
   sim.rewriteEth(Object.freeze({ kind: 'setEth', dst: mac, src }), words)

@@ -98,8 +98,8 @@ export function judgeTracked(
   seeOpening(sim)
   const { inPort } = context.frame
   const isRefused = forward === 'reject' && inPort !== undefined && mayRefuse(sim)
-  if (isRefused) sim.noteRefusal(inPort, 'a rule rejects it')
-  sim.story?.push('passes if it answers a connection that the datapath tracks')
+  if (isRefused) sim.noteRefusal(inPort, 'rule-reject')
+  sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })
   return 'accept'
 }

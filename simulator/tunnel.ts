@@ -6,11 +6,13 @@
  * The sender decides all but what the port itself does: its chain and its mirrors are the
  * receiver's. A flood goes to each host once that has ports it reaches; the receiver copies it.
  */
+
 import { word } from '../packet/flow-key.ts'
 import { floodExterior, noteFlood } from './bridge.ts'
 import type { VirtualBridge, VirtualBridgePort, VirtualPort } from './device/device.ts'
 import type { TunnelEnd } from './device/remote.ts'
 import { type Errand, errands, floodBit, keysOf, readKey } from './device/tunnel-key.ts'
+import { ref } from './explain/step.ts'
 import { fitsWay } from './link-mtu.ts'
 import { exitPort } from './port.ts'
 import { toDaemon } from './speaker.ts'
@@ -47,14 +49,14 @@ export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
     if (host === ingress.remote?.host || isReplicated(sim, ingress)) {
       if (port === ingress || !isServedHere(sim, ingress, port) || !fitsWay(sim, port, way))
         continue
-      sim.story?.push(`bridge ${bridge.name}: out to host ${host}, for port ${port.id}`)
+      sim.steps?.push({ code: 'flood-remote-port', bridge: ref(bridge), host, port: port.id })
       sim.send(host, tunnel, way.output, errands.deliver)
       continue
     }
     reached ??= new Set()
     if (reached.has(host)) continue
     reached.add(host)
-    sim.story?.push(`bridge ${bridge.name}: out to host ${host}, for all ports it has there`)
+    sim.steps?.push({ code: 'flood-remote-host', bridge: ref(bridge), host })
     if (fitsWay(sim, port, way)) sim.send(host, flood, way.output, errands.deliver)
   }
 }
@@ -81,7 +83,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   sim.tag(tunnelSourceTag(tunnel.name, source))
   if (host === undefined) {
     sim.tag(vniTag(id))
-    sim.drop('the tunnel comes from no member of the zone')
+    sim.drop('tunnel-unknown-source')
     return true
   }
   const key = (id & ~floodBit) >>> 0
@@ -92,7 +94,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     for (const one of keysOf(key)) sim.tag(tunnelKeyTag(one))
     const found = readKey(key, (own) => tunnels.portOfKey(own))
     if (found === undefined) {
-      sim.drop('the tunnel key names no port of this host')
+      sim.drop('tunnel-unknown-key')
       return true
     }
     port = found.port
@@ -101,7 +103,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   sim.tunnels = errand === errands.again ? 2 : 1
   sim.fromHost = host
   if (id === key) {
-    sim.story?.push(`from host ${host} by tunnel key ${key ^ errand}: for port ${port.id}`)
+    sim.steps?.push({ code: 'tunnel-input', host, key: key ^ errand, port: port.id })
     traceArrival(sim, port)
     sim.tag(port.tag)
     // Only the binding of a routing daemon gives a linked port a key.
@@ -109,9 +111,9 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     else if (errand === errands.past) exitPort(sim, port)
     else if (errand === errands.copy) exitCopy(sim, port)
     else depart(sim, port)
-  } else if (port.kind !== 'bridge') sim.drop('a flood for a port that is on no bridge')
+  } else if (port.kind !== 'bridge') sim.drop('tunnel-flood-not-bridge')
   else {
-    sim.story?.push(`from host ${host}: for all ports of bridge ${port.bridge.name} here`)
+    sim.steps?.push({ code: 'flood-input', host, bridge: ref(port.bridge) })
     sim.tag(port.tag)
     if (port.bridge.traces !== undefined) noteTraces(sim, port, port.bridge.traces)
     seeScope(sim, port.bridge)
@@ -124,8 +126,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
 /** A mirror's copy: no chain and no mirror takes it. */
 function exitCopy(sim: Simulation, port: VirtualPort): void {
   if (port.adminUp && port.vtep !== undefined) sendToVtep(sim, port, port.vtep)
-  else if (!port.adminUp || port.output === undefined)
-    sim.drop('the port of a mirror leads nowhere')
+  else if (!port.adminUp || port.output === undefined) sim.drop('mirror-port-inactive')
   else sim.output(port.output)
 }
 

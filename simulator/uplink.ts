@@ -20,7 +20,6 @@ import type { VirtualChain, VirtualPort } from './device/device.ts'
 import { hasState, ownerOf, recirculate, renew } from './recirculate.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { type CtZone, ctZoneOf } from './state/zones.ts'
-import { stray } from './walk/closed-tuples.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIcmp, isIcmpError, mayConnect } from './walk/walk.ts'
 
@@ -45,15 +44,24 @@ export function resumeUplink(
   waypoint: Waypoint,
 ): boolean {
   const { step, ct } = waypoint
-  if (!port.zone.isInDatapath) return sim.drop('the uplink has changed') ?? false
+  if (!port.zone.isInDatapath) {
+    sim.drop('uplink-changed')
+    return false
+  }
   if (step === `${way}:mayAnswer`) {
     if (hasState(sim, ctStates.reply))
       return way === 'in' || (translate(sim, port, way, lookUp(port, 'hairpin')) ?? false)
-    if (hasState(sim, translatedAtAll)) return sim.drop('a connection of the other way') ?? false
+    if (hasState(sim, translatedAtAll)) {
+      sim.drop('ct-wrong-direction')
+      return false
+    }
     return ask(sim, port, way, new NatPlan('question'))
   }
   const range = typeof ct.nat === 'object' ? ct.nat : undefined
-  if (range !== undefined && hasState(sim, ctStates.invalid)) return sim.drop(stray) ?? false
+  if (range !== undefined && hasState(sim, ctStates.invalid)) {
+    sim.drop('ct-invalid')
+    return false
+  }
   if (step === `${way}:hairpinned`) return ask(sim, port, way, new NatPlan('hairpin'))
   if (range?.side !== 'dst' || isLaterFragment(sim) || isLedTo(sim, range)) return true
   return renew(sim, waypoint, () => translate(sim, port, way, ct)) ?? false

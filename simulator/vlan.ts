@@ -12,8 +12,10 @@
  *
  * A bridge that is not VLAN-aware reads no tag: tagged frames cross it as they are.
  */
+
 import { word } from '../packet/flow-key.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
+import { ref } from './explain/step.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Ports that a flood may reach, besides those of one VLAN. */
@@ -31,12 +33,13 @@ export function enterVlan(sim: Simulation, { vlan, bridge }: VirtualBridgePort):
   if (vlan === 0) return true
   const tag = word(sim.work, 7)
   if ((tag & 0xfff) !== 0) {
-    sim.drop(`access port of VLAN ${vlan} takes no VLAN-tagged frames`)
+    sim.accessVlan = vlan
+    sim.drop('tagged-on-access-port')
     return false
   }
   // The priority of the tag stays (802.1Q, 6.9.1).
   sim.setVlan((tag & 0xe000) | 0x1000 | vlan)
-  sim.story?.push(`bridge ${bridge.name}: frame is of VLAN ${vlan}`)
+  sim.steps?.push({ code: 'vlan', bridge: ref(bridge), vlan })
   return true
 }
 

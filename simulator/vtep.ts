@@ -16,10 +16,10 @@ import type { VtepEnd } from './device/remote.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Notes that the packet has come out of the tunnel from the switch behind `port`. */
-export function receiveFromVtep(sim: Simulation, port: VirtualPort): void {
+export function receiveFromVtep(sim: Simulation, port: VirtualPort, vtep: VtepEnd): void {
   sim.seeTunnel()
   sim.vtepPort = port
-  sim.story?.push(`from the switch at ${port.vtep?.address} by VNI ${port.vtep?.vni}`)
+  sim.steps?.push({ code: 'vtep-input', port: port.id, address: vtep.address, vni: vtep.vni })
 }
 
 /** Whether the packet came in by `ingress` from a switch whose proxy is another host. */
@@ -52,7 +52,7 @@ export function goesDirectly(sim: Simulation, port: VirtualPort): boolean {
 
 /** Sends the packet into the tunnel to a switch. */
 export function sendToVtep(sim: Simulation, { id }: VirtualPort, vtep: VtepEnd): undefined {
-  sim.story?.push(`port ${id}: out to the switch at ${vtep.address} by VNI ${vtep.vni}`)
+  sim.steps?.push({ code: 'vtep-output', port: id, address: vtep.address, vni: vtep.vni })
   sim.outputCopy(vtep.tunnel)
   sim.output(vtep.output)
   return undefined

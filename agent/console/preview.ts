@@ -14,9 +14,9 @@ import { Overlay } from '../../topology/store/draft.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
 import { checkRules } from '../../topology/validate/validate.ts'
-import { causeOf } from '../flows/deny-reason.ts'
+import { denyReasonText } from '../flows/deny-reason.ts'
 import { TracePacketError, tracePacketOf } from '../trace/packet.ts'
-import { isRefused } from '../trace/verdict.ts'
+import { findDenial } from '../trace/verdict.ts'
 
 const host = 'preview'
 const limits = { talks: 1_000, clientPort: 32_768 } as const
@@ -119,7 +119,8 @@ function packetsOf(
 }
 
 function refusalOf(reader: Reader, { there }: Conversation): string | undefined {
-  return isRefused(there) ? causeOf(reader, there.reason, there.refusedBy) : undefined
+  const cause = findDenial(reader, there)
+  return cause && denyReasonText(cause)
 }
 
 /** The host's own half of a published port is not the simulator's. */

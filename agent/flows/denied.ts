@@ -8,7 +8,7 @@ import createDebug from 'debug'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { causeOf, protocolName } from './deny-reason.ts'
+import { denyReasonText, findDenyReason, protocolName } from './deny-reason.ts'
 import { EndNames } from './peer-name.ts'
 
 const log = createDebug('midonet:flows')
@@ -36,6 +36,8 @@ export interface RefusedFlow {
   readonly verdict: 'refused' | 'observed'
   /** What refuses it, in words. */
   readonly cause: string
+  /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
+  readonly causeCode?: string
   readonly packets: number
   /** ISO 8601, UTC. */
   readonly first: string
@@ -67,8 +69,13 @@ export class RefusedTraffic {
     for (const flow of readFlows(settings.file)) this.#flows.set(nameOf(flow), flow)
   }
 
-  /** The latest first. */
+  /** Returns the flows, latest first, with only the fields that a host report stores. */
   list(): readonly RefusedFlow[] {
+    return this.listWithCodes().map(({ causeCode: _, ...flow }) => flow)
+  }
+
+  /** Returns the flows, latest first. */
+  listWithCodes(): readonly RefusedFlow[] {
     const oldest = new Date(Date.now() - limits.keptMs).toISOString()
     return [...this.#flows.values()].filter(({ last }) => last > oldest).reverse()
   }
@@ -158,6 +165,7 @@ function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: RefusedF
 
 function describe(refusal: Refusal, reader: Reader, ends: EndNames): RefusedFlow {
   const { src, dst, protocol, port, reason, by, isObserved } = refusal
+  const cause = findDenyReason(reader, reason, by)
   const [from, to] = [
     { port: refusal.from, address: src },
     { port: refusal.to, address: dst },
@@ -170,7 +178,8 @@ function describe(refusal: Refusal, reader: Reader, ends: EndNames): RefusedFlow
     protocol: protocol === 0 ? '' : protocolName(protocol),
     port,
     verdict: isObserved ? 'observed' : 'refused',
-    cause: causeOf(reader, reason, by),
+    cause: denyReasonText(cause),
+    causeCode: cause.code === 'other' ? cause.reason : cause.code,
     packets: refusal.packets,
     first: new Date(refusal.firstMs).toISOString(),
     last: new Date(refusal.lastMs).toISOString(),

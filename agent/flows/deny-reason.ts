@@ -1,11 +1,49 @@
-/** What refuses traffic, in words: a security group and what it accepts, a rule, a route. */
+/** Deny reasons: the security group, rule, route or pool that is responsible for dropping a packet. */
 import { isHoldChain } from '../../driver/model/label-hold.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
+import { type Ref, ref } from '../../simulator/explain/step.ts'
+import { type Names, replaceIds } from '../../text/names.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** What is named of the rules that let pass; more are counted. */
-const acceptsMax = 4
+/** The commonly used fields of a rule's condition. Address groups are given by name. */
+export type Match = Pick<
+  Condition,
+  'protocol' | 'dstPorts' | 'src' | 'dst' | 'srcGroup' | 'dstGroup' | 'invert'
+>
+
+/** The cause of a drop. The codes appear in the API and must not change. */
+export type DenyReason =
+  | {
+      readonly code: 'security-group'
+      readonly groups: readonly string[]
+      readonly direction: 'inbound' | 'outbound'
+      /** The conditions of the groups' accept rules. */
+      readonly allowed: readonly Match[]
+    }
+  | {
+      readonly code: 'rule'
+      readonly rule: string
+      readonly chain: Ref
+      readonly position: number
+      readonly action: 'drop' | 'reject'
+      /** Undefined if the rule has no condition. */
+      readonly match: Match | undefined
+    }
+  | {
+      readonly code: 'route'
+      readonly reason: Reason
+      readonly route: string
+      readonly router: Ref
+      readonly dst: string
+    }
+  | { readonly code: 'no-healthy-member'; readonly pool: Ref }
+  | { readonly code: 'container-starting' | 'security-group-source' | 'security-group-missing' }
+  | { readonly code: 'other'; readonly reason: Reason }
+
+/** The number of accept rules that a description lists. Further rules are only counted. */
+const listedRulesMax = 4
 
 const protocolNames: ReadonlyMap<number, string> = new Map([
   [protoIcmp, 'icmp'],
@@ -15,82 +53,154 @@ const protocolNames: ReadonlyMap<number, string> = new Map([
   [protoIcmpv6, 'icmpv6'],
 ])
 
-/** A protocol of IP as people call it. */
+/** Returns the common name of an IP protocol. */
 export function protocolName(protocol: number): string {
   return protocolNames.get(protocol) ?? `protocol ${protocol}`
 }
 
-/** `by` is the id of the rule or route that has refused, empty for neither. */
-export function causeOf(reader: Reader, reason: string, by: string): string {
-  // Copies of the packet may have met others before.
-  if (!/\b(?:rule|route|tracked)\b/.test(reason)) return reason
-  const rule = reader.get('rule', by)
-  if (rule !== undefined) return ruleCause(reader, rule)
-  const route = reader.get('route', by)
-  if (route === undefined) return reason
-  const router = reader.get('router', route.router)
-  return `${reason} to ${route.dst} of router ${router?.name ?? route.router}`
+/**
+ * Looks up the cause of a drop. `deniedBy` is the id of the rule, route or VIP that last denied the packet. It
+ * applies only if it fits `reason`, because it may stem from another copy of the packet.
+ */
+export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string): DenyReason {
+  switch (reason) {
+    case 'rule-drop':
+    case 'rule-reject':
+    case 'rule-observed':
+    case 'not-a-reply': {
+      const rule = reader.get('rule', deniedBy)
+      if (rule === undefined) break
+      return denyReasonOfRule(reader, rule)
+    }
+    case 'blackhole-route':
+    case 'reject-route': {
+      const route = reader.get('route', deniedBy)
+      if (route === undefined) break
+      const router = ref(reader.get('router', route.router) ?? { id: route.router })
+      return { code: 'route', reason, route: route.id, router, dst: route.dst }
+    }
+    case 'no-healthy-member': {
+      const pool = reader.get('pool', reader.get('vip', deniedBy)?.pool ?? '')
+      if (pool === undefined) break
+      return { code: 'no-healthy-member', pool: ref(pool) }
+    }
+  }
+  return { code: 'other', reason }
 }
 
-/** The member of security groups that a chain was made for, if it was. */
+/** Returns the endpoint whose security groups a generated chain implements, if there is one. */
 export function memberOfChain(reader: Reader, chain: string): Endpoint | undefined {
   return reader.get('endpoint', /^(.+)-(?:to|from|source6)$/.exec(chain)?.[1] ?? '')
 }
 
-function ruleCause(reader: Reader, rule: Rule): string {
-  if (isHoldChain(rule.chain))
-    return 'the container is starting, and its labels have not been read yet'
-  const endpoint = memberOfChain(reader, rule.chain)
-  if (endpoint === undefined) {
-    const chain = reader.get('chain', rule.chain)
-    const what = describeCondition(reader, rule.condition)
-    return `rule ${rule.position} of chain ${chain?.name ?? rule.chain} refuses ${what || 'all the rest'}`
-  }
+function denyReasonOfRule(reader: Reader, rule: Rule): DenyReason {
+  const { id, chain, position, action, condition } = rule
+  if (isHoldChain(chain)) return { code: 'container-starting' }
+  const endpoint = memberOfChain(reader, chain)
+  if (endpoint === undefined)
+    return {
+      code: 'rule',
+      rule: id,
+      chain: ref(reader.get('chain', chain) ?? { id: chain }),
+      position,
+      action: action.kind === 'reject' ? 'reject' : 'drop',
+      match: condition && matchOf(reader, condition),
+    }
+  const isDefaultDeny = condition === undefined && !chain.endsWith('-source6')
+  if (!isDefaultDeny) return { code: 'security-group-source' }
   const groups = endpoint.securityGroups ?? []
-  const isLast = rule.condition === undefined && !rule.chain.endsWith('-source6')
-  if (!isLast) return `a member of a security group sends under its own addresses only`
-  if (groups.length === 0) return 'the security group that its label names is not there'
-  const isTo = rule.chain.endsWith('-to')
-  const chains = groups.map((name) => (isTo ? name : `${name}-out`))
-  const accepts = chains.flatMap((name) => acceptsOf(reader, name))
-  const shown = accepts.slice(0, acceptsMax)
-  const more = accepts.length - shown.length
-  const list = [...shown, ...(more > 0 ? [`${more} more`] : [])].join(', ')
-  const who = `security group ${groups.join(' and ')}`
-  const verb = isTo ? 'accepts' : 'lets its members send'
-  return `${who} ${verb} ${list === '' ? 'nothing' : `only ${list}`}`
+  if (groups.length === 0) return { code: 'security-group-missing' }
+  const isInbound = chain.endsWith('-to')
+  const allowed = groups.flatMap((name) => allowedBy(reader, isInbound ? name : `${name}-out`))
+  return { code: 'security-group', groups, direction: isInbound ? 'inbound' : 'outbound', allowed }
 }
 
-/** What a group's chain lets pass, rule by rule. */
-function acceptsOf(reader: Reader, name: string): readonly string[] {
-  const chain = reader.list('chain').find((one) => one.name === name)
+/** Returns the conditions of the accept rules in a named chain, in order. */
+function allowedBy(reader: Reader, name: string): readonly Match[] {
+  const chain = reader.list('chain').find((candidate) => candidate.name === name)
   return reader
     .list('rule')
     .filter((rule) => rule.chain === chain?.id && rule.action.kind === 'accept')
     .sort((a, b) => a.position - b.position)
-    .map(({ condition }) => describeCondition(reader, condition) || 'everything')
+    .map(({ condition = {} }) => matchOf(reader, condition))
 }
 
-/** The fields that people think in; empty when the rule asks for none of them. */
+function matchOf(reader: Reader, condition: Condition): Match {
+  const { protocol, dstPorts, src, dst, srcGroup, dstGroup, invert } = condition
+  const named = (group: Condition['srcGroup']) =>
+    group && { ...group, is: reader.get('addressGroup', group.is)?.name ?? group.is }
+  return {
+    protocol,
+    dstPorts,
+    src,
+    dst,
+    srcGroup: named(srcGroup),
+    dstGroup: named(dstGroup),
+    invert,
+  }
+}
+
+/** Returns the text of a deny reason. With `names`, ids are replaced with names or abbreviated. */
+export function denyReasonText(cause: DenyReason, names?: Names): string {
+  const nameOf = ({ name }: Ref) => (names === undefined ? name : replaceIds(name, names))
+  switch (cause.code) {
+    case 'security-group': {
+      const verb = cause.direction === 'inbound' ? 'accepts' : 'allows its members to send'
+      return `security group ${cause.groups.join(' and ')} ${verb} ${allowedText(cause.allowed)}`
+    }
+    case 'rule':
+      return `rule ${cause.position} of ${nameOf(cause.chain)} ${cause.action}s ${trafficText(cause.match)}`
+    case 'route':
+      return `router ${nameOf(cause.router)} has a ${reasonText(cause.reason)} to ${cause.dst}`
+    case 'no-healthy-member':
+      return `no healthy member in pool ${nameOf(cause.pool)}`
+    case 'container-starting':
+      return 'the container is starting, and its labels have not been read yet'
+    case 'security-group-source':
+      return 'a member of a security group may send only from its assigned addresses'
+    case 'security-group-missing':
+      return "the security group in the container's label does not exist"
+    case 'other':
+      return reasonText(cause.reason)
+  }
+}
+
+function allowedText(allowed: readonly Match[]): string {
+  if (allowed.length === 0) return 'nothing'
+  const listed = allowed.slice(0, listedRulesMax).map((match) => matchText(match) || 'everything')
+  const more = allowed.length - listed.length
+  return `only ${listed.join(', ')}${more > 0 ? `, ${more} more` : ''}`
+}
+
+function trafficText(match: Match | undefined): string {
+  if (match === undefined) return 'all remaining traffic'
+  const text = matchText(match)
+  if (text === '') return 'matching traffic'
+  const startsWithNoun = match.invert === true || (match.protocol ?? match.dstPorts) !== undefined
+  return startsWithNoun ? text : `traffic ${text}`
+}
+
+/** Describes the commonly used fields of a condition. Returns an empty string if it has none of them. */
 export function describeCondition(reader: Reader, condition: Condition | undefined): string {
-  if (condition === undefined) return ''
-  const { protocol, dstPorts, src, dst, srcGroup, dstGroup } = condition
-  const nameOf = (id: string) => reader.get('addressGroup', id)?.name ?? id
-  const words = [
-    protocol && not(protocol, protocolName(protocol.is)),
-    dstPorts && not(dstPorts, rangeOf(dstPorts.is)),
-    src && `from ${not(src, src.is)}`,
-    srcGroup && `from ${not(srcGroup, `group ${nameOf(srcGroup.is)}`)}`,
-    dst && `to ${not(dst, dst.is)}`,
-    dstGroup && `to ${not(dstGroup, `group ${nameOf(dstGroup.is)}`)}`,
-  ].filter((word) => word !== undefined)
-  return `${condition.invert === true ? 'all but ' : ''}${words.join(' ')}`
+  return condition === undefined ? '' : matchText(matchOf(reader, condition))
 }
 
-function not({ not: isOther }: { readonly not?: boolean | undefined }, text: string): string {
-  return isOther === true ? `not ${text}` : text
+function matchText({ protocol, dstPorts, src, dst, srcGroup, dstGroup, invert }: Match): string {
+  const outside = ({ not }: { readonly not?: boolean | undefined }) =>
+    not ? 'addresses outside ' : ''
+  const text = [
+    protocol && `${protocol.not ? 'protocols other than ' : ''}${protocolName(protocol.is)}`,
+    dstPorts && `${dstPorts.not ? 'ports other than ' : ''}${rangeText(dstPorts.is)}`,
+    src && `from ${outside(src)}${src.is}`,
+    srcGroup && `from ${outside(srcGroup)}group ${srcGroup.is}`,
+    dst && `to ${outside(dst)}${dst.is}`,
+    dstGroup && `to ${outside(dstGroup)}group ${dstGroup.is}`,
+  ]
+    .filter((part) => part !== undefined)
+    .join(' ')
+  return invert === true ? `everything except ${text || 'matching traffic'}` : text
 }
 
-function rangeOf({ first, last }: { readonly first: number; readonly last: number }): string {
+function rangeText({ first, last }: { readonly first: number; readonly last: number }): string {
   return first === last ? `${first}` : `${first}-${last}`
 }

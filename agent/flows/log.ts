@@ -54,8 +54,8 @@ export class FlowLog {
       if (this.#told.size <= limits.known) break
       this.#told.delete(oldest)
     }
-    const { last: time, from, to, src, dst, protocol, port, verdict, cause } = flow
-    const line = { time, verdict, from, to, src, dst, protocol, port, cause }
+    const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
+    const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
     this.#write(`${JSON.stringify({ ...line, packets: packets + (told?.packets ?? 0) })}\n`)
   }
 

@@ -1,11 +1,13 @@
 /** `midonet trace A B`: the path between two names, both ways, with its verdict first. */
 
-import type { PathView } from '../../api/console-view.ts'
+import type { PathDirection, PathHop, PathView } from '../../api/console-view.ts'
 import type { Conversation } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
-import { replaceIds } from '../../text/names.ts'
+import type { TraceStep } from '../../simulator/explain/step.ts'
+import { stepText } from '../../simulator/explain/step-text.ts'
+import { type Names, replaceIds } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { causeOf } from '../flows/deny-reason.ts'
+import { denyReasonText } from '../flows/deny-reason.ts'
 import {
   type ContainerNames,
   findTraceTarget,
@@ -14,11 +16,13 @@ import {
 } from './endpoint.ts'
 import { type PacketEnd, TracePacketError, tracePacketOf } from './packet.ts'
 import { adviceFor, findPublished, outside, type PublishedEnd } from './published.ts'
-import { isRefused, verdictOf } from './verdict.ts'
+import { findDenial, tunnelDownText, type Verdict, verdictOf, verdictText } from './verdict.ts'
 
 export interface PathAnswer extends Conversation, PathView {
   /** One sentence. */
   readonly verdict: string
+  /** The verdict as a typed value. */
+  readonly typedVerdict: Verdict
   /** All of it, for people. */
   readonly text: string
 }
@@ -33,51 +37,69 @@ export async function traceBetween(
   names: ContainerNames,
   converse: (port: string, packet: string) => Promise<Conversation>,
 ): Promise<PathAnswer> {
-  const { port, protocol, src, dst, notes } = questionOf(reader, ends, names)
+  const { port, protocol, src, dst, published } = questionOf(reader, ends, names)
   const packet = tracePacketOf(reader, port, {
     protocol,
     src: { address: src, port: clientPort },
     dst,
   })
   const conversation = await converse(port, packet)
-  const verdict = verdictOf(reader, ends, conversation)
+  const hosts = reader.list('host').map(({ id, name }) => [id, name] as const)
+  const known = new Map([...hosts, ...names])
+  const typedVerdict = verdictOf(reader, conversation)
+  const verdict = verdictText(typedVerdict, ends, known)
+  const { there, arrival, back } = conversation
+  const linesOf = (trace: TraceResult | undefined) =>
+    trace?.typedSteps.map((step) => `  ${stepText(step, known)}`) ?? []
   const text = [
     verdict,
     '',
-    `there: ${protocol} ${src} -> ${dst.address}${dst.port === 0 ? '' : `:${dst.port}`}`,
-    ...notes.map((note) => `  ${note}`),
-    ...stepsOf(conversation.there),
-    ...(conversation.arrival === undefined ? [] : stepsOf(conversation.arrival)),
-    ...(conversation.back === undefined ? [] : ['', 'back:', ...stepsOf(conversation.back)]),
+    `request: ${protocol} ${src} -> ${dst.address}${dst.port === 0 ? '' : `:${dst.port}`}`,
+    ...(published === undefined ? [] : [`  ${publishedText(published, known)}`]),
+    ...linesOf(there),
+    ...linesOf(arrival),
+    ...(back === undefined ? [] : ['', 'reply:', ...linesOf(back)]),
   ].join('\n')
-  const hosts = reader.list('host').map(({ id, name }) => [id, name] as const)
-  const known = new Map([...hosts, ...names])
-  const ways = waysOf(reader, ends, conversation).map((way) => ({
-    ...way,
-    steps: way.steps.map((step) => replaceIds(step, known)),
-    refusal: way.refusal && replaceIds(way.refusal, known),
-  }))
-  return {
-    ...conversation,
-    ways,
-    verdict: replaceIds(verdict, known),
-    text: replaceIds(text, known),
-  }
+  const ways = directionsOf(reader, ends, conversation, known)
+  return { ...conversation, ways, verdict, typedVerdict, text }
 }
 
-function waysOf(
+function publishedText({ uplink, publication }: PublishedEnd, names: Names): string {
+  const host = replaceIds(uplink.host, names)
+  return `host ${host}: published port ${publication.hostPort} is forwarded to the router's uplink`
+}
+
+function directionsOf(
   reader: Reader,
   { from, to }: { readonly from: string; readonly to: string },
   { there, arrival, back, path }: Conversation,
-): PathView['ways'] {
-  const wayOf = (...parts: readonly TraceResult[]) => {
-    const refused = parts.find(isRefused)
-    const lost = path?.isSilent === true ? 'nothing arrives through the tunnel' : undefined
-    const refusal = refused ? causeOf(reader, refused.reason, refused.refusedBy) : lost
-    return { steps: parts.flatMap(({ steps }) => steps), refusal }
+  names: Names,
+): readonly PathDirection[] {
+  const tunnelProblem = path?.isSilent === true ? tunnelDownText(path.host, names) : undefined
+  const describe = (...traces: readonly TraceResult[]) => {
+    const [cause] = traces.flatMap((trace) => findDenial(reader, trace) ?? [])
+    const steps = traces.flatMap(({ typedSteps }) => typedSteps)
+    return {
+      steps: steps.map((step) => stepText(step, names)),
+      hops: hopsOf(steps, names),
+      refusal: cause === undefined ? tunnelProblem : denyReasonText(cause, names),
+    }
   }
-  const first = { from, to, ...wayOf(there, ...(arrival ? [arrival] : [])) }
-  return back && !first.refusal ? [first, { from: to, to: from, ...wayOf(back) }] : [first]
+  const request = { from, to, ...describe(there, ...(arrival ? [arrival] : [])) }
+  if (back === undefined || request.refusal !== undefined) return [request]
+  return [request, { from: to, to: from, ...describe(back) }]
+}
+
+/** Returns the devices and remote hosts that steps mention, without consecutive duplicates. */
+function hopsOf(steps: readonly TraceStep[], names: Names): readonly PathHop[] {
+  const hops = steps.flatMap((step): PathHop | [] => {
+    if ('bridge' in step) return { kind: 'bridge', ...step.bridge }
+    if ('router' in step) return { kind: 'router', ...step.router }
+    return step.code === 'tunnel-output' ? { kind: 'host', id: step.host, name: step.host } : []
+  })
+  return hops
+    .filter(({ kind, id }, at) => kind !== hops[at - 1]?.kind || id !== hops[at - 1]?.id)
+    .map((hop) => ({ ...hop, name: replaceIds(hop.name, names) }))
 }
 
 /** A packet that asks whether one end reaches the other, and where it comes in. */
@@ -86,8 +108,8 @@ interface Question {
   readonly protocol: string
   readonly src: string
   readonly dst: PacketEnd
-  /** What happens to it before. */
-  readonly notes: readonly string[]
+  /** The published port through which the host forwards the packet to `port`. */
+  readonly published?: PublishedEnd
 }
 
 function questionOf(
@@ -114,16 +136,13 @@ function questionOf(
     protocol: to.service?.protocol ?? (to.service === undefined ? 'icmp' : 'tcp'),
     src: pair.src,
     dst: { address: pair.dst, port: to.service?.port ?? 0 },
-    notes: [],
   }
 }
 
 /** A container that asks its own host comes back to the uplink as the host. */
-function publishedQuestion(
-  from: TraceTarget | undefined,
-  { uplink, publication, dst }: PublishedEnd,
-): Question {
-  const { protocol, hostPort } = publication
+function publishedQuestion(from: TraceTarget | undefined, published: PublishedEnd): Question {
+  const { uplink, publication, dst } = published
+  const { protocol } = publication
   const [end] = from?.ends ?? []
   const [host = ''] = uplink.hostAddress.split('/')
   const client = end?.port === undefined ? (end?.addresses[0] ?? outside.address) : host
@@ -132,12 +151,8 @@ function publishedQuestion(
     protocol,
     src: client,
     dst,
-    notes: [`host ${uplink.host}: port ${hostPort} is published, and goes by the router's uplink`],
+    published,
   }
-}
-
-function stepsOf({ steps }: TraceResult): readonly string[] {
-  return steps.map((step) => `  ${step}`)
 }
 
 /** Of ends with several addresses those that are nearest to each other: of one network, of one family. */

@@ -1,13 +1,14 @@
-/** `midonet trace A B`, drawn: the devices on the way, and in red where it ends. */
+/** The trace page: the result of `midonet trace A B` as a diagram of the devices on the path. */
 import { useEffect, useState } from 'preact/hooks'
-import type { PathView } from '../../api/console-view.ts'
+import type { PathDirection, PathView } from '../../api/console-view.ts'
 import { linkTo } from '../address.ts'
 import { ask, type PageProps } from '../agent.ts'
 import { Field, Form } from '../parts.tsx'
 
-/** Names that the fields offer. */
+/** The number of container names that the input fields suggest. */
 const offeredMax = 300
 
+/** Shows the trace form and the trace for the source and destination in the URL. */
 export function Why({ view, query: { from = '', to = '' } }: PageProps) {
   const [answer, setAnswer] = useState<PathView | Error>()
   const [times, setTimes] = useState(0)
@@ -53,37 +54,40 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
       </datalist>
       {answer === undefined ? (
         <p class="empty">
-          Name two ends. The packet and its answer are simulated; nothing is sent.
+          Enter a source and a destination. The request and its reply are simulated; no packets are
+          sent.
         </p>
       ) : answer instanceof Error ? (
         <p class="notice bad" role="alert">
           {answer.message}
         </p>
       ) : (
-        <>
-          <p
-            class={`notice ${answer.ways.some((way) => way.refusal) ? 'bad' : 'good'}`}
-            role="status"
-          >
-            <strong>{answer.verdict}</strong>
-          </p>
-          {answer.ways.map((way, at) => (
-            <Way key={at} title={at === 0 ? 'The way there' : 'The way back'} {...way} />
-          ))}
-          <p>
-            <a href={location.href}>Link to this answer</a>
-          </p>
-        </>
+        <Result path={answer} />
       )}
     </>
   )
 }
 
-function Way({ title, from, to, steps, refusal }: PathView['ways'][number] & { title: string }) {
-  const devices = steps.flatMap(
-    (step) => /^(?:bridge|router) [^:]+|(?<=out to )host [^\s,]+/.exec(step)?.[0] ?? [],
+function Result({ path }: { readonly path: PathView }) {
+  return (
+    <>
+      <p
+        class={`notice ${path.ways.some(({ refusal }) => refusal) ? 'bad' : 'good'}`}
+        role="status"
+      >
+        <strong>{path.verdict}</strong>
+      </p>
+      {path.ways.map((direction, at) => (
+        <Direction key={at} title={at === 0 ? 'Request' : 'Reply'} {...direction} />
+      ))}
+      <p>
+        <a href={location.href}>Link to this trace</a>
+      </p>
+    </>
   )
-  const passed = devices.filter((device, at) => device !== devices[at - 1])
+}
+
+function Direction({ title, from, to, steps, hops, refusal }: PathDirection & { title: string }) {
   return (
     <section class="card">
       <h2>{title}</h2>
@@ -92,18 +96,15 @@ function Way({ title, from, to, steps, refusal }: PathView['ways'][number] & { t
           <small>from</small>
           {from}
         </li>
-        {passed.map((device, at) => {
-          const [kind, ...name] = device.split(' ')
-          return (
-            <li key={at}>
-              <small>{kind}</small>
-              {name.join(' ')}
-            </li>
-          )
-        })}
+        {hops.map(({ kind, name }, at) => (
+          <li key={at}>
+            <small>{kind}</small>
+            {name}
+          </li>
+        ))}
         {refusal && (
           <li class="bad">
-            <small>ends here</small>
+            <small>dropped</small>
             {refusal}
           </li>
         )}
@@ -113,7 +114,7 @@ function Way({ title, from, to, steps, refusal }: PathView['ways'][number] & { t
         </li>
       </ol>
       <details>
-        <summary>Each decision</summary>
+        <summary>Trace steps</summary>
         <pre>{steps.join('\n')}</pre>
       </details>
     </section>

@@ -6,6 +6,7 @@
  * is read once a second. In a flood or a scan there would be too many of these: then a flow is as wide
  * as it can be and stands for all that meet it. It ends after a while, so that a few more are seen.
  */
+
 import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
 import { formatIp } from '../../packet/address.ts'
 import { addressAt, formatWords6 } from '../../packet/address6.ts'
@@ -22,7 +23,7 @@ import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
 import { tcpAck } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { readKey } from '../../simulator/device/tunnel-key.ts'
-import { stray } from '../../simulator/walk/closed-tuples.ts'
+import type { Reason } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Flow, FlowTable } from '../flow/table.ts'
 
@@ -53,7 +54,7 @@ export interface Refusal {
   readonly protocol: number
   /** The destination's; 0 where there is none. */
   readonly port: number
-  readonly reason: string
+  readonly reason: Reason
   /** Id of the rule or route that refuses it; empty when it is neither. */
   readonly by: string
   /** It has passed: a group observes that would refuse it. */
@@ -82,13 +83,13 @@ export interface Noted {
 }
 
 /** What says nothing about who may reach whom. */
-const silent: ReadonlySet<string> = new Set([
-  'destination is behind the ingress port',
-  'another host forwards this for the switch',
-  'frame is for another MAC address',
-  'TTL is used up',
-  stray,
-  'ICMP message needs no answer',
+const silent: ReadonlySet<Reason> = new Set([
+  'same-port',
+  'vtep-other-host',
+  'other-mac',
+  'ttl-exceeded',
+  'ct-invalid',
+  'icmp-ignored',
 ])
 
 export class Refusals {
@@ -188,7 +189,7 @@ export class Refusals {
   }
 
   /** The conversation of a packet, or with `isAlone` false all others of its port that fare so. */
-  #know(key: FlowKey, sim: Simulation, reason: string, isAlone: boolean, nowMs: number): Known {
+  #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
     const [by, place] = [sim.refusedBy?.id ?? '', placeOf(key)]
     const name = isAlone ? nameOf(key, sim, reason) : `${place} ${by} ${reason}`
     const standing = this.#known.get(name)
@@ -240,11 +241,11 @@ export class Refusals {
 }
 
 /** Why a packet is refused, or would be; in words. */
-export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simulation): string {
-  if (outcome !== 'forward') return reason
-  if (isObserved) return 'a rule would refuse it'
-  if (check === undefined) return reason
-  return refusal?.reason ?? 'no answer to a tracked connection'
+export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simulation): Reason {
+  if (outcome !== 'forward') return reason || 'no-egress-port'
+  if (isObserved) return 'rule-observed'
+  if (check === undefined) return reason || 'no-egress-port'
+  return refusal?.reason ?? 'not-a-reply'
 }
 
 /** Whether a flow is for what opens TCP connections alone. */
@@ -270,7 +271,7 @@ function placeOf(key: FlowKey): number {
 }
 
 /** Tells conversations apart, and what refuses them. */
-function nameOf(key: FlowKey, { refusedBy }: Simulation, reason: string): string {
+function nameOf(key: FlowKey, { refusedBy }: Simulation, reason: Reason): string {
   const ends = key.subarray(10, 18).join('.')
   const by = refusedBy?.id ?? ''
   return `${key[0]} ${key[1]} ${word(key, 9) & 0xff} ${ends} ${portOf(key)} ${by} ${reason}`

@@ -1,48 +1,75 @@
-/** Packets dropped, by reason; of new connections that found no port or no room, what to do. */
+/** Drop counters by reason, and the status problem for exhausted NAT ports or a full flow state table. */
 import { formatIp } from '../../packet/address.ts'
 import { addressAt, formatWords6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
-import { noFreePort, stateFull } from '../../simulator/walk/closed-tuples.ts'
+import { type Reason, reasonLabel } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 
+/** The limits of drop reporting. */
 export const limits = {
-  /** How long a shortage is reported after the last packet that met it. */
-  toldMs: 60_000,
+  /** The time for which a shortage is reported after the last packet that it affected. */
+  reportMs: 60_000,
 } as const
 
+/** The counters of packets that the agent has dropped. */
 export class Drops {
-  readonly #counts = new Map<string, number>()
+  readonly #counts = new Map<Reason, number>()
+  /** Drops at access ports by VLAN, because the label of that reason includes the VLAN. */
+  readonly #countsByVlan = new Map<number, number>()
   #shortage = { count: 0, lastMs: Number.NEGATIVE_INFINITY, reason: '', to: '' }
 
-  get counts(): Readonly<Record<string, number>> {
-    return Object.fromEntries([...this.#counts].sort(([a], [b]) => (a < b ? -1 : 1)))
+  /** The counts by reason code. */
+  get byCode(): Readonly<Partial<Record<Reason, number>>> {
+    return sortedRecord([...this.#counts])
   }
 
-  count(reason: string): void {
+  /** The counts by reason label. */
+  get byLabel(): Readonly<Record<string, number>> {
+    const vlanReason = 'tagged-on-access-port'
+    return sortedRecord([
+      ...[...this.#counts]
+        .filter(([reason]) => reason !== vlanReason)
+        .map(([reason, count]) => [reasonLabel(reason), count] as const),
+      ...[...this.#countsByVlan].map(
+        ([vlan, count]) => [reasonLabel(vlanReason, vlan), count] as const,
+      ),
+    ])
+  }
+
+  count(reason: Reason): void {
     this.#counts.set(reason, (this.#counts.get(reason) ?? 0) + 1)
   }
 
-  /** Counts the packet of a simulation. */
-  countPacket(sim: Simulation, nowMs: number): void {
-    const { reason, key } = sim
-    this.count(reason)
-    if (reason !== noFreePort && reason !== stateFull) return
+  /** Counts the packet that a simulation has dropped. */
+  countSimulated({ reason, accessVlan }: Simulation): void {
+    this.count(reason || 'no-egress-port')
+    if (reason === 'tagged-on-access-port')
+      this.#countsByVlan.set(accessVlan, (this.#countsByVlan.get(accessVlan) ?? 0) + 1)
+  }
+
+  /** Records a shortage if the simulation has dropped its packet because of one. */
+  noteShortage({ reason, key }: Simulation, nowMs: number): void {
+    if (reason !== 'nat-ports-exhausted' && reason !== 'flow-state-full') return
     const { count, lastMs } = this.#shortage
     const address =
       key[8] === etherTypeIpv6 ? formatWords6(addressAt(key, 14)) : formatIp(word(key, 14))
     const to = `${address} port ${word(key, 18) >>> 16}`
-    const isNew = nowMs - lastMs >= limits.toldMs
+    const isNew = nowMs - lastMs >= limits.reportMs
     this.#shortage = { count: isNew ? 1 : count + 1, lastMs: nowMs, reason, to }
   }
 
-  /** What new connections lack, in a sentence; undefined while they lack nothing. */
+  /** Describes the current shortage, or returns undefined if there is none. */
   problem(nowMs: number, onPorts = adviceOnPorts): string | undefined {
     const { count, lastMs, reason, to } = this.#shortage
-    if (nowMs - lastMs >= limits.toldMs) return undefined
+    if (nowMs - lastMs >= limits.reportMs) return undefined
     const who = `new connections are dropped (${count} lately, the last one to ${to})`
-    return `${who}: ${reason === noFreePort ? onPorts : adviceOnRoom}`
+    return `${who}: ${reason === 'nat-ports-exhausted' ? onPorts : adviceOnRoom}`
   }
+}
+
+function sortedRecord(entries: (readonly [string, number])[]): Record<string, number> {
+  return Object.fromEntries(entries.sort(([a], [b]) => (a < b ? -1 : 1)))
 }
 
 const adviceOnPorts =

@@ -2,6 +2,7 @@
  * A packet and its answer, traced as one: the answer meets the connection that the packet would have
  * left in flow state, on this host or on the receiver's.
  */
+
 import { applyActions } from '../../packet/apply.ts'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { composeFrame } from '../../packet/compose.ts'
@@ -14,6 +15,7 @@ import {
 } from '../../packet/extract.ts'
 import { createKey, type FlowKey, turnKey, word } from '../../packet/flow-key.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
+import { reasonText } from '../../simulator/explain/reason.ts'
 import { simulateArrival } from '../../simulator/simulate.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
@@ -85,7 +87,8 @@ function judge(
     .slice(0, actionCount)
     .every((action) => action.kind !== 'checkReply' || tracked.has(action.zone))
   if (isAnswer) return result
-  return { ...result, outcome: 'drop', reason: 'no answer to a tracked connection' }
+  const reasonCode = 'not-a-reply'
+  return { ...result, outcome: 'drop', reason: reasonText(reasonCode), reasonCode }
 }
 
 /** Where the packet goes and what it is then, if it goes to one port alone. */

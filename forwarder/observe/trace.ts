@@ -1,19 +1,21 @@
 /** Tells in words what the simulator does with a packet and why, without doing it. */
+
 import type { Action } from '../../packet/action.ts'
-import { formatIp } from '../../packet/address.ts'
-import { formatWords6 } from '../../packet/address6.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
 import { formatActions, formatFlow, formatKey, parseKey, TextError } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
+import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
+import type { TraceStep } from '../../simulator/explain/step.ts'
+import { stepText } from '../../simulator/explain/step-text.ts'
 import { simulateAgain } from '../../simulator/simulate.ts'
-import { StateEntry, type StateKey } from '../../simulator/state/entry.ts'
-import type { Effect } from '../../simulator/walk/effect.ts'
+import { StateEntry } from '../../simulator/state/entry.ts'
 import type { OutcomeKind } from '../../simulator/walk/outcome.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
+import { effectStep } from './effect-step.ts'
 
 export interface TraceResult {
   /** All of the below, for people. */
@@ -22,9 +24,13 @@ export interface TraceResult {
   readonly packet: string
   /** What each device decided, in order. */
   readonly steps: readonly string[]
+  /** The same steps as typed values. */
+  readonly typedSteps: readonly TraceStep[]
   readonly outcome: OutcomeKind
   /** Why it was dropped; empty when it was not. */
   readonly reason: string
+  /** The code of `reason`. */
+  readonly reasonCode: Reason | undefined
   /** Id of the rule or route that did it; else empty. */
   readonly refusedBy: string
   /** The flow that would be installed; undefined when none would. */
@@ -65,7 +71,7 @@ export function walkIn(
 /** For a packet whose story is asked for. */
 export function tellingSimulation(packet: Uint8Array): Simulation {
   const sim = new Simulation()
-  sim.story = []
+  sim.steps = []
   sim.isWhole = true
   sim.context.packet = packet
   return sim
@@ -88,26 +94,31 @@ function describeWalk(sim: Simulation): Omit<TraceResult, 'text' | 'port'> {
   const actions: readonly Action[] = outcome === 'drop' ? [] : flowActions(sim)
   const makesFlow =
     (outcome === 'forward' || outcome === 'drop') && !sim.context.unkeyed && !isTranslated
+  const typedSteps = [
+    ...(sim.steps ?? []),
+    ...sim.effects.flatMap((effect) => effectStep(effect) ?? []),
+    ...trackingStep(sim, isTranslated),
+  ]
+  const reasonCode = outcome === 'forward' || sim.reason === '' ? undefined : sim.reason
   return {
     packet: formatKey(key),
-    steps: [
-      ...(sim.story ?? []),
-      ...sim.effects.map(describeEffect),
-      ...keeperOf(sim, isTranslated),
-    ],
+    steps: typedSteps.map((step) => stepText(step)),
+    typedSteps,
     outcome,
-    reason: outcome === 'forward' ? '' : sim.reason,
+    reason: reasonCode === undefined ? '' : reasonText(reasonCode),
+    reasonCode,
     refusedBy: sim.refusedBy?.id ?? '',
     flow: makesFlow ? formatFlow({ key, mask }, actions) : undefined,
     actions: formatActions(actions),
   }
 }
 
-/** Who remembers the packet's translation, where it has one. */
-function keeperOf({ sources }: Simulation, isInDatapath: boolean): readonly string[] {
-  if (!sources.some((one) => one instanceof StateEntry)) return []
-  if (!isInDatapath) return ['kept by the agent, in flow state: each new connection comes to it']
-  return ['kept by the datapath: it picks the port or member itself, by flows for all connections']
+/** Returns the step that shows whether the agent or the kernel tracks the connection, if either does. */
+function trackingStep({ sources, steps }: Simulation, isInDatapath: boolean): readonly TraceStep[] {
+  if (!sources.some((source) => source instanceof StateEntry)) return []
+  if (!isInDatapath) return [{ code: 'state-in-agent' }]
+  const isBalanced = steps?.some(({ code }) => code.startsWith('balance-')) === true
+  return [{ code: isBalanced ? 'balanced-in-datapath' : 'nat-in-datapath' }]
 }
 
 function portNamed({ ports }: VirtualTopology, id: string): VirtualPort {
@@ -155,60 +166,8 @@ function describeOutcome({ outcome, reason, actions }: Omit<TraceResult, 'text'>
     case 'drop':
       return `dropped: ${reason}`
     case 'park':
-      return 'waits until the next hop answers ARP'
+      return 'queued until the next hop is resolved'
     case 'consumed':
-      return `taken by the router: ${reason}`
+      return `handled by the agent: ${reason}`
   }
-}
-
-function describeEffect(effect: Effect): string {
-  switch (effect.kind) {
-    case 'learnMac':
-      return `would learn: source is behind port ${effect.port.id}`
-    case 'changeMac':
-      return `would note: the interface behind port ${effect.change.port} has another MAC address`
-    case 'learnAddress':
-      return `would learn: the address of the source on bridge ${effect.port.bridge.name}`
-    case 'learnNeighbor':
-    case 'learnNeighbor6':
-      return `would learn: the neighbour on port ${effect.port.id}`
-    case 'echo':
-      return `would send: echo reply from port ${effect.port.id}`
-    case 'icmpError':
-      return `would send: ICMP type ${effect.type} code ${effect.code} from port ${effect.port.id}`
-    case 'icmp6Error':
-      return `would send: ICMPv6 type ${effect.type} code ${effect.code} from port ${effect.port.id}`
-    case 'advertise':
-      return `would send: a neighbour advertisement back through port ${effect.port.id}`
-    case 'advertiseRouter':
-      return `would send: a router advertisement from port ${effect.port.id}`
-    case 'refusal':
-      return `would send: a refusal back through port ${effect.port.id}`
-    case 'dhcp':
-      return `would send: a DHCP message with ${formatIp(effect.lease.address)} for the client`
-    case 'addState':
-      return `would remember: ${tellKey(effect.entry.forward)}, answered by ${tellKey(effect.entry.backward)}`
-    case 'forgetConnection':
-      return 'would have the datapath forget the connection'
-    case 'addFragment':
-      return 'would remember: the datagram, for its later fragments'
-    case 'wantPorts':
-      return `would ask for more ports to translate to: this host has ${effect.held.size}`
-    case 'probeAnswer':
-      return `would note: member ${effect.probe.monitored.member.id} is well`
-    case 'stick':
-      return `would keep: ${formatIp(effect.client)} at member ${effect.member}`
-    case 'useState':
-      return `would note: the connection of ${tellKey(effect.key)} goes on or closes`
-  }
-}
-
-/** Source and destination of a connection's packets one way. */
-function tellKey({ src, dst, ports, entry }: StateKey): string {
-  const ip = (number: number): string => {
-    if (entry.book === undefined) return formatIp(number)
-    const words = entry.book.wordsOf(number)
-    return words === undefined ? '?' : `[${formatWords6(words)}]`
-  }
-  return `${ip(src)}:${ports & 0xffff} > ${ip(dst)}:${ports >>> 16}`
 }

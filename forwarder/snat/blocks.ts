@@ -6,7 +6,6 @@ import { natZoneName } from '../../simulator/compile/nat-share.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { HeldPorts } from '../../simulator/state/snat-ports.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
-import { noFreePort } from '../../simulator/walk/closed-tuples.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { natShareFormat } from '../../topology/host-format.ts'
 import { chooseBlocks } from '../../topology/nat-share.ts'
@@ -82,7 +81,7 @@ export class NatBlocks {
     waiting: number,
     nowMs: number,
   ): number | undefined {
-    if (sim.reason !== noFreePort) return undefined
+    if (sim.reason !== 'nat-ports-exhausted') return undefined
     this.#short = sim.effects.findLast((effect) => effect.kind === 'wantPorts')?.held
     const asked = this.#short && this.#asked.get(this.#short)
     if (!asked?.isPossible || waiting >= limits.packets) return undefined

@@ -5,6 +5,7 @@
  */
 
 import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
+import { ref } from '../explain/step.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { meets } from './condition.ts'
 import { translate } from './nat.ts'
@@ -36,7 +37,7 @@ export function runChain(sim: Simulation, chain: VirtualChain): ChainVerdict {
 function runRules(sim: Simulation, chain: VirtualChain, depth: number): Result {
   sim.tag(chain.tag)
   if (depth >= limits.depth) {
-    sim.drop('chains jump too deep')
+    sim.drop('jump-depth')
     return 'drop'
   }
   chain.isRunning = true
@@ -69,13 +70,13 @@ function runIndexed(sim: Simulation, chain: VirtualChain, index: RuleIndex, dept
 
 function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth: number): Result {
   if (++sim.context.rules > limits.rules) {
-    sim.drop('more rules than a packet may be compared with')
+    sim.drop('rule-limit')
     return 'drop'
   }
   if (!meets(sim, rule) && (sim.context.plan !== undefined || !isFollowing(sim, rule)))
     return undefined
   const { action } = rule
-  sim.story?.push(`chain ${chain.name}: rule ${rule.id}: ${action.kind}`)
+  sim.steps?.push({ code: 'rule-match', chain: ref(chain), rule: rule.id, action: action.kind })
   switch (action.kind) {
     case 'accept':
     case 'return':
@@ -84,7 +85,7 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
     case 'drop':
       sim.refusedBy = rule
       if (isOnlyObserved(sim, chain, rule, depth)) return 'accept'
-      if (action.kind === 'drop') sim.drop('a rule drops it')
+      if (action.kind === 'drop') sim.drop('rule-drop')
       return action.kind
     case 'continue':
       return undefined
@@ -123,6 +124,6 @@ function isOnlyObserved(
   const isForRest = depth === 0 && rule.checks.length === 0 && !rule.invert
   if (!chain.observes && !(isForRest && hasObserver && !hasEnforcer)) return false
   sim.isObserved = true
-  sim.story?.push(`passes: chain ${chain.name} only observes`)
+  sim.steps?.push({ code: 'observe-only', chain: ref(chain) })
   return true
 }

@@ -38,7 +38,7 @@ export function followFirst(sim: Simulation, kind: FragmentKind): NatOutcome {
   if (track === undefined) {
     // Of what comes back, not everything was translated.
     if (kind === 'reverseSnat' || kind === 'reverseDnat' || hasPassed(sim)) return 'skip'
-    sim.drop('the first fragment of the datagram has not passed')
+    sim.drop('first-fragment-missing')
     return 'drop'
   }
   const isIpv6 = track.book !== undefined

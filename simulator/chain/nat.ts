@@ -19,7 +19,7 @@ import { echo4, echo6, isIcmpProtocol, isTranslatedProtocol, swapPorts } from '.
 import type { Zone } from '../state/zones.ts'
 import { fullTag } from '../table/tag.ts'
 import type { Preferred } from '../walk/chain-context.ts'
-import { isSpent, longerSpent, noFreePort, stateFull } from '../walk/closed-tuples.ts'
+import { isSpent, longerSpent } from '../walk/closed-tuples.ts'
 import type { NatOutcome, TupleKind } from '../walk/outcome.ts'
 import { heldPortAt, sharedPorts } from '../walk/shared-ports.ts'
 import type { Simulation } from '../walk/simulation.ts'
@@ -224,10 +224,10 @@ function allocate(
 ): StateEntry | undefined {
   if (zone.state.isFull) {
     sim.tag(fullTag(0))
-    return sim.drop(stateFull)
+    return sim.drop('flow-state-full')
   }
   const { protocol, src, dst, ports, isIpv6 } = sim.context
-  if (isIpv6 && (src === noNumber || dst === noNumber)) return sim.drop(stateFull)
+  if (isIpv6 && (src === noNumber || dst === noNumber)) return sim.drop('flow-state-full')
   const search: Search = { left: limits.probes, hash: mix(src, dst, ports), closed: undefined }
   let back: Side | undefined
   for (let at = 0; at < targets.length && back === undefined; at++) {
@@ -241,7 +241,7 @@ function allocate(
   }
   if (back === undefined) {
     sim.tag(fullTag(zoneOf(zone.number, isIpv6)))
-    return sim.drop(noFreePort)
+    return sim.drop('nat-ports-exhausted')
   }
   const there = { kind: keyKinds[kind], src, dst, ports }
   const book = isIpv6 ? zone.state.book : undefined

@@ -55,7 +55,7 @@ export function translatePrefix6(
   if (!isTranslated6(prefix, old)) return 'skip'
   const address = translatePrefix(prefix, old)
   if (address === undefined) {
-    sim.drop('address cannot be translated: RFC 6296 has no room for its checksum')
+    sim.drop('nptv6-untranslatable')
     return 'drop'
   }
   const book = sim.context.zone?.state.book

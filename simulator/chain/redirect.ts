@@ -9,8 +9,10 @@
  * rule that sent a packet to the service does not see it again. While the service's port leads
  * nowhere, a rule that fails open is passed over, and others drop.
  */
+
 import { word } from '../../packet/flow-key.ts'
 import { isActive, type RedirectAction } from '../device/device.ts'
+import type { DropReason } from '../explain/reason.ts'
 import { portTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
@@ -19,15 +21,14 @@ export function redirect(sim: Simulation, action: RedirectAction): 'redirect' | 
   const port = action.find(action.id)
   sim.tag(port?.tag ?? portTag(action.id))
   if (port === undefined || !(action.isInward ? port.adminUp : isActive(port))) {
-    if (!action.failsOpen) return dropped(sim, 'the port of a redirection leads nowhere')
-    sim.story?.push(`port ${action.id} leads nowhere: the rule is passed over`)
+    if (!action.failsOpen) return dropped(sim, 'redirect-port-inactive')
+    sim.steps?.push({ code: 'redirect-skipped', port: action.id })
     return undefined
   }
   if (action.pops || action.pushed !== 0) {
     sim.seeVlan()
     if (action.pops && sim.work[7] !== 0) sim.setVlan(0)
-    if (action.pushed !== 0 && word(sim.work, 7) !== 0)
-      return dropped(sim, 'a redirection would tag a tagged frame')
+    if (action.pushed !== 0 && word(sim.work, 7) !== 0) return dropped(sim, 'redirect-double-tag')
     if (action.pushed !== 0) sim.setVlan(action.pushed)
   }
   sim.redirection.port = port
@@ -35,7 +36,7 @@ export function redirect(sim: Simulation, action: RedirectAction): 'redirect' | 
   return 'redirect'
 }
 
-function dropped(sim: Simulation, reason: string): 'drop' {
+function dropped(sim: Simulation, reason: DropReason): 'drop' {
   sim.drop(reason)
   return 'drop'
 }

@@ -39,7 +39,6 @@ import type { Zone } from '../state/zones.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
 import { isAt } from '../table/tuple-table.ts'
 import { empty } from './action-lists.ts'
-import { stateFull } from './closed-tuples.ts'
 import { createFrame, type Frame, limits } from './frame.ts'
 import { CachedMembership } from './groups.ts'
 import type { TupleKind } from './outcome.ts'
@@ -184,7 +183,7 @@ export class ChainContext {
     there.isSet = false
     if (zone.state.isFull) {
       walk.tag(fullTag(0))
-      walk.drop(stateFull)
+      walk.drop('flow-state-full')
       return false
     }
     const { work } = walk
@@ -201,7 +200,7 @@ export class ChainContext {
             ports: swapPorts(left),
           })
     if (entry === undefined) {
-      walk.drop(stateFull)
+      walk.drop('flow-state-full')
       return false
     }
     this.add(walk, entry)

@@ -9,13 +9,6 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { isClosing, type StateEntry } from '../state/entry.ts'
 import type { Walk } from './walk.ts'
 
-/** Why a packet is dropped that `ct` has found invalid, where it was to be translated. */
-export const stray = 'it belongs to no connection, and begins none'
-/** Why a connection is dropped that finds no tuple at all. */
-export const noFreePort = 'no free port to translate to'
-/** Why one is dropped that there is no room to remember. */
-export const stateFull = 'flow state is full'
-
 /** Whether the packet, if it begins a connection, may have the tuple of an entry. */
 export function isSpent(walk: Walk, entry: StateEntry): boolean {
   // One without a place is of this very walk.

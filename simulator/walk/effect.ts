@@ -1,9 +1,11 @@
 /** What a simulation leads to besides forwarding. */
+
 import type { Action } from '../../packet/action.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
 import type { VirtualVip } from '../device/balancer.ts'
 import type { Probe, VirtualBridgePort, VirtualPort, VirtualRouterPort } from '../device/device.ts'
+import type { DropReason } from '../explain/reason.ts'
 import type { StateEntry, StateKey } from '../state/entry.ts'
 import type { FragmentTrack } from '../state/fragment-table.ts'
 import type { HeldPorts } from '../state/snat-ports.ts'
@@ -61,7 +63,7 @@ export type Effect =
       /** Of the message, such as the MTU of the next hop. */
       readonly parameter: number
       /** Why the packet was dropped. */
-      readonly reason: string
+      readonly reason: DropReason
     }
   /** Likewise, with an ICMPv6 error. */
   | {
@@ -72,7 +74,7 @@ export type Effect =
       readonly code: number
       readonly source: bigint
       readonly parameter: number
-      readonly reason: string
+      readonly reason: DropReason
     }
   /**
    * Likewise, in the name of the one it was for: a reset of a TCP connection, else an ICMP error;
@@ -83,7 +85,7 @@ export type Effect =
       readonly port: VirtualPort
       readonly changes: readonly Action[]
       readonly mtu: number
-      readonly reason: string
+      readonly reason: DropReason
     }
   /** Answers a DHCP client, at its port. */
   | {

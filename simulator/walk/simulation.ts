@@ -7,11 +7,13 @@
  * The mask follows Open vSwitch: a device calls `see…` for every field it reads to decide, and a
  * field that is rewritten is seen too, since whether the rewrite changes anything depends on it.
  */
+
 import type { Action } from '../../packet/action.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import { copyKey, createKey, type FlowKey, fields, word } from '../../packet/flow-key.ts'
 import type { VirtualPort, VirtualTrace } from '../device/device.ts'
 import { type Errand, errands, withErrand } from '../device/tunnel-key.ts'
+import type { DropReason, LocalReason } from '../explain/reason.ts'
 import type { Zone } from '../state/zones.ts'
 import { ActionLists, empty } from './action-lists.ts'
 import { ChainContext } from './chain-context.ts'
@@ -52,7 +54,7 @@ export class Simulation extends Walk {
   vtepPort: VirtualPort | undefined
   /** Devices on the path so far, and on all paths. */
   devices = 0
-  steps = 0
+  visits = 0
   /** Ports that copies for mirrors have left by. */
   copies = 0
   /** More than such copies was sent. */
@@ -133,12 +135,12 @@ export class Simulation extends Walk {
     empty(this.sources)
     empty(this.traces)
     empty(this.hosts)
-    if (this.story !== undefined) empty(this.story)
+    if (this.steps !== undefined) empty(this.steps)
     this.tunnels = 0
     this.fromHost = undefined
     this.vtepPort = undefined
     this.devices = 0
-    this.steps = 0
+    this.visits = 0
     this.copies = 0
     this.delivered = false
     this.pathMtu = 0
@@ -317,7 +319,7 @@ export class Simulation extends Walk {
   /** Sends the packet, as it is in work, by a vport. */
   output(action: Action): void {
     if (this.context.unkeyed && !this.#agreesOnQuote()) {
-      this.drop('copies of an ICMP message would differ inside')
+      this.drop('icmp-copies-differ')
       return
     }
     if (this.pathMtu !== 0 && (this.lengthMax === 0 || this.pathMtu < this.lengthMax))
@@ -337,7 +339,7 @@ export class Simulation extends Walk {
   send(host: string, tunnel: Action, output: Action, errand: Errand): void {
     if (this.staysHere) return
     if (errand === errands.deliver && this.tunnels >= limits.tunnels) {
-      this.drop(`more than ${limits.tunnels} tunnels: a loop between hosts`)
+      this.drop('tunnel-loop')
       return
     }
     const isAgain = errand === errands.deliver && this.tunnels > 0
@@ -395,10 +397,10 @@ export class Simulation extends Walk {
   }
 
   /** The agent takes the packet itself. */
-  consume(what: string): undefined {
+  consume(reason: LocalReason): undefined {
     this.consumed = true
-    this.reason = what
-    this.story?.push(what)
+    this.reason = reason
+    this.steps?.push({ code: 'local', reason })
     return undefined
   }
 
@@ -406,18 +408,18 @@ export class Simulation extends Walk {
    * Drops the packet and refuses it to its sender, back through `port`: that it is prohibited, or
    * larger than `mtu`.
    */
-  refuse(port: VirtualPort, reason: string, mtu = 0): undefined {
+  refuse(port: VirtualPort, reason: DropReason, mtu = 0): undefined {
     this.consumed = true
     this.effects.push(this.#refusalOf(port, reason, mtu))
     return this.drop(reason)
   }
 
   /** Keeps what `refuse` would send, for the case that the datapath lets the packet not pass. */
-  noteRefusal(port: VirtualPort, reason: string): void {
+  noteRefusal(port: VirtualPort, reason: DropReason): void {
     this.refusal = this.#refusalOf(port, reason, 0)
   }
 
-  #refusalOf(port: VirtualPort, reason: string, mtu: number): Refusal {
+  #refusalOf(port: VirtualPort, reason: DropReason, mtu: number): Refusal {
     return { kind: 'refusal', port, changes: this.changes(this.entered), mtu, reason }
   }
 

@@ -18,6 +18,8 @@ import {
   word,
 } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
+import type { DropReason, Reason } from '../explain/reason.ts'
+import type { TraceStep } from '../explain/step.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
 import type { PortBits } from '../table/port-bits.ts'
 import type { Tag } from '../table/tag.ts'
@@ -64,11 +66,13 @@ export class Walk {
   /** Learned MAC addresses that were this packet's source, its connections: they live. */
   readonly sources: Aging[] = []
   /** Why the packet, or a copy of it, was last dropped. */
-  reason = ''
+  reason: Reason | '' = ''
+  /** The VLAN of the port, if `reason` is `tagged-on-access-port`. */
+  accessVlan = 0
   /** The rule or route that has refused it last. */
   refusedBy: { readonly id: string } | undefined
   /** The walk in words, while somebody traces. */
-  story: string[] | undefined
+  steps: TraceStep[] | undefined
   /** The first `tagCount` of these. */
   readonly tags: Tag[] = new Array<Tag>(64).fill(0)
   tagCount = 0
@@ -131,9 +135,9 @@ export class Walk {
   }
 
   /** A copy of the packet is dropped here. */
-  drop(reason: string): undefined {
+  drop(reason: DropReason): undefined {
     this.reason = reason
-    this.story?.push(`dropped: ${reason}`)
+    this.steps?.push({ code: 'drop', reason })
     return undefined
   }
 

@@ -1,5 +1,5 @@
 /** Refused traffic by name: kept over restarts, in the flow log, chosen by `midonet flows`. */
-import { mkdtempSync, readFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
@@ -22,7 +22,7 @@ async function storeWithRule() {
 
 const refusal = (n: number, more: Partial<Refusal> = {}): Refusal => ({
   ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
-  ...{ reason: 'a rule drops it', by: 'r', isObserved: false, packets: 2 },
+  ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2 },
   ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
   ...more,
 })
@@ -39,13 +39,35 @@ test('it is told with its cause, adds up, and outlives the agent', async (t) => 
   before.hear([refusal(1)])
   before.hear([refusal(1, { packets: 3 }), refusal(2)])
   before.close()
-  const [latest, first] = open().list()
+  const [latest, first] = open().listWithCodes()
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
   t.like(first, {
     ...{ from: '192.0.2.1', to: '10.0.0.2', packets: 5, verdict: 'refused' },
-    cause: 'rule 7 of chain shop refuses all the rest',
+    cause: 'rule 7 of shop drops all remaining traffic',
+    causeCode: 'rule',
   })
   t.deepEqual(told, [2, 3, 2])
+})
+
+test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
+  const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
+  const time = new Date().toISOString()
+  const flow = {
+    from: 'web',
+    to: 'db',
+    src: '10.0.0.1',
+    dst: '10.0.0.2',
+    protocol: 'tcp',
+    port: 22,
+    verdict: 'refused',
+    cause: 'a rule drops it',
+    packets: 9,
+    first: time,
+    last: time,
+  }
+  writeFileSync(file, `${JSON.stringify(flow)}\n`)
+  const settings = { file, reader: () => store, names: () => new Map(), told: () => undefined }
+  t.deepEqual(new RefusedTraffic(settings).list(), [flow])
 })
 
 test('however many there are, so many are kept', async (t) => {

@@ -57,11 +57,11 @@ function storeGroup(draft: Draft): void {
 test('containers of one network, by name and by address', async (t) => {
   const trace = await world(t)
   const { verdict, text } = await trace('web', 'db:5432')
-  t.is(verdict, 'web reaches db:5432, and answers come back')
-  t.regex(text, /^there: tcp 10\.1\.0\.2 -> 10\.1\.0\.3:5432$/m)
+  t.is(verdict, 'web can reach db:5432, and replies return')
+  t.regex(text, /^request: tcp 10\.1\.0\.2 -> 10\.1\.0\.3:5432$/m)
   t.notRegex(text, /[0-9a-f]{12}/, 'names, not ids')
-  t.is((await trace('10.1.0.3', 'web')).verdict, '10.1.0.3 reaches web, and answers come back')
-  t.is((await trace('shop', 'db')).verdict, 'shop reaches db, and answers come back')
+  t.is((await trace('10.1.0.3', 'web')).typedVerdict.code, 'reachable')
+  t.is((await trace('shop', 'db')).typedVerdict.code, 'reachable')
 })
 
 test('a container on two networks is asked on the one that both are on', async (t) => {
@@ -76,8 +76,8 @@ test('the group that refuses is named, with what it accepts', async (t) => {
     (await trace('web', 'db:5432')).verdict,
     'web cannot reach db:5432: security group store accepts only tcp 3306, tcp 22 from 10.1.0.0/24',
   )
-  t.is((await trace('web', 'db:3306')).verdict, 'web reaches db:3306, and answers come back')
-  t.is((await trace('db', 'web:80')).verdict, 'db reaches web:80, and answers come back')
+  t.is((await trace('web', 'db:3306')).typedVerdict.code, 'reachable')
+  t.is((await trace('db', 'web:80')).typedVerdict.code, 'reachable')
 })
 
 test('a rule that rejects is told as one that drops', async (t) => {
@@ -85,14 +85,34 @@ test('a rule that rejects is told as one that drops', async (t) => {
     storeGroup(draft)
     draft.put('rule', { id: 'g3', chain: 'g', position: 3, action: { kind: 'reject' } })
   })
-  const { verdict } = await trace('web', 'db:5432')
-  t.is(verdict, 'web cannot reach db:5432: rule 3 of chain store refuses all the rest')
+  const { verdict, typedVerdict } = await trace('web', 'db:5432')
+  t.like(typedVerdict, { code: 'request-denied', cause: { code: 'rule', rule: 'g3' } })
+  t.is(verdict, 'web cannot reach db:5432: rule 3 of store rejects all remaining traffic')
+})
+
+test('a negated address match is described as the addresses outside the subnet', async (t) => {
+  const trace = await world(t, (draft) => {
+    storeGroup(draft)
+    const condition = { dst: { is: '10.3.0.0/24', not: true } }
+    draft.put('rule', { id: 'g3', chain: 'g', position: 3, condition, action: { kind: 'drop' } })
+  })
+  t.is(
+    (await trace('web', 'db:5432')).verdict,
+    'web cannot reach db:5432: rule 3 of store drops traffic to addresses outside 10.3.0.0/24',
+  )
+})
+
+test('each direction lists the devices that it crosses', async (t) => {
+  const trace = await world(t)
+  const { ways } = await trace('web', 'db')
+  const hops = [{ kind: 'bridge', id: red, name: 'shop-net' }]
+  t.like(ways, [{ hops }, { hops }])
 })
 
 test('a trace leaves nothing behind', async (t) => {
   const trace = await world(t, storeGroup)
   await trace('web', 'db:3306')
-  t.regex((await trace('db:3306', 'web:32768')).verdict, /reaches/)
+  t.is((await trace('db:3306', 'web:32768')).typedVerdict.code, 'reachable')
   const { back } = await trace('web', 'db:3306')
   t.is(back?.outcome, 'forward')
 })

@@ -185,7 +185,7 @@ function beginsOnce(all: readonly RandomRule[]): boolean {
 
 function hasLoop(cluster: Cluster): boolean {
   return cluster.hosts.some(({ forwarder }) =>
-    Object.keys(forwarder.status().drops).some((reason) => reason.includes('loop')),
+    Object.keys(forwarder.status().dropsByCode).some((code) => code.endsWith('-loop')),
   )
 }
 

@@ -118,6 +118,7 @@ test('a malformed packet is counted, whatever its key says', (t) => {
       }),
   })
   world.forwarder.round(1)
+  t.deepEqual(world.forwarder.status().dropsByCode, { 'malformed-frame': 1 })
   t.deepEqual(world.forwarder.status().drops, { 'malformed frame': 1 })
 })
 
@@ -237,7 +238,7 @@ test('packets wait for ARP in bounded number, and all are let go', (t) => {
   for (let n = 51; n < 251; n++)
     for (const port of [1, 2]) world.send('if1', udp(`10.2.0.${n}`, port))
   t.is(world.forwarder.status().parked, 256)
-  t.is(world.forwarder.status().drops['too many packets wait for ARP'], 36 + 400 - 192)
+  t.is(world.forwarder.status().dropsByCode['neighbor-queue-full'], 36 + 400 - 192)
   const sent = world.wait(3_300)
   t.is(world.forwarder.status().parked, 0)
   t.is(sent.filter((one) => one.interface === 'if1').length, 100)
@@ -272,7 +273,7 @@ test('a packet that waits goes on when the topology learns the neighbour, or end
   world.remove('binding', 'q1')
   world.remove('port', 'q1')
   t.is(world.forwarder.status().parked, 0)
-  t.is(world.forwarder.status().drops['port is gone'], 1)
+  t.is(world.forwarder.status().dropsByCode['port-deleted'], 1)
 })
 
 test('a packet that waited while its interface went makes no flow', (t) => {

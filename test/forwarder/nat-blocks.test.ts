@@ -128,8 +128,8 @@ test('packets wait for a block in bounds', (t) => {
   t.is(made.host('h1').forwarder.status().awaited, 128)
   made.run(2_100, 50)
   open(made, 'in1', 11_000, 1)
-  const { awaited, drops } = made.host('h1').forwarder.status()
-  t.deepEqual([awaited, drops], [0, { 'no free port to translate to': 201 }])
+  const { awaited, dropsByCode } = made.host('h1').forwarder.status()
+  t.deepEqual([awaited, dropsByCode], [0, { 'nat-ports-exhausted': 201 }])
 })
 
 test('a busy host leaves ports to others; when all are taken, status says by whom', (t) => {

@@ -201,8 +201,8 @@ export class Site {
       .some(({ name }) => name === to.id)
   }
 
-  /** The reasons for which packets were dropped. */
-  get drops(): string {
-    return Object.keys(this.forwarder.status().drops).join('\n')
+  /** The codes of the reasons for which packets were dropped. */
+  get drops(): readonly string[] {
+    return Object.keys(this.forwarder.status().dropsByCode)
   }
 }

@@ -55,7 +55,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
     }
     t.false(site.delivers(hostile, db, ip(hostile.ip, db.ip, 17, udp(5, 9)), [], web.mac))
     t.false(site.delivers(hostile, db, ip(linkLocal(web), linkLocal(db), 17, udp(5, 9))))
-    t.regex(site.drops, /source address is not allowed; .* org\.midonet\.allowed-addresses=ADDRESS/)
+    t.true(site.drops.includes('container-spoofed-address'))
   })
 
   test('an address is protected from the moment that it is assigned', async (t) => {

@@ -177,11 +177,11 @@ test('the first rule that fits decides, in a chain of any length', (t) => {
       const sim = new Simulation()
       for (const key of keys) {
         key[0] = 1
-        sim.story = []
+        sim.steps = []
         simulate(topology, key, sim)
         const rule = naive(conditions, key)
-        const found = sim.story.find((step) => step.startsWith('chain c'))
-        const expected = rule < 0 ? undefined : `chain c: rule r${rule}: drop`
+        const found = sim.steps.find((step) => step.code === 'rule-match')?.rule
+        const expected = rule < 0 ? undefined : `r${rule}`
         if (rule >= 0) dropped++
         if (found !== expected) return false
       }

@@ -278,7 +278,7 @@ test('thousands of short connections in a row find a port each', (t) => {
     answered(world, port, tcp.fin)
     segment(world, one, tcp.ack)
   }
-  t.is(world.forwarder.status().drops['no free port to translate to'], undefined)
+  t.is(world.forwarder.status().dropsByCode['nat-ports-exhausted'], undefined)
 })
 
 test('whoever finds no port is told of in a sentence, until it is over', (t) => {
@@ -326,7 +326,7 @@ test('who found no free port goes on as soon as one is free', (t) => {
   }
   t.is(segment(0, 0x02), 1)
   t.is(segment(1, 0x02), 0)
-  t.is(world.forwarder.status().drops['no free port to translate to'], 1)
+  t.is(world.forwarder.status().dropsByCode['nat-ports-exhausted'], 1)
   t.is(segment(0, 0x04), 1)
   world.wait(8_000)
   t.is(segment(1, 0x02), 1)

@@ -6,7 +6,7 @@ import test from 'ava'
 const root = new URL('../../..', import.meta.url).pathname
 
 const devices = ['simulator/table', 'simulator/state', 'simulator/device'] as const
-const walks = [...devices, 'simulator/walk', 'simulator/chain'] as const
+const walks = [...devices, 'simulator/explain', 'simulator/walk', 'simulator/chain'] as const
 const simulator = [...walks, 'simulator', 'simulator/compile'] as const
 const basics = ['packet', 'text', 'topology'] as const
 const forwarding = [...basics, 'datapath/datapath.ts', ...simulator] as const
@@ -41,8 +41,9 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ['simulator/table', 'packet'],
   ['simulator/state', 'packet', 'simulator/table'],
   ['simulator/device', 'packet', 'topology', 'simulator/table', 'simulator/state'],
-  ['simulator/walk', 'packet', ...devices],
-  ['simulator/chain', 'packet', ...devices, 'simulator/walk'],
+  ['simulator/explain', 'text', 'topology'],
+  ['simulator/walk', 'packet', ...devices, 'simulator/explain'],
+  ['simulator/chain', 'packet', ...devices, 'simulator/explain', 'simulator/walk'],
   ['simulator', 'packet', 'text', 'topology', ...walks],
   ['simulator/compile', 'packet', 'topology', ...devices],
   ['forwarder/flow', ...forwarding],

@@ -238,7 +238,10 @@ function observe(world: World, act: () => unknown): string[] {
   const sent = [...(Array.isArray(result) ? result : []), ...world.takeSent()]
   const flows = showFlows(world)
   const after = world.forwarder.status()
-  const dropped = Object.entries(after.drops).filter(([why, n]) => n !== (before.drops[why] ?? 0))
+  const countsBefore = new Map(Object.entries(before.dropsByCode))
+  const dropped = Object.entries(after.dropsByCode).filter(
+    ([code, n]) => n !== countsBefore.get(code),
+  )
   return [
     ...[...flowsBefore].filter((flow) => !flows.includes(flow)).map((flow) => `gone: ${flow}`),
     ...flows.filter((flow) => !flowsBefore.has(flow)).map((flow) => `flow: ${flow}`),
@@ -246,7 +249,7 @@ function observe(world: World, act: () => unknown): string[] {
       ({ interface: out, frame, tunnel }) =>
         `out ${out}${showTunnel(out, tunnel)}: ${showFrame(frame)}${quoting.has(world) ? showQuote(frame) : ''}${showMore6(frame, quoting.has(world))}`,
     ),
-    ...dropped.map(([why]) => `dropped: ${why}`),
+    ...dropped.map(([code]) => `dropped: ${code}`),
     ...(after.parked === before.parked ? [] : [`waiting: ${after.parked}`]),
     ...(after.learned === before.learned ? [] : [`learned: ${after.learned}`]),
     ...(after.connections === before.connections ? [] : [`connections: ${after.connections}`]),
