@@ -3,6 +3,7 @@
  * minutes, and comes back at once when Docker shows it again. New use of its subnet, address or port goes
  * before it (new-use.ts).
  */
+import type { Problem } from '../text/problem/index.ts'
 
 export type AsideKind = 'endpoint' | 'network' | 'address' | 'pool' | 'link'
 
@@ -33,13 +34,14 @@ export class Aside {
   }
 
   /** In sentences, the first of them. */
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     const all = [...this.#things.values()]
-    const lines = all.slice(0, toldMax).map(({ what, leftMs }) => {
+    const listed = all.slice(0, toldMax).map(({ what, leftMs }): Problem => {
       const minutes = Math.max(1, Math.ceil(leftMs / 60_000))
-      return `${what}, but traffic may rest on it; removed in ${minutes} min unless it is there again`
+      return { code: 'deletion-pending', reason: what, minutes }
     })
-    return all.length > toldMax ? [...lines, `${all.length - toldMax} more like that`] : lines
+    const count = all.length - listed.length
+    return count > 0 ? [...listed, { code: 'more-deletions-pending', count }] : listed
   }
 }
 

@@ -6,9 +6,11 @@
  * What should be there follows from the store; what is there is compared with it at every change
  * and every few seconds, and repaired.
  */
+
 import createDebug from 'debug'
 import type { Connections, Links } from '../datapath/link.ts'
 import { protoUdp } from '../packet/extract.ts'
+import type { Problem } from '../text/problem/index.ts'
 import { HeldRemovals } from '../topology/deletion-guard.ts'
 import type { Endpoint, Route } from '../topology/model.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
@@ -81,7 +83,7 @@ export interface GatewayStatus {
   }[]
   readonly publications: number
   /** What does not work now, in sentences; empty when all is well. */
-  readonly problems: readonly string[]
+  readonly problems: readonly Problem[]
 }
 
 export interface Gateway {
@@ -218,11 +220,12 @@ class HostGateway implements Gateway {
       })),
       publications: this.#state.publications.length,
       problems: [
-        ...(this.#problem === undefined ? [] : [this.#problem]),
+        ...(this.#problem === undefined
+          ? []
+          : [{ code: 'gateway-failed', reason: this.#problem } as const]),
         ...this.#firewalls.problems,
         ...[...this.#contested].map(
-          ([subnet, name]) =>
-            `${subnet} is this host's own network at ${name}, too: it does not reach containers by these addresses`,
+          ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
         ),
       ],
     }

@@ -4,6 +4,7 @@
  * has not read its own files yet, another engine, an empty store. Then nothing is removed until
  * somebody who has looked says so: `midonet repair --confirm`.
  */
+import type { PausedDeletion, PausedDeletionProblem } from '../text/problem/deletion.ts'
 
 export const limits = {
   /** So few may always go: one network of two is everyday. */
@@ -14,16 +15,17 @@ export const limits = {
   sourcesMax: 64,
 } as const
 
+type WithoutSize<P> = P extends unknown ? Omit<P, keyof PausedDeletion> : never
+
+/** Identifies what is missing where. The guard adds the source and the size to make it a problem. */
+export type DeletionCause = WithoutSize<PausedDeletionProblem>
+
 /** What one look would remove. */
 export interface Removal {
   /** How many would go, and of how many. */
   readonly gone: number
   readonly all: number
-  /**
-   * A sentence for people: what is missing where, and what to check. The command to go on is added to
-   * it.
-   */
-  readonly what: string
+  readonly cause: DeletionCause
   /** Whoever was asked may be the wrong one: then it is held however few would go. */
   readonly doubtful?: boolean
 }
@@ -68,8 +70,8 @@ export class HeldRemovals {
   }
 
   /** What is held, in sentences with the command to go on. */
-  get problems(): readonly string[] {
-    return this.#waiting().map(([source, { what }]) => sentenceOf(source, what))
+  get problems(): readonly PausedDeletionProblem[] {
+    return this.#waiting().map(([source, removal]) => pausedProblem(source, removal))
   }
 
   /** Lets a source go on, or all of them. Returns those that were held. */
@@ -88,7 +90,10 @@ export class HeldRemovals {
   }
 }
 
-/** What is held, and how to go on. */
-export function sentenceOf(source: string, what: string): string {
-  return `${what}; nothing is removed. If they are gone for good: midonet repair --confirm ${source}`
+/** Returns the problem that reports a paused deletion. */
+export function pausedProblem(
+  source: string,
+  { cause, gone, all }: Removal,
+): PausedDeletionProblem {
+  return { ...cause, source, gone, all }
 }

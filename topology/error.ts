@@ -1,3 +1,6 @@
+/** The errors of the topology and its store. */
+import { formatProblem, type Problem } from '../text/problem/index.ts'
+
 /** An object does not fit its schema. `field` is the path within it, such as `addresses.0`. */
 export class InvalidObjectError extends Error {
   override readonly name = 'InvalidObjectError'
@@ -21,13 +24,17 @@ export class TopologyError extends Error {
   }
 }
 
-/** The store cannot be opened, read or written. `code` is such as `LOCKED` or `CORRUPT`. */
+/** The store cannot be opened, read or written. Examples of `code` are `LOCKED` and `CORRUPT`. */
 export class StoreError extends Error {
   override readonly name = 'StoreError'
   readonly code: string
+  /** The problem that `midonet status` reports while this error keeps the store from working. */
+  readonly problem: Problem
 
-  constructor(code: string, message: string, options?: ErrorOptions) {
-    super(message, options)
+  constructor(code: string, problem: string | Problem, options?: ErrorOptions) {
+    super(typeof problem === 'string' ? problem : formatProblem(problem), options)
     this.code = code
+    this.problem =
+      typeof problem === 'string' ? { code: 'store-unavailable', reason: problem } : problem
   }
 }

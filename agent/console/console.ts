@@ -1,8 +1,10 @@
 /** Answers what the console's page asks. */
+
 import { createHash } from 'node:crypto'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
 import type { Operation } from '../../api/operation.ts'
 import type { Names } from '../../text/names.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -110,7 +112,7 @@ async function collectReport(
     datapath: status?.datapath?.kind ?? 'none',
     store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ', with a problem'}`,
     problems: [
-      ...new Set(problemsOf(parts, status, driver?.reconciler.known)),
+      ...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem)),
       ...tunnels.flatMap((one) =>
         one.problem === undefined ? [] : `tunnel ${one.interface}: ${one.problem}`,
       ),

@@ -13,6 +13,7 @@ import { Plugging, type PluggingHost } from '../../driver/neutron/plugging.ts'
 import { collectNews, type News } from '../../driver/neutron/status-report.ts'
 import { NeutronSync } from '../../driver/neutron/sync.ts'
 import { errorMessage } from '../../text/error.ts'
+import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Settings } from '../settings.ts'
@@ -43,7 +44,7 @@ export class OpenStack {
   readonly #sync: NeutronSync
   readonly #plugging: Plugging
   #closeProxy: (() => void) | undefined
-  #problem: string | undefined
+  #problem: Problem | undefined
   #isClosed = false
 
   constructor(settings: Settings, host: Host) {
@@ -53,7 +54,7 @@ export class OpenStack {
     void this.#tend(settings)
   }
 
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     const own = this.#problem === undefined ? [] : [this.#problem]
     return [...own, ...this.#sync.problems, ...findLooseCables(this.#host.store)]
   }
@@ -103,7 +104,7 @@ export class OpenStack {
   /** What a host that is cut off knows is old: the plugin is to ask another. */
   #requireStore(): void {
     const { problem } = this.#host.store
-    if (problem !== undefined) throw new ApiError('BUSY', problem)
+    if (problem !== undefined) throw new ApiError('BUSY', formatProblem(problem))
   }
 
   /** Answers when the news are others than those of the digest `known`, or after a while. */
@@ -139,8 +140,7 @@ export class OpenStack {
         this.#problem = undefined
         if (url === undefined && interfaces.size === 0) return
       } catch (error) {
-        const why = errorMessage(error)
-        this.#problem = `physical networks or metadata of OpenStack are not served: ${why}`
+        this.#problem = { code: 'openstack-host-failed', reason: errorMessage(error) }
       }
       await sleep(limits.tendMs, undefined, { ref: false })
     }

@@ -1,4 +1,5 @@
 /** Gathers what `status.ts` shows; every part may still be missing while the agent starts. */
+
 import { existsSync } from 'node:fs'
 import { hostname, release } from 'node:os'
 import { basename } from 'node:path'
@@ -6,11 +7,11 @@ import type { Links } from '../../datapath/link.ts'
 import type { Driver } from '../../driver/driver.ts'
 import type { DockerNetwork, DockerView } from '../../driver/engine/docker.ts'
 import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
-import { findCutOff } from '../../driver/reconcile/diagnostics.ts'
+import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
 import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
-import { replaceKnownIds } from '../../text/names.ts'
+import { describeProblems, type Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -18,7 +19,7 @@ import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
 import type { Forwarding, ForwardingStatus } from '../worker/supervisor.ts'
-import { findHostProblems, findPathProblems } from './host-problems.ts'
+import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 
 /** The agent's parts, filled in as they start. */
@@ -56,7 +57,8 @@ export async function collectStatus(parts: Parts): Promise<Status> {
   const seen = asked ?? parts.driver?.reconciler.known
   const problems = problemsOf(parts, forwarding, seen)
   if (expectsDocker(parts) && asked === undefined && parts.driver?.reconciler.problem === undefined)
-    problems.push('Docker does not answer')
+    problems.push({ code: 'docker-not-responding' })
+  const problemDetails = describeProblems(problems)
   return {
     version,
     host: { id: parts.hostId ?? '', name: hostname() },
@@ -64,8 +66,8 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     upS: Math.round(process.uptime()),
     versions: { node: process.versions.node, kernel: release() },
     ready: store !== undefined && forwarding?.running === true,
-    // What is held the store says, too.
-    problems: [...new Set(problems)],
+    problems: problemDetails.map(({ message }) => message),
+    problemDetails,
     datapath: forwarding?.datapath ?? {
       kind: 'none',
       why: 'forwarding does not run yet',
@@ -92,9 +94,9 @@ export async function collectStatus(parts: Parts): Promise<Status> {
 }
 
 /** What keeps the agent or containers from working now, without asking Docker. */
-export async function findProblems(parts: Parts): Promise<readonly string[]> {
+export async function findProblems(parts: Parts): Promise<readonly Problem[]> {
   const forwarding = await parts.forwarding?.status()
-  return [...new Set(problemsOf(parts, forwarding, parts.driver?.reconciler.known))]
+  return problemsOf(parts, forwarding, parts.driver?.reconciler.known)
 }
 
 /** Oldest first. */
@@ -127,31 +129,31 @@ export function problemsOf(
   forwarding: ForwardingStatus | undefined,
   seen: readonly DockerNetwork[] | undefined,
   taken = spacesOfHost(parts),
-): string[] {
+): Problem[] {
   const { store, driver } = parts
-  const problems: string[] = []
-  if (store === undefined) problems.push('the agent is starting')
-  if (store?.problem !== undefined) problems.push(store.problem)
-  problems.push(...(parts.held?.problems ?? []))
-  if (forwarding !== undefined && !forwarding.running)
-    problems.push(`forwarding does not run: ${forwarding.lastError}`)
   const { connectionProblem, paths = [] } = forwarding?.forwarder ?? {}
-  if (connectionProblem !== undefined) problems.push(connectionProblem)
-  if (store !== undefined) problems.push(...findPathProblems(store, paths))
-  problems.push(...(parts.gateway?.status().problems ?? []))
-  problems.push(...(parts.speakers?.problems ?? []))
-  problems.push(...(parts.vteps?.problems ?? []))
-  problems.push(...(parts.openStack?.problems ?? []))
-  const unseen = driver?.reconciler.problem
-  if (expectsDocker(parts) && unseen !== undefined) problems.push(unseen)
-  problems.push(...(driver?.reconciler.aside ?? []))
-  problems.push(...(driver?.containers.problems ?? []))
-  const unnamed = driver?.otherHosts.problem
-  if (unnamed !== undefined) problems.push(unnamed)
-  problems.push(...cutOff(parts, seen, taken))
-  const unserved = driver?.services?.problem
-  if (unserved !== undefined && unserved !== unseen) problems.push(unserved)
-  return problems
+  const problems: (Problem | undefined)[] = [
+    store === undefined ? { code: 'agent-starting' } : store.problem,
+    ...(parts.held?.problems ?? []),
+    forwarding === undefined || forwarding.running
+      ? undefined
+      : { code: 'forwarding-stopped', reason: String(forwarding.lastError) },
+    connectionProblem === undefined
+      ? undefined
+      : { code: 'connections-dropped', reason: connectionProblem },
+    ...(store === undefined ? [] : findPathProblems(store, paths)),
+    ...(parts.gateway?.status().problems ?? []),
+    ...(parts.speakers?.problems ?? []),
+    ...(parts.vteps?.problems ?? []),
+    ...(parts.openStack?.problems ?? []),
+    expectsDocker(parts) ? driver?.reconciler.problem : undefined,
+    ...(driver?.reconciler.aside ?? []),
+    ...(driver?.containers.problems ?? []),
+    driver?.otherHosts.problem,
+    ...cutOff(parts, seen, taken),
+    driver?.services?.problem,
+  ]
+  return problems.filter((problem) => problem !== undefined)
 }
 
 /** What keeps networks and containers of this host from working, in names that `midonet cli` takes, too. */
@@ -159,14 +161,14 @@ function cutOff(
   { store, hostId, driver, settings }: Parts,
   seen: readonly DockerNetwork[] | undefined,
   taken: readonly TakenSpace[],
-): readonly string[] {
+): readonly Problem[] {
   if (store === undefined || hostId === undefined) return []
   const names = driver?.names(seen) ?? new Map()
-  const all = [
-    ...findCutOff(store, hostId),
-    ...findHostProblems(store, hostId, taken, settings.underlay),
+  return [
+    ...findDisconnected(store, hostId, names),
+    ...findUnderlayProblems(store, hostId, settings.underlay),
+    ...findOverlapProblems(store, hostId, taken, names),
   ]
-  return all.map((what) => replaceKnownIds(what, names))
 }
 
 /** Docker's networks and their endpoints: as it says now, else as it said last. */

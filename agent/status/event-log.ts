@@ -2,6 +2,7 @@
  * What happens to the agent, in its log: that it is ready, each problem when it comes and when it is over,
  * each repair. A problem that is gone at the next look was none.
  */
+import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Status } from './status.ts'
 
 export const limits = {
@@ -22,7 +23,7 @@ interface Repair {
 
 /** What the log is about. */
 export interface Events {
-  readonly problems: () => Promise<readonly string[]>
+  readonly problems: () => Promise<readonly Problem[]>
   /** Oldest first. */
   readonly repairs: () => readonly Repair[]
   readonly print?: (line: string) => void
@@ -63,7 +64,8 @@ export class EventLog {
 
   /** Looks once. */
   async look(): Promise<void> {
-    const problems = new Map((await this.#events.problems()).map((one) => [nameOf(one), one]))
+    const messages = (await this.#events.problems()).map(formatProblem)
+    const problems = new Map(messages.map((message) => [nameOf(message), message]))
     const lines: string[] = []
     for (const [name, problem] of problems) {
       if (this.#told.has(name) || !this.#seen.has(name)) continue
@@ -73,7 +75,7 @@ export class EventLog {
     for (const [name, problem] of this.#told) {
       if (problems.has(name)) continue
       this.#told.delete(name)
-      lines.push(`over: ${problem}`)
+      lines.push(`resolved: ${problem}`)
     }
     this.#seen = new Set(problems.keys())
     const repairs = this.#events.repairs().filter(({ time }) => time > this.#lastRepair)

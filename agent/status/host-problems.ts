@@ -1,51 +1,53 @@
-/** What the host's own interfaces and routes keep from working. */
+/** Detection of problems in the host's own interfaces and routes, and in the paths to other hosts. */
 import { findOverlaps, type TakenSpace } from '../../driver/model/subnet.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { underlayAddress } from '../host/underlay.ts'
 
-/** A sentence for each, with what to do; networks by their ids. */
-export function findHostProblems(
+export { tunnelRemedy as openTunnel } from '../../text/problem/agent.ts'
+
+/** Returns a problem if the host has no address in the underlay subnet. */
+export function findUnderlayProblems(
+  reader: Reader,
+  hostId: string,
+  underlay: string | undefined,
+): readonly Problem[] {
+  const host = reader.get('host', hostId)
+  if (underlay === undefined || !host || underlayAddress(host, underlay) !== undefined) return []
+  return [{ code: 'underlay-address-missing', underlay }]
+}
+
+/** Returns the overlaps between the host's address ranges and the networks that have containers on it. */
+export function findOverlapProblems(
   reader: Reader,
   hostId: string,
   taken: readonly TakenSpace[],
-  underlay: string | undefined,
-): readonly string[] {
-  const host = reader.get('host', hostId)
-  const isJoined = underlay === undefined || !host || underlayAddress(host, underlay) !== undefined
+  names: Names,
+): readonly Problem[] {
   const used = new Set(
-    reader.list('endpoint').flatMap((one) => (one.host === hostId ? [one.network] : [])),
+    reader.list('endpoint').flatMap(({ host, network }) => (host === hostId ? [network] : [])),
   )
-  const lacking = `no interface of this host has an address of ${underlay} (MIDONET_UNDERLAY)`
-  return [
-    ...(isJoined
-      ? []
-      : [`${lacking}, so no other host is reached; give it one, or change the setting`]),
-    ...reader
-      .list('network')
-      .filter(({ id }) => used.has(id))
-      .flatMap((network) =>
-        findOverlaps(network, taken).map(({ cidr, owner }) => {
-          const subnets = network.subnets.map(({ subnet }) => subnet).join(' ')
-          const both = `network ${network.id} (${subnets}) and ${owner} (${cidr})`
-          return `${both} share addresses, so one hides the other; change either`
-        }),
-      ),
-  ]
+  return reader
+    .list('network')
+    .filter(({ id }) => used.has(id))
+    .flatMap((network) =>
+      findOverlaps(network, taken).map(({ cidr, owner }) => ({
+        code: 'subnet-overlap',
+        network: displayName(network.id, names),
+        subnets: network.subnets.map(({ subnet }) => subnet),
+        owner,
+        cidr,
+      })),
+    )
 }
 
-/** What does not arrive at other hosts, with what to do. */
-export function findPathProblems(reader: Reader, paths: readonly PathStatus[]): readonly string[] {
-  return paths.flatMap(({ host, promised, mtu, isSilent }) => {
-    const name = reader.get('host', host)?.name ?? host
-    if (isSilent) return [`nothing that is sent to host ${name} arrives: ${openTunnel}`]
-    if (mtu === 0) return []
-    const what = `packets of up to ${mtu} bytes arrive at host ${name}, not of ${promised}`
-    const advice = 'raise the MTU of the switches between, or give networks a smaller one'
-    return [`${what}; senders are told so: ${advice}`]
+/** Returns a problem for each host that tunnel probes do not reach, or reach only with a reduced MTU. */
+export function findPathProblems(reader: Reader, paths: readonly PathStatus[]): readonly Problem[] {
+  return paths.flatMap(({ host: id, promised, mtu, isSilent }): readonly Problem[] => {
+    const host = reader.get('host', id)?.name ?? id
+    if (isSilent) return [{ code: 'host-unreachable', host }]
+    return mtu === 0 ? [] : [{ code: 'path-mtu-too-small', host, mtu, expected: promised }]
   })
 }
-
-/** Why a tunnel is silent, mostly. */
-export const openTunnel =
-  'let the tunnel pass firewalls (UDP 4789 for VXLAN), or look at the network between'

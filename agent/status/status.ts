@@ -1,7 +1,9 @@
 /** What `midonet status` tells: put together from store, worker, gateway and driver; `--verbose` prints it all. */
+
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { FastPathStatus } from '../../gateway/fast-path/controller.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
+import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
 
 export interface NetworkStatus {
@@ -43,7 +45,10 @@ export interface Status {
   readonly versions: { readonly node: string; readonly kernel: string }
   /** Docker's calls can be served. */
   readonly ready: boolean
+  /** The messages of `problemDetails`. */
   readonly problems: readonly string[]
+  /** Each problem with its stable code. Agents of earlier versions omit this field. */
+  readonly problemDetails?: readonly ProblemDetail[]
   readonly datapath: DatapathStatus
   readonly store: {
     readonly url: string

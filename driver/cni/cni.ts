@@ -13,6 +13,7 @@ import {
 import { parseIp } from '../../packet/address.ts'
 import { errorMessage } from '../../text/error.ts'
 import { replaceKnownIds } from '../../text/names.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { within } from '../error.ts'
@@ -318,7 +319,8 @@ async function status(request: CniRequest, ready: Promise<DriverContext>): Promi
     const late = 'forwarding does not follow; see midonet status'
     const works = async () => {
       const { store, settled } = await ready
-      if (store.problem !== undefined) throw new CniError('unavailable', store.problem)
+      if (store.problem !== undefined)
+        throw new CniError('unavailable', formatProblem(store.problem))
       await settled(store.revision)
     }
     await within(limits.statusMs, late, works())

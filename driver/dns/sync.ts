@@ -4,10 +4,13 @@
  * They follow Docker's containers and the store; a file that somebody has written anew is put right in the next
  * pass. What this engine answers for itself is left to it.
  */
+
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { setImmediate } from 'node:timers/promises'
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
@@ -77,7 +80,7 @@ export class OtherHosts {
   readonly #servers = new Map<string, NameServer>()
   /** Containers whose files had lines of an agent before this one, and so may have its filter. */
   readonly #inherited = new Set<string>()
-  #problem: string | undefined
+  #problem: Problem | undefined
   #failures = 0
   readonly #passMs: number
   readonly #passes = new Passes(() => this.#pass())
@@ -88,7 +91,7 @@ export class OtherHosts {
   }
 
   /** Why containers here lack names, with what to do; undefined when all is well. */
-  get problem(): string | undefined {
+  get problem(): Problem | undefined {
     return this.#problem
   }
 
@@ -232,7 +235,7 @@ export class OtherHosts {
       const { length } = entriesFor(context, container, far)
       const isMember = length > 0
       if (length > limits.entries)
-        this.#problem = `containers find ${limits.entries} addresses of other hosts by name, and not ${length}`
+        this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
       if (!isMember && this.#written?.has(id) === false) continue
       // Of a container that the store does not know it cannot say that anything is gone.
       const isUnknown = (endpoint: string) =>
@@ -271,9 +274,7 @@ export class OtherHosts {
     } catch (error) {
       const isGone = error instanceof Error && 'code' in error && error.code === 'ENOENT'
       if (entries.length === 0 || (isGone && existsSync(folder))) return true
-      this.#problem =
-        `containers here do not find those of other hosts by name: ${error}; ` +
-        'the agent must be able to write there, else give names by --add-host'
+      this.#problem = { code: 'hosts-file-write-failed', reason: errorMessage(error) }
       return true
     }
   }
@@ -305,9 +306,12 @@ export class OtherHosts {
         unused.delete(listed.id)
         // The first time its container has most likely just ended.
         if (this.#failures > 0)
-          this.#problem ??=
-            `container ${listed.name} finds those of other hosts in /etc/hosts only ` +
-            `(${error.message}); the agent needs nft, and to see ${server.sandbox}`
+          this.#problem ??= {
+            code: 'dns-server-failed',
+            container: listed.name,
+            reason: errorMessage(error),
+            sandbox: server.sandbox,
+          }
       })
       if (container !== undefined) await setImmediate()
     }

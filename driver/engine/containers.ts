@@ -7,9 +7,11 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
+import { displayName, type Names } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { DriverContext } from '../context.ts'
-import { bypassesGroups, bypassProblem } from '../model/endpoint.ts'
+import { bypassesGroups } from '../model/endpoint.ts'
 import { isHeld, liftHold } from '../model/label-hold.ts'
 import { groupsKey, readGroupsLabel, unknownLabels } from '../model/options.ts'
 import { type GroupsLabel, labelGroups, missingGroups } from '../model/security-group.ts'
@@ -41,20 +43,17 @@ export interface ContainersSettings {
   readonly passMs?: number | undefined
 }
 
-/** Names by id, of endpoints and of networks. */
-export type Names = ReadonlyMap<string, string>
-
 export class Containers {
   readonly #settings: ContainersSettings
   readonly #stops: (() => void)[] = []
   #names: Names = new Map()
-  #problems: readonly string[] = []
+  #problems: readonly Problem[] = []
   /** When each endpoint that is held was first seen to be. */
   #held: ReadonlyMap<string, number> = new Map()
   /** A question for the label that has outlasted `limits.labelMs`. */
   #overdue: Promise<boolean> | undefined
   /** Why the last such question failed. */
-  #labelProblem: string | undefined
+  #labelProblem: Problem | undefined
   readonly #passes = new Passes(async () => {
     await this.#pass()
     return this.#held.size > 0 ? limits.heldMs : (this.#settings.passMs ?? limits.passMs)
@@ -70,16 +69,12 @@ export class Containers {
   }
 
   /** What labels ask for and cannot get, in sentences. */
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     const isLong = ([, sinceMs]: [string, number]) =>
       performance.now() - sinceMs > limits.longHoldMs
     const held = [...this.#held]
       .filter(isLong)
-      .map(
-        ([id]) =>
-          `endpoint ${id.slice(0, 12)} accepts no inbound connections until Docker lists its container ` +
-          'with its labels; check that docker ps answers',
-      )
+      .map(([id]): Problem => ({ code: 'label-pending', endpoint: displayName(id, this.#names) }))
     return [...this.#problems, ...held, ...(this.#labelProblem ? [this.#labelProblem] : [])]
   }
 
@@ -98,8 +93,8 @@ export class Containers {
 
   async #ask(question: Promise<boolean>): Promise<boolean> {
     const answer = question.then(
-      (hasLabel) => ({ hasLabel, problem: undefined }),
-      (error: unknown) => ({ hasLabel: false, problem: String(error) }),
+      (hasLabel) => ({ hasLabel, reason: undefined }),
+      (error: unknown) => ({ hasLabel: false, reason: errorMessage(error) }),
     )
     const timely = await Promise.race([answer, sleep(limits.labelMs, undefined, { ref: false })])
     if (timely === undefined) {
@@ -110,9 +105,8 @@ export class Containers {
       return true
     }
     // Without access to Docker nothing could ever lift a hold.
-    this.#labelProblem =
-      timely.problem &&
-      `the label ${groupsKey} cannot be applied; use the driver option: ${timely.problem}`
+    const { reason } = timely
+    this.#labelProblem = reason === undefined ? undefined : { code: 'label-unavailable', reason }
     return timely.hasLabel
   }
 
@@ -181,12 +175,13 @@ function namesOf(containers: readonly DockerContainer[]): Names {
 async function followLabels(
   context: DriverContext,
   containers: readonly DockerContainer[],
-): Promise<readonly string[]> {
-  const problems: string[] = []
+): Promise<readonly Problem[]> {
+  const problems: Problem[] = []
   for (const container of containers) {
     const { name, labels, endpoints } = container
     if (endpoints.some(({ id }) => context.store.get('endpoint', id) !== undefined))
-      problems.push(...unknownLabels(labels).map((what) => `container ${name}: ${what}`))
+      for (const label of unknownLabels(labels))
+        problems.push({ code: 'label-unknown', container: name, label })
     for (const { id } of endpoints) {
       const endpoint = context.store.get('endpoint', id)
       if (endpoint === undefined || endpoint.host !== context.host) continue
@@ -201,38 +196,40 @@ async function followLabels(
       problems.push(...problemsOf(context, name, label))
       const network = context.store.get('network', endpoint.network)
       if (network !== undefined && bypassesGroups(network))
-        problems.push(`container ${name}: ${bypassProblem}`)
+        problems.push({ code: 'security-groups-bypassed', container: name })
       await context.turns.take(id, () => follow(context, endpoint.id, label))
     }
   }
-  return [...new Set(problems)]
+  return problems
 }
 
-function readLabel({ labels, imageLabels }: DockerContainer): LabelRead | undefined {
+function readLabel({
+  name: container,
+  labels,
+  imageLabels,
+}: DockerContainer): LabelRead | undefined {
   const text = labels[groupsKey]?.slice(0, 4096)
   // An image must not choose its groups. The user may have meant the same ones, so this fails closed.
   if (text !== undefined && labels[groupsKey] === imageLabels?.[groupsKey]) {
-    const problem = `its image sets ${groupsKey}, which only the user may; use the driver option`
-    return { text, names: [], problem }
+    return { text, names: [], problem: { code: 'label-from-image', container } }
   }
   try {
     return readGroupsLabel(labels)
   } catch (error) {
-    const problem = errorMessage(error)
-    return { text: text ?? '', names: [], problem }
+    const reason = errorMessage(error).replace(/^midonet: /, '')
+    return { text: text ?? '', names: [], problem: { code: 'label-invalid', container, reason } }
   }
 }
 
-type LabelRead = GroupsLabel & { readonly problem?: string }
+type LabelRead = GroupsLabel & { readonly problem?: Problem }
 
-function problemsOf({ store }: DriverContext, name: string, label: LabelRead): readonly string[] {
-  const { names, problem } = label
-  if (problem !== undefined) return [`container ${name}: label: ${problem}; nothing reaches it`]
-  return missingGroups(store, names).map(
-    (group) =>
-      `container ${name}: label org.midonet.security-groups: there is no security group ${group}, ` +
-      `so it lets nothing pass; make its chain: midonet cli -e 'chain create name ${group}'`,
-  )
+function problemsOf({ store }: DriverContext, name: string, label: LabelRead): readonly Problem[] {
+  if (label.problem !== undefined) return [label.problem]
+  return missingGroups(store, label.names).map((group) => ({
+    code: 'security-group-missing',
+    container: name,
+    group,
+  }))
 }
 
 async function follow({ store }: DriverContext, id: string, label: GroupsLabel): Promise<void> {

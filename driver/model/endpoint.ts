@@ -5,6 +5,7 @@
 
 import { createHash } from 'node:crypto'
 import { parseCidr } from '../../packet/address.ts'
+import { groupsBypassed } from '../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Publication } from '../../topology/model.ts'
 import { meets } from '../../topology/published.ts'
@@ -111,14 +112,9 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
 
-/** Why security groups do not protect the containers of such a network, and the remedy. */
-export const bypassProblem =
-  'with org.midonet.gateway=docker, published ports and egress bypass security groups; ' +
-  'create the network without that option'
-
 function refuseOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
   if (plan.securityGroups.length > 0 && bypassesGroups(network))
-    throw new DriverError('INVALID_OPTION', `midonet: ${bypassProblem}`)
+    throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
   if (plan.allowedAddresses === undefined) return
   const hosts = hostsBefore(reader, allowedAddressesFormat).join(', ')
   if (hosts === '') return

@@ -126,7 +126,7 @@ export function readGroupsLabel(
 export function unknownLabels(labels: Readonly<Record<string, string>>): readonly string[] {
   return Object.keys(labels)
     .filter((key) => key.startsWith(prefix) && key !== groupsKey)
-    .map((key) => `label ${key.slice(0, 80)} means nothing; known is ${groupsKey}`)
+    .map((key) => key.slice(0, 80))
 }
 
 /** Names with commas between them, or with `+`, which needs no quotes in `--network name=…,…`. */

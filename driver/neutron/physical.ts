@@ -2,7 +2,9 @@
  * The cables of physical networks. Several hosts may have one to the same network, and two at a time
  * would be a loop: the first binds it, and another takes it when that one's agent or link is gone.
  */
+
 import type { Links } from '../../datapath/link.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
 import { objectOf } from './objects/cloud.ts'
@@ -39,15 +41,11 @@ export async function tendCables({ store, hostId, links, interfaces }: Cabling):
 }
 
 /** A sentence for each physical network that is used and that no host has. */
-export function findLooseCables(reader: Reader): readonly string[] {
+export function findLooseCables(reader: Reader): readonly Problem[] {
   const names = reader
     .list('neutron')
     .flatMap((record) => objectOf('networks', record)?.['provider:physical_network'] || [])
   return [...new Set(names)]
     .filter((name) => reader.get('binding', cableId(name)) === undefined)
-    .map(
-      (name) =>
-        `no host has a link to physical network ${name}: ` +
-        `set MIDONET_PHYSICAL_NETWORKS=${name}:INTERFACE on one, or check its cable`,
-    )
+    .map((network) => ({ code: 'physical-network-unbound', network }))
 }

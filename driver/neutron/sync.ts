@@ -2,7 +2,9 @@
  * Keeps the topology as Neutron has it. Its plugin sends each object that has changed; twice a minute it
  * tells all ids and revisions, and sends what differs.
  */
+
 import { setImmediate } from 'node:timers/promises'
+import type { Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
@@ -54,16 +56,19 @@ export class NeutronSync {
   }
 
   /** What of Neutron's is not in the topology, in sentences. */
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     for (const [id, { atMs }] of this.#refusals)
       if (this.#now() - atMs > limits.refusedMs) this.#refusals.delete(id)
-    const refused = [...this.#refusals].map(([id, { why }]) => `${id} differs here: ${why}`)
-    const leftOut = this.#store
+    const rejected = [...this.#refusals].map(([object, { why }]) => ({ object, reason: why }))
+    const incomplete = this.#store
       .list('neutron')
-      .flatMap(({ id, leftOut = [] }) => leftOut.map((what) => `${id}: ${what}`))
-    return [refused, leftOut].flatMap((all) =>
-      all.length === 0 ? [] : `OpenStack's ${firstOf(all)}`,
-    )
+      .flatMap(({ id, leftOut = [] }) => leftOut.map((reason) => ({ object: id, reason })))
+    const summarize = <Code>(code: Code, all: typeof rejected) =>
+      all.slice(0, 1).map((first) => ({ code, ...first, more: all.length - 1 }))
+    return [
+      ...summarize('openstack-object-rejected' as const, rejected),
+      ...summarize('openstack-object-incomplete' as const, incomplete),
+    ]
   }
 
   /**
@@ -98,8 +103,8 @@ export class NeutronSync {
     const ours = this.#store.list('neutron').filter((one) => one.given && revisions[one.resource])
     const gone = ours.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
     const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
-    const what = `${source} lacks ${gone.length} of its ${ours.length} objects here: check its database`
-    const mayGo = this.#held.allows(source, { gone: gone.length, all: ours.length, what })
+    const cause = { code: 'openstack-objects-missing' } as const
+    const mayGo = this.#held.allows(source, { gone: gone.length, all: ours.length, cause })
     const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
     const removed = (mayGo ? gone : [])
       .sort((a, b) => rank(b) - rank(a))

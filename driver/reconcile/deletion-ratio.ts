@@ -24,19 +24,18 @@ export function shareOfDocker(picture: Picture, findings: readonly Finding[]): R
     endpoints: goneOf('endpoint'),
     pools: goneOf('pool'),
   }
-  const words = Object.entries(gone).flatMap(([name, count]) =>
-    count === 0 ? [] : `${count} of ${counts[name as keyof typeof counts]} ${name}`,
-  )
-  const what = `Docker has ${words.join(' and ')} no more; check \`docker network ls\``
-  return { gone: sum(gone), all: sum(counts), what }
+  const missing = (['networks', 'endpoints', 'pools'] as const)
+    .filter((type) => gone[type] > 0)
+    .map((type) => ({ type, gone: gone[type], all: counts[type] }))
+  const cause = { code: 'docker-objects-missing', counts: missing } as const
+  return { gone: sum(gone), all: sum(counts), cause }
 }
 
 /** Of links that containers have and the store lacks. */
 export function shareOfLinks({ links }: Picture, findings: readonly Finding[]): Removal {
   const gone = findings.filter(({ kind, inUse }) => kind === 'link' && inUse === true).length
   const ours = links.filter((link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link))
-  const what = `the store lacks ${gone} of ${ours.length} containers that have a link of ours`
-  return { gone, all: ours.length, what: `${what}; check MIDONET_STORE` }
+  return { gone, all: ours.length, cause: { code: 'store-endpoints-missing' } }
 }
 
 function sum(counts: Readonly<Record<string, number>>): number {

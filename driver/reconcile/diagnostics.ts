@@ -1,45 +1,51 @@
 /**
- * What somebody has turned off in the topology, or taken apart, of networks and containers of this host: they
- * are there as ever, and reach nobody.
+ * Detection of networks and containers on this host that have lost connectivity because an operator disabled
+ * or deleted a part of their topology. Docker still shows them as healthy.
  */
+import { type Names, replaceKnownIds } from '../../text/names.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { Endpoint, Network } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** A sentence for each; ids stand where names belong. */
-export function findCutOff(reader: Reader, host: string): readonly string[] {
+/** Returns a problem for each disconnected network and container. An id without a name stays complete. */
+export function findDisconnected(reader: Reader, host: string, names: Names): readonly Problem[] {
   const endpoints = reader.list('endpoint').filter((endpoint) => endpoint.host === host)
   const used = new Set(endpoints.map(({ network }) => network))
   const networks = reader.list('network').filter(({ id }) => used.has(id))
+  const nameOf = (id: string) => replaceKnownIds(id, names)
   return [
-    ...networks.flatMap((network) => networkProblem(reader, network) ?? []),
-    ...endpoints.flatMap((endpoint) => endpointProblem(reader, endpoint) ?? []),
+    ...networks.flatMap((network) => networkProblem(reader, network, nameOf) ?? []),
+    ...endpoints.flatMap((endpoint) => endpointProblem(reader, endpoint, nameOf) ?? []),
   ]
 }
 
-function networkProblem(reader: Reader, network: Network): string | undefined {
-  const { id, bridge, router = '', routerPort = '' } = network
+type NameOf = (id: string) => string
+
+function networkProblem(
+  reader: Reader,
+  { id, bridge, router = '', routerPort = '' }: Network,
+  nameOf: NameOf,
+): Problem | undefined {
+  const network = nameOf(id)
   if (reader.get('bridge', bridge)?.adminUp === false)
-    return `network ${id}: its bridge is down, so nobody on it reaches anybody; ${up(`bridge ${bridge}`)}`
+    return { code: 'bridge-down', network, bridge: nameOf(bridge) }
   if (reader.get('router', router)?.adminUp === false)
-    return `network ${id}: its router is down, so it has no way out; ${up(`router ${router}`)}`
+    return { code: 'router-down', network, router: nameOf(router) }
   if (routerPort === '') return undefined
-  const link = reader.get('port', reader.get('port', routerPort)?.peer ?? '')
-  if (link === undefined)
-    return `network ${id}: it has lost the link to its router, and with it the way out; create it again`
-  const down = [routerPort, link.id].find((port) => reader.get('port', port)?.adminUp === false)
-  if (down === undefined) return undefined
-  return `network ${id}: the link to its router is down, so it has no way out; ${up(`port ${down}`)}`
+  const peer = reader.get('port', reader.get('port', routerPort)?.peer ?? '')
+  if (peer === undefined) return { code: 'router-link-missing', network }
+  const down = [routerPort, peer.id].find((port) => reader.get('port', port)?.adminUp === false)
+  return down === undefined ? undefined : { code: 'router-link-down', network, port: nameOf(down) }
 }
 
-function endpointProblem(reader: Reader, { id, interface: link }: Endpoint): string | undefined {
+function endpointProblem(
+  reader: Reader,
+  { id, interface: link }: Endpoint,
+  nameOf: NameOf,
+): Problem | undefined {
   const port = reader.get('port', id)
   const isBound = link === undefined || reader.get('binding', id) !== undefined
   if (port === undefined || !isBound)
-    return `container ${id}: it has lost its port, so it reaches nobody; start it again`
-  if (port.adminUp) return undefined
-  return `container ${id}: its port is down, so it reaches nobody; ${up(`port ${id}`)}`
-}
-
-function up(what: string): string {
-  return `midonet cli -e '${what} set state up'`
+    return { code: 'container-port-missing', container: nameOf(id) }
+  return port.adminUp ? undefined : { code: 'container-port-down', container: nameOf(id) }
 }

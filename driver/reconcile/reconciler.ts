@@ -6,6 +6,7 @@
 
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
@@ -89,7 +90,7 @@ export class Reconciler {
   readonly #repairs: Repair[] = []
   /** What is wrong, by kind and id, and since when it has been seen. */
   #seen = new Map<string, Seen>()
-  #problem: string | undefined
+  #problem: Problem | undefined
   #known: readonly DockerNetwork[] | undefined
   #managesSwarm = true
   #aside: Aside | undefined
@@ -130,12 +131,12 @@ export class Reconciler {
   }
 
   /** Why nothing is compared at present, if so. */
-  get problem(): string | undefined {
+  get problem(): Problem | undefined {
     return this.#problem
   }
 
   /** What is put aside and will be removed, in sentences. */
-  get aside(): readonly string[] {
+  get aside(): readonly Problem[] {
     return this.#aside?.problems ?? []
   }
 
@@ -195,8 +196,8 @@ export class Reconciler {
       for (const finding of due.slice(0, limits.repairsPerPass))
         await this.#repair(context, finding)
     } catch (error) {
-      this.#problem = errorMessage(error)
-      log('no pass: %s', this.#problem)
+      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
+      log('no pass: %s', errorMessage(error))
       // What was wrong before the gap must be seen twice again.
       this.#seen.clear()
     }
@@ -221,8 +222,8 @@ export class Reconciler {
       this.#known = docker ?? this.#known
       return { docker, swarm: engine?.swarm }
     } catch (error) {
-      this.#problem = errorMessage(error)
-      log('Docker is not compared with: %s', this.#problem)
+      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
+      log('Docker is not compared with: %s', errorMessage(error))
       return undefined
     }
   }
@@ -237,14 +238,12 @@ export class Reconciler {
     const all = local.length + swarm.length + endpoints.length + pools.length
     if (all === 0) return true
     if (!this.#engine.mayBe(engine.id) && !isRecognized(made, engine, networks)) {
-      const count = `${local.length + swarm.length} networks and ${endpoints.length} endpoints`
-      const what = `another Docker Engine answers than the one that made the ${count} here`
-      const removal = {
-        gone: all,
-        all,
-        doubtful: true,
-        what: `${what}; check MIDONET_DOCKER_SOCKET`,
-      }
+      const cause = {
+        code: 'docker-engine-changed',
+        networks: local.length + swarm.length,
+        endpoints: endpoints.length,
+      } as const
+      const removal = { gone: all, all, doubtful: true, cause }
       if (!this.#held.allows(sources.docker, removal)) return false
     }
     this.#engine.remember(engine.id)

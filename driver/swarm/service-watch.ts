@@ -6,6 +6,7 @@
 
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerView } from '../engine/docker.ts'
 import type { KnownEngine } from '../engine/known-engine.ts'
@@ -44,7 +45,7 @@ export class ServiceWatch {
   })
   #changingUntil = 0
   #stopWatch: (() => void) | undefined
-  #problem: string | undefined
+  #problem: Problem | undefined
 
   /** `engine`: which one made what is here; no other can tell that a service is gone. */
   constructor(ready: Promise<DriverContext>, docker: DockerView, engine?: KnownEngine) {
@@ -54,7 +55,7 @@ export class ServiceWatch {
   }
 
   /** Why services are not looked after at present, if they should be. */
-  get problem(): string | undefined {
+  get problem(): Problem | undefined {
     return this.#problem
   }
 
@@ -86,8 +87,8 @@ export class ServiceWatch {
         await store.transact((draft) => planServices(draft, services, kept))
       return true
     } catch (error) {
-      this.#problem = errorMessage(error)
-      log('services: %s', this.#problem)
+      this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
+      log('services: %s', errorMessage(error))
       return false
     }
   }

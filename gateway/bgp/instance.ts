@@ -1,5 +1,7 @@
 /** One router's daemon on this host: namespace, links, configuration, what it has learned. */
+
 import type { KernelRoute, Links, RouteMonitor } from '../../datapath/link.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Run } from '../host/exec.ts'
@@ -65,11 +67,10 @@ export class Instance {
   }
 
   /** What does not work, in sentences. */
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     if (this.#refused === 0) return []
-    const { name } = this.#router
-    const most = `more than ${this.#settings.routesMax} (MIDONET_BGP_ROUTES)`
-    return [`router ${name}: ${this.#refused} learned routes are left out: there are ${most}`]
+    const [router, limit] = [this.#router.name, this.#settings.routesMax]
+    return [{ code: 'bgp-route-limit', router, ignored: this.#refused, limit }]
   }
 
   /**

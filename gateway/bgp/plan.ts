@@ -1,5 +1,7 @@
 /** Which routers speak BGP on this host, through which ports and to whom. Pure. */
+
 import { parseCidr, parseIp } from '../../packet/address.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { isSpeakerBinding, peersAt, shortHash, speakerInterface } from '../../topology/bgp.ts'
 import type { BgpPeer, Router, RouterPort } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -38,20 +40,18 @@ export function planRouters(reader: Reader, host: string): readonly SpeakingRout
 }
 
 /** Peers that no host speaks to: a sentence for each that says why. */
-export function unspokenPeers(reader: Reader): readonly string[] {
+export function unspokenPeers(reader: Reader): readonly Problem[] {
   const ports = reader.list('port').filter((port) => port.kind === 'router')
-  return reader.list('bgpPeer').flatMap((peer) => {
+  return reader.list('bgpPeer').flatMap((peer): readonly Problem[] => {
     const router = reader.get('router', peer.router)
-    const what = `BGP peer ${peer.address} of router ${router?.name ?? peer.router}`
-    if (router?.asn === undefined) return [`${what}: the router has no AS number; set asn`]
-    const near = ports.filter((port) => peersAt(port, [peer]).length > 0)
-    const [first] = near
-    if (first === undefined) return [`${what}: no port of the router is on its network; add one`]
-    if (near.some((port) => speechOf(reader, port) !== undefined)) return []
-    if (first.peer === undefined)
-      return [`${what}: port ${first.id} is bound to no interface; add a binding`]
-    const help = `name one: midonet cli host HOST add binding port ${first.id}`
-    return [`${what}: port ${first.id} is linked, and no host speaks by it; ${help}`]
+    const subject = { router: router?.name ?? peer.router, peer: peer.address }
+    if (router?.asn === undefined) return [{ code: 'bgp-asn-missing', ...subject }]
+    const adjacent = ports.filter((port) => peersAt(port, [peer]).length > 0)
+    const [first] = adjacent
+    if (first === undefined) return [{ code: 'bgp-peer-unreachable', ...subject }]
+    if (adjacent.some((port) => speechOf(reader, port) !== undefined)) return []
+    const code = first.peer === undefined ? 'bgp-port-unbound' : 'bgp-speaker-missing'
+    return [{ code, ...subject, port: first.id }]
   })
 }
 

@@ -6,6 +6,7 @@
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
@@ -83,7 +84,7 @@ export class Speakers {
   readonly repairs: Repair[] = []
   /** Resolves when routes that daemons before had learned are in the store again. */
   readonly adopted: Promise<void>
-  #problem: string | undefined
+  #failure: string | undefined
   #again = false
   #working: Promise<void> | undefined
   #timer: NodeJS.Timeout | undefined
@@ -121,11 +122,11 @@ export class Speakers {
   }
 
   /** What does not work now, in sentences. */
-  get problems(): readonly string[] {
-    const isolated = 'the store and all other hosts are out of reach: BGP networks are withdrawn'
+  get problems(): readonly Problem[] {
+    const reason = this.#failure
     return [
-      ...(this.#problem === undefined ? [] : [this.#problem]),
-      ...(this.#withdrawn ? [isolated] : []),
+      ...(reason === undefined ? [] : [{ code: 'bgp-failed', reason } as const]),
+      ...(this.#withdrawn ? [{ code: 'bgp-isolated' } as const] : []),
       ...[...this.#instances.values()].flatMap(({ problems }) => problems),
       ...unspokenPeers(this.#store),
     ]
@@ -186,7 +187,7 @@ export class Speakers {
       this.#fail(error)
     } finally {
       this.#working = undefined
-      const isIdle = this.#instances.size === 0 && this.#problem === undefined
+      const isIdle = this.#instances.size === 0 && this.#failure === undefined
       this.#schedule(this.#again ? 0 : isIdle ? limits.checkMs : limits.lookMs)
     }
   }
@@ -241,7 +242,7 @@ export class Speakers {
         if (known !== undefined && !this.#again) this.#repaired(what)
       }
     }
-    this.#problem = undefined
+    this.#failure = undefined
     this.#retryMs = limits.retryMs
   }
 
@@ -256,10 +257,8 @@ export class Speakers {
     // Changes since the start were heard; what no agent heard may be missing by mistake.
     const known = new Set(this.#store.list('router').map(({ id }) => speakerName(hostId, id)))
     const unproven = leavers.filter((name) => !own.has(name) && !known.has(name))
-    const what =
-      `the store does not know ${unproven.length} of ${all.size} routers that speak BGP on this host; ` +
-      'look whether MIDONET_STORE leads to the right store'
-    if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, what })) {
+    const cause = { code: 'store-routers-missing' } as const
+    if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, cause })) {
       this.#due.retry = performance.now() + limits.retryMs
       return
     }
@@ -305,8 +304,8 @@ export class Speakers {
 
   #fail(error: unknown): void {
     const message = errorMessage(error)
-    if (this.#problem !== message) console.error(`midonet: BGP: ${message}`)
-    this.#problem = message
+    if (this.#failure !== message) console.error(`midonet: BGP: ${message}`)
+    this.#failure = message
     this.#due.retry = performance.now() + this.#retryMs
     this.#retryMs = Math.min(this.#retryMs * 2, limits.retryMsMax)
   }

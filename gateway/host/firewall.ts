@@ -2,6 +2,7 @@
 
 import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { subnetOf } from '../uplink/link.ts'
 import type { Run, Settings } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
@@ -27,7 +28,7 @@ export class Firewalls {
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
   /** Of networks that others close to everybody. */
   #closed: readonly string[] = []
-  #problem: string | undefined
+  #problem: Problem | undefined
 
   constructor(run: Run, settings: Settings, links: Links) {
     this.#run = run
@@ -48,7 +49,7 @@ export class Firewalls {
     return { closed, lookalikes, closedSubnets, lan: lanAddresses(this.#links, closed) }
   }
 
-  get problems(): readonly string[] {
+  get problems(): readonly Problem[] {
     return this.#problem === undefined ? [] : [this.#problem]
   }
 

@@ -4,6 +4,7 @@
  * an administrator's policies stand before it, and hold for both. What is published firewalld lets
  * in by itself; what is not, our own table keeps out.
  */
+import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
 import type { Run } from './exec.ts'
 
@@ -14,7 +15,7 @@ const uplinks = { named: 'mu+', matched: '"mu*"' } as const
 export interface Opened {
   readonly changed: boolean
   /** A sentence that says what to do where only the host's own command can. */
-  readonly problem?: string
+  readonly problem?: Problem
 }
 
 /** Puts uplinks into a zone unless they are in one. Does nothing where there is no firewalld. */
@@ -23,17 +24,17 @@ export async function openFirewalld(run: Run): Promise<Opened> {
   if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
   const zones = await run('firewall-cmd', ['--get-zones'])
   // The managed plugin has only commands of its own.
-  if (zones.code === undefined) return { changed: false, problem: advice }
+  if (zones.code === undefined)
+    return {
+      changed: false,
+      problem: { code: 'firewalld-blocks-egress', interfaces: uplinks.named },
+    }
   const zone = zones.stdout.split(/\s+/).includes('docker') ? 'docker' : 'trusted'
   const added = await run('firewall-cmd', [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
   if (added.code === 0) return { changed: true }
   const reason = added.stderr.trim().slice(0, 200)
   throw new GatewayError('COMMAND_FAILED', `firewalld takes no uplinks into a zone: ${reason}`)
 }
-
-const advice =
-  'firewalld keeps containers from the outside; tell it once that they may get there: ' +
-  `firewall-cmd --permanent --zone=trusted --add-interface=${uplinks.named} && firewall-cmd --reload`
 
 /** Takes uplinks out of their zone, unless an administrator has put them there for good. */
 export async function closeFirewalld(run: Run): Promise<void> {

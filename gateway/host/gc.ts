@@ -50,10 +50,8 @@ export class Departures {
       ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
     ])
     const unproven = [...standing].filter((name) => !needed.has(name) && !this.#removed.has(name))
-    const what =
-      `the store knows no network behind ${unproven.length} of ${standing.size} uplinks of this host ` +
-      `(${unproven.slice(0, 3).join(', ')}…); look whether MIDONET_STORE leads to the right store`
-    const removal = { gone: unproven.length, all: standing.size, what }
+    const cause = { code: 'store-networks-missing', examples: unproven.slice(0, 3) } as const
+    const removal = { gone: unproven.length, all: standing.size, cause }
     return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
   }
 }

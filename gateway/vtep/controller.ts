@@ -1,10 +1,12 @@
 /** This host's part in one switch: connects, does a round after each change, and connects again. */
+
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
+import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Vtep } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { ovsdbPort, vtepName } from '../../topology/vtep.ts'
-import { reasonOf } from './error.ts'
 import { Session } from './session.ts'
 import { printable } from './state.ts'
 import type { Transport } from './transport.ts'
@@ -36,18 +38,19 @@ export class Controller {
   readonly #settings: ControllerSettings
   readonly #stop = new AbortController()
   #session: Session | undefined
-  #problem: string
+  #problem: Problem
   #failures = 0
   #wake: () => void = () => {}
 
   constructor(vtep: Vtep, settings: ControllerSettings) {
     this.vtep = vtep
     this.#settings = settings
-    const target = `${vtep.tls === true ? 'ssl' : 'tcp'}:HOST:${vtep.managementPort ?? ovsdbPort}`
+    const name = vtepName(vtep)
+    const manager = `${vtep.tls === true ? 'ssl' : 'tcp'}:HOST:${vtep.managementPort ?? ovsdbPort}`
     this.#problem =
       vtep.connect === 'from'
-        ? `it has not connected from ${vtep.managementIp}; give it the manager ${target}`
-        : 'it has not answered yet'
+        ? { code: 'vtep-not-connected', vtep: name, address: vtep.managementIp, manager }
+        : { code: 'vtep-connecting', vtep: name }
     this.ended = this.#run()
   }
 
@@ -56,7 +59,7 @@ export class Controller {
   }
 
   /** Why this host is not the owner, with what to do. */
-  get problem(): string {
+  get problem(): Problem {
     return this.#problem
   }
 
@@ -77,9 +80,9 @@ export class Controller {
       try {
         await this.#connect()
       } catch (error) {
-        const advice = 'check its address and port, and that its OVSDB server runs'
-        this.#problem = `no connection (${printable(reasonOf(error))}); ${advice}`
-        log('%s: %s', vtepName(this.vtep), this.#problem)
+        const reason = printable(errorMessage(error))
+        this.#problem = { code: 'vtep-connection-failed', vtep: vtepName(this.vtep), reason }
+        log('%s', formatProblem(this.#problem))
       }
       await this.#rest(Math.min(limits.retryMaxMs, limits.retryMs * 2 ** this.#failures++))
     }
@@ -89,7 +92,7 @@ export class Controller {
     const { store, host, transport } = this.#settings
     // A host that may be behind leaves the switch to the others.
     if (store.problem !== undefined) {
-      this.#problem = 'its tables are left as they are until the store is well'
+      this.#problem = { code: 'vtep-paused', vtep: vtepName(this.vtep) }
       return
     }
     const socket = await transport.open(this.vtep, this.#stop.signal)
@@ -115,7 +118,7 @@ export class Controller {
     const startMs = performance.now()
     await session.round(vtep)
     this.#failures = 0
-    if (!session.isOwner) this.#problem = 'another controller holds its lock; stop that one'
+    if (!session.isOwner) this.#problem = { code: 'vtep-locked', vtep: vtepName(vtep) }
     await this.#rest(Math.min(limits.restMaxMs, (performance.now() - startMs) * limits.restTimes))
     const timer = setTimeout(this.#wake, limits.roundMs)
     await woken

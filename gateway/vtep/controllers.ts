@@ -1,11 +1,13 @@
 /** Runs a controller for each switch in this host's tunnel zones, and tells how all switches are. */
+
 import createDebug from 'debug'
+import { errorMessage } from '../../text/error.ts'
+import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Kind, Vtep } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { isVtepPortId, vtepName } from '../../topology/vtep.ts'
 import { Controller, type ControllerSettings } from './controller.ts'
-import { reasonOf } from './error.ts'
 import { withdrawMacs } from './local-macs.ts'
 import { Transport, type VtepKeys } from './transport.ts'
 
@@ -53,7 +55,7 @@ export class VtepControllers {
     })
     this.#timer = setInterval(() => {
       this.#sweeping ??= this.#sweep()
-        .catch((error) => log('facts are not taken back yet: %s', reasonOf(error)))
+        .catch((error) => log('facts are not taken back yet: %s', errorMessage(error)))
         .finally(() => {
           this.#sweeping = undefined
         })
@@ -64,8 +66,6 @@ export class VtepControllers {
   /** Of all switches, whichever hosts control them. */
   status(): readonly VtepStatus[] {
     const { store } = this.#settings
-    const elsewhere =
-      'no host controls it; add a host to its tunnel zone, or see midonet status on one that is in it'
     return store.list('vtep').map((vtep) => {
       const state = store.get('vtepState', vtep.id)
       return {
@@ -75,16 +75,22 @@ export class VtepControllers {
         bindings: store.list('vtepBinding').filter((one) => one.vtep === vtep.id).length,
         localMacs: state?.localMacs ?? 0,
         remoteMacs: state?.remoteMacs ?? 0,
-        problems: state?.problems ?? [this.#controllers.get(vtep.id)?.problem ?? elsewhere],
+        problems: state?.problems ?? this.#problemsOf(vtep).map(formatProblem),
       }
     })
   }
 
-  /** A sentence for each, with what to do. */
-  get problems(): readonly string[] {
-    return this.status().flatMap(({ name, problems }) =>
-      problems.map((one) => `switch ${name}: ${one}`),
-    )
+  /** The problems of all switches. */
+  get problems(): readonly Problem[] {
+    return this.#settings.store.list('vtep').flatMap((vtep) => this.#problemsOf(vtep))
+  }
+
+  #problemsOf(vtep: Vtep): readonly Problem[] {
+    const name = vtepName(vtep)
+    const state = this.#settings.store.get('vtepState', vtep.id)
+    if (state !== undefined)
+      return state.problems.map((reason) => ({ code: 'vtep-degraded', vtep: name, reason }))
+    return [this.#controllers.get(vtep.id)?.problem ?? { code: 'vtep-no-controller', vtep: name }]
   }
 
   /** Switches keep their tables, and go on forwarding. */

@@ -1,5 +1,4 @@
 /** A switch cannot be reached or did not do what it was asked; the message says what it said. */
-import { errorMessage } from '../../text/error.ts'
 export class VtepError extends Error {
   override readonly name = 'VtepError'
   readonly code: 'CONNECTION' | 'PROTOCOL' | 'REFUSED'
@@ -8,9 +7,4 @@ export class VtepError extends Error {
     super(message, options)
     this.code = code
   }
-}
-
-/** An error's own words. */
-export function reasonOf(error: unknown): string {
-  return errorMessage(error)
 }

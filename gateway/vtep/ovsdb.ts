@@ -1,6 +1,8 @@
 /** A client of the OVSDB management protocol, RFC 7047, over a connection that either side has opened. */
+
 import type { Duplex } from 'node:stream'
-import { reasonOf, VtepError } from './error.ts'
+import { errorMessage } from '../../text/error.ts'
+import { VtepError } from './error.ts'
 import { type JsonObject, JsonStream, objectOf } from './json-stream.ts'
 
 export interface OvsdbLimits {
@@ -55,7 +57,7 @@ export class Ovsdb {
       try {
         for (const message of stream.take(chunk)) this.#receive(message)
       } catch (error) {
-        this.close(reasonOf(error))
+        this.close(errorMessage(error))
       }
     })
     socket.on('error', (error) => this.close(error.message))

@@ -7,7 +7,7 @@ function world() {
   let problems: readonly string[] = []
   const repairs: { time: string; what: string }[] = []
   const log = new EventLog({
-    problems: async () => problems,
+    problems: async () => problems.map((reason) => ({ code: 'store-unavailable', reason })),
     repairs: () => repairs,
     print: (line) => lines.push(line),
   })
@@ -26,7 +26,7 @@ test('a problem is told when it lasts, once, and again when it is over', async (
   await look(['etcd is away (3 lost)'])
   t.deepEqual(await look(['etcd is away (4 lost)']), ['problem: etcd is away (4 lost)'])
   t.deepEqual(await look(['etcd is away (5 lost)']), [])
-  t.deepEqual(await look([]), ['over: etcd is away (4 lost)'])
+  t.deepEqual(await look([]), ['resolved: etcd is away (4 lost)'])
 })
 
 test('repairs are told once, and many at once are counted', async (t) => {

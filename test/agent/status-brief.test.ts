@@ -1,6 +1,6 @@
 /** `midonet status` on a terminal of 80 columns and 24 lines. */
 import test from 'ava'
-import { findHostProblems } from '../../agent/status/host-problems.ts'
+import { findOverlapProblems, findUnderlayProblems } from '../../agent/status/host-problems.ts'
 import type { EndpointStatus, Status } from '../../agent/status/status.ts'
 import { formatBrief } from '../../cli/midonet/status-brief.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -78,9 +78,13 @@ test('what of the host is in the way is said: its underlay, and who shares a sub
   })
   const vpn = { cidr: '10.0.0.0/8', owner: "this host's route to tun0" }
   const lan = { cidr: '192.168.1.0/24', owner: 'interface eth0 of this host' }
-  t.deepEqual(findHostProblems(store, 'h', [lan], undefined), [])
-  const [underlay, shared, ...others] = findHostProblems(store, 'h', [lan, vpn], '10.9.0.0/16')
-  t.regex(underlay ?? '', /no interface of this host has an address of 10\.9\.0\.0\/16/)
-  t.regex(shared ?? '', /^network red \(10\.1\.0\.0\/24\) and this host's route to tun0/)
-  t.deepEqual(others, [])
+  const names = new Map([['red', 'shop']])
+  t.deepEqual(findOverlapProblems(store, 'h', [lan], names), [])
+  t.deepEqual(findOverlapProblems(store, 'h', [lan, vpn], names), [
+    { code: 'subnet-overlap', network: 'shop', subnets: ['10.1.0.0/24'], ...vpn },
+  ])
+  t.deepEqual(findUnderlayProblems(store, 'h', undefined), [])
+  t.deepEqual(findUnderlayProblems(store, 'h', '10.9.0.0/16'), [
+    { code: 'underlay-address-missing', underlay: '10.9.0.0/16' },
+  ])
 })

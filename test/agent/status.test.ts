@@ -7,13 +7,25 @@ import { openMemoryStore } from '../../topology/store/memory.ts'
 
 test('what waits for somebody’s word is a problem, with the command to go on', async (t) => {
   const held = new HeldRemovals()
-  held.allows('docker', { gone: 4, all: 5, what: 'Docker has 4 of 5 networks no more' })
+  held.allows('docker', {
+    gone: 4,
+    all: 5,
+    cause: { code: 'docker-objects-missing', counts: [{ type: 'networks', gone: 4, all: 5 }] },
+  })
   const docker = { networks: async () => [], watch: () => () => {} }
   const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent' }, '/nonexistent')
   const status = await collectStatus({ settings, docker, held })
   t.regex(
     formatStatus(status),
-    /^PROBLEM Docker has 4 of 5 networks .* midonet repair --confirm docker$/m,
+    /^PROBLEM Docker no longer lists 4 of 5 networks, .* midonet repair --confirm docker$/m,
+  )
+  t.deepEqual(
+    status.problemDetails?.map(({ code }) => code),
+    ['agent-starting', 'docker-objects-missing'],
+  )
+  t.deepEqual(
+    status.problemDetails?.map(({ message }) => message),
+    [...status.problems],
   )
   held.confirm()
   t.notRegex(formatStatus(await collectStatus({ settings, docker, held })), /--confirm/)

@@ -60,7 +60,7 @@ test('a removal that waits for somebody’s word goes on when it comes', async (
   const nothing = await send(path, 'POST', '/repair', {})
   t.is(nothing.status, 404)
   t.regex(String(nothing.body?.message), /^no removal waits for a word/)
-  const most = { gone: 9, all: 10, what: 'Docker has 9 of 10 networks no more' }
+  const most = { gone: 9, all: 10, cause: { code: 'store-endpoints-missing' } } as const
   t.false(held.allows('docker', most))
   t.is((await send(path, 'POST', '/repair', { source: 'store' })).status, 404)
   t.is((await send(path, 'POST', '/repair', { source: 7 })).status, 400)

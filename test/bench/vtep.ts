@@ -1,10 +1,12 @@
 /** A stream to a server behind a switch, and how long a switch takes to be told many addresses. */
+
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { VtepControllers } from '../../gateway/vtep/controllers.ts'
 import { operationsMax } from '../../gateway/vtep/diff.ts'
 import { type Operation, Ovsdb } from '../../gateway/vtep/ovsdb.ts'
 import { database } from '../../gateway/vtep/tables.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import { freePort } from '../driver/free-port.ts'
 import { addStations, macOf, tunnelIp, vtepWorld } from '../gateway/vtep-world.ts'
 import { Hosts, HostsError, hostName } from '../lab/hosts.ts'
@@ -77,7 +79,7 @@ async function byController(managementPort: number): Promise<number> {
   try {
     for (; performance.now() - startMs < 60_000; await sleep(2))
       if (store.get('vtepState', 'sw')?.remoteMacs === macCount) return performance.now() - startMs
-    throw new HostsError(`the switch is not told: ${controllers.problems}`)
+    throw new HostsError(`the switch is not told: ${controllers.problems.map(formatProblem)}`)
   } finally {
     await controllers.close()
   }

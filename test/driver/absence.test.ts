@@ -1,8 +1,10 @@
 /** Absence from a list is no proof: what others have no more, though traffic may rest on it. */
+
 import test from 'ava'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { limits } from '../../driver/reconcile/reconciler.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { contents, dockerId, dockerNetwork, endpointBody, networkBody, portsBody } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
@@ -29,11 +31,11 @@ test('what a container is attached to is put aside, and removed when its time is
   const before = contents(store)
   await twice()
   t.deepEqual(contents(store), before)
-  t.deepEqual(reconciler.aside, [
-    'endpoint 000000020000 (10.1.0.2/24): Docker has it no more, but traffic may rest on it; ' +
-      'removed in 3 min unless it is there again',
-    'network 000000010000 (10.1.0.0/24): Docker has it no more, but traffic may rest on it; ' +
-      'removed in 3 min unless it is there again',
+  t.deepEqual(reconciler.aside.map(formatProblem), [
+    'endpoint 000000020000 (10.1.0.2/24): Docker has it no more, but it may still be in use; ' +
+      'it will be deleted in 3 min unless it reappears',
+    'network 000000010000 (10.1.0.0/24): Docker has it no more, but it may still be in use; ' +
+      'it will be deleted in 3 min unless it reappears',
   ])
   await later()
   t.deepEqual([contents(store), links.list(), reconciler.aside], [[], [], []])
@@ -64,9 +66,7 @@ test('another engine is not asked about what is here, until somebody says so', a
   await later()
   t.deepEqual(contents(store), before)
   t.deepEqual(held.problems, [
-    'another Docker Engine answers than the one that made the 1 networks and 1 endpoints here; ' +
-      'check MIDONET_DOCKER_SOCKET; nothing is removed. ' +
-      'If they are gone for good: midonet repair --confirm docker',
+    { code: 'docker-engine-changed', source: 'docker', networks: 1, endpoints: 1, gone: 2, all: 2 },
   ])
   held.confirm('docker')
   await later()
@@ -90,7 +90,15 @@ test('a Docker that lacks most of what is here removes nothing until somebody sa
   await twice()
   await later()
   t.deepEqual(contents(store), before)
-  t.regex(held.problems[0] ?? '', /^Docker has 3 of 4 networks and 1 of 1 endpoints no more; check/)
+  t.like(held.problems, [
+    {
+      code: 'docker-objects-missing',
+      counts: [
+        { type: 'networks', gone: 3, all: 4 },
+        { type: 'endpoints', gone: 1, all: 1 },
+      ],
+    },
+  ])
   held.confirm()
   await twice()
   t.deepEqual(contents(store), [`bridge/${dockerId(5)}`, `network/${dockerId(5)}`])
@@ -104,7 +112,10 @@ test('a pool with addresses given out is put aside', async (t) => {
   })
   await twice()
   t.is(store.list('address').length, 1)
-  t.regex(reconciler.aside[0] ?? '', /^pool 10.6.0.0\/24: no network of Docker uses it, but/)
+  t.regex(
+    reconciler.aside.map(formatProblem).join(),
+    /^pool 10.6.0.0\/24: no network of Docker uses it, but/,
+  )
   await later()
   t.deepEqual([store.list('pool'), store.list('address')], [[], []])
 })
@@ -211,7 +222,9 @@ test('links of containers that Docker does not know are held when the store lack
   }
   await later()
   t.is(links.list().length, 5)
-  t.regex(held.problems[0] ?? '', /^the store lacks 4 of 5 containers .* --confirm links$/)
+  t.deepEqual(held.problems, [
+    { code: 'store-endpoints-missing', source: 'links', gone: 4, all: 5 },
+  ])
   held.confirm('links')
   await later()
   t.is(links.list().length, 1)

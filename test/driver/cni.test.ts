@@ -200,7 +200,7 @@ test('Docker knows nothing of attachments, and they stay; without a link they go
     await reconciler.pass()
   }
   t.deepEqual(contents(store), [])
-  t.regex(reconciler.problem ?? '', /gone/)
+  t.like(reconciler.problem, { code: 'docker-sync-failed', reason: 'gone' })
 })
 
 test('a link that is taken out of the host for a while does not end its attachment', async (t) => {

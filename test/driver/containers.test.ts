@@ -104,7 +104,9 @@ test('a group that is not there lets nothing pass, and is told, until it is made
   t.is(store.get('port', endpoint)?.outboundChain, `${endpoint}-to`)
   const jumps = store.list('rule').filter(({ action }) => action.kind === 'jump')
   t.deepEqual(jumps, [])
-  t.regex(containers.problems.join(), /container shop: .* no security group nobody.*chain create/)
+  t.deepEqual(containers.problems, [
+    { code: 'security-group-missing', container: 'shop', group: 'nobody' },
+  ])
   await store.transact((draft) => draft.put('chain', { id: 'n', name: 'nobody' }))
   t.like(await says('nobody'), { securityGroups: ['nobody'] })
   t.deepEqual(containers.problems, [])
@@ -113,7 +115,7 @@ test('a group that is not there lets nothing pass, and is told, until it is made
 test('what cannot be a group’s name is told, and lets nothing pass', async (t) => {
   const { says, containers } = await start(t)
   t.is((await says('***'))?.securityGroups, undefined)
-  t.regex(containers.problems.join(), /container shop: label: .* must be 1 to 16 names/)
+  t.like(containers.problems, [{ code: 'label-invalid', container: 'shop' }])
 })
 
 test('groups of the endpoint’s own option count more than a label', async (t) => {
@@ -152,7 +154,7 @@ test('a label in our name that nobody reads is told', async (t) => {
     fake.containers = [{ ...shop, labels: { 'org.midonet.security-group': 'web' } }]
   await containers.pass()
   t.deepEqual(containers.problems, [
-    `container shop: label org.midonet.security-group means nothing; known is ${key}`,
+    { code: 'label-unknown', container: 'shop', label: 'org.midonet.security-group' },
   ])
 })
 
@@ -163,7 +165,7 @@ test('a label that the image sets assigns no group, and nothing reaches the cont
   await containers.pass()
   t.like(store.get('endpoint', endpoint), { securityGroups: undefined, groupsLabel: 'web' })
   t.deepEqual(store.list('addressGroup'), [])
-  t.regex(containers.problems.join(), /container shop: .*its image sets .*use the driver option/)
+  t.deepEqual(containers.problems, [{ code: 'label-from-image', container: 'shop' }])
 })
 
 test('a hold lasts until Docker lists the container, and leaves nothing behind', async (t) => {

@@ -1,40 +1,39 @@
 import test from 'ava'
-import { findCutOff } from '../../driver/reconcile/diagnostics.ts'
+import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork, routerPort } from '../topology/fixture.ts'
 
-const cases: readonly (readonly [string, (draft: Draft) => void, RegExp])[] = [
+const cases: readonly (readonly [string, (draft: Draft) => void, Problem])[] = [
   [
     'a bridge that is down',
     (draft) => draft.put('bridge', { id: 'br', adminUp: false }),
-    /^network net: its bridge is down, .*; midonet cli -e 'bridge br set state up'$/,
+    { code: 'bridge-down', network: 'net', bridge: 'br' },
   ],
   [
     'a router that is down',
     (draft) => draft.put('router', { id: 'ro', adminUp: false }),
-    /^network net: its router is down, so it has no way out/,
+    { code: 'router-down', network: 'net', router: 'ro' },
   ],
   [
     'the link between them',
     (draft) => draft.put('port', routerPort('gw', { peer: 'up', adminUp: false })),
-    /^network net: the link to its router is down, .* 'port gw set state up'/,
+    { code: 'router-link-down', network: 'net', port: 'gw' },
   ],
   [
     "a container's port",
     (draft) => draft.put('port', bridgePort('web', { adminUp: false })),
-    /^container web: its port is down, .* 'port web set state up'/,
+    { code: 'container-port-down', container: 'web' },
   ],
 ]
 
-for (const [what, turnOff, sentence] of cases)
+for (const [what, turnOff, problem] of cases)
   test(`${what} is told where a container needs it`, async (t) => {
     const store = await openMemoryStore()
     await store.transact(putNetwork)
-    t.deepEqual(findCutOff(store, 'h1'), [])
+    t.deepEqual(findDisconnected(store, 'h1', new Map()), [])
     await store.transact(turnOff)
-    const problems = findCutOff(store, 'h1')
-    t.is(problems.length, 1)
-    t.regex(problems[0] ?? '', sentence)
-    t.deepEqual(findCutOff(store, 'h2'), [])
+    t.deepEqual(findDisconnected(store, 'h1', new Map()), [problem])
+    t.deepEqual(findDisconnected(store, 'h2', new Map()), [])
   })

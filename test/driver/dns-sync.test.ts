@@ -193,7 +193,10 @@ test('a store that cannot be reached removes nothing', async (t) => {
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
   for (const host of [h2, h1]) await host.look()
-  Object.defineProperty(store, 'problem', { value: 'etcd does not answer', configurable: true })
+  Object.defineProperty(store, 'problem', {
+    value: { code: 'store-unreachable', reason: 'timeout' },
+    configurable: true,
+  })
   await store.transact((draft) => deleteEndpoint(draft, dockerId(120)))
   await h1.look()
   t.regex(h1.engine.hosts(id), /web1/)
@@ -243,7 +246,7 @@ test('files out of reach are a problem that says what to do', async (t) => {
   rmSync(join(h1.engine.root, 'var'), { recursive: true })
   await h1.look()
   for (const host of [h2, h1]) await host.look()
-  t.regex(h1.names.problem ?? '', /by name: .*ENOENT.* --add-host/)
+  t.is(h1.names.problem?.code, 'hosts-file-write-failed')
   t.is(h2.names.problem, undefined)
 })
 

@@ -76,7 +76,7 @@ test('while Docker cannot be asked nothing is removed', async (t) => {
   }
   t.is(store.list('endpoint').length, 1)
   t.is(links.list().length, 3)
-  t.is(reconciler.problem, 'Docker does not answer')
+  t.deepEqual(reconciler.problem, { code: 'docker-sync-failed', reason: 'Docker does not answer' })
   // What was wrong before the gap must last anew.
   fake.unreachable = false
   await reconciler.pass()

@@ -65,12 +65,14 @@ test('each host speaks to the peers on the networks of the ports that it has', a
 test('a peer that nobody speaks to is told, and why', async (t) => {
   const store = await edge()
   await store.transact((draft) => draft.delete('binding', 'p1'))
-  t.regex(unspokenPeers(store)[0] ?? '', /peer 10\.0\.1\.2 of router edge: port p1 is bound to no/)
+  t.deepEqual(unspokenPeers(store), [
+    { code: 'bgp-port-unbound', router: 'edge', peer: '10.0.1.2', port: 'p1' },
+  ])
   await store.transact((draft) => draft.delete('port', 'p1'))
-  t.regex(unspokenPeers(store)[0] ?? '', /no port of the router is on its network/)
+  t.like(unspokenPeers(store), [{ code: 'bgp-peer-unreachable' }])
   await store.transact((draft) => draft.put('router', { id: 'r', adminUp: true }))
   t.is(unspokenPeers(store).length, 2)
-  t.regex(unspokenPeers(store)[0] ?? '', /no AS number; set asn/)
+  t.like(unspokenPeers(store), [{ code: 'bgp-asn-missing' }])
   t.deepEqual(planRouters(store, 'h2'), [])
 })
 
@@ -84,10 +86,7 @@ test('a linked port speaks from the host that it is bound to, while the link is 
     const port = draft.get('port', 'p1')
     if (port !== undefined) draft.put('port', { ...port, peer: 'b1' })
   })
-  t.regex(
-    unspokenPeers(store)[0] ?? '',
-    /port p1 is linked, and no host speaks by it; .* binding port p1/,
-  )
+  t.like(unspokenPeers(store), [{ code: 'bgp-speaker-missing', port: 'p1' }])
   await store.transact((draft) =>
     draft.put('binding', { id: 'p1', host: 'h3', interface: link('p1') }),
   )

@@ -34,7 +34,7 @@ test('uplinks stay in the zone that somebody has put them into', async (t) => {
 
 test('where only firewalld itself could let containers out, the command is told', async (t) => {
   const { problem } = await openFirewalld(firewalld(undefined).run)
-  t.regex(problem ?? '', /firewall-cmd --permanent --zone=trusted --add-interface=mu\+/)
+  t.deepEqual(problem, { code: 'firewalld-blocks-egress', interfaces: 'mu+' })
 })
 
 test('uplinks leave the zone with the last network', async (t) => {

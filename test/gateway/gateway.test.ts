@@ -1,5 +1,6 @@
 import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll, startGateway } from '../../gateway/gateway.ts'
+import { formatProblem } from '../../text/problem/index.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'
@@ -207,7 +208,8 @@ test('a missing nft is told to whoever waits, and works as soon as it is there',
     code: 'COMMAND_MISSING',
     message: /install nftables/,
   })
-  t.regex(gateway.status().problems[0] ?? '', /install nftables/)
+  t.like(gateway.status().problems, [{ code: 'gateway-failed' }])
+  t.regex(gateway.status().problems.map(formatProblem).join(), /install nftables/)
   host.missing.clear()
   await gateway.settled(store.revision)
   t.deepEqual(gateway.status().problems, [])
@@ -301,7 +303,7 @@ test('a store that forgot everything takes no uplink away', async (t) => {
   })
   t.is(uplinks(), 4)
   t.is(host.table, table)
-  t.regex(held.problems[0] ?? '', /no network behind 4 of 4 uplinks.*MIDONET_STORE.*--confirm/)
+  t.like(held.problems, [{ code: 'store-networks-missing', source: 'uplinks', gone: 4, all: 4 }])
   // New ones come beside them.
   await commit(store, gateway, (draft) => {
     draft.put('host', { id: hostId, name: 'one' })
@@ -342,5 +344,8 @@ test("a route to containers does not take the place of the host's own network", 
     routes.slice(2).map(({ dst }) => dst),
     ['10.3.0.0/24'],
   )
-  t.regex(gateway.status().problems[0] ?? '', /10\.0\.7\.0\/24 is this host's own network at eth0/)
+  t.deepEqual(gateway.status().problems, [
+    { code: 'host-route-conflict', subnet: '10.0.7.0/24', interface: 'eth0' },
+    { code: 'host-route-conflict', subnet: '10.2.0.0/24', interface: 'eth0' },
+  ])
 })

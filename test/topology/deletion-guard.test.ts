@@ -1,40 +1,38 @@
 import test from 'ava'
 import { HeldRemovals, limits } from '../../topology/deletion-guard.ts'
 
-const what = 'Docker lists none of 6 networks; is it the engine that made them?'
+const cause = { code: 'store-endpoints-missing' } as const
 
 test('an unusual share waits for a word, a usual one does not', (t) => {
   const held = new HeldRemovals(() => 0)
-  t.true(held.allows('docker', { gone: 0, all: 0, what }))
-  t.true(held.allows('docker', { gone: 2, all: 2, what }))
-  t.true(held.allows('docker', { gone: 3, all: 6, what }))
+  t.true(held.allows('docker', { gone: 0, all: 0, cause }))
+  t.true(held.allows('docker', { gone: 2, all: 2, cause }))
+  t.true(held.allows('docker', { gone: 3, all: 6, cause }))
   t.deepEqual(held.problems, [])
-  t.false(held.allows('docker', { gone: 4, all: 6, what }))
-  t.deepEqual(held.problems, [
-    `${what}; nothing is removed. If they are gone for good: midonet repair --confirm docker`,
-  ])
+  t.false(held.allows('docker', { gone: 4, all: 6, cause }))
+  t.deepEqual(held.problems, [{ ...cause, source: 'docker', gone: 4, all: 6 }])
 })
 
 test('what shows up again ends the wait', (t) => {
   const held = new HeldRemovals(() => 0)
-  held.allows('docker', { gone: 6, all: 6, what })
-  t.true(held.allows('docker', { gone: 0, all: 6, what }))
+  held.allows('docker', { gone: 6, all: 6, cause })
+  t.true(held.allows('docker', { gone: 0, all: 6, cause }))
   t.deepEqual(held.problems, [])
 })
 
 test('a word serves what was told, for a while', (t) => {
   let now = 0
   const held = new HeldRemovals(() => now)
-  held.allows('docker', { gone: 5, all: 6, what })
-  held.allows('store', { gone: 9, all: 9, what })
+  held.allows('docker', { gone: 5, all: 6, cause })
+  held.allows('store', { gone: 9, all: 9, cause })
   t.deepEqual(held.confirm('gateway'), [])
   t.deepEqual(held.confirm('docker'), ['docker'])
   t.is(held.problems.length, 1)
-  t.true(held.allows('docker', { gone: 5, all: 6, what }))
-  t.false(held.allows('store', { gone: 9, all: 9, what }))
-  t.false(held.allows('docker', { gone: 6, all: 6, what }), 'more than was told')
+  t.true(held.allows('docker', { gone: 5, all: 6, cause }))
+  t.false(held.allows('store', { gone: 9, all: 9, cause }))
+  t.false(held.allows('docker', { gone: 6, all: 6, cause }), 'more than was told')
   t.deepEqual(held.confirm(), ['docker', 'store'])
   now = limits.confirmedMs
-  t.false(held.allows('docker', { gone: 6, all: 6, what }))
+  t.false(held.allows('docker', { gone: 6, all: 6, cause }))
   t.is(held.problems.length, 2)
 })

@@ -1,5 +1,7 @@
 /** Topologies of more objects than a transaction holds, imported into an etcd in memory. */
+
 import test from 'ava'
+import { formatProblem } from '../../text/problem/index.ts'
 import type { EtcdCalls } from '../../topology/store/etcd/client.ts'
 import { etcdError, unreachable } from '../../topology/store/etcd/error.ts'
 import { importToEtcd } from '../../topology/store/etcd/import.ts'
@@ -57,7 +59,7 @@ test('an import that broke off is not seen, and the next one replaces it', async
   await t.throwsAsync(world.settle(broken), { code: 'UNREACHABLE' })
   await world.clock.until(() => false, 3_000)
   t.deepEqual(heard, [])
-  t.regex(store.problem ?? '', /being imported/)
+  t.regex(store.problem ? formatProblem(store.problem) : '', /being imported/)
   const late = await world.openWhole(1).catch(() => undefined)
   t.is(late?.store.list('bridge').length, 0, 'nor by a host that starts now')
   const other = [header, line('only'), ''].join('\n')

@@ -94,8 +94,8 @@ test('a disk that fails is told, and gets all when it takes that again', async (
     file.write(revision, [change], { cluster: 'c', revision })
   }
   write(1, put('a', 'x'))
-  await eventually(t, () => file.problem, /no room/)
-  t.regex(file.problem ?? '', /cannot be written \(no room\): make room/)
+  await eventually(t, () => file.problem?.code, 'replica-write-failed')
+  t.deepEqual(file.problem, { code: 'replica-write-failed', reason: 'no room' })
   write(2, put('b', 'y'))
   disk.failure = undefined
   await eventually(t, () => file.problem, undefined)

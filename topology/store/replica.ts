@@ -7,7 +7,9 @@
  * A transaction sees those before it in its group although they are not durable yet; readers and
  * watchers see a transaction only when it is.
  */
+
 import { errorMessage } from '../../text/error.ts'
+import type { Problem } from '../../text/problem/index.ts'
 import { StoreError } from '../error.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'
@@ -66,8 +68,8 @@ export class ReplicaStore implements Store {
     return this.#revision
   }
 
-  get problem(): string | undefined {
-    return this.#failure?.message
+  get problem(): Problem | undefined {
+    return this.#failure?.problem
   }
 
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
@@ -155,8 +157,5 @@ export class ReplicaStore implements Store {
 
 function notWritten(cause: unknown): StoreError {
   const reason = errorMessage(cause)
-  const message =
-    `the store could not be written (${reason}): make room on its disk; forwarding goes on, and ` +
-    'changes are taken again as soon as it can be written'
-  return new StoreError('WRITE_FAILED', message, { cause })
+  return new StoreError('WRITE_FAILED', { code: 'store-write-failed', reason }, { cause })
 }

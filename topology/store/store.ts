@@ -5,6 +5,7 @@
  * Every engine keeps all objects in memory as well, so reads are synchronous and cheap; a commit is
  * durable before its promise resolves.
  */
+import type { Problem } from '../../text/problem/index.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { WordList } from '../word-index.ts'
 
@@ -56,7 +57,7 @@ export interface Draft extends Reader {
 export interface Store extends Reader {
   readonly revision: Revision
   /** What keeps the store from being all it should, with what to do; undefined when all is well. */
-  readonly problem?: string | undefined
+  readonly problem?: Problem | undefined
 
   /**
    * Runs `work` on a draft and commits what it wrote, all or nothing. `work` is synchronous and may

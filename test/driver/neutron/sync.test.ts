@@ -1,7 +1,9 @@
 /** Words of Neutron's that come late, twice or never, and what others do to the topology meanwhile. */
+
 import test from 'ava'
 import { findLooseCables } from '../../../driver/neutron/physical.ts'
 import { collectNews } from '../../../driver/neutron/status-report.ts'
+import { formatProblem } from '../../../text/problem/index.ts'
 import { operationsMax } from '../../../topology/store/etcd/message.ts'
 import { given, gone, network, openGroup, openSync, port } from './world.ts'
 
@@ -35,7 +37,9 @@ test('a list removes nothing, and one that lacks most is not even asked about', 
   await tell(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
   const empty = { networks: {}, subnets: {}, ports: {} }
   t.deepEqual(sync.compare(empty), [])
-  t.regex(held.problems.join(), /lacks 3 of its 3 .*midonet repair --confirm neutron/)
+  t.deepEqual(held.problems, [
+    { code: 'openstack-objects-missing', source: 'neutron', gone: 3, all: 3 },
+  ])
   held.confirm('neutron')
   t.deepEqual(
     sync.compare(empty).map(({ resource }) => resource),
@@ -56,7 +60,8 @@ test('what is refused is shown, and keeps nothing else from being taken', async 
     ...network('blue', '10.2.0'),
   ])
   t.regex(refused.p1 ?? '', /fixed_ips\.0\.ip_address/)
-  t.regex(sync.problems.join(), /networks:red differs here: .* in use by port own.*and 1 more/)
+  t.like(sync.problems, [{ code: 'openstack-object-rejected', object: 'networks:red', more: 1 }])
+  t.regex(sync.problems.map(formatProblem).join(), /in use by port own/)
   t.truthy(store.get('dhcpSubnet', 'blue'))
   await store.transact((draft) => draft.delete('port', 'own'))
   await tell(gone('networks', 'red'), port(1, 'blue', '10.2.0.5'))
@@ -71,8 +76,8 @@ test('a wrong DHCP option is left out and said; so is a physical network without
     port(1, 'red', '10.1.0.11', { extra_dhcp_opts }),
   )
   t.deepEqual(store.list('dhcpHost')[0]?.options, [{ option: 'bootfile-name', value: 'x' }])
-  t.regex(sync.problems.join(), /ports:p1: DHCP option "mtu"/)
-  t.regex(findLooseCables(store).join(), /MIDONET_PHYSICAL_NETWORKS=lan:/)
+  t.regex(sync.problems.map(formatProblem).join(), /ports:p1: DHCP option "mtu"/)
+  t.deepEqual(findLooseCables(store), [{ code: 'physical-network-unbound', network: 'lan' }])
 })
 
 test("what is changed by hand is undone and said, but for a router's AS number", async (t) => {

@@ -1,10 +1,12 @@
 /** A disk that fills up under the store, or under a replica of etcd, and is given room again. */
+
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
+import { formatProblem } from '../../../text/problem/index.ts'
 import { openReplicaFile } from '../../../topology/store/etcd/replica.ts'
 import { openLevelDbStore } from '../../../topology/store/leveldb.ts'
 import { Objects } from '../../../topology/store/objects.ts'
@@ -79,7 +81,7 @@ test.serial(
         )
       t.is(Object(refusal).code, 'WRITE_FAILED')
       t.regex(String(refusal), /make room/)
-      t.regex(store.problem ?? '', /make room/)
+      t.is(store.problem?.code, 'store-write-failed')
       // The length of the outage: the store tries to repair itself once a second, and must fail.
       await delay(1_500)
       t.is(dump(store), before, 'nothing of what was refused is there')
@@ -118,7 +120,7 @@ test.serial('a replica on a disk that is full for a while has all again afterwar
   disk.fill(8_192)
   const problemAfterWrite = () => {
     write()
-    return file.problem
+    return file.problem?.code
   }
   await eventually(t, problemAfterWrite, /make room/)
   for (let n = 0; n < 20; n++) write()
@@ -143,7 +145,7 @@ test.serial('a disk that cannot be written at the start is told in a sentence', 
   await t.throwsAsync(openLevelDbStore(join(disk.dir, 'new')), { code: 'OPEN_FAILED', message })
   // With etcd the agent can do without.
   const { file, snapshot } = await openReplicaFile(replica)
-  t.regex(file.problem ?? '', /read-only.*goes on from memory/i)
+  t.regex(file.problem ? formatProblem(file.problem) : '', /read-only.*continues from memory/i)
   t.deepEqual(snapshot.objects, new Objects())
   await file.close()
 })

@@ -157,23 +157,23 @@ test.serial(
     await put(store, ...Array.from({ length: 9 }, (_, n) => `later${n}`))
     const before = namesOf(store)
     await cluster.restore(snapshot)
-    await eventually(t, () => store.problem, /lacks 9 of the 10/)
-    t.regex(store.problem ?? '', /another etcd, or restored.*midonet repair --confirm store/)
-    t.deepEqual(hosts.held.problems, [store.problem ?? ''])
+    await eventually(t, () => store.problem?.code, 'etcd-objects-missing')
+    const loss = { code: 'etcd-objects-missing', source: 'store', gone: 9, all: 10 }
+    t.deepEqual([store.problem, ...hosts.held.problems], [loss, loss])
     t.is(namesOf(store), before)
     await t.throwsAsync(put(store, 'now'), { code: 'HELD' })
     // Nor after a restart.
     await hosts.leave(0)
     const again = await hosts.come(0)
     t.is(namesOf(again), before)
-    await eventually(t, () => again.problem, /lacks 9/)
+    await eventually(t, () => again.problem?.code, 'etcd-objects-missing')
     t.deepEqual(hosts.held.confirm('store'), ['store'])
     await eventually(t, () => again.problem, undefined)
     t.is(namesOf(again), 'a')
 
     await put(again, 'b')
     cluster.wipe()
-    await eventually(t, () => again.problem, /etcd has no topology/)
+    await eventually(t, () => again.problem?.code, 'etcd-empty')
     t.is(namesOf(again), 'a b')
   },
 )

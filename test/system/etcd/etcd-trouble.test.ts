@@ -110,7 +110,7 @@ test.serial('etcd without space says so, and takes changes again when it has som
   await bridge(store, 'a')
   const revision = await exhaustQuota(cluster)
   await t.throwsAsync(bridge(store, 'b'), { code: 'NO_SPACE', message: /quota.*alarm disarm/ })
-  t.regex(store.problem ?? '', /quota/)
+  t.is(store.problem?.code, 'etcd-quota-exceeded')
   cluster.ctl('compact', String(revision))
   cluster.ctl('defrag')
   cluster.ctl('alarm', 'disarm')

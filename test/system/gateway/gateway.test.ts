@@ -4,9 +4,11 @@
  *   outside ── eth0 │ machine │ mu… ═ mn… ─ bridge ── r1: 10.1.0.5
  *                   │         │ mu… ═ mn… ─ bridge ── r2: 10.2.0.5
  */
+
 import type { ChildProcess } from 'node:child_process'
 import { createInterface } from 'node:readline'
 import test from 'ava'
+import type { Problem } from '../../../text/problem/index.ts'
 import { Engine, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { prepareFirewall } from '../../lab/release.ts'
 import { eventually, waitFor } from '../../wait.ts'
@@ -24,7 +26,7 @@ interface Answer {
   readonly uplinks: readonly Uplink[]
   readonly repairs: readonly { readonly what: string }[]
   readonly passes: number
-  readonly status: { readonly problems: readonly string[] }
+  readonly status: { readonly problems: readonly Problem[] }
 }
 
 let machine: Engine

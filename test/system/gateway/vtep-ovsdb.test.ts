@@ -8,6 +8,7 @@ import test, { type ExecutionContext } from 'ava'
 import { VtepControllers } from '../../../gateway/vtep/controllers.ts'
 import { wantedSwitches } from '../../../gateway/vtep/desired.ts'
 import type { VtepKeys } from '../../../gateway/vtep/transport.ts'
+import { formatProblem } from '../../../text/problem/index.ts'
 import type { Vtep } from '../../../topology/model.ts'
 import type { Store } from '../../../topology/store/store.ts'
 import { freePort } from '../../driver/free-port.ts'
@@ -75,7 +76,7 @@ async function says(
   controllers: VtepControllers,
   pattern: RegExp,
 ): Promise<void> {
-  await eventually(t, () => controllers.problems.join('\n'), pattern, patienceMs)
+  await eventually(t, () => controllers.problems.map(formatProblem).join('\n'), pattern, patienceMs)
 }
 
 test.serial(

@@ -13,15 +13,6 @@ interface Refusal {
  * etcd's `api/v3rpc/rpctypes/error.go`, the same from 3.4 on.
  */
 const refusals: readonly Refusal[] = [
-  {
-    words: /database space exceeded/,
-    code: 'NO_SPACE',
-    means: [
-      'has reached its quota and takes no changes',
-      'forwarding goes on; make room with etcdctl compact, defrag and alarm disarm, or raise ' +
-        '--quota-backend-bytes',
-    ],
-  },
   { words: /request is too large|larger than max|too many operations/, code: 'TOO_LARGE' },
   // A token carries the revision of users and roles that it was made at.
   { words: /revision of auth store is old/, code: 'UNAUTHENTICATED' },
@@ -51,6 +42,12 @@ const passing: ReadonlySet<string> = new Set([
 
 /** An error that etcd at `where` answered; `status` is the name of gRPC's code. */
 export function etcdError(where: string, status: string, details: string): StoreError {
+  if (/database space exceeded/.test(details))
+    return new StoreError('NO_SPACE', {
+      code: 'etcd-quota-exceeded',
+      endpoint: where,
+      reason: details,
+    })
   const refusal = refusals.find(({ words }) => words.test(details))
   const [does, advice] = refusal?.means ?? []
   if (does !== undefined)
@@ -70,6 +67,5 @@ export function etcdError(where: string, status: string, details: string): Store
 
 /** The error of everything that fails because etcd does not answer. */
 export function unreachable(why: string): StoreError {
-  const message = `the store cannot be reached (${why}); forwarding goes on, changes must wait`
-  return new StoreError('UNREACHABLE', message)
+  return new StoreError('UNREACHABLE', { code: 'store-unreachable', reason: why })
 }

@@ -3,7 +3,7 @@
  * likelier another one, an empty one or an old snapshot than everybody's wish.
  */
 
-import { type HeldRemovals, sentenceOf } from '../../deletion-guard.ts'
+import { type HeldRemovals, pausedProblem, type Removal } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import { type Kind, kinds } from '../../model.ts'
 import { isEphemeral } from '../../schema/host.ts'
@@ -22,14 +22,13 @@ export function checkLoss(
   const durable = kinds.filter(isWanted)
   const all = durable.reduce((sum, kind) => sum + reader.list(kind).length, 0)
   const gone = changes.filter(({ kind, value }) => value === undefined && isWanted(kind)).length
-  const what = hasHead
-    ? `etcd lacks ${gone} of the ${all} objects that this host knows: look whether it is another ` +
-      'etcd, or restored from an old snapshot'
-    : `etcd has no topology, but this host has one of ${all} objects: restore etcd from its ` +
-      'snapshot, or write the topology back: midonet store import leveldb:<state dir>/replica ' +
-      '--to etcd://…'
-  if (held.allows(source, { gone, all, what, doubtful: !hasHead && gone > 0 })) return
-  throw new StoreError('HELD', sentenceOf(source, what))
+  const removal: Removal = {
+    gone,
+    all,
+    cause: { code: hasHead ? 'etcd-objects-missing' : 'etcd-empty' },
+    doubtful: !hasHead && gone > 0,
+  }
+  if (!held.allows(source, removal)) throw new StoreError('HELD', pausedProblem(source, removal))
 }
 
 /** Whether somebody would miss such objects: shares of ports come and go by themselves. */
@@ -39,5 +38,5 @@ function isWanted(kind: Kind): boolean {
 
 /** What etcd has is right again. */
 export function endLoss(held: HeldRemovals): void {
-  held.allows(source, { gone: 0, all: 0, what: '' })
+  held.allows(source, { gone: 0, all: 0, cause: { code: 'etcd-objects-missing' } })
 }

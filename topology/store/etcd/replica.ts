@@ -7,6 +7,7 @@
 import { rename, rm } from 'node:fs/promises'
 import debug from 'debug'
 import { errorMessage } from '../../../text/error.ts'
+import { formatProblem, type Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
 import {
   type LevelReplica,
@@ -51,7 +52,7 @@ export class ReplicaFile {
   #timer: NodeJS.Timeout | undefined
   #isClosed = false
   /** Why nothing is kept on disk; undefined while it is. */
-  problem: string | undefined
+  problem: Problem | undefined
 
   constructor(level?: LevelReplica, objects = new Objects()) {
     this.#level = level
@@ -71,10 +72,8 @@ export class ReplicaFile {
   /** Tells why, and writes all when the disk takes it. */
   fail(why: string): void {
     const isNew = this.problem === undefined
-    this.problem =
-      `the replica on disk cannot be written (${why}): make room; the agent goes on from memory, but ` +
-      'could not start without etcd'
-    if (isNew) console.error(`midonet: ${this.problem}`)
+    this.problem = { code: 'replica-write-failed', reason: why }
+    if (isNew) console.error(`midonet: ${formatProblem(this.problem)}`)
     this.#isBehind = true
     this.#isDue = true
     this.#waiting = []

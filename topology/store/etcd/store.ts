@@ -10,7 +10,9 @@
  * each other's writes: what one read stands when it commits. Facts that are tied to a host's lease
  * compare only their own keys and those they name, so hosts do not hinder each other.
  */
+
 import debug from 'debug'
+import type { Problem } from '../../../text/problem/index.ts'
 import { HeldRemovals } from '../../deletion-guard.ts'
 import type { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'
@@ -97,8 +99,8 @@ export class EtcdStore implements Store {
   }
 
   /** Why etcd cannot be used, or what is wrong with the replica; undefined when all is well. */
-  get problem(): string | undefined {
-    if (!this.#online) return this.#why.message
+  get problem(): Problem | undefined {
+    if (!this.#online) return this.#why.problem
     return this.#transactions.problem ?? this.#parts.replica.problem
   }
 

@@ -6,6 +6,7 @@
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
 import { errorMessage } from '../../../text/error.ts'
+import type { Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
 import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'
@@ -79,8 +80,8 @@ export class EtcdTransactions {
   }
 
   /** Why etcd is followed, but takes no changes. */
-  get problem(): string | undefined {
-    return this.#full?.why.message
+  get problem(): Problem | undefined {
+    return this.#full?.why.problem
   }
 
   close(): void {
@@ -206,7 +207,7 @@ export class EtcdTransactions {
   /** Says so until etcd would take a change: one is offered that can never be done. */
   #noteFull(why: StoreError): void {
     this.#full?.stop()
-    log('%s', why.message)
+    log('%s', why.problem)
     const stop = this.#clock.every(limits.spaceMs, async () => {
       try {
         await this.#parts.client.txn([never], [{ put: headKey, value: '' }])

@@ -1,0 +1,29 @@
+/** Problems of the agent process, of the host's own network and of the paths to other hosts. */
+import type { Catalog, Failure } from './catalog.ts'
+
+/** The usual remedy for a tunnel that delivers nothing. */
+export const tunnelRemedy =
+  'allow the tunnel through all firewalls (UDP 4789 for VXLAN), or check the underlay network'
+
+/** The catalog of agent and host problems. */
+export const agentProblems = {
+  'agent-starting': () => 'the agent is starting',
+  'forwarding-stopped': ({ reason }: Failure) => `forwarding is not running: ${reason}`,
+  'connections-dropped': ({ reason }: Failure) => reason,
+  'underlay-address-missing': ({ underlay }: { underlay: string }) =>
+    `no interface of this host has an address in ${underlay} (MIDONET_UNDERLAY), so other hosts are ` +
+    'unreachable; add such an address, or change the setting',
+  'subnet-overlap': (p: {
+    network: string
+    subnets: readonly string[]
+    owner: string
+    cidr: string
+  }) =>
+    `network ${p.network} (${p.subnets.join(' ')}) overlaps ${p.owner} (${p.cidr}), so some addresses ` +
+    'are unreachable; change one of the two subnets',
+  'host-unreachable': ({ host }: { host: string }) =>
+    `host ${host} is unreachable through the tunnel; ${tunnelRemedy}`,
+  'path-mtu-too-small': (p: { host: string; mtu: number; expected: number }) =>
+    `the path MTU to host ${p.host} is ${p.mtu} bytes instead of ${p.expected}, so larger packets get ` +
+    'ICMP errors; raise the MTU of the underlay, or lower the MTU of the networks',
+} satisfies Catalog

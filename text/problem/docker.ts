@@ -1,0 +1,69 @@
+/** Problems of the Docker Engine, and of Docker networks and containers on this host. */
+import type { Catalog, Failure } from './catalog.ts'
+
+interface Container {
+  readonly container: string
+}
+
+interface Network {
+  readonly network: string
+}
+
+const groupsLabel = 'org.midonet.security-groups'
+
+/** Why security groups do not protect a network that uses Docker's gateway, and the remedy. */
+export const groupsBypassed =
+  'with org.midonet.gateway=docker, published ports and egress bypass security groups; ' +
+  'create the network without that option'
+
+const enable = (type: string, name: string) => `run: midonet cli -e '${type} ${name} set state up'`
+
+/** The catalog of Docker problems. */
+export const dockerProblems = {
+  'docker-not-responding': () => 'Docker is not responding; check that `docker ps` works',
+  'docker-sync-failed': ({ reason }: Failure) => reason,
+
+  'bridge-down': (p: Network & { bridge: string }) =>
+    `network ${p.network}: its bridge is down, so its containers have no connectivity; ` +
+    enable('bridge', p.bridge),
+  'router-down': (p: Network & { router: string }) =>
+    `network ${p.network}: its router is down, so it has no external connectivity; ` +
+    enable('router', p.router),
+  'router-link-missing': (p: Network) =>
+    `network ${p.network}: the link to its router was deleted, so it has no external connectivity; ` +
+    'create the network again',
+  'router-link-down': (p: Network & { port: string }) =>
+    `network ${p.network}: the link to its router is down, so it has no external connectivity; ` +
+    enable('port', p.port),
+  'container-port-missing': (p: Container) =>
+    `container ${p.container}: its port was deleted, so it has no connectivity; restart the container`,
+  'container-port-down': (p: Container) =>
+    `container ${p.container}: its port is down, so it has no connectivity; ` +
+    enable('port', p.container),
+
+  'label-unknown': (p: Container & { label: string }) =>
+    `container ${p.container}: unknown label ${p.label}; the only supported label is ${groupsLabel}`,
+  'label-invalid': (p: Container & Failure) =>
+    `container ${p.container}: all traffic is blocked because of an invalid label: ${p.reason}`,
+  'label-from-image': (p: Container) =>
+    `container ${p.container}: all traffic is blocked because its image sets the label ${groupsLabel}, ` +
+    'which only the user may set; use the driver option instead',
+  'label-unavailable': ({ reason }: Failure) =>
+    `the label ${groupsLabel} cannot be read from Docker (${reason}); use the driver option instead`,
+  'label-pending': ({ endpoint }: { endpoint: string }) =>
+    `endpoint ${endpoint} accepts no inbound connections until Docker lists its container and labels; ` +
+    'check that `docker ps` works',
+  'security-group-missing': (p: Container & { group: string }) =>
+    `container ${p.container}: security group ${p.group} in the label ${groupsLabel} does not exist, ` +
+    `so it allows no traffic; create it with: midonet cli -e 'chain create name ${p.group}'`,
+  'security-groups-bypassed': (p: Container) => `container ${p.container}: ${groupsBypassed}`,
+
+  'dns-entry-limit': (p: { limit: number; entries: number }) =>
+    `containers can resolve only ${p.limit} of the ${p.entries} addresses on other hosts; use smaller networks`,
+  'hosts-file-write-failed': ({ reason }: Failure) =>
+    `containers on this host cannot resolve containers on other hosts (${reason}); give the agent ` +
+    'write access to that file, or use --add-host',
+  'dns-server-failed': (p: Container & Failure & { sandbox: string }) =>
+    `container ${p.container} can resolve containers on other hosts only through /etc/hosts ` +
+    `(${p.reason}); check that the agent can run nft and open ${p.sandbox}`,
+} satisfies Catalog

@@ -1,0 +1,13 @@
+/** Problems of the gateway, which provides egress and published ports. */
+import type { Catalog, Failure } from './catalog.ts'
+
+/** The catalog of gateway problems. */
+export const gatewayProblems = {
+  'gateway-failed': ({ reason }: Failure) => reason,
+  'firewalld-blocks-egress': ({ interfaces }: { interfaces: string }) =>
+    'firewalld blocks outbound traffic from containers; run: firewall-cmd --permanent --zone=trusted ' +
+    `--add-interface=${interfaces} && firewall-cmd --reload`,
+  'host-route-conflict': (p: { subnet: string; interface: string }) =>
+    `subnet ${p.subnet} is also on interface ${p.interface} of this host, so the host cannot reach ` +
+    'containers at these addresses; change one of the two subnets',
+} satisfies Catalog

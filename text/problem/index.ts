@@ -1,0 +1,52 @@
+/**
+ * The problems that `midonet status` reports. A component returns a `Problem`, which is a code with
+ * parameters, and `formatProblem` renders it. To add a problem, add an entry to the catalog of its area.
+ */
+import { agentProblems } from './agent.ts'
+import { bgpProblems } from './bgp.ts'
+import type { ProblemOf } from './catalog.ts'
+import { deletionProblems } from './deletion.ts'
+import { dockerProblems } from './docker.ts'
+import { gatewayProblems } from './gateway.ts'
+import { openStackProblems } from './openstack.ts'
+import { storeProblems } from './store.ts'
+import { vtepProblems } from './vtep.ts'
+
+const catalog = {
+  ...agentProblems,
+  ...bgpProblems,
+  ...deletionProblems,
+  ...dockerProblems,
+  ...gatewayProblems,
+  ...openStackProblems,
+  ...storeProblems,
+  ...vtepProblems,
+}
+
+/** A condition that keeps the agent or containers from working, as a code with parameters. */
+export type Problem = ProblemOf<typeof catalog>
+
+/** The stable identifier of a kind of problem. */
+export type ProblemCode = Problem['code']
+
+/** All problem codes, in alphabetical order. */
+export const problemCodes = Object.keys(catalog).sort() as readonly ProblemCode[]
+
+/** A rendered problem, as the status JSON contains it. */
+export interface ProblemDetail {
+  readonly code: ProblemCode
+  readonly message: string
+}
+
+/** Returns the message for a problem. */
+export function formatProblem(problem: Problem): string {
+  // TypeScript cannot relate the entry that a code selects to the parameters that come with that code.
+  const render = catalog[problem.code] as (parameters: Problem) => string
+  return render(problem)
+}
+
+/** Renders problems in order. A message that several components report is included once. */
+export function describeProblems(problems: readonly Problem[]): readonly ProblemDetail[] {
+  const codes = new Map(problems.map((problem) => [formatProblem(problem), problem.code]))
+  return [...codes].map(([message, code]) => ({ code, message }))
+}

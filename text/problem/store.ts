@@ -1,0 +1,18 @@
+/** Problems of the topology store. */
+import type { Catalog, Failure } from './catalog.ts'
+
+/** The catalog of store problems. */
+export const storeProblems = {
+  'store-unavailable': ({ reason }: Failure) => reason,
+  'store-unreachable': ({ reason }: Failure) =>
+    `the store is unreachable (${reason}); forwarding continues, but changes are not possible`,
+  'store-write-failed': ({ reason }: Failure) =>
+    `the store cannot be written (${reason}); free up space on its disk. Forwarding continues, and ` +
+    'changes are accepted again as soon as writes succeed',
+  'etcd-quota-exceeded': ({ endpoint, reason }: Failure & { endpoint: string }) =>
+    `etcd at ${endpoint} has reached its quota and rejects changes (${reason}); free up space with ` +
+    'etcdctl compact, defrag and alarm disarm, or raise --quota-backend-bytes. Forwarding continues',
+  'replica-write-failed': ({ reason }: Failure) =>
+    `the replica on disk cannot be written (${reason}); free up disk space. The agent continues from ` +
+    'memory, but cannot restart without etcd',
+} satisfies Catalog
