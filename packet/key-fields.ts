@@ -5,7 +5,7 @@
  * with literal operands: V8 always inlines a function that small. `readField` and `writeField`
  * look the field up by name and are for code where speed does not matter.
  */
-import type { FlowKey } from './flow-key.js'
+import type { FlowKey } from './flow-key.ts'
 
 /** Index of the word that holds `inPort`. */
 export const inPortWord = 0

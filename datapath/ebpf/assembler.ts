@@ -1,48 +1,81 @@
 /**
- * An assembler for eBPF: methods named after what the instruction does, labels for jumps, names
- * for maps. An instruction is 8 bytes (linux/bpf.h, struct bpf_insn): opcode, destination and
- * source register, 16-bit offset, 32-bit immediate.
+ * An eBPF assembler with labels for jumps and symbolic names for maps. An instruction is 8 bytes (struct
+ * bpf_insn in linux/bpf.h): opcode, destination and source register, 16-bit offset and 32-bit immediate.
  *
- * Registers: r0 holds results; r1 to r5 hold arguments and are lost in a call; r6 to r9 live over
- * calls; r10 is the end of the stack, which is read and written below it.
+ * Registers, access widths and immediates have distinct types, so the compiler rejects one in the place of
+ * another. The calling convention is:
+ *
+ *   r0        return value
+ *   r1 to r5  arguments; clobbered by calls
+ *   r6 to r9  preserved across calls
+ *   fp (r10)  read-only frame pointer; the stack is at negative offsets
+ *
+ * The emitters use r0 to r5 as scratch registers and give r6 to r9 role names, such as `skb`.
  */
 
-export type Register = 0 | 1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10
+/** An eBPF register. */
+export interface Register {
+  readonly index: number
+}
 
-/** Bits that a load or store moves. */
-export type Width = 8 | 16 | 32 | 64
+/** The general-purpose registers. */
+export const r0: Register = { index: 0 },
+  r1: Register = { index: 1 },
+  r2: Register = { index: 2 },
+  r3: Register = { index: 3 },
+  r4: Register = { index: 4 },
+  r5: Register = { index: 5 },
+  r6: Register = { index: 6 },
+  r7: Register = { index: 7 },
+  r8: Register = { index: 8 },
+  r9: Register = { index: 9 }
 
+/** The frame pointer, r10. */
+export const fp: Register = { index: 10 }
+
+/** The width of a memory access. */
+export type Width = 'u8' | 'u16' | 'u32' | 'u64'
+
+/** The access widths, named like the kernel's integer types. */
+export const u8 = 'u8',
+  u16 = 'u16',
+  u32 = 'u32',
+  u64 = 'u64'
+
+/** The condition of a jump. `sgt` and `slt` are signed. `set` is true if the operands share a bit. */
 export type Comparison = 'eq' | 'ne' | 'gt' | 'ge' | 'lt' | 'le' | 'sgt' | 'slt' | 'set'
 
-/** A jump to a label that nothing defines, or too far: a mistake in a program's source. */
+/** A programming error in an emitter: a label is undefined, duplicate or out of range. */
 export class AssemblerError extends Error {
   override readonly name = 'AssemblerError'
   readonly code = 'ASSEMBLER'
 }
 
-/** Where the loader has to write the descriptor of a map. */
+/** An instruction into which the loader must write the file descriptor of a map. */
 export interface Relocation {
-  /** Index of the instruction. */
+  /** The index of the instruction. */
   readonly at: number
   readonly map: string
 }
 
+/** An assembled program that is ready to load. */
 export interface Program {
   readonly code: Uint8Array<ArrayBuffer>
   readonly relocations: readonly Relocation[]
-  /** In their order; the first is the program itself. */
+  /** The functions in code order. The first is the entry point. */
   readonly functions: readonly ProgramFunction[]
 }
 
+/** A function of a program. */
 export interface ProgramFunction {
   readonly name: string
-  /** Index of its first instruction. */
+  /** The index of the first instruction. */
   readonly at: number
-  /** Whether it can be checked without its callers: btf.ts. */
+  /** Whether the verifier checks the function independently of its callers. See btf.ts. */
   readonly isGlobal: boolean
 }
 
-const widths: Record<Width, number> = { 8: 0x10, 16: 0x08, 32: 0x00, 64: 0x18 }
+const widths: Record<Width, number> = { u8: 0x10, u16: 0x08, u32: 0x00, u64: 0x18 }
 const comparisons: Record<Comparison, number> = {
   eq: 0x10,
   gt: 0x20,
@@ -70,61 +103,52 @@ const registerOperand = 0x08
 const class32 = 0x04
 const class64 = 0x07
 
+/** An ALU operation. */
 export type Operation = keyof typeof operations
 
-/** A register or an immediate; immediates are written as numbers, registers as `{ r: 1 }`. */
-export type Operand = number | { readonly r: Register }
+/** A register or a 32-bit immediate. */
+export type Operand = Register | number
 
-/** Registers as operands. */
-export const r0 = { r: 0 } as const
-export const r1 = { r: 1 } as const
-export const r2 = { r: 2 } as const
-export const r3 = { r: 3 } as const
-export const r4 = { r: 4 } as const
-export const r5 = { r: 5 } as const
-export const r7 = { r: 7 } as const
-export const r8 = { r: 8 } as const
-export const r9 = { r: 9 } as const
-
+/** Collects the instructions of one program. Methods that emit return `this` for chaining. */
 export class Assembler {
   readonly #instructions: { op: number; registers: number; offset: number; value: number }[] = []
   readonly #labels = new Map<string, number>()
   readonly #jumps: { readonly at: number; readonly label: string; readonly call: boolean }[] = []
   readonly #relocations: Relocation[] = []
   readonly #functions: ProgramFunction[] = [{ name: 'main', at: 0, isGlobal: false }]
-  #fresh = 0
+  #labelCount = 0
 
-  /** A label that no other will be. */
+  /** Returns a label name that is unique in the program. */
   unique(stem: string): string {
-    this.#fresh++
-    return `${stem}#${this.#fresh}`
+    this.#labelCount++
+    return `${stem}#${this.#labelCount}`
   }
 
-  /** One whose name begins with a dot is known only in its function. */
-  label(given: string): this {
-    const name = this.#fullName(given)
+  /** Defines a label. A name that starts with a dot is local to the current function. */
+  label(localName: string): this {
+    const name = this.#fullName(localName)
     if (this.#labels.has(name)) throw new AssemblerError(`label ${name} is defined twice`)
     this.#labels.set(name, this.#instructions.length)
     return this
   }
 
-  /** A function begins here, under this label. */
+  /** Starts a function and defines its name as a label. */
   begin(name: string, linkage: 'static' | 'global' = 'static'): this {
     this.#functions.push({ name, at: this.#instructions.length, isGlobal: linkage === 'global' })
     return this.label(name)
   }
 
-  /** `dst` = the address of a place on the stack. */
+  /** `dst = fp + offset`: the address of a stack variable. */
   pointAt(dst: Register, offset: number): this {
-    return this.mov(dst, { r: 10 }).op('add', dst, offset)
+    return this.mov(dst, fp).op('add', dst, offset)
   }
 
-  /** `dst = dst operation operand` on 64 bits. */
+  /** `dst = dst <operation> operand`, on 64 bits. */
   op(operation: Operation, dst: Register, operand: Operand): this {
     return this.#arithmetic(operations[operation] | class64, dst, operand)
   }
 
-  /** The same on 32 bits; the upper half of `dst` becomes 0. */
+  /** Like `op`, but on 32 bits. Clears the upper half of `dst`. */
   op32(operation: Operation, dst: Register, operand: Operand): this {
     return this.#arithmetic(operations[operation] | class32, dst, operand)
   }
@@ -133,44 +157,44 @@ export class Assembler {
     return this.op('mov', dst, operand)
   }
 
-  /** From network order to this machine's, which is little-endian; upper bits become 0. */
-  swap(dst: Register, width: 16 | 32): this {
-    return this.#emit(0xdc, dst, 0, 0, width)
+  /** Converts between network order and host order (little-endian). Clears the upper bits. */
+  swap(dst: Register, width: typeof u16 | typeof u32): this {
+    return this.#emit(0xdc, dst.index, 0, 0, width === u16 ? 16 : 32)
   }
 
-  /** `dst` = memory at `base` + `offset`. */
+  /** `dst = *(base + offset)` */
   load(width: Width, dst: Register, base: Register, offset: number): this {
-    return this.#emit(0x61 | widths[width], dst, base, offset, 0)
+    return this.#emit(0x61 | widths[width], dst.index, base.index, offset, 0)
   }
 
-  /** Memory at `base` + `offset` = operand. */
+  /** `*(base + offset) = operand` */
   store(width: Width, base: Register, offset: number, operand: Operand): this {
     if (typeof operand === 'number')
-      return this.#emit(0x62 | widths[width], base, 0, offset, operand)
-    return this.#emit(0x63 | widths[width], base, operand.r, offset, 0)
+      return this.#emit(0x62 | widths[width], base.index, 0, offset, operand)
+    return this.#emit(0x63 | widths[width], base.index, operand.index, offset, 0)
   }
 
-  /** Adds a register to the 64 bits at `base` + `offset`, as one step for all processors. */
+  /** `*(u64 *)(base + offset) += src`, atomically. */
   atomicAdd(base: Register, offset: number, src: Register): this {
-    return this.#emit(0xdb, base, src, offset, 0)
+    return this.#emit(0xdb, base.index, src.index, offset, 0)
   }
 
-  /** `dst` = the map itself, as helpers want it. */
+  /** Loads a reference to a map, for use as a helper argument. */
   map(dst: Register, name: string): this {
     return this.#wide(dst, 1, 0, name) // BPF_PSEUDO_MAP_FD
   }
 
-  /** `dst` = address of the one value of an array map, plus `offset`: no look-up. */
+  /** Loads the address of the only value of an array map, plus `offset`. This avoids a lookup. */
   mapValue(dst: Register, name: string, offset: number): this {
     return this.#wide(dst, 2, offset, name) // BPF_PSEUDO_MAP_VALUE
   }
 
-  /** Calls a helper of the kernel. */
+  /** Calls a kernel helper. */
   helper(number: number): this {
     return this.#emit(0x85, 0, 0, 0, number)
   }
 
-  /** Calls a function of this program that starts at `label`. */
+  /** Calls the function that starts at `label`. */
   call(label: string): this {
     this.#jumps.push({ at: this.#instructions.length, label, call: true })
     return this.#emit(0x85, 0, 1, 0, 0) // BPF_PSEUDO_CALL
@@ -184,24 +208,24 @@ export class Assembler {
     return this.#jump(0x05, 0, 0, 0, label)
   }
 
-  /** Jumps when `left comparison right` on 64 bits; `set` is: they share a bit. */
+  /** Jumps to `label` if `left <comparison> right`, on 64 bits. */
   when(left: Register, comparison: Comparison, right: Operand, label: string): this {
     const op = comparisons[comparison] | 0x05
-    if (typeof right === 'number') return this.#jump(op, left, 0, right, label)
-    return this.#jump(op | registerOperand, left, right.r, 0, label)
+    if (typeof right === 'number') return this.#jump(op, left.index, 0, right, label)
+    return this.#jump(op | registerOperand, left.index, right.index, 0, label)
   }
 
-  /** The bytes, with all jumps resolved. @throws AssemblerError */
+  /** Resolves all jumps and returns the program. @throws AssemblerError */
   finish(): Program {
     for (const { at, label, call } of this.#jumps) {
       const target = this.#labels.get(label)
       const instruction = this.#instructions[at]
       if (target === undefined || instruction === undefined)
-        throw new AssemblerError(`no label ${label}`)
+        throw new AssemblerError(`label ${label} is not defined`)
       const distance = target - at - 1
       if (call) instruction.value = distance
       else if (distance > 0x7fff || distance < -0x8000)
-        throw new AssemblerError(`label ${label} is too far away`)
+        throw new AssemblerError(`label ${label} is out of range of a 16-bit jump`)
       else instruction.offset = distance
     }
     const code = new Uint8Array(this.#instructions.length * 8)
@@ -220,22 +244,22 @@ export class Assembler {
   }
 
   #arithmetic(op: number, dst: Register, operand: Operand): this {
-    if (typeof operand === 'number') return this.#emit(op, dst, 0, 0, operand)
-    return this.#emit(op | registerOperand, dst, operand.r, 0, 0)
+    if (typeof operand === 'number') return this.#emit(op, dst.index, 0, 0, operand)
+    return this.#emit(op | registerOperand, dst.index, operand.index, 0, 0)
   }
 
-  #jump(op: number, dst: Register, src: Register, value: number, label: string): this {
+  #jump(op: number, dst: number, src: number, value: number, label: string): this {
     this.#jumps.push({ at: this.#instructions.length, label: this.#fullName(label), call: false })
     return this.#emit(op, dst, src, 0, value)
   }
 
-  /** A 64-bit immediate takes two instructions. */
+  /** Emits a load of a 64-bit immediate, which takes two instructions. */
   #wide(dst: Register, kind: number, offset: number, map: string): this {
     this.#relocations.push({ at: this.#instructions.length, map })
-    return this.#emitRaw(0x18, dst | (kind << 4), 0, 0).#emitRaw(0, 0, 0, offset)
+    return this.#emitRaw(0x18, dst.index | (kind << 4), 0, 0).#emitRaw(0, 0, 0, offset)
   }
 
-  #emit(op: number, dst: Register, src: Register, offset: number, value: number): this {
+  #emit(op: number, dst: number, src: number, offset: number, value: number): this {
     return this.#emitRaw(op, dst | (src << 4), offset, value)
   }
 

@@ -1,6 +1,6 @@
 /**
- * bpf(2): maps and programs. Offsets are those of union bpf_attr, struct bpf_prog_info and struct
- * bpf_map_info in linux/bpf.h.
+ * Bindings for bpf(2): maps and programs. The offsets are those of union bpf_attr, struct bpf_prog_info and
+ * struct bpf_map_info in linux/bpf.h.
  */
 import { release } from 'node:os'
 import { DatapathError } from '../datapath.ts'
@@ -28,27 +28,28 @@ const mapTypes = { hash: 1, array: 2, recent: 9, prefix: 11 } as const
 /** BPF_F_NO_PREALLOC for hashes and tries, BPF_F_MMAPABLE for arrays. */
 const mapFlags = { hash: 1, array: 1024, recent: 0, prefix: 1 } as const
 const noExist = 1
-/** Entries read at once. */
+/** The number of entries that one batch lookup reads. */
 const batchSize = 4_096
 const nameMax = 15
 const logSize = 1 << 20
-/** Not GPL: the programs call no helper that asks for it. */
+/** The programs call no GPL-only helper, so they need no GPL-compatible licence. */
 const license = 'Apache-2.0\0'
 
+/** The parameters of a map. */
 export interface MapShape {
   readonly name: string
-  /** `recent` is a hash that, when it is full, forgets what was not used for longest. */
+  /** `recent` is an LRU hash. `prefix` is a longest-prefix-match trie. */
   readonly type: keyof typeof mapTypes
   readonly keySize: number
   readonly valueSize: number
   readonly count: number
 }
 
-/** Where the attributes of a call, and what they point to, are written. */
+/** Native memory for the attributes of a call and for the data that they point to. */
 class Attributes {
   readonly #arena: Arena = arena(1 << 17)
 
-  /** The buffer beside the attributes, for keys, values and answers. */
+  /** The offset of the data buffer for keys, values and results. */
   readonly buffer = 4096
 
   get bytes(): Uint8Array {
@@ -90,13 +91,13 @@ class Attributes {
 
 let attributes: Attributes | undefined
 
-/** Attributes of a call, all zero; each call uses them anew. */
+/** Returns zeroed attributes for a call. All calls share the same memory. */
 export function beginCall(): Attributes {
   attributes ??= new Attributes()
   return attributes.clear()
 }
 
-/** What a process lacks that may not use eBPF, on a kernel of this release. */
+/** Returns the remedy for a permission error from bpf(2) on the given kernel release. */
 export function permissionAdvice(kernel: string): string {
   const rights = 'run as root with CAP_BPF and CAP_NET_ADMIN'
   const [major = 0, minor = 0] = kernel.split('.').map(Number)
@@ -104,8 +105,8 @@ export function permissionAdvice(kernel: string): string {
   return `${rights}, and with CAP_SYS_RESOURCE or an unlimited RLIMIT_MEMLOCK (LimitMEMLOCK=infinity)`
 }
 
-/** An error that says what to do, for those that a user can do something about. */
-export function refusal(what: string, result: number): DatapathError {
+/** Converts a negative result of bpf(2) to an error, with a remedy if the user can fix the cause. */
+export function bpfError(what: string, result: number): DatapathError {
   const code = errnoName(-result)
   if (code === 'EPERM' || code === 'EACCES')
     return new DatapathError(code, `${what}: ${code}: ${permissionAdvice(release())}`)
@@ -114,7 +115,7 @@ export function refusal(what: string, result: number): DatapathError {
   return new DatapathError(code, `${what}: ${code}`)
 }
 
-/** Some keys and their values, one behind the other. */
+/** The result of a batch lookup: `count` keys and `count` values, each packed in an array. */
 export interface Batch {
   readonly keys: Arena
   readonly values: Arena
@@ -122,13 +123,13 @@ export interface Batch {
   readonly isLast: boolean
 }
 
-/** A map of the kernel. Keys and values pass through buffers that each call uses anew. */
+/** An eBPF map. Keys and values are passed through buffers that every call reuses. */
 export class BpfMap {
   readonly fd: number
   readonly shape: MapShape
   readonly #key: Arena
   readonly #value: Arena
-  #batch: { readonly keys: Arena; readonly values: Arena; readonly place: Arena } | undefined
+  #batch: { readonly keys: Arena; readonly values: Arena; readonly cursor: Arena } | undefined
 
   constructor(fd: number, shape: MapShape) {
     this.fd = fd
@@ -137,7 +138,7 @@ export class BpfMap {
     this.#value = arena(4096)
   }
 
-  /** Write the key here before a call; read it here after `nextKey`. */
+  /** The key buffer. Write the key here before a call. */
   get keyWords(): Uint32Array {
     return this.#key.words
   }
@@ -146,40 +147,43 @@ export class BpfMap {
     return this.#value.view
   }
 
-  /** False when the key is not there. */
+  /** Looks up the key and fills the value buffer. Returns false if the key does not exist. */
   lookup(): boolean {
     const result = this.#call(command.lookup, this.#key.address, 0)
-    if (result < 0 && errnoName(-result) !== 'ENOENT') throw this.#refusal('look-up', result)
+    if (result < 0 && errnoName(-result) !== 'ENOENT') throw this.#error('lookup', result)
     return result >= 0
   }
 
-  /** Stores key and value; with `fresh` false says that the key is there already. */
-  update(fresh = false): boolean {
-    const result = this.#call(command.update, this.#key.address, fresh ? noExist : 0)
-    if (fresh && result < 0 && errnoName(-result) === 'EEXIST') return false
+  /** Stores the key and the value. With `onlyIfAbsent`, returns false if the key already exists. */
+  update(onlyIfAbsent = false): boolean {
+    const result = this.#call(command.update, this.#key.address, onlyIfAbsent ? noExist : 0)
+    if (onlyIfAbsent && result < 0 && errnoName(-result) === 'EEXIST') return false
     if (result >= 0) return true
-    // A full hash says E2BIG: linux/kernel/bpf/hashtab.c.
+    // A full hash map returns E2BIG (linux/kernel/bpf/hashtab.c).
     if (errnoName(-result) === 'E2BIG')
-      throw new DatapathError('ENOSPC', `${this.shape.name} is full: remove some first`)
-    throw this.#refusal('update', result)
+      throw new DatapathError(
+        'ENOSPC',
+        `map ${this.shape.name} is full: remove unused entries first`,
+      )
+    throw this.#error('update', result)
   }
 
-  /** No such key is no error. */
+  /** Removes the key. A missing key is not an error. */
   remove(): void {
     const result = this.#call(command.remove, this.#key.address, 0)
-    if (result < 0 && errnoName(-result) !== 'ENOENT') throw this.#refusal('removal', result)
+    if (result < 0 && errnoName(-result) !== 'ENOENT') throw this.#error('removal', result)
   }
 
-  /** All keys; each is valid until the next. Keys that change meanwhile may be missed or come twice. */
+  /** Iterates over all keys. Keys that change during the iteration may be skipped or repeated. */
   *keys(): Iterable<Uint32Array> {
     let from = 0
-    const words = this.shape.keySize / 4
-    // A hash that changes all the time could go on for ever.
+    const log = this.shape.keySize / 4
+    // The bound ends the iteration even if the map keeps changing.
     for (let round = 0; round < 2 * this.shape.count; round++) {
       const attr = beginCall().u32(0, this.fd).pointer(8, from).pointer(16, this.#value.address)
       const result = attr.call(command.nextKey, 32)
       if (result < 0) return
-      const key = this.#value.words.slice(0, words)
+      const key = this.#value.words.slice(0, log)
       yield key
       this.#key.words.set(key)
       from = this.#key.address
@@ -187,35 +191,35 @@ export class BpfMap {
   }
 
   /**
-   * All keys and values, many at once, each valid until anybody asks for more (Linux 5.6 and later).
-   * Those that change meanwhile may be missed or come twice.
+   * Iterates over all keys and values in batches (Linux 5.6 or later). A batch is valid until the next batch
+   * of this map is read. Entries that change during the iteration may be skipped or repeated.
    */
   *batches(): Iterable<Batch> {
     const { keySize, valueSize, count: size } = this.shape
-    // Memory is never given back: all who read the map share it.
+    // Native memory is never freed, so all readers of the map share these buffers.
     this.#batch ??= {
       keys: arena(keySize * batchSize),
       values: arena(valueSize * batchSize),
-      place: arena(4096),
+      cursor: arena(4096),
     }
-    const { keys, values, place } = this.#batch
+    const { keys, values, cursor } = this.#batch
     let next: number | undefined
     for (let round = 0; round < 2 * size; round++) {
-      if (next !== undefined) place.view.setUint32(0, next, true)
+      if (next !== undefined) cursor.view.setUint32(0, next, true)
       const attr = beginCall()
-        .pointer(0, next === undefined ? 0 : place.address)
-        .pointer(8, place.address)
+        .pointer(0, next === undefined ? 0 : cursor.address)
+        .pointer(8, cursor.address)
       attr.pointer(16, keys.address).pointer(24, values.address).u32(32, batchSize).u32(36, this.fd)
       const result = attr.call(command.lookupBatch, 56)
       const isLast = result < 0 && errnoName(-result) === 'ENOENT'
-      if (result < 0 && !isLast) throw this.#refusal('reading', result)
-      next = place.view.getUint32(0, true)
+      if (result < 0 && !isLast) throw this.#error('reading', result)
+      next = cursor.view.getUint32(0, true)
       yield { keys, values, count: attr.view.getUint32(32, true), isLast }
       if (isLast) return
     }
   }
 
-  /** Puts in all that another map with such keys has, but what is there already; shorter values end in 0. */
+  /** Copies the entries of `other` whose keys are not in this map. Shorter values are padded with zeros. */
   copyFrom(other: BpfMap, convert?: (value: DataView) => void): void {
     const { keySize, valueSize } = other.shape
     this.#value.bytes.fill(0)
@@ -228,7 +232,7 @@ export class BpfMap {
       }
   }
 
-  /** The whole of an array map as memory. */
+  /** Maps the contents of an array map into memory. */
   share(): Arena {
     return mapShare(this.fd, this.shape.valueSize * this.shape.count)
   }
@@ -239,17 +243,17 @@ export class BpfMap {
 
   #call(number: number, key: number, flags: number): number {
     const attr = beginCall().u32(0, this.fd).pointer(8, key).u32(24, flags)
-    // A removal must not name a value.
+    // The kernel rejects a delete call that has a value pointer.
     if (number !== command.remove) attr.pointer(16, this.#value.address)
     return attr.call(number, 32)
   }
 
-  #refusal(what: string, result: number): DatapathError {
-    return refusal(`${what} in map ${this.shape.name}`, result)
+  #error(what: string, result: number): DatapathError {
+    return bpfError(`${what} in map ${this.shape.name}`, result)
   }
 }
 
-/** @throws DatapathError */
+/** Creates a map. @throws DatapathError */
 export function createMap(shape: MapShape): BpfMap {
   const attr = beginCall()
     .u32(0, mapTypes[shape.type])
@@ -257,13 +261,13 @@ export function createMap(shape: MapShape): BpfMap {
     .u32(8, shape.valueSize)
   attr.u32(12, shape.count).u32(16, mapFlags[shape.type]).text(28, shape.name)
   const fd = attr.call(command.mapCreate, 72)
-  if (fd < 0) throw refusal(`creating map ${shape.name}`, fd)
+  if (fd < 0) throw bpfError(`creating map ${shape.name}`, fd)
   return new BpfMap(fd, shape)
 }
 
 /**
- * The map with this id if it has one of these shapes; otherwise undefined. One that forgets may be of
- * any size.
+ * Opens the map with the given id. Returns undefined unless it has one of the given shapes. An LRU map may
+ * have any capacity.
  */
 export function openMap(id: number, shapes: readonly MapShape[]): BpfMap | undefined {
   const fd = beginCall().u32(0, id).call(command.mapById, 12)
@@ -287,10 +291,10 @@ export function openMap(id: number, shapes: readonly MapShape[]): BpfMap | undef
 }
 
 let codeArena: Arena | undefined
-/** Attempts to load a program, as many as libbpf makes. */
+/** The number of attempts to load a program. libbpf uses the same number. */
 const loadsMax = 5
 
-/** Loads a tc program. @throws DatapathError with the verifier's words */
+/** Loads a tc program and returns its descriptor. @throws DatapathError with the verifier log */
 export function loadProgram(
   name: string,
   program: Program,
@@ -302,7 +306,8 @@ export function loadProgram(
   const view = new DataView(code.buffer, code.byteOffset, code.byteLength)
   for (const { at, map } of program.relocations) {
     const fd = maps[map]?.fd
-    if (fd === undefined) throw new DatapathError('EINVAL', `program ${name} needs a map ${map}`)
+    if (fd === undefined)
+      throw new DatapathError('EINVAL', `program ${name} refers to the missing map ${map}`)
     view.setInt32(at * 8 + 4, fd, true)
   }
   codeArena.bytes.set(Buffer.from(license), logSize)
@@ -310,24 +315,21 @@ export function loadProgram(
   if (typed >= 0) return typed
   const first = load(name, program.code.length / 8, codeArena, 0)
   if (first >= 0) return first
-  // The log of a million steps says no more than that.
+  // The log of a million verifier steps would add nothing useful.
   if (errnoName(-first) === 'E2BIG')
     throw new DatapathError(
       'E2BIG',
-      `program ${name} is too complex for this kernel: use a newer one, or one with CONFIG_DEBUG_INFO_BTF`,
+      `program ${name} is too complex for this kernel: use a newer kernel, or enable CONFIG_DEBUG_INFO_BTF`,
     )
-  // Again with a log: written always, it would cost more than the check itself.
+  // Retry with a log. Logging costs more than verifying, so the first attempt runs without it.
   const second = load(name, program.code.length / 8, codeArena, 1)
   if (second >= 0) return second
-  const words = logText(codeArena)
-  const { code: errno, message } = refusal(`loading program ${name}`, second)
-  throw new DatapathError(
-    errno,
-    words === '' ? message : `${message}; the verifier says:\n${words}`,
-  )
+  const log = logText(codeArena)
+  const { code: errno, message } = bpfError(`loading program ${name}`, second)
+  throw new DatapathError(errno, log === '' ? message : `${message}; verifier log:\n${log}`)
 }
 
-/** With the types of its functions, which spares the verifier much. Negative where that cannot be. */
+/** Loads a program with BTF, which saves most of the verifier's work. Returns a negative number on failure. */
 function loadTyped(name: string, program: Program, memory: Arena): number {
   if (!program.functions.some(({ isGlobal }) => isGlobal)) return -1
   const { types, functions } = describeFunctions(program)
@@ -358,14 +360,14 @@ function load(
     attr.u32(72, typed.typesFd).u32(76, 8).pointer(80, attr.address(attr.buffer))
     attr.u32(88, typed.functions.length / 2)
   }
-  // A signal, as a profiler sends them, breaks off the kernel's check of a program.
+  // A signal, for example from a profiler, interrupts the verifier.
   for (let attempt = 1; ; attempt++) {
     const fd = attr.call(command.programLoad, 96)
     if (fd >= 0 || errnoName(-fd) !== 'EAGAIN' || attempt === loadsMax) return fd
   }
 }
 
-/** The end of what the verifier wrote: its complaint, and how it came there. */
+/** Returns the end of the verifier log: the error and the instructions that led to it. */
 function logText(memory: Arena): string {
   const end = memory.bytes.indexOf(0)
   const text = Buffer.from(memory.bytes.subarray(0, Math.min(end, logSize)))
@@ -374,14 +376,17 @@ function logText(memory: Arena): string {
   return text.slice(-2000)
 }
 
-/** `name` is at most 15 characters; `mapIds` of at most 16 maps, in the order of their use. */
+/**
+ * Information about a loaded program. `name` has at most 15 characters. `mapIds` lists at most 16 maps, in
+ * order of first use.
+ */
 export interface ProgramDetails {
   readonly id: number
   readonly name: string
   readonly mapIds: readonly number[]
 }
 
-/** What the kernel knows of a program, by the id that tc tells; undefined when it is gone. */
+/** Returns information about the program with this id, or undefined if it no longer exists. */
 export function describeProgram(id: number): ProgramDetails | undefined {
   const fd = openProgram(id)
   if (fd === undefined) return undefined
@@ -390,13 +395,13 @@ export function describeProgram(id: number): ProgramDetails | undefined {
   return details
 }
 
-/** A descriptor of a loaded program; undefined when it is gone. */
+/** Returns a descriptor of the program with this id, or undefined if it no longer exists. */
 export function openProgram(id: number): number | undefined {
   const fd = beginCall().u32(0, id).call(command.programById, 12)
   return fd < 0 ? undefined : fd
 }
 
-/** The same of a program by its descriptor. @throws DatapathError */
+/** Returns information about the program with this descriptor. @throws DatapathError */
 export function describeProgramFd(fd: number): ProgramDetails {
   const idsMax = 16
   const { bytes, view, buffer } = info(fd, 80, (attr) => {
@@ -418,11 +423,11 @@ function info(fd: number, size: number, prepare?: (attr: Attributes) => void): A
   prepare?.(attr)
   attr.u32(0, fd).u32(4, size).pointer(8, attr.address(attr.buffer))
   const result = attr.call(command.infoByFd, 16)
-  if (result < 0) throw refusal('reading what the kernel has', result)
+  if (result < 0) throw bpfError('reading information about an eBPF object', result)
   return attr
 }
 
-/** Runs a program on a frame, `repeat` times; says its result, the frame after, and mean ns. */
+/** Runs a program on a frame `repeat` times. Returns its result, the output frame and the mean run time. */
 export function testRun(
   fd: number,
   frame: Uint8Array,
@@ -434,7 +439,7 @@ export function testRun(
   attr.u32(0, fd).u32(8, frame.length).u32(12, 32_768)
   attr.pointer(16, attr.address(input)).pointer(24, attr.address(output)).u32(32, repeat)
   const result = attr.call(command.testRun, 80)
-  if (result < 0) throw refusal('running a program', result)
+  if (result < 0) throw bpfError('running a program', result)
   const size = attr.view.getUint32(12, true)
   return {
     result: attr.view.getUint32(4, true),

@@ -1,26 +1,29 @@
 /**
- * The types of a program's functions, in the BPF Type Format (linux/btf.h, Documentation/bpf/btf.rst).
- * They are told for one reason: a function of global linkage is checked once, by its type, where another
- * is checked anew for each call. Only a kernel that has types of its own takes them.
+ * Function signatures in the BPF Type Format (linux/btf.h, Documentation/bpf/btf.rst).
+ *
+ * The signatures exist only to reduce the verifier's work. It checks a global function once, against its
+ * signature, but checks a static function again for every call. Only a kernel that was built with BTF accepts
+ * them.
  */
 import type { Program } from './assembler.ts'
 
-// BTF_KIND_…, in the highest byte of `info`; BTF_FUNC_GLOBAL
+// BTF_KIND_* values, which go into the highest byte of `info`, and BTF_FUNC_GLOBAL.
 const kind = { int: 1, pointer: 2, struct: 4, func: 12, prototype: 13 } as const
 const globalLinkage = 1
 const magicAndVersion = 0x0001_eb9f
 const headerSize = 24
-/** Types are numbered from 1, in their order. */
+/** Type ids. BTF numbers the types from 1 in order of definition. */
 const id = { int: 1, context: 2, pointer: 3, unchecked: 4, global: 5, firstFunction: 6 } as const
 
+/** The BTF data of a program. */
 export interface FunctionTypes {
-  /** For BPF_BTF_LOAD. */
+  /** The input for BPF_BTF_LOAD. */
   readonly types: Uint8Array
-  /** struct bpf_func_info for each function: its first instruction, and its type. */
+  /** One struct bpf_func_info per function: its first instruction and its type id. */
   readonly functions: Uint32Array
 }
 
-/** A global function takes the context and a number, and returns a number. */
+/** Builds the BTF data. A global function takes the context and an integer, and returns an integer. */
 export function describeFunctions({ functions }: Program): FunctionTypes {
   let names = '\0'
   const name = (text: string): number => {
@@ -33,10 +36,10 @@ export function describeFunctions({ functions }: Program): FunctionTypes {
     ...[0, kind.pointer << 24, id.context],
     ...[0, (kind.prototype << 24) | 1, id.int, name('context'), id.pointer],
     ...[0, (kind.prototype << 24) | 2, id.int, name('context'), id.pointer, name('value'), id.int],
-    ...functions.flatMap((one) => [
-      name(one.name),
-      (kind.func << 24) | (one.isGlobal ? globalLinkage : 0),
-      one.isGlobal ? id.global : id.unchecked,
+    ...functions.flatMap((fn) => [
+      name(fn.name),
+      (kind.func << 24) | (fn.isGlobal ? globalLinkage : 0),
+      fn.isGlobal ? id.global : id.unchecked,
     ]),
   ]
   const size = 4 * words.length

@@ -48,7 +48,7 @@ import { Programs, raiseMemoryLimit } from './load.ts'
 import { closeMaps, createMaps, leaveOutgrown, type Maps } from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
-import { joinAgain } from './recirculate.ts'
+import { mergeRecircState } from './recirculate.ts'
 import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
 
 const debug = createDebug('midonet:datapath')
@@ -255,7 +255,7 @@ class KernelDatapath implements EbpfDatapath {
       this.#key[2] = raw.tunnelSrc
       const { packet, reason, offload } = raw
       if (raw.again === 0) this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
-      else joinAgain(this.#key, raw.again)
+      else mergeRecircState(this.#key, raw.again)
       count++
       handle({ reason, packet, key: this.#key, keyComplete: raw.inPort !== 0, offload })
     }
@@ -281,7 +281,7 @@ class KernelDatapath implements EbpfDatapath {
       upcalls: counter(table.upcalls),
       lost: counter(table.lost) + overrun,
       misses: counter(table.misses),
-      portless: counter(table.portless),
+      portless: counter(table.noFreePort),
     }
   }
 

@@ -3,7 +3,7 @@ import type { Action } from '../../packet/action.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
 import { wordsOfAddress } from '../nat-choice.ts'
-import { ctFlags, ctGiven, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
+import { ctFlags, ctPresent, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
 /** How a list ends. `id` is 0 where the packet ends with `ct`. */
 export interface Recirculation {
@@ -51,12 +51,12 @@ export function encodeRecirculation(
   if (ct === undefined) return
   const { zone, owner, mark } = ct
   view.setUint32(at + ctSlot.zone, zone, true)
-  view.setUint32(at + ctSlot.counted, owner ?? zone, true)
+  view.setUint32(at + ctSlot.limitZone, owner ?? zone, true)
   view.setUint32(at + ctSlot.mark, mark?.value ?? 0, true)
   view.setUint32(at + ctSlot.markMask, mark?.mask ?? 0, true)
   view.setUint8(
-    at + ctSlot.given,
-    (owner === undefined ? 0 : ctGiven.owner) | (mark ? ctGiven.mark : 0),
+    at + ctSlot.present,
+    (owner === undefined ? 0 : ctPresent.owner) | (mark ? ctPresent.mark : 0),
   )
 }
 
@@ -75,13 +75,13 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const at = bytes[0] === slot.natRange ? entry.slotSize : 0
   const word = (offset: number): number => view.getUint32(at + offset, true)
-  const [flags, named] = [view.getUint8(at + ctSlot.flags), view.getUint8(at + ctSlot.given)]
+  const [flags, named] = [view.getUint8(at + ctSlot.flags), view.getUint8(at + ctSlot.present)]
   const id = view.getUint16(at + ctSlot.recirculation, true)
   const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const ct: CtAction = {
     ...{ kind: 'ct', zone: word(ctSlot.zone), commit: (flags & ctFlags.commit) !== 0 },
-    ...((named & ctGiven.mark) !== 0 && { mark }),
-    ...((named & ctGiven.owner) !== 0 && { owner: word(ctSlot.counted) }),
+    ...((named & ctPresent.mark) !== 0 && { mark }),
+    ...((named & ctPresent.owner) !== 0 && { owner: word(ctSlot.limitZone) }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),
   }
   return [

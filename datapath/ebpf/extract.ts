@@ -1,185 +1,278 @@
 /**
- * Reads a packet's flow key, by the rules that stand above `extractKey` in packet/extract.ts. The
- * frame is read in place. When its start is not contiguous it is made so, once, and read again.
+ * The emitter of the flow key parser. It follows the rules of `extractKey` in packet/extract.ts. The frame is
+ * read in place. If its headers are not in the linear part of the skb, they are pulled once and parsing
+ * restarts.
+ *
+ * Registers: `skb`, `frame`, `frameEnd` and `header`.
  */
-import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
-import { type Assembler, r0, r1, r2, r3, r4, r7, r8, r9 } from './assembler.ts'
-import { context, helper, placeNone, stack, wireVlan } from './kernel.ts'
+
+import {
+  etherTypeArp,
+  etherTypeIpv4,
+  etherTypeIpv6,
+  etherTypeVlan,
+  protoIcmp,
+  protoIcmpv6,
+  protoSctp,
+  protoTcp,
+  protoUdp,
+} from '../../packet/extract.ts'
+import { fragFirst, fragLater } from '../../packet/flow-key.ts'
+import {
+  arpShaHighWord,
+  arpShaLowWord,
+  arpThaHighWord,
+  arpThaLowWord,
+  ethDstHighWord,
+  ethDstLowWord,
+  etherTypeWord,
+  ethSrcHighWord,
+  ethSrcLowWord,
+  flagsWord,
+  inPortWord,
+  ipDstWord,
+  ipHeaderWord,
+  ipSrcWord,
+  portsWord,
+  vlanPresentBit,
+  vlanWord,
+} from '../../packet/key-fields.ts'
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r7,
+  r8,
+  r9,
+  u8,
+  u16,
+  u32,
+} from './assembler.ts'
+import { context, helper, keyWordAt, kindNone, skb, stack, wireVlan } from './kernel.ts'
 import { callWalk, extensions } from './walk.ts'
 
-/** As far into a frame as any field stands: Ethernet, a tag, IPv4 with all options, TCP to its flags. */
+/** Points to the start of the frame. */
+const frame = r7
+/** Points to the end of the frame's linear part. */
+const frameEnd = r8
+/** Points to the header that is being parsed. */
+const header = r9
+
+/** The most bytes that the parser reads: Ethernet, a tag, IPv4 with all options, and TCP up to its flags. */
 const headersMax = 14 + 4 + 60 + 14
 
-const word = (index: number): number => stack.key + 4 * index
-
-/** Ends at the label `extracted`; jumps to `drop` when there is no Ethernet header. */
+/**
+ * Fills `stack.key` and `stack.headers`, and ends at the label `extracted`.
+ *
+ *   key = 0; key.inPort = skb.ifindex
+ *   read:   parse Ethernet, then IPv4, IPv6 or ARP, then the transport header
+ *   short:  if (not pulled yet) { pull_data(); goto read }
+ *           if (the Ethernet header is truncated) goto drop
+ */
 export function emitExtract(a: Assembler): void {
-  // A zero that the verifier does not know for one: else it would take each set of fields that a
-  // packet can have for a case of its own, and go through all masks again for each.
-  a.load(32, 1, 6, context.len).op('xor', 1, r1)
-  // By halves: of a whole word it would tell what was stored from what was read.
-  for (let at = 0; at < 80; at += 4) a.store(32, 10, stack.key + at, r1)
-  a.store(32, 10, stack.place.l4, r1).store(32, 10, stack.place.proto, r1)
-  a.store(32, 10, stack.place.kind, placeNone).store(32, 10, stack.pulled, 0)
-  a.load(32, 1, 6, context.ifindex).store(32, 10, word(0), r1)
+  // This is an opaque zero: the verifier does not know its value. With a known zero, it would treat every
+  // combination of fields as a separate state, and check the mask lookup again for each.
+  a.load(u32, r1, skb, context.len).op('xor', r1, r1)
+  // Use 32-bit stores, because the verifier tracks the origin of a value in a full 64-bit slot.
+  for (let at = 0; at < 80; at += 4) a.store(u32, fp, stack.key + at, r1)
+  a.store(u32, fp, stack.headers.l4, r1).store(u32, fp, stack.headers.proto, r1)
+  a.store(u32, fp, stack.headers.kind, kindNone).store(u32, fp, stack.pulled, 0)
+  a.load(u32, r1, skb, context.ifindex).store(u32, fp, keyWordAt(inPortWord), r1)
 
-  a.label('read').load(32, 7, 6, context.data).load(32, 8, 6, context.dataEnd)
+  a.label('read').load(u32, frame, skb, context.data).load(u32, frameEnd, skb, context.dataEnd)
   emitEthernet(a)
-  a.when(2, 'eq', etherTypeIpv4, 'ipv4')
-    .when(2, 'eq', etherTypeIpv6, 'ipv6')
-    .when(2, 'eq', etherTypeArp, 'arp')
+  a.when(r2, 'eq', etherTypeIpv4, 'ipv4')
+    .when(r2, 'eq', etherTypeIpv6, 'ipv6')
+    .when(r2, 'eq', etherTypeArp, 'arp')
   a.jump('extracted')
   emitIpv4(a)
   emitIpv6(a)
   emitTransport(a)
   emitArp(a)
 
-  a.label('short').load(32, 1, 10, stack.pulled).when(1, 'ne', 0, 'truncated')
-  a.store(32, 10, stack.pulled, 1).mov(1, { r: 6 }).load(32, 2, 6, context.len)
-  a.when(2, 'le', headersMax, 'pull').mov(2, headersMax)
-  a.label('pull').helper(helper.pullData).when(0, 'eq', 0, 'read').jump('failed')
-  a.label('truncated').load(32, 1, 6, context.len).when(1, 'lt', 14, 'drop')
+  a.label('short').load(u32, r1, fp, stack.pulled).when(r1, 'ne', 0, 'truncated')
+  a.store(u32, fp, stack.pulled, 1).mov(r1, skb).load(u32, r2, skb, context.len)
+  a.when(r2, 'le', headersMax, 'pull').mov(r2, headersMax)
+  a.label('pull').helper(helper.pullData).when(r0, 'eq', 0, 'read').jump('failed')
+  a.label('truncated').load(u32, r1, skb, context.len).when(r1, 'lt', 14, 'drop')
   a.label('extracted')
 }
 
-/** Goes on with r9 at the header behind and r2 its type; a frame with no more to read is done. */
+/** Parses Ethernet and one VLAN tag. Falls through with `header` at the next header and its EtherType in r2. */
 function emitEthernet(a: Assembler): void {
-  need(a, 7, 14)
-  loadSwapped(a, 16, 1, 7, 0).store(32, 10, word(3), r1)
-  loadSwapped(a, 32, 1, 7, 2).store(32, 10, word(4), r1)
-  loadSwapped(a, 16, 1, 7, 6).store(32, 10, word(5), r1)
-  loadSwapped(a, 32, 1, 7, 8).store(32, 10, word(6), r1)
-  loadSwapped(a, 16, 2, 7, 12)
-  a.mov(9, r7).op('add', 9, 14).store(32, 10, stack.place.l3, 14)
+  need(a, frame, 14)
+  loadSwapped(a, u16, r1, frame, 0).store(u32, fp, keyWordAt(ethDstHighWord), r1)
+  loadSwapped(a, u32, r1, frame, 2).store(u32, fp, keyWordAt(ethDstLowWord), r1)
+  loadSwapped(a, u16, r1, frame, 6).store(u32, fp, keyWordAt(ethSrcHighWord), r1)
+  loadSwapped(a, u32, r1, frame, 8).store(u32, fp, keyWordAt(ethSrcLowWord), r1)
+  loadSwapped(a, u16, r2, frame, 12)
+  a.mov(header, frame).op('add', header, 14).store(u32, fp, stack.headers.l3, 14)
 
-  // The kernel keeps the outermost tag beside the frame, mostly.
-  a.load(32, 1, 6, context.vlanPresent).when(1, 'eq', 0, 'inline')
-  a.load(32, 1, 6, context.vlanProto).when(1, 'eq', wireVlan, 'tag')
-  a.store(32, 10, word(8), 0x88a8).jump('extracted')
-  a.label('tag').load(32, 1, 6, context.vlanTci).op('or', 1, 0x1000).op('and', 1, 0xffff)
-  a.store(32, 10, word(7), r1).jump('typed')
+  // The kernel usually keeps the outermost tag in the skb, outside the frame.
+  a.load(u32, r1, skb, context.vlanPresent).when(r1, 'eq', 0, 'inline')
+  a.load(u32, r1, skb, context.vlanProto).when(r1, 'eq', wireVlan, 'tag')
+  a.store(u32, fp, keyWordAt(etherTypeWord), 0x88a8).jump('extracted')
+  a.label('tag')
+    .load(u32, r1, skb, context.vlanTci)
+    .op('or', r1, vlanPresentBit)
+    .op('and', r1, 0xffff)
+  a.store(u32, fp, keyWordAt(vlanWord), r1).jump('typed')
 
-  a.label('inline').when(2, 'ne', 0x8100, 'typed').store(32, 10, word(8), r2)
-  need(a, 9, 4)
-  loadSwapped(a, 16, 1, 9, 0).op('or', 1, 0x1000).store(32, 10, word(7), r1)
-  loadSwapped(a, 16, 2, 9, 2)
-  a.op('add', 9, 4).store(32, 10, stack.place.l3, 18).store(32, 10, word(8), 0)
+  a.label('inline')
+    .when(r2, 'ne', etherTypeVlan, 'typed')
+    .store(u32, fp, keyWordAt(etherTypeWord), r2)
+  need(a, header, 4)
+  loadSwapped(a, u16, r1, header, 0)
+    .op('or', r1, vlanPresentBit)
+    .store(u32, fp, keyWordAt(vlanWord), r1)
+  loadSwapped(a, u16, r2, header, 2)
+  a.op('add', header, 4)
+    .store(u32, fp, stack.headers.l3, 18)
+    .store(u32, fp, keyWordAt(etherTypeWord), 0)
 
-  a.label('typed').when(2, 'lt', 0x600, 'extracted').store(32, 10, word(8), r2)
+  a.label('typed').when(r2, 'lt', 0x600, 'extracted').store(u32, fp, keyWordAt(etherTypeWord), r2)
 }
 
-/** To `transport` with r4 the protocol, r9 at its header. */
+/** Parses IPv4. Jumps to `transport` or `icmp` with the protocol in r4 and `header` at the transport header. */
 function emitIpv4(a: Assembler): void {
   a.label('ipv4')
-  need(a, 9, 20)
-  a.load(8, 3, 9, 0).op('and', 3, 15).op('shl', 3, 2).when(3, 'lt', 20, 'extracted')
-  loadSwapped(a, 32, 1, 9, 12).store(32, 10, word(10), r1)
-  loadSwapped(a, 32, 1, 9, 16).store(32, 10, word(14), r1)
-  a.load(8, 4, 9, 9).mov(2, r4)
-  a.load(8, 1, 9, 1).op('shl', 1, 8).op('or', 2, r1)
-  a.load(8, 1, 9, 8).op('shl', 1, 16).op('or', 2, r1).store(32, 10, word(9), r2)
-  a.store(32, 10, stack.place.kind, etherTypeIpv4).store(32, 10, stack.place.proto, r4)
-  loadSwapped(a, 16, 1, 9, 6).op('and', 1, 0x3fff).when(1, 'eq', 0, 'whole')
-  a.op('and', 1, 0x1fff).when(1, 'eq', 0, 'first')
-  a.store(8, 10, word(9) + 3, 2).jump('extracted')
-  a.label('first').store(8, 10, word(9) + 3, 1)
-  a.label('whole').load(32, 1, 10, stack.place.l3).op('add', 1, r3)
-  a.store(32, 10, stack.place.l4, r1).op('add', 9, r3)
-  a.when(4, 'eq', 1, 'icmp').jump('transport')
+  need(a, header, 20)
+  a.load(u8, r3, header, 0).op('and', r3, 15).op('shl', r3, 2).when(r3, 'lt', 20, 'extracted')
+  loadSwapped(a, u32, r1, header, 12).store(u32, fp, keyWordAt(ipSrcWord), r1)
+  loadSwapped(a, u32, r1, header, 16).store(u32, fp, keyWordAt(ipDstWord), r1)
+  a.load(u8, r4, header, 9).mov(r2, r4)
+  a.load(u8, r1, header, 1).op('shl', r1, 8).op('or', r2, r1)
+  a.load(u8, r1, header, 8)
+    .op('shl', r1, 16)
+    .op('or', r2, r1)
+    .store(u32, fp, keyWordAt(ipHeaderWord), r2)
+  a.store(u32, fp, stack.headers.kind, etherTypeIpv4).store(u32, fp, stack.headers.proto, r4)
+  loadSwapped(a, u16, r1, header, 6).op('and', r1, 0x3fff).when(r1, 'eq', 0, 'unfragmented')
+  a.op('and', r1, 0x1fff).when(r1, 'eq', 0, 'first')
+  a.store(u8, fp, keyWordAt(ipHeaderWord) + 3, fragLater).jump('extracted')
+  a.label('first').store(u8, fp, keyWordAt(ipHeaderWord) + 3, fragFirst)
+  a.label('unfragmented').load(u32, r1, fp, stack.headers.l3).op('add', r1, r3)
+  a.store(u32, fp, stack.headers.l4, r1).op('add', header, r3)
+  a.when(r4, 'eq', protoIcmp, 'icmp').jump('transport')
 }
 
+/** Parses IPv6, with the same exits as `emitIpv4`. */
 function emitIpv6(a: Assembler): void {
   a.label('ipv6')
-  need(a, 9, 40)
-  a.load(8, 4, 9, 6).mov(2, r4)
-  a.load(8, 1, 9, 7).op('shl', 1, 16).op('or', 2, r1)
-  loadSwapped(a, 16, 1, 9, 0).op('shr', 1, 4).op('and', 1, 0xff).op('shl', 1, 8).op('or', 2, r1)
-  a.store(32, 10, word(9), r2)
+  need(a, header, 40)
+  a.load(u8, r4, header, 6).mov(r2, r4)
+  a.load(u8, r1, header, 7).op('shl', r1, 16).op('or', r2, r1)
+  loadSwapped(a, u16, r1, header, 0)
+    .op('shr', r1, 4)
+    .op('and', r1, 0xff)
+    .op('shl', r1, 8)
+    .op('or', r2, r1)
+  a.store(u32, fp, keyWordAt(ipHeaderWord), r2)
   for (let index = 0; index < 8; index++)
-    loadSwapped(a, 32, 1, 9, 8 + 4 * index).store(32, 10, word(10 + index), r1)
-  a.store(32, 10, stack.place.kind, etherTypeIpv6).store(32, 10, stack.place.proto, r4)
-  a.load(32, 3, 10, stack.place.l3).op('add', 3, 40).store(32, 10, stack.place.l4, r3)
-  a.op('add', 9, 40).when(4, 'eq', 58, 'icmp').when(4, 'eq', 6, 'transport')
-  for (const header of extensions) a.when(4, 'eq', header, 'extensions')
+    loadSwapped(a, u32, r1, header, 8 + 4 * index).store(u32, fp, keyWordAt(ipSrcWord + index), r1)
+  a.store(u32, fp, stack.headers.kind, etherTypeIpv6).store(u32, fp, stack.headers.proto, r4)
+  a.load(u32, r3, fp, stack.headers.l3).op('add', r3, 40).store(u32, fp, stack.headers.l4, r3)
+  a.op('add', header, 40).when(r4, 'eq', protoIcmpv6, 'icmp').when(r4, 'eq', protoTcp, 'transport')
+  for (const number of extensions) a.when(r4, 'eq', number, 'extensions')
   a.jump('transport')
   emitExtensions(a)
 }
 
-/** Behind extension headers, bytes are copied: who knows how far in they are. */
+/** Parses what follows IPv6 extension headers. The offset is unbounded, so the bytes are copied by a helper. */
 function emitExtensions(a: Assembler): void {
   a.label('extensions')
   callWalk(a)
-  a.load(32, 1, 10, word(9)).op('and', 1, 0x00ff_ff00).op('or', 1, r0).store(32, 10, word(9), r1)
-  a.load(32, 2, 10, stack.place.l4).when(2, 'eq', 0, 'extracted')
-  a.load(32, 1, 10, stack.place.proto).when(1, 'eq', 58, 'copyIcmp').when(1, 'eq', 6, 'copyTcp')
-  a.when(1, 'eq', 17, 'copyPorts').when(1, 'ne', 132, 'extracted')
+  a.load(u32, r1, fp, keyWordAt(ipHeaderWord))
+    .op('and', r1, 0x00ff_ff00)
+    .op('or', r1, r0)
+    .store(u32, fp, keyWordAt(ipHeaderWord), r1)
+  a.load(u32, r2, fp, stack.headers.l4).when(r2, 'eq', 0, 'extracted')
+  a.load(u32, r1, fp, stack.headers.proto)
+    .when(r1, 'eq', protoIcmpv6, 'copyIcmp')
+    .when(r1, 'eq', protoTcp, 'copyTcp')
+  a.when(r1, 'eq', protoUdp, 'copyPorts').when(r1, 'ne', protoSctp, 'extracted')
   a.label('copyPorts')
   copy(a, 4)
-  a.label('copied').load(16, 1, 10, stack.block).swap(1, 16)
-  a.load(16, 2, 10, stack.block + 2)
-    .swap(2, 16)
-    .op('shl', 2, 16)
-    .op('or', 1, r2)
-  a.store(32, 10, word(18), r1).jump('extracted')
+  a.label('copied').load(u16, r1, fp, stack.block).swap(r1, u16)
+  a.load(u16, r2, fp, stack.block + 2)
+    .swap(r2, u16)
+    .op('shl', r2, 16)
+    .op('or', r1, r2)
+  a.store(u32, fp, keyWordAt(portsWord), r1).jump('extracted')
   a.label('copyTcp')
   copy(a, 14)
-  a.load(8, 1, 10, stack.block + 13)
-    .store(32, 10, word(19), r1)
+  a.load(u8, r1, fp, stack.block + 13)
+    .store(u32, fp, keyWordAt(flagsWord), r1)
     .jump('copied')
   a.label('copyIcmp')
   copy(a, 2)
-  a.load(8, 1, 10, stack.block)
-    .load(8, 2, 10, stack.block + 1)
-    .op('shl', 2, 16)
-  a.op('or', 1, r2).store(32, 10, word(18), r1).jump('extracted')
+  a.load(u8, r1, fp, stack.block)
+    .load(u8, r2, fp, stack.block + 1)
+    .op('shl', r2, 16)
+  a.op('or', r1, r2).store(u32, fp, keyWordAt(portsWord), r1).jump('extracted')
 }
 
-/** Copies bytes from offset r2 on; done where they end too early. */
+/** Copies bytes from packet offset r2 to `stack.block`. Ends parsing if the packet is too short. */
 function copy(a: Assembler, size: number): void {
-  a.mov(1, { r: 6 }).mov(3, { r: 10 }).op('add', 3, stack.block).mov(4, size)
-  a.helper(helper.loadBytes).when(0, 'ne', 0, 'extracted')
+  a.mov(r1, skb).mov(r3, fp).op('add', r3, stack.block).mov(r4, size)
+  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'extracted')
 }
 
-/** Ports, or ICMP's type and code. */
+/** Parses the ports and TCP flags, or the ICMP type and code. Expects the protocol in r4. */
 function emitTransport(a: Assembler): void {
-  a.label('transport').when(4, 'eq', 6, 'tcp')
-  a.when(4, 'eq', 17, 'ports').when(4, 'eq', 132, 'ports').jump('extracted')
+  a.label('transport').when(r4, 'eq', protoTcp, 'tcp')
+  a.when(r4, 'eq', protoUdp, 'ports').when(r4, 'eq', protoSctp, 'ports').jump('extracted')
   a.label('tcp')
-  need(a, 9, 14)
-  a.load(8, 1, 9, 13).store(32, 10, word(19), r1).jump('readPorts')
+  need(a, header, 14)
+  a.load(u8, r1, header, 13).store(u32, fp, keyWordAt(flagsWord), r1).jump('readPorts')
   a.label('ports')
-  need(a, 9, 4)
+  need(a, header, 4)
   a.label('readPorts')
-  a.load(16, 1, 9, 0).swap(1, 16).load(16, 2, 9, 2).swap(2, 16).op('shl', 2, 16).op('or', 1, r2)
-  a.store(32, 10, word(18), r1).jump('extracted')
+  a.load(u16, r1, header, 0)
+    .swap(r1, u16)
+    .load(u16, r2, header, 2)
+    .swap(r2, u16)
+    .op('shl', r2, 16)
+    .op('or', r1, r2)
+  a.store(u32, fp, keyWordAt(portsWord), r1).jump('extracted')
   a.label('icmp')
-  need(a, 9, 2)
-  a.load(8, 1, 9, 0).load(8, 2, 9, 1).op('shl', 2, 16).op('or', 1, r2)
-  a.store(32, 10, word(18), r1).jump('extracted')
+  need(a, header, 2)
+  a.load(u8, r1, header, 0).load(u8, r2, header, 1).op('shl', r2, 16).op('or', r1, r2)
+  a.store(u32, fp, keyWordAt(portsWord), r1).jump('extracted')
 }
 
+/** Parses ARP, but only for Ethernet and IPv4 addresses. */
 function emitArp(a: Assembler): void {
   a.label('arp')
-  need(a, 9, 28)
-  a.load(32, 1, 9, 0).when(1, 'ne', 0x0008_0100, 'extracted')
-  a.load(16, 1, 9, 4).when(1, 'ne', 0x0406, 'extracted')
-  a.store(32, 10, stack.place.kind, etherTypeArp)
-  loadSwapped(a, 16, 1, 9, 6).op('shl', 1, 16).store(32, 10, word(19), r1)
-  loadSwapped(a, 16, 1, 9, 8).store(32, 10, word(11), r1)
-  loadSwapped(a, 32, 1, 9, 10).store(32, 10, word(12), r1)
-  loadSwapped(a, 32, 1, 9, 14).store(32, 10, word(10), r1)
-  loadSwapped(a, 16, 1, 9, 18).store(32, 10, word(15), r1)
-  loadSwapped(a, 32, 1, 9, 20).store(32, 10, word(16), r1)
-  loadSwapped(a, 32, 1, 9, 24).store(32, 10, word(14), r1).jump('extracted')
+  need(a, header, 28)
+  a.load(u32, r1, header, 0).when(r1, 'ne', 0x0008_0100, 'extracted')
+  a.load(u16, r1, header, 4).when(r1, 'ne', 0x0406, 'extracted')
+  a.store(u32, fp, stack.headers.kind, etherTypeArp)
+  loadSwapped(a, u16, r1, header, 6).op('shl', r1, 16).store(u32, fp, keyWordAt(flagsWord), r1)
+  loadSwapped(a, u16, r1, header, 8).store(u32, fp, keyWordAt(arpShaHighWord), r1)
+  loadSwapped(a, u32, r1, header, 10).store(u32, fp, keyWordAt(arpShaLowWord), r1)
+  loadSwapped(a, u32, r1, header, 14).store(u32, fp, keyWordAt(ipSrcWord), r1)
+  loadSwapped(a, u16, r1, header, 18).store(u32, fp, keyWordAt(arpThaHighWord), r1)
+  loadSwapped(a, u32, r1, header, 20).store(u32, fp, keyWordAt(arpThaLowWord), r1)
+  loadSwapped(a, u32, r1, header, 24).store(u32, fp, keyWordAt(ipDstWord), r1).jump('extracted')
 }
 
-/** Goes on when `size` bytes from the pointer on can be read, otherwise to `short`. Uses r1. */
-function need(a: Assembler, pointer: 7 | 9, size: number): void {
-  a.mov(1, pointer === 7 ? r7 : r9)
-    .op('add', 1, size)
-    .when(1, 'gt', r8, 'short')
+/** Jumps to `short` unless `size` bytes at `pointer` are readable. Clobbers r1. */
+function need(a: Assembler, pointer: Register, size: number): void {
+  a.mov(r1, pointer).op('add', r1, size).when(r1, 'gt', frameEnd, 'short')
 }
 
-function loadSwapped(a: Assembler, width: 16 | 32, dst: 1 | 2, base: 7 | 9, at: number): Assembler {
+function loadSwapped(
+  a: Assembler,
+  width: typeof u16 | typeof u32,
+  dst: Register,
+  base: Register,
+  at: number,
+): Assembler {
   return a.load(width, dst, base, at).swap(dst, width)
 }

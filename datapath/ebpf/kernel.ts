@@ -1,7 +1,13 @@
-/** What the programs know of the kernel, and the layout of their stack. */
-import { type Assembler, r2 } from './assembler.ts'
+/** Kernel ABI constants, the shared register roles and the stack layout of the datapath programs. */
+import { type Assembler, r1, r2, r6, r7 } from './assembler.ts'
 
-/** Bytes from the start of struct __sk_buff, linux/bpf.h. */
+/** Points to the packet's struct __sk_buff in every function of every program. */
+export const skb = r6
+
+/** Points to the current action slot while the actions of a flow run. */
+export const action = r7
+
+/** Field offsets of struct __sk_buff (linux/bpf.h). */
 export const context = {
   len: 0,
   packetType: 4,
@@ -14,11 +20,11 @@ export const context = {
   tcIndex: 44,
   data: 76,
   dataEnd: 80,
-  /** What each segment carries of a packet still to be cut; 0 for others. */
+  /** The payload size of each segment of a GSO packet, or 0 for other packets. */
   gsoSize: 176,
 } as const
 
-/** Numbers of enum bpf_func_id, linux/bpf.h. */
+/** Helper numbers from enum bpf_func_id (linux/bpf.h). */
 export const helper = {
   mapLookup: 1,
   mapUpdate: 2,
@@ -44,49 +50,57 @@ export const helper = {
   ktimeCoarse: 160,
 } as const
 
-/** BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR, BPF_F_MARK_MANGLED_0 of linux/bpf.h. */
-export const checksumFlags = { recompute: 0x1, pseudoHeader: 0x10, zeroIsNone: 0x20 } as const
+/** BPF_F_RECOMPUTE_CSUM, BPF_F_PSEUDO_HDR and BPF_F_MARK_MANGLED_0 (linux/bpf.h). */
+export const checksumFlags = { recompute: 0x1, pseudoHeader: 0x10, zeroMeansNone: 0x20 } as const
 
-/** Results of a tc program, linux/pkt_cls.h: TC_ACT_SHOT drops. */
+/** TC_ACT_SHOT (linux/pkt_cls.h): the tc verdict that drops the packet. */
 export const shot = 2
 
-/** PACKET_HOST, linux/if_packet.h */
+/** PACKET_HOST (linux/if_packet.h). */
 export const packetHost = 0
 
-/** EtherTypes as they look when loaded from the wire without a swap. */
+/** The 802.1Q EtherType as a little-endian load returns it, without a byte swap. */
 export const wireVlan = 0x0081
+/** The ARP EtherType, not byte-swapped. */
 export const wireArp = 0x0608
+/** The IPv4 EtherType, not byte-swapped. */
 export const wireIpv4 = 0x0008
+/** The IPv6 EtherType, not byte-swapped. */
 export const wireIpv6 = 0xdd86
 
-/** Bytes below r10. */
+/** Offsets of the stack variables from the frame pointer. */
 export const stack = {
-  /** 20 words. */
+  /** The flow key: 20 words. */
   key: -80,
-  /** 20 words and the mask's id, as `flows` wants them. */
+  /** The lookup key for the `flows` map: 20 masked words and the mask id. */
   maskedKey: -168,
   scratch: -176,
   /**
-   * Where the headers of the packet stand now. None is at a multiple of 8: there the verifier would
-   * follow each constant, and check all actions for each.
+   * The type and the current offsets of the packet's headers. No field is 8-byte aligned. The verifier tracks
+   * constants in aligned slots, and would check all actions again for each value.
    */
-  place: { at: -208, kind: -204, l3: -196, l4: -188, proto: -180 },
-  /** 1 once the frame's start was made contiguous. */
+  headers: { at: -208, kind: -204, l3: -196, l4: -188, proto: -180 },
+  /** 1 after the headers have been pulled into the linear part of the packet. */
   pulled: -216,
-  /** struct bpf_tunnel_key, and 32 bytes before a frame for the agent. */
+  /** Holds a struct bpf_tunnel_key, or the 32-byte upcall header. */
   block: -264,
-  /** The second half of `block`, which outlasts an action. */
+  /** The second half of `block`. It keeps its value from one action to the next. */
   natRange: -240,
-  /** `tunnelId` and `tunnelSrc` of the key once more, for the agent; likewise out of sight. */
+  /** Copies of `tunnelId` and `tunnelSrc` for the upcall header, unaligned like `headers`. */
   tunnel: { id: -268, src: -276 },
-  /** What the pass before has left: recirculate.ts. */
-  again: -284,
+  /** The recirculation state from the previous pass. See recirculate.ts. */
+  recircState: -284,
 } as const
 
-/** Values of `place.kind` beside the EtherTypes 0x0800, 0x0806 and 0x86dd. */
-export const placeNone = 1
+/** The value of `headers.kind` for a packet that is not IPv4, ARP or IPv6. */
+export const kindNone = 1
 
-/** Adds 1 to a counter in the table. Uses r1 and r2. */
+/** Increments a counter in the `table` map. Clobbers r1 and r2. */
 export function count(a: Assembler, counter: number): void {
-  a.mapValue(1, 'table', counter).mov(2, 1).atomicAdd(1, 0, r2.r)
+  a.mapValue(r1, 'table', counter).mov(r2, 1).atomicAdd(r1, 0, r2)
+}
+
+/** Returns the stack offset of a word of the flow key. */
+export function keyWordAt(index: number): number {
+  return stack.key + 4 * index
 }

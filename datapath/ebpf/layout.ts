@@ -1,78 +1,81 @@
 /**
- * Where things stand in the maps that our programs and this process share. A change here needs a
- * new `format`, so that an agent does not adopt what it would misread.
+ * The layout of the maps that the eBPF programs share with the agent. Any change needs a new `format`, so
+ * that an agent never adopts maps that it would misread.
  *
- *   table    one value: settings, counters, mask hints, masks              shared memory
- *   flows    hash: 20 words of masked key, mask id -> entry index
- *   entries  array: statistics and actions of flows                        shared memory
- *   ports    hash: vport number -> when its next upcall is due
- *   meters   hash: id -> when the bucket is empty, cost of a byte, depth
- *   connections  least recently used first: zone, key as in packet/connection.ts -> what is known
- *   closed       array: a ring of the keys of connections that are over
- *   provisional  array: a ring of the keys of the newest provisional connections
- *   zones        hash: zone -> its connections, their limit, and how many were refused
- *   datagrams    likewise: zone, Identification, addresses -> when the first fragment passed
+ *   table        array with one value: settings, counters, mask hints, masks (memory-mapped)
+ *   flows        hash: masked key and mask id -> entry index
+ *   entries      array: statistics and actions of the flows (memory-mapped)
+ *   ports        hash: vport number -> state of the upcall rate limit
+ *   meters       hash: meter id -> bucket state, cost per byte, depth
+ *   connections  LRU hash: zone and connection key (packet/connection.ts) -> connection state
+ *   closed       array: ring of the keys of closed connections
+ *   provisional  array: ring of the keys of the newest provisional connections
+ *   zones        hash: zone -> connection count, limit, number of connections dropped at the limit
+ *   datagrams    LRU hash: zone, IP Identification, addresses -> state of the first fragment
  *
- * A flow's actions fill the three slots of an entry, or more entries: then the last slot of each
- * says which comes next. To replace a flow's actions, new entries are written and one update of
- * `flows` switches over, so a packet meets the old list or the new one and never a mixture.
+ * An entry has three action slots. A longer action list is a chain of entries, each linked to the next by its
+ * last slot. To replace the actions of a flow, the agent writes new entries and then switches over with one
+ * update of `flows`. A packet therefore sees either the old list or the new list, never a mixture.
  */
 import { connectionWords } from '../../packet/connection.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 
-/** Says what the maps hold and how: "MN" and a version. */
+/** Identifies the map layout: "MN" and a version number. */
 export const format = 0x4d4e_0002
 
+/** The maximum number of distinct masks. */
 export const masksMax = 64
+/** The maximum number of flows. */
 export const flowsMax = 65_536
-/** Entries that carry out `execute`, before those of flows. */
+/** The number of entries reserved for `execute`. They precede the entries of flows. */
 export const executeEntries = 8
-/** Half as many again as flows: for long action lists, and for entries that wait to be used again. */
+/** The size of `entries`. The extra 50% is for long action lists and for entries awaiting reuse. */
 export const entriesMax = executeEntries + flowsMax + flowsMax / 2
+/** The maximum number of vports. */
 export const portsMax = 4096
-/** Entries that one flow may fill. */
+/** The maximum number of entries in the chain of one flow. */
 export const chainMax = 8
 
-/** Bytes from the start of the table's value. */
+/** Field offsets in the value of `table`. */
 export const table = {
   format: 0,
-  /** Masks with an id below this may be in use. */
+  /** One more than the highest mask id that may be in use. */
   maskCount: 4,
-  /** Interface that takes upcalls. */
+  /** The index of the interface that receives upcalls. */
   upcallPort: 8,
-  /** The vport that the packet of `execute` has come by. */
+  /** The ingress vport of the packet that `execute` is sending. */
   executePort: 12,
   misses: 64,
   upcalls: 72,
   lost: 80,
   failures: 88,
-  /** When the agent last counted the connections, in nanoseconds. */
+  /** The time of the agent's last connection count, in nanoseconds. */
   countedAt: 96,
-  /** New connections that found no free port. */
-  portless: 104,
-  /** Keys that were put into `closed`, in 32 bits. */
+  /** The number of new connections for which NAT found no free port. */
+  noFreePort: 104,
+  /** The number of keys written to `closed`, modulo 2^32. */
   closedCount: 112,
-  /** Set to 1 by each new connection. */
-  hasBegun: 116,
-  /** Keys that were put into `provisional`, in 32 bits. */
+  /** Every new connection sets this to 1. */
+  hasNewConnections: 116,
+  /** The number of keys written to `provisional`, modulo 2^32. */
   provisionalCount: 120,
   hints: 128,
   hintBits: 10,
   masks: 1152,
   maskSize: 88,
-  /** In a mask: 1 when in use; the words come 8 bytes on. */
+  /** The offset of the words within a mask. The first field of a mask is 1 while it is in use. */
   maskWords: 8,
   size: 1152 + masksMax * 88,
 } as const
 
-/** Bytes of a key in `flows`; the mask's id stands behind the words. */
+/** The size of a key of `flows`: the masked words, followed by the mask id. */
 export const flowKeySize = 4 * keyWords + 4
 
-/** Bytes from the start of an entry. */
+/** Field offsets in a value of `entries`. */
 export const entry = {
   packets: 0,
   bytes: 8,
-  /** Nanoseconds of the monotonic clock. */
+  /** The time of the last packet, in nanoseconds of the monotonic clock. */
   usedAt: 16,
   slots: 32,
   slotSize: 32,
@@ -80,16 +83,16 @@ export const entry = {
   size: 128,
 } as const
 
-/** Slots: the kind in the first byte, a count in the second, a payload from byte 4. */
+/** The kinds of action slots. A slot has its kind in byte 0, a count in byte 1 and a payload from byte 4. */
 export const slot = {
   end: 0,
-  /** `count` interfaces, each gets a copy. */
+  /** Sends a copy to each of `count` interfaces. */
   outputs: 1,
-  /** One interface, gets the packet itself; nothing comes after. */
+  /** Redirects the packet itself to one interface. This ends the list. */
   last: 2,
   /**
-   * As `last`, but straight into the network namespace of the interface's peer when the packet is
-   * for the peer's MAC address, which stands behind the interface.
+   * Like `last`, but redirects straight into the network namespace of the interface's peer if the packet is
+   * addressed to the peer. The payload is the interface, then the peer's MAC address.
    */
   lastPeer: 3,
   setEth: 4,
@@ -104,48 +107,54 @@ export const slot = {
   popVlan: 13,
   setTunnel: 14,
   userspace: 15,
-  /** Index of the entry to go on with. */
+  /** Continues at the entry whose index is in the payload. */
   next: 16,
   meter: 17,
-  /** A length; what is longer goes to the agent when the second byte is 1, else nowhere. */
+  /** The payload is a length. A longer packet goes to the agent if byte 1 is 1, and is dropped otherwise. */
   checkLength: 18,
   setIpv6Src: 19,
   setIpv6Dst: 20,
-  /** The source of the tunnel header that the slot behind, `setTunnel6`, completes. */
+  /** The source address of an IPv6 tunnel header. The next slot must be `setTunnel6`. */
   tunnelSrc6: 21,
   setTunnel6: 22,
-  /** Zone, mark, and owner or 0. */
+  /** The payload is the zone, the mark and the owner (or 0). */
   track: 23,
-  /** Zone and mark; what is no answer goes to the agent when the second byte is 1, else nowhere. */
+  /** The payload is the zone and the mark. A non-reply goes to the agent if byte 1 is 1, and is dropped otherwise. */
   checkReply: 24,
-  /** `natRange`, for the slot behind. */
+  /** A NAT range (see `natRange`) for the next slot. */
   natRange: 25,
-  /** `ctSlot`; nothing comes after. */
+  /** See `ctSlot`. This ends the list. */
   recirculate: 26,
-  /** What a router does: `setEth` and `setTtl`, whose payload it has. The addresses are at `hopAddresses`. */
+  /** One router hop: `setEth` and `setTtl` combined. The payload is the TTL; see also `hopAddresses`. */
   hop: 27,
 } as const
 
 /**
- * Bytes from the start of a slot `recirculate`. `counted` is the zone whose limit counts; `hash` is only
- * for `execute`. With `recirculation` 0 the packet ends.
+ * Field offsets in a `recirculate` slot. `limitZone` is the zone whose connection limit applies. `hash` is
+ * only used by `execute`. If `recirculation` is 0, the packet is dropped after `ct`.
  */
 export const ctSlot = {
   flags: 1,
   recirculation: 2,
   zone: 4,
-  counted: 8,
+  limitZone: 8,
   mark: 12,
   markMask: 16,
   hash: 20,
-  /** `ctGiven`. */
-  given: 24,
+  /** Bits of `ctPresent`. */
+  present: 24,
 } as const
-/** The optional parts that the action has. */
-export const ctGiven = { owner: 1, mark: 2 } as const
-/** What such a slot does before; `src` or `dst` says that a range has come, `ipv6` of which family. */
+/** Flags for the optional fields that the `ct` action has. */
+export const ctPresent = { owner: 1, mark: 2 } as const
+/**
+ * The work that a `recirculate` slot does first. `src` or `dst` means that a `natRange` slot precedes it, and
+ * `ipv6` gives the family of that range.
+ */
 export const ctFlags = { ct: 1, commit: 2, nat: 4, src: 8, dst: 16, ipv6: 32, hash: 64 } as const
-/** Bytes from the start of the payload. The address is as in a flow key; without ports their count is 0. */
+/**
+ * Field offsets in the payload of a `natRange` slot. The address is stored as in a flow key. `portCount` is 0
+ * for a range without ports.
+ */
 export const natRange = {
   address: 0,
   moreAddresses: 16,
@@ -154,98 +163,109 @@ export const natRange = {
   size: 24,
 } as const
 
+/** The offset of the payload in a slot. */
 export const slotPayload = 4
-/** Bytes from the start of a slot `hop` to its two MAC addresses. */
+/** The offset of the two MAC addresses in a `hop` slot. */
 export const hopAddresses = slotPayload + 4
-/** Interfaces in one slot of outputs. */
+/** The maximum number of interfaces in one `outputs` slot. */
 export const outputsMax = 7
 
-/** What stands before a frame on its way to the agent; the first 12 bytes stay together (see upcall.ts). */
+/**
+ * Field offsets in the header that precedes the frame in an upcall. The first 12 bytes are never split by a
+ * VLAN tag; see upcall.ts.
+ */
 export const upcallHeader = {
   magic: 0,
   inPort: 4,
-  /** Byte 8: 0 for a miss, 1 for an action. */
+  /** 0 for a flow miss, 1 for a `userspace` action. */
   reason: 8,
-  /** Byte 9: 1 when the kernel puts an 802.1Q or 802.1ad tag in at byte 12. */
+  /** 1 if the kernel inserts an 802.1Q or 802.1ad tag at byte 12. */
   tagged: 9,
-  /** Of a packet out of a tunnel, as in the key. */
+  /** The key's tunnel fields, for a packet that arrived through a tunnel. */
   tunnelId: 16,
   tunnelSrc: 20,
-  /** Of a packet that was recirculated: recirculate.ts. */
-  again: 24,
+  /** The state of a recirculated packet. See recirculate.ts. */
+  recircState: 24,
   size: 32,
 } as const
 
+/** The first word of an upcall header: "MNUP". */
 export const upcallMagic = 0x4d4e_5550
-/** Mark of the packets that `execute` sends. */
+/** The skb mark of the packets that `execute` sends: "MNEX". */
 export const executeMark = 0x4d4e_4558
 
-/** A port may make so many upcalls in a second, */
+/** The sustained upcall rate that each port is allowed. */
 export const upcallsPerSecond = 20_000
-/** and so many at once. */
+/** The upcall burst that each port is allowed. */
 export const upcallBurst = 2000
 
-/** Bytes from the start of a meter's value: nanoseconds, but for the cost of a byte. */
+/** Field offsets in a value of `meters`. `emptyAt` and `depth` are in nanoseconds. */
 export const meter = { emptyAt: 0, byteCost: 8, depth: 16, size: 24 } as const
-/** Costs of bytes are in nanoseconds shifted by so many bits. */
+/** The number of fractional bits in `byteCost`, which is in nanoseconds per byte. */
 export const meterShift = 16
 
 /**
- * Bytes from the start of a key in `connections`: the zone, then `connectionWords` words. `firstAsks` and
- * `isDirected` are bits of `kind`; in a directed key, which is one of `ct`, the source stands first.
+ * Field offsets in a key of `connections`: the zone, followed by `connectionWords` words. `firstIsRequester`
+ * and `isDirected` are bits of `kind`. `ct` uses directed keys, in which the source comes first.
  */
 export const connectionKey = {
   kind: 4,
   ports: 8,
-  ends: 12,
+  addresses: 12,
   size: 4 + 4 * connectionWords,
-  firstAsks: 1 << 16,
+  firstIsRequester: 1 << 16,
   isDirected: 1 << 17,
 } as const
 /**
- * Bytes from the start of a connection's value; `flags` are `connectionFlags`. `owner` is the zone whose
- * limit counts, or 0 for its own. Under a directed key `other` is the ports and ends of the other direction's.
+ * Field offsets in a value of `connections`. `flags` holds `connectionFlags`. `owner` is the zone whose limit
+ * applies, or 0 for the connection's zone. Under a directed key, `other` holds the ports and addresses of the
+ * key of the opposite direction.
  */
 export const connection = {
   expiresAt: 0,
   mark: 8,
   flags: 12,
   /**
-   * 16 bits: its place in `provisional` plus 1, in `closed` plus `closedMark`, or 0. A word written to
-   * `flags` clears it.
+   * 16 bits: the index in `provisional` plus 1, the index in `closed` plus `closedMark`, or 0. A 32-bit write
+   * to `flags` clears it.
    */
-  ringPlace: 14,
+  ringIndex: 14,
   owner: 16,
   other: 20,
   /**
-   * `numbers` of the direction of a directed key. Under another key they are the origin's, and those of the
-   * reply direction are at `other`.
+   * Under a directed key, the TCP sequence state of that direction. Under an undirected key, the state of the
+   * original direction; the state of the reply direction is then at `other`.
    */
   numbers: 56,
   size: 64,
 } as const
 /**
- * Bytes from the start of `Numbers` of tcp-state.ts. Other protocols keep the time of their first packet
- * instead, in nanoseconds shifted by `bornShift`.
+ * Field offsets of `SequenceState` (tcp-state.ts). Protocols other than TCP store the time of their first
+ * packet here instead, in nanoseconds shifted right by `createdShift`.
  */
-export const numbers = { next: 0, acknowledged: 4, bornAt: 0 } as const
-export const bornShift = 20
-/** Distinguishes the places of the two rings. */
+export const numbers = { next: 0, acknowledged: 4, createdAt: 0 } as const
+/** The number of low bits that `numbers.createdAt` drops. One unit is about a millisecond. */
+export const createdShift = 20
+/** Distinguishes an index in `closed` from an index in `provisional`. */
 export const closedMark = 0x8000
-/** Keys of connections that are over and still remembered; a power of two, of 15 bits at most. */
+/** The number of closed connections that stay in the table. Must be a power of two, at most 2^15. */
 export const closedMax = 32_768
-/** A count of the table that is older than this says nothing. */
+/** The age at which a connection count is too old to enforce limits with. */
 export const countStaleMs = 120_000
+/** The default capacity of the connection table. */
 export const connectionsMax = 262_144
-/** Bytes from the start of a zone's value. */
-export const zone = { live: 0, limit: 4, refused: 8, size: 16 } as const
+/** Field offsets in a value of `zones`. */
+export const zone = { live: 0, limit: 4, dropped: 8, size: 16 } as const
+/** The size of a key of `datagrams`. */
 export const datagramKeySize = 40
-/** Bytes from the start of a datagram's value: when its first fragment passed, and what `ct` made of it. */
+/** Field offsets in a value of `datagrams`: the time of the first fragment and its `ct` result. */
 export const datagram = { passedAt: 0, state: 8, other: 12, size: 48 } as const
+/** The capacity of `datagrams`. */
 export const datagramsMax = 4_096
-/** A list of the least recently used keeps so many aside for each processor. */
+/** Extra capacity in `connections`, because an LRU map reserves free entries for each CPU. */
 export const spareConnections = 16_384
 
+/** The names by which the programs refer to their maps. */
 export type MapName =
   | 'table'
   | 'flows'

@@ -1,7 +1,7 @@
 /**
- * Loads the programs. The verifier takes its time, a second and more on a busy machine: programs that
- * an agent before has left are used again when they are the same, and that of tunnels is loaded when
- * there is one.
+ * The program loader. Verification can take more than a second on a busy host. The loader therefore reuses
+ * identical programs that a previous agent left, and loads the tunnel program only when a tunnel port needs
+ * it.
  */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
@@ -14,40 +14,41 @@ import { describeProgramFd, loadProgram, openProgram } from './bpf.ts'
 import type { Maps } from './maps.ts'
 import { executeProgram, portProgram } from './program.ts'
 
-const resourceMemlock = 8 // asm-generic/resource.h: RLIMIT_MEMLOCK
+const resourceMemlock = 8 // RLIMIT_MEMLOCK (asm-generic/resource.h)
 
-/** Before 5.11 the kernel counts maps as locked memory. Where that may not be raised, maps say so. */
+/** Lifts the locked-memory limit, which covers maps before Linux 5.11. If that fails, map creation reports it. */
 export function raiseMemoryLimit(): void {
   setLimit(resourceMemlock, Number.POSITIVE_INFINITY)
 }
 
-/** The programs of one datapath; each is there when it is asked for. */
+/** The programs of one datapath. Each is loaded on first use. */
 export class Programs {
   readonly #name: string
   readonly #maps: Maps['byName']
-  /** Numbers of those that run already, with the same maps. */
+  /** The ids of the attached programs that use the same maps. */
   readonly #running: readonly number[]
   readonly #loaded = new Map<string, Loaded>()
   readonly #hasTypes: boolean
   #recirculates: boolean | undefined
 
-  /** `name` is the datapath's; `hasTypes` says whether the kernel takes the types of functions (btf.ts). */
+  /** `name` is the name of the datapath. `hasTypes` is whether the kernel accepts BTF (see btf.ts). */
   constructor(
     name: string,
     { byName }: Maps,
-    left: Left['ports'] = [],
+    existing: Left['ports'] = [],
     hasTypes = existsSync('/sys/kernel/btf/vmlinux'),
   ) {
     this.#hasTypes = hasTypes
     this.#name = name
     this.#maps = byName
-    const isRunning = left.flatMap(({ isOurs, programId }) => (isOurs ? [programId] : []))
-    this.#running = [...new Set(isRunning)]
+    const attached = existing.flatMap(({ isOurs, programId }) => (isOurs ? [programId] : []))
+    this.#running = [...new Set(attached)]
   }
 
   /**
-   * Whether a packet may have more than one pass. Without types the verifier checks each, and an old one gives
-   * up; the largest program tells. @throws DatapathError with the verifier's words
+   * Whether recirculation is available. Without BTF the verifier checks every pass separately, and an old
+   * verifier hits its complexity limit. Loading the largest program decides it.
+   *  @throws DatapathError with the verifier log
    */
   get recirculates(): boolean {
     try {
@@ -61,19 +62,19 @@ export class Programs {
     return this.#recirculates
   }
 
-  /** @throws DatapathError with the verifier's words */
+  /** The program for ordinary vports. @throws DatapathError with the verifier log */
   get port(): Loaded {
     const passes = this.recirculates ? passesMax : 1
     return this.#get('port', () => this.#loadPort(false, passes))
   }
 
-  /** The port program of tunnel vports. @throws DatapathError with the verifier's words */
+  /** The program for tunnel vports. @throws DatapathError with the verifier log */
   get tunnel(): Loaded {
     const passes = this.recirculates ? passesMax : 1
     return this.#get('tun', () => this.#loadPort(true, passes))
   }
 
-  /** @throws DatapathError with the verifier's words */
+  /** The program for packets that the agent sends. @throws DatapathError with the verifier log */
   get execute(): Loaded {
     return this.#get('exec', () => this.#load(executeProgram()))
   }
@@ -84,8 +85,8 @@ export class Programs {
   }
 
   #get(name: string, load: () => Loaded): Loaded {
-    const known = this.#loaded.get(name)
-    if (known !== undefined) return known
+    const cached = this.#loaded.get(name)
+    if (cached !== undefined) return cached
     const loaded = load()
     this.#loaded.set(name, loaded)
     return loaded
@@ -95,7 +96,7 @@ export class Programs {
     try {
       return this.#load(portProgram({ coarseClock: true, isTunnel, passes }))
     } catch (error) {
-      // Kernels before 5.11 do not know the cheap clock.
+      // Kernels before 5.11 do not have the coarse clock.
       if (!(error instanceof DatapathError) || !/(unknown|invalid) func/.test(error.message))
         throw error
       return this.#load(portProgram({ coarseClock: false, isTunnel, passes }))
@@ -116,7 +117,7 @@ export class Programs {
   }
 }
 
-/** Tells what a program does. */
+/** Returns a hash that identifies the program's code and the maps that it uses. */
 function hashOf({ code, relocations }: Program): string {
   return createHash('sha256').update(code).update(JSON.stringify(relocations)).digest('hex')
 }

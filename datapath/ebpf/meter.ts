@@ -1,30 +1,39 @@
 /**
- * Meters: the programs' side, and this process's. The generic cell rate algorithm: `emptyAt` is when
- * the bucket will have run empty; a packet passes while that is no further away than the depth, and
- * puts it off by its own cost. Processors add with one step, so that what passes is always counted;
- * two that look at once may pass one packet each where there was room for one.
+ * Meters: the emitter of the `meter` action and the agent's view of the map.
+ *
+ * A meter uses the generic cell rate algorithm (GCRA). `emptyAt` is the time at which the bucket will be
+ * empty. A packet passes if that time is at most `depth` in the future, and then postpones it by the packet's
+ * cost. The addition is atomic, so every packet that passes is counted. Two CPUs that check at the same
+ * moment may each pass a packet where there was room for one.
  */
 import type { MeterRate, MeterState } from '../datapath.ts'
-import { type Assembler, r0, r1, r2, r3 } from './assembler.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r5, u32, u64 } from './assembler.ts'
 import type { BpfMap } from './bpf.ts'
-import { context, helper, stack } from './kernel.ts'
+import { action, context, helper, skb, stack } from './kernel.ts'
 import { meter, meterShift, slotPayload } from './layout.ts'
 
-/** Action `meter`: goes on, or drops. r0 to r5 are lost. */
+/**
+ * Emits the `meter` action. Uses r5 for the meter and r1 for the time. Clobbers r0 to r5.
+ *
+ *   meter = meters[action.id]; if (!meter) goto advance
+ *   meter.emptyAt = max(meter.emptyAt, now)
+ *   if (meter.emptyAt > now + meter.depth) goto drop
+ *   meter.emptyAt += skb.len * meter.byteCost
+ */
 export function emitMeter(a: Assembler): void {
-  a.label('meter').load(32, 1, 7, slotPayload).store(32, 10, stack.scratch, r1)
-  a.map(1, 'meters').mov(2, { r: 10 }).op('add', 2, stack.scratch).helper(helper.mapLookup)
-  a.when(0, 'eq', 0, 'advance').store(64, 10, stack.block, r0)
-  a.helper(helper.ktime).mov(1, r0).load(64, 5, 10, stack.block)
-  a.load(64, 2, 5, meter.emptyAt)
-  // A bucket that has been empty for long holds no more than its depth.
-  a.when(2, 'ge', r1, 'meterRuns').store(64, 5, meter.emptyAt, r1).mov(2, r1)
-  a.label('meterRuns').load(64, 3, 5, meter.depth).op('add', 3, r1).when(2, 'gt', r3, 'drop')
-  a.load(32, 1, 6, context.len).load(64, 2, 5, meter.byteCost).op('mul', 1, r2)
-  a.op('shr', 1, meterShift).atomicAdd(5, meter.emptyAt, 1).jump('advance')
+  a.label('meter').load(u32, r1, action, slotPayload).store(u32, fp, stack.scratch, r1)
+  a.map(r1, 'meters').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'advance').store(u64, fp, stack.block, r0)
+  a.helper(helper.ktime).mov(r1, r0).load(u64, r5, fp, stack.block)
+  a.load(u64, r2, r5, meter.emptyAt)
+  // An idle meter accumulates no more credit than its depth.
+  a.when(r2, 'ge', r1, 'meterRuns').store(u64, r5, meter.emptyAt, r1).mov(r2, r1)
+  a.label('meterRuns').load(u64, r3, r5, meter.depth).op('add', r3, r1).when(r2, 'gt', r3, 'drop')
+  a.load(u32, r1, skb, context.len).load(u64, r2, r5, meter.byteCost).op('mul', r1, r2)
+  a.op('shr', r1, meterShift).atomicAdd(r5, meter.emptyAt, r1).jump('advance')
 }
 
-/** The meters of a map. */
+/** Creates, reads and removes the meters in the `meters` map. */
 export class MeterTable {
   readonly #map: BpfMap
 
@@ -32,7 +41,7 @@ export class MeterTable {
     this.#map = map
   }
 
-  /** @throws DatapathError `ENOSPC` */
+  /** Creates a meter or changes its rate. @throws DatapathError `ENOSPC` */
   set(id: number, { kbps, burstKb }: MeterRate): void {
     this.#map.keyWords[0] = id
     const { valueView: view } = this.#map
@@ -43,7 +52,7 @@ export class MeterTable {
       view.getBigUint64(meter.byteCost, true) === cost &&
       view.getBigUint64(meter.depth, true) === depth
     if (isSame) return
-    // What is in the bucket was counted in time at the old rate: it begins anew, empty.
+    // The bucket level is a time at the old rate, so the bucket restarts empty.
     view.setBigUint64(meter.emptyAt, 0n, true)
     view.setBigUint64(meter.byteCost, cost, true)
     view.setBigUint64(meter.depth, depth, true)
@@ -55,7 +64,7 @@ export class MeterTable {
     this.#map.remove()
   }
 
-  /** The rate as it was set, up to rounding. */
+  /** Returns the configured rate, apart from rounding, or undefined for an unknown id. */
   read(id: number): MeterState | undefined {
     this.#map.keyWords[0] = id
     if (!this.#map.lookup()) return undefined

@@ -1,143 +1,206 @@
 /**
- * The two programs of the embedded datapath, as the instructions that the kernel runs.
+ * The entry points of the eBPF datapath's programs.
  *
- * `portProgram` runs for every packet that a vport receives: it reads the flow key, looks for the
- * flow, counts, and carries out the actions; that is one pass, and `recirculate` asks for another.
- * `executeProgram` runs for the packets that the agent
- * itself sends, and carries out the actions that lie ready for it. Both are for tc in direct-action
- * mode, where the result says what becomes of the packet.
+ * `portProgram` runs for every packet that a vport receives. One pass parses the flow key, looks up the flow,
+ * updates its statistics and runs its actions. The `recirculate` action requests another pass.
+ * `executeProgram` runs for the packets that the agent sends, and runs the actions that the agent has
+ * prepared for them. Both are tc programs in direct-action mode, so the return value is the verdict.
  *
- * Registers over the whole of a program: r6 the context (struct __sk_buff). While a key is read:
- * r7 the frame's start, r8 its end, r9 the header being read. While masks are tried: r7 and r8 the hints,
- * r9 the mask's id. While actions are carried out: r7 the slot, r8 its index in the entry, r9 the
- * count of entries so far.
+ * `skb` holds the context throughout. The other callee-saved registers change roles between phases:
+ *
+ *   phase                  r7          r8              r9
+ *   main loop              passCount
+ *   parser (extract.ts)    frame       frameEnd        header
+ *   flow lookup            pairHint    connectionHint  maskId
+ *   statistics             flowEntry
+ *   actions (actions.ts)   action      slotIndex       entryCount
  */
 
+import {
+  ethDstHighWord,
+  ethDstLowWord,
+  ethSrcLowWord,
+  inPortWord,
+  ipDstWord,
+  ipHeaderWord,
+  ipSrcWord,
+  portsWord,
+} from '../../packet/key-fields.ts'
 import { passesMax } from '../datapath.ts'
 import { emitActions } from './actions.ts'
-import { Assembler, type Program, r0, r1, r2, r3, r4, r5, r9 } from './assembler.ts'
+import {
+  Assembler,
+  fp,
+  type Program,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  r7,
+  r8,
+  r9,
+  u8,
+  u32,
+  u64,
+} from './assembler.ts'
 import { emitExtract } from './extract.ts'
-import { context, count, helper, shot, stack } from './kernel.ts'
+import { action, context, count, helper, keyWordAt, shot, skb, stack } from './kernel.ts'
 import { entry, executeMark, masksMax, table } from './layout.ts'
 import { callLocate } from './locate.ts'
-import { emitJoinAgain, leastAgain } from './recirculate.ts'
+import { emitMergeRecircState, recircStateMin } from './recirculate.ts'
 import { emitTunnelKey } from './tunnel-key.ts'
 
+const passCount = r7
+/** Points to the id of the mask that last matched a packet between the same two addresses. */
+const pairHint = r7
+/** Points to the id of the mask that last matched a packet of the same connection. */
+const connectionHint = r8
+const maskId = r9
+/** Points to the flow's first entry in `entries`. */
+const flowEntry = r7
+
+/** Selects the variant of the port program. */
 export interface ProgramOptions {
-  /** Whether the kernel has the cheap clock (5.11). */
+  /** Whether the kernel has the cheaper coarse clock (Linux 5.11 or later). */
   readonly coarseClock: boolean
-  /** Whether the vport is a tunnel's: its packets say whence and for whom they came. */
+  /** Whether the vport is a tunnel, whose packets carry a tunnel key and a remote address. */
   readonly isTunnel: boolean
-  /** `passesMax` when not said. */
+  /** The maximum number of passes. Defaults to `passesMax`. */
   readonly passes?: number
 }
 
-/** The program on the ingress of every vport. */
+/**
+ * Returns the program for the ingress hook of a vport.
+ *
+ *   main:  r0 = 0
+ *          do r0 = pass(skb, r0) while (r0 is a recirculation state && ++passCount < passes)
+ *          return r0, or drop if the passes are used up
+ *   pass:  parse the key; look up the flow; update its statistics; run its actions
+ */
 export function portProgram(options: ProgramOptions): Program {
   const a = new Assembler()
-  a.mov(6, r1).mov(7, 0).mov(0, 0)
-  a.label('again').mov(1, { r: 6 }).mov(2, r0).call('pass').op32('mov', 0, r0)
-  a.when(0, 'lt', leastAgain, 'done')
-    .op('add', 7, 1)
-    .when(7, 'lt', options.passes ?? passesMax, 'again')
+  a.mov(skb, r1).mov(passCount, 0).mov(r0, 0)
+  a.label('again').mov(r1, skb).mov(r2, r0).call('pass').op32('mov', r0, r0)
+  a.when(r0, 'lt', recircStateMin, 'done')
+    .op('add', passCount, 1)
+    .when(passCount, 'lt', options.passes ?? passesMax, 'again')
   count(a, table.failures)
-  a.mov(0, shot).label('done').exit()
+  a.mov(r0, shot).label('done').exit()
 
-  a.begin('pass', 'global').mov(6, r1).store(32, 10, stack.again, r2)
+  a.begin('pass', 'global').mov(skb, r1).store(u32, fp, stack.recircState, r2)
   emitExtract(a)
-  emitJoinAgain(a)
+  emitMergeRecircState(a)
   if (options.isTunnel) emitTunnelKey(a)
   emitLookup(a)
-  a.label('found').load(32, 1, 0, 0).store(32, 10, stack.scratch, r1)
-  a.map(1, 'entries').mov(2, { r: 10 }).op('add', 2, stack.scratch).helper(helper.mapLookup)
-  a.when(0, 'eq', 0, 'drop').mov(7, r0)
+  a.label('found').load(u32, r1, r0, 0).store(u32, fp, stack.scratch, r1)
+  a.map(r1, 'entries').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'drop').mov(flowEntry, r0)
   emitStatistics(a, options)
-  a.op('add', 7, entry.slots)
+  // `action` shares its register with `flowEntry`.
+  a.op('add', action, entry.slots)
   emitActions(a, { withMiss: true, isTunnel: options.isTunnel })
   return a.finish()
 }
 
-/** The program on the egress of the interface that `execute` sends by. */
+/**
+ * Returns the program for the egress hook of the interface that `execute` sends through.
+ *
+ *   if (skb.mark != executeMark) drop
+ *   skb.mark = 0; locate(); run the actions in entries[0]
+ */
 export function executeProgram(): Program {
   const a = new Assembler()
-  a.mov(6, r1).load(32, 1, 6, context.mark)
-  // Whatever else the kernel sends there is noise.
-  a.when(1, 'ne', executeMark, 'drop')
-  a.mov(1, 0).store(32, 6, context.mark, r1)
+  a.mov(skb, r1).load(u32, r1, skb, context.mark)
+  // Ignore anything else that the kernel sends on this interface.
+  a.when(r1, 'ne', executeMark, 'drop')
+  a.mov(r1, 0).store(u32, skb, context.mark, r1)
   callLocate(a)
-  a.store(32, 10, stack.scratch, 0)
-  a.map(1, 'entries').mov(2, { r: 10 }).op('add', 2, stack.scratch).helper(helper.mapLookup)
-  a.when(0, 'eq', 0, 'drop').mov(7, r0).op('add', 7, entry.slots)
+  a.store(u32, fp, stack.scratch, 0)
+  a.map(r1, 'entries').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'drop').mov(action, r0).op('add', action, entry.slots)
   emitActions(a, { withMiss: false, isTunnel: false })
   return a.finish()
 }
 
 /**
- * Looks for the flow: jumps to `found` with r0 at its value, or to `miss`. Two hints are tried first: the mask
- * that fitted this connection last, and the one that fitted any between the same two machines, which serves a
- * new connection. Only then all of them, in order.
+ * Emits the flow lookup. Jumps to `found` with r0 pointing to the flow's value, or to `miss`. The hints avoid
+ * a scan of all masks. `pairHint` serves new connections between the same two workloads.
+ *
+ *   try mask *connectionHint
+ *   try mask *pairHint; on a match, update connectionHint
+ *   for (maskId = 0; maskId < maskCount; maskId++) try mask maskId; on a match, update both hints
  */
 function emitLookup(a: Assembler): void {
   const mix = (index: number): Assembler =>
     a
-      .load(32, 2, 10, stack.key + 4 * index)
-      .op32('add', 1, r2)
-      .op32('mul', 1, 0x9e37_79b1 | 0)
-  const hint = (to: 7 | 8): Assembler =>
+      .load(u32, r2, fp, keyWordAt(index))
+      .op32('add', r1, r2)
+      .op32('mul', r1, 0x9e37_79b1 | 0)
+  const hint = (to: Register): Assembler =>
     a
-      .mov(2, r1)
-      .op32('shr', 2, 32 - table.hintBits)
+      .mov(r2, r1)
+      .op32('shr', r2, 32 - table.hintBits)
       .mapValue(to, 'table', table.hints)
       .op('add', to, r2)
-  // The vport and the recirculation; MAC and IP addresses and the protocol; then the ports.
-  a.load(32, 1, 10, stack.key)
-  for (const index of [3, 4, 6, 9, 10, 14]) mix(index)
-  hint(7)
-  mix(18)
-  hint(8)
-  a.load(8, 9, 8, 0).when(9, 'ge', masksMax, 'pair')
+  // `pairHint` hashes the vport, recirculation id, addresses and protocol. `connectionHint` adds the ports.
+  a.load(u32, r1, fp, keyWordAt(inPortWord))
+  for (const index of [ethDstHighWord, ethDstLowWord, ethSrcLowWord]) mix(index)
+  for (const index of [ipHeaderWord, ipSrcWord, ipDstWord]) mix(index)
+  hint(pairHint)
+  mix(portsWord)
+  hint(connectionHint)
+  a.load(u8, maskId, connectionHint, 0).when(maskId, 'ge', masksMax, 'pair')
   emitTryMask(a, 'pair')
   a.jump('found')
 
-  a.label('pair').load(8, 9, 7, 0).when(9, 'ge', masksMax, 'scan')
+  a.label('pair').load(u8, maskId, pairHint, 0).when(maskId, 'ge', masksMax, 'scan')
   emitTryMask(a, 'scan')
-  a.store(8, 8, 0, r9).jump('found')
+  a.store(u8, connectionHint, 0, maskId).jump('found')
 
-  a.label('scan').mov(9, 0)
-  a.label('nextMask').mapValue(1, 'table', table.maskCount).load(32, 1, 1, 0)
-  a.when(9, 'ge', r1, 'miss')
+  a.label('scan').mov(maskId, 0)
+  a.label('nextMask').mapValue(r1, 'table', table.maskCount).load(u32, r1, r1, 0)
+  a.when(maskId, 'ge', r1, 'miss')
   emitTryMask(a, 'notThis')
-  a.store(8, 7, 0, r9).store(8, 8, 0, r9).jump('found')
-  a.label('notThis').op('add', 9, 1).when(9, 'lt', masksMax, 'nextMask').jump('miss')
+  a.store(u8, pairHint, 0, maskId).store(u8, connectionHint, 0, maskId).jump('found')
+  a.label('notThis').op('add', maskId, 1).when(maskId, 'lt', masksMax, 'nextMask').jump('miss')
 }
 
-/** Looks up the key under mask r9; falls through with r0 at the flow's value, or jumps. */
+/**
+ * Looks up the key under mask `maskId`. Falls through with r0 pointing to the flow's value, or jumps.
+ *
+ *   if (the mask is unused) goto otherwise
+ *   r0 = flows[key & mask, maskId]; if (!r0) goto otherwise
+ */
 function emitTryMask(a: Assembler, otherwise: string): void {
-  a.mov(1, r9).op('mul', 1, table.maskSize)
-  a.mapValue(2, 'table', table.masks).op('add', 2, r1)
-  a.load(32, 3, 2, 0).when(3, 'eq', 0, otherwise)
+  a.mov(r1, maskId).op('mul', r1, table.maskSize)
+  a.mapValue(r2, 'table', table.masks).op('add', r2, r1)
+  a.load(u32, r3, r2, 0).when(r3, 'eq', 0, otherwise)
   for (let at = 0; at < 80; at += 8) {
-    a.load(64, 3, 10, stack.key + at).load(64, 4, 2, table.maskWords + at)
-    // The recirculation, in the highest bits of word 3, counts under every mask.
-    if (at === 8) a.mov(5, -1).op('shl', 5, 48).op('or', 4, r5)
-    a.op('and', 3, r4).store(64, 10, stack.maskedKey + at, r3)
+    a.load(u64, r3, fp, stack.key + at).load(u64, r4, r2, table.maskWords + at)
+    // Every mask includes the recirculation id, which is in the top 16 of these 64 bits.
+    if (at === 8) a.mov(r5, -1).op('shl', r5, 48).op('or', r4, r5)
+    a.op('and', r3, r4).store(u64, fp, stack.maskedKey + at, r3)
   }
-  // 64 bits although 32 count: a whole word of the stack is written, so the verifier can forget the
-  // masks tried before, and need not think each of them through with each that comes after.
-  a.store(64, 10, stack.maskedKey + 80, r9)
-  a.map(1, 'flows').mov(2, { r: 10 }).op('add', 2, stack.maskedKey).helper(helper.mapLookup)
-  a.when(0, 'eq', 0, otherwise)
+  // Only 32 bits matter. Writing the full 64-bit slot lets the verifier forget the masks tried earlier, so it
+  // does not check every combination of masks.
+  a.store(u64, fp, stack.maskedKey + 80, maskId)
+  a.map(r1, 'flows').mov(r2, fp).op('add', r2, stack.maskedKey).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, otherwise)
 }
 
+/** Counts the packet and its bytes in `flowEntry`, and records the time. */
 function emitStatistics(a: Assembler, { coarseClock }: ProgramOptions): void {
-  a.mov(1, 1).atomicAdd(7, entry.packets, 1)
-  a.load(32, 1, 6, context.len).atomicAdd(7, entry.bytes, 1)
-  a.helper(coarseClock ? helper.ktimeCoarse : helper.ktime).store(64, 7, entry.usedAt, r0)
+  a.mov(r1, 1).atomicAdd(flowEntry, entry.packets, r1)
+  a.load(u32, r1, skb, context.len).atomicAdd(flowEntry, entry.bytes, r1)
+  a.helper(coarseClock ? helper.ktimeCoarse : helper.ktime).store(u64, flowEntry, entry.usedAt, r0)
 }
 
-/** A program that only drops: shows at start whether the kernel takes programs at all. */
+/** Returns a program that only drops. Loading it at startup tests whether the kernel accepts programs. */
 export function probeProgram(): Program {
   const a = new Assembler()
   count(a, table.failures)
-  return a.mov(0, shot).exit().finish()
+  return a.mov(r0, shot).exit().finish()
 }

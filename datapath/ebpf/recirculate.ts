@@ -1,51 +1,65 @@
 /**
- * The slot that ends a packet's pass through the flow table and begins another: `ct`, `hash` and
- * `recirculate` in one. So the verifier checks `ct` once, not for each place in a list of actions.
+ * The emitter of the `recirculate` slot, which ends one pass through the flow table and starts the next. The
+ * slot combines the actions `ct`, `hash` and `recirculate`, so that the verifier checks `ct` once and not for
+ * every position in an action list.
  *
- * What the next pass's key has besides the packet travels in one word:
- * `recirculation << 16 | hash << 8 | ctState`. It is never below 0x10000, as results for tc are.
+ * The metadata for the next pass travels in one word, the recirculation state: `recirculation << 16 | hash <<
+ * 8 | ctState`. It is at least 0x10000, which distinguishes it from a tc verdict.
  */
+
 import { type FlowKey, recirculationBits, word } from '../../packet/flow-key.ts'
-import { type Assembler, r0, r1, r3 } from './assembler.ts'
+import { ethDstHighWord, ethSrcHighWord, ipSrcWord } from '../../packet/key-fields.ts'
+import { type Assembler, fp, r0, r1, r3, u8, u16, u32 } from './assembler.ts'
 import { emitHash } from './conntrack/choose.ts'
 import { callForSlot } from './conntrack/frame.ts'
-import { stack } from './kernel.ts'
+import { action, keyWordAt, stack } from './kernel.ts'
 import { ctFlags, ctSlot, natRange, slotPayload } from './layout.ts'
 
-/** The least word that asks for another pass. */
-export const leastAgain = 0x1_0000
+/** The lowest possible recirculation state. */
+export const recircStateMin = 0x1_0000
 
-/** Defines `natRange` and `recirculate`; goes on behind its code with the word in r0. */
+/**
+ * Emits `natRange` and `recirculate`. Falls through with the recirculation state in r0.
+ *
+ *   natRange:     copy the payload to the stack
+ *   recirculate:  r0 = action.ct ? lookUpConnection(action) : 0; drop if that fails
+ *                 if (action.hash) r0 |= top byte of the hash << 8
+ *                 if (action.recirculation == 0) goto drop
+ *                 r0 |= action.recirculation << 16
+ */
 export function emitRecirculate(a: Assembler, hasKey: boolean): void {
   a.label('natRange')
   for (let at = 0; at < natRange.size; at += 4)
-    a.load(32, 1, 7, slotPayload + at).store(32, 10, stack.natRange + at, r1)
+    a.load(u32, r1, action, slotPayload + at).store(u32, fp, stack.natRange + at, r1)
   a.jump('advance')
 
-  a.label('recirculate').load(8, 0, 7, ctSlot.flags).op('and', 0, ctFlags.ct)
-  a.when(0, 'eq', 0, 'looked')
+  a.label('recirculate').load(u8, r0, action, ctSlot.flags).op('and', r0, ctFlags.ct)
+  a.when(r0, 'eq', 0, 'looked')
   callForSlot(a, 'lookUpConnection')
-  a.when(0, 'eq', 0, 'drop').label('looked').load(8, 1, 7, ctSlot.flags).op('and', 1, ctFlags.hash)
-  a.when(1, 'eq', 0, 'hashed')
-  // Of addresses and ports as this pass has found them. For what it sends the agent has worked it out.
-  if (hasKey) emitHash(a, stack.key + 40, 9)
-  else a.load(32, 3, 7, ctSlot.hash)
-  a.op('shr', 3, 24).op('shl', 3, 8).op('or', 0, r3)
-  a.label('hashed').load(16, 1, 7, ctSlot.recirculation).when(1, 'eq', 0, 'drop')
-  a.op('shl', 1, 16).op('or', 0, r1).store(32, 10, stack.again, r0)
+  a.when(r0, 'eq', 0, 'drop')
+    .label('looked')
+    .load(u8, r1, action, ctSlot.flags)
+    .op('and', r1, ctFlags.hash)
+  a.when(r1, 'eq', 0, 'hashed')
+  // Hash the addresses and ports that this pass parsed. For `execute`, the agent has computed the hash.
+  if (hasKey) emitHash(a, keyWordAt(ipSrcWord), 9)
+  else a.load(u32, r3, action, ctSlot.hash)
+  a.op('shr', r3, 24).op('shl', r3, 8).op('or', r0, r3)
+  a.label('hashed').load(u16, r1, action, ctSlot.recirculation).when(r1, 'eq', 0, 'drop')
+  a.op('shl', r1, 16).op('or', r0, r1).store(u32, fp, stack.recircState, r0)
 }
 
-/** Joins the word to the key. */
-export function emitJoinAgain(a: Assembler): void {
-  a.load(32, 1, 10, stack.again).when(1, 'lt', leastAgain, 'joined')
-  a.store(16, 10, stack.key + 22, r1)
-    .op('shr', 1, 16)
-    .store(16, 10, stack.key + 14, r1)
+/** Merges the recirculation state into the flow key. Clobbers r1. */
+export function emitMergeRecircState(a: Assembler): void {
+  a.load(u32, r1, fp, stack.recircState).when(r1, 'lt', recircStateMin, 'joined')
+  a.store(u16, fp, keyWordAt(ethSrcHighWord) + 2, r1)
+    .op('shr', r1, 16)
+    .store(u16, fp, keyWordAt(ethDstHighWord) + 2, r1)
   a.label('joined')
 }
 
-/** The same for the agent. */
-export function joinAgain(key: FlowKey, again: number): void {
-  key[3] = word(key, 3) | (again & recirculationBits)
-  key[5] = word(key, 5) | (again << 16)
+/** Merges the recirculation state of an upcall into its flow key. */
+export function mergeRecircState(key: FlowKey, state: number): void {
+  key[ethDstHighWord] = word(key, ethDstHighWord) | (state & recirculationBits)
+  key[ethSrcHighWord] = word(key, ethSrcHighWord) | (state << 16)
 }

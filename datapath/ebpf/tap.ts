@@ -152,7 +152,7 @@ export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
   const tunnelAt = virtioHeaderSize + (isTagged ? tagSize : 0)
   const tunnelId = view.getUint32(tunnelAt + upcallHeader.tunnelId, true)
   const tunnelSrc = view.getUint32(tunnelAt + upcallHeader.tunnelSrc, true)
-  const again = view.getUint32(tunnelAt + upcallHeader.again, true)
+  const again = view.getUint32(tunnelAt + upcallHeader.recircState, true)
   if (isTagged) {
     const tagAt = virtioHeaderSize + 12
     const tag = bytes.slice(tagAt, tagAt + tagSize)

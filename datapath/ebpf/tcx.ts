@@ -5,7 +5,7 @@
  * plugin has none. Offsets are those of union bpf_attr in linux/bpf.h.
  */
 import type { Direction } from '../linux/tc.ts'
-import { beginCall, refusal } from './bpf.ts'
+import { beginCall, bpfError } from './bpf.ts'
 
 const command = { attach: 8, detach: 9, query: 16 } as const
 const attachTypes = { ingress: 46, egress: 47 } as const // BPF_TCX_INGRESS, BPF_TCX_EGRESS
@@ -34,7 +34,7 @@ export function attachTcx(
   const attr = beginCall().u32(0, index).u32(4, programFd).u32(8, attachTypes[direction])
   if (before !== undefined) attr.u32(12, replace).u32(16, before)
   const result = attr.call(command.attach, 32)
-  if (result < 0) throw refusal(`program on interface ${index}`, result)
+  if (result < 0) throw bpfError(`program on interface ${index}`, result)
 }
 
 /** Takes a program away. None, or no interface, is no error. */

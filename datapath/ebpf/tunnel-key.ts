@@ -1,42 +1,51 @@
 /**
- * What a packet out of a tunnel brings along: `tunnelId` and `tunnelSrc` of its key. Only the
- * program of tunnel vports asks for it, so that others do not pay.
+ * The emitter that fills in `tunnelId` and `tunnelSrc` of the flow key. Only the program for tunnel vports
+ * includes this code, so other ports do not pay for it.
  */
+import { tunnelIdWord, tunnelSrcWord } from '../../packet/key-fields.ts'
 import { mixFactor } from '../../packet/tunnel-source.ts'
-import { type Assembler, r1, r2 } from './assembler.ts'
-import { helper, stack } from './kernel.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, u32 } from './assembler.ts'
+import { helper, keyWordAt, skb, stack } from './kernel.ts'
 
-// linux/bpf.h: BPF_F_TUNINFO_IPV6; struct bpf_tunnel_key up to tunnel_label, which all kernels have.
+// BPF_F_TUNINFO_IPV6, and the size of struct bpf_tunnel_key up to tunnel_label, which every kernel has
+// (linux/bpf.h).
 const overIpv6 = 0x1
 const keySize = 28
 const remoteAt = 4
 
-/** Behind the label `extracted`; a packet without a tunnel header keeps 0 in both words. */
+/**
+ * Emits the code, which follows the parser. Both fields stay 0 for a packet without tunnel metadata. Clobbers
+ * r0 to r5.
+ *
+ *   if (get_tunnel_key(IPv4) succeeds) tunnelSrc = remote address
+ *   else if (get_tunnel_key(IPv6) succeeds) tunnelSrc = 32-bit hash of the remote address
+ *   tunnelId = tunnel key; copy both fields to stack.tunnel
+ */
 export function emitTunnelKey(a: Assembler): void {
-  const [id, src] = [stack.key + 4, stack.key + 8]
+  const [id, src] = [keyWordAt(tunnelIdWord), keyWordAt(tunnelSrcWord)]
   getKey(a, 0)
-  a.when(0, 'ne', 0, 'tunnel6')
-  a.load(32, 1, 10, stack.block).store(32, 10, id, r1)
-  a.load(32, 1, 10, stack.block + remoteAt)
-    .store(32, 10, src, r1)
+  a.when(r0, 'ne', 0, 'tunnel6')
+  a.load(u32, r1, fp, stack.block).store(u32, fp, id, r1)
+  a.load(u32, r1, fp, stack.block + remoteAt)
+    .store(u32, fp, src, r1)
     .jump('tunnelRead')
 
   a.label('tunnel6')
   getKey(a, overIpv6)
-  a.when(0, 'ne', 0, 'tunnelRead')
-  a.load(32, 1, 10, stack.block).store(32, 10, id, r1)
-  a.mov(1, 0)
+  a.when(r0, 'ne', 0, 'tunnelRead')
+  a.load(u32, r1, fp, stack.block).store(u32, fp, id, r1)
+  a.mov(r1, 0)
   for (let at = 0; at < 16; at += 4) {
-    a.op32('mul', 1, mixFactor | 0)
-    a.load(32, 2, 10, stack.block + remoteAt + at).swap(2, 32)
-    a.op32('xor', 1, r2)
+    a.op32('mul', r1, mixFactor | 0)
+    a.load(u32, r2, fp, stack.block + remoteAt + at).swap(r2, u32)
+    a.op32('xor', r1, r2)
   }
-  a.store(32, 10, src, r1)
-  a.label('tunnelRead').load(32, 1, 10, id).store(32, 10, stack.tunnel.id, r1)
-  a.load(32, 1, 10, src).store(32, 10, stack.tunnel.src, r1)
+  a.store(u32, fp, src, r1)
+  a.label('tunnelRead').load(u32, r1, fp, id).store(u32, fp, stack.tunnel.id, r1)
+  a.load(u32, r1, fp, src).store(u32, fp, stack.tunnel.src, r1)
 }
 
 function getKey(a: Assembler, flags: number): void {
-  a.mov(1, { r: 6 }).mov(2, { r: 10 }).op('add', 2, stack.block).mov(3, keySize).mov(4, flags)
+  a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.block).mov(r3, keySize).mov(r4, flags)
   a.helper(helper.getTunnelKey)
 }

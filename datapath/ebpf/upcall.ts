@@ -1,39 +1,49 @@
 /**
- * How packets reach the agent: 32 bytes go in front, and the whole is sent to an interface that the
- * agent reads. When the kernel keeps a tag beside the frame, that interface puts it back in at byte
- * 12 of what it sends, that is into our header: `decodeUpcall` moves it to where it belongs.
+ * The emitter of upcalls. The program prepends a 32-byte header to the packet and redirects it to a tap
+ * interface that the agent reads.
+ *
+ * If the skb has an out-of-band VLAN tag, the tap inserts the tag at byte 12, in the middle of the upcall
+ * header. `decodeUpcall` moves it back into the frame.
  */
-import { type Assembler, r0, r1, r2 } from './assembler.ts'
-import { context, count, helper, stack } from './kernel.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, r8, r9, u8, u32, u64 } from './assembler.ts'
+import { context, count, helper, skb, stack } from './kernel.ts'
 import { table, upcallBurst, upcallHeader, upcallMagic, upcallsPerSecond } from './layout.ts'
 
-/** With a header still below SKB_MAX_ALLOC of linux/skbuff.h, for pages of 4 kB. */
-const wholeSizeMax = 16_000
-const spacing = 1_000_000_000 / upcallsPerSecond
-const patience = spacing * upcallBurst
+/** Holds 0 for a flow miss and 1 for a `userspace` action. */
+const reason = r8
+/** Points to the port's value in the `ports` map. */
+const nextDue = r9
+
+/** A packet size that, with the header, stays below SKB_MAX_ALLOC (linux/skbuff.h) for 4 kB pages. */
+const truncatedSize = 16_000
+const interval = 1_000_000_000 / upcallsPerSecond
+const burstTolerance = interval * upcallBurst
 
 /**
- * Code for packets that no flow matches (`miss`) and that an action hands over (`userspace`). Of those that
- * the agent sends itself only the recirculated come back.
+ * Emits the labels `miss` and `userspace`. The `execute` program makes upcalls only for recirculated packets.
+ *
+ *   apply the port's rate limit
+ *   prepend the header; return redirect(upcall interface)
+ *   lost:  count the packet; goto drop
  */
-export function emitUpcalls(a: Assembler, isOfPort: boolean, isTunnel: boolean): void {
-  if (isOfPort) {
+export function emitUpcalls(a: Assembler, isPortProgram: boolean, isTunnel: boolean): void {
+  if (isPortProgram) {
     a.label('miss')
     count(a, table.misses)
-    a.mov(8, 0).jump('upcall').label('userspace').mov(8, 1).label('upcall')
+    a.mov(reason, 0).jump('upcall').label('userspace').mov(reason, 1).label('upcall')
     emitLimit(a)
-    a.load(32, 3, 6, context.ifindex)
+    a.load(u32, r3, skb, context.ifindex)
   } else {
     a.label('userspace').jump('drop')
-    a.label('miss').mov(8, 0).mapValue(3, 'table', table.executePort).load(32, 3, 3, 0)
+    a.label('miss').mov(reason, 0).mapValue(r3, 'table', table.executePort).load(u32, r3, r3, 0)
   }
   emitHeader(a, isTunnel)
-  emitRoom(a)
-  a.mov(1, { r: 6 }).mov(2, 0).mov(3, { r: 10 }).op('add', 3, stack.block)
-  a.mov(4, upcallHeader.size).mov(5, 0)
-  a.helper(helper.storeBytes).when(0, 'ne', 0, 'lost')
+  emitHeadroom(a)
+  a.mov(r1, skb).mov(r2, 0).mov(r3, fp).op('add', r3, stack.block)
+  a.mov(r4, upcallHeader.size).mov(r5, 0)
+  a.helper(helper.storeBytes).when(r0, 'ne', 0, 'lost')
   count(a, table.upcalls)
-  a.mapValue(1, 'table', table.upcallPort).load(32, 1, 1, 0).mov(2, 0)
+  a.mapValue(r1, 'table', table.upcallPort).load(u32, r1, r1, 0).mov(r2, 0)
   a.helper(helper.redirect).exit()
 
   a.label('lost')
@@ -42,44 +52,46 @@ export function emitUpcalls(a: Assembler, isOfPort: boolean, isTunnel: boolean):
 }
 
 /**
- * Room for the header. The kernel makes none in a packet over 16 kB that is not to be cut into
- * segments: of such a one comes as much as may be, which is enough to decide, and for a flow that its
- * successors take. It is itself lost, as its receiver finds it too short.
+ * Makes headroom for the header. The kernel cannot do that for a non-GSO packet over 16 kB, so such a packet
+ * is truncated. The agent can still install a flow for the packets that follow. The truncated packet itself
+ * is lost, because its receiver discards it.
  */
-function emitRoom(a: Assembler): void {
-  const grow = () =>
-    a.mov(1, { r: 6 }).mov(2, upcallHeader.size).mov(3, 0).helper(helper.changeHead)
-  grow().when(0, 'eq', 0, 'roomy')
-  a.load(32, 1, 6, context.len).when(1, 'le', wholeSizeMax, 'lost')
-  a.mov(1, { r: 6 }).mov(2, wholeSizeMax).mov(3, 0)
-  a.helper(helper.changeTail).when(0, 'ne', 0, 'lost')
-  grow().when(0, 'ne', 0, 'lost')
+function emitHeadroom(a: Assembler): void {
+  const grow = () => a.mov(r1, skb).mov(r2, upcallHeader.size).mov(r3, 0).helper(helper.changeHead)
+  grow().when(r0, 'eq', 0, 'roomy')
+  a.load(u32, r1, skb, context.len).when(r1, 'le', truncatedSize, 'lost')
+  a.mov(r1, skb).mov(r2, truncatedSize).mov(r3, 0)
+  a.helper(helper.changeTail).when(r0, 'ne', 0, 'lost')
+  grow().when(r0, 'ne', 0, 'lost')
   a.label('roomy')
 }
 
 /**
- * The generic cell rate algorithm: `ports` holds when the port's next upcall is due if they come
- * evenly. One that comes earlier than that by more than the burst allows is lost.
+ * Applies the port's upcall rate limit with the generic cell rate algorithm (GCRA).
+ *
+ *   due = max(*nextDue, now)
+ *   if (due > now + burstTolerance) goto lost
+ *   *nextDue = due + interval
  */
 function emitLimit(a: Assembler): void {
-  a.load(32, 1, 6, context.ifindex).store(32, 10, stack.scratch, r1)
-  a.map(1, 'ports').mov(2, { r: 10 }).op('add', 2, stack.scratch).helper(helper.mapLookup)
-  a.when(0, 'eq', 0, 'lost').mov(9, r0)
-  a.helper(helper.ktime).mov(1, r0).load(64, 2, 9, 0)
-  a.when(2, 'ge', r1, 'due').mov(2, r1)
-  a.label('due').mov(3, r1).op('add', 3, patience).when(2, 'gt', { r: 3 }, 'lost')
-  a.op('add', 2, spacing).store(64, 9, 0, r2)
+  a.load(u32, r1, skb, context.ifindex).store(u32, fp, stack.scratch, r1)
+  a.map(r1, 'ports').mov(r2, fp).op('add', r2, stack.scratch).helper(helper.mapLookup)
+  a.when(r0, 'eq', 0, 'lost').mov(nextDue, r0)
+  a.helper(helper.ktime).mov(r1, r0).load(u64, r2, nextDue, 0)
+  a.when(r2, 'ge', r1, 'due').mov(r2, r1)
+  a.label('due').mov(r3, r1).op('add', r3, burstTolerance).when(r2, 'gt', r3, 'lost')
+  a.op('add', r2, interval).store(u64, nextDue, 0, r2)
 }
 
-/** r3 is the vport, r8 the reason. */
+/** Builds the header in `stack.block`. Expects the vport in r3. */
 function emitHeader(a: Assembler, isTunnel: boolean): void {
-  for (let at = 8; at < upcallHeader.size; at += 8) a.store(64, 10, stack.block + at, 0)
-  a.store(32, 10, stack.block + upcallHeader.magic, upcallMagic)
-  a.store(32, 10, stack.block + upcallHeader.inPort, { r: 3 })
-  a.load(32, 1, 10, stack.again).store(32, 10, stack.block + upcallHeader.again, r1)
-  a.store(8, 10, stack.block + upcallHeader.reason, { r: 8 })
-  a.load(32, 1, 6, context.vlanPresent).store(8, 10, stack.block + upcallHeader.tagged, r1)
+  for (let at = 8; at < upcallHeader.size; at += 8) a.store(u64, fp, stack.block + at, 0)
+  a.store(u32, fp, stack.block + upcallHeader.magic, upcallMagic)
+  a.store(u32, fp, stack.block + upcallHeader.inPort, r3)
+  a.load(u32, r1, fp, stack.recircState).store(u32, fp, stack.block + upcallHeader.recircState, r1)
+  a.store(u8, fp, stack.block + upcallHeader.reason, reason)
+  a.load(u32, r1, skb, context.vlanPresent).store(u8, fp, stack.block + upcallHeader.tagged, r1)
   if (!isTunnel) return
-  a.load(32, 1, 10, stack.tunnel.id).store(32, 10, stack.block + upcallHeader.tunnelId, r1)
-  a.load(32, 1, 10, stack.tunnel.src).store(32, 10, stack.block + upcallHeader.tunnelSrc, r1)
+  a.load(u32, r1, fp, stack.tunnel.id).store(u32, fp, stack.block + upcallHeader.tunnelId, r1)
+  a.load(u32, r1, fp, stack.tunnel.src).store(u32, fp, stack.block + upcallHeader.tunnelSrc, r1)
 }

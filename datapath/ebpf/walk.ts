@@ -1,8 +1,9 @@
 /**
- * Follows the extension headers of an IPv6 packet, by the rules of packet/extension.ts: a function
- * of its own. Arguments: the context, the place to fill, the offset of the first header and its
- * number. The result is the word of the key with protocol and fragment; `place.l4` is 0 where there
- * is nothing to read.
+ * The emitter of `walk`, the function that skips IPv6 extension headers. It implements packet/extension.ts.
+ *
+ * The arguments are the context, a pointer to the caller's `stack.headers`, and the offset and protocol
+ * number of the first header. The function returns `ipProto | ipFrag << 24`. It sets `headers.l4` to 0 if
+ * there is no transport header to read.
  */
 import {
   extensionsMax,
@@ -15,10 +16,25 @@ import {
   protoUnreadable,
 } from '../../packet/extension.ts'
 import { fragFirst, fragLater } from '../../packet/flow-key.ts'
-import { type Assembler, r1, r2, r3, r4, r8, r9 } from './assembler.ts'
-import { context, helper, stack } from './kernel.ts'
+import {
+  type Assembler,
+  fp,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r7,
+  r8,
+  r9,
+  u8,
+  u16,
+  u32,
+  u64,
+} from './assembler.ts'
+import { context, helper, skb, stack } from './kernel.ts'
 
-/** The headers that are followed. */
+/** The extension headers that `walk` skips. */
 export const extensions = [
   protoHopByHop,
   protoRouting,
@@ -27,61 +43,81 @@ export const extensions = [
   protoDestination,
 ] as const
 
-/** Bytes in the place, the second argument. */
-const l4 = stack.place.l4 - stack.place.at
-const proto = stack.place.proto - stack.place.at
+const headerCount = r7
+/** Holds the protocol number of the next header, and `ipFrag` in the top byte. */
+const nextHeader = r8
+/** Holds the packet offset of the next header. */
+const offset = r9
 
-/** Bytes below the function's own r10. */
-const placePointer = -8
+/** Field offsets from the second argument. */
+const l4 = stack.headers.l4 - stack.headers.at
+const proto = stack.headers.proto - stack.headers.at
+
+/** Offsets of the local variables from the frame pointer. */
+const headersPointer = -8
 const buffer = -16
 
-/** From the main program: r3 is the offset, r4 the number. */
+/** Emits a call from the parser. Expects the offset in r3 and the protocol number in r4. */
 export function callWalk(a: Assembler): void {
-  a.mov(1, { r: 6 }).mov(2, { r: 10 }).op('add', 2, stack.place.at).call('walk')
+  a.mov(r1, skb).mov(r2, fp).op('add', r2, stack.headers.at).call('walk')
 }
 
-/** r6 the context, r7 the headers so far, r8 the number and fragment, r9 the offset. */
+/**
+ * Emits the function.
+ *
+ *   while (nextHeader is an extension header) {
+ *     if (too many headers, or a routing header with segments left) return protoUnreadable
+ *     if (the packet is too short) return protoNone
+ *     if (a fragment header with a nonzero offset) return protoFragment | fragLater
+ *     offset += header length; nextHeader = its next-header field
+ *   }
+ */
 export function emitWalk(a: Assembler): void {
-  a.begin('walk').store(64, 10, placePointer, r2)
-  a.mov(6, r1).mov(7, 0).mov(8, r4).mov(9, r3)
+  a.begin('walk').store(u64, fp, headersPointer, r2)
+  a.mov(skb, r1).mov(headerCount, 0).mov(nextHeader, r4).mov(offset, r3)
 
-  a.label('walkNext').mov(1, r8).op('and', 1, 0xff)
-  for (const header of extensions) a.when(1, 'eq', header, 'walkHeader')
+  a.label('walkNext').mov(r1, nextHeader).op('and', r1, 0xff)
+  for (const header of extensions) a.when(r1, 'eq', header, 'walkHeader')
   a.jump('walked')
 
-  a.label('walkHeader').when(7, 'ge', extensionsMax, 'walkUnreadable').op('add', 7, 1)
-  a.mov(1, { r: 6 }).mov(2, r9).mov(3, { r: 10 }).op('add', 3, buffer).mov(4, 4)
-  a.helper(helper.loadBytes).when(0, 'ne', 0, 'walkShort')
-  // The header at hand to r1, the number of the next into r8, its size field to r2.
-  a.mov(1, r8).op('and', 1, 0xff).op('and', 8, 0x7f00_0000)
-  a.load(8, 2, 10, buffer)
-    .op('or', 8, r2)
-    .load(8, 2, 10, buffer + 1)
-  a.when(1, 'eq', protoFragment, 'walkFragment').when(1, 'eq', protoAuthentication, 'walkAuth')
-  a.when(1, 'ne', protoRouting, 'walkSize')
-  a.load(8, 3, 10, buffer + 3).when(3, 'ne', 0, 'walkUnreadable')
-  a.label('walkSize').op('add', 2, 1).op('shl', 2, 3).op('add', 9, r2).jump('walkNext')
-  a.label('walkAuth').op('add', 2, 2).op('shl', 2, 2).op('add', 9, r2).jump('walkNext')
+  a.label('walkHeader')
+    .when(headerCount, 'ge', extensionsMax, 'walkUnreadable')
+    .op('add', headerCount, 1)
+  a.mov(r1, skb).mov(r2, offset).mov(r3, fp).op('add', r3, buffer).mov(r4, 4)
+  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'walkShort')
+  // r1 = the current header's number, `nextHeader` = its successor's number, r2 = its length field.
+  a.mov(r1, nextHeader).op('and', r1, 0xff).op('and', nextHeader, 0x7f00_0000)
+  a.load(u8, r2, fp, buffer)
+    .op('or', nextHeader, r2)
+    .load(u8, r2, fp, buffer + 1)
+  a.when(r1, 'eq', protoFragment, 'walkFragment').when(r1, 'eq', protoAuthentication, 'walkAuth')
+  a.when(r1, 'ne', protoRouting, 'walkSize')
+  a.load(u8, r3, fp, buffer + 3).when(r3, 'ne', 0, 'walkUnreadable')
+  a.label('walkSize').op('add', r2, 1).op('shl', r2, 3).op('add', offset, r2).jump('walkNext')
+  a.label('walkAuth').op('add', r2, 2).op('shl', r2, 2).op('add', offset, r2).jump('walkNext')
 
   a.label('walkFragment')
-    .load(16, 3, 10, buffer + 2)
-    .swap(3, 16)
-    .op('and', 3, 0xfff8)
-  a.when(3, 'ne', 0, 'walkLater').op('and', 8, 0xff)
-  a.op('or', 8, fragFirst << 24)
-    .op('add', 9, 8)
+    .load(u16, r3, fp, buffer + 2)
+    .swap(r3, u16)
+    .op('and', r3, 0xfff8)
+  a.when(r3, 'ne', 0, 'walkLater').op('and', nextHeader, 0xff)
+  a.op('or', nextHeader, fragFirst << 24)
+    .op('add', offset, 8)
     .jump('walkNext')
 
   a.label('walkLater')
-    .mov(8, protoFragment | (fragLater << 24))
-    .mov(9, 0)
+    .mov(nextHeader, protoFragment | (fragLater << 24))
+    .mov(offset, 0)
     .jump('walked')
-  a.label('walkUnreadable').op('and', 8, 0x7f00_0000).op('or', 8, protoUnreadable)
-  a.mov(9, 0).jump('walked')
-  a.label('walkShort').op('and', 8, 0x7f00_0000).op('or', 8, protoNone).mov(9, 0)
+  a.label('walkUnreadable').op('and', nextHeader, 0x7f00_0000).op('or', nextHeader, protoUnreadable)
+  a.mov(offset, 0).jump('walked')
+  a.label('walkShort')
+    .op('and', nextHeader, 0x7f00_0000)
+    .op('or', nextHeader, protoNone)
+    .mov(offset, 0)
 
-  // Plus a zero that the verifier does not know for one, as in extract.ts.
-  a.label('walked').load(32, 1, 6, context.len).op('xor', 1, r1).op('add', 9, r1)
-  a.load(64, 1, 10, placePointer).store(32, 1, l4, r9)
-  a.mov(2, r8).op('and', 2, 0xff).store(32, 1, proto, r2).mov(0, r8).exit()
+  // Add an opaque zero, as in extract.ts.
+  a.label('walked').load(u32, r1, skb, context.len).op('xor', r1, r1).op('add', offset, r1)
+  a.load(u64, r1, fp, headersPointer).store(u32, r1, l4, offset)
+  a.mov(r2, nextHeader).op('and', r2, 0xff).store(u32, r1, proto, r2).mov(r0, nextHeader).exit()
 }

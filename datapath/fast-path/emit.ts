@@ -1,65 +1,93 @@
-/** Small steps that all parts of the fast path's programs take. */
-import { type Assembler, type Register, r0, r1 } from '../ebpf/assembler.ts'
-import { helper } from '../ebpf/kernel.ts'
+/** Register roles and small emitters that all programs of the experimental fast path share. */
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  r7,
+  r8,
+  r9,
+  u32,
+  u64,
+  type Width,
+} from '../ebpf/assembler.ts'
+import { helper, skb } from '../ebpf/kernel.ts'
 import { type MapName, stack, tickBits, tuple } from './layout.ts'
 
-/** Memory at a register and an offset; a number alone is a place on the stack. */
-export type Place = number | readonly [base: Register, offset: number]
+/** Points to the connection's slot. */
+export const conn = r7
+/** Points to the route through the host's network device. */
+export const deviceRoute = r8
+/** Points to the route into an uplink. */
+export const uplinkRoute = r9
 
-function partsOf(place: Place): readonly [Register, number] {
-  return typeof place === 'number' ? [10, place] : place
+/** A memory location: a base register and an offset, or just an offset from the frame pointer. */
+export type Location = number | readonly [base: Register, offset: number]
+
+function partsOf(location: Location): readonly [Register, number] {
+  return typeof location === 'number' ? [fp, location] : location
 }
 
-function point(a: Assembler, register: Register, place: Place): void {
-  const [base, offset] = partsOf(place)
-  a.mov(register, { r: base }).op('add', register, offset)
+function point(a: Assembler, register: Register, location: Location): void {
+  const [base, offset] = partsOf(location)
+  a.mov(register, base).op('add', register, offset)
 }
 
-/** r0 = the value of a key, or 0. */
-export function lookUp(a: Assembler, map: MapName, key: Place): Assembler {
-  point(a, 2, key)
-  return a.map(1, map).helper(helper.mapLookup)
+/** Looks up a key. Sets r0 to the address of the value, or to 0. */
+export function lookUp(a: Assembler, map: MapName, key: Location): Assembler {
+  point(a, r2, key)
+  return a.map(r1, map).helper(helper.mapLookup)
 }
 
-/** Lets a key lead to the slot on the stack; r0 = 0 when it does. `fresh` fails where the key is there. */
-export function insert(a: Assembler, map: MapName, key: Place, how: 'any' | 'fresh'): Assembler {
-  point(a, 2, key)
-  a.pointAt(3, stack.slot).mov(4, how === 'fresh' ? 1 : 0) // BPF_NOEXIST, BPF_ANY
-  return a.map(1, map).helper(helper.mapUpdate)
+/** Maps a key to the slot number in `stack.slot`. Sets r0 to 0 on success. `ifAbsent` fails if the key exists. */
+export function insert(
+  a: Assembler,
+  map: MapName,
+  key: Location,
+  mode: 'any' | 'ifAbsent',
+): Assembler {
+  point(a, r2, key)
+  a.pointAt(r3, stack.slot).mov(r4, mode === 'ifAbsent' ? 1 : 0) // BPF_NOEXIST, BPF_ANY
+  return a.map(r1, map).helper(helper.mapUpdate)
 }
 
-/** No such key is no error. */
-export function remove(a: Assembler, map: MapName, key: Place): Assembler {
-  point(a, 2, key)
-  return a.map(1, map).helper(helper.mapDelete)
+/** Removes a key. A missing key is not an error. */
+export function remove(a: Assembler, map: MapName, key: Location): Assembler {
+  point(a, r2, key)
+  return a.map(r1, map).helper(helper.mapDelete)
 }
 
-/** Uses r1. */
-export function copy(a: Assembler, width: 8 | 16 | 32 | 64, to: Place, from: Place): void {
-  a.load(width, 1, ...partsOf(from)).store(width, ...partsOf(to), r1)
+/** Copies one value. Clobbers r1. */
+export function copy(a: Assembler, width: Width, to: Location, from: Location): void {
+  a.load(width, r1, ...partsOf(from)).store(width, ...partsOf(to), r1)
 }
 
-/** Uses r1. */
-export function copyTuple(a: Assembler, to: Place, from: Place): void {
+/** Copies a tuple. Clobbers r1. */
+export function copyTuple(a: Assembler, to: Location, from: Location): void {
   const [[toBase, toOffset], [fromBase, fromOffset]] = [partsOf(to), partsOf(from)]
   for (let at = 0; at < tuple.size; at += 8)
-    copy(a, 64, [toBase, toOffset + at], [fromBase, fromOffset + at])
+    copy(a, u64, [toBase, toOffset + at], [fromBase, fromOffset + at])
 }
 
-/** Puts the time on the stack, and in r0. */
+/** Reads the time in ticks into `stack.now` and r0. */
 export function readClock(a: Assembler): void {
-  a.helper(helper.ktime).op('shr', 0, tickBits).store(32, 10, stack.now, r0)
+  a.helper(helper.ktime).op('shr', r0, tickBits).store(u32, fp, stack.now, r0)
 }
 
-/** Copies bytes of the frame to the stack; a frame that is too short is passed. */
+/** Copies bytes of the frame to the stack. Jumps to `pass` if the frame is too short. */
 export function loadBytes(a: Assembler, to: number, offset: number, size: number): void {
-  a.mov(1, { r: 6 }).mov(2, offset).pointAt(3, to).mov(4, size)
-  a.helper(helper.loadBytes).when(0, 'ne', 0, 'pass')
+  a.mov(r1, skb).mov(r2, offset).pointAt(r3, to).mov(r4, size)
+  a.helper(helper.loadBytes).when(r0, 'ne', 0, 'pass')
 }
 
-/** Writes bytes into the frame. Half a translation must not leave: one that fails drops it. */
-export function storeBytes(a: Assembler, offset: number, from: Place, size: number): void {
-  point(a, 3, from)
-  a.mov(1, { r: 6 }).mov(2, offset).mov(4, size).mov(5, 0)
-  a.helper(helper.storeBytes).when(0, 'ne', 0, 'drop')
+/** Writes bytes into the frame. Drops the packet on failure, so that it is never sent half-translated. */
+export function storeBytes(a: Assembler, offset: number, from: Location, size: number): void {
+  point(a, r3, from)
+  a.mov(r1, skb).mov(r2, offset).mov(r4, size).mov(r5, 0)
+  a.helper(helper.storeBytes).when(r0, 'ne', 0, 'drop')
 }

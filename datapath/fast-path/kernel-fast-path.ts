@@ -1,4 +1,7 @@
-/** The fast path of this network namespace: its programs on interfaces. They stay when the agent ends. */
+/**
+ * The kernel implementation of the experimental fast path. It attaches the programs to the interfaces of this
+ * network namespace. The programs stay attached when the agent exits.
+ */
 import type { Program } from '../ebpf/assembler.ts'
 import { attachFilter, type Loaded } from '../ebpf/attach.ts'
 import { describeProgramFd, loadProgram } from '../ebpf/bpf.ts'
@@ -16,16 +19,16 @@ import {
   removeFilter,
 } from '../linux/tc.ts'
 import { FastMaps } from './maps.ts'
-import { enterProgram, leaveProgram, shareProgram } from './program.ts'
+import { hostEgressProgram, inboundProgram, outboundProgram } from './program.ts'
 import { readRouting } from './routing.ts'
 
 const filterName = 'midonet-fast'
 
-/** In the order in which they begin: nothing is sent whose answer could not come back. */
+/** The programs in attach order. The reply path must exist before the first packet is sent. */
 const programs = {
-  share: { emit: shareProgram, on: 'device', direction: 'egress' },
-  enter: { emit: enterProgram, on: 'device', direction: 'ingress' },
-  leave: { emit: leaveProgram, on: 'uplink', direction: 'egress' },
+  hostEgress: { emit: hostEgressProgram, on: 'device', direction: 'egress' },
+  inbound: { emit: inboundProgram, on: 'device', direction: 'ingress' },
+  outbound: { emit: outboundProgram, on: 'uplink', direction: 'egress' },
 } as const satisfies Record<string, Role>
 
 interface Role {
@@ -41,7 +44,7 @@ interface Filter {
   readonly programId: number
 }
 
-/** Takes over what an agent before has left. @throws SystemCallError */
+/** Opens the fast path and adopts the programs and maps of a previous agent. @throws SystemCallError */
 export function openFastPath(): FastPath {
   return new KernelFastPath()
 }
@@ -77,15 +80,15 @@ class KernelFastPath implements FastPath {
     const names = new Map(listLinks(this.#socket).map(({ index, name }) => [index, name]))
     try {
       for (const role of Object.values(programs)) {
-        const links = plan.ways.flatMap((one) => (one.kind === role.on ? [one.link] : []))
+        const links = plan.ways.flatMap((item) => (item.kind === role.on ? [item.link] : []))
         for (const link of new Set(links))
           if (this.#mayAttach(role, link))
             wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
       }
       this.#maps.write(plan)
     } finally {
-      const before = this.#filters.filter((one) => !wanted.some((other) => isAt(one, other)))
-      this.#filters = [...wanted, ...before]
+      const obsolete = this.#filters.filter((item) => !wanted.some((other) => isAt(item, other)))
+      this.#filters = [...wanted, ...obsolete]
     }
     this.#detach(this.#filters.slice(wanted.length))
     this.#filters = wanted
@@ -115,8 +118,10 @@ class KernelFastPath implements FastPath {
   }
 
   #findFilters(): readonly Filter[] {
-    // Of our own links only uplinks have one, and those stay on the host.
-    const links = listLinks(this.#socket).filter((one) => !(isOwn(one.name) && one.peerElsewhere))
+    // Among MidoNet's interfaces only uplinks have a filter, and both of their ends are on the host.
+    const links = listLinks(this.#socket).filter(
+      (item) => !(isOwn(item.name) && item.peerElsewhere),
+    )
     return links.flatMap(({ index: link, name: interfaceName }) =>
       (['egress', 'ingress'] as const).flatMap((direction) => {
         const found = findFilter(this.#socket, link, direction)
@@ -126,7 +131,10 @@ class KernelFastPath implements FastPath {
     )
   }
 
-  /** Not where others were first: under their `ingress` discipline both programs would land in one place. */
+  /**
+   * Skips a device that has foreign filters. Under an `ingress` qdisc, both programs would attach to the same
+   * hook.
+   */
   #mayAttach({ on, direction }: Role, link: number): boolean {
     if (on === 'uplink' || findFilter(this.#socket, link, direction)?.name === filterName)
       return true
@@ -150,8 +158,8 @@ class KernelFastPath implements FastPath {
   }
 
   #programOf(role: Role, maps: FastMaps): Loaded {
-    const known = this.#loaded.get(role)
-    if (known !== undefined) return known
+    const cached = this.#loaded.get(role)
+    if (cached !== undefined) return cached
     const fd = loadProgram('midonet_fast', role.emit(), maps.byName)
     const loaded = { fd, id: describeProgramFd(fd).id }
     this.#loaded.set(role, loaded)
@@ -159,6 +167,6 @@ class KernelFastPath implements FastPath {
   }
 }
 
-function isAt(one: Filter, other: Filter): boolean {
-  return one.link === other.link && one.direction === other.direction
+function isAt(item: Filter, other: Filter): boolean {
+  return item.link === other.link && item.direction === other.direction
 }

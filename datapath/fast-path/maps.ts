@@ -9,6 +9,7 @@ import {
   control,
   kinds,
   type MapName,
+  route,
   type Side,
   shapes,
   sides,
@@ -16,7 +17,6 @@ import {
   tcp,
   tickBits,
   tuple,
-  way,
 } from './layout.ts'
 
 type Entry = readonly [key: Buffer, value: Buffer]
@@ -92,7 +92,10 @@ export class FastMaps {
     const [{ view, bytes }, time] = [this.#slots, now()]
     let count = 0
     for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size)
-      if (view.getUint32(at + connection.expiresAt, true) > time && !bytes[at + connection.isOver])
+      if (
+        view.getUint32(at + connection.expiresAt, true) > time &&
+        !bytes[at + connection.isClosed]
+      )
         count++
     return count
   }
@@ -142,27 +145,27 @@ function prefixKey({ address, prefixLength }: Cidr): Buffer {
 }
 
 function wayEntry(one: Way): Entry {
-  const value = Buffer.alloc(way.size)
+  const value = Buffer.alloc(route.size)
   if (one.kind !== 'host') {
-    value.writeUInt32LE(one.link, way.link)
-    value.writeUInt32LE(one.mtu, way.mtu)
+    value.writeUInt32LE(one.link, route.link)
+    value.writeUInt32LE(one.mtu, route.mtu)
   }
   if (one.kind === 'device') {
-    value.writeUInt32BE(one.source, way.source)
-    value.writeUInt8(one.isAstray ? 1 : 0, way.isAstray)
+    value.writeUInt32BE(one.source, route.source)
+    value.writeUInt8(one.isAstray ? 1 : 0, route.isHairpin)
   }
   if (one.kind === 'uplink') {
-    value.writeUInt8(1, way.isUplink)
-    value.writeUIntBE(one.routerMac, way.macs, 6)
-    value.writeUIntBE(one.hostMac, way.macs + 6, 6)
+    value.writeUInt8(1, route.isUplink)
+    value.writeUIntBE(one.routerMac, route.macs, 6)
+    value.writeUIntBE(one.hostMac, route.macs + 6, 6)
   }
   return [prefixKey(one.dst), value]
 }
 
 function publishedEntry(at: SocketAddress, protocol: number, side: Side, to: SocketAddress): Entry {
   const [key, value] = [Buffer.alloc(tuple.size), Buffer.alloc(target.size)]
-  key.writeUInt32BE(at.address, tuple.near)
-  key.writeUInt16BE(at.port, tuple.nearPort)
+  key.writeUInt32BE(at.address, tuple.local)
+  key.writeUInt16BE(at.port, tuple.localPort)
   key.set([protocol, sides[side]], tuple.protocol)
   value.writeUInt32BE(to.address, target.address)
   value.writeUInt16BE(to.port, target.port)
@@ -171,7 +174,7 @@ function publishedEntry(at: SocketAddress, protocol: number, side: Side, to: Soc
 
 function tunnelEntry(port: number): Entry {
   const key = Buffer.alloc(tuple.size)
-  key.writeUInt16BE(port, tuple.farPort)
+  key.writeUInt16BE(port, tuple.remotePort)
   key.writeUInt8(protoUdp, tuple.protocol)
   return [key, Buffer.alloc(target.size)]
 }
@@ -183,15 +186,15 @@ function readConnection(view: DataView, at: number, leftMs: number): FastConnect
   })
   const byte = (offset: number) => view.getUint8(at + offset)
   const protocol = byte(connection.inside + tuple.protocol)
-  const both = byte(connection.said.inside) & byte(connection.said.outside)
+  const both = byte(connection.flagsSent.inside) & byte(connection.flagsSent.outside)
   const isAnswered = (both & tcp.ack) !== 0
   return {
     kind: kinds[byte(connection.kind)] ?? 'out',
     protocol,
-    inside: end('inside', tuple.near, tuple.nearPort),
-    outside: end('outside', tuple.near, tuple.nearPort),
-    far: end('inside', tuple.far, tuple.farPort),
-    state: byte(connection.isOver) !== 0 ? 'closing' : isAnswered ? 'established' : 'new',
+    inside: end('inside', tuple.local, tuple.localPort),
+    outside: end('outside', tuple.local, tuple.localPort),
+    far: end('inside', tuple.remote, tuple.remotePort),
+    state: byte(connection.isClosed) !== 0 ? 'closing' : isAnswered ? 'established' : 'new',
     leftMs,
   }
 }

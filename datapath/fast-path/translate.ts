@@ -1,79 +1,96 @@
-/** Gives a packet from one side the near end of the other, of the connection at r7. Checksums follow. */
+/**
+ * The NAT emitters of the experimental fast path. They replace the local endpoint of a packet from one side
+ * with the local endpoint that `conn` has for the other side, and update the checksums.
+ */
 import { protoTcp } from '../../packet/extract.ts'
-import { type Assembler, r1, r2, r3 } from '../ebpf/assembler.ts'
-import { checksumFlags, helper } from '../ebpf/kernel.ts'
-import { storeBytes } from './emit.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u16, u32 } from '../ebpf/assembler.ts'
+import { checksumFlags, helper, skb } from '../ebpf/kernel.ts'
+import { conn, storeBytes } from './emit.ts'
 import { connection, type Side, stack, tuple } from './layout.ts'
-import { endsOf, frame, ip, quotedEndsOf } from './read.ts'
+import { frame, ip, offsetsOf, quotedOffsetsOf } from './read.ts'
 
-/** Bytes from the start of each header. */
+/** The offset of the checksum in each transport header. */
 const checksumAt = { tcp: 16, udp: 6, icmp: 2 } as const
 
 function otherSide(from: Side): number {
   return from === 'inside' ? connection.outside : connection.inside
 }
 
-/** The port of TCP or UDP, and their checksum, which covers the address, too. */
+/**
+ * Rewrites the TCP or UDP port.
+ *
+ *   l4_csum_replace(old address, new address); l4_csum_replace(old port, new port)
+ *   store_bytes(new port)
+ */
 export function translatePort(a: Assembler, from: Side): void {
   const to = otherSide(from)
-  for (const [end, width, flags] of [
-    [tuple.near, 32, checksumFlags.pseudoHeader | 4],
-    [tuple.nearPort, 16, 2],
+  for (const [field, width, flags] of [
+    [tuple.local, u32, checksumFlags.pseudoHeader | 4],
+    [tuple.localPort, u16, 2],
   ] as const) {
-    const known = a.unique('known')
-    a.mov(2, frame.l4 + checksumAt.tcp).mov(5, flags)
-    a.load(8, 1, 10, stack.tuple + tuple.protocol).when(1, 'eq', protoTcp, known)
-    a.mov(2, frame.l4 + checksumAt.udp).mov(5, flags | checksumFlags.zeroIsNone)
-    a.label(known).load(width, 3, 10, stack.tuple + end)
-    replaceInChecksum(a.load(width, 4, 7, to + end))
+    const selected = a.unique('known')
+    a.mov(r2, frame.l4 + checksumAt.tcp).mov(r5, flags)
+    a.load(u8, r1, fp, stack.tuple + tuple.protocol).when(r1, 'eq', protoTcp, selected)
+    a.mov(r2, frame.l4 + checksumAt.udp).mov(r5, flags | checksumFlags.zeroMeansNone)
+    a.label(selected).load(width, r3, fp, stack.tuple + field)
+    replaceInChecksum(a.load(width, r4, conn, to + field))
   }
-  storeBytes(a, frame.ip + endsOf(from).nearPort, [7, to + tuple.nearPort], 2)
+  storeBytes(a, frame.ip + offsetsOf(from).localPort, [conn, to + tuple.localPort], 2)
 }
 
-/** What an ICMP error quotes. The quote's own checksum of TCP or UDP is left: RFC 5508, section 4.1. */
+/** Rewrites the packet that an ICMP error quotes. Its transport checksum is not updated (RFC 5508, section 4.1). */
 export function translateQuote(a: Assembler, from: Side): void {
-  const [to, { near, nearPort }] = [otherSide(from), quotedEndsOf(from)]
-  a.mov(2, frame.l4 + checksumAt.icmp).mov(5, 2)
-  a.load(16, 3, 10, stack.tuple + tuple.nearPort)
-  replaceInChecksum(a.load(16, 4, 7, to + tuple.nearPort))
-  storeBytes(a, frame.quote + nearPort, [7, to + tuple.nearPort], 2)
-  // A header with its checksum sums up the same before and after.
-  rewriteHeader(a, { copy: stack.quote, offset: frame.quote, near, to, isHop: false })
+  const [to, { local, localPort }] = [otherSide(from), quotedOffsetsOf(from)]
+  a.mov(r2, frame.l4 + checksumAt.icmp).mov(r5, 2)
+  a.load(u16, r3, fp, stack.tuple + tuple.localPort)
+  replaceInChecksum(a.load(u16, r4, conn, to + tuple.localPort))
+  storeBytes(a, frame.quote + localPort, [conn, to + tuple.localPort], 2)
+  // A valid IP header always has the same sum, so this does not affect the ICMP checksum.
+  rewriteHeader(a, { copy: stack.quote, offset: frame.quote, addressAt: local, to, isHop: false })
 }
 
-/** The address; `isHop` counts the time to live down, as the host would have. */
+/** Rewrites the address. `isHop` also decrements the TTL, as the host would have done. */
 export function translateAddress(a: Assembler, from: Side, isHop: boolean): void {
-  const { near } = endsOf(from)
-  rewriteHeader(a, { copy: stack.header, offset: frame.ip, near, to: otherSide(from), isHop })
+  const { local } = offsetsOf(from)
+  rewriteHeader(a, {
+    copy: stack.header,
+    offset: frame.ip,
+    addressAt: local,
+    to: otherSide(from),
+    isHop,
+  })
 }
 
-/** r3 becomes r4 in the checksum at r2; r5 are the helper's flags. */
+/** Updates the checksum at offset r2 for a change from r3 to r4. r5 holds the helper's flags. */
 function replaceInChecksum(a: Assembler): void {
-  a.mov(1, { r: 6 }).helper(helper.l4CsumReplace).when(0, 'ne', 0, 'drop')
+  a.mov(r1, skb).helper(helper.l4CsumReplace).when(r0, 'ne', 0, 'drop')
 }
 
 interface HeaderChange {
-  /** Where the header is on the stack, and in the frame. */
+  /** The offset of the header's copy on the stack. `offset` is its offset in the frame. */
   readonly copy: number
   readonly offset: number
-  /** The address in it, and the tuple in the connection that has the new one. */
-  readonly near: number
+  /** The offset of the address in the header. `to` is the offset of the tuple in `conn` with the new address. */
+  readonly addressAt: number
   readonly to: number
   readonly isHop: boolean
 }
 
-/** RFC 1624, equation 3: HC' = ~(~HC + ~m + m'). The order of bytes does not matter to it. */
-function rewriteHeader(a: Assembler, { copy, offset, near, to, isHop }: HeaderChange): void {
-  a.load(16, 3, 10, copy + ip.checksum).op('xor', 3, 0xffff)
-  a.load(32, 1, 10, copy + near).op32('xor', 1, -1)
-  a.load(32, 2, 7, to + tuple.near).store(32, 10, copy + near, r2)
-  a.op('add', 3, r1).op('add', 3, r2)
+/**
+ * Rewrites the stack copy of an IP header and stores it. The checksum, in r3, follows RFC 1624, equation 3:
+ * HC' = ~(~HC + ~m + m'). The result is independent of byte order.
+ */
+function rewriteHeader(a: Assembler, { copy, offset, addressAt, to, isHop }: HeaderChange): void {
+  a.load(u16, r3, fp, copy + ip.checksum).op('xor', r3, 0xffff)
+  a.load(u32, r1, fp, copy + addressAt).op32('xor', r1, -1)
+  a.load(u32, r2, conn, to + tuple.local).store(u32, fp, copy + addressAt, r2)
+  a.op('add', r3, r1).op('add', r3, r2)
   if (isHop) {
-    a.load(8, 1, 10, copy + ip.ttl).op('sub', 1, 1)
-    a.store(8, 10, copy + ip.ttl, r1).op('add', 3, 0xfffe)
+    a.load(u8, r1, fp, copy + ip.ttl).op('sub', r1, 1)
+    a.store(u8, fp, copy + ip.ttl, r1).op('add', r3, 0xfffe)
   }
   for (let fold = 0; fold < 3; fold++)
-    a.mov(1, r3).op('shr', 1, 16).op('and', 3, 0xffff).op('add', 3, r1)
-  a.op('xor', 3, 0xffff).store(16, 10, copy + ip.checksum, r3)
+    a.mov(r1, r3).op('shr', r1, 16).op('and', r3, 0xffff).op('add', r3, r1)
+  a.op('xor', r3, 0xffff).store(u16, fp, copy + ip.checksum, r3)
   storeBytes(a, offset + ip.ttl, copy + ip.ttl, ip.l4 - ip.ttl)
 }

@@ -1,6 +1,22 @@
 import test from 'ava'
 import { DatapathError } from '../../datapath/datapath.ts'
-import { Assembler, AssemblerError } from '../../datapath/ebpf/assembler.ts'
+import {
+  Assembler,
+  AssemblerError,
+  fp,
+  r0,
+  r1,
+  r2,
+  r3,
+  r6,
+  r7,
+  r8,
+  r9,
+  u8,
+  u16,
+  u32,
+  u64,
+} from '../../datapath/ebpf/assembler.ts'
 import { EntryPool } from '../../datapath/ebpf/entry-pool.ts'
 import { hexOf } from '../packet/captures.ts'
 
@@ -14,9 +30,9 @@ function bytes(build: (a: Assembler) => void): string[] {
 test('instructions are encoded as the kernel reads them', (t) => {
   t.deepEqual(
     bytes((a) => {
-      a.mov(0, 2).mov(6, { r: 1 }).op32('mul', 1, 3).op('add', 2, { r: 3 })
-      a.load(32, 7, 6, 76).load(8, 1, 9, 13).store(64, 10, -8, 0).store(16, 10, -8, { r: 1 })
-      a.atomicAdd(7, 8, 1).swap(1, 16).swap(1, 32).helper(23).exit()
+      a.mov(r0, 2).mov(r6, r1).op32('mul', r1, 3).op('add', r2, r3)
+      a.load(u32, r7, r6, 76).load(u8, r1, r9, 13).store(u64, fp, -8, 0).store(u16, fp, -8, r1)
+      a.atomicAdd(r7, 8, r1).swap(r1, u16).swap(r1, u32).helper(23).exit()
     }),
     [
       'b700000002000000', // r0 = 2
@@ -39,7 +55,7 @@ test('instructions are encoded as the kernel reads them', (t) => {
 test('jumps count from the next instruction, forward and back', (t) => {
   t.deepEqual(
     bytes((a) => {
-      a.label('top').when(1, 'gt', { r: 8 }, 'out').when(2, 'eq', 6, 'top').jump('out')
+      a.label('top').when(r1, 'gt', r8, 'out').when(r2, 'eq', 6, 'top').jump('out')
       a.call('function').label('out').exit().label('function').exit()
     }),
     [
@@ -54,7 +70,7 @@ test('jumps count from the next instruction, forward and back', (t) => {
 })
 
 test('a map takes two instructions, and says where its descriptor belongs', (t) => {
-  const assembler = new Assembler().mov(0, 0).map(1, 'flows').mapValue(2, 'table', 64)
+  const assembler = new Assembler().mov(r0, 0).map(r1, 'flows').mapValue(r2, 'table', 64)
   const { code, relocations } = assembler.finish()
   t.is(
     hexOf(code).slice(16),
@@ -70,7 +86,7 @@ test('mistakes with labels are found', (t) => {
   t.throws(() => new Assembler().jump('nowhere').finish(), { instanceOf: AssemblerError })
   t.throws(() => new Assembler().label('twice').label('twice'), { instanceOf: AssemblerError })
   const far = new Assembler().jump('end')
-  for (let count = 0; count < 0x8000; count++) far.mov(0, 0)
+  for (let count = 0; count < 0x8000; count++) far.mov(r0, 0)
   t.throws(() => far.label('end').finish(), { instanceOf: AssemblerError })
 })
 

@@ -1,116 +1,166 @@
 /**
- * Chooses what a new connection of `ct` becomes, as nat-choice.ts does: `own.other` is the key of its
- * answers, untranslated before and free afterwards. To `.portless` when none is free.
- * `own.before` is 1 when the key is still that of a connection which gives way.
+ * The emitter of NAT address and port selection for a new `ct` connection. It implements nat-choice.ts.
+ *
+ * On entry, `local.otherKey` is the untranslated reply key. On exit, it is a reply key that is available.
+ * `local.oldFlags` is then 1 if the key still belongs to a connection that must be replaced, and 0 otherwise.
+ * If no key is available, the code jumps to `.noFreePort`.
+ *
+ * Registers: those of frame.ts, except that r9 is `probeCount`.
  */
 import { etherTypeIpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { hashFactor, portStep, probes } from '../../nat-choice.ts'
-import { type Assembler, r1, r2, r3, r4, r9 } from '../assembler.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, r9, u8, u16, u32 } from '../assembler.ts'
 import { connection, connectionKey, ctFlags, ctSlot, natRange } from '../layout.ts'
-import { compare, copy, known, loadKnown, lookUp, own, place } from './frame.ts'
-import { whenExpired, whenOver } from './lifetime.ts'
+import {
+  compare,
+  copy,
+  ctAction,
+  headerField,
+  headers,
+  loadPacketFlags,
+  local,
+  lookUp,
+  packetFlags,
+} from './frame.ts'
+import { whenClosed, whenExpired } from './lifetime.ts'
 
-const otherPorts = own.other + connectionKey.ports
+const otherPorts = local.otherKey + connectionKey.ports
+/** The number of ports tried so far. */
+const probeCount = r9
+
 /**
- * In the buffer, while ports are tried. The answers' ports are `kept`, and the one tried times `factor`.
- * `next` counts from the range's first.
+ * Stack variables of the port search. The ports of the reply key are `fixed | port * factor`.
+ * `next` is relative to the first port of the range.
  */
 const search = {
-  first: own.buffer + 4,
-  count: own.buffer + 12,
-  factor: own.buffer + 20,
-  kept: own.buffer + 28,
-  next: own.buffer + 36,
-  hash: own.buffer + 44,
+  first: local.buffer + 4,
+  count: local.buffer + 12,
+  factor: local.buffer + 20,
+  fixed: local.buffer + 28,
+  next: local.buffer + 36,
+  hash: local.buffer + 44,
 } as const
 
-/** r3 = `hashWords` of nat-choice.ts, of words on the stack. Uses r1. */
+/** Computes `hashWords` (nat-choice.ts) over `count` stack words into r3. Clobbers r1. */
 export function emitHash(a: Assembler, from: number, count: number): void {
-  a.mov(3, 0)
+  a.mov(r3, 0)
   for (let index = 0; index < count; index++) {
-    a.load(32, 1, 10, from + 4 * index).op32('xor', 3, r1)
-    a.op32('mul', 3, hashFactor | 0)
-      .mov(1, r3)
-      .op32('shr', 1, 15)
-      .op32('xor', 3, r1)
+    a.load(u32, r1, fp, from + 4 * index).op32('xor', r3, r1)
+    a.op32('mul', r3, hashFactor | 0)
+      .mov(r1, r3)
+      .op32('shr', r1, 15)
+      .op32('xor', r3, r1)
   }
 }
 
+/**
+ * Emits the selection.
+ *
+ *   if (the action has a range) { choose an address; set up the port search }
+ *   search for an available reply key
+ */
 export function emitChoice(a: Assembler): void {
-  // Without ports to choose from the one candidate is the key as it is.
-  a.load(32, 1, 10, otherPorts).store(32, 10, search.kept, r1).op('xor', 1, r1)
-  for (const at of [search.first, search.factor, search.next, search.hash]) a.store(32, 10, at, r1)
-  a.op('add', 1, 1).store(32, 10, search.count, r1)
-  a.load(8, 1, 8, ctSlot.flags).when(1, 'set', ctFlags.src, '.ofSource')
-  a.op('and', 1, ctFlags.dst).when(1, 'eq', 0, '.search')
+  // Without a port range, the only candidate is the unchanged key.
+  a.load(u32, r1, fp, otherPorts).store(u32, fp, search.fixed, r1).op('xor', r1, r1)
+  for (const at of [search.first, search.factor, search.next, search.hash]) a.store(u32, fp, at, r1)
+  a.op('add', r1, 1).store(u32, fp, search.count, r1)
+  a.load(u8, r1, ctAction, ctSlot.flags).when(r1, 'set', ctFlags.src, '.ofSource')
+  a.op('and', r1, ctFlags.dst).when(r1, 'eq', 0, '.search')
   emitRange(a, 'dst')
   a.jump('.search').label('.ofSource')
   emitRange(a, 'src')
   emitSearch(a)
 }
 
+/** Applies the range to the reply key. A range of the wrong address family makes the packet invalid. */
 function emitRange(a: Assembler, side: 'src' | 'dst'): void {
   const [ipv6, ports] = [a.unique('ipv6'), a.unique('ports')]
-  // What is the packet's source is the answers' destination.
+  // The packet's source is the destination of the replies.
   const [from, to] = side === 'src' ? [0, 16] : [16, 0]
-  const address = own.other + connectionKey.ends + to
-  copy(a, [7, place.range + natRange.address], [10, address], 16)
-  a.load(8, 1, 8, ctSlot.flags).op('and', 1, ctFlags.ipv6).load(32, 2, 7, place.kind)
-  a.when(2, 'eq', etherTypeIpv6, ipv6).when(1, 'ne', 0, '.other')
-  emitAddress(a, own.ends + from, address)
-  a.jump(ports).label(ipv6).when(1, 'eq', 0, '.other')
-  emitAddress(a, own.ends + from + 12, address + 12)
+  const address = local.otherKey + connectionKey.addresses + to
+  copy(a, [headers, headerField.range + natRange.address], [fp, address], 16)
+  a.load(u8, r1, ctAction, ctSlot.flags)
+    .op('and', r1, ctFlags.ipv6)
+    .load(u32, r2, headers, headerField.kind)
+  a.when(r2, 'eq', etherTypeIpv6, ipv6).when(r1, 'ne', 0, '.other')
+  emitAddress(a, local.addresses + from, address)
+  a.jump(ports).label(ipv6).when(r1, 'eq', 0, '.other')
+  emitAddress(a, local.addresses + from + 12, address + 12)
   a.label(ports)
   emitPorts(a, side)
 }
 
-/** Adds to the lowest word of the range's first address; a source always gets the same. */
-function emitAddress(a: Assembler, ownWord: number, chosenWord: number): void {
+/**
+ * Chooses an address by adding an offset to the lowest word of the range's first address. A given source
+ * always gets the same address. Clobbers r1 to r4.
+ *
+ *   offset = original - first
+ *   if (offset >= range size) offset = hash(source address) % range size
+ */
+function emitAddress(a: Assembler, originalWord: number, chosenWord: number): void {
   const chosen = a.unique('chosen')
-  a.load(32, 4, 7, place.range + natRange.moreAddresses).op('add', 4, 1)
-  a.load(32, 3, 10, ownWord)
-    .load(32, 2, 10, chosenWord)
-    .op32('sub', 3, r2)
-    .when(3, 'lt', r4, chosen)
-  emitHash(a, own.ends, 4)
-  a.op('mod', 3, r4).label(chosen).op32('add', 2, r3).store(32, 10, chosenWord, r2)
+  a.load(u32, r4, headers, headerField.range + natRange.moreAddresses).op('add', r4, 1)
+  a.load(u32, r3, fp, originalWord)
+    .load(u32, r2, fp, chosenWord)
+    .op32('sub', r3, r2)
+    .when(r3, 'lt', r4, chosen)
+  emitHash(a, local.addresses, 4)
+  a.op('mod', r3, r4).label(chosen).op32('add', r2, r3).store(u32, fp, chosenWord, r2)
 }
 
+/** Fills in `search` for TCP, UDP and ICMP echo. An echo has its id in both port fields. */
 function emitPorts(a: Assembler, side: 'src' | 'dst'): void {
   const [plain, both, done] = [a.unique('plain'), a.unique('both'), a.unique('ranged')]
-  a.load(16, 4, 7, place.range + natRange.portCount).when(4, 'eq', 0, done)
-  a.mov(2, 0x1_0001).mov(3, 0)
-  loadKnown(a, 1, known.isEcho).when(1, 'ne', 0, both).load(32, 1, 10, own.protocol)
-  a.when(1, 'eq', protoTcp, plain).when(1, 'ne', protoUdp, done).label(plain)
-  a.mov(2, side === 'src' ? 0x1_0000 : 1).load(32, 3, 10, otherPorts)
-  a.op32('and', 3, side === 'src' ? 0xffff : ~0xffff)
-  a.label(both).store(32, 10, search.factor, r2).store(32, 10, search.kept, r3)
-  a.store(32, 10, search.count, r4).load(16, 2, 7, place.range + natRange.firstPort)
-  a.store(32, 10, search.first, r2)
-  emitHash(a, own.ports, 9)
-  a.store(32, 10, search.hash, r3).store(32, 10, search.next, r3)
-  // Its own port first, where the range has it.
-  a.load(16, 1, 10, own.ports + (side === 'src' ? 0 : 2))
-    .op32('sub', 1, r2)
-    .when(1, 'ge', r4, done)
-  a.store(32, 10, search.next, r1).label(done)
+  a.load(u16, r4, headers, headerField.range + natRange.portCount).when(r4, 'eq', 0, done)
+  a.mov(r2, 0x1_0001).mov(r3, 0)
+  loadPacketFlags(a, r1, packetFlags.isEcho)
+    .when(r1, 'ne', 0, both)
+    .load(u32, r1, fp, local.protocol)
+  a.when(r1, 'eq', protoTcp, plain).when(r1, 'ne', protoUdp, done).label(plain)
+  a.mov(r2, side === 'src' ? 0x1_0000 : 1).load(u32, r3, fp, otherPorts)
+  a.op32('and', r3, side === 'src' ? 0xffff : ~0xffff)
+  a.label(both).store(u32, fp, search.factor, r2).store(u32, fp, search.fixed, r3)
+  a.store(u32, fp, search.count, r4).load(u16, r2, headers, headerField.range + natRange.firstPort)
+  a.store(u32, fp, search.first, r2)
+  emitHash(a, local.ports, 9)
+  a.store(u32, fp, search.hash, r3).store(u32, fp, search.next, r3)
+  // Try the original port first if it is in the range.
+  a.load(u16, r1, fp, local.ports + (side === 'src' ? 0 : 2))
+    .op32('sub', r1, r2)
+    .when(r1, 'ge', r4, done)
+  a.store(u32, fp, search.next, r1).label(done)
 }
 
-/** r9 counts the ports tried. */
+/**
+ * Emits the search for an available reply key.
+ *
+ *   for (probeCount = 0; probeCount < probes.all; probeCount++) {
+ *     holder = connections[reply key with the next port]
+ *     if (no holder, or it has expired, or it is this connection) break
+ *     if (probeCount >= probes.fresh && holder is closed) break
+ *   }
+ */
 function emitSearch(a: Assembler): void {
-  a.label('.search').mov(9, 0).load(32, 3, 10, search.next)
-  a.label('.probe').load(32, 4, 10, search.count).op('mod', 3, r4)
-  a.load(32, 1, 10, search.first).op('add', 3, r1).load(32, 1, 10, search.factor).op32('mul', 3, r1)
-  a.load(32, 1, 10, search.kept).op('or', 3, r1).store(32, 10, otherPorts, r3)
-  lookUp(a, 'connections', own.other).when(0, 'eq', 0, '.free')
-  whenExpired(a, 0, '.chosen')
-  // What the same packets have had before is theirs.
-  compare(a, [0, connection.other], [10, own.ports], connectionKey.size - connectionKey.ports)
-  a.when(3, 'eq', 0, '.chosen')
-    .when(9, 'lt', probes.fresh, '.taken')
-    .load(16, 5, 0, connection.flags)
-  whenOver(a, 5, '.chosen')
-  a.label('.taken').op('add', 9, 1).when(9, 'ge', probes.all, '.portless')
-  a.mov(3, r9).op('mul', 3, portStep).load(32, 1, 10, search.hash).op('add', 3, r1).jump('.probe')
-  a.label('.chosen').mov(0, 1).label('.free').store(32, 10, own.before, { r: 0 })
+  a.label('.search').mov(probeCount, 0).load(u32, r3, fp, search.next)
+  a.label('.probe').load(u32, r4, fp, search.count).op('mod', r3, r4)
+  a.load(u32, r1, fp, search.first)
+    .op('add', r3, r1)
+    .load(u32, r1, fp, search.factor)
+    .op32('mul', r3, r1)
+  a.load(u32, r1, fp, search.fixed).op('or', r3, r1).store(u32, fp, otherPorts, r3)
+  lookUp(a, 'connections', local.otherKey).when(r0, 'eq', 0, '.free')
+  whenExpired(a, r0, '.chosen')
+  // A connection with the same original tuple may reuse its previous translation.
+  compare(a, [r0, connection.other], [fp, local.ports], connectionKey.size - connectionKey.ports)
+  a.when(r3, 'eq', 0, '.chosen')
+    .when(probeCount, 'lt', probes.fresh, '.taken')
+    .load(u16, r5, r0, connection.flags)
+  whenClosed(a, r5, '.chosen')
+  a.label('.taken').op('add', probeCount, 1).when(probeCount, 'ge', probes.all, '.noFreePort')
+  a.mov(r3, probeCount)
+    .op('mul', r3, portStep)
+    .load(u32, r1, fp, search.hash)
+    .op('add', r3, r1)
+    .jump('.probe')
+  a.label('.chosen').mov(r0, 1).label('.free').store(u32, fp, local.oldFlags, r0)
 }

@@ -19,7 +19,7 @@ import {
 } from '../../connection-table.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import type { BpfMap } from '../bpf.ts'
-import { bornShift, connection, connectionKey, datagram, numbers } from '../layout.ts'
+import { connection, connectionKey, createdShift, datagram, numbers } from '../layout.ts'
 import type { Maps } from '../maps.ts'
 import { expiryOf, nanosecondsPerMillisecond, Sweep } from './sweep.ts'
 import { ZoneLimits } from './zone-limits.ts'
@@ -114,8 +114,8 @@ export class ConnectionMap implements Connections {
       view.setUint32(connection.mark, mark, true)
       view.setUint32(connection.flags, written, true)
       view.setUint32(connection.owner, owner ?? zone, true)
-      const bornAt = Math.floor((this.#now() * nanosecondsPerMillisecond) / 2 ** bornShift)
-      view.setUint32(connection.numbers + numbers.bornAt, bornAt, true)
+      const bornAt = Math.floor((this.#now() * nanosecondsPerMillisecond) / 2 ** createdShift)
+      view.setUint32(connection.numbers + numbers.createdAt, bornAt, true)
       for (const [index, value] of other?.subarray(1).entries() ?? [])
         view.setUint32(connection.other + 4 * index, value, true)
       this.#connections.update()
@@ -189,7 +189,9 @@ function readConnection(
   const isOfOrigin = (flags & isOrigin) !== 0
   const [there, back] = isOfOrigin ? [key, otherKey] : [otherKey, key]
   const kind = word(key, 0)
-  const asks = isEchoKey(key) ? ((kind & connectionKey.firstAsks) !== 0) === isOfOrigin : undefined
+  const asks = isEchoKey(key)
+    ? ((kind & connectionKey.firstIsRequester) !== 0) === isOfOrigin
+    : undefined
   const keyed = keyOf(kind & 0xff, ((kind >>> 8) & 0xff) === 6, endsOf(there, true), asks)
   return {
     ...known,

@@ -1,207 +1,279 @@
 /**
- * Action `ct`: a function that does what connection-table.ts says. It returns the packet's `ctState`, or
- * 0 when the packet is to be dropped.
+ * The emitter of the `ct` action. The emitted function returns the packet's `ctState`, or 0 to drop the
+ * packet. test/datapath/connection-table.ts is the reference model.
  *
- * Such a connection has two entries, one under the key of each direction. Each holds the other's ports
- * and addresses, and these, turned round, are what the packet becomes: one look-up either way. An entry
- * tells the other what has changed, and each second that it lives.
+ * A `ct` connection has two entries, one under the key of each direction. Each entry stores the ports and
+ * addresses of the other key. Reversed, these are the packet's translated tuple, so either direction needs
+ * only one lookup. An entry copies its state to the other entry when the state changes, and at most once a
+ * second otherwise.
+ *
+ * Registers: see frame.ts.
  */
 
 import { connectionFlags } from '../../../packet/connection-life.ts'
 import { ctStates } from '../../../packet/ct.ts'
 import { tcpSyn } from '../../../packet/tcp.ts'
-import { type Assembler, r0, r1, r2, r3, r4, r5 } from '../assembler.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u16, u32, u64 } from '../assembler.ts'
 import { count, helper } from '../kernel.ts'
 import {
   connection,
   connectionKey,
   ctFlags,
-  ctGiven,
+  ctPresent,
   ctSlot,
   datagram,
   numbers,
   table,
 } from '../layout.ts'
 import { emitChoice } from './choose.ts'
-import { begin, compare, copy, join, known, loadKnown, lookUp, own, turnPorts } from './frame.ts'
 import {
-  emitBirth,
+  compare,
+  conn,
+  copy,
+  ctAction,
+  emitPrologue,
+  loadPacketFlags,
+  local,
+  lookUp,
+  packetFlags,
+  setBits,
+  swapPorts,
+} from './frame.ts'
+import {
   emitClose,
   emitCount,
   emitDatagramKey,
   emitEnqueueProvisional,
   emitFind,
-  emitFindFirst,
+  emitFindFirstFragment,
+  emitInitialize,
   emitMarkProvisional,
-  emitNote,
-  emitRememberFirst,
-  unlessBeginning,
+  emitStoreFirstFragment,
+  emitUpdate,
+  unlessMayCreate,
 } from './lifetime.ts'
 import { emitRewrite } from './rewrite.ts'
 import { unlessSet } from './tcp.ts'
-import { emitEnds } from './tuple.ts'
+import { emitTuple } from './tuple.ts'
 
 const { lowBegan: isOrigin, assured, replied } = connectionFlags
-const otherEnds = own.other + connectionKey.ports
-/** Of ports and both addresses. */
-const endsSize = connectionKey.size - connectionKey.ports
-/** Nanoseconds shifted by so many bits are about seconds. */
+const otherTuple = local.otherKey + connectionKey.ports
+/** The size of the ports and both addresses. */
+const tupleSize = connectionKey.size - connectionKey.ports
+/** Shifting nanoseconds right by this many bits gives approximately seconds. */
 const secondBits = 30
-// linux/bpf.h: BPF_ANY, BPF_NOEXIST
-const [anyway, ifAbsent] = [0, 1]
+// BPF_ANY and BPF_NOEXIST (linux/bpf.h).
+const [upsert, ifAbsent] = [0, 1]
 
+/**
+ * Emits the function `lookUpConnection`.
+ *
+ *   read the tuple; build the key
+ *   if (later fragment) use the result of the first fragment
+ *   else if (conn = connections[key]) update conn
+ *   else if (action.commit) create both entries
+ *   else return tracked | new
+ *   if (action.nat) rewrite the packet
+ *   if (first fragment) store the result in datagrams
+ *   return tracked | state
+ */
 export function emitCt(a: Assembler): void {
-  begin(a, 'lookUpConnection')
-  emitEnds(a)
+  emitPrologue(a, 'lookUpConnection')
+  emitTuple(a)
   emitKeys(a)
-  emitKnown(a)
+  emitExisting(a)
   emitNew(a)
-  emitLater(a)
+  emitLaterFragment(a)
 
-  a.label('.found').load(8, 1, 8, ctSlot.flags).when(1, 'set', ctFlags.nat, '.rewrite')
+  a.label('.found').load(u8, r1, ctAction, ctSlot.flags).when(r1, 'set', ctFlags.nat, '.rewrite')
   a.jump('.done').label('.rewrite')
   emitRewrite(a)
   a.label('.done')
-  loadKnown(a, 1, known.isFirst).when(1, 'eq', 0, '.told')
-  emitDatagramKey(a, ctSlot.zone, '.told')
-  emitRememberFirst(a)
-  a.label('.told').load(32, 0, 10, own.state).op('or', 0, ctStates.tracked).exit()
+  loadPacketFlags(a, r1, packetFlags.isFirst).when(r1, 'eq', 0, '.return')
+  emitDatagramKey(a, ctSlot.zone, '.return')
+  emitStoreFirstFragment(a)
+  a.label('.return').load(u32, r0, fp, local.state).op('or', r0, ctStates.tracked).exit()
 
-  a.label('.unknown').mov(0, ctStates.tracked | ctStates.new)
+  a.label('.unknown').mov(r0, ctStates.tracked | ctStates.new)
   a.exit()
-  a.label('.other').mov(0, ctStates.tracked | ctStates.invalid)
-  a.exit().label('.portless')
-  count(a, table.portless)
-  a.jump('.refused').label('.failed')
+  a.label('.other').mov(r0, ctStates.tracked | ctStates.invalid)
+  a.exit().label('.noFreePort')
+  count(a, table.noFreePort)
+  a.jump('.drop').label('.failed')
   count(a, table.failures)
-  a.label('.refused').mov(0, 0).exit()
+  a.label('.drop').mov(r0, 0).exit()
 }
 
-/** Zone and kind of the keys of both directions; r1 is protocol and version. */
+/** Writes the zone and the kind of the keys of both directions. Expects the protocol and IP version in r1. */
 function emitKeys(a: Assembler): void {
-  a.op('or', 1, connectionKey.isDirected).mov(3, r1)
-  loadKnown(a, 2, known.isEcho | known.isAsking).when(2, 'eq', 0, '.kinds')
-  a.when(2, 'eq', known.isEcho, '.answers').op('or', 1, connectionKey.firstAsks).jump('.kinds')
-  a.label('.answers').op('or', 3, connectionKey.firstAsks).label('.kinds')
-  a.store(32, 10, own.key + connectionKey.kind, r1).store(
-    32,
-    10,
-    own.other + connectionKey.kind,
+  a.op('or', r1, connectionKey.isDirected).mov(r3, r1)
+  loadPacketFlags(a, r2, packetFlags.isEcho | packetFlags.isRequest).when(r2, 'eq', 0, '.kinds')
+  a.when(r2, 'eq', packetFlags.isEcho, '.echoReply')
+    .op('or', r1, connectionKey.firstIsRequester)
+    .jump('.kinds')
+  a.label('.echoReply').op('or', r3, connectionKey.firstIsRequester).label('.kinds')
+  a.store(u32, fp, local.key + connectionKey.kind, r1).store(
+    u32,
+    fp,
+    local.otherKey + connectionKey.kind,
     r3,
   )
-  a.load(32, 1, 8, ctSlot.zone).store(32, 10, own.key, r1).store(32, 10, own.other, r1)
+  a.load(u32, r1, ctAction, ctSlot.zone)
+    .store(u32, fp, local.key, r1)
+    .store(u32, fp, local.otherKey, r1)
 }
 
-function emitKnown(a: Assembler): void {
-  emitFind(a, own.key)
-  copy(a, [9, connection.other], [10, otherEnds], endsSize)
-  copy(a, [9, connection.owner], [10, own.counted], 4)
-  // r3: whether the packet is on its way back.
-  a.mov(3, r5).op('and', 3, isOrigin).op('xor', 3, isOrigin).mov(2, r3).op('mul', 2, ctStates.reply)
-  a.store(32, 10, own.state, r2)
-  loadKnown(a, 1, known.isError).when(1, 'eq', 0, '.plain')
-  join(a, own.state, ctStates.related).jump('.found')
-  a.label('.plain').mov(2, ctStates.established).when(3, 'ne', 0, '.aged')
-  a.when(5, 'set', replied, '.aged').mov(2, ctStates.new).label('.aged')
-  join(a, own.state, r2)
-  a.load(64, 1, 9, connection.expiresAt).store(64, 10, own.buffer, r1)
-  emitNote(a, 'ct')
-  emitTell(a)
-  emitClose(a, [own.key, own.other])
+/**
+ * Handles a packet of an existing connection, or jumps to `.new`.
+ *
+ *   state = reply bit | (ICMP error ? related : a reply was seen ? established : new)
+ *   if (not an ICMP error) { update conn; sync the other entry; handle a close }
+ */
+function emitExisting(a: Assembler): void {
+  emitFind(a, local.key)
+  copy(a, [conn, connection.other], [fp, otherTuple], tupleSize)
+  copy(a, [conn, connection.owner], [fp, local.limitZone], 4)
+  // r3 = whether the packet is a reply.
+  a.mov(r3, r5)
+    .op('and', r3, isOrigin)
+    .op('xor', r3, isOrigin)
+    .mov(r2, r3)
+    .op('mul', r2, ctStates.reply)
+  a.store(u32, fp, local.state, r2)
+  loadPacketFlags(a, r1, packetFlags.isError).when(r1, 'eq', 0, '.plain')
+  setBits(a, local.state, ctStates.related).jump('.found')
+  a.label('.plain').mov(r2, ctStates.established).when(r3, 'ne', 0, '.aged')
+  a.when(r5, 'set', replied, '.aged').mov(r2, ctStates.new).label('.aged')
+  setBits(a, local.state, r2)
+  a.load(u64, r1, conn, connection.expiresAt).store(u64, fp, local.buffer, r1)
+  emitUpdate(a, 'ct')
+  emitSyncOther(a)
+  emitClose(a, [local.key, local.otherKey])
   a.jump('.found')
 }
 
-/** Updates the entry of the other direction; the buffer has when this one was to end before. */
-function emitTell(a: Assembler): void {
-  a.load(16, 1, 9, connection.flags).load(32, 2, 10, own.before).when(1, 'ne', r2, '.tell')
-  a.load(32, 1, 10, own.tcpFlags).when(1, 'set', tcpSyn, '.tell')
-  a.load(64, 1, 9, connection.expiresAt).load(64, 2, 10, own.buffer).op('xor', 1, r2)
-  a.op('shr', 1, secondBits).when(1, 'eq', 0, '.agreed').label('.tell')
-  lookUp(a, 'connections', own.other).when(0, 'eq', 0, '.halved')
-  compare(a, [0, connection.other], [10, own.ports], endsSize)
-  a.when(3, 'eq', 0, '.paired')
-  // The map has evicted the other entry. Without it the connection would live on in one direction only.
-  a.label('.halved').store(64, 9, connection.expiresAt, 0).jump('.refused')
+/**
+ * Copies the state of `conn` to the entry of the opposite direction. Expects the previous expiry time in
+ * `local.buffer`.
+ *
+ *   if (same flags && not a SYN && expiry in the same second) return
+ *   r0 = connections[otherKey]
+ *   if (r0 is missing or belongs to another connection) { expire conn; drop }
+ *   copy this direction's flags and the expiry time to r0
+ */
+function emitSyncOther(a: Assembler): void {
+  a.load(u16, r1, conn, connection.flags)
+    .load(u32, r2, fp, local.oldFlags)
+    .when(r1, 'ne', r2, '.sync')
+  a.load(u32, r1, fp, local.tcpFlags).when(r1, 'set', tcpSyn, '.sync')
+  a.load(u64, r1, conn, connection.expiresAt).load(u64, r2, fp, local.buffer).op('xor', r1, r2)
+  a.op('shr', r1, secondBits).when(r1, 'eq', 0, '.synced').label('.sync')
+  lookUp(a, 'connections', local.otherKey).when(r0, 'eq', 0, '.peerEvicted')
+  compare(a, [r0, connection.other], [fp, local.ports], tupleSize)
+  a.when(r3, 'eq', 0, '.paired')
+  // The map has evicted the other entry. Without it, the connection would work in one direction only.
+  a.label('.peerEvicted').store(u64, conn, connection.expiresAt, 0).jump('.drop')
 
-  // Only this direction's byte: another processor may be writing the other one.
-  a.label('.paired').load(16, 5, 9, connection.flags).when(5, 'set', isOrigin, '.ofOrigin')
-  a.load(8, 1, 9, connection.flags + 1)
-    .store(8, 0, connection.flags + 1, r1)
+  // Copy only this direction's byte, because another CPU may be writing the other byte.
+  a.label('.paired').load(u16, r5, conn, connection.flags).when(r5, 'set', isOrigin, '.ofOrigin')
+  a.load(u8, r1, conn, connection.flags + 1)
+    .store(u8, r0, connection.flags + 1, r1)
     .jump('.copied')
-  // A connection from an end to itself has one entry, which must remain the origin's.
-  a.label('.ofOrigin').load(8, 1, 0, connection.flags).op('or', 1, ~isOrigin).op('and', 1, r5)
-  a.store(8, 0, connection.flags, r1)
-  a.label('.copied').load(64, 1, 9, connection.expiresAt).store(64, 0, connection.expiresAt, r1)
-  // During the handshake, the other direction must acknowledge this one's SYN.
-  a.when(5, 'set', assured, '.agreed').load(32, 4, 10, own.tcpFlags)
-  unlessSet(a, 4, tcpSyn, '.agreed')
+  // A connection from an endpoint to itself has one entry, which must remain the origin's.
+  a.label('.ofOrigin').load(u8, r1, r0, connection.flags).op('or', r1, ~isOrigin).op('and', r1, r5)
+  a.store(u8, r0, connection.flags, r1)
+  a.label('.copied')
+    .load(u64, r1, conn, connection.expiresAt)
+    .store(u64, r0, connection.expiresAt, r1)
+  // During the handshake, the other direction must acknowledge this direction's SYN.
+  a.when(r5, 'set', assured, '.synced').load(u32, r4, fp, local.tcpFlags)
+  unlessSet(a, r4, tcpSyn, '.synced')
   const { next, acknowledged } = numbers
-  copy(a, [9, connection.numbers + next], [0, connection.numbers + acknowledged], 4)
-  a.label('.agreed')
+  copy(a, [conn, connection.numbers + next], [r0, connection.numbers + acknowledged], 4)
+  a.label('.synced')
 }
 
+/**
+ * Handles a packet without a connection.
+ *
+ *   if (the packet cannot start a connection) return invalid
+ *   if (!action.commit) return new
+ *   otherKey = reversed tuple; apply NAT to it; check the zone's limit
+ *   remove old entries under both keys; insert the reply entry, then the original entry
+ */
 function emitNew(a: Assembler): void {
   a.label('.new')
-  unlessBeginning(a, 'ct', '.other')
-  a.load(8, 1, 8, ctSlot.flags).op('and', 1, ctFlags.commit).when(1, 'eq', 0, '.unknown')
-  a.load(32, 1, 10, own.ports)
-  turnPorts(a).store(32, 10, otherEnds, r1)
-  copy(a, [10, own.ends], [10, otherEnds + 20], 16)
-  copy(a, [10, own.ends + 16], [10, otherEnds + 4], 16)
+  unlessMayCreate(a, 'ct', '.other')
+  a.load(u8, r1, ctAction, ctSlot.flags).op('and', r1, ctFlags.commit).when(r1, 'eq', 0, '.unknown')
+  a.load(u32, r1, fp, local.ports)
+  swapPorts(a).store(u32, fp, otherTuple, r1)
+  copy(a, [fp, local.addresses], [fp, otherTuple + 20], 16)
+  copy(a, [fp, local.addresses + 16], [fp, otherTuple + 4], 16)
   emitChoice(a)
-  a.load(32, 1, 8, ctSlot.given).when(1, 'set', ctGiven.owner, '.count')
+  a.load(u32, r1, ctAction, ctSlot.present).when(r1, 'set', ctPresent.owner, '.count')
   emitMarkProvisional(a)
-  copy(a.label('.count'), [8, ctSlot.counted], [10, own.counted], 4)
+  copy(a.label('.count'), [ctAction, ctSlot.limitZone], [fp, local.limitZone], 4)
   emitCount(a)
-  emitVacate(a, own.key)
-  a.load(32, 1, 10, own.before).when(1, 'eq', 0, '.add')
-  emitVacate(a, own.other)
+  emitRemove(a, local.key)
+  a.load(u32, r1, fp, local.oldFlags).when(r1, 'eq', 0, '.add')
+  emitRemove(a, local.otherKey)
 
-  a.label('.add').load(32, 5, 10, own.state)
-  emitBirth(a)
-  a.store(32, 10, own.before, r5)
+  a.label('.add').load(u32, r5, fp, local.state)
+  emitInitialize(a)
+  a.store(u32, fp, local.oldFlags, r5)
   for (const at of [numbers.next, numbers.acknowledged])
-    a.store(32, 10, own.buffer + connection.numbers + at, r0)
-  a.load(32, 1, 8, ctSlot.mark)
-  a.load(32, 2, 8, ctSlot.markMask).op('and', 1, r2)
-  a.store(32, 10, own.buffer + connection.mark, r1)
-  copy(a, [10, own.counted], [10, own.buffer + connection.owner], 4)
-  // The answers' first: of two processors that have chosen the same port, one is refused here.
-  emitAdd(a, own.other, own.ports, 0, ifAbsent)
-  emitAdd(a, own.key, otherEnds, isOrigin, anyway)
-  emitEnqueueProvisional(a, [own.key, own.other])
-  join(a, own.state, ctStates.new).jump('.found')
+    a.store(u32, fp, local.buffer + connection.numbers + at, r0)
+  a.load(u32, r1, ctAction, ctSlot.mark)
+  a.load(u32, r2, ctAction, ctSlot.markMask).op('and', r1, r2)
+  a.store(u32, fp, local.buffer + connection.mark, r1)
+  copy(a, [fp, local.limitZone], [fp, local.buffer + connection.owner], 4)
+  // Insert the reply entry first. If two CPUs chose the same port, one of them fails here.
+  emitAdd(a, local.otherKey, local.ports, 0, ifAbsent)
+  emitAdd(a, local.key, otherTuple, isOrigin, upsert)
+  emitEnqueueProvisional(a, [local.key, local.otherKey])
+  setBits(a, local.state, ctStates.new).jump('.found')
 }
 
-/** Removes what has a key, and its entry of the other direction. */
-function emitVacate(a: Assembler, key: number): void {
+/** Removes the entry with the given key, and its entry for the opposite direction. */
+function emitRemove(a: Assembler, key: number): void {
   const [alone, done] = [a.unique('alone'), a.unique('vacant')]
-  lookUp(a, 'connections', key).when(0, 'eq', 0, done)
-  copy(a, [10, key === own.key ? own.other : own.key], [10, own.buffer], connectionKey.ports)
-  copy(a, [0, connection.other], [10, own.buffer + connectionKey.ports], endsSize)
-  lookUp(a, 'connections', own.buffer).when(0, 'eq', 0, alone)
-  compare(a, [0, connection.other], [10, key + connectionKey.ports], endsSize)
-  a.when(3, 'ne', 0, alone).map(1, 'connections').pointAt(2, own.buffer).helper(helper.mapDelete)
-  a.label(alone).map(1, 'connections').pointAt(2, key).helper(helper.mapDelete).label(done)
+  lookUp(a, 'connections', key).when(r0, 'eq', 0, done)
+  copy(
+    a,
+    [fp, key === local.key ? local.otherKey : local.key],
+    [fp, local.buffer],
+    connectionKey.ports,
+  )
+  copy(a, [r0, connection.other], [fp, local.buffer + connectionKey.ports], tupleSize)
+  lookUp(a, 'connections', local.buffer).when(r0, 'eq', 0, alone)
+  compare(a, [r0, connection.other], [fp, key + connectionKey.ports], tupleSize)
+  a.when(r3, 'ne', 0, alone)
+    .map(r1, 'connections')
+    .pointAt(r2, local.buffer)
+    .helper(helper.mapDelete)
+  a.label(alone).map(r1, 'connections').pointAt(r2, key).helper(helper.mapDelete).label(done)
 }
 
-/** Completes the value in the buffer, and puts it under a key. `own.before` has the common flags. */
-function emitAdd(a: Assembler, key: number, ends: number, flags: number, how: number): void {
-  a.load(32, 4, 10, own.before)
-    .op('or', 4, flags)
-    .store(32, 10, own.buffer + connection.flags, r4)
-  copy(a, [10, ends], [10, own.buffer + connection.other], endsSize)
-  a.map(1, 'connections').pointAt(2, key).pointAt(3, own.buffer).mov(4, how)
-  a.helper(helper.mapUpdate).when(0, 'ne', 0, '.refused')
+/** Completes the value in `local.buffer` and inserts it. `local.oldFlags` holds the flags of both entries. */
+function emitAdd(a: Assembler, key: number, tupleAt: number, flags: number, mode: number): void {
+  a.load(u32, r4, fp, local.oldFlags)
+    .op('or', r4, flags)
+    .store(u32, fp, local.buffer + connection.flags, r4)
+  copy(a, [fp, tupleAt], [fp, local.buffer + connection.other], tupleSize)
+  a.map(r1, 'connections').pointAt(r2, key).pointAt(r3, local.buffer).mov(r4, mode)
+  a.helper(helper.mapUpdate).when(r0, 'ne', 0, '.drop')
 }
 
-/** A later fragment; it must not leave as it is where its first one may have been translated. */
-function emitLater(a: Assembler): void {
-  a.label('.orphan').load(8, 1, 8, ctSlot.flags).when(1, 'set', ctFlags.commit, '.other')
+/**
+ * Handles a later fragment, which gets the result of its first fragment. Without one, a committing action
+ * treats it as invalid: the first fragment may have been translated, so it must not leave untranslated.
+ */
+function emitLaterFragment(a: Assembler): void {
+  a.label('.orphan').load(u8, r1, ctAction, ctSlot.flags).when(r1, 'set', ctFlags.commit, '.other')
   a.jump('.unknown').label('.later')
   emitDatagramKey(a, ctSlot.zone, '.orphan')
-  emitFindFirst(a, '.orphan')
-  a.load(32, 1, 0, datagram.state).op('and', 1, ~(ctStates.srcNat | ctStates.dstNat))
-  a.store(32, 10, own.state, r1)
-  copy(a, [0, datagram.other], [10, otherEnds], endsSize)
+  emitFindFirstFragment(a, '.orphan')
+  a.load(u32, r1, r0, datagram.state).op('and', r1, ~(ctStates.srcNat | ctStates.dstNat))
+  a.store(u32, fp, local.state, r1)
+  copy(a, [r0, datagram.other], [fp, otherTuple], tupleSize)
 }

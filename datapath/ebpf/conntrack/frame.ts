@@ -1,124 +1,160 @@
 /**
- * What the two functions that look at connections (track.ts, ct.ts) have in common. Arguments: the
- * context, the caller's `stack.place`, and the action's slot. They stay in r6, r7 and r8.
+ * The stack frame, registers and helpers that the two connection tracking functions (track.ts and ct.ts)
+ * share. The functions take three arguments and keep them in `skb`, `headers` and `ctAction`.
  *
- * What is known of the packet stands on the stack, in places where the verifier keeps no account of
- * it: else it would take each kind of packet for a case of its own, to the end.
+ * Properties of the packet are stored in stack slots that the verifier does not track. Otherwise it would
+ * check the rest of the function separately for each kind of packet.
  */
-import { type Assembler, type Register, r0, r1, r2, r3, r5 } from '../assembler.ts'
-import { helper, stack } from '../kernel.ts'
+import {
+  type Assembler,
+  fp,
+  type Operand,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  r7,
+  r8,
+  r9,
+  u32,
+  u64,
+} from '../assembler.ts'
+import { action, helper, skb, stack } from '../kernel.ts'
 import { connectionKey } from '../layout.ts'
 
-/** Of the packet: what it must be, what it is, who sent it. */
-export const known = {
-  mustAnswer: 1,
+/** Points to the caller's `stack.headers`. See `headerField`. */
+export const headers = r7
+/** Points to the action slot. */
+export const ctAction = r8
+/** Points to the connection's value in the `connections` map. */
+export const conn = r9
+
+/** The bits of `local.flags`. `isLow` means that the sender comes first in the undirected key. */
+export const packetFlags = {
+  mustBeReply: 1,
   isError: 2,
   isEcho: 4,
-  isAsking: 8,
+  isRequest: 8,
   isLow: 16,
   isFirst: 32,
-  /** It begins a provisional connection. */
+  /** The packet starts a provisional connection. */
   isProvisional: 64,
 } as const
 
-/** Bytes from r7. */
-export const place = {
-  kind: stack.place.kind - stack.place.at,
-  l3: stack.place.l3 - stack.place.at,
-  l4: stack.place.l4 - stack.place.at,
-  proto: stack.place.proto - stack.place.at,
-  range: stack.natRange - stack.place.at,
+/** Field offsets from `headers`. */
+export const headerField = {
+  kind: stack.headers.kind - stack.headers.at,
+  l3: stack.headers.l3 - stack.headers.at,
+  l4: stack.headers.l4 - stack.headers.at,
+  proto: stack.headers.proto - stack.headers.at,
+  range: stack.natRange - stack.headers.at,
 } as const
 
-/** Bytes below the function's own r10. With its callers it has all the 512 that there are. */
-export const own = {
-  /** A key of `connections` with the packet's own ends, source first. */
+/** Offsets of the local variables from the frame pointer. With the callers' frames, they use all 512 bytes. */
+export const local = {
+  /** A key of `connections` with the packet's tuple, source first. */
   key: -44,
   ports: -44 + connectionKey.ports,
-  ends: -44 + connectionKey.ends,
-  /** The zone whose limit counts. */
-  counted: -48,
-  known: -52,
+  addresses: -44 + connectionKey.addresses,
+  /** The zone whose limit applies. */
+  limitZone: -48,
+  flags: -52,
   /** The connection's flags before this packet. */
-  before: -56,
+  oldFlags: -56,
   protocol: -60,
-  /** Of TCP, as are the next two. */
+  /** The TCP sequence number. */
   sequence: -64,
-  /** The data offset is in bits 12 to 15. */
+  /** The TCP flags, with the data offset in bits 12 to 15. */
   tcpFlags: -68,
   acknowledgment: -72,
   state: -76,
-  /** Another key: of `track` that with the lower end first, of `ct` that of the other direction. */
-  other: -120,
+  /** A second key: the undirected key for `track`, or the key of the opposite direction for `ct`. */
+  otherKey: -120,
   now: -128,
-  /** 64 bytes. */
+  /** 64 bytes of temporary space. */
   buffer: -192,
 } as const
 
-/** Calls one of the functions for the slot at r7; the result is in r0. */
+/** Calls one of the two functions for the slot at `action`. The result is in r0. */
 export function callForSlot(a: Assembler, name: 'trackConnection' | 'lookUpConnection'): void {
-  a.mov(1, { r: 6 }).pointAt(2, stack.place.at).mov(3, { r: 7 }).call(name)
+  a.mov(r1, skb).pointAt(r2, stack.headers.at).mov(r3, action).call(name)
 }
 
-/** The start of such a function. Leaves a zero in r5 that the verifier does not know for one. */
-export function begin(a: Assembler, name: Parameters<typeof callForSlot>[1]): void {
-  a.begin(name).mov(6, r1).mov(7, r2).mov(8, r3)
-  a.helper(helper.ktime).store(64, 10, own.now, r0).mov(5, r0).op('xor', 5, r5)
-  const { ports, tcpFlags, sequence, acknowledgment, state, protocol } = own
-  for (const at of [ports, tcpFlags, sequence, acknowledgment, own.known, state, protocol])
-    a.store(32, 10, at, r5)
+/** Emits the function prologue. Leaves an opaque zero (see ebpf/extract.ts) in r5. */
+export function emitPrologue(a: Assembler, name: Parameters<typeof callForSlot>[1]): void {
+  a.begin(name).mov(skb, r1).mov(headers, r2).mov(ctAction, r3)
+  a.helper(helper.ktime).store(u64, fp, local.now, r0).mov(r5, r0).op('xor', r5, r5)
+  const { ports, tcpFlags, sequence, acknowledgment, state, protocol } = local
+  for (const at of [ports, tcpFlags, sequence, acknowledgment, local.flags, state, protocol])
+    a.store(u32, fp, at, r5)
 }
 
-/** Some bits of `known` to a register. */
-export function loadKnown(a: Assembler, to: Register, bits: number): Assembler {
-  return a.load(32, to, 10, own.known).op('and', to, bits)
+/** Loads the given bits of `local.flags` into a register. */
+export function loadPacketFlags(a: Assembler, to: Register, bits: number): Assembler {
+  return a.load(u32, to, fp, local.flags).op('and', to, bits)
 }
 
-/** Joins bits to a word of the stack. Uses r1. */
-export function join(a: Assembler, at: number, bits: number | typeof r2): Assembler {
-  return a.load(32, 1, 10, at).op('or', 1, bits).store(32, 10, at, r1)
+/** Sets bits in a stack word. Clobbers r1. */
+export function setBits(a: Assembler, at: number, bits: Operand): Assembler {
+  return a.load(u32, r1, fp, at).op('or', r1, bits).store(u32, fp, at, r1)
 }
 
-/** Loads bytes at offset r2 of the packet to the stack. */
+/** Copies bytes from packet offset r2 to the stack. Jumps to `otherwise` if the packet is too short. */
 export function loadBytes(
   a: Assembler,
   size: number,
   otherwise = '.other',
-  to: number = own.buffer,
+  to: number = local.buffer,
 ): void {
-  a.mov(1, { r: 6 }).pointAt(3, to).mov(4, size)
-  a.helper(helper.loadBytes).when(0, 'ne', 0, otherwise)
+  a.mov(r1, skb).pointAt(r3, to).mov(r4, size)
+  a.helper(helper.loadBytes).when(r0, 'ne', 0, otherwise)
 }
 
-/** A register and so many bytes from where it points. */
-export type Place = readonly [base: Register, offset: number]
+/** A memory location: a base register and an offset. */
+export type Location = readonly [base: Register, offset: number]
 
-/** Copies words. Uses r1. */
-export function copy(a: Assembler, [from, at]: Place, [to, there]: Place, size: number): void {
+/** Copies `size` bytes in 32-bit words. Clobbers r1. */
+export function copy(
+  a: Assembler,
+  [from, at]: Location,
+  [to, otherAt]: Location,
+  size: number,
+): void {
   for (let done = 0; done < size; done += 4)
-    a.load(32, 1, from, at + done).store(32, to, there + done, r1)
+    a.load(u32, r1, from, at + done).store(u32, to, otherAt + done, r1)
 }
 
-/** r3 = 0 when words are the same in both places. Without a jump: the verifier would follow each. */
-export function compare(a: Assembler, [one, at]: Place, [two, there]: Place, size: number): void {
-  a.mov(3, 0)
+/**
+ * Sets r3 to 0 if two memory areas are equal. It is branch-free, because the verifier follows every branch.
+ * Clobbers r1 and r2.
+ */
+export function compare(
+  a: Assembler,
+  [left, at]: Location,
+  [right, otherAt]: Location,
+  size: number,
+): void {
+  a.mov(r3, 0)
   for (let done = 0; done < size; done += 4) {
-    a.load(32, 1, one, at + done).load(32, 2, two, there + done)
-    a.op('xor', 1, r2).op('or', 3, r1)
+    a.load(u32, r1, left, at + done).load(u32, r2, right, otherAt + done)
+    a.op('xor', r1, r2).op('or', r3, r1)
   }
 }
 
-/** Exchanges the two ports in r1. Uses r2. */
-export function turnPorts(a: Assembler): Assembler {
-  return a.mov(2, r1).op32('shr', 1, 16).op32('shl', 2, 16).op('or', 1, r2)
+/** Swaps the two ports in r1. Clobbers r2. */
+export function swapPorts(a: Assembler): Assembler {
+  return a.mov(r2, r1).op32('shr', r1, 16).op32('shl', r2, 16).op('or', r1, r2)
 }
 
-/** r0 = the value under a key that stands on the stack, or 0. */
+/** Looks up a key on the stack. Sets r0 to the address of the value, or to 0. */
 export function lookUp(a: Assembler, map: string, key: number): Assembler {
-  return a.map(1, map).pointAt(2, key).helper(helper.mapLookup)
+  return a.map(r1, map).pointAt(r2, key).helper(helper.mapLookup)
 }
 
-/** Milliseconds as nanoseconds, which may have over 31 bits; up to a thousandth of a second more. */
+/** Loads a duration in nanoseconds, which may not fit an immediate. Rounds up by at most about 1 ms. */
 export function nanoseconds(a: Assembler, to: Register, milliseconds: number): Assembler {
   const unit = 2 ** 20
   return a.mov(to, Math.ceil((milliseconds * 1_000_000) / unit)).op('mul', to, unit)

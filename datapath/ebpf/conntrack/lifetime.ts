@@ -1,6 +1,8 @@
 /**
- * A connection's life in the programs, as packet/connection-life.ts has it: what a packet tells of it,
- * how long it is remembered then, and what follows from its beginning and its end.
+ * Emitters for the life cycle of a connection: creation, state updates, timeouts, zone limits and closing.
+ * They implement packet/connection-life.ts.
+ *
+ * Registers: see frame.ts. r5 holds the connection's flags.
  */
 import {
   bothFins,
@@ -14,97 +16,139 @@ import {
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
 import { repliedBit } from '../../tcp-state.ts'
-import { type Assembler, type Register, r0, r1, r2, r3, r5, r9 } from '../assembler.ts'
+import {
+  type Assembler,
+  fp,
+  type Register,
+  r0,
+  r1,
+  r2,
+  r3,
+  r4,
+  r5,
+  r9,
+  u8,
+  u16,
+  u32,
+  u64,
+} from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import {
-  bornShift,
   closedMark,
   closedMax,
   connection,
   connectionKey,
   countStaleMs,
+  createdShift,
   datagram,
   numbers,
   table,
   zone,
 } from '../layout.ts'
-import { copy, join, known, loadKnown, lookUp, nanoseconds, own } from './frame.ts'
+import {
+  conn,
+  copy,
+  ctAction,
+  loadPacketFlags,
+  local,
+  lookUp,
+  nanoseconds,
+  packetFlags,
+  setBits,
+} from './frame.ts'
 import { type Direction, emitSegment, emitSegmentEnd, unlessSet } from './tcp.ts'
 import { emitDatagramId } from './tuple.ts'
 
 const { assured, provisional, replied, reset, synced } = connectionFlags
 
-/** The action that a function implements. */
+/** The action that the emitted function implements. */
 type Tracker = 'track' | 'ct'
 
-/** Jumps when flags say that a connection is over. Uses r1. */
-export function whenOver(a: Assembler, flags: Register, label: string): Assembler {
-  a.when(flags, 'set', reset, label).mov(1, { r: flags })
-  return a.op('and', 1, bothFins).when(1, 'eq', bothFins, label)
+/** Points to a slot of a ring in `emitEnqueue`. It shares its register with `conn`. */
+const ringSlot = r9
+
+/** Jumps if `flags` are those of a closed connection. Clobbers r1. */
+export function whenClosed(a: Assembler, flags: Register, label: string): Assembler {
+  a.when(flags, 'set', reset, label).mov(r1, flags)
+  return a.op('and', r1, bothFins).when(r1, 'eq', bothFins, label)
 }
 
-/** Jumps unless the packet opens a TCP connection. Uses r1. */
+/** Jumps unless the packet is a TCP SYN without ACK. Clobbers r1. */
 export function unlessOpening(a: Assembler, label: string): Assembler {
-  a.load(32, 1, 10, own.tcpFlags).op('and', 1, tcpSyn | tcpAck)
-  return a.when(1, 'ne', tcpSyn, label)
+  a.load(u32, r1, fp, local.tcpFlags).op('and', r1, tcpSyn | tcpAck)
+  return a.when(r1, 'ne', tcpSyn, label)
 }
 
-/** Jumps when the time of a value is over. Uses r1 and r2. */
+/** Jumps if the connection that `value` points to has expired. Clobbers r1 and r2. */
 export function whenExpired(a: Assembler, value: Register, label: string): Assembler {
-  a.load(64, 1, value, connection.expiresAt).load(64, 2, 10, own.now)
-  return a.when(2, 'gt', r1, label)
+  a.load(u64, r1, value, connection.expiresAt).load(u64, r2, fp, local.now)
+  return a.when(r2, 'gt', r1, label)
 }
 
-/** r9 = the packet's connection under a key, r5 its flags; to `.new` where there is none. */
+/** Looks up a live connection. Sets `conn`, and r5 to its flags. Jumps to `.new` if there is none. */
 export function emitFind(a: Assembler, key: number): void {
-  lookUp(a, 'connections', key).mov(9, r0).when(9, 'eq', 0, '.new')
-  whenExpired(a, 9, '.new').load(16, 5, 9, connection.flags)
-  // A SYN replaces a connection that either side has ended.
-  unlessOpening(a, '.goesOn')
-    .when(5, 'set', bothFins | reset, '.new')
-    .label('.goesOn')
+  lookUp(a, 'connections', key).mov(conn, r0).when(conn, 'eq', 0, '.new')
+  whenExpired(a, conn, '.new').load(u16, r5, conn, connection.flags)
+  // A SYN replaces a connection that either side has closed.
+  unlessOpening(a, '.live')
+    .when(r5, 'set', bothFins | reset, '.new')
+    .label('.live')
 }
 
-/** Jumps when the packet cannot begin a connection, by `mayBegin` of packet/connection.ts. Uses r1. */
-export function unlessBeginning(a: Assembler, tracker: Tracker, label: string): void {
-  loadKnown(a, 1, known.isError | known.isEcho | known.isAsking).when(1, 'eq', known.isEcho, label)
-  a.when(1, 'set', known.isError, label).load(32, 1, 10, own.protocol)
-  a.when(1, 'ne', protoTcp, '.mayBegin').load(32, 1, 10, own.tcpFlags)
-  a.when(1, 'set', tcpFin | tcpRst, label).op('and', 1, tcpSyn | tcpAck)
-  if (tracker === 'track') a.when(1, 'ne', tcpSyn, label)
-  else a.when(1, 'eq', tcpSyn | tcpAck, label)
+/** Jumps if the packet cannot start a connection. See `mayBegin` in packet/connection.ts. Clobbers r1. */
+export function unlessMayCreate(a: Assembler, tracker: Tracker, label: string): void {
+  loadPacketFlags(a, r1, packetFlags.isError | packetFlags.isEcho | packetFlags.isRequest).when(
+    r1,
+    'eq',
+    packetFlags.isEcho,
+    label,
+  )
+  a.when(r1, 'set', packetFlags.isError, label).load(u32, r1, fp, local.protocol)
+  a.when(r1, 'ne', protoTcp, '.mayBegin').load(u32, r1, fp, local.tcpFlags)
+  a.when(r1, 'set', tcpFin | tcpRst, label).op('and', r1, tcpSyn | tcpAck)
+  if (tracker === 'track') a.when(r1, 'ne', tcpSyn, label)
+  else a.when(r1, 'eq', tcpSyn | tcpAck, label)
   a.label('.mayBegin')
 }
 
-/** Makes the new connection provisional if it is TCP. The caller checks who opened it. Uses r1. */
+/** Marks the new connection as provisional if it is TCP. The caller checks who opened it. Clobbers r1. */
 export function emitMarkProvisional(a: Assembler): void {
-  a.load(32, 1, 10, own.protocol).when(1, 'ne', protoTcp, '.judged')
-  join(a, own.known, known.isProvisional).label('.judged')
+  a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, '.classified')
+  setBits(a, local.flags, packetFlags.isProvisional).label('.classified')
 }
 
 /**
- * Adds the flags of a new connection to r5, and writes its expiry to the buffer. r0 = the first value of
- * all its numbers. Uses r1 and r2.
+ * Initializes a new connection. Clobbers r1 and r2.
+ *
+ *   r5 |= provisional and synced, where they apply
+ *   r0 = SYN ? end of the segment : now       (the initial value of all `numbers`)
+ *   buffer.expiresAt = now + timeout
  */
-export function emitBirth(a: Assembler): void {
-  loadKnown(a, 1, known.isProvisional)
-    .op('shr', 1, Math.log2(known.isProvisional / provisional))
-    .op('or', 5, r1)
-  a.load(64, 0, 10, own.now).op('shr', 0, bornShift)
-  unlessOpening(a, '.born').op('or', 5, synced)
+export function emitInitialize(a: Assembler): void {
+  loadPacketFlags(a, r1, packetFlags.isProvisional)
+    .op('shr', r1, Math.log2(packetFlags.isProvisional / provisional))
+    .op('or', r5, r1)
+  a.load(u64, r0, fp, local.now).op('shr', r0, createdShift)
+  unlessOpening(a, '.initialized').op('or', r5, synced)
   emitSegmentEnd(a)
-  emitLifetime(a.label('.born'))
-  a.store(64, 10, own.buffer + connection.expiresAt, r2)
+  emitExpiry(a.label('.initialized'))
+  a.store(u64, fp, local.buffer + connection.expiresAt, r2)
 }
 
 /**
- * Notes the packet: r9 the value, r3 whether it is a reply, r5 the value's flags. Jumps to `.refused` when
- * it completes a provisional connection for which the zone of `own.counted` has no room.
+ * Updates `conn` for the packet. Expects its flags in r5, and a nonzero r3 for a reply.
+ *
+ *   if (conn was reset) return
+ *   update the flags of the packet's direction
+ *   if (conn is provisional, assured and open) { count it, or goto .drop; clear provisional }
+ *   conn.expiresAt = now + timeout
  */
-export function emitNote(a: Assembler, tracker: Tracker): void {
+export function emitUpdate(a: Assembler, tracker: Tracker): void {
   const [origin, reply] = [connection.numbers, connection.other]
   const isShared = tracker === 'track'
-  a.store(32, 10, own.before, r5).when(5, 'set', reset, '.noted').when(3, 'ne', 0, '.ofReply')
+  a.store(u32, fp, local.oldFlags, r5)
+    .when(r5, 'set', reset, '.updated')
+    .when(r3, 'ne', 0, '.ofReply')
   emitDirection(a, { isReply: false, numbersAt: origin, peerAt: isShared ? reply : undefined })
   a.jump('.promote').label('.ofReply')
   emitDirection(a, {
@@ -112,146 +156,175 @@ export function emitNote(a: Assembler, tracker: Tracker): void {
     ...(isShared ? { numbersAt: reply, peerAt: origin } : { numbersAt: origin, peerAt: undefined }),
   })
 
-  a.label('.promote').load(16, 5, 9, connection.flags)
-  unlessSet(a, 5, provisional, '.lives')
-  whenOver(unlessSet(a, 5, assured, '.lives'), 5, '.lives')
+  a.label('.promote').load(u16, r5, conn, connection.flags)
+  unlessSet(a, r5, provisional, '.refresh')
+  whenClosed(unlessSet(a, r5, assured, '.refresh'), r5, '.refresh')
   emitCount(a)
-  a.load(8, 1, 9, connection.flags).op('and', 1, ~provisional).store(8, 9, connection.flags, r1)
-  a.load(16, 5, 9, connection.flags)
-  emitLifetime(a.label('.lives'))
-  a.store(64, 9, connection.expiresAt, r2).label('.noted')
-}
-
-/** Updates the direction's byte of the flags, and writes it only if it changes. */
-function emitDirection(a: Assembler, direction: Direction): void {
-  const [other, write, done] = [a.unique('other'), a.unique('write'), a.unique('written')]
-  a.load(32, 1, 10, own.protocol).when(1, 'ne', protoTcp, other)
-  emitSegment(a, direction, '.noted')
-  a.jump(write)
-
-  a.label(other).mov(3, direction.isReply ? repliedBit : 0)
-  unlessSet(a, 5, replied, write).load(64, 1, 10, own.now).op('shr', 1, bornShift)
-  a.load(32, 2, 9, connection.numbers + numbers.bornAt).op32('sub', 1, r2)
-  a.when(1, 'le', Math.floor((streamAfterMs * 1_000_000) / 2 ** bornShift), write)
-  a.op('or', 3, directionFlags.assured)
-
-  const at = connection.flags + Number(direction.isReply)
-  a.label(write).load(8, 1, 9, at).op('or', 3, r1).when(3, 'eq', r1, done)
-  a.store(8, 9, at, r3).label(done)
-}
-
-/** r2 = when a connection with the flags of r5 ends without more packets. Uses r1. */
-function emitLifetime(a: Assembler): void {
-  const [udp, halfOpen, end] = [a.unique('udp'), a.unique('halfOpen'), a.unique('end')]
-  const set = (milliseconds: number): Assembler => nanoseconds(a, 2, milliseconds)
-  a.load(32, 1, 10, own.protocol)
-  set(idleMs.icmp).when(1, 'eq', protoIcmp, end).when(1, 'eq', protoIcmpv6, end)
-  a.when(1, 'eq', protoUdp, udp)
-  set(idleMs.other).when(1, 'ne', protoTcp, end)
-  set(idleMs.tcpReset).when(5, 'set', reset, end).mov(1, r5).op('and', 1, bothFins)
-  set(idleMs.tcpClosed).when(1, 'eq', bothFins, end)
-  set(idleMs.tcpHalfClosed).when(1, 'ne', 0, end).when(5, 'set', provisional, halfOpen)
-  set(idleMs.tcp).when(5, 'set', assured, end).label(halfOpen)
-  set(idleMs.tcpHalfOpen).when(5, 'set', replied, end)
-  set(idleMs.tcpNew).jump(end).label(udp)
-  set(idleMs.udp).when(5, 'set', assured, end)
-  set(idleMs.udpNew).label(end).load(64, 1, 10, own.now).op('add', 2, r1)
+  a.load(u8, r1, conn, connection.flags)
+    .op('and', r1, ~provisional)
+    .store(u8, conn, connection.flags, r1)
+  a.load(u16, r5, conn, connection.flags)
+  emitExpiry(a.label('.refresh'))
+  a.store(u64, conn, connection.expiresAt, r2).label('.updated')
 }
 
 /**
- * Counts one more for the zone of `own.counted`, or jumps to `.refused`. A provisional connection is only
- * checked. While no agent counts those that time has ended there is no limit: it would only ever be reached.
+ * Updates one direction's byte of the flags, and writes it only if it changes.
+ *
+ *   r3 = TCP ? result of the TCP state machine : replied for a reply, assured for a stream
+ *   byte |= r3
+ */
+function emitDirection(a: Assembler, direction: Direction): void {
+  const [other, write, done] = [a.unique('other'), a.unique('write'), a.unique('written')]
+  a.load(u32, r1, fp, local.protocol).when(r1, 'ne', protoTcp, other)
+  emitSegment(a, direction, '.updated')
+  a.jump(write)
+
+  a.label(other).mov(r3, direction.isReply ? repliedBit : 0)
+  unlessSet(a, r5, replied, write).load(u64, r1, fp, local.now).op('shr', r1, createdShift)
+  a.load(u32, r2, conn, connection.numbers + numbers.createdAt).op32('sub', r1, r2)
+  a.when(r1, 'le', Math.floor((streamAfterMs * 1_000_000) / 2 ** createdShift), write)
+  a.op('or', r3, directionFlags.assured)
+
+  const at = connection.flags + Number(direction.isReply)
+  a.label(write).load(u8, r1, conn, at).op('or', r3, r1).when(r3, 'eq', r1, done)
+  a.store(u8, conn, at, r3).label(done)
+}
+
+/** Sets r2 to the expiry time for the flags in r5. This implements `lifetimeOf`. Clobbers r1. */
+function emitExpiry(a: Assembler): void {
+  const [udp, halfOpen, end] = [a.unique('udp'), a.unique('halfOpen'), a.unique('end')]
+  const set = (milliseconds: number): Assembler => nanoseconds(a, r2, milliseconds)
+  a.load(u32, r1, fp, local.protocol)
+  set(idleMs.icmp).when(r1, 'eq', protoIcmp, end).when(r1, 'eq', protoIcmpv6, end)
+  a.when(r1, 'eq', protoUdp, udp)
+  set(idleMs.other).when(r1, 'ne', protoTcp, end)
+  set(idleMs.tcpReset).when(r5, 'set', reset, end).mov(r1, r5).op('and', r1, bothFins)
+  set(idleMs.tcpClosed).when(r1, 'eq', bothFins, end)
+  set(idleMs.tcpHalfClosed).when(r1, 'ne', 0, end).when(r5, 'set', provisional, halfOpen)
+  set(idleMs.tcp).when(r5, 'set', assured, end).label(halfOpen)
+  set(idleMs.tcpHalfOpen).when(r5, 'set', replied, end)
+  set(idleMs.tcpNew).jump(end).label(udp)
+  set(idleMs.udp).when(r5, 'set', assured, end)
+  set(idleMs.udpNew).label(end).load(u64, r1, fp, local.now).op('add', r2, r1)
+}
+
+/**
+ * Counts a connection against the limit of `local.limitZone`.
+ *
+ *   if (the zone has no limit) return
+ *   if (zone.live >= zone.limit && the agent's count is recent) { zone.dropped++; goto .drop }
+ *   if (not provisional) zone.live++
+ *
+ * Only the agent subtracts expired connections. Without a running agent the count could only grow, so the
+ * limit is not enforced then.
  */
 export function emitCount(a: Assembler): void {
   const [admitted, done] = [a.unique('admitted'), a.unique('counted')]
-  a.mapValue(1, 'table', table.hasBegun).store(32, 1, 0, 1)
-  lookUp(a, 'zones', own.counted).when(0, 'eq', 0, done)
-  a.load(32, 1, 0, zone.live).load(32, 2, 0, zone.limit).when(1, 'lt', r2, admitted)
-  a.mapValue(2, 'table', table.countedAt)
-    .load(64, 2, 2, 0)
-    .load(64, 3, 10, own.now)
-    .op('sub', 3, r2)
-  nanoseconds(a, 2, countStaleMs).when(3, 'gt', r2, admitted)
-  a.mov(1, 1).atomicAdd(0, zone.refused, 1).jump('.refused')
-  loadKnown(a.label(admitted), 2, known.isProvisional).when(2, 'ne', 0, done)
-  // Two processors may count one: the next look at the table finds it.
-  a.op('add', 1, 1).store(32, 0, zone.live, r1).label(done)
+  a.mapValue(r1, 'table', table.hasNewConnections).store(u32, r1, 0, 1)
+  lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, done)
+  a.load(u32, r1, r0, zone.live).load(u32, r2, r0, zone.limit).when(r1, 'lt', r2, admitted)
+  a.mapValue(r2, 'table', table.countedAt)
+    .load(u64, r2, r2, 0)
+    .load(u64, r3, fp, local.now)
+    .op('sub', r3, r2)
+  nanoseconds(a, r2, countStaleMs).when(r3, 'gt', r2, admitted)
+  a.mov(r1, 1).atomicAdd(r0, zone.dropped, r1).jump('.drop')
+  loadPacketFlags(a.label(admitted), r2, packetFlags.isProvisional).when(r2, 'ne', 0, done)
+  // Two CPUs may race and lose an increment. The agent's next sweep corrects the count.
+  a.op('add', r1, 1).store(u32, r0, zone.live, r1).label(done)
 }
 
 /**
- * What follows when the packet that was noted has ended the connection of r9, which has these keys: it
- * counts no more, and waits its turn to be removed.
+ * Handles a connection that the current packet has closed. `keys` are its keys.
+ *
+ *   if (conn was closed before, or is still open) return
+ *   if (not provisional) zone.live--
+ *   add the keys to the `closed` ring
  */
 export function emitClose(a: Assembler, keys: readonly number[]): void {
-  a.load(32, 5, 10, own.before)
-  whenOver(a, 5, '.closed').load(16, 5, 9, connection.flags)
-  whenOver(a, 5, '.closes').jump('.closed').label('.closes')
-  a.when(5, 'set', provisional, '.uncounted')
-  lookUp(a, 'zones', own.counted).when(0, 'eq', 0, '.uncounted').load(32, 1, 0, zone.live)
-  a.when(1, 'eq', 0, '.uncounted').op('sub', 1, 1).store(32, 0, zone.live, r1).label('.uncounted')
+  a.load(u32, r5, fp, local.oldFlags)
+  whenClosed(a, r5, '.closed').load(u16, r5, conn, connection.flags)
+  whenClosed(a, r5, '.closes').jump('.closed').label('.closes')
+  a.when(r5, 'set', provisional, '.uncounted')
+  lookUp(a, 'zones', local.limitZone).when(r0, 'eq', 0, '.uncounted').load(u32, r1, r0, zone.live)
+  a.when(r1, 'eq', 0, '.uncounted')
+    .op('sub', r1, 1)
+    .store(u32, r0, zone.live, r1)
+    .label('.uncounted')
   for (const key of keys) emitEnqueue(a, key, 'closed')
   a.label('.closed')
 }
 
-/** Puts the keys of a new connection into their ring, if it is provisional. */
+/** Adds the keys of a new connection to the `provisional` ring if the connection is provisional. */
 export function emitEnqueueProvisional(a: Assembler, keys: readonly number[]): void {
-  loadKnown(a, 1, known.isProvisional).when(1, 'eq', 0, '.enqueued')
+  loadPacketFlags(a, r1, packetFlags.isProvisional).when(r1, 'eq', 0, '.enqueued')
   for (const key of keys) emitEnqueue(a, key, 'provisional')
   a.label('.enqueued')
 }
 
-/** `mark` is added to a place, because 0 means no place. */
+/** `mark` is added to a ring index, because 0 means that the connection is in no ring. */
 const rings = {
   closed: { counter: table.closedCount, size: closedMax, mark: closedMark },
   provisional: { counter: table.provisionalCount, size: provisionalMax, mark: 1 },
 } as const
 
 /**
- * Puts a key into a ring, and removes the connection whose place it takes if that is still closed, or
- * still provisional. Otherwise short connections or a SYN flood would evict idle established ones. r9 is lost.
+ * Adds a key to a ring. The rings bound the number of closed and provisional connections. Otherwise short
+ * connections or a SYN flood would evict idle established connections. Clobbers `conn`.
+ *
+ *   index = counter++ % size; ringSlot = &ring[index]
+ *   old = connections[*ringSlot]
+ *   if (old has this index and is still closed, or still provisional) delete old
+ *   *ringSlot = key; connections[key].ringIndex = index
  */
 function emitEnqueue(a: Assembler, key: number, ring: keyof typeof rings): void {
   const [evict, keep, done] = [a.unique('evict'), a.unique('keep'), a.unique('enqueued')]
   const { counter, size, mark } = rings[ring]
-  const loadPlace = (): Assembler => a.load(32, 2, 10, own.buffer).op('add', 2, mark)
-  a.mapValue(2, 'table', counter).load(32, 1, 2, 0).op('add', 1, 1).store(32, 2, 0, r1)
-  a.op('and', 1, size - 1).store(32, 10, own.buffer, r1)
-  lookUp(a, ring, own.buffer).when(0, 'eq', 0, done).mov(9, r0)
-  a.map(1, 'connections').mov(2, r9).helper(helper.mapLookup).when(0, 'eq', 0, keep)
-  // Another connection may have its key by now, also one that waits for its last ACK.
-  loadPlace().load(16, 1, 0, connection.ringPlace).when(1, 'ne', r2, keep)
-  a.load(16, 5, 0, connection.flags)
-  if (ring === 'closed') whenOver(a, 5, evict)
-  else a.when(5, 'set', provisional, evict)
-  a.jump(keep).label(evict).map(1, 'connections').mov(2, r9).helper(helper.mapDelete).label(keep)
-  copy(a, [10, key], [9, 0], connectionKey.size)
-  lookUp(a, 'connections', key).when(0, 'eq', 0, done)
-  loadPlace().store(16, 0, connection.ringPlace, r2).label(done)
+  const loadRingIndex = (): Assembler => a.load(u32, r2, fp, local.buffer).op('add', r2, mark)
+  a.mapValue(r2, 'table', counter).load(u32, r1, r2, 0).op('add', r1, 1).store(u32, r2, 0, r1)
+  a.op('and', r1, size - 1).store(u32, fp, local.buffer, r1)
+  lookUp(a, ring, local.buffer).when(r0, 'eq', 0, done).mov(ringSlot, r0)
+  a.map(r1, 'connections').mov(r2, ringSlot).helper(helper.mapLookup).when(r0, 'eq', 0, keep)
+  // The key may belong to a newer connection by now, even to one that awaits its last ACK.
+  loadRingIndex().load(u16, r1, r0, connection.ringIndex).when(r1, 'ne', r2, keep)
+  a.load(u16, r5, r0, connection.flags)
+  if (ring === 'closed') whenClosed(a, r5, evict)
+  else a.when(r5, 'set', provisional, evict)
+  a.jump(keep)
+    .label(evict)
+    .map(r1, 'connections')
+    .mov(r2, ringSlot)
+    .helper(helper.mapDelete)
+    .label(keep)
+  copy(a, [fp, key], [ringSlot, 0], connectionKey.size)
+  lookUp(a, 'connections', key).when(r0, 'eq', 0, done)
+  loadRingIndex().store(u16, r0, connection.ringIndex, r2).label(done)
 }
 
-/** Where a key of `datagrams` stands once `emitDatagramKey` has made it of the packet's own. */
-export const datagramKey = own.key + 4
+/** The stack offset of the `datagrams` key, which `emitDatagramKey` builds over the packet's key. */
+export const datagramKey = local.key + 4
 
-/** Later fragments have no ports: they fare as the first one did, which has the same Identification. */
+/** Builds the `datagrams` key. Later fragments have no ports, so the IP Identification links them to the first. */
 export function emitDatagramKey(a: Assembler, zoneAt: number, otherwise: string): void {
   emitDatagramId(a, otherwise)
-  a.store(32, 10, datagramKey + 4, r1)
-    .load(32, 1, 8, zoneAt)
-    .store(32, 10, datagramKey, r1)
+  a.store(u32, fp, datagramKey + 4, r1)
+    .load(u32, r1, ctAction, zoneAt)
+    .store(u32, fp, datagramKey, r1)
 }
 
-/** Remembers a first fragment, with `own.state` and the ends of `own.other`. */
-export function emitRememberFirst(a: Assembler): void {
-  copy(a, [10, own.now], [10, own.buffer + datagram.passedAt], 8)
-  copy(a, [10, own.state], [10, own.buffer + datagram.state], 4)
-  copy(a, [10, own.other + connectionKey.ports], [10, own.buffer + datagram.other], 36)
-  a.map(1, 'datagrams').pointAt(2, datagramKey).pointAt(3, own.buffer).mov(4, 0)
+/** Records a first fragment, with `local.state` and the tuple of `local.otherKey`. */
+export function emitStoreFirstFragment(a: Assembler): void {
+  copy(a, [fp, local.now], [fp, local.buffer + datagram.passedAt], 8)
+  copy(a, [fp, local.state], [fp, local.buffer + datagram.state], 4)
+  copy(a, [fp, local.otherKey + connectionKey.ports], [fp, local.buffer + datagram.other], 36)
+  a.map(r1, 'datagrams').pointAt(r2, datagramKey).pointAt(r3, local.buffer).mov(r4, 0)
   a.helper(helper.mapUpdate)
 }
 
-/** r0 = what the first fragment has left, if it has passed lately. */
-export function emitFindFirst(a: Assembler, otherwise: string): void {
-  lookUp(a, 'datagrams', datagramKey).when(0, 'eq', 0, otherwise)
-  a.load(64, 3, 0, datagram.passedAt).load(64, 1, 10, own.now).op('sub', 1, r3)
-  nanoseconds(a, 2, fragmentMs).when(1, 'sgt', r2, otherwise)
+/** Points r0 at the record of the first fragment. Jumps to `otherwise` if it is missing or too old. */
+export function emitFindFirstFragment(a: Assembler, otherwise: string): void {
+  lookUp(a, 'datagrams', datagramKey).when(r0, 'eq', 0, otherwise)
+  a.load(u64, r3, r0, datagram.passedAt).load(u64, r1, fp, local.now).op('sub', r1, r3)
+  nanoseconds(a, r2, fragmentMs).when(r1, 'sgt', r2, otherwise)
 }

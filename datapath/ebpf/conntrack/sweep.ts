@@ -55,13 +55,13 @@ export class Sweep {
 
   /** The agent has put a connection in. */
   noteNew(): void {
-    this.#table.view.setUint32(table.hasBegun, 1, true)
+    this.#table.view.setUint32(table.hasNewConnections, 1, true)
   }
 
   /** Goes on by one batch. */
   step(): void {
     const { view } = this.#table
-    const isEmpty = this.#count === 0 && view.getUint32(table.hasBegun, true) === 0
+    const isEmpty = this.#count === 0 && view.getUint32(table.hasNewConnections, true) === 0
     if (this.#round === undefined && isEmpty) this.#end(this.#begin())
     else this.#step()
   }
@@ -79,7 +79,7 @@ export class Sweep {
   }
 
   #step(): void {
-    if (this.#round === undefined) this.#table.view.setUint32(table.hasBegun, 0, true)
+    if (this.#round === undefined) this.#table.view.setUint32(table.hasNewConnections, 0, true)
     const round = this.#round ?? this.#begin()
     this.#round = round
     const { value: batch, done } = round.batches.next()

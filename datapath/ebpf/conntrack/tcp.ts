@@ -1,6 +1,9 @@
 /**
- * The state machine of tcp-state.ts as instructions. r9 is the connection's value and r5 its flags. The
- * code is emitted once for each direction, so that all offsets are constants.
+ * The emitter of the TCP state machine. It implements tcp-state.ts. The code is emitted once for each
+ * direction, so that all offsets are constants.
+ *
+ * Registers: those of frame.ts. In addition, r5 holds the connection's flags, r4 the TCP flags, r0 the end of
+ * the segment, and r3 the resulting bits.
  */
 import {
   connectionFlags,
@@ -10,41 +13,43 @@ import {
 } from '../../../packet/connection-life.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../../packet/tcp.ts'
 import { repliedBit } from '../../tcp-state.ts'
-import { type Assembler, type Register, r0, r1, r2 } from '../assembler.ts'
-import { context } from '../kernel.ts'
+import { type Assembler, fp, type Register, r0, r1, r2, r3, r4, r5, u32 } from '../assembler.ts'
+import { context, skb } from '../kernel.ts'
 import { numbers } from '../layout.ts'
-import { own, place } from './frame.ts'
+import { conn, headerField, headers, local } from './frame.ts'
 
 /** One direction of a connection. */
 export interface Direction {
   readonly isReply: boolean
-  /** Where its numbers are in the value. */
+  /** The offset of this direction's sequence state in the value. */
   readonly numbersAt: number
-  /** Where those of the other direction are; undefined when another entry has them. */
+  /** The offset of the other direction's sequence state, or undefined if it is in another entry. */
   readonly peerAt: number | undefined
 }
 
 const { assured, replied } = connectionFlags
 
-/** r0 = the sequence number that follows the segment. Uses r1. */
+/** Sets r0 to the sequence number that follows the segment. Clobbers r1. */
 export function emitSegmentEnd(a: Assembler): void {
-  a.load(32, 0, 10, own.sequence).load(32, 1, 6, context.len).op32('add', 0, r1)
-  a.load(32, 1, 7, place.l4).op32('sub', 0, r1)
-  a.load(32, 1, 10, own.tcpFlags).op('shr', 1, 12).op('shl', 1, 2).op32('sub', 0, r1)
-  // 1 if SYN or FIN is set, without a jump that the verifier would follow.
-  a.load(32, 1, 10, own.tcpFlags).op('and', 1, tcpSyn | tcpFin)
-  a.op('add', 1, 3).op('shr', 1, 2).op32('add', 0, r1)
+  a.load(u32, r0, fp, local.sequence).load(u32, r1, skb, context.len).op32('add', r0, r1)
+  a.load(u32, r1, headers, headerField.l4).op32('sub', r0, r1)
+  a.load(u32, r1, fp, local.tcpFlags).op('shr', r1, 12).op('shl', r1, 2).op32('sub', r0, r1)
+  // Add 1 if SYN or FIN is set. This is branch-free to save the verifier work.
+  a.load(u32, r1, fp, local.tcpFlags).op('and', r1, tcpSyn | tcpFin)
+  a.op('add', r1, 3).op('shr', r1, 2).op32('add', r0, r1)
 }
 
 /**
- * Continues with r3 = the bits that the segment adds to its direction's byte, or jumps to `ignored` when
- * it must not extend the connection's life. Uses r0 to r4.
+ * Sets r3 to the bits that the segment adds to its direction's byte. Jumps to `ignored` if the segment must
+ * not extend the connection's life. Clobbers r0 to r4.
+ *
+ *   r3 = RST ? reset() : SYN ? syn() : data()
  */
 export function emitSegment(a: Assembler, direction: Direction, ignored: string): void {
   const [syn, reset, done] = [a.unique('syn'), a.unique('reset'), a.unique('segment')]
-  a.mov(3, 0).load(32, 4, 10, own.tcpFlags).when(4, 'set', tcpRst, reset)
+  a.mov(r3, 0).load(u32, r4, fp, local.tcpFlags).when(r4, 'set', tcpRst, reset)
   emitSegmentEnd(a)
-  a.when(4, 'set', tcpSyn, syn)
+  a.when(r4, 'set', tcpSyn, syn)
   emitData(a, direction, done)
   a.jump(done).label(syn)
   emitSyn(a, direction, done)
@@ -53,81 +58,106 @@ export function emitSegment(a: Assembler, direction: Direction, ignored: string)
   a.label(done)
 }
 
+/**
+ * Handles a segment without SYN and RST.
+ *
+ *   if (no ACK, or no reply seen yet, or outside the window) return 0
+ *   advance next and acknowledged; return synced | fin | (reply ? replied : assured)
+ */
 function emitData(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt } = direction
-  const [synced, advance, noted] = [a.unique('synced'), a.unique('advance'), a.unique('noted')]
-  unlessSet(a, 4, tcpAck, ignored).when(5, 'set', syncedBit(direction), synced)
-  if (!isReply) unlessSet(a, 5, replied, ignored)
+  const [synced, advance, recorded] = [a.unique('synced'), a.unique('advance'), a.unique('noted')]
+  unlessSet(a, r4, tcpAck, ignored).when(r5, 'set', syncedBit(direction), synced)
+  if (!isReply) unlessSet(a, r5, replied, ignored)
   a.jump(advance).label(synced)
-  unlessSet(a, 5, replied, ignored)
+  unlessSet(a, r5, replied, ignored)
   if (!isReply) {
     const established = a.unique('established')
-    a.when(5, 'set', assured, established)
+    a.when(r5, 'set', assured, established)
     unlessInWindow(a, numbersAt, tolerance.close, ignored).label(established)
   }
   unlessInWindow(a, numbersAt, tolerance.window, ignored)
   // A retransmission does not move `next` back.
-  a.mov(1, r0).load(32, 2, 9, numbersAt + numbers.next)
-  a.op32('sub', 1, r2).op('shr', 1, 31).when(1, 'ne', 0, noted)
-  a.label(advance).store(32, 9, numbersAt + numbers.next, r0)
-  a.label(noted).load(32, 1, 10, own.acknowledgment)
-  a.store(32, 9, numbersAt + numbers.acknowledged, r1)
-  a.mov(3, { r: 4 }).op('and', 3, tcpFin).op('mul', 3, directionFlags.fin)
-  a.op('or', 3, directionFlags.synced | (isReply ? repliedBit : directionFlags.assured))
+  a.mov(r1, r0).load(u32, r2, conn, numbersAt + numbers.next)
+  a.op32('sub', r1, r2).op('shr', r1, 31).when(r1, 'ne', 0, recorded)
+  a.label(advance).store(u32, conn, numbersAt + numbers.next, r0)
+  a.label(recorded).load(u32, r1, fp, local.acknowledgment)
+  a.store(u32, conn, numbersAt + numbers.acknowledged, r1)
+  a.mov(r3, r4).op('and', r3, tcpFin).op('mul', r3, directionFlags.fin)
+  a.op('or', r3, directionFlags.synced | (isReply ? repliedBit : directionFlags.assured))
 }
 
+/**
+ * Handles a SYN or SYN-ACK.
+ *
+ *   if (the handshake is complete, or the acknowledgment is wrong) return 0
+ *   next = peer.acknowledged = end of the segment; return reply ? replied : 0
+ */
 function emitSyn(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt, peerAt } = direction
-  const [valid, noted] = [a.unique('valid'), a.unique('noted')]
-  a.when(5, 'set', assured, ignored)
-  unlessSet(a, 5, syncedBit(direction), noted)
-  unlessSet(a, 4, tcpAck, valid)
-  unlessNear(a, own.acknowledgment, numbersAt + numbers.acknowledged, tolerance.close, ignored)
-  a.label(valid).store(32, 9, numbersAt + numbers.next, r0)
-  if (peerAt !== undefined) a.store(32, 9, peerAt + numbers.acknowledged, r0)
-  a.label(noted).mov(3, isReply ? repliedBit : 0)
+  const [valid, recorded] = [a.unique('valid'), a.unique('noted')]
+  a.when(r5, 'set', assured, ignored)
+  unlessSet(a, r5, syncedBit(direction), recorded)
+  unlessSet(a, r4, tcpAck, valid)
+  unlessWithin(a, local.acknowledgment, numbersAt + numbers.acknowledged, tolerance.close, ignored)
+  a.label(valid).store(u32, conn, numbersAt + numbers.next, r0)
+  if (peerAt !== undefined) a.store(u32, conn, peerAt + numbers.acknowledged, r0)
+  a.label(recorded).mov(r3, isReply ? repliedBit : 0)
 }
 
+/**
+ * Handles an RST. It is valid if it has the expected sequence number or, as the first reply, if it
+ * acknowledges the SYN. Any RST is valid while the direction's numbers are unknown.
+ */
 function emitReset(a: Assembler, direction: Direction, ignored: string): void {
   const { isReply, numbersAt } = direction
   const [valid, bySequence] = [a.unique('valid'), a.unique('bySequence')]
-  unlessSet(a, 5, syncedBit(direction), valid)
+  unlessSet(a, r5, syncedBit(direction), valid)
   if (isReply) {
-    unlessSet(a.when(5, 'set', replied, bySequence), 4, tcpAck, ignored)
-    unlessNear(a, own.acknowledgment, numbersAt + numbers.acknowledged, tolerance.close, ignored)
+    unlessSet(a.when(r5, 'set', replied, bySequence), r4, tcpAck, ignored)
+    unlessWithin(
+      a,
+      local.acknowledgment,
+      numbersAt + numbers.acknowledged,
+      tolerance.close,
+      ignored,
+    )
     a.jump(valid).label(bySequence)
   }
-  unlessNear(a, own.sequence, numbersAt + numbers.next, tolerance.close, ignored)
-  a.label(valid).mov(3, directionFlags.reset)
+  unlessWithin(a, local.sequence, numbersAt + numbers.next, tolerance.close, ignored)
+  a.label(valid).mov(r3, directionFlags.reset)
 }
 
 function syncedBit({ isReply }: Direction): number {
   return directionFlags.synced << (isReply ? replyShift : 0)
 }
 
-/** Jumps unless a register has one of some bits. Uses r1. */
+/** Jumps unless the register has at least one of the bits set. Clobbers r1. */
 export function unlessSet(
   a: Assembler,
   register: Register,
   bits: number,
   label: string,
 ): Assembler {
-  return a.mov(1, { r: register }).op('and', 1, bits).when(1, 'eq', 0, label)
+  return a.mov(r1, register).op('and', r1, bits).when(r1, 'eq', 0, label)
 }
 
 function unlessInWindow(a: Assembler, numbersAt: number, radius: number, label: string): Assembler {
-  unlessNear(a, own.sequence, numbersAt + numbers.next, radius, label)
-  return unlessNear(a, own.acknowledgment, numbersAt + numbers.acknowledged, radius, label)
+  unlessWithin(a, local.sequence, numbersAt + numbers.next, radius, label)
+  return unlessWithin(a, local.acknowledgment, numbersAt + numbers.acknowledged, radius, label)
 }
 
-/** Jumps unless a number on the stack is within `radius` of one in the value. Uses r1 and r2. */
-function unlessNear(
+/** Jumps unless a number on the stack is within `radius` of a number in `conn`. Clobbers r1 and r2. */
+function unlessWithin(
   a: Assembler,
   onStack: number,
   inValue: number,
   radius: number,
   label: string,
 ): Assembler {
-  a.load(32, 1, 10, onStack).load(32, 2, 9, inValue).op32('sub', 1, r2).op32('add', 1, radius)
-  return a.when(1, 'gt', 2 * radius, label)
+  a.load(u32, r1, fp, onStack)
+    .load(u32, r2, conn, inValue)
+    .op32('sub', r1, r2)
+    .op32('add', r1, radius)
+  return a.when(r1, 'gt', 2 * radius, label)
 }

@@ -1,138 +1,189 @@
 /**
- * Actions `track` and `checkReply`: a function that does what connection-table.ts says, and returns one
- * of `trackResult`. Both directions of such a connection have one key, with the lower end first.
+ * The emitter of the `track` and `checkReply` actions. Both directions of such a connection share one key,
+ * which has the lower endpoint first. test/datapath/connection-table.ts is the reference model.
+ *
+ * Registers: see frame.ts.
  */
 import { connectionFlags } from '../../../packet/connection-life.ts'
-import { type Assembler, r0, r1, r2, r3, r5 } from '../assembler.ts'
+import { type Assembler, fp, r0, r1, r2, r3, r4, r5, u8, u32, u64 } from '../assembler.ts'
 import { helper } from '../kernel.ts'
 import { connection, connectionKey, numbers, slot, slotPayload } from '../layout.ts'
-import { begin, copy, join, known, loadKnown, own, type Place, turnPorts } from './frame.ts'
 import {
-  emitBirth,
+  conn,
+  copy,
+  ctAction,
+  emitPrologue,
+  type Location,
+  loadPacketFlags,
+  local,
+  packetFlags,
+  setBits,
+  swapPorts,
+} from './frame.ts'
+import {
   emitClose,
   emitCount,
   emitDatagramKey,
   emitEnqueueProvisional,
   emitFind,
-  emitFindFirst,
+  emitFindFirstFragment,
+  emitInitialize,
   emitMarkProvisional,
-  emitNote,
-  emitRememberFirst,
-  unlessBeginning,
+  emitStoreFirstFragment,
+  emitUpdate,
+  unlessMayCreate,
   unlessOpening,
 } from './lifetime.ts'
-import { emitEnds } from './tuple.ts'
+import { emitTuple } from './tuple.ts'
 
-export const trackResult = { pass: 0, other: 1, stale: 2, refused: 3 } as const
+/** The return values of the emitted function. `other` means that the packet is not a reply. */
+export const trackResult = { pass: 0, other: 1, stale: 2, drop: 3 } as const
 
 const [zoneAt, markAt, ownerAt] = [slotPayload, slotPayload + 4, slotPayload + 8]
 
+/**
+ * Emits the function `trackConnection`.
+ *
+ *   read the tuple; build the undirected key
+ *   if (later fragment) checkReply passes it only if its first fragment passed
+ *   else if (conn = connections[key]) check the direction and the mark; update conn
+ *   else if (track) create the connection
+ *   if (first fragment) store it in datagrams
+ */
 export function emitTrack(a: Assembler): void {
-  begin(a, 'trackConnection')
-  a.load(8, 1, 8, 0).when(1, 'ne', slot.checkReply, '.begins')
-  a.op('add', 5, known.mustAnswer).store(32, 10, own.known, r5).label('.begins')
-  emitEnds(a)
+  emitPrologue(a, 'trackConnection')
+  a.load(u8, r1, ctAction, 0).when(r1, 'ne', slot.checkReply, '.begins')
+  a.op('add', r5, packetFlags.mustBeReply).store(u32, fp, local.flags, r5).label('.begins')
+  emitTuple(a)
   emitKey(a)
-  emitKnown(a)
+  emitExisting(a)
   emitNew(a)
   emitFragments(a)
-  a.label('.pass').mov(0, trackResult.pass).exit()
-  a.label('.refused').mov(0, trackResult.refused).exit()
-  // What is no answer, where it must be one.
+  a.label('.pass').mov(r0, trackResult.pass).exit()
+  a.label('.drop').mov(r0, trackResult.drop).exit()
+  // The packet is not a reply. `checkReply` returns `other`, and `track` returns `pass`.
   a.label('.other')
-  loadKnown(a, 0, known.mustAnswer).exit()
+  loadPacketFlags(a, r0, packetFlags.mustBeReply).exit()
 }
 
-/** The same key for both directions; r1 is its protocol and version. */
+/**
+ * Builds the undirected key in `local.otherKey`. Expects the protocol and IP version in r1.
+ *
+ *   if (source <= destination) { flags |= isLow; key = tuple } else key = reversed tuple
+ */
 function emitKey(a: Assembler): void {
-  const [kind, ports, ends] = [connectionKey.kind, connectionKey.ports, connectionKey.ends]
-  a.store(32, 10, own.other + kind, r1).load(32, 1, 8, zoneAt)
-  a.store(32, 10, own.other, r1)
+  const [kind, ports, addresses] = [
+    connectionKey.kind,
+    connectionKey.ports,
+    connectionKey.addresses,
+  ]
+  a.store(u32, fp, local.otherKey + kind, r1).load(u32, r1, ctAction, zoneAt)
+  a.store(u32, fp, local.otherKey, r1)
   for (const at of [0, 8]) {
-    a.load(64, 1, 10, own.ends + at).load(64, 2, 10, own.ends + 16 + at)
-    a.when(1, 'lt', r2, '.low').when(1, 'gt', r2, '.high')
+    a.load(u64, r1, fp, local.addresses + at).load(u64, r2, fp, local.addresses + 16 + at)
+    a.when(r1, 'lt', r2, '.low').when(r1, 'gt', r2, '.high')
   }
-  a.load(32, 1, 10, own.ports).mov(2, r1).op('and', 1, 0xffff).op('shr', 2, 16)
-  a.when(1, 'gt', r2, '.high').label('.low')
-  join(a, own.known, known.isLow)
-  copy(a, [10, own.ports], [10, own.other + ports], 36)
+  a.load(u32, r1, fp, local.ports).mov(r2, r1).op('and', r1, 0xffff).op('shr', r2, 16)
+  a.when(r1, 'gt', r2, '.high').label('.low')
+  setBits(a, local.flags, packetFlags.isLow)
+  copy(a, [fp, local.ports], [fp, local.otherKey + ports], 36)
   a.jump('.keyed')
 
-  a.label('.high').load(32, 1, 10, own.ports)
-  turnPorts(a).store(32, 10, own.other + ports, r1)
-  copy(a, [10, own.ends], [10, own.other + ends + 16], 16)
-  copy(a, [10, own.ends + 16], [10, own.other + ends], 16)
+  a.label('.high').load(u32, r1, fp, local.ports)
+  swapPorts(a).store(u32, fp, local.otherKey + ports, r1)
+  copy(a, [fp, local.addresses], [fp, local.otherKey + addresses + 16], 16)
+  copy(a, [fp, local.addresses + 16], [fp, local.otherKey + addresses], 16)
 
-  // Of an echo, which end asks.
+  // For an ICMP echo, record which endpoint sends the requests.
   a.label('.keyed')
-  loadKnown(a, 2, known.isEcho).when(2, 'eq', 0, '.find')
-  loadKnown(a, 2, known.isAsking).op('shr', 2, 3)
-  loadKnown(a, 3, known.isLow).op('shr', 3, 4).when(2, 'ne', r3, '.find')
-  join(a, own.other + kind, connectionKey.firstAsks).label('.find')
+  loadPacketFlags(a, r2, packetFlags.isEcho).when(r2, 'eq', 0, '.find')
+  loadPacketFlags(a, r2, packetFlags.isRequest).op('shr', r2, 3)
+  loadPacketFlags(a, r3, packetFlags.isLow).op('shr', r3, 4).when(r2, 'ne', r3, '.find')
+  setBits(a, local.otherKey + kind, connectionKey.firstIsRequester).label('.find')
 }
 
-/** One that is remembered, and goes on. */
-function emitKnown(a: Assembler): void {
-  emitFind(a, own.other)
-  // r3: whether the packet is on its way back.
-  loadKnown(a, 3, known.isLow).op('shr', 3, 4)
-  a.mov(1, r5).op('and', 1, connectionFlags.lowBegan).op('xor', 3, r1)
-  loadKnown(a, 1, known.mustAnswer).when(1, 'eq', 0, '.tracked').when(3, 'eq', 0, '.other')
-  unlessOpening(a, '.marked').when(5, 'set', connectionFlags.replied, '.other')
-  a.label('.marked').load(32, 1, 9, connection.mark).load(32, 2, 8, markAt)
-  // `areOppositeSides` of packet/connection-life.ts.
-  a.when(1, 'eq', r2, '.tracked').op('xor', 1, r2).op('shr', 1, 30).when(1, 'eq', 3, '.other')
-  a.mov(0, trackResult.stale).exit()
+/**
+ * Handles a packet of an existing connection, or jumps to `.new`.
+ *
+ *   if (checkReply) {
+ *     if (not a reply, or a SYN after a reply, or the marks name opposite sides) return other
+ *     if (conn.mark != action.mark) return stale
+ *   }
+ *   if (ICMP error) return pass
+ *   if (not a reply) conn.mark = action.mark
+ *   update conn; handle a close
+ */
+function emitExisting(a: Assembler): void {
+  emitFind(a, local.otherKey)
+  // r3 = whether the packet is a reply.
+  loadPacketFlags(a, r3, packetFlags.isLow).op('shr', r3, 4)
+  a.mov(r1, r5).op('and', r1, connectionFlags.lowBegan).op('xor', r3, r1)
+  loadPacketFlags(a, r1, packetFlags.mustBeReply)
+    .when(r1, 'eq', 0, '.tracked')
+    .when(r3, 'eq', 0, '.other')
+  unlessOpening(a, '.marked').when(r5, 'set', connectionFlags.replied, '.other')
+  a.label('.marked').load(u32, r1, conn, connection.mark).load(u32, r2, ctAction, markAt)
+  // This implements `areOppositeSides` of packet/connection-life.ts.
+  a.when(r1, 'eq', r2, '.tracked').op('xor', r1, r2).op('shr', r1, 30).when(r1, 'eq', 3, '.other')
+  a.mov(r0, trackResult.stale).exit()
 
   a.label('.tracked')
-  loadKnown(a, 1, known.isError).when(1, 'ne', 0, '.pass').when(3, 'ne', 0, '.note')
-  a.load(32, 1, 8, markAt).store(32, 9, connection.mark, r1).label('.note')
-  emitCounted(a, [9, connection.owner])
-  emitNote(a, 'track')
-  emitClose(a, [own.other])
+  loadPacketFlags(a, r1, packetFlags.isError)
+    .when(r1, 'ne', 0, '.pass')
+    .when(r3, 'ne', 0, '.update')
+  a.load(u32, r1, ctAction, markAt).store(u32, conn, connection.mark, r1).label('.update')
+  emitLimitZone(a, [conn, connection.owner])
+  emitUpdate(a, 'track')
+  emitClose(a, [local.otherKey])
   a.jump('.passed')
 }
 
-/** One that is not, or no more. */
+/**
+ * Handles a packet without a live connection.
+ *
+ *   if (checkReply or ICMP error) goto .other
+ *   if (the packet can start a connection) { check the zone's limit; insert the connection }
+ */
 function emitNew(a: Assembler): void {
   a.label('.new')
-  loadKnown(a, 1, known.mustAnswer | known.isError).when(1, 'ne', 0, '.other')
-  unlessBeginning(a, 'track', '.passed')
+  loadPacketFlags(a, r1, packetFlags.mustBeReply | packetFlags.isError).when(r1, 'ne', 0, '.other')
+  unlessMayCreate(a, 'track', '.passed')
   // The highest bit of the mark is `openedBy.peer`.
-  a.load(32, 1, 8, ownerAt).when(1, 'ne', 0, '.count')
-  a.load(32, 1, 8, markAt).op('shr', 1, 31).when(1, 'eq', 0, '.count')
+  a.load(u32, r1, ctAction, ownerAt).when(r1, 'ne', 0, '.count')
+  a.load(u32, r1, ctAction, markAt).op('shr', r1, 31).when(r1, 'eq', 0, '.count')
   emitMarkProvisional(a)
-  emitCounted(a.label('.count'), [8, ownerAt])
+  emitLimitZone(a.label('.count'), [ctAction, ownerAt])
   emitCount(a)
-  loadKnown(a, 5, known.isLow).op('shr', 5, 4)
-  emitBirth(a)
-  a.load(32, 1, 8, markAt).store(32, 10, own.buffer + connection.mark, r1)
-  a.store(32, 10, own.buffer + connection.flags, r5).op('xor', 1, r1)
+  loadPacketFlags(a, r5, packetFlags.isLow).op('shr', r5, 4)
+  emitInitialize(a)
+  a.load(u32, r1, ctAction, markAt).store(u32, fp, local.buffer + connection.mark, r1)
+  a.store(u32, fp, local.buffer + connection.flags, r5).op('xor', r1, r1)
   for (let at = connection.other; at < connection.size; at += 4)
-    a.store(32, 10, own.buffer + at, r1)
+    a.store(u32, fp, local.buffer + at, r1)
   for (const direction of [connection.numbers, connection.other])
     for (const at of [numbers.next, numbers.acknowledged])
-      a.store(32, 10, own.buffer + direction + at, r0)
-  copy(a, [8, ownerAt], [10, own.buffer + connection.owner], 4)
-  a.map(1, 'connections').pointAt(2, own.other).pointAt(3, own.buffer).mov(4, 0)
+      a.store(u32, fp, local.buffer + direction + at, r0)
+  copy(a, [ctAction, ownerAt], [fp, local.buffer + connection.owner], 4)
+  a.map(r1, 'connections').pointAt(r2, local.otherKey).pointAt(r3, local.buffer).mov(r4, 0)
   a.helper(helper.mapUpdate)
-  emitEnqueueProvisional(a, [own.other])
+  emitEnqueueProvisional(a, [local.otherKey])
 }
 
-/** Notes whose limit counts: the owner that stands at a place, or where that is 0 the zone. Uses r1. */
-function emitCounted(a: Assembler, [base, at]: Place): void {
+/** Sets `local.limitZone` to the owner at the given location, or to the zone if that is 0. Clobbers r1. */
+function emitLimitZone(a: Assembler, [base, at]: Location): void {
   const owned = a.unique('owned')
-  a.load(32, 1, base, at).when(1, 'ne', 0, owned).load(32, 1, 8, zoneAt)
-  a.label(owned).store(32, 10, own.counted, r1)
+  a.load(u32, r1, base, at).when(r1, 'ne', 0, owned).load(u32, r1, ctAction, zoneAt)
+  a.label(owned).store(u32, fp, local.limitZone, r1)
 }
 
+/** Records a first fragment that has passed. For `checkReply`, looks up that record for a later one. */
 function emitFragments(a: Assembler): void {
   a.label('.passed')
-  loadKnown(a, 1, known.isFirst).when(1, 'eq', 0, '.pass')
+  loadPacketFlags(a, r1, packetFlags.isFirst).when(r1, 'eq', 0, '.pass')
   emitDatagramKey(a, zoneAt, '.other')
-  emitRememberFirst(a)
+  emitStoreFirstFragment(a)
   a.jump('.pass').label('.later')
-  loadKnown(a, 1, known.mustAnswer).when(1, 'eq', 0, '.pass')
+  loadPacketFlags(a, r1, packetFlags.mustBeReply).when(r1, 'eq', 0, '.pass')
   emitDatagramKey(a, zoneAt, '.other')
-  emitFindFirst(a, '.other')
+  emitFindFirstFragment(a, '.other')
 }

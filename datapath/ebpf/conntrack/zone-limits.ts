@@ -27,7 +27,7 @@ export class ZoneLimits {
     const isThere = this.#zones.lookup()
     if (isThere) this.#own.add(number)
     if (isThere && view.getUint32(zone.limit, true) === limit) return
-    if (!isThere) view.setBigUint64(zone.refused, 0n, true)
+    if (!isThere) view.setBigUint64(zone.dropped, 0n, true)
     if (!isThere) view.setUint32(zone.live, 0, true)
     view.setUint32(zone.limit, limit, true)
     try {
@@ -56,7 +56,7 @@ export class ZoneLimits {
     if (!this.#zones.lookup()) return undefined
     return {
       live: view.getUint32(zone.live, true),
-      refused: Number(view.getBigUint64(zone.refused, true)),
+      refused: Number(view.getBigUint64(zone.dropped, true)),
     }
   }
 

@@ -1,6 +1,6 @@
 import { writeFileSync } from 'node:fs'
 import test from 'ava'
-import { Assembler } from '../../../datapath/ebpf/assembler.ts'
+import { Assembler, r0 } from '../../../datapath/ebpf/assembler.ts'
 import {
   attach,
   detach,
@@ -158,7 +158,7 @@ test.serial('a program is attached to an interface, replaced, found and removed'
   links.createVeth({ name: 'mdf0', peerName: 'mdf1', mtu: 1500 })
   const index = links.find('mdf0')?.index ?? 0
   const load = (result: number): number =>
-    loadProgram('nothing', new Assembler().mov(0, result).exit().finish(), {})
+    loadProgram('nothing', new Assembler().mov(r0, result).exit().finish(), {})
   const [first, second] = [load(0), load(2)]
   t.is(findFilter(socket, index, 'ingress'), undefined)
   t.throws(() => setFilter(socket, index, 'ingress', 'mdtest', first), {
@@ -185,7 +185,7 @@ test.serial('an interface of ours runs its program by tcx where the kernel has i
   const own = 'mn00000000000'
   links.createVeth({ name: own, peerName: 'mdg1', mtu: 1500 })
   const load = (result: number): Loaded => {
-    const code = new Assembler().mov(0, result).exit().finish()
+    const code = new Assembler().mov(r0, result).exit().finish()
     const fd = loadProgram(programName('mdtest', String(result)), code, {})
     return { fd, id: describeProgramFd(fd).id }
   }
@@ -225,7 +225,11 @@ test.serial(
     const interfaceName = 'mn00000000000'
     links.createVeth({ name: interfaceName, peerName: 'mdg1', mtu: 1500 })
     const index = links.find(interfaceName)?.index ?? 0
-    const fd = loadProgram(programName('mdtest', ''), new Assembler().mov(0, 0).exit().finish(), {})
+    const fd = loadProgram(
+      programName('mdtest', ''),
+      new Assembler().mov(r0, 0).exit().finish(),
+      {},
+    )
     ensureClsact(socket, index)
     setFilter(socket, index, 'ingress', 'mdtest', fd)
     const program = { fd, id: describeProgramFd(fd).id }

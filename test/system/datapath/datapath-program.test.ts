@@ -1,6 +1,6 @@
 import test from 'ava'
 import { DatapathError } from '../../../datapath/datapath.ts'
-import { Assembler } from '../../../datapath/ebpf/assembler.ts'
+import { Assembler, r0, r3 } from '../../../datapath/ebpf/assembler.ts'
 import { loadProgram, testRun } from '../../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../../datapath/ebpf/flow-store.ts'
 import { masksMax, table } from '../../../datapath/ebpf/layout.ts'
@@ -47,7 +47,7 @@ test('the mask that matched a packet is tried first for the next one', (t) => {
 test('a program that the kernel refuses is reported in the words of the verifier', (t) => {
   const assembler = new Assembler()
   // Reads a register that nothing was written to.
-  assembler.mov(0, { r: 3 }).exit()
+  assembler.mov(r0, r3).exit()
   const error = t.throws(() => loadProgram('broken', assembler.finish(), {}), {
     instanceOf: DatapathError,
   })
