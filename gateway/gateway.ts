@@ -11,10 +11,11 @@ import createDebug from 'debug'
 import type { Connections, Links } from '../datapath/link.ts'
 import { protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
+import { type Repair, recordRepair } from '../text/repair.ts'
 import { HeldRemovals } from '../topology/deletion-guard.ts'
 import type { Endpoint, Route } from '../topology/model.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
-import { uplinkRoute } from '../topology/uplink.ts'
+import { isUplinkRoute } from '../topology/uplink.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
 import { FastPathKeeper, type FastPathParts, type FastPathStatus } from './fast-path/controller.ts'
 import {
@@ -65,13 +66,6 @@ export interface GatewaySettings {
   readonly run?: Run
   /** Where kernel settings are; for tests. */
   readonly settings?: Settings
-}
-
-/** Something that was not as it should be and was put right. */
-export interface Repair {
-  /** Milliseconds since 1970. */
-  readonly time: number
-  readonly what: string
 }
 
 export interface GatewayStatus {
@@ -251,10 +245,19 @@ class HostGateway implements Gateway {
     switch (change.kind) {
       case 'network':
       case 'router':
-      case 'uplink':
+      // The running agents decide whether egress modes can be stored.
+      case 'hostAlive':
+      case 'hostFormat':
       case 'loadBalancer':
       case 'tunnelZone':
         return true
+      case 'uplink':
+        // An update of another host's uplink changes only its egress modes.
+        return (
+          change.before === undefined ||
+          change.value === undefined ||
+          change.value.host === this.#host
+        )
       case 'zoneMember':
         return (change.value ?? change.before)?.host === this.#host
       case 'vip':
@@ -277,8 +280,6 @@ class HostGateway implements Gateway {
       case 'portGroup':
       case 'addressGroup':
       case 'groupedAddress':
-      case 'hostAlive':
-      case 'hostFormat':
       case 'portActive':
       case 'learnedMac':
       case 'learnedNeighbor':
@@ -407,8 +408,7 @@ class HostGateway implements Gateway {
   }
 
   #repaired(what: string): void {
-    this.#repairs.push({ time: Date.now(), what })
-    if (this.#repairs.length > limits.repairs) this.#repairs.shift()
+    recordRepair(this.#repairs, limits.repairs, what)
   }
 
   /** Answers those who wait for `revision` or an earlier one. */
@@ -426,6 +426,5 @@ class HostGateway implements Gateway {
 /** One that is not written for uplinks alone: a default, or to what is behind a container. */
 function isOthersRoute(route: Route | undefined): boolean {
   if (route === undefined) return false
-  const isUplinks = route.id.includes(`${uplinkRoute('')}-`)
-  return route.dst.endsWith('/0') || (route.gateway !== undefined && !isUplinks)
+  return route.dst.endsWith('/0') || (route.gateway !== undefined && !isUplinkRoute(route))
 }

@@ -13,7 +13,7 @@ import { createHash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
 import debug from 'debug'
 import { canonicalAddress } from './cidr.ts'
-import { isReadByAll, readersOf } from './host-format.ts'
+import { baseFormat, isReadByAll, readersOf } from './host-format.ts'
 import type { AddressGroup, GroupedAddress, Kind, ObjectOf } from './model.ts'
 import { referenceMark } from './references.ts'
 import { addressesMax } from './schema/policy.ts'
@@ -29,9 +29,6 @@ const limits = {
   /** Between attempts to write lists for earlier versions. */
   retryMs: 1_000,
 } as const
-
-/** The format that knows `groupedAddress`. */
-const format = 2
 
 /** Addresses that join a group, and that leave it. */
 export interface Moves {
@@ -64,7 +61,7 @@ export function moveAddresses(draft: Draft, group: AddressGroup, { come, gone }:
   if (beside.length === 0) return
   const isShort = size <= limits.short || size > addressesMax
   const isFull = beside.length > Math.min(size, limits.beside)
-  if (isShort || isFull || !isReadByAll(draft, format)) writeList(draft, group, beside)
+  if (isShort || isFull || !isReadByAll(draft, baseFormat)) writeList(draft, group, beside)
 }
 
 /** Puts a group with all its addresses; of one that stands only what changes is written. */
@@ -94,8 +91,8 @@ export function serveEarlierAgents(store: Store, hostId: () => string): () => vo
   let isOver = false
   const isNeeded = () =>
     !isOver &&
-    !isReadByAll(store, format) &&
-    readersOf(store, format)[0] === hostId() &&
+    !isReadByAll(store, baseFormat) &&
+    readersOf(store, baseFormat)[0] === hostId() &&
     // Last: the list is made anew after each change of a member.
     store.list('groupedAddress').length > 0
   const write = async () => {

@@ -1,6 +1,7 @@
 /** Address blocks of either family as ranges of numbers. */
 import { formatIp, formatIpv6, parseCidr, parseIp, parseIpv6 } from '../packet/address.ts'
 import { parseCidr6 } from '../packet/address6.ts'
+import { TopologyError } from './error.ts'
 
 /** Bits of an address: IPv4 or IPv6. */
 export type Bits = 32 | 128
@@ -73,4 +74,59 @@ export function blockCovers(outer: Block, inner: Block): boolean {
 /** Whether an address is in a block. */
 export function blockHas(block: Block, { bits, value }: BlockAddress): boolean {
   return block.bits === bits && block.first <= value && value <= block.last
+}
+
+/** Planning compares the same subnets many times, so parsed blocks are cached. */
+const cache = new Map<string, Block>()
+const cacheMax = 10_000
+
+function cachedBlock(text: string): Block | undefined {
+  const cached = cache.get(text)
+  if (cached !== undefined) return cached
+  const block = parseBlock(text)
+  if (cache.size >= cacheMax) cache.clear()
+  if (block !== undefined) cache.set(text, block)
+  return block
+}
+
+function requireBlock(text: string): Block {
+  const block = cachedBlock(text)
+  if (block === undefined) throw new TopologyError('INVALID', `${text} is not a valid subnet`)
+  return block
+}
+
+/** Returns whether an address or subnet in text form is IPv6. */
+export function isIpv6(text: string): boolean {
+  return text.includes(':')
+}
+
+/** Returns a CIDR without its host bits: `10.1.0.0/24` for `10.1.0.1/24`. */
+export function subnetOf(cidr: string): string {
+  return formatBlock(requireBlock(cidr))
+}
+
+/** Returns the address of a CIDR: `10.1.0.5` for `10.1.0.5/24`. */
+export function addressOf(cidr: string): string {
+  return formatAddress(requireBlock(cidr))
+}
+
+/** Returns the CIDR of a single address: `10.1.0.5/32` or `fd00::5/128`. */
+export function hostCidr(address: string): string {
+  return `${address}/${isIpv6(address) ? 128 : 32}`
+}
+
+/** Returns the prefix length of a CIDR. */
+export function lengthOf(cidr: string): number {
+  return Number(cidr.split('/')[1])
+}
+
+/** Returns whether two CIDRs share an address. Invalid text overlaps nothing. */
+export function cidrsOverlap(a: string, b: string): boolean {
+  const [first, second] = [cachedBlock(a), cachedBlock(b)]
+  return first !== undefined && second !== undefined && blocksOverlap(first, second)
+}
+
+/** Returns whether an address is in a subnet. */
+export function isWithin(address: string, subnet: string): boolean {
+  return cidrsOverlap(hostCidr(address), subnet)
 }

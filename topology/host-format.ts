@@ -1,21 +1,26 @@
 /**
- * While a cluster is upgraded host by host, agents of several versions read what each other writes.
- * Each says what it reads, and what came with a later version is written only while all that run do.
+ * Feature gating for rolling upgrades. Each agent announces the format that it can read, and data of a later
+ * format is written only while all running agents can read it.
  */
 import type { Draft, Reader } from './store/store.ts'
 
-/**
- * What this version reads: 2 is `groupedAddress`; 3 chains that observe, and probes of the way between
- * hosts, which it answers; 4 ports that lead to hardware switches; 5 the ports of OpenStack's machines
- * and gateways; 6 `natShare`; 7 `allowedAddresses` of endpoints. The first version says nothing.
- */
+/** The format of this version. It adds `endpoint.allowedAddresses` and `uplink.egress`. */
 export const formatRead = 7
-export const observingFormat = 3
-export const probedFormat = 3
-export const vtepFormat = 4
-export const neutronFormat = 5
-export const natShareFormat = 6
+
+/**
+ * The first released format. It covers `groupedAddress`, observing chains, path probes, VTEP and OpenStack
+ * ports, and `natShare`. The release before it announces no format.
+ */
+export const baseFormat = 6
+
+/** The format whose agents reply to path probes. */
+export const probedFormat = baseFormat
+/** The format whose agents allocate source ports with `natShare`. */
+export const natShareFormat = baseFormat
+/** The format that can read `endpoint.allowedAddresses`. */
 export const allowedAddressesFormat = 7
+/** The format that can read `uplink.egress`. */
+export const egressFormat = 7
 
 /** Says that a host's agent runs, since when, and what it reads. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

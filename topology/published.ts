@@ -36,7 +36,7 @@ export function reachOf(hostAddress: string): Reach {
 }
 
 /** Whether two host addresses have one in common. */
-export function meets(a: string, b: string): boolean {
+export function hostAddressesOverlap(a: string, b: string): boolean {
   const [one, other] = [reachOf(a), reachOf(b)]
   if (!(one.ipv4 && other.ipv4) && !(one.ipv6 && other.ipv6)) return false
   return one.address === undefined || other.address === undefined || one.address === other.address

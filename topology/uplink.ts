@@ -2,7 +2,9 @@
  * What uplinks consist of in the topology besides their router ports: names, and their removal. A
  * tenant's link to its provider's router is like an uplink, whose other end is that router's.
  */
+
 import { createHash } from 'node:crypto'
+import type { Route, Uplink } from './model.ts'
 import type { Draft } from './store/store.ts'
 
 /** A tenant's router has one link to its provider's: the ids of its ends. */
@@ -35,6 +37,16 @@ export function uplinkChains(id: string): UplinkChains {
 /** The router's default route by an uplink. */
 export function uplinkRoute(id: string): string {
   return `${id}-default`
+}
+
+/** Returns whether a route was created for the uplink or tenant link that it leaves through. */
+export function isUplinkRoute({ id, port }: Route): boolean {
+  return port !== undefined && id.startsWith(uplinkRoute(port))
+}
+
+/** Returns an uplink in the form that agents before host format 7 can read. */
+export function withoutEgress({ egress: _, ...uplink }: Uplink): Uplink {
+  return uplink
 }
 
 /** Removes an uplink and what it consists of. */

@@ -1,7 +1,7 @@
 /** What follows from a VTEP's bindings: a port on each of their bridges, and the bridges' VNIs. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
-import { hostsBefore, vtepFormat } from './host-format.ts'
+import { baseFormat, hostsBefore } from './host-format.ts'
 import type { Vtep, VtepBinding } from './model.ts'
 import type { Draft, Reader } from './store/store.ts'
 import { freeTunnelKey, underlayMtu } from './tunnel.ts'
@@ -34,7 +34,7 @@ export function vtepName({ name, managementIp }: Vtep): string {
  * @throws TopologyError when the bridge's packets do not fit the underlay, or an agent is too old
  */
 export function plugVtep(draft: Draft, { vtep, bridge }: VtepBinding): void {
-  const late = hostsBefore(draft, vtepFormat).join(', ')
+  const late = hostsBefore(draft, baseFormat).join(', ')
   const problem =
     late === ''
       ? findMtuProblem(draft, vtep, bridge)

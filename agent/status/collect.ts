@@ -10,6 +10,7 @@ import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
 import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
+import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
@@ -78,7 +79,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
       revision: store?.revision ?? 0,
       objects: Object.fromEntries(kinds.map((kind) => [kind, store?.list(kind).length ?? 0])),
     },
-    networks: networksOf(store, seen),
+    networks: networksOf(store, seen, parts.hostId),
     endpoints: endpointsOf(store, seen, parts.driver?.containers.names),
     uplinks: uplinksOf(store),
     fastPath: parts.gateway?.fastPath,
@@ -107,14 +108,12 @@ export function repairsOf({
   speakers,
   openStack,
 }: Parts): Status['repairs'] {
-  const others = [...(gateway?.repairs ?? []), ...(speakers?.repairs ?? [])].map(
-    ({ time, what }) => ({ time: new Date(time).toISOString(), what }),
-  )
   return [
     ...(driver?.reconciler.repairs ?? []),
     ...(forwarding?.repairs ?? []),
     ...(openStack?.repairs ?? []),
-    ...others,
+    ...(gateway?.repairs ?? []),
+    ...(speakers?.repairs ?? []),
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
 
@@ -210,11 +209,14 @@ function nameOfNetwork(
 function networksOf(
   store: Store | undefined,
   seen: readonly DockerNetwork[] | undefined,
+  hostId = '',
 ): NetworkStatus[] {
+  if (store === undefined) return []
+  const egressOf = networkEgress(store, hostId)
   const counts = new Map<string, number>()
-  for (const { network } of store?.list('endpoint') ?? [])
+  for (const { network } of store.list('endpoint'))
     counts.set(network, (counts.get(network) ?? 0) + 1)
-  return (store?.list('network') ?? []).map((network) => ({
+  return store.list('network').map((network) => ({
     id: network.id,
     name: nameOfNetwork(store, seen, network.id),
     bridge: network.bridge,
@@ -222,6 +224,7 @@ function networksOf(
     router: routerName(store, network.router),
     internal: network.internal,
     gateway: network.gatewayMode,
+    egress: egressOf(network),
     mtu: network.mtu,
     endpoints: counts.get(network.id) ?? 0,
     host: network.host,

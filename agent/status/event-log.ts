@@ -2,7 +2,9 @@
  * What happens to the agent, in its log: that it is ready, each problem when it comes and when it is over,
  * each repair. A problem that is gone at the next look was none.
  */
+
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
+import type { Repair } from '../../text/repair.ts'
 import type { Status } from './status.ts'
 
 export const limits = {
@@ -14,12 +16,6 @@ export const limits = {
   /** Lines about one look; what is more is counted. */
   lines: 20,
 } as const
-
-interface Repair {
-  /** ISO 8601, UTC. */
-  readonly time: string
-  readonly what: string
-}
 
 /** What the log is about. */
 export interface Events {

@@ -4,6 +4,8 @@ import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { FastPathStatus } from '../../gateway/fast-path/controller.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
+import type { Repair } from '../../text/repair.ts'
+import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
 
 export interface NetworkStatus {
@@ -16,6 +18,8 @@ export interface NetworkStatus {
   readonly router: string | undefined
   readonly internal: boolean
   readonly gateway: 'virtual' | 'docker'
+  /** The egress mode of each subnet that leaves through an uplink of this host. Earlier agents omit it. */
+  readonly egress?: readonly { readonly subnet: string; readonly mode: EgressMode }[]
   readonly mtu: number
   readonly endpoints: number
   /** The id of the host whose Docker has it; undefined when it is all hosts'. */
@@ -69,7 +73,7 @@ export interface Status {
   /** Hardware switches; an agent of an earlier version tells none. */
   readonly vteps?: readonly VtepStatus[]
   readonly forwarding: ForwardingStatus | undefined
-  readonly repairs: readonly { readonly time: string; readonly what: string }[]
+  readonly repairs: readonly Repair[]
   /** Completed periodic checks since the agent started. Agents of earlier versions omit it. */
   readonly passes?: { readonly reconciler: number; readonly gateway: number }
 }
@@ -87,7 +91,7 @@ export function formatStatus(status: Status): string {
     ...status.problems.map((problem) => `PROBLEM ${problem}`),
     '',
     ...table(
-      ['NETWORK', 'SUBNET', 'ROUTER', 'MTU', 'WAY OUT', 'ENDPOINTS'],
+      ['NETWORK', 'SUBNET', 'ROUTER', 'MTU', 'EGRESS', 'ENDPOINTS'],
       networkRows(status.networks),
     ),
     '',
@@ -141,7 +145,7 @@ export function networkRows(networks: readonly NetworkStatus[]): readonly (reado
       network.subnets.join(' '),
       network.router ?? '-',
       String(network.mtu),
-      network.internal ? 'none' : network.gateway,
+      egressText(network),
     ]
     const key = [network.bridge, ...facts].join('\n')
     const row = rows.get(key) ?? { names: new Set(), facts, endpoints: 0 }
@@ -155,13 +159,21 @@ export function networkRows(networks: readonly NetworkStatus[]): readonly (reado
   ])
 }
 
+function egressText({ internal, gateway, egress }: NetworkStatus): string {
+  if (internal) return 'none'
+  if (gateway === 'docker' || egress === undefined) return gateway
+  return [...new Set(egress.map(({ mode }) => mode))].join(', ') || 'none'
+}
+
 /** A line; none where it is off. */
 export function formatFastPath({ fastPath }: Status): readonly string[] {
   if (fastPath === undefined) return []
   const { devices, obstacle, connections } = fastPath
   const state =
-    obstacle === undefined ? `by ${devices.join(', ')}` : `takes no new connections: ${obstacle}`
-  return [`fast path ${state} (${connections} open)`]
+    obstacle === undefined
+      ? `active on ${devices.join(', ')}`
+      : `disabled for new connections: ${obstacle}`
+  return [`fast path (experimental) ${state} (${connections} open)`]
 }
 
 /** A table of BGP's sessions, after an empty line; nothing without any. */

@@ -8,7 +8,7 @@ import { parseCidr } from '../../packet/address.ts'
 import { groupsBypassed } from '../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
 import type { Endpoint, Network, Publication } from '../../topology/model.ts'
-import { meets } from '../../topology/published.ts'
+import { hostAddressesOverlap } from '../../topology/published.ts'
 import { stationMark } from '../../topology/references.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
@@ -254,7 +254,7 @@ export function isSibling(a: Endpoint, b: Endpoint): boolean {
 /** Whether two published ports would be the same port of the host. */
 export function collides(a: Publication, b: Publication): boolean {
   if (a.protocol !== b.protocol || a.hostPort !== b.hostPort) return false
-  return meets(a.hostAddress, b.hostAddress)
+  return hostAddressesOverlap(a.hostAddress, b.hostAddress)
 }
 
 /** The sentence that Docker's users know. */

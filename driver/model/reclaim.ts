@@ -1,6 +1,6 @@
 /** New use goes before what is aside: Docker gives a subnet or a port again when it has it free. */
 
-import { blocksOverlap, canonicalAddress, parseBlock } from '../../topology/cidr.ts'
+import { canonicalAddress, cidrsOverlap } from '../../topology/cidr.ts'
 import { type AddressRequest, requestAddress } from '../../topology/ipam.ts'
 import type { Address, Endpoint, Network } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
@@ -23,7 +23,7 @@ export function clearSubnets(
   return draft
     .list('network')
     .filter(({ id }) => aside.has('network', id) && id !== plan.id)
-    .filter((old) => blocks(old).some((one) => blocks(plan).some((own) => meets(one, own))))
+    .filter((old) => blocks(old).some((one) => blocks(plan).some((own) => cidrsOverlap(one, own))))
     .flatMap(({ id }) => deleteNetwork(draft, id))
 }
 
@@ -31,7 +31,7 @@ export function clearSubnets(
 export function clearPools(draft: Draft, context: Sides, subnet: string): void {
   if (context.aside.size === 0) return
   for (const pool of draft.list('pool')) {
-    if (!isAside(context, 'pool', pool.id) || !meets(pool.subnet, subnet)) continue
+    if (!isAside(context, 'pool', pool.id) || !cidrsOverlap(pool.subnet, subnet)) continue
     for (const { id } of draft.list('address').filter((one) => one.pool === pool.id))
       draft.delete('address', id)
     draft.delete('pool', pool.id)
@@ -108,9 +108,4 @@ export async function clearPorts(
   await store.transact((draft) => {
     for (const { id } of inTheWay) publish(draft, id, [])
   })
-}
-
-function meets(a: string, b: string): boolean {
-  const [one, other] = [parseBlock(a), parseBlock(b)]
-  return one !== undefined && other !== undefined && blocksOverlap(one, other)
 }

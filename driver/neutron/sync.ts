@@ -5,6 +5,7 @@
 
 import { setImmediate } from 'node:timers/promises'
 import type { Problem } from '../../text/problem/index.ts'
+import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
@@ -35,7 +36,7 @@ export type Difference = Omit<NeutronChange, 'object'>
 /** Of one agent; any number of agents and of Neutron's servers may work at once. */
 export class NeutronSync {
   /** Oldest first; times are ISO 8601. */
-  readonly repairs: { readonly time: string; readonly what: string }[] = []
+  readonly repairs: Repair[] = []
   readonly close: () => void
   readonly #store: Store
   readonly #held: HeldRemovals
@@ -198,8 +199,7 @@ export class NeutronSync {
   #noteRepair(how: string, ids: readonly string[]): void {
     if (ids.length === 0) return
     const what = `OpenStack's ${firstOf(ids)} differed here: ${how}`
-    this.repairs.push({ time: new Date(this.#now()).toISOString(), what })
-    if (this.repairs.length > limits.repairs) this.repairs.shift()
+    recordRepair(this.repairs, limits.repairs, what, this.#now())
   }
 }
 

@@ -7,6 +7,7 @@
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import { type Repair, recordRepair } from '../../text/repair.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
@@ -38,13 +39,6 @@ export const limits = {
   /** Repairs remembered. */
   repairsKept: 200,
 } as const
-
-/** Something that was found wrong and put right, or that the user must put right. */
-export interface Repair {
-  /** ISO 8601. */
-  readonly time: string
-  readonly what: string
-}
 
 /** What Docker says; nothing of it where there is none. */
 type Asked = { -readonly [K in 'docker' | 'swarm']?: Picture[K] }
@@ -148,8 +142,7 @@ export class Reconciler {
   /** Adds to the repairs. */
   report(what: string): void {
     log('repair: %s', what)
-    this.#repairs.push({ time: new Date().toISOString(), what })
-    if (this.#repairs.length > limits.repairsKept) this.#repairs.shift()
+    recordRepair(this.#repairs, limits.repairsKept, what)
   }
 
   start(): void {

@@ -7,10 +7,10 @@ import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
+import { type Repair, recordRepair } from '../../text/repair.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
-import type { Repair } from '../gateway.ts'
 import { type Run, runCommand } from '../host/exec.ts'
 import { findFrr, openFrr } from './frr.ts'
 import { Instance, type InstanceSettings } from './instance.ts'
@@ -298,8 +298,7 @@ export class Speakers {
   }
 
   #repaired(what: string): void {
-    this.repairs.push({ time: Date.now(), what })
-    if (this.repairs.length > limits.repairs) this.repairs.shift()
+    recordRepair(this.repairs, limits.repairs, what)
   }
 
   #fail(error: unknown): void {

@@ -2,9 +2,9 @@
  * Who besides Docker and us has rules for what this host forwards. The fast path would hide packets from them,
  * so whatever is not known to leave ours alone counts, and what cannot be read.
  */
+import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'
 import type { Run, Settings } from '../host/exec.ts'
 import type { Surroundings } from '../host/nftables.ts'
-import { lengthOf, meets } from '../uplink/link.ts'
 
 const hooks = /^type \S+ hook (prerouting|forward|postrouting|ingress|egress)\b/
 const ownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
@@ -71,7 +71,7 @@ function watches(line: string, table: string, around: Surroundings): boolean {
   const { closed, closedSubnets = [] } = around
   const isOthers = (subnet: string) =>
     [...closedSubnets, '127.0.0.0/8'].some(
-      (one) => meets(one, subnet) && lengthOf(one) <= lengthOf(subnet),
+      (one) => cidrsOverlap(one, subnet) && lengthOf(one) <= lengthOf(subnet),
     )
   // One for Docker's own networks alone.
   return ![...rule.matchAll(/(?<!!) -([iosd]) (\S+)/g)].some(([, option, value = '']) =>

@@ -1,11 +1,13 @@
 /** What the fast path may take, so that it does as the host would have. Pure. */
+
 import type { FastPlan, RouteInUse, Way } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
 import { type Cidr, contains, formatCidr, parseIp, parseMac } from '../../packet/address.ts'
+import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import { everyAddress, reachOf } from '../../topology/published.ts'
 import type { DesiredState, DesiredUplink } from '../host/desired.ts'
 import { macOf } from '../uplink/addressing.ts'
-import { hostCidr, isIpv6, toCidr } from '../uplink/link.ts'
+import { toCidr } from '../uplink/link.ts'
 
 /** Ethernet that has no rules or ports of its own below it; a network card has no kind. */
 const deviceKinds: readonly (string | undefined)[] = [undefined, 'veth', 'bond', 'vlan', 'macvlan']

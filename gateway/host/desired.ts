@@ -1,27 +1,26 @@
 /** What this host should look like, read from the store alone. */
+
 import { tunnelPorts } from '../../packet/vxlan.ts'
+import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Publication, Uplink } from '../../topology/model.ts'
-import { compareReach, everyAddress, loopback6, meets } from '../../topology/published.ts'
+import {
+  compareReach,
+  everyAddress,
+  hostAddressesOverlap,
+  loopback6,
+} from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
+import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { strayClients } from '../uplink/hairpin.ts'
-import {
-  hostCidr,
-  hostIp,
-  isIpv6,
-  isWithin,
-  routerAddressOf,
-  servedNetworks,
-} from '../uplink/link.ts'
+import { hostIp, routerAddressOf, servedNetworks } from '../uplink/link.ts'
 import { type LinkPublication, publicationsOf } from '../uplink/port-mapping.ts'
 import {
   addressesOf,
   endpointsOf,
-  isSeenAsItIs,
-  type OwnAddresses,
-  type OwnSubnet,
+  isRouted,
   ownSubnets,
-  standingOwn,
+  type RoutedSubnet,
 } from '../uplink/routed-subnet.ts'
 import { datapathInterface } from '../uplink/uplink.ts'
 import type { LinkAddresses } from '../uplink/uplink-rule.ts'
@@ -41,9 +40,9 @@ export interface DesiredUplink {
   readonly mtu: number
   /** Addresses of IPv6, when something behind it speaks that. */
   readonly link6?: LinkAddresses | undefined
-  readonly own: OwnAddresses
+  readonly own: RoutedAddresses
   /** What keeps its own addresses on the host, in order, and the host's among them. */
-  readonly subnets: readonly OwnSubnet[]
+  readonly subnets: readonly RoutedSubnet[]
   /** The host's routes to it, each with the host's address towards it. */
   readonly routes: readonly { readonly dst: string; readonly source: string | undefined }[]
   /** Whether other hosts have the router, too: they would take the gateway's address for theirs. */
@@ -86,7 +85,7 @@ export function desiredState(store: Reader, host: string): DesiredState {
   const uplinks = store
     .list('uplink')
     .filter((uplink) => uplink.host === host)
-    .map((uplink) => ({ uplink, own: standingOwn(store, uplink.id) ?? nothing }))
+    .map((uplink) => ({ uplink, own: currentModes(store, uplink) ?? nothing }))
   const routed = uplinks.map(({ own }) => own)
   return {
     tunnels: tunnelsOf(store, host),
@@ -114,7 +113,7 @@ function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   })
 }
 
-const nothing: OwnAddresses = { subnets: [], kept: [] }
+const nothing: RoutedAddresses = { subnets: [], kept: [] }
 
 function linkOf(store: Reader, uplink: Uplink) {
   return {
@@ -127,8 +126,8 @@ function linkOf(store: Reader, uplink: Uplink) {
 function describeUplink(
   store: Reader,
   uplink: Uplink,
-  own: OwnAddresses,
-  routed: readonly OwnAddresses[],
+  own: RoutedAddresses,
+  routed: readonly RoutedAddresses[],
 ): DesiredUplink {
   const subnets = ownSubnets(store, uplink.router, own)
   const isShared = store
@@ -151,7 +150,7 @@ function describeUplink(
   }
 }
 
-function routeTo({ subnet, gateway }: OwnSubnet): DesiredUplink['routes'][number] {
+function routeTo({ subnet, gateway }: RoutedSubnet): DesiredUplink['routes'][number] {
   return { dst: subnet, source: gateway }
 }
 
@@ -162,7 +161,7 @@ function routeTo({ subnet, gateway }: OwnSubnet): DesiredUplink['routes'][number
 function sharedRoutes(
   store: Reader,
   uplink: Uplink,
-  subnets: readonly OwnSubnet[],
+  subnets: readonly RoutedSubnet[],
 ): DesiredUplink['routes'] {
   const near = endpointsOf(store, uplink)
     .flatMap(addressesOf)
@@ -185,14 +184,14 @@ function describePublication(
   store: Reader,
   { endpoint, protocol, hostAddress, hostPort, linkPort, address, address6, port }: LinkPublication,
   link: ReturnType<typeof linkOf>,
-  own: OwnAddresses,
+  own: RoutedAddresses,
 ): readonly DesiredPublication[] {
   const target = (inside: string | undefined, behind: string | undefined) => {
     if (inside === undefined) return undefined
     const isReached =
       protocol === 'sctp'
         ? own.subnets.some((subnet) => isWithin(inside, subnet))
-        : isSeenAsItIs(store, own, endpoint, inside)
+        : isRouted(store, own, endpoint, inside)
     if (isReached) return { address: inside, port }
     return protocol === 'sctp' || behind === undefined
       ? undefined
@@ -269,7 +268,7 @@ export function wayTo(
 ): { readonly host: string; readonly port: number } | undefined {
   const found = publications.find(
     ({ protocol, hostPort: port, hostAddress = everyAddress }) =>
-      protocol === 'tcp' && port === hostPort && meets(hostAddress, loopback6),
+      protocol === 'tcp' && port === hostPort && hostAddressesOverlap(hostAddress, loopback6),
   )
   const host = found?.address ?? found?.address6
   return found === undefined || host === undefined ? undefined : { host, port: found.port }

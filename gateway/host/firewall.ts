@@ -3,7 +3,7 @@
 import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
-import { subnetOf } from '../uplink/link.ts'
+import { subnetOf } from '../../topology/cidr.ts'
 import type { Run, Settings } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
 import {

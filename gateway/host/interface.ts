@@ -1,6 +1,7 @@
 /** The kernel's side of an uplink: veth pair, address, routes and settings of its host end. */
+
 import type { Link, Links } from '../../datapath/link.ts'
-import { hostCidr, isIpv6, meets } from '../uplink/link.ts'
+import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import { cidr6Of } from '../uplink/uplink6.ts'
 import type { DesiredState, DesiredUplink } from './desired.ts'
 import type { Settings } from './exec.ts'
@@ -50,7 +51,8 @@ export function contestedSubnets(
       // Ours was there first.
       if (routes.some((route) => route.interface === own && route.dst === subnet)) continue
       const other = others.find(
-        ({ dst, gateway }) => dst === subnet || (gateway === undefined && meets(dst, subnet)),
+        ({ dst, gateway }) =>
+          dst === subnet || (gateway === undefined && cidrsOverlap(dst, subnet)),
       )
       if (other !== undefined) contested.set(subnet, other.interface ?? 'none')
     }

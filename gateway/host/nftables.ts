@@ -2,10 +2,11 @@
  * The nftables table `inet midonet`: this host's side of the uplinks. It is ours alone and is
  * replaced as a whole in one transaction, so there is never a moment without rules.
  */
+
 import { createHash } from 'node:crypto'
+import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, reachOf } from '../../topology/published.ts'
 import { GatewayError } from '../error.ts'
-import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../uplink/link.ts'
 import type { DesiredPublication, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import type { CommandResult, Run } from './exec.ts'
 
@@ -153,8 +154,8 @@ function setOf(names: readonly string[]): string {
 
 /** Also matches a bridge that Docker has just created, which is not in `closed` until the next check. */
 function newBridges(match: 'iifname' | 'oifname', lookalikes: readonly string[]): string {
-  const exceptions = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
-  return `${match} "${dockerBridgePrefix}*"${exceptions}`
+  const kept = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
+  return `${match} "${dockerBridgePrefix}*"${kept}`
 }
 
 /** What a tunnel's packets match; with `sport`, what would take them for its replies. */

@@ -3,16 +3,18 @@
  * of its own networks. The host asks for them under its own address. Who is behind another way out is
  * answered by the way of the question (simulator/return-path.ts). Pure.
  */
+
+import { cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'
 import type { Uplink } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { hostCidr, meets, servedNetworks, subnetOf } from './link.ts'
-import type { OwnAddresses } from './routed-subnet.ts'
+import type { RoutedAddresses } from './egress.ts'
+import { servedNetworks } from './link.ts'
 
 /** The networks of such clients, in order. `routed` is what the host's uplinks pass without NAT. */
 export function strayClients(
   reader: Reader,
   { router }: Uplink,
-  routed: readonly OwnAddresses[],
+  routed: readonly RoutedAddresses[],
 ): readonly string[] {
   const uplinks = new Set(reader.list('uplink').map(({ id }) => id))
   const linked = reader.list('port').flatMap((port) => {
@@ -29,7 +31,7 @@ export function strayClients(
 function inTenantSubnets(
   reader: Reader,
   router: string,
-  routed: readonly OwnAddresses[],
+  routed: readonly RoutedAddresses[],
 ): readonly string[] {
   const tenantSubnets = servedNetworks(reader, router)
     .filter((network) => network.router !== router)
@@ -39,7 +41,7 @@ function inTenantSubnets(
   return routed
     .flatMap(({ subnets, kept }) => [
       ...subnets,
-      ...kept.filter(({ isOwn }) => isOwn).map(({ address }) => hostCidr(address)),
+      ...kept.filter(({ mode }) => mode === 'routed').map(({ address }) => hostCidr(address)),
     ])
-    .filter((client) => distinct.some((subnet) => meets(client, subnet)))
+    .filter((client) => distinct.some((subnet) => cidrsOverlap(client, subnet)))
 }

@@ -4,11 +4,13 @@
  *   host 192.0.2.1:8080 ─▶ uplink 169.254.1.2:8080 ─▶ container 10.1.0.5:80
  *                          uplink 169.254.1.2:8080 ─▶ tenant 169.254.7.2:4711 ─▶ container
  */
+
 import { createHash } from 'node:crypto'
+import { addressOf } from '../../topology/cidr.ts'
 import type { Endpoint, Publication, Uplink } from '../../topology/model.ts'
 import { compareReach, everyAddress, loopback6, reachOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { addressOf, isServed, servedNetworks } from './link.ts'
+import { isServed, servedNetworks } from './link.ts'
 import { uplinkRouters } from './select.ts'
 import { tenantAddressOf } from './tenant-address.ts'
 

@@ -1,16 +1,26 @@
 /**
- * Addresses that an uplink passes as they are. A subnet that means one thing to the host keeps its
- * addresses there, both ways; one that two routers have, or that the host has a way of its own to, is
- * behind the link's address.
+ * Selection of the egress mode of each subnet behind an uplink.
  *
- * What of it holds changes when another router gets the same subnet or loses it, and when an agent
- * from before this one made the uplink. Endpoints that are there then go on as they began, or their
- * connections would break. The rules in the store say how each began. Pure.
+ * A subnet that is unique on the host is `routed`: its addresses cross the uplink unchanged in both
+ * directions. A subnet that overlaps one of another router, or a route of the host, uses `nat` to the
+ * uplink's address.
+ *
+ * The mode of a subnet changes when an overlap appears or disappears, and after an upgrade from a version
+ * that had only NAT. Running containers keep their mode, because a switch would break their connections.
+ * egress.ts stores the result.
  */
-import type { Endpoint, Network, Rule, Uplink } from '../../topology/model.ts'
+import {
+  addressOf,
+  cidrsOverlap,
+  hostCidr,
+  isIpv6,
+  isWithin,
+  subnetOf,
+} from '../../topology/cidr.ts'
+import type { Endpoint, Network, Uplink } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { uplinkChains } from '../../topology/uplink.ts'
-import { addressOf, hostCidr, isIpv6, isServed, isWithin, meets, subnetOf } from './link.ts'
+import { currentModes, type EndpointEgress, type RoutedAddresses } from './egress.ts'
+import { egressSubnets, isServed } from './link.ts'
 import { uplinkRouters } from './select.ts'
 
 export const limits = {
@@ -19,25 +29,12 @@ export const limits = {
 } as const
 
 /** Addresses behind a router with the one that its host has among them: the gateway's. */
-export interface OwnSubnet {
+export interface RoutedSubnet {
   readonly subnet: string
   readonly gateway: string | undefined
 }
 
-/** An endpoint that goes on otherwise than new ones of its subnet. */
-export interface KeptEndpoint {
-  readonly endpoint: string
-  readonly address: string
-  /** Whether the host sees its own address. */
-  readonly isOwn: boolean
-}
-
 type Subnet = Network['subnets'][number]
-
-export interface OwnAddresses {
-  readonly subnets: readonly string[]
-  readonly kept: readonly KeptEndpoint[]
-}
 
 /**
  * Subnets of a router, and behind its containers, that no other router has as well, in order. What leaves
@@ -48,13 +45,13 @@ export function unsharedSubnets(reader: Reader, router: string): readonly string
   const all = reader
     .list('network')
     .filter((network) => isServed(network) && uplinkOf(network) === network.router)
-    .flatMap((network) => leadingOut(network).map((one) => ({ router: network.router, ...one })))
+    .flatMap((network) => egressSubnets(network).map((one) => ({ router: network.router, ...one })))
   const own = all.filter((one) => one.router === router)
   const others = all.filter((one) => one.router !== router)
   const routed = routedSubnets(reader, all)
   const othersRouted = routed.filter((one) => one.router !== router)
   const meetsOne = (list: readonly RoutersSubnet[], subnet: string) =>
-    list.some((other) => meets(subnet, other.subnet))
+    list.some((other) => cidrsOverlap(subnet, other.subnet))
   const unshared = [
     ...own.filter(({ subnet }) => !meetsOne(others, subnet)),
     // A network stands before a route to what contains it.
@@ -91,71 +88,35 @@ function routedSubnets(
   })
 }
 
-/** Subnets of both families; without a gateway one of IPv6 has no way out. */
-function leadingOut({ subnets, subnets6 }: Network): readonly Subnet[] {
-  return [...subnets, ...subnets6.filter(({ gateway }) => gateway !== undefined)]
-}
-
 /** What an uplink should pass as it is. `foreign` are subnets that the host has its own way to. */
-export function planOwn(
+export function planRouted(
   reader: Reader,
   uplink: Uplink,
   foreign: ReadonlySet<string>,
-): OwnAddresses {
+): RoutedAddresses {
   const subnets = unsharedSubnets(reader, uplink.router).filter((subnet) => !foreign.has(subnet))
-  const before = standingOwn(reader, uplink.id)
+  const before = currentModes(reader, uplink)
   // A new uplink has nobody behind it yet.
   if (before === undefined) return { subnets, kept: [] }
-  const has = (list: readonly string[], address: string) =>
-    list.some((subnet) => isWithin(address, subnet))
+  const modeIn = (routed: readonly string[], address: string) =>
+    routed.some((subnet) => isWithin(address, subnet)) ? 'routed' : 'nat'
   const all = endpointsOf(reader, uplink).flatMap((endpoint) =>
     addressesOf(endpoint).map((address) => ({ endpoint: endpoint.id, address })),
   )
-  const kept = all.flatMap(({ endpoint, address }): KeptEndpoint[] => {
+  const kept = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
     const known = before.kept.find(
       (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
     )
-    const isOwn = known?.isOwn ?? has(before.subnets, address)
-    return isOwn === has(subnets, address) ? [] : [{ endpoint, address, isOwn }]
+    const mode = known?.mode ?? modeIn(before.subnets, address)
+    return mode === modeIn(subnets, address) ? [] : [{ endpoint, address, mode }]
   })
   return { subnets, kept: kept.slice(0, limits.kept) }
 }
 
-/** What an uplink passes as it is now; undefined when it has no rules yet. */
-export function standingOwn(reader: Reader, id: string): OwnAddresses | undefined {
-  const { outbound } = uplinkChains(id)
-  if (reader.get('port', id)?.outboundChain !== outbound) return undefined
-  const rules = reader.list('rule').filter(({ chain }) => chain === outbound)
-  const read = (kind: keyof typeof ownRuleNames): readonly (readonly [string, Rule])[] => {
-    const start = `${outbound}-${ownRuleNames[kind]}-`
-    return rules.flatMap((rule) =>
-      rule.id.startsWith(start) ? [[rule.id.slice(start.length), rule] as const] : [],
-    )
-  }
-  const keep = (kind: 'own' | 'own6' | 'translated' | 'translated6') =>
-    read(kind).map(([endpoint, { condition }]) => ({
-      ...{ endpoint, isOwn: kind.startsWith('own') },
-      address: addressOf(condition?.src?.is ?? '0.0.0.0/0'),
-    }))
-  return {
-    subnets: read('subnet').map(([, { condition }]) => condition?.src?.is ?? '0.0.0.0/0'),
-    kept: (['own', 'own6', 'translated', 'translated6'] as const).flatMap(keep),
-  }
-}
-
-/** How the rules are called that say it, before what they are about. */
-export const ownRuleNames = {
-  subnet: 'subnet',
-  own: 'own-of',
-  own6: 'own6-of',
-  translated: 'link-of',
-  translated6: 'link6-of',
-} as const
-
 /** Whether the host sees an endpoint's address as it is. A VIP's it does not. */
-export function isSeenAsItIs(
+export function isRouted(
   reader: Reader,
-  own: OwnAddresses,
+  own: RoutedAddresses,
   endpoint: string,
   address: string,
 ): boolean {
@@ -163,22 +124,25 @@ export function isSeenAsItIs(
   const kept = own.kept.find(
     (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
   )
-  return kept?.isOwn ?? own.subnets.some((subnet) => isWithin(address, subnet))
+  if (kept !== undefined) return kept.mode === 'routed'
+  return own.subnets.some((subnet) => isWithin(address, subnet))
 }
 
 /** Addresses that pass as they are, in order: subnets, and single ones that go on so. */
 export function ownSubnets(
   reader: Reader,
   router: string,
-  own: OwnAddresses,
-): readonly OwnSubnet[] {
+  own: RoutedAddresses,
+): readonly RoutedSubnet[] {
   const networks = reader
     .list('network')
     .filter((network) => isServed(network) && network.router === router)
-    .flatMap((network) => leadingOut(network).map((one) => ({ router, ...one })))
+    .flatMap((network) => egressSubnets(network).map((one) => ({ router, ...one })))
   const all = [...networks, ...routedSubnets(reader, networks)]
-  const gatewayOf = (subnet: string) => all.find((one) => meets(one.subnet, subnet))?.gateway
-  const alone = own.kept.filter(({ isOwn }) => isOwn).map(({ address }) => hostCidr(address))
+  const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
+  const alone = own.kept
+    .filter(({ mode }) => mode === 'routed')
+    .map(({ address }) => hostCidr(address))
   return [...new Set([...own.subnets, ...alone])].sort().map((subnet) => {
     const gateway = gatewayOf(subnet)
     return { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }

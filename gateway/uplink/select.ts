@@ -3,10 +3,11 @@
  * its own, like any other: the host and its containers see each other as they are. The provider's router
  * leads out what is left: tenants that share subnets, and all when it has ways of its own. Pure.
  */
+import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Network, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import { uplinkRoute } from '../../topology/uplink.ts'
-import { isServed, meets } from './link.ts'
+import { isUplinkRoute } from '../../topology/uplink.ts'
+import { isServed } from './link.ts'
 
 /** Says which router's uplinks lead the host to a network's containers, and back. */
 export function uplinkRouters(reader: Reader): (network: Network) => string | undefined {
@@ -30,7 +31,9 @@ function deservesUplinks(reader: Reader, tenant: string): boolean {
   const ids = new Set(own.map(({ id }) => id))
   if (reader.list('endpoint').some(({ network }) => ids.has(network))) return false
   const others = networks.filter(({ router }) => router !== tenant).flatMap(subnetsOf)
-  return !own.flatMap(subnetsOf).some((subnet) => others.some((other) => meets(subnet, other)))
+  return !own
+    .flatMap(subnetsOf)
+    .some((subnet) => others.some((other) => cidrsOverlap(subnet, other)))
 }
 
 function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
@@ -63,9 +66,7 @@ function handsOnOnly(reader: Reader, provider: string): boolean {
     !reader
       .list('port')
       .some((port) => port.kind === 'router' && port.router === provider && !isOurs(port)) &&
-    !reader
-      .list('route')
-      .some((route) => route.router === provider && !route.id.includes(uplinkRoute(''))) &&
+    !reader.list('route').some((route) => route.router === provider && !isUplinkRoute(route)) &&
     !reader.list('loadBalancer').some((balancer) => balancer.router === provider)
   )
 }

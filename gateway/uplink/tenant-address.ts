@@ -1,9 +1,11 @@
 /** Addresses of the links between tenants' routers and providers'. Pure. */
+
 import { formatIp, networkOf } from '../../packet/address.ts'
+import { addressOf } from '../../topology/cidr.ts'
 import type { RouterPort } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
-import { addressOf, toCidr } from './link.ts'
+import { toCidr } from './link.ts'
 
 /** The end of a tenant's link that translates; undefined when it has none. */
 export function tenantPortOf(reader: Reader, router: string): RouterPort | undefined {

@@ -1,10 +1,12 @@
 /** An uplink's chains in the store: compared with what they should be, and put right. */
+
 import { isDeepStrictEqual } from 'node:util'
 import type { Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
+import type { RoutedAddresses } from './egress.ts'
 import type { LinkPublication } from './port-mapping.ts'
-import type { OwnAddresses, OwnSubnet } from './routed-subnet.ts'
+import type { RoutedSubnet } from './routed-subnet.ts'
 import { allPorts, type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts'
 import { uplinkRules6 } from './uplink6.ts'
 
@@ -12,7 +14,7 @@ import { uplinkRules6 } from './uplink6.ts'
 export interface TranslatingLink extends LinkEnds {
   readonly publications: readonly LinkPublication[]
   /** What passes it as it is, and the host's addresses among that. */
-  readonly own?: { readonly addresses: OwnAddresses; readonly subnets: readonly OwnSubnet[] }
+  readonly own?: { readonly addresses: RoutedAddresses; readonly subnets: readonly RoutedSubnet[] }
 }
 
 /** Whether the link's port has its chains, and they hold just what they should. */

@@ -8,17 +8,14 @@
  *   out: from own addresses ▸ answers of published ports ▸ answers to the host ▸
  *        all else gets the link's address
  */
+
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
+import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
-import { hostCidr, isIpv6, isWithin } from './link.ts'
+import { type EndpointEgress, egressRuleNames, type RoutedAddresses } from './egress.ts'
 import type { LinkPublication } from './port-mapping.ts'
-import {
-  type KeptEndpoint,
-  type OwnAddresses,
-  type OwnSubnet,
-  ownRuleNames,
-} from './routed-subnet.ts'
+import type { RoutedSubnet } from './routed-subnet.ts'
 
 /** The router's address on the link, and the address at its other end. */
 export interface LinkAddresses {
@@ -65,8 +62,8 @@ export function uplinkRules(
 /** Lets own addresses pass as they are: for the host's own NAT beyond, and for whom it knows. */
 export function ownRules(
   ends: LinkEnds,
-  { subnets, kept }: OwnAddresses,
-  gateways: readonly OwnSubnet[],
+  { subnets, kept }: RoutedAddresses,
+  gateways: readonly RoutedSubnet[],
   publications: readonly LinkPublication[],
 ): readonly Rule[] {
   const chains = uplinkChains(ends.id)
@@ -93,11 +90,12 @@ export function ownRules(
       ),
     ),
     ...subnets.flatMap((subnet, at) =>
-      pass(`${ownRuleNames.subnet}-${textOf(subnet)}`, places.subnet + at, subnet),
+      pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, places.subnet + at, subnet),
     ),
     ...kept.flatMap((one, at) => {
-      if (!one.isOwn) return linkedRules(ends, one, places.kept + at * places.ofOneKept, gateways)
-      const name = isIpv6(one.address) ? ownRuleNames.own6 : ownRuleNames.own
+      if (one.mode === 'nat')
+        return linkedRules(ends, one, places.kept + at * places.ofOneKept, gateways)
+      const name = isIpv6(one.address) ? egressRuleNames.routed6 : egressRuleNames.routed
       return pass(`${name}-${one.endpoint}`, places.single + at, hostCidr(one.address))
     }),
   ]
@@ -109,9 +107,9 @@ export function ownRules(
  */
 function linkedRules(
   { id, link6, ...link4 }: LinkEnds,
-  { endpoint, address }: KeptEndpoint,
+  { endpoint, address }: EndpointEgress,
   position: number,
-  gateways: readonly OwnSubnet[],
+  gateways: readonly RoutedSubnet[],
 ): readonly Rule[] {
   const rule = ruler(uplinkChains(id).outbound)
   const isSix = isIpv6(address)
@@ -132,7 +130,7 @@ function linkedRules(
     ['answers', { src }, { kind: 'reverseDnat', verdict: 'continue' }],
     ['host', { src, dst: { is: hostCidr(link.outside) }, flow: { is: 'return' } }, accept],
   ]
-  const last = isSix ? ownRuleNames.translated6 : ownRuleNames.translated
+  const last = isSix ? egressRuleNames.nat6 : egressRuleNames.nat
   return [
     ...lines.map(([name, condition, action], at) =>
       rule(`${name}${isSix ? 6 : ''}-of-${endpoint}`, position + at, condition, action),

@@ -2,25 +2,20 @@
  * Uplinks as objects of the store: which routers need one on this host, and the transaction that
  * makes or removes router port, chains, binding and default route. Pure.
  */
+
 import { createHash } from 'node:crypto'
 import { isDeepStrictEqual } from 'node:util'
 import { type Cidr, formatIp } from '../../packet/address.ts'
+import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
 import type { Route, Uplink } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
-import { removeUplink, uplinkRoute } from '../../topology/uplink.ts'
+import { removeUplink, uplinkRoute, withoutEgress } from '../../topology/uplink.ts'
 import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
-import {
-  hostCidr,
-  hostIp,
-  isIpv6,
-  isServed,
-  routerAddressOf,
-  servedNetworks,
-  toCidr,
-} from './link.ts'
+import { unreadableUplinks, withEgress } from './egress.ts'
+import { hostIp, isServed, routerAddressOf, servedNetworks, toCidr } from './link.ts'
 import { publicationsOf } from './port-mapping.ts'
-import { isSeenAsItIs, ownSubnets, planOwn, unsharedSubnets } from './routed-subnet.ts'
+import { isRouted, ownSubnets, planRouted, unsharedSubnets } from './routed-subnet.ts'
 import { leavesByProvider, uplinkRouters } from './select.ts'
 import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
 import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
@@ -58,7 +53,7 @@ const nothing: Around = { kept: new Set(), foreign: new Set() }
 /** Whether `planUplinks` would write anything: most changes need no transaction. */
 export function needsPlan(reader: Reader, host: string, around = nothing): boolean {
   const { kept, foreign } = around
-  if (needsTenants(reader)) return true
+  if (needsTenants(reader) || unreadableUplinks(reader).length > 0) return true
   const served = routersServed(reader)
   const uplinks = uplinksOf(reader, host).filter((uplink) => !kept.has(uplink.interface))
   if (uplinks.some((uplink) => !served.has(uplink.router) || !isWhole(reader, uplink, foreign)))
@@ -103,6 +98,7 @@ function isWhole(reader: Reader, uplink: Uplink, foreign: Around['foreign']): bo
   if (ours === hasOtherDefault(reader, uplink)) return false
   const link = describe(reader, uplink, foreign)
   const port = reader.get('port', uplink.id)
+  if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.own.addresses))) return false
   const speaks = port?.kind === 'router' && port.addresses6 !== undefined
   if (speaks !== (link.link6 !== undefined)) return false
   if (!hasItsRoute6(reader, uplink, link.link6) || !hasItsRules(reader, link)) return false
@@ -120,6 +116,7 @@ export function planUplinks(
   const served = routersServed(draft)
   // First the links that uplinks lead to.
   planTenants(draft, taken)
+  for (const uplink of unreadableUplinks(draft)) draft.put('uplink', withoutEgress(uplink))
   for (const uplink of uplinksOf(draft, host)) {
     if (served.has(uplink.router)) completeUplink(draft, uplink, foreign)
     else if (!kept.has(uplink.interface)) removeUplink(draft, uplink.id)
@@ -179,6 +176,8 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']
   }
   completeRoute6(draft, uplink, link.link6)
   completeRules(draft, link)
+  const updated = withEgress(draft, uplink, link.own.addresses)
+  if (!isDeepStrictEqual(uplink, updated)) draft.put('uplink', updated)
   for (const route of missingRoutes(draft, uplink, link)) draft.put('route', route)
   const ours = draft.get('route', uplinkRoute(id)) !== undefined
   const others = hasOtherDefault(draft, uplink)
@@ -186,15 +185,17 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']
   if (!others && !ours) draft.put('route', defaultRoute(uplink))
 }
 
-function describe(reader: Reader, uplink: Uplink, foreign: Around['foreign']): TranslatingLink {
+function describe(
+  reader: Reader,
+  uplink: Uplink,
+  foreign: Around['foreign'],
+): TranslatingLink & Required<Pick<TranslatingLink, 'own'>> {
   const ends = { id: uplink.id, inside: routerAddressOf(uplink), outside: hostIp(uplink) }
-  const addresses = planOwn(reader, uplink, foreign)
+  const addresses = planRouted(reader, uplink, foreign)
   const subnets = ownSubnets(reader, uplink.router, addresses)
   // What the host leads to own addresses itself is no matter of the link.
   const translated = (endpoint: string, address: string | undefined) =>
-    address !== undefined && isSeenAsItIs(reader, addresses, endpoint, address)
-      ? undefined
-      : address
+    address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
   const publications = publicationsOf(reader, uplink).map((one) => ({
     ...one,
     address: translated(one.endpoint, one.address),

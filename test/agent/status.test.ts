@@ -48,6 +48,6 @@ test('a network that several engines have is told as one, by all its names', asy
   const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent' }, '/nonexistent')
   const text = formatStatus(await collectStatus({ settings, docker, store }))
   t.deepEqual(text.match(/^.*10\.3\.0\.0.*$/gm), [
-    'shop, store  10.3.0.0/24  -       1450  virtual  0',
+    'shop, store  10.3.0.0/24  -       1450  none    0',
   ])
 })

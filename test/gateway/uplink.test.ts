@@ -3,6 +3,7 @@ import { desiredState } from '../../gateway/host/desired.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import { contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
+import { withoutEgress } from '../../topology/uplink.ts'
 import {
   deleteNetwork,
   host,
@@ -150,6 +151,7 @@ test('containers that ran under an agent before go on behind the link, new ones 
   })
   // All was translated then, and the host had no address among containers'.
   await store.transact((draft) => {
+    for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
     for (const { id } of draft.list('rule')) if (id.includes('-subnet-')) draft.delete('rule', id)
     for (const { id, dst } of draft.list('route'))
       if (dst === '10.1.0.1/32') draft.delete('route', id)

@@ -5,6 +5,7 @@ import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
+import { withoutEgress } from '../../topology/uplink.ts'
 import { FakeHost } from './fake.ts'
 import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } from './topology.ts'
 
@@ -85,6 +86,7 @@ test('a container of before goes on behind the link by IPv6, a new one does not'
   await plan(store)
   // Agents before knew own addresses of IPv4 alone.
   await store.transact((draft) => {
+    for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
     for (const { id } of draft.list('rule')) if (/-subnet-fd/.test(id)) draft.delete('rule', id)
     for (const { id, dst } of draft.list('route'))
       if (dst === 'fd00:1::1/128') draft.delete('route', id)

@@ -137,6 +137,11 @@ export const dockerNameSchema = z.strictObject({
   names: z.array(hostNameSchema).min(1).max(32),
 })
 
+const egressModeSchema = z.enum(['routed', 'nat'])
+
+/** How addresses cross an uplink: unchanged (`routed`), or translated to the uplink's address (`nat`). */
+export type EgressMode = z.infer<typeof egressModeSchema>
+
 /** The way out of a router on one host: a router port on a veth, whose other end is the host's. */
 export const uplinkSchema = z.strictObject({
   /** The router port's id. */
@@ -147,4 +152,19 @@ export const uplinkSchema = z.strictObject({
   interface: interfaceSchema,
   hostAddress: cidrSchema,
   hostMac: macSchema,
+  /** Absent while an agent before host format 7 is running; see gateway/uplink/egress.ts. */
+  egress: z
+    .strictObject({
+      subnets: z.array(z.strictObject({ subnet: eitherCidrSchema, mode: egressModeSchema })),
+      endpoints: z
+        .array(
+          z.strictObject({
+            endpoint: idSchema,
+            address: z.union([ipSchema, ip6Schema]),
+            mode: egressModeSchema,
+          }),
+        )
+        .describe('Endpoint addresses whose mode differs from the mode of their subnet.'),
+    })
+    .optional(),
 })

@@ -3,11 +3,13 @@
  * `{"kind":"bridge","value":{…}}`, after a first line that names the format. Facts that live only
  * while a host does are left out. Address groups have all their addresses in their lists.
  */
+
 import { listWhole } from '../address-group.ts'
 import { StoreError, TopologyError } from '../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
+import { withoutEgress } from '../uplink.ts'
 import { formatOf, type Migration, migrate, refuseNewer, type Stored } from './format.ts'
 import type { Draft, Reader, Store } from './store.ts'
 
@@ -20,9 +22,14 @@ const leftOut: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
 export function exportText(reader: Reader): string {
   const lines = kinds
     .filter((kind) => !isEphemeral(kind) && !leftOut.includes(kind))
-    .flatMap((kind) => listWhole(reader, kind).map((value) => JSON.stringify({ kind, value })))
+    .flatMap((kind) => exported(reader, kind).map((value) => JSON.stringify({ kind, value })))
   const header = `{"midonet":"topology","format":${formatOf()}}`
   return `${[header, ...lines].join('\n')}\n`
+}
+
+/** Egress modes are omitted because earlier versions reject them. The agent recovers them from the rules. */
+function exported(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
+  return kind === 'uplink' ? reader.list(kind).map(withoutEgress) : listWhole(reader, kind)
 }
 
 /**

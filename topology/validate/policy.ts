@@ -2,13 +2,13 @@
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { TopologyError } from '../error.ts'
-import { hostsBefore, observingFormat } from '../host-format.ts'
+import { baseFormat, hostsBefore } from '../host-format.ts'
 import type { Chain, Condition, Rule, RuleAction } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 
 /** @throws TopologyError while an agent runs that would refuse what the chain only observes. */
 export function checkChain({ id, name, observes }: Chain, outcome: Reader): void {
-  const hosts = observes === true ? hostsBefore(outcome, observingFormat).join(', ') : ''
+  const hosts = observes === true ? hostsBefore(outcome, baseFormat).join(', ') : ''
   if (hosts === '') return
   throw refusal(
     `chain ${name ?? id}`,

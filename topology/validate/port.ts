@@ -10,7 +10,7 @@ import {
 } from '../../packet/address.ts'
 import { isSpeakerBinding } from '../bgp.ts'
 import { TopologyError } from '../error.ts'
-import { hostsBefore, neutronFormat } from '../host-format.ts'
+import { baseFormat, hostsBefore } from '../host-format.ts'
 import type { Binding, BridgePort, Port, RouterPort } from '../model.ts'
 import {
   ownAddressesOf,
@@ -47,7 +47,7 @@ function checkReaders(port: Port, outcome: Indexed): void {
     port.kind === 'bridge'
       ? port.machine !== undefined
       : port.gratuitousArp !== undefined || port.addresses.length > 64
-  const hosts = isLater ? hostsBefore(outcome, neutronFormat).join(', ') : ''
+  const hosts = isLater ? hostsBefore(outcome, baseFormat).join(', ') : ''
   if (hosts !== '')
     throw invalid(`port ${port.id}: ${hosts} cannot read it: run this version there first`)
 }

@@ -1,0 +1,19 @@
+/** The record of automatic repairs that `midonet status` and the agent's log show. */
+
+/** An inconsistency that the agent found and corrected, or that an operator must correct. */
+export interface Repair {
+  /** ISO 8601, UTC. */
+  readonly time: string
+  readonly what: string
+}
+
+/** Appends a repair to a list, and drops the oldest entry if the list then exceeds `limit`. */
+export function recordRepair(
+  list: Repair[],
+  limit: number,
+  what: string,
+  nowMs = Date.now(),
+): void {
+  list.push({ time: new Date(nowMs).toISOString(), what })
+  if (list.length > limit) list.shift()
+}
