@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** The `midonet` command. What it does is loaded only when it is asked for: `cli` must start fast. */
+/** The `midonet` executable. Subcommands are loaded on demand, because `midonet cli` must start quickly. */
 
 const [word, ...rest] = process.argv.slice(2)
 process.exitCode =

@@ -1,16 +1,17 @@
 #!/usr/bin/env node
 /**
- * The agent of one host, as a program: `agent/run.ts` is what it does.
+ * The agent's entry point. agent/run.ts contains the agent itself.
  *
- * Docker gives a managed plugin up for good that has no socket 12 s after its start, also when it starts
- * one again that was killed. So the socket is opened first, and all else is loaded then.
+ * Docker permanently disables a managed plugin that has no socket 12 s after it starts or restarts. This file
+ * therefore opens the socket before it loads the rest of the agent.
  */
 import { pathToFileURL } from 'node:url'
 import { openWaitingSocket } from './api/early-socket.ts'
+import { errorMessage } from './text/error.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
 export async function runAgent(): Promise<void> {
-  // Modes of files are ours to say, whoever starts the agent.
+  // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
   const path = process.env.MIDONET_MANAGED_SOCKET
   const waiting = path ? await openWaitingSocket(path) : undefined
@@ -18,13 +19,13 @@ export async function runAgent(): Promise<void> {
   await run(waiting)
 }
 
-/** Removes what agents before made in the kernel. Refused while one runs. */
+/** Removes the kernel state that earlier agents created. It fails while an agent is running. */
 export async function clean(): Promise<void> {
   await (await import('./agent/run.js')).clean()
 }
 
 if (import.meta.url === pathToFileURL(process.argv[1] ?? '').href)
   (process.argv.includes('--clean') ? clean() : runAgent()).catch((error) => {
-    console.error(`midonet: ${error instanceof Error ? error.message : error}`)
+    console.error(`midonet: ${errorMessage(error)}`)
     process.exit(1)
   })

@@ -1,4 +1,4 @@
-/** Where the agent of this host listens, found without loading all that checks settings. */
+/** The path of the local agent's API socket, found without loading the slower settings validation. */
 import { readFileSync } from 'node:fs'
 import { decodeText } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
@@ -7,7 +7,7 @@ type Environment = Readonly<Record<string, string | undefined>>
 
 const settingsFile = '/etc/midonet/midonet.json'
 
-/** The socket of its API, as its setting runDir says. */
+/** Returns the socket path in the directory that the `runDir` setting specifies. */
 export function agentSocket(env: Environment = process.env, file = settingsFile): string {
   return `${runDirectory(env, file)}/agent.sock`
 }
@@ -18,11 +18,11 @@ function runDirectory(env: Environment, file: string): string {
   try {
     const text = decodeText(readFileSync(file))
     const settings = Object.entries(Object(parseJson(text, { lenient: true })))
-    // As the agent reads it: run_dir and MIDONET_RUN_DIR are the same.
+    // The agent also accepts run_dir and MIDONET_RUN_DIR as spellings of this setting.
     const runDir = settings.find(([name]) => /^(midonet[_-])?run[_-]?dir$/i.test(name))?.[1]
     if (typeof runDir === 'string' && runDir !== '') return runDir
   } catch {
-    // No settings, or none that can be read: the default.
+    // A missing or unreadable settings file selects the default.
   }
   return '/run/midonet'
 }

@@ -1,17 +1,17 @@
-/** Talks to an agent's API: over its socket on this host, or over TLS with a token. */
+/** The client of the agent's API. It uses the local Unix socket, or TLS with a token. */
 import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { decodeText } from '../text/decode.ts'
 import { unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
 
-/** An object of the topology as JSON has it. */
+/** A topology object in its JSON form. */
 export interface Item {
   readonly id: string
   readonly [field: string]: unknown
 }
 
-/** One change of a transaction; a merge patch (RFC 7396) with `patch`. */
+/** One operation of a transaction. The value of a `patch` is a JSON merge patch (RFC 7396). */
 export interface Change {
   readonly op: 'create' | 'put' | 'patch' | 'delete'
   readonly kind: string
@@ -20,18 +20,19 @@ export interface Change {
   readonly cascade?: boolean
 }
 
+/** The address of an agent and the credentials for it. */
 export interface ClientSettings {
   readonly socketPath: string
-  /** `https://host:port` instead of the socket. */
+  /** The `https://host:port` of a remote agent. It takes precedence over the socket. */
   readonly server?: string | undefined
-  /** The file that holds the token, and the authority that signed the server's certificate. */
+  /** The files that contain the API token and the server's CA certificate. */
   readonly tokenFile?: string | undefined
   readonly caFile?: string | undefined
 }
 
-const limits = { answerMs: 30_000, answerSizeMax: 256 * 1024 * 1024, pageSize: 10_000 } as const
+const limits = { responseMs: 30_000, responseSizeMax: 256 * 1024 * 1024, pageSize: 10_000 } as const
 
-/** Asks one agent; one connection for all that is asked in turn. */
+/** A client of one agent. It reuses its connection for consecutive requests. */
 export class Client {
   readonly #settings: ClientSettings
   readonly #agent = new Agent({ keepAlive: true, maxSockets: 4 })
@@ -40,32 +41,32 @@ export class Client {
     this.#settings = settings
   }
 
-  /** All objects of a kind whose fields have these texts. @throws CliError */
+  /** Lists all objects of a kind whose fields match the filters. @throws CliError */
   async list(kind: string, filters: Readonly<Record<string, string>> = {}): Promise<Item[]> {
     const query = new URLSearchParams({ ...filters, limit: String(limits.pageSize) })
     const items: Item[] = []
     let path: string | undefined = `/v1/${kind}?${query}`
     while (path !== undefined) {
-      const { value, next } = await this.#ask('GET', path)
+      const { value, next } = await this.#request('GET', path)
       items.push(...(value as Item[]))
       path = next
     }
     return items
   }
 
-  /** Undefined when there is none. */
+  /** Returns the object with this id, or undefined if it does not exist. */
   async find(kind: string, id: string): Promise<Item | undefined> {
     const [item] = await this.list(kind, { id })
     return item
   }
 
-  /** Does all of it or nothing; what each object is afterwards. @throws CliError with the reason */
+  /** Applies all operations atomically and returns the resulting objects. @throws CliError */
   async transact(operations: readonly Change[]): Promise<readonly (Item | undefined)[]> {
-    const { value } = await this.#ask('POST', '/v1/transaction', { operations })
+    const { value } = await this.#request('POST', '/v1/transaction', { operations })
     return (value as { results: { value?: Item }[] }).results.map((result) => result.value)
   }
 
-  /** Docker's names, by the ids of ports, bridges and routers; none when nobody knows them. */
+  /** Returns Docker's names by port, bridge and router id. The result is empty if the request fails. */
   async names(): Promise<Readonly<Record<string, string>>> {
     try {
       return (await this.call('GET', '/names')) as Readonly<Record<string, string>>
@@ -75,29 +76,34 @@ export class Client {
     }
   }
 
-  /** Other parts of the API, such as `/trace`. */
+  /** Calls an API route other than the object collections, such as `/trace`. */
   async call(method: 'GET' | 'POST', path: string, body?: unknown): Promise<unknown> {
-    return (await this.#ask(method, path, body)).value
+    return (await this.#request(method, path, body)).value
   }
 
   close(): void {
     this.#agent.destroy()
   }
 
-  async #ask(method: string, path: string, body?: unknown, isAgain = false): Promise<Answer> {
+  async #request(
+    method: string,
+    path: string,
+    body?: unknown,
+    isRetry = false,
+  ): Promise<ApiResponse> {
     const sent = await this.#open(method, path)
     const text = body === undefined ? undefined : JSON.stringify(body)
     return new Promise((resolve, reject) => {
       sent.on('response', (incoming: IncomingMessage) => {
         receive(incoming).then(resolve, reject)
       })
-      sent.setTimeout(limits.answerMs, () =>
-        sent.destroy(new CliError('UNREACHABLE', 'the agent does not answer')),
+      sent.setTimeout(limits.responseMs, () =>
+        sent.destroy(new CliError('UNREACHABLE', 'the agent did not respond; check its log')),
       )
       sent.on('error', (error) => {
-        // A connection that the agent closed because it was idle has brought nothing there.
+        // The agent closed an idle connection before it read this request, so a retry is safe.
         const isIdle = sent.reusedSocket && 'code' in error && error.code === 'ECONNRESET'
-        if (isIdle && !isAgain) resolve(this.#ask(method, path, body, true))
+        if (isIdle && !isRetry) resolve(this.#request(method, path, body, true))
         else reject(unreachable(this.#settings, error))
       })
       sent.end(text)
@@ -111,8 +117,8 @@ export class Client {
       return request({ socketPath, path, method, headers, agent: this.#agent })
     const url = urlOf(server, path)
     if (url?.protocol !== 'https:')
-      throw new CliError('UNREACHABLE', `${server}: must be https://HOST:PORT`)
-    // Needed by few, and slow to load.
+      throw new CliError('UNREACHABLE', `invalid server URL ${server}; use https://HOST:PORT`)
+    // The https module loads slowly, and few commands need it.
     const https = await import('node:https')
     const token = tokenFile === undefined ? '' : readSecret(tokenFile)
     const ca = caFile === undefined ? {} : { ca: readFileSync(caFile) }
@@ -124,30 +130,31 @@ export class Client {
   }
 }
 
-interface Answer {
+interface ApiResponse {
   readonly value: unknown
   readonly next: string | undefined
 }
 
-/** `host:port` alone will do. */
+/** Builds the request URL. A bare `host:port` implies https. */
 function urlOf(server: string, path: string): URL | undefined {
   const base = server.includes('://') ? server : `https://${server}`
   return URL.canParse(path, base) ? new URL(path, base) : undefined
 }
 
-/** The last word of the first line: a line of the agent's own file of tokens will do. */
+/** Reads the last word of the first entry, so that a line from the agent's token file also works. */
 function readSecret(path: string): string {
   const lines = decodeText(readFileSync(path)).split('\n')
   const first = lines.find((line) => line.trim() !== '' && !line.trim().startsWith('#')) ?? ''
   return unquote(first.split(' #')[0]?.trim().split(/\s+/).at(-1) ?? '')
 }
 
-async function receive(incoming: IncomingMessage): Promise<Answer> {
+async function receive(incoming: IncomingMessage): Promise<ApiResponse> {
   const parts: Buffer[] = []
   let size = 0
   for await (const part of incoming) {
     size += part.length
-    if (size > limits.answerSizeMax) throw new CliError('UNREACHABLE', 'the answer is too long')
+    if (size > limits.responseSizeMax)
+      throw new CliError('UNREACHABLE', "the agent's response exceeds 256 MiB")
     parts.push(part)
   }
   const text = Buffer.concat(parts).toString()
@@ -155,31 +162,35 @@ async function receive(incoming: IncomingMessage): Promise<Answer> {
   if ((incoming.statusCode ?? 500) < 300)
     return { value, next: /<([^>]+)>; rel="next"/.exec(String(incoming.headers.link))?.[1] }
   const { message, code } = Object(value) as { message?: string; code?: string }
-  throw new CliError('REFUSED', message ?? `the agent answered ${incoming.statusCode}`, {
-    cause: code,
-  })
+  throw new CliError(
+    'REFUSED',
+    message ?? `the agent returned HTTP status ${incoming.statusCode}`,
+    {
+      cause: code,
+    },
+  )
 }
 
 function parse(text: string): unknown {
   try {
     return text === '' ? undefined : JSON.parse(text)
   } catch (error) {
-    throw new CliError('UNREACHABLE', 'the agent answered what is not JSON', { cause: error })
+    throw new CliError('UNREACHABLE', "the agent's response is not valid JSON", { cause: error })
   }
 }
 
 function unreachable({ socketPath, server }: ClientSettings, error: Error): Error {
   if (error instanceof CliError) return error
   const code = 'code' in error ? error.code : undefined
-  const isStranger = /^(DEPTH_ZERO_SELF|SELF_SIGNED|UNABLE_TO_)/.test(String(code))
-  const remedy = isStranger ? '; give its certificate, or its authority, by --ca-file' : ''
+  const isUntrusted = /^(DEPTH_ZERO_SELF|SELF_SIGNED|UNABLE_TO_)/.test(String(code))
+  const remedy = isUntrusted ? "; pass the server's CA certificate with --ca-file" : ''
   const what =
     server !== undefined
       ? `${server}: ${error.message}${remedy}`
       : code === 'ENOENT' || code === 'ECONNREFUSED'
-        ? `no agent runs here (nothing listens at ${socketPath}); start one: midonet agent`
+        ? `the agent is not running (cannot connect to ${socketPath}); start it with: midonet agent`
         : code === 'EACCES'
-          ? `${socketPath} is for root only; try sudo`
+          ? `permission denied for ${socketPath}; run the command as root`
           : error.message
   return new CliError('UNREACHABLE', what, { cause: error })
 }

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** The program `midonet-cni`: what container runtimes run as a plugin of CNI. */
+/** The `midonet-cni` executable, which container runtimes run as a CNI plugin. */
 import { runCni } from './cni/command.ts'
 
 process.exitCode = await runCni(process.env, process.stdin, process.stdout)

@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-/** The program `midonet-cli`. */
+/** The `midonet-cli` executable. */
 import { runCli } from './shell/main.ts'
 
 process.exitCode = await runCli(process.argv.slice(2))

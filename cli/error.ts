@@ -1,4 +1,4 @@
-/** The line cannot be understood, or the agent refused; `status` is the command's exit status. */
+/** A syntax error in a `midonet cli` command, or a failed request to the agent. */
 export class CliError extends Error {
   override readonly name = 'CliError'
   readonly code: 'SYNTAX' | 'REFUSED' | 'UNREACHABLE' | 'NOT_FOUND'
@@ -8,13 +8,13 @@ export class CliError extends Error {
     this.code = code
   }
 
-  /** 2 for what was typed wrong, 1 for what was refused. */
+  /** The exit status: 2 for a syntax error, and 1 for any other failure. */
   get status(): number {
     return this.code === 'SYNTAX' ? 2 : 1
   }
 }
 
-/** What the original says, too, with the rest of the line from the word that does not fit. */
+/** Creates a syntax error in the wording of Midokura's midonet-cli. `rest` starts at the offending word. */
 export function syntaxError(rest: readonly string[], hint?: string): CliError {
   const what =
     rest.length === 0
@@ -23,7 +23,7 @@ export function syntaxError(rest: readonly string[], hint?: string): CliError {
   return new CliError('SYNTAX', hint === undefined ? what : `${what} (${hint})`)
 }
 
-/** Something that a command needs was not typed. @throws CliError code `SYNTAX` */
+/** Reports a missing argument. @throws CliError code `SYNTAX` */
 export function missing(what: string): never {
   throw syntaxError([], what)
 }

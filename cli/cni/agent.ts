@@ -1,4 +1,4 @@
-/** Asks the agent of this host. */
+/** The CNI plugin's requests to the local agent. */
 
 import { fstatSync, openSync } from 'node:fs'
 import { request } from 'node:http'
@@ -7,10 +7,14 @@ import { CniCommandError, codes } from './error.ts'
 import type { Config, Environment } from './input.ts'
 import { isRecord } from './result.ts'
 
-export const limits = { answerMs: 45_000, answerSizeMax: 16 * 1024 * 1024 } as const
+/** The time and size limits of the agent's response. */
+export const limits = { responseMs: 45_000, responseSizeMax: 16 * 1024 * 1024 } as const
 
-/** @throws CniCommandError with the agent's code and words, or `unreachable` when it does not answer */
-export async function askAgent(
+/**
+ * Sends a CNI call to the agent and returns its response.
+ * @throws CniCommandError with the agent's code and message, or with code `unreachable` if the request fails
+ */
+export async function callAgent(
   body: object,
   { values }: Config,
   env: Environment,
@@ -19,20 +23,21 @@ export async function askAgent(
   const given = values.agentSocket
   const socketPath =
     typeof given === 'string' ? given : `${env.MIDONET_RUN_DIR || '/run/midonet'}/agent.sock`
-  let answer: unknown
+  let response: unknown
   try {
-    answer = JSON.parse(await post(socketPath, JSON.stringify(body)))
+    response = JSON.parse(await post(socketPath, JSON.stringify(body)))
   } catch (error) {
     const reason = errorMessage(error)
-    const what = `the agent of this host does not answer at ${socketPath}: ${reason}`
+    const what = `cannot connect to the midonet agent at ${socketPath}: ${reason}; start the agent`
     throw new CniCommandError(unreachable, what, { cause: error })
   }
-  if (!isRecord(answer)) throw new CniCommandError(unreachable, 'the agent’s answer is no object')
-  const { error, message } = answer
+  if (!isRecord(response))
+    throw new CniCommandError(unreachable, "the agent's response is not a JSON object")
+  const { error, message } = response
   if (isRecord(error) && typeof error.code === 'number')
     throw new CniCommandError(error.code, String(error.msg))
   if (typeof message === 'string') throw new CniCommandError(unreachable, message)
-  return answer
+  return response
 }
 
 function post(socketPath: string, body: string): Promise<string> {
@@ -43,14 +48,14 @@ function post(socketPath: string, body: string): Promise<string> {
       let size = 0
       incoming.on('data', (part: Buffer) => {
         size += part.length
-        if (size > limits.answerSizeMax) outgoing.destroy()
+        if (size > limits.responseSizeMax) outgoing.destroy()
         else parts.push(part)
       })
       incoming.on('error', reject)
       incoming.on('end', () => resolve(Buffer.concat(parts).toString()))
     })
-    outgoing.setTimeout(limits.answerMs, () =>
-      outgoing.destroy(new CniCommandError(codes.tryAgain, 'no answer in time')),
+    outgoing.setTimeout(limits.responseMs, () =>
+      outgoing.destroy(new CniCommandError(codes.tryAgain, 'the request timed out')),
     )
     outgoing.on('error', reject)
     outgoing.end(body)
@@ -58,12 +63,13 @@ function post(socketPath: string, body: string): Promise<string> {
 }
 
 /**
- * Opens the container's network namespace and says how the agent finds it: it may see other files
- * than we do, but this process's descriptors it sees. @throws CniCommandError `unknownContainer`
+ * Opens the container's network namespace and returns a reference to it. The agent may be in another mount
+ * namespace, where the path is not visible, but it can open this process's file descriptors.
+ * @throws CniCommandError `unknownContainer`
  */
 export function openNetns(path: string): object {
   try {
-    // Not to wait for the other end of what is a pipe.
+    // O_NONBLOCK prevents a hang if the path is a FIFO.
     const fd = openSync(path, 0o4000)
     const { dev, ino } = fstatSync(fd)
     return { path, pid: process.pid, fd, device: dev, inode: ino }

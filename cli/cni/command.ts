@@ -1,11 +1,12 @@
 /**
- * One call of CNI (specification 1.1): the agent does it, an IPAM plugin that the configuration
- * names gives the addresses. The answer, or the error, is one JSON object on standard output.
+ * The commands of the CNI specification 1.1. The agent performs each command. If the configuration names
+ * another IPAM plugin, that plugin allocates the addresses. The result or the error is printed as one JSON
+ * object.
  */
 
 import type { Writable } from 'node:stream'
 import { errorMessage } from '../../text/error.ts'
-import { askAgent, openNetns } from './agent.ts'
+import { callAgent, openNetns } from './agent.ts'
 import { CniCommandError, codes } from './error.ts'
 import {
   type Command,
@@ -29,32 +30,32 @@ import {
   writeResult,
 } from './result.ts'
 
-/** Runs one call; resolves with the exit status. */
+/** Runs one CNI command and returns the exit status. */
 export async function runCni(
   env: Environment,
   input: AsyncIterable<Buffer | string>,
   output: Writable,
 ): Promise<number> {
   const seen: { version: unknown } = { version: newest }
-  let answer: object | undefined
+  let reply: object | undefined
   let status = 0
   try {
     const command = readCommand(env)
     const text = await readInput(input)
-    answer = command === 'VERSION' ? tellVersions(text) : await call(command, text, env, seen)
+    reply = command === 'VERSION' ? listVersions(text) : await call(command, text, env, seen)
   } catch (error) {
     const code = error instanceof CniCommandError ? error.number : 199
     const msg = errorMessage(error)
-    answer = { cniVersion: seen.version, code, msg }
+    reply = { cniVersion: seen.version, code, msg }
     status = 1
   }
-  if (answer !== undefined)
-    await new Promise((resolve) => output.write(`${JSON.stringify(answer)}\n`, resolve))
+  if (reply !== undefined)
+    await new Promise((resolve) => output.write(`${JSON.stringify(reply)}\n`, resolve))
   return status
 }
 
-/** A runtime need not give a configuration here. */
-function tellVersions(text: string): object {
+/** Handles VERSION, for which a runtime may omit the configuration. */
+function listVersions(text: string): object {
   const values = text.trim() === '' ? {} : parseInput(text)
   const { cniVersion = newest } = values
   return { cniVersion, supportedVersions: versions }
@@ -76,7 +77,7 @@ async function call(
     case 'ADD':
       return writeResult(await add(work), config.version)
     case 'DEL':
-      await ask(work)
+      await send(work)
       if (work.ipam !== undefined) await runIpam(work.ipam, 'DEL', config, env)
       return undefined
     case 'CHECK':
@@ -86,7 +87,7 @@ async function call(
       await collect(work)
       return undefined
     case 'STATUS':
-      await ask(work, {}, codes.unavailable)
+      await send(work, {}, codes.unavailable)
       if (work.ipam !== undefined) await runStatus(work.ipam, work)
       return undefined
   }
@@ -95,7 +96,7 @@ async function call(
 interface Work {
   readonly config: Config
   readonly env: Environment
-  /** The IPAM plugin that gives the addresses, when it is not ours. */
+  /** The external IPAM plugin, if the configuration names one. */
   readonly ipam: string | undefined
   readonly request: object
 }
@@ -114,8 +115,8 @@ function requestOf(command: Command, config: Config, env: Environment): object {
   }
 }
 
-function ask({ request, config, env }: Work, more: object = {}, unreachable?: number) {
-  return askAgent({ ...request, ...more }, config, env, unreachable)
+function send({ request, config, env }: Work, more: object = {}, unreachable?: number) {
+  return callAgent({ ...request, ...more }, config, env, unreachable)
 }
 
 async function add(work: Work): Promise<Result> {
@@ -123,14 +124,14 @@ async function add(work: Work): Promise<Result> {
   try {
     const given = ipam === undefined ? undefined : await runIpam(ipam, 'ADD', config, env)
     const addresses = given && { ipam: { ips: given.ips, routes: given.routes } }
-    const result = readResult((await ask(work, addresses)).result)
+    const result = readResult((await send(work, addresses)).result)
     if (result === undefined)
-      throw new CniCommandError(codes.undecodable, 'the agent gave no result')
+      throw new CniCommandError(codes.undecodable, "the agent's response contains no CNI result")
     const { dns } = config.values
     return { ...result, dns: isRecord(dns) ? dns : given?.dns }
   } catch (error) {
-    // The address goes back, also one that the plugin has taken before it failed; what is wrong is the
-    // first error.
+    // Release the address, which the IPAM plugin may have allocated even if it then failed. The original
+    // error is the one to report.
     if (ipam !== undefined) await runIpam(ipam, 'DEL', config, env).catch(() => undefined)
     throw error
   }
@@ -140,20 +141,23 @@ async function check(work: Work): Promise<void> {
   const { config, env, ipam } = work
   const previous = readResult(config.values.prevResult)
   if (previous === undefined)
-    throw new CniCommandError(codes.invalidConfig, 'prevResult: CHECK needs the result of ADD')
-  await ask(work, { previous })
+    throw new CniCommandError(
+      codes.invalidConfig,
+      'prevResult is missing; CHECK requires the result of ADD',
+    )
+  await send(work, { previous })
   if (ipam !== undefined) await runIpam(ipam, 'CHECK', config, env)
 }
 
 async function collect(work: Work): Promise<void> {
   const { config, env, ipam } = work
-  // Runtimes written in Go send null for an empty list, or leave the key out.
+  // Runtimes written in Go send null for an empty list, or omit the key.
   const attachments = config.values['cni.dev/valid-attachments'] ?? []
   if (!Array.isArray(attachments))
     throw new CniCommandError(codes.invalidConfig, 'cni.dev/valid-attachments: must be a list')
-  const { removed } = await ask(work, { attachments })
+  const { removed } = await send(work, { attachments })
   if (ipam === undefined) return
-  // One that does not know GC refuses it, or says yes and does nothing: DEL is sure.
+  // An IPAM plugin without GC support either fails or silently does nothing, so DEL follows in any case.
   await runIpam(ipam, 'GC', config, env).catch(() => undefined)
   const failures: unknown[] = []
   for (const one of Array.isArray(removed) ? removed.filter(isRecord) : []) {
@@ -168,7 +172,7 @@ async function collect(work: Work): Promise<void> {
   if (failures.length > 0) throw failures[0]
 }
 
-/** One that is older than STATUS can say nothing of it. */
+/** Runs STATUS on the IPAM plugin. Errors from a plugin that predates STATUS are ignored. */
 async function runStatus(ipam: string, { config, env }: Work): Promise<void> {
   try {
     await runIpam(ipam, 'STATUS', config, env)

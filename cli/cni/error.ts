@@ -1,4 +1,4 @@
-/** A refusal as the runtime is told it; `number` is of the specification's table. */
+/** An error for the container runtime. `number` is an error code of the CNI specification. */
 export class CniCommandError extends Error {
   override readonly name = 'CniCommandError'
   readonly code = 'CNI_REFUSED'
@@ -10,7 +10,7 @@ export class CniCommandError extends Error {
   }
 }
 
-/** CNI specification 1.1, "Error". */
+/** The well-known error codes of the CNI specification 1.1, section "Error". */
 export const codes = {
   incompatibleVersion: 1,
   unknownContainer: 3,

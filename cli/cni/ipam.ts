@@ -1,4 +1,4 @@
-/** Another IPAM plugin, run as the specification says: as this one is run, found by CNI_PATH. */
+/** Delegation to an external IPAM plugin, which is found in CNI_PATH and run as the CNI specification describes. */
 import { spawn } from 'node:child_process'
 import { accessSync, constants } from 'node:fs'
 import { delimiter, join } from 'node:path'
@@ -6,9 +6,10 @@ import { CniCommandError, codes } from './error.ts'
 import type { Command, Config, Environment } from './input.ts'
 import { isAtLeast, isRecord, isVersion, type Result, readResult, versions } from './result.ts'
 
-export const limits = { answerMs: 30_000, answerSizeMax: 4 * 1024 * 1024 } as const
+/** The time and output limits of the IPAM plugin. */
+export const limits = { runMs: 30_000, outputSizeMax: 4 * 1024 * 1024 } as const
 
-/** The IPAM plugin of a configuration; undefined when addresses are ours, or nobody's. */
+/** Returns the name of the external IPAM plugin, or undefined if MidoNet allocates the addresses. */
 export function ipamOf({ values }: Config): string | undefined {
   const { ipam } = values
   if (ipam === undefined || ipam === null) return undefined
@@ -19,7 +20,7 @@ export function ipamOf({ values }: Config): string | undefined {
   throw new CniCommandError(codes.invalidConfig, 'ipam.type: must be the name of a plugin')
 }
 
-/** @throws CniCommandError with the plugin's own code and words */
+/** Runs a command on the IPAM plugin. @throws CniCommandError with the plugin's code and message */
 export async function runIpam(
   type: string,
   command: Command,
@@ -28,17 +29,17 @@ export async function runIpam(
 ): Promise<Result> {
   const file = findPlugin(type, env)
   const run = (values: Config['values']) => start(file, { ...env, CNI_COMMAND: command }, values)
-  let answer = await run(config.values)
-  // An older one than the configuration: what it does is the same in its own version.
-  if (answer.status !== 0 && answer.value?.code === codes.incompatibleVersion) {
+  let output = await run(config.values)
+  // If the plugin is older than the configuration, retry with the newest version that the plugin supports.
+  if (output.status !== 0 && output.value?.code === codes.incompatibleVersion) {
     const cniVersion = await newestOf(file, env, config)
-    if (cniVersion !== undefined) answer = await run({ ...config.values, cniVersion })
+    if (cniVersion !== undefined) output = await run({ ...config.values, cniVersion })
   }
-  if (answer.status !== 0) throw refusal(type, answer)
+  if (output.status !== 0) throw pluginError(type, output)
   if (command !== 'ADD') return { interfaces: [], ips: [], routes: [] }
-  const result = readResult(answer.value)
+  const result = readResult(output.value)
   if (result !== undefined && result.ips.length > 0) return result
-  throw new CniCommandError(codes.invalidConfig, `IPAM plugin ${type} gave no address`)
+  throw new CniCommandError(codes.invalidConfig, `IPAM plugin ${type} returned no address`)
 }
 
 function findPlugin(type: string, { CNI_PATH: path = '' }: Environment): string {
@@ -48,12 +49,12 @@ function findPlugin(type: string, { CNI_PATH: path = '' }: Environment): string 
       accessSync(file, constants.X_OK)
       return file
     } catch {
-      // It may be in the next folder.
+      // Try the next directory.
     }
   }
-  const where = path === '' ? 'CNI_PATH is not set' : `it is not in CNI_PATH, ${path.slice(0, 200)}`
+  const where = path === '' ? 'CNI_PATH is not set' : `CNI_PATH is ${path.slice(0, 200)}`
   const code = path === '' ? codes.invalidEnvironment : codes.invalidConfig
-  throw new CniCommandError(code, `no IPAM plugin ${type}: ${where}`)
+  throw new CniCommandError(code, `IPAM plugin ${type} not found: ${where}`)
 }
 
 async function newestOf(
@@ -68,30 +69,30 @@ async function newestOf(
   )
 }
 
-interface Answer {
+interface PluginOutput {
   readonly status: number | null
   readonly value: Readonly<Record<string, unknown>> | undefined
   readonly log: string
 }
 
-function refusal(type: string, { value, status, log }: Answer): CniCommandError {
+function pluginError(type: string, { value, status, log }: PluginOutput): CniCommandError {
   const number = typeof value?.code === 'number' ? value.code : codes.tryAgain
   const own = [value?.msg, value?.details].filter((one) => typeof one === 'string' && one !== '')
-  const words = own.join(': ') || log.trim().slice(0, 500) || `it ended with status ${status}`
+  const words = own.join(': ') || log.trim().slice(0, 500) || `exited with status ${status}`
   return new CniCommandError(number, `IPAM plugin ${type}: ${words}`)
 }
 
-function start(file: string, env: Environment, values: Config['values']): Promise<Answer> {
+function start(file: string, env: Environment, values: Config['values']): Promise<PluginOutput> {
   return new Promise((resolve, reject) => {
-    const child = spawn(file, [], { env, timeout: limits.answerMs, killSignal: 'SIGKILL' })
+    const child = spawn(file, [], { env, timeout: limits.runMs, killSignal: 'SIGKILL' })
     const texts = { out: '', log: '' }
     const collect = (key: keyof typeof texts) => (part: Buffer) => {
       texts[key] += part
-      if (texts[key].length > limits.answerSizeMax) child.kill('SIGKILL')
+      if (texts[key].length > limits.outputSizeMax) child.kill('SIGKILL')
     }
     child.stdout.on('data', collect('out'))
     child.stderr.on('data', collect('log'))
-    // Who does not want its configuration is judged by its answer.
+    // A plugin may exit without reading its input. Its output and exit status determine the result.
     child.stdin.on('error', () => undefined)
     child.on('error', (error) => {
       reject(new CniCommandError(codes.io, `${file}: ${error.message}`, { cause: error }))
@@ -101,7 +102,7 @@ function start(file: string, env: Environment, values: Config['values']): Promis
   })
 }
 
-function tryParse(text: string): Answer['value'] {
+function tryParse(text: string): PluginOutput['value'] {
   try {
     const value: unknown = JSON.parse(text)
     return isRecord(value) ? value : undefined

@@ -1,28 +1,34 @@
 /**
- * Results of CNI in the forms of its versions. Inside there is one form, that of 1.1; it is read
- * from any version and written in any.
+ * CNI results in the formats of all specification versions. The internal format is that of version 1.1.
  *
  *   0.1, 0.2   ip4 and ip6, one address each, with the routes of the family
  *   0.3, 0.4   interfaces, ips with "version", routes
  *   1.0        no "version"
  *   1.1        interfaces have an mtu; routes have mtu, advmss, priority, table, scope
  */
+
+/** The supported versions of the CNI specification, oldest first. */
 export const versions = ['0.1.0', '0.2.0', '0.3.0', '0.3.1', '0.4.0', '1.0.0', '1.1.0'] as const
+/** A supported version of the CNI specification. */
 export type Version = (typeof versions)[number]
+/** The newest supported version. */
 export const newest: Version = '1.1.0'
 
+/** An entry of a result's `ips`. */
 export interface Ip {
   readonly interface?: number
   readonly address: string
   readonly gateway?: string
 }
 
+/** An entry of a result's `routes`. */
 export interface Route {
   readonly dst: string
   readonly gw?: string
   readonly [metric: string]: string | number | undefined
 }
 
+/** A CNI result in the format of version 1.1. */
 export interface Result {
   readonly interfaces: readonly Readonly<Record<string, unknown>>[]
   readonly ips: readonly Ip[]
@@ -30,18 +36,18 @@ export interface Result {
   readonly dns?: Readonly<Record<string, unknown>> | undefined
 }
 
-/** Whether `version` is `than` or newer. */
+/** Returns true if `version` is `than` or newer. */
 export function isAtLeast(version: string, than: Version): boolean {
   const order: readonly string[] = versions
   return order.indexOf(version) >= order.indexOf(than)
 }
 
-/** Whether it is a version of the specification that results can be written in. */
+/** Returns true if the value is a supported version. */
 export function isVersion(text: unknown): text is Version {
   return versions.some((version) => version === text)
 }
 
-/** A result as that version of the specification has it. */
+/** Converts a result to the format of a version. */
 export function writeResult(result: Result, version: Version): object {
   const { interfaces, ips, routes, dns = {} } = result
   if (!isAtLeast(version, '0.3.0')) {
@@ -75,7 +81,7 @@ function family({ ips, routes }: Result, isOf: (address: string) => boolean): ob
   }
 }
 
-/** Takes what looks right of a result of any version; undefined when it is no result. */
+/** Reads a result of any version and skips malformed entries. Returns undefined if the value is not an object. */
 export function readResult(value: unknown): Result | undefined {
   if (!isRecord(value)) return undefined
   const dns = isRecord(value.dns) ? { dns: value.dns } : {}
@@ -123,7 +129,7 @@ function listOf(value: unknown): readonly unknown[] {
   return Array.isArray(value) ? value : []
 }
 
-/** Whether it is an object of JSON, and no list. */
+/** Returns true if the value is a JSON object and not an array. */
 export function isRecord(value: unknown): value is Record<string, unknown> {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }

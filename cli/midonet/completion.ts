@@ -1,7 +1,8 @@
-/** Completion of `midonet` in shells: a few lines for each, which ask the program what may follow. */
+/** Shell completion for `midonet`. Each shell's script calls `midonet completion words` for the candidates. */
 import type { Client } from '../client.ts'
 import { CommandError } from './error.ts'
 
+/** The shells that have a completion script. */
 export const shells = ['bash', 'zsh', 'fish'] as const
 
 const scripts: Readonly<Record<string, string>> = {
@@ -20,14 +21,14 @@ compdef _midonet midonet`,
   fish: `complete -c midonet -a '(midonet completion words -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'`,
 }
 
-/** @throws CommandError for a shell that nobody knows */
+/** Returns the completion script for a shell. @throws CommandError if the shell is not supported */
 export function completionScript(shell: string): string {
   const script = scripts[shell]
   if (script !== undefined) return script
-  throw new CommandError(`no completion for ${shell}; there is one for ${shells.join(', ')}`)
+  throw new CommandError(`unsupported shell ${shell}; use one of ${shells.join(', ')}`)
 }
 
-/** A command as far as completion looks at it; commander's are such. */
+/** The parts of a commander `Command` that completion reads. */
 export interface CommandTree {
   name(): string
   readonly commands: readonly CommandTree[]
@@ -35,11 +36,11 @@ export interface CommandTree {
   readonly registeredArguments: readonly { readonly description: string }[]
 }
 
-/** What is followed by a container: options, and arguments of commands. */
+/** The options and commands whose values are container names. */
 const namedOptions: ReadonlySet<string> = new Set(['--from', '--to', '--in'])
 const namedArguments: ReadonlySet<string> = new Set(['trace'])
 
-/** What the last of the words may become. */
+/** Returns the completions of the last word. */
 export async function complete(
   program: CommandTree,
   words: readonly string[],
@@ -56,7 +57,7 @@ export async function complete(
     ? await namesOf(client)
     : [
         ...command.commands.map((one) => one.name()),
-        // `dpctl` and `completion` describe their first word by what it may be.
+        // `dpctl` and `completion` list the values of their first argument in its description.
         ...(before === command.name() ? choicesOf(command) : []),
         ...command.options.flatMap(({ long }) => long ?? []),
       ]
@@ -70,7 +71,7 @@ function choicesOf({ registeredArguments }: CommandTree): readonly string[] {
   return words.every((word) => /^[a-z-]+$/.test(word)) ? words : []
 }
 
-/** None without an agent. */
+/** Returns the container and network names, or nothing if the agent is not running. */
 async function namesOf(client: Pick<Client, 'names'>): Promise<readonly string[]> {
   return [...new Set(Object.values(await client.names().catch(() => ({}))))]
 }

@@ -1,9 +1,9 @@
-/** One end of a test stream: a process in a network namespace of its own, which does what it is asked. */
+/** An endpoint of the doctor's connectivity test: a child process in its own network namespace. */
 import { connect, createServer, type Server } from 'node:net'
 import { check, unshare } from '../../datapath/linux/syscall.ts'
 
-/** What an end is asked. */
-export type ToEnd =
+/** A request from the parent process. */
+export type EndpointRequest =
   | { readonly kind: 'ready' | 'listen' | 'port' }
   | {
       readonly kind: 'send'
@@ -12,11 +12,11 @@ export type ToEnd =
       readonly bytes: number
     }
 
-/** What it answers. */
-export interface FromEnd {
+/** The response to a request. */
+export interface EndpointResponse {
   readonly error?: string
   readonly port: number
-  /** How long the stream took. */
+  /** The duration of the transfer. */
   readonly ms: number
 }
 
@@ -25,7 +25,7 @@ const pieceSize = 1 << 18
 
 let server: Server | undefined
 
-async function serve(request: ToEnd): Promise<FromEnd> {
+async function serve(request: EndpointRequest): Promise<EndpointResponse> {
   switch (request.kind) {
     case 'ready':
       return { port: 0, ms: 0 }
@@ -46,8 +46,12 @@ async function serve(request: ToEnd): Promise<FromEnd> {
   }
 }
 
-/** Resolves when the other end has taken all. */
-function send({ address, port, bytes }: Extract<ToEnd, { kind: 'send' }>): Promise<number> {
+/** Sends the data and returns the elapsed time once the receiver has acknowledged all of it. */
+function send({
+  address,
+  port,
+  bytes,
+}: Extract<EndpointRequest, { kind: 'send' }>): Promise<number> {
   return new Promise((resolve, reject) => {
     const startMs = performance.now()
     const piece = Buffer.alloc(pieceSize)
@@ -68,11 +72,11 @@ function send({ address, port, bytes }: Extract<ToEnd, { kind: 'send' }>): Promi
 }
 
 if (process.send !== undefined) {
-  // What this thread opens from now on is there; node opens its sockets by it.
+  // Node.js opens its sockets on this thread, so all later sockets are in the new namespace.
   check('unshare', unshare(cloneNewNet))
-  process.on('message', (request: ToEnd) => {
+  process.on('message', (request: EndpointRequest) => {
     serve(request).then(
-      (answer) => process.send?.(answer),
+      (response) => process.send?.(response),
       (error) => process.send?.({ port: 0, ms: 0, error: String(error) }),
     )
   })

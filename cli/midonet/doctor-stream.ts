@@ -1,93 +1,98 @@
 /**
- * A stream between two containers that are made for it: processes with network namespaces of their own, which
- * the agent attaches as it does any runtime's.
+ * The doctor's connectivity test: a TCP stream between two temporary containers. Each container is a process
+ * in its own network namespace, which the agent attaches through CNI.
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { statSync } from 'node:fs'
 import type { Client } from '../client.ts'
-import type { FromEnd, ToEnd } from './doctor-endpoint.ts'
+import type { EndpointRequest, EndpointResponse } from './doctor-endpoint.ts'
 import { CommandError } from './error.ts'
 
 const limits = {
   bytes: 256 * 1024 * 1024,
-  /** Until an end has done what it is asked. */
-  answerMs: 15_000,
+  /** The time limit for each request to an endpoint. */
+  responseMs: 15_000,
 } as const
 
-/** One that is likely to be free; a test network meets no other. */
+/** Candidate subnets that are unlikely to be in use. The test network is internal. */
 const subnets = ['198.18.77.0/24', '198.19.77.0/24', '10.255.77.0/24'] as const
 const network = 'midonet-doctor'
 
-interface Found {
+interface CheckResult {
   readonly state: 'ok' | 'problem' | 'not tried'
   readonly detail: string
 }
 
-export async function streamBetweenEnds(client: Client): Promise<Found> {
+/** Runs the test and removes the containers afterwards. */
+export async function checkConnectivity(client: Client): Promise<CheckResult> {
   if (process.getuid?.() !== 0)
-    return { state: 'not tried', detail: 'test containers are for root only; try sudo' }
-  const ends: End[] = []
+    return { state: 'not tried', detail: 'the connectivity test requires root' }
+  const endpoints: TestEndpoint[] = []
   try {
-    for (const name of ['a', 'b']) ends.push(await startEnd(`${network}-${process.pid}-${name}`))
-    const addresses = await attachAll(client, ends)
-    const [server, sender] = ends
+    for (const name of ['a', 'b'])
+      endpoints.push(await startEndpoint(`${network}-${process.pid}-${name}`))
+    const addresses = await attachAll(client, endpoints)
+    const [server, sender] = endpoints
     const [address] = addresses
     if (server === undefined || sender === undefined || address === undefined)
-      return { state: 'problem', detail: 'the agent has given no address' }
-    await ask(server, { kind: 'listen' })
-    const { port } = await ask(server, { kind: 'port' })
-    const { ms } = await ask(sender, { kind: 'send', address, port, bytes: limits.bytes })
+      return { state: 'problem', detail: 'the agent assigned no address to the test containers' }
+    await send(server, { kind: 'listen' })
+    const { port } = await send(server, { kind: 'port' })
+    const { ms } = await send(sender, { kind: 'send', address, port, bytes: limits.bytes })
     const rate = (limits.bytes * 8) / ms / 1e6
-    return { state: 'ok', detail: `two test containers: ${rate.toFixed(1)} Gbit/s` }
+    return { state: 'ok', detail: `${rate.toFixed(1)} Gbit/s between two test containers` }
   } finally {
-    for (const end of ends) {
-      await call(client, 'DEL', end, subnets[0]).catch(() => undefined)
-      end.child.kill('SIGKILL')
+    for (const endpoint of endpoints) {
+      await call(client, 'DEL', endpoint, subnets[0]).catch(() => undefined)
+      endpoint.child.kill('SIGKILL')
     }
   }
 }
 
-interface End {
+interface TestEndpoint {
   readonly name: string
   readonly child: ChildProcess
 }
 
-async function startEnd(name: string): Promise<End> {
+async function startEndpoint(name: string): Promise<TestEndpoint> {
   const child = fork(new URL('./doctor-endpoint.js', import.meta.url), { stdio: 'inherit' })
-  const end = { name, child }
-  await ask(end, { kind: 'ready' })
-  return end
+  const endpoint = { name, child }
+  await send(endpoint, { kind: 'ready' })
+  return endpoint
 }
 
-/** Sends a request; resolves with the answer. */
-async function ask(end: End, request: ToEnd): Promise<FromEnd> {
-  const signal = AbortSignal.timeout(limits.answerMs)
-  const answered = once(end.child, 'message', { signal })
-  end.child.send(request)
+/** Sends a request to an endpoint and returns its response. */
+async function send(endpoint: TestEndpoint, request: EndpointRequest): Promise<EndpointResponse> {
+  const signal = AbortSignal.timeout(limits.responseMs)
+  const responded = once(endpoint.child, 'message', { signal })
+  endpoint.child.send(request)
   try {
-    const [answer] = (await answered) as [FromEnd]
-    if (answer.error === undefined) return answer
-    throw new CommandError(`test containers: ${answer.error}`)
+    const [response] = (await responded) as [EndpointResponse]
+    if (response.error === undefined) return response
+    throw new CommandError(`test containers: ${response.error}`)
   } catch (error) {
     if (!signal.aborted) throw error
-    throw new CommandError('test containers do not reach each other')
+    throw new CommandError('two test containers cannot reach each other; check midonet status')
   }
 }
 
-/** Their addresses, of the first subnet that the host has no use for. */
-async function attachAll(client: Client, ends: readonly End[]): Promise<readonly string[]> {
-  let refused: unknown
+/** Attaches the endpoints to the first candidate subnet that the agent accepts, and returns their addresses. */
+async function attachAll(
+  client: Client,
+  endpoints: readonly TestEndpoint[],
+): Promise<readonly string[]> {
+  let lastError: unknown
   for (const subnet of subnets)
     try {
       const addresses: string[] = []
-      for (const end of ends) addresses.push(await call(client, 'ADD', end, subnet))
+      for (const endpoint of endpoints) addresses.push(await call(client, 'ADD', endpoint, subnet))
       return addresses
     } catch (error) {
-      refused = error
-      for (const end of ends) await call(client, 'DEL', end, subnet)
+      lastError = error
+      for (const endpoint of endpoints) await call(client, 'DEL', endpoint, subnet)
     }
-  throw refused
+  throw lastError
 }
 
 interface Attached {
@@ -95,16 +100,16 @@ interface Attached {
   readonly result?: { readonly ips: readonly { readonly address: string }[] }
 }
 
-/** As `midonet-cni` asks. */
+/** Sends the same request as `midonet-cni`, and returns the assigned address. */
 async function call(
   client: Client,
   command: 'ADD' | 'DEL',
-  { name, child }: End,
+  { name, child }: TestEndpoint,
   subnet: string,
 ): Promise<string> {
   const path = `/proc/${child.pid}/ns/net`
   const { dev: device, ino: inode } = statSync(path)
-  const answer = (await client.call('POST', '/cni', {
+  const response = (await client.call('POST', '/cni', {
     command,
     network,
     container: name,
@@ -112,6 +117,6 @@ async function call(
     netns: { path, pid: child.pid, fd: 0, device, inode },
     config: { name: network, type: 'midonet-cni', internal: true, subnet },
   })) as Attached
-  if (answer.error !== undefined) throw new CommandError(answer.error.msg)
-  return answer.result?.ips[0]?.address.split('/')[0] ?? ''
+  if (response.error !== undefined) throw new CommandError(response.error.msg)
+  return response.result?.ips[0]?.address.split('/')[0] ?? ''
 }

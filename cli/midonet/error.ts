@@ -1,4 +1,4 @@
-/** A command was typed wrong, or cannot be done; the message says what would do. */
+/** A `midonet` command was invalid or failed. The message includes a remedy. */
 export class CommandError extends Error {
   override readonly name = 'CommandError'
   readonly code = 'COMMAND_FAILED'

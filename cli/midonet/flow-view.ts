@@ -1,29 +1,36 @@
-/** `midonet flows` as it is printed: a table, or what comes, line by line. */
+/** The output of `midonet flows`: a table, or a stream of lines with `--follow`. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { FlowLine } from '../../agent/flows/list.ts'
 import { table } from '../../agent/status/status.ts'
 import type { Client } from '../client.ts'
 
-/** What the agent answers. */
-export interface FlowsAnswer {
-  /** The latest first. */
+/** The response of `GET /flows`. */
+export interface FlowsResponse {
+  /** The flows, most recent first. */
   readonly flows: readonly FlowLine[]
-  /** Of what passes, not all was looked at. */
+  /** True if the list of allowed flows is truncated. */
   readonly isCut: boolean
 }
 
 const followMs = 1_000
 
-/** The command's options that choose. */
-export interface FlowWishes {
+/** The table's label for each value of the JSON field `verdict`. */
+const verdictLabels: Readonly<Record<FlowLine['verdict'], string>> = {
+  passed: 'allowed',
+  refused: 'denied',
+  observed: 'would be denied',
+}
+
+/** The filter options of the command. */
+export interface FlowFilterOptions {
   readonly dropped?: boolean
   readonly from?: string
   readonly to?: string
   readonly port?: string
 }
 
-/** The resource of the agent that answers. */
-export function pathOf({ dropped, from, to, port }: FlowWishes): string {
+/** Returns the API path for a filter. */
+export function pathOf({ dropped, from, to, port }: FlowFilterOptions): string {
   const query = new URLSearchParams({
     ...(dropped === true && { dropped: 'true' }),
     ...(from !== undefined && { from }),
@@ -33,20 +40,22 @@ export function pathOf({ dropped, from, to, port }: FlowWishes): string {
   return `/flows?${query}`
 }
 
-export async function readFlows(client: Client, path: string): Promise<FlowsAnswer> {
-  // The agent's own answer, of the same version.
-  return (await client.call('GET', path)) as FlowsAnswer
+/** Requests the flows from the agent. */
+export async function readFlows(client: Client, path: string): Promise<FlowsResponse> {
+  return (await client.call('GET', path)) as FlowsResponse
 }
 
-export function formatFlows({ flows, isCut }: FlowsAnswer): string {
-  if (flows.length === 0) return 'no such traffic was seen'
-  const lines = table(['LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', ''], flows.map(cellsOf))
-  return [...lines, ...(isCut ? ['… and more: this host has too many flows to list'] : [])].join(
-    '\n',
+/** Formats the flows as a table. `isFiltered` selects the message for an empty list. */
+export function formatFlows({ flows, isCut }: FlowsResponse, isFiltered: boolean): string {
+  if (flows.length === 0) return isFiltered ? 'no traffic matches the filter' : 'no traffic yet'
+  const lines = table(
+    ['LAST (UTC)', 'FROM', 'TO', 'PORT', 'PACKETS', 'VERDICT'],
+    flows.map(cellsOf),
   )
+  return [...lines, ...(isCut ? ['… list truncated: this host has too many flows'] : [])].join('\n')
 }
 
-/** Prints what is new or goes on, until the program is ended. */
+/** Prints each flow that is new or has new packets, until the process is terminated. */
 export async function followFlows(client: Client, path: string, isJson: boolean): Promise<void> {
   const seen = new Map<string, number>()
   for (let isFirst = true; ; isFirst = false) {
@@ -56,7 +65,7 @@ export async function followFlows(client: Client, path: string, isJson: boolean)
       const before = seen.get(name) ?? 0
       seen.set(name, flow.packets)
       if (isFirst || flow.packets === before) continue
-      // The flows of the datapath come and go, and begin to count anew.
+      // A packet counter restarts when the datapath flow is evicted and installed again.
       const packets = flow.packets > before ? flow.packets - before : flow.packets
       const line = { ...flow, packets }
       console.log(isJson ? JSON.stringify(line) : cellsOf(line).join('  '))
@@ -67,7 +76,7 @@ export async function followFlows(client: Client, path: string, isJson: boolean)
 
 function cellsOf(flow: FlowLine): readonly string[] {
   const { last, from, to, protocol, port, packets, verdict, cause } = flow
-  const what = verdict === 'observed' ? 'would be refused' : verdict
+  const what = verdictLabels[verdict]
   return [
     last.slice(0, 10) === new Date().toISOString().slice(0, 10)
       ? last.slice(11, 19)

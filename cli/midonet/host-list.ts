@@ -1,27 +1,29 @@
-/** `midonet host list`: the hosts of the store, how they reach each other, what they have. */
+/** `midonet host list`: the hosts of the cluster with their state, port count and tunnel zones. */
+import { table } from '../../agent/status/status.ts'
 import type { Binding, Host, TunnelZone, ZoneMember } from '../../topology/model.ts'
 
-export interface HostsKnown {
+/** The topology objects from which the list is built. */
+export interface HostObjects {
   readonly hosts: readonly Host[]
   readonly zones: readonly TunnelZone[]
   readonly members: readonly ZoneMember[]
   readonly bindings: readonly Binding[]
-  /** Ids of hosts whose agent runs. */
+  /** The ids of the hosts whose agent is running. */
   readonly alive: ReadonlySet<string>
 }
 
-/** A host as `midonet host list` tells it. */
+/** A row of the list. `--json` prints these fields. */
 export interface HostRow {
   readonly id: string
   readonly name: string
   readonly isAlive: boolean
   readonly ports: number
-  /** `ZONE ADDRESS` each. */
+  /** The host's tunnel zones, each as `ZONE ADDRESS`. */
   readonly zones: readonly string[]
 }
 
-/** Each host, in order of name. */
-export function hostRows({ hosts, zones, members, bindings, alive }: HostsKnown): HostRow[] {
+/** Returns a row for each host, sorted by name. */
+export function hostRows({ hosts, zones, members, bindings, alive }: HostObjects): HostRow[] {
   const zoneName = new Map(zones.map(({ id, name }) => [id, name ?? id]))
   return hosts
     .toSorted((a, b) => (a.name === b.name ? order(a.id, b.id) : order(a.name, b.name)))
@@ -37,25 +39,16 @@ export function hostRows({ hosts, zones, members, bindings, alive }: HostsKnown)
     }))
 }
 
-/** A line for each. */
-export function formatHosts(known: HostsKnown): string {
+/** Formats the hosts as a table. */
+export function formatHosts(known: HostObjects): string {
   const rows = hostRows(known).map(({ id, name, isAlive, ports, zones }) => [
     id,
     name,
-    isAlive ? 'alive' : 'away',
+    isAlive ? 'alive' : 'down',
     String(ports),
     zones.join(', ') || '-',
   ])
-  const all = [['HOST', 'NAME', 'AGENT', 'PORTS', 'TUNNEL ZONES'], ...rows]
-  const widths = [0, 1, 2, 3].map((at) => Math.max(...all.map((row) => row[at]?.length ?? 0)))
-  return all
-    .map((row) =>
-      row
-        .map((cell, at) => cell.padEnd(widths[at] ?? 0))
-        .join('  ')
-        .trimEnd(),
-    )
-    .join('\n')
+  return table(['HOST', 'NAME', 'AGENT', 'PORTS', 'TUNNEL ZONES'], rows).join('\n')
 }
 
 function order(a: string, b: string): number {

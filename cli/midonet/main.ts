@@ -1,4 +1,4 @@
-/** The `midonet` command but for `midonet cli`: starts the agent, or asks a running one. */
+/** The subcommands of `midonet`, except for `midonet cli`. They start the agent or query a running agent. */
 
 import assert from 'node:assert/strict'
 import { spawn } from 'node:child_process'
@@ -12,28 +12,28 @@ import { Client } from '../client.ts'
 import { complete, completionScript, shells } from './completion.ts'
 import { CommandError } from './error.ts'
 import { followFlows, formatFlows, pathOf, readFlows } from './flow-view.ts'
-import { formatHosts, type HostsKnown, hostRows } from './host-list.ts'
+import { formatHosts, type HostObjects, hostRows } from './host-list.ts'
 import { formatBrief } from './status-brief.ts'
 
-interface TraceAnswer {
+interface TextResponse {
   readonly text: string
 }
 
-/** Whose agent is asked; this host's without `server`. */
-interface Where {
+/** The options that select an agent. Without `server`, the local agent is used. */
+interface AgentOptions {
   readonly server?: string
   readonly tokenFile?: string
   readonly caFile?: string
 }
 
-interface StatusOptions extends Where {
+interface StatusOptions extends AgentOptions {
   readonly all?: boolean
   readonly verbose?: boolean
   readonly json?: boolean
   readonly ready?: boolean
 }
 
-interface TraceOptions extends Where {
+interface TraceOptions extends AgentOptions {
   readonly in?: string
   readonly packet?: string
   readonly list?: boolean
@@ -41,7 +41,7 @@ interface TraceOptions extends Where {
   readonly json?: boolean
 }
 
-interface FlowsOptions extends Where {
+interface FlowsOptions extends AgentOptions {
   readonly dropped?: boolean
   readonly from?: string
   readonly to?: string
@@ -50,20 +50,23 @@ interface FlowsOptions extends Where {
   readonly json?: boolean
 }
 
-function askTrace(
+function requestTrace(
   client: Client,
   { in: port, packet, list, show }: TraceOptions,
   from: string | undefined,
   to: string | undefined,
-): Promise<TraceAnswer> {
+): Promise<TextResponse> {
   const isByOption = [port, packet, list, show].some((option) => option !== undefined)
   if (from !== undefined && to !== undefined && !isByOption)
-    return client.call('POST', '/path', { from, to }) as Promise<TraceAnswer>
-  if (from !== undefined) throw new CommandError('give FROM and TO, or options, not both')
+    return client.call('POST', '/path', { from, to }) as Promise<TextResponse>
+  if (from !== undefined)
+    throw new CommandError(
+      'specify both FROM and TO, and do not combine them with --in, --list or --show',
+    )
   const given = [list === true, show !== undefined, port !== undefined || packet !== undefined]
-  const isWhole = port !== undefined && packet !== undefined
-  if (given.filter(Boolean).length !== 1 || (given[2] === true && !isWhole))
-    throw new CommandError('give FROM and TO, or --in and --packet, or --list, or --show REQUEST')
+  const hasPacket = port !== undefined && packet !== undefined
+  if (given.filter(Boolean).length !== 1 || (given[2] === true && !hasPacket))
+    throw new CommandError('specify FROM and TO, --in with --packet, --list, or --show REQUEST')
   const [method, path] =
     list === true
       ? (['GET', '/traces'] as const)
@@ -71,36 +74,40 @@ function askTrace(
         ? (['GET', `/traces/${encodeURIComponent(show)}`] as const)
         : (['POST', '/trace'] as const)
   const body = method === 'POST' ? { port, packet } : undefined
-  return client.call(method, path, body) as Promise<TraceAnswer>
+  return client.call(method, path, body) as Promise<TextResponse>
 }
 
-/** Loads what runs an agent: much, and needed by one command only. */
+/** Loads the agent, which is large and only needed by `midonet agent`. */
 export type LoadAgent = () => Promise<{
   readonly clean: () => Promise<void>
   readonly runAgent: () => Promise<void>
 }>
 
 let loadAgent: LoadAgent | undefined
-/** Slow to load, and needed by few: `trace` is to answer at once. */
+/** The settings module loads slowly, so only the commands that need it load it. */
 const loadSettings = () => import('../../agent/settings.js')
 const agentSettings = process.argv.slice(2, 4).includes('agent') ? await loadSettings() : undefined
 
 const program = new Command('midonet')
-  .description('Network virtualization for containers.')
-  .version(version)
-
-/** A command that asks an agent: of this host, or of another one. */
-function asking(name: string, parent: Command = program): Command {
+  .description('Run and inspect MidoNet, a virtual network driver for Docker.')
+  .version(version, '-V, --version', 'Show the client version')
+  .helpOption('-h, --help', 'Show help')
+  .helpCommand('help [command]', 'Show help for a command')
+/** Defines a command that queries the local agent or a remote one. */
+function agentCommand(name: string, parent: Command = program): Command {
   return parent
     .command(name)
-    .option('--json', 'as JSON')
-    .option('--server <url>', "another host's agent: https://HOST:PORT")
-    .option('--token-file <file>', 'holds the token for --server')
-    .option('--ca-file <file>', 'holds the authority of its certificate')
+    .option('--json', 'Print JSON')
+    .option('--server <url>', 'Connect to a remote agent at https://HOST:PORT')
+    .option('--token-file <file>', 'Read the API token for --server from this file')
+    .option('--ca-file <file>', "Read the server's CA certificate from this file")
 }
 
-async function withAgent<T>(where: Where, work: (client: Client) => Promise<T>): Promise<T> {
-  const client = new Client({ socketPath: agentSocket(), ...where })
+async function withAgent<T>(
+  options: AgentOptions,
+  work: (client: Client) => Promise<T>,
+): Promise<T> {
+  const client = new Client({ socketPath: agentSocket(), ...options })
   try {
     return await work(client)
   } finally {
@@ -114,14 +121,15 @@ function printJson(value: unknown): void {
 
 program
   .command('agent')
-  .description('run the agent of this host in the foreground')
-  .option('--clean', 'remove what the agent made in the kernel, then exit')
-  .option('--datapath <kind>', 'what forwards packets: ebpf, ovs, auto or keep (MIDONET_DATAPATH)')
+  .description('Run the agent in the foreground')
+  .option('--clean', "Remove the agent's interfaces, programs and firewall rules, then exit")
+  .option('--datapath <kind>', 'Select the datapath: ebpf, ovs, auto or keep (MIDONET_DATAPATH)')
   .addHelpText('after', () => {
     const rows = (agentSettings?.describeSettings() ?? []).map(
       ([name, meaning, value]) => `  ${name}\n      ${meaning} (${value})`,
     )
-    return `\nSettings (environment, or /etc/midonet/midonet.json):\n${rows.join('\n')}`
+    const title = 'Settings (environment or /etc/midonet/midonet.json), with their defaults:'
+    return `\n${title}\n${rows.join('\n')}`
   })
   .action(async (options: { clean?: boolean; datapath?: string }) => {
     if (options.datapath !== undefined) process.env.MIDONET_DATAPATH = options.datapath
@@ -130,13 +138,13 @@ program
     await (options.clean === true ? clean() : runAgent())
   })
 
-asking('status')
-  .description('what the agent of this host knows, does and has repaired')
-  .option('--all', 'of all hosts, however many lines it takes')
-  .option('--verbose', 'with ids, interfaces, uplinks, versions and counters')
-  .option('--ready', 'print nothing; exit 0 when the agent is ready for Docker')
+agentCommand('status')
+  .description('Show problems, networks and containers')
+  .option('--all', 'Show the containers of all hosts, and do not truncate lists')
+  .option('--verbose', 'Also show ids, interfaces, uplinks, versions and counters')
+  .option('--ready', 'Print nothing, and exit with status 0 if the agent is ready for Docker')
   .action(async (options: StatusOptions) => {
-    const status = await withAgent(options, askStatus)
+    const status = await withAgent(options, readStatus)
     if (options.ready === true) {
       if (!status.ready)
         throw new CommandError(`the agent is not ready: ${status.problems.join('; ')}`)
@@ -147,126 +155,131 @@ asking('status')
     else console.log(formatBrief(status, options.all))
   })
 
-asking('trace')
-  .description('whether one end reaches another, and why not; or what becomes of a packet')
-  .argument('[from]', 'a container, a port, its interface or its address; an address outside')
+agentCommand('trace')
+  .description('Check whether a source can reach a destination, and show the path')
+  .argument('[from]', 'Source: a container, port id, interface or IP address')
   .argument(
     '[to]',
-    'likewise, a service or a published port, and a port if you like: web:80, dns:53/udp, :8080',
+    'Destination: like the source, or a service or published port (web:80, dns:53/udp, :8080)',
   )
   .option(
     '--in <port>',
-    'port the packet comes in by: its id, the start of it, its interface, or its container',
+    'Trace a packet that enters at this port (id, id prefix, interface or container)',
   )
   .option(
     '--packet <packet>',
-    "'icmp A -> B', 'tcp A:port -> B:port', a flow key in Open vSwitch's notation, or a frame in hex",
+    "Specify that packet: 'icmp A -> B', 'tcp A:PORT -> B:PORT', an Open vSwitch flow key, or hex",
   )
-  .option('--list', 'trace requests, and how many packets they still want')
-  .option('--show <request>', 'what the packets of a trace request did: its id or name')
-  .addHelpText('after', '\nExample: midonet trace web db:5432')
+  .option('--list', 'List trace requests and the number of packets that each still captures')
+  .option('--show <request>', 'Show the packets captured by a trace request (id or name)')
+  .addHelpText('after', '\nExample:\n  midonet trace web db:5432')
   .action(async (from: string | undefined, to: string | undefined, options: TraceOptions) => {
-    const answer = await withAgent(options, (client) => askTrace(client, options, from, to))
-    if (options.json === true) printJson(answer)
-    else console.log(answer.text)
+    const response = await withAgent(options, (client) => requestTrace(client, options, from, to))
+    if (options.json === true) printJson(response)
+    else console.log(response.text)
   })
 
-asking('flows')
-  .description('who talks to whom on this host, and who was refused by what')
-  .option('--dropped', 'only what was refused, of the last days')
-  .option('--from <end>', 'a container, a service or an address')
-  .option('--to <end>', 'likewise')
-  .option('--port <port>', 'the port that was asked for')
-  .option('-f, --follow', 'goes on, with what comes')
+agentCommand('flows')
+  .description('List allowed and denied traffic on this host')
+  .option('--dropped', 'Show only denied traffic')
+  .option('--from <source>', 'Filter by source container, service or address')
+  .option('--to <destination>', 'Filter by destination container, service or address')
+  .option('--port <port>', 'Filter by destination port')
+  .option('-f, --follow', 'Keep printing new flows')
   .action(async (options: FlowsOptions) => {
     const path = pathOf(options)
     await withAgent(options, async (client) => {
       if (options.follow === true) await followFlows(client, path, options.json === true)
       else {
-        const answer = await readFlows(client, path)
-        if (options.json === true) printJson(answer)
-        else console.log(formatFlows(answer))
+        const response = await readFlows(client, path)
+        if (options.json === true) printJson(response)
+        else console.log(formatFlows(response, path !== pathOf({})))
       }
     })
   })
 
-asking('console')
-  .description('prints and opens the address of the console, for a browser')
-  .option('--port <port>', 'of the loopback; a free one without')
-  .option('--no-open', 'start no browser')
-  .action(async (options: Where & { port?: string; open: boolean; json?: boolean }) => {
-    const ask = (client: Client) => client.call('POST', '/console', { port: options.port })
-    const url = options.server ?? String(Object(await withAgent(options, ask)).url)
+agentCommand('console')
+  .description('Open the web console and print its URL')
+  .option('--port <port>', 'Listen on this local port (default: any free port)')
+  .option('--no-open', 'Do not start a browser')
+  .action(async (options: AgentOptions & { port?: string; open: boolean; json?: boolean }) => {
+    const open = (client: Client) => client.call('POST', '/console', { port: options.port })
+    const url = options.server ?? String(Object(await withAgent(options, open)).url)
     if (options.json === true) return printJson({ url })
     console.log(url)
     const { port } = new URL(url)
     if (options.open && (process.env.DISPLAY ?? process.env.WAYLAND_DISPLAY))
       spawn('xdg-open', [url], { stdio: 'ignore', detached: true })
-        .on('error', () =>
-          console.error('midonet: there is no xdg-open; open the address yourself'),
-        )
+        .on('error', () => console.error('midonet: cannot run xdg-open; open the URL in a browser'))
         .unref()
     else if (options.server === undefined)
-      console.error(`From another machine, first: ssh -L ${port}:127.0.0.1:${port} HOST`)
+      console.error(
+        `To connect from another computer, forward the port: ssh -L ${port}:127.0.0.1:${port} HOST`,
+      )
   })
 
-asking('doctor')
-  .description('tries what containers need: kernel, Docker, store, tunnels, a stream between two')
-  .action(async (options: Where & { readonly json?: boolean }) => {
-    const { examine, formatFindings } = await import('./doctor.js')
+agentCommand('doctor')
+  .description('Check the kernel, Docker, store, tunnels and connectivity')
+  .action(async (options: AgentOptions & { readonly json?: boolean }) => {
+    const { runChecks, formatFindings } = await import('./doctor.js')
     const findings = await withAgent(options, (client) =>
-      examine(client, { isHere: options.server === undefined }),
+      runChecks(client, { isHere: options.server === undefined }),
     )
     if (options.json === true) printJson(findings)
     else console.log(formatFindings(findings))
     if (findings.some(({ state }) => state === 'problem')) process.exitCode = 1
   })
 
-asking('repair')
-  .description('lets the agent remove what it holds back because so much is gone at once')
-  .option('--confirm [source]', 'what `midonet status` names, or all: it is gone for good')
-  .action(async (options: Where & { confirm?: string | true; json?: boolean }) => {
+agentCommand('repair')
+  .description('Confirm a large cleanup that the agent has paused')
+  .option(
+    '--confirm [source]',
+    'Allow the deletions for SOURCE (see midonet status), or all deletions',
+  )
+  .action(async (options: AgentOptions & { confirm?: string | true; json?: boolean }) => {
     const { confirm } = options
     if (confirm === undefined)
-      throw new CommandError('look at midonet status, then give --confirm SOURCE, or --confirm')
+      throw new CommandError(
+        'review the paused deletions in midonet status, then specify --confirm [SOURCE]',
+      )
     const body = confirm === true ? {} : { source: confirm }
-    const answer = await withAgent(options, (client) => client.call('POST', '/repair', body))
-    if (options.json === true) printJson(answer)
-    else console.log((answer as TraceAnswer).text)
+    const response = await withAgent(options, (client) => client.call('POST', '/repair', body))
+    if (options.json === true) printJson(response)
+    else console.log((response as TextResponse).text)
   })
 
-asking('dpctl')
-  .description('the flows and ports of this host, in the notation of Open vSwitch')
+agentCommand('dpctl')
+  .description('Inspect or change datapath flows and ports in Open vSwitch notation')
   .argument('<command>', dpctlCommands.join(', '))
   .argument(
     '[words...]',
-    'add-flow: FLOW ACTIONS; del-flow: FLOW; add-meter: METER; add-if: NAME[,type=vxlan]',
+    'Arguments (add-flow FLOW ACTIONS, del-flow FLOW, add-meter METER, add-if NAME[,type=vxlan])',
   )
-  .action(async (command: string, words: string[], options: Where & { json?: boolean }) => {
-    const answer = await withAgent(options, (client) =>
+  .action(async (command: string, words: string[], options: AgentOptions & { json?: boolean }) => {
+    const response = await withAgent(options, (client) =>
       client.call('POST', '/dpctl', { command, words }),
     )
-    const { text } = answer as TraceAnswer
+    const { text } = response as TextResponse
     if (options.json === true) printJson({ lines: text === '' ? [] : text.split('\n') })
     else if (text !== '') console.log(text)
   })
 
 program
   .command('cli')
-  .description('the topology in words: lists, makes and changes routers, bridges, ports, chains …')
+  .description('Create, list and change routers, bridges, ports and rules')
   .helpOption(false)
 
-asking('ctl')
-  .description('binds an interface of this host to a port of the topology')
-  .option('--bind-port <port...>', 'PORT INTERFACE: the port (its id) and what becomes it')
-  .option('--unbind-port <port>', 'gives the interface of the port back')
+agentCommand('ctl')
+  .description('Bind a host interface to a virtual port, or unbind it')
+  .option('--bind-port <port...>', 'Bind INTERFACE to PORT (arguments: PORT INTERFACE)')
+  .option('--unbind-port <port>', 'Unbind the interface from PORT')
   .action(
     async (
-      options: Where & { bindPort?: string[]; unbindPort?: string; readonly json?: boolean },
+      options: AgentOptions & { bindPort?: string[]; unbindPort?: string; readonly json?: boolean },
     ) => {
       const { bindPort, unbindPort } = options
       if ((bindPort === undefined) === (unbindPort === undefined))
-        throw new CommandError('ctl needs --bind-port PORT INTERFACE, or --unbind-port PORT')
+        throw new CommandError('specify either --bind-port PORT INTERFACE or --unbind-port PORT')
       const results = await withAgent(options, async (client) =>
         client.transact([
           unbindPort === undefined
@@ -278,22 +291,22 @@ asking('ctl')
     },
   )
 
-const host = program.command('host').description('the hosts that share the topology')
+const host = program.command('host').description('Inspect the hosts of the cluster')
 
-asking('list', host)
-  .description('each host: whether its agent runs, how many ports it has, its tunnel zones')
-  .action(async (options: Where & { readonly json?: boolean }) => {
-    const hosts = await withAgent(options, askHosts)
+agentCommand('list', host)
+  .description('List hosts with their agent state, port count and tunnel zones')
+  .action(async (options: AgentOptions & { readonly json?: boolean }) => {
+    const hosts = await withAgent(options, readHosts)
     if (options.json === true) printJson(hostRows(hosts))
     else console.log(formatHosts(hosts))
   })
 
-const store = program.command('store').description('a topology to a file, or to another store')
+const store = program.command('store').description('Export or import the topology')
 
 store
   .command('export')
-  .description('write the topology of the store to a file')
-  .argument('<file>', 'a new file, for its owner only')
+  .description('Write the topology to a file')
+  .argument('<file>', 'Output file, created with mode 0600 because it contains secrets')
   .action(async (file: string) => {
     const { exportTopology, writeTopology } = await import('./store.js')
     const settings = (await loadSettings()).readSettings(process.env)
@@ -302,20 +315,23 @@ store
 
 store
   .command('import')
-  .description('write the topology of a file or a store into an empty store')
-  .argument('<source>', 'a file of `store export`, leveldb:DIR or etcd://…')
-  .requiredOption('--to <url>', 'the store: etcd://h1:2379,h2:2379,h3:2379 or leveldb:DIR')
+  .description('Copy a topology from a file or a store into an empty store')
+  .argument('<source>', 'Source: an export file, leveldb:DIR or etcd://…')
+  .requiredOption(
+    '--to <url>',
+    'Import into this store: etcd://h1:2379,h2:2379,h3:2379 or leveldb:DIR',
+  )
   .action(async (source: string, { to }: { to: string }) => {
     const { importTopology } = await import('./store.js')
     const settings = (await loadSettings()).readSettings(process.env)
     const count = await importTopology(settings, source, to, topologyOf(source))
-    console.log(`${count} objects; set MIDONET_STORE=${to} and start the agent again`)
+    console.log(`imported ${count} objects; set MIDONET_STORE=${to} and restart the agent`)
   })
 
-asking('version')
-  .description('of this command, and of the agent that runs')
-  .action(async (options: Where & { readonly json?: boolean }) => {
-    const running = await withAgent(options, askStatus).then(
+agentCommand('version')
+  .description('Show the client and agent versions')
+  .action(async (options: AgentOptions & { readonly json?: boolean }) => {
+    const running = await withAgent(options, readStatus).then(
       (status) => status.version,
       () => undefined,
     )
@@ -325,50 +341,50 @@ asking('version')
 
 program
   .command('completion')
-  .description('what a shell needs to complete these commands: source <(midonet completion bash)')
+  .description('Print a shell completion script')
+  .addHelpText('after', '\nExample:\n  source <(midonet completion bash)')
   .argument('<shell>', shells.join(', '))
-  .argument('[words...]', 'what is typed so far, for the shell itself')
+  .argument('[words...]', 'Words to complete (used by the script)')
   .action(async (shell: string, words: string[]) => {
     if (shell !== 'words') console.log(completionScript(shell))
     else console.log((await withAgent({}, (client) => complete(program, words, client))).join('\n'))
   })
 
-async function askStatus(client: Client): Promise<Status> {
-  // The agent's own answer, of the same version.
+async function readStatus(client: Client): Promise<Status> {
   return (await client.call('GET', '/status')) as Status
 }
 
-/** Objects as the agent gives them. */
-async function askHosts(client: Client): Promise<HostsKnown> {
+/** Reads the topology objects for `midonet host list`. */
+async function readHosts(client: Client): Promise<HostObjects> {
   const list = (kind: string) => client.list(kind)
   const [hosts, zones, members, bindings, alive] = await Promise.all(
     ['host', 'tunnelZone', 'zoneMember', 'binding', 'hostAlive'].map(list),
   )
-  const known = { hosts, zones, members, bindings } as unknown as Omit<HostsKnown, 'alive'>
+  const known = { hosts, zones, members, bindings } as unknown as Omit<HostObjects, 'alive'>
   return { ...known, alive: new Set(alive?.map(({ id }) => id)) }
 }
 
-/** From the agent that has the store open, if it is that one. */
+/** Returns a function that exports the store at `url` through the agent, which must have that store open. */
 function topologyOf(url: string): () => Promise<string> {
   return () =>
     withAgent({}, async (client) => {
-      const status = await askStatus(client)
+      const status = await readStatus(client)
       if (status.store.url !== url)
-        throw new CommandError(`another process has ${url} open; stop it first`)
-      return ((await client.call('GET', '/topology')) as TraceAnswer).text
+        throw new CommandError(`the store ${url} is locked by another process; stop that process`)
+      return ((await client.call('GET', '/topology')) as TextResponse).text
     })
 }
 
 async function binding(client: Client, words: readonly string[] = []) {
   const [port, name, ...rest] = words
   if (port === undefined || name === undefined || rest.length > 0)
-    throw new CommandError('ctl --bind-port needs PORT and INTERFACE')
-  const { host } = await askStatus(client)
+    throw new CommandError('--bind-port requires two arguments: PORT INTERFACE')
+  const { host } = await readStatus(client)
   const value = { id: port, host: host.id, interface: name }
   return { op: 'create', kind: 'binding', id: port, value } as const
 }
 
-/** Runs the command of `process.argv`; resolves with the exit status. */
+/** Runs the command in `process.argv` and returns the exit status. */
 export async function runCommand(agent: LoadAgent): Promise<number> {
   loadAgent = agent
   try {

@@ -1,7 +1,7 @@
 /**
- * What `midonet status` prints: on a terminal of 80 columns and 24 lines what is wrong, with what to do,
- * else that all is well; then what runs here. `--all` tells of all hosts and cuts nothing off,
- * `--verbose` prints all that the agent knows (status.ts).
+ * The default output of `midonet status`, sized for an 80x24 terminal: problems first, then the local
+ * networks and containers. `--all` includes all hosts and truncates nothing. agent/status/status.ts formats
+ * `--verbose`.
  */
 import {
   duration,
@@ -17,7 +17,7 @@ import {
 
 const limits = { lines: 22, networks: 5, switches: 3, cell: 24, line: 80 } as const
 
-/** For people; `isAll` for all hosts, and however long it gets. */
+/** Formats the status. `isAll` includes all hosts and disables truncation. */
 export function formatBrief(status: Status, isAll = false): string {
   const { host, datapath, store, repairs } = status
   const problems = [...status.problems, ...deadTunnels(status)]
@@ -25,17 +25,17 @@ export function formatBrief(status: Status, isAll = false): string {
   const networks = isAll ? status.networks : networksHere(status, endpoints)
   const [kept] = store.url.split(':')
   const head = [
-    `${host.name}: ${wellOf(status.ready, problems.length)}`,
+    `${host.name}: ${summaryOf(status.ready, problems.length)}`,
     ...problems.map((problem) => `PROBLEM ${problem}`),
     `midonet ${status.version}, up ${duration(status.upS)}, datapath ${datapath.kind}, store ${kept}`,
     ...formatFastPath(status),
   ]
   const networkTable = table(
-    ['NETWORK', 'SUBNET', 'WAY OUT', 'CONTAINERS'],
-    networkRows(networks).map(([name = '', subnets = '', , , wayOut = '', count = '']) => [
-      cut(name),
+    ['NETWORK', 'SUBNET', 'EGRESS', 'CONTAINERS'],
+    networkRows(networks).map(([name = '', subnets = '', , , egress = '', count = '']) => [
+      truncate(name),
       subnets,
-      wayOut,
+      egress,
       count,
     ]),
   )
@@ -45,8 +45,8 @@ export function formatBrief(status: Status, isAll = false): string {
       ? []
       : [
           '',
-          `${repairs.length} repaired; the last, at ${last.time.slice(11, 19)} UTC:`,
-          `  ${isAll ? last.what : cut(last.what, limits.line - 2)}`,
+          `Repairs: ${repairs.length}. The latest was at ${last.time.slice(11, 19)} UTC:`,
+          `  ${isAll ? last.what : truncate(last.what, limits.line - 2)}`,
         ]
   const shown = isAll ? networkTable : shorten(networkTable, limits.networks + 1, 'networks')
   const switches = formatVteps(status.vteps)
@@ -68,7 +68,7 @@ export function formatBrief(status: Status, isAll = false): string {
   ].join('\n')
 }
 
-/** Those of this host's Docker and of all hosts, with the containers that are here. */
+/** Returns the local and the cluster-wide networks, each with its number of local containers. */
 function networksHere(
   { networks, host }: Status,
   endpoints: readonly EndpointStatus[],
@@ -81,9 +81,9 @@ function networksHere(
     })
 }
 
-function wellOf(isReady: boolean, problems: number): string {
+function summaryOf(isReady: boolean, problems: number): string {
   if (problems > 0) return problems === 1 ? '1 problem' : `${problems} problems`
-  return isReady ? 'all well' : 'the agent is not ready yet'
+  return isReady ? 'no problems' : 'the agent is not ready yet'
 }
 
 function deadTunnels({ forwarding }: Status): readonly string[] {
@@ -92,12 +92,12 @@ function deadTunnels({ forwarding }: Status): readonly string[] {
   )
 }
 
-/** Columns that nobody has anything in are left out. */
+/** Formats the containers as a table without empty columns. */
 function tableOf(endpoints: readonly EndpointStatus[], isAll: boolean): readonly string[] {
   const columns: readonly (readonly [string, (endpoint: EndpointStatus) => string])[] = [
-    ['CONTAINER', ({ container, id }) => cut(container ?? id.slice(0, 12))],
-    ['HOST', ({ host }) => (isAll ? cut(host) : '')],
-    ['NETWORK', ({ network }) => cut(network)],
+    ['CONTAINER', ({ container, id }) => truncate(container ?? id.slice(0, 12))],
+    ['HOST', ({ host }) => (isAll ? truncate(host) : '')],
+    ['NETWORK', ({ network }) => truncate(network)],
     ['ADDRESS', ({ address, mac }) => address?.split('/')[0] ?? mac],
     ['PUBLISHED', ({ published }) => published.map(shortPort).join(' ')],
     ['GROUPS', ({ groups }) => groups.join(',')],
@@ -109,17 +109,17 @@ function tableOf(endpoints: readonly EndpointStatus[], isAll: boolean): readonly
   )
 }
 
-/** `8080->80/tcp` of `0.0.0.0:8080->80/tcp`. */
+/** Shortens `0.0.0.0:8080->80/tcp` to `8080->80/tcp`. */
 function shortPort(published: string): string {
   return published.replace(/^(0\.0\.0\.0|\[?::\]?):/, '')
 }
 
-function cut(text: string, most: number = limits.cell): string {
+function truncate(text: string, most: number = limits.cell): string {
   return text.length > most ? `${text.slice(0, most - 1)}…` : text
 }
 
 function shorten(lines: readonly string[], most: number, what: string): readonly string[] {
   if (lines.length <= most) return lines
   const kept = lines.slice(0, most - 1)
-  return [...kept, `… and ${lines.length - kept.length} more ${what}: midonet status --all`]
+  return [...kept, `… and ${lines.length - kept.length} more ${what}; see midonet status --all`]
 }

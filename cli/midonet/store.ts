@@ -1,4 +1,4 @@
-/** `midonet store export` and `import`: a topology to a file, or from one store to another. */
+/** `midonet store export` and `midonet store import`. */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { etcdAccessOf, openHostStore } from '../../agent/host/host.ts'
 import type { Settings } from '../../agent/settings.ts'
@@ -9,11 +9,14 @@ import { importToEtcd } from '../../topology/store/etcd/import.ts'
 import { endpointsOf } from '../../topology/store/etcd/open.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 
-/** Asks the agent that runs here for its topology as text. */
-export type AskAgent = () => Promise<string>
+/** Requests an export from the local agent. */
+export type ExportFromAgent = () => Promise<string>
 
-/** The topology of the settings' store; from the agent, when it has the store open. */
-export async function exportTopology(settings: Settings, ask: AskAgent): Promise<string> {
+/** Exports the configured store. If the agent has locked the store, the agent performs the export. */
+export async function exportTopology(
+  settings: Settings,
+  fromAgent: ExportFromAgent,
+): Promise<string> {
   try {
     const store = await openHostStore(settings, undefined)
     try {
@@ -22,26 +25,26 @@ export async function exportTopology(settings: Settings, ask: AskAgent): Promise
       await store.close()
     }
   } catch (error) {
-    if (error instanceof StoreError && error.code === 'LOCKED') return ask()
+    if (error instanceof StoreError && error.code === 'LOCKED') return fromAgent()
     throw error
   }
 }
 
-/** Writes it to a file that only its owner can read. */
+/** Writes an export to a file that only its owner can read. */
 export function writeTopology(file: string, text: string): void {
   writeFileSync(file, text, { mode: 0o600 })
 }
 
-/** From a file, or a store's URL, into the store `to`. Returns how many objects. */
+/** Imports a file or a store URL into the store `to`, and returns the number of objects. */
 export async function importTopology(
   settings: Settings,
   from: string,
   to: string,
-  ask: AskAgent,
+  fromAgent: ExportFromAgent,
 ): Promise<number> {
   const isStore = /^(leveldb|etcd):/.test(from)
   const text = isStore
-    ? await exportTopology({ ...settings, store: from }, ask)
+    ? await exportTopology({ ...settings, store: from }, fromAgent)
     : decodeText(readFileSync(from))
   if (to.startsWith('etcd:')) return importAtEtcd(settings, to, text)
   const store = await openHostStore({ ...settings, store: to }, undefined)

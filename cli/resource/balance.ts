@@ -1,4 +1,4 @@
-/** Load balancers: what they listen on, and the servers behind. */
+/** The CLI collections for load balancers, pools, members, VIPs and health monitors. */
 import { type Collection, readOnly, stored } from './collection.ts'
 import { choice, type Field, field, number, readChoice, reference, state } from './field.ts'
 
@@ -22,14 +22,15 @@ const pool = stored({
     name,
     reference('load-balancer', 'loadBalancer', 'load-balancer', { readOnly: true }),
     reference('health-monitor', 'healthMonitor', 'health-monitor'),
-    // There is one method, and each VIP has its protocol: for those who type them.
+    // These two attributes exist for compatibility. Only one method is supported, and each VIP has a
+    // protocol.
     only('lb-method', 'ROUND_ROBIN'),
     only('protocol', 'TCP'),
     state,
   ],
 })
 
-/** An attribute with one value that is not kept. */
+/** Creates an attribute that accepts a single value and is not stored. */
 function only(attribute: string, value: string): Field {
   return {
     name: attribute,
@@ -100,20 +101,21 @@ const healthMonitor = stored({
   ],
 })
 
-/** What is found below something else as well. */
+/** A read-only view of the VIPs under their load balancer. */
 const vipOfBalancer: Collection = {
   ...readOnly(vip),
   parent: 'load-balancer',
-  isElsewhere: true,
+  isView: true,
   list: (client, above) => client.list('vip', above && { loadBalancer: above.id }),
 }
 const poolOfMonitor: Collection = {
   ...readOnly(pool),
   parent: 'health-monitor',
-  isElsewhere: true,
+  isView: true,
   list: (client, above) => client.list('balancerPool', above && { healthMonitor: above.id }),
 }
 
+/** The load balancing collections. */
 export const balancing: readonly Collection[] = [
   loadBalancer,
   pool,

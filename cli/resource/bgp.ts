@@ -1,4 +1,4 @@
-/** BGP of routers: peers, and the networks told to them. */
+/** The CLI collections for a router's BGP peers and advertised networks. */
 import { type Collection, stored } from './collection.ts'
 import { field, flag, number } from './field.ts'
 
@@ -13,7 +13,7 @@ const peer = stored({
     number('keep-alive', 'keepAlive'),
     number('hold-time', 'holdTime'),
     number('connect-retry', 'connectRetry'),
-    // The API takes it and tells only that there is one.
+    // The API accepts the password but only returns a placeholder.
     field('password', 'password'),
     flag('bfd', 'bfd'),
   ],
@@ -27,4 +27,5 @@ const network = stored({
   fields: [field('net', 'prefix')],
 })
 
+/** The BGP collections. */
 export const bgp: readonly Collection[] = [peer, network]

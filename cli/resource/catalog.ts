@@ -1,9 +1,9 @@
-/** All collections, and how they hang together. */
+/** The catalog of all CLI collections and their hierarchy. */
 import { balancing } from './balance.ts'
 import { bgp } from './bgp.ts'
 import type { Collection } from './collection.ts'
 import { devices } from './device.ts'
-import { dockers } from './docker.ts'
+import { dockerObjects } from './docker.ts'
 import { hosts } from './host.ts'
 import { mirrors } from './mirror.ts'
 import { policy } from './policy.ts'
@@ -11,6 +11,7 @@ import { routes } from './route.ts'
 import { services } from './service.ts'
 import { vteps } from './vtep.ts'
 
+/** All collections. */
 export const catalog: readonly Collection[] = [
   ...devices,
   ...routes,
@@ -21,20 +22,20 @@ export const catalog: readonly Collection[] = [
   ...mirrors,
   ...hosts,
   ...vteps,
-  ...dockers,
+  ...dockerObjects,
 ]
 
-/** What may stand below an object of `parent`, or at the top. */
+/** Returns the child collections of `parent`, or the top-level collections if it is undefined. */
 export function childrenOf(parent: string | undefined): readonly Collection[] {
   return catalog.filter((one) => one.parent === parent)
 }
 
-/** The collection of a name below `parent`, else at the top when `parent` is undefined. */
+/** Finds a collection by name under `parent`, or at the top level if `parent` is undefined. */
 export function findCollection(name: string, parent: string | undefined): Collection | undefined {
   return catalog.find((one) => one.name === name && one.parent === parent)
 }
 
-/** The collection that objects of a name are looked for in when nothing says below what. */
+/** Finds a collection by name under any parent. A top-level collection is preferred. */
 export function anyCollection(name: string): Collection | undefined {
   return findCollection(name, undefined) ?? catalog.find((one) => one.name === name)
 }

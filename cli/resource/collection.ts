@@ -1,56 +1,59 @@
 /**
- * What can be typed: collections of objects, each with attributes in words, and how both are kept
- * in the topology. Most collections are a kind of object; some are a list inside one.
+ * CLI collections, which map the object types and attributes of `midonet cli` to the topology. Most
+ * collections correspond to a kind of topology object. Some correspond to a list inside an object.
  */
 import { randomUUID } from 'node:crypto'
 import type { Change, Client, Item } from '../client.ts'
 import { type Attribute, type Field, isObject, textOf, type Value } from './field.ts'
 
+/** The attribute values of a command, by attribute name. */
 export type Values = ReadonlyMap<string, Value>
 
+/** An object type of the CLI and its operations. A missing operation is not supported. */
 export interface Collection {
   readonly name: string
-  /** `router` gives `router0`, `router1`. Undefined for what is named by its attributes. */
+  /** The alias prefix: `router` yields `router0` and `router1`. Without it, attributes identify an object. */
   readonly alias: string | undefined
-  /** The collection it is found under; undefined at the top. */
+  /** The name of the parent collection, or undefined at the top level. */
   readonly parent: string | undefined
-  /** What its objects are in the topology, where they are objects of their own. */
+  /** The topology kind, if the items are separate topology objects. */
   readonly kind?: string
   readonly attributes: readonly Attribute[]
-  /** What is listed here has its place, and so its alias, below another parent. */
-  readonly isElsewhere?: boolean
-  /** Listed by its attributes alone, as the original does. */
+  /** True for a view of objects that belong to another parent and get their aliases there. */
+  readonly isView?: boolean
+  /** True if a list line has only the attributes, as in Midokura's midonet-cli. */
   readonly isBare?: boolean
   list(client: Client, parent: Item | undefined): Promise<readonly Item[]>
-  /** One object by its id, without reading all. */
+  /** Finds one object by id without listing the collection. */
   find?(client: Client, id: string): Promise<Item | undefined>
-  /** The id of the object it is found under. */
+  /** Returns the id of the object's parent. */
   parentOf?(item: Item): string | undefined
-  /** What an attribute of an object is, with ids; undefined is not shown. */
+  /** Returns an attribute as text, with references as ids. An undefined attribute is not printed. */
   read(item: Item, name: string): string | undefined
   create?(client: Client, parent: Item | undefined, values: Values): Promise<Item>
   set?(client: Client, item: Item, values: Values): Promise<void>
   remove?(client: Client, item: Item, parent: Item | undefined): Promise<void>
 }
 
+/** The definition of a collection that corresponds to a topology kind. */
 export interface StoredSettings {
   readonly name: string
   readonly alias: string | undefined
   readonly kind: string
   readonly parent?: { readonly collection: string; readonly field: string }
-  /** Fields of a new object besides what is typed; also what tells it from others of the kind. */
+  /** Constant fields, which are set on new objects and distinguish them from others of the same kind. */
   readonly fixed?: Readonly<Record<string, string>>
   readonly defaults?: (parent: Item | undefined) => Readonly<Record<string, unknown>>
   readonly fields: readonly Field[]
-  /** Fields that several attributes make together. */
+  /** Computes the fields that depend on several attributes. */
   readonly combine?: (item: Item | undefined, values: Values) => Readonly<Record<string, unknown>>
-  /** Changes of other objects that go along with one of this. */
-  readonly along?: (
+  /** Returns the changes to other objects that must be in the same transaction. */
+  readonly relatedChanges?: (
     client: Client,
     item: Item | undefined,
     object: Readonly<Record<string, unknown>>,
   ) => Promise<readonly Change[]>
-  /** Takes out of an object what is kept in others: `own` is left. */
+  /** Separates the attributes that are stored in other objects. */
   readonly split?: (
     client: Client,
     kind: string,
@@ -59,12 +62,13 @@ export interface StoredSettings {
   ) => Promise<Split>
 }
 
+/** A change divided into the object's own fields and the changes to other objects. */
 export interface Split {
   readonly own: Readonly<Record<string, unknown>>
   readonly others: readonly Change[]
 }
 
-/** A collection whose objects are a kind of the topology's. */
+/** Creates a collection that corresponds to a topology kind. */
 export function stored(settings: StoredSettings): Collection {
   const { name, alias, kind, parent, fixed = {}, fields } = settings
   const byName = new Map(fields.map((field) => [field.name, field]))
@@ -82,31 +86,34 @@ export function stored(settings: StoredSettings): Collection {
     kind,
     parent: parent?.collection,
     attributes: fields,
-    list: (client, above) =>
-      client.list(kind, { ...fixed, ...(parent && above && { [parent.field]: above.id }) }),
+    list: (client, parentItem) =>
+      client.list(kind, {
+        ...fixed,
+        ...(parent && parentItem && { [parent.field]: parentItem.id }),
+      }),
     find: (client, id) => client.find(kind, id),
     parentOf: (item) => (parent === undefined ? undefined : textOf(item[parent.field])),
     read: (item, attribute) => byName.get(attribute)?.read(item),
-    async create(client, above, values) {
+    async create(client, parentItem, values) {
       const patch = patchOf(undefined, values)
       const object = merge(
         {
           id: randomUUID(),
           ...fixed,
-          ...settings.defaults?.(above),
-          ...(parent && above && { [parent.field]: above.id }),
+          ...settings.defaults?.(parentItem),
+          ...(parent && parentItem && { [parent.field]: parentItem.id }),
         },
         patch,
       )
-      const along = (await settings.along?.(client, undefined, object)) ?? []
+      const along = (await settings.relatedChanges?.(client, undefined, object)) ?? []
       const { own, others } = await split(client, String(object.id), object)
       const value = withoutNull(own)
-      const [made] = await client.transact([{ op: 'create', kind, value }, ...along, ...others])
-      return made ?? { id: String(object.id) }
+      const [created] = await client.transact([{ op: 'create', kind, value }, ...along, ...others])
+      return created ?? { id: String(object.id) }
     },
     async set(client, item, values) {
       const patch = patchOf(item, values)
-      const along = (await settings.along?.(client, item, patch)) ?? []
+      const along = (await settings.relatedChanges?.(client, item, patch)) ?? []
       const { own, others } = await split(client, item.id, patch)
       const { id } = item
       const change = { op: 'patch', kind, id, value: own } as const
@@ -118,13 +125,13 @@ export function stored(settings: StoredSettings): Collection {
   }
 }
 
-/** What is listed and shown, but kept by the agents alone. */
+/** Returns a read-only version of a collection, for objects that the agents manage. */
 export function readOnly(collection: Collection): Collection {
   const { create: _, set: __, remove: ___, ...rest } = collection
   return { ...rest, attributes: rest.attributes.map((one) => ({ ...one, readOnly: true })) }
 }
 
-/** Objects within objects merge, all else replaces; nulls stay, for a merge patch. */
+/** Merges nested objects and replaces other values. Nulls are preserved, so the result can be a merge patch. */
 export function merge(
   a: Readonly<Record<string, unknown>>,
   b: Readonly<Record<string, unknown>>,

@@ -1,4 +1,4 @@
-/** What a rule asks of a packet, as attributes; `!` before a value turns one over. */
+/** The CLI attributes of a rule condition. A `!` before a value negates the match. */
 import type { Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { at, type Field, isObject, nest, readChoice, readNumber, type Value } from './field.ts'
@@ -42,7 +42,7 @@ const ports: Codec = {
   },
 }
 
-/** A host's address stands for the network of it alone. */
+/** An address without a prefix length means a host prefix. */
 const network: Codec = {
   decode: String,
   encode: (text) => (text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`),
@@ -64,7 +64,7 @@ const vlan: Codec = {
   encode: (text, name) => (text === 'none' ? text : readNumber(name, text)),
 }
 
-/** An attribute that is one `{ is, not }` of the condition at `path`. */
+/** Creates an attribute for the `{ is, not }` match at `path`. */
 function match(
   name: string,
   path: string,
@@ -88,7 +88,7 @@ function match(
   }
 }
 
-/** `hw-src` and its mask are one field of the condition. */
+/** Creates the two attributes, such as `hw-src` and `hw-src-mask`, of one MAC address match. */
 function macs(name: string, path: string): readonly Field[] {
   return [
     {
@@ -112,7 +112,7 @@ function macs(name: string, path: string): readonly Field[] {
   ]
 }
 
-/** `ffff.ff00.0000`, as the original has it, is `ff:ff:ff:00:00:00`. */
+/** Converts Midokura's mask notation `ffff.ff00.0000` to `ff:ff:ff:00:00:00`. */
 function spellMask(text: string): string {
   if (!/^[0-9a-f]{4}(\.[0-9a-f]{4}){2}$/i.test(text)) return text
   return text.replaceAll('.', '').match(/../g)?.join(':') ?? text
@@ -131,7 +131,7 @@ const traversed: Codec = {
   },
 }
 
-/** The attributes of a condition that stands in field `within` of an object. */
+/** Returns the attributes of the condition that is stored in the field `within`. */
 export function conditionFields(within: string): readonly Field[] {
   const path = (name: string) => `${within}.${name}`
   const group = { refers: 'ip-address-group' }

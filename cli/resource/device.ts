@@ -1,11 +1,17 @@
-/** Routers, bridges, their ports and routes. */
+/** The CLI collections for routers, bridges and their ports. */
 import { randomBytes } from 'node:crypto'
 import type { Change, Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { type Collection, stored, type Values } from './collection.ts'
 import { withDockerNames } from './docker-names.ts'
 import { type Field, field, number, reference, references, state, textOf } from './field.ts'
-import { balancer, deviceMirrors, portMirrors, splitNaming, withNaming } from './mirrored.ts'
+import {
+  balancer,
+  deviceMirrors,
+  portMirrors,
+  splitBackReferences,
+  withBackReferences,
+} from './mirrored.ts'
 
 const name = field('name', 'name')
 const filters = [
@@ -14,10 +20,10 @@ const filters = [
 ]
 
 const qosPolicy = reference('qos-policy', 'qosPolicy', 'qos-policy')
-/** Of what leaves by the port, or by the ports of the bridge; bytes of an IP packet. */
+/** The largest IP packet that may leave the port or the bridge's ports. */
 const mtu = number('mtu', 'mtu')
 
-/** Docker's name of the network that it was made for. */
+/** The name of the Docker network that the device was created for. */
 const network: Field = {
   name: 'network',
   readOnly: true,
@@ -33,36 +39,36 @@ function device(kind: string, fields: readonly Field[]): Collection {
     alias: kind,
     kind,
     defaults: () => ({ adminUp: true }),
-    split: splitNaming,
+    split: splitBackReferences,
     fields: [name, state, ...filters, ...fields, ...deviceMirrors, network],
   })
-  const whole = {
+  const complete = {
     ...devices,
     list: async (client: Client, parent: Item | undefined) =>
-      withNaming(client, await devices.list(client, parent)),
+      withBackReferences(client, await devices.list(client, parent)),
     async find(client: Client, id: string) {
       const found = await client.find(kind, id)
-      return found && (await withNaming(client, [found]))[0]
+      return found && (await withBackReferences(client, [found]))[0]
     },
   }
-  return withDockerNames(whole, 'network')
+  return withDockerNames(complete, 'network')
 }
 
-/** Set by the list of ports: whether an interface of a host is bound to it. */
+/** Whether a host interface is bound to the port. Only `list` sets this field. */
 const plugged: Field = {
   name: 'plugged',
   readOnly: true,
   read: (item) => (item.plugged === undefined ? undefined : item.plugged === true ? 'yes' : 'no'),
 }
 
-/** Set by the list of ports: Docker's name for what is behind it. */
+/** The name of the container behind the port. Only `list` sets this field. */
 const container: Field = {
   name: 'container',
   readOnly: true,
   read: (item) => (item.plugged === true ? textOf(item.container) : undefined),
 }
 
-/** Set by the list of ports: whether the interface is in its host's datapath. */
+/** Whether the interface is attached to its host's datapath. Only `list` sets this field. */
 const active: Field = {
   name: 'active',
   readOnly: true,
@@ -77,7 +83,7 @@ const linksOfPorts = [
   ...portMirrors,
 ]
 
-/** `address A net N` for one, `addresses C,C` for several; both are taken. */
+/** A single address is printed as `address A net N`, and several as `addresses C,C`. Both forms are accepted. */
 const addresses: readonly Field[] = [
   {
     name: 'address',
@@ -123,7 +129,7 @@ const bridgePort = portCollection({
 
 const kindOf = (port: Item) => (port.kind === 'router' ? 'router' : 'bridge')
 
-/** All ports, of whatever device. */
+/** The ports of all devices. */
 const anyPort: Collection = {
   ...portCollection({
     fields: [
@@ -143,8 +149,8 @@ function portCollection(
     name: 'port',
     alias: 'port',
     kind: 'port',
-    along: linkAlong,
-    split: splitNaming,
+    relatedChanges: relinkPeers,
+    split: splitBackReferences,
     ...settings,
   })
   const { create: _, ...others } = ports
@@ -152,7 +158,7 @@ function portCollection(
     ...(settings.parent === undefined ? others : ports),
     async find(client, id) {
       const found = await client.find('port', id)
-      return found && (await withNaming(client, [found]))[0]
+      return found && (await withBackReferences(client, [found]))[0]
     },
     async list(client, parent) {
       const [items, bindings, actives, names] = await Promise.all([
@@ -163,7 +169,7 @@ function portCollection(
       ])
       const bound = new Set(bindings.map(({ id }) => id))
       const active = new Set(actives.map(({ id }) => id))
-      return (await withNaming(client, items)).map((item) => ({
+      return (await withBackReferences(client, items)).map((item) => ({
         ...item,
         plugged: bound.has(item.id),
         active: active.has(item.id),
@@ -173,8 +179,8 @@ function portCollection(
   }
 }
 
-/** A link names both of its ports: the other one is changed with this one. */
-async function linkAlong(
+/** Updates the old and the new peer port, because both ends of a link refer to each other. */
+async function relinkPeers(
   client: Client,
   item: Item | undefined,
   object: Readonly<Record<string, unknown>>,
@@ -201,9 +207,9 @@ function combineAddresses(
   const [one, within] = [values.get('address'), values.get('net')]
   if (all !== undefined) return byFamily(all.text?.split(',') ?? [])
   if (one === undefined && within === undefined) return {}
-  const [standing = ''] = addressesOf(item ?? { id: '' })
-  const host = one === undefined ? standing.split('/')[0] : one.text
-  const network = within === undefined ? networkOf(standing) : within.text
+  const [current = ''] = addressesOf(item ?? { id: '' })
+  const host = one === undefined ? current.split('/')[0] : one.text
+  const network = within === undefined ? networkOf(current) : within.text
   if (host === undefined || host === '') return byFamily([])
   if (host.includes('/')) return byFamily([host])
   const length = /\/(\d+)$/.exec(network ?? '')?.[1]
@@ -212,7 +218,7 @@ function combineAddresses(
   return byFamily([`${host}/${length}`])
 }
 
-/** Addresses of IPv4 and of IPv6 are two fields of a port. */
+/** Sorts addresses into the port's IPv4 and IPv6 fields. */
 function byFamily(all: readonly string[]): Readonly<Record<string, unknown>> {
   const ipv6 = all.filter((cidr) => cidr.includes(':'))
   return {
@@ -229,7 +235,7 @@ function isSingle(item: Item): boolean {
   return addressesOf(item).length === 1
 }
 
-/** The network of an IPv4 address with its length; of IPv6 the address as it stands. */
+/** Returns the network of an IPv4 CIDR. An IPv6 CIDR is returned unchanged. */
 function networkOf(cidr: string | undefined): string | undefined {
   const found = /^(\d+)\.(\d+)\.(\d+)\.(\d+)\/(\d+)$/.exec(cidr ?? '')
   if (found === null) return cidr
@@ -242,10 +248,11 @@ function networkOf(cidr: string | undefined): string | undefined {
   return `${masked.join('.')}/${length}`
 }
 
-/** One of our own: locally administered, of one station. */
+/** Generates a locally administered unicast MAC address. */
 function randomMac(): string {
   const bytes = [2, ...randomBytes(5)]
   return bytes.map((byte) => byte.toString(16).padStart(2, '0')).join(':')
 }
 
+/** The device and port collections. */
 export const devices: readonly Collection[] = [router, bridge, anyPort, routerPort, bridgePort]

@@ -1,8 +1,8 @@
-/** What Docker calls things: its networks, and the containers behind ports. */
+/** Docker's network and container names as CLI attributes. */
 import type { Client, Item } from '../client.ts'
 import type { Collection } from './collection.ts'
 
-/** The collection with Docker's names in a field of its objects. */
+/** Wraps a collection so that `field` of each item contains its Docker name. */
 export function withDockerNames(collection: Collection, field: string): Collection {
   const named = async (client: Client, items: readonly Item[]) => {
     const names = items.length === 0 ? {} : await client.names()

@@ -1,4 +1,4 @@
-/** What Docker's side keeps in the topology: to be looked at, Docker and the agents change it. */
+/** The read-only CLI collections for the objects that Docker and the agents manage. */
 
 import { type Collection, readOnly, stored } from './collection.ts'
 import { withDockerNames } from './docker-names.ts'
@@ -7,13 +7,14 @@ import { type Field, field, number, reference } from './field.ts'
 const host = reference('host', 'host', 'host')
 const router = reference('router', 'router', 'router')
 
-function kept(name: string, kind: string, fields: readonly Field[]): Collection {
+function managed(name: string, kind: string, fields: readonly Field[]): Collection {
   return readOnly(stored({ name, alias: name, kind, fields }))
 }
 
-export const dockers: readonly Collection[] = [
+/** The Docker collections. */
+export const dockerObjects: readonly Collection[] = [
   withDockerNames(
-    kept('network', 'network', [
+    managed('network', 'network', [
       reference('bridge', 'bridge', 'bridge'),
       router,
       field('gateway-mode', 'gatewayMode'),
@@ -25,7 +26,7 @@ export const dockers: readonly Collection[] = [
     'name',
   ),
   withDockerNames(
-    kept('endpoint', 'endpoint', [
+    managed('endpoint', 'endpoint', [
       reference('network', 'network', 'network'),
       host,
       field('mac', 'mac'),
@@ -36,20 +37,20 @@ export const dockers: readonly Collection[] = [
     ]),
     'container',
   ),
-  kept('uplink', 'uplink', [
+  managed('uplink', 'uplink', [
     router,
     host,
     field('interface', 'interface'),
     field('address', 'hostAddress'),
     field('mac', 'hostMac'),
   ]),
-  kept('address-pool', 'pool', [
+  managed('address-pool', 'pool', [
     field('space', 'space'),
     field('subnet', 'subnet'),
     field('range', 'range'),
     number('references', 'references'),
   ]),
-  kept('address', 'address', [
+  managed('address', 'address', [
     reference('pool', 'pool', 'address-pool'),
     field('address', 'address'),
     field('gateway', 'gateway'),

@@ -1,42 +1,43 @@
-/** Attributes that are one field of an object: text both ways. */
+/** CLI attributes that correspond to one field of an object, with their conversions to and from text. */
 import type { Item } from '../client.ts'
 import { CliError } from '../error.ts'
 
-/** A value as typed; `text` undefined clears. References are ids already. */
+/** A value from the command line. References are already resolved to ids. An undefined `text` clears the field. */
 export interface Value {
   readonly text: string | undefined
-  /** Typed with `!` before it. */
+  /** True if the value was prefixed with `!`. */
   readonly not: boolean
 }
 
-/** An attribute as far as typing and printing need to know it. */
+/** The properties of an attribute that the parser and the printer need. */
 export interface Attribute {
   readonly name: string
   readonly readOnly?: boolean
-  /** Not shown in lists. */
+  /** True if lists omit the attribute. */
   readonly hidden?: boolean
-  /** Shown by another attribute; taken for those who know the name. */
+  /** True for an alternative spelling, which is accepted but printed as another attribute. */
   readonly synonym?: boolean
   readonly invertible?: boolean
-  /** What it may be, for completion. */
+  /** The allowed values, for completion. */
   readonly values?: readonly string[]
-  /** The collection whose objects it names; several with commas between. */
+  /** The collection that the value refers to. Several references are separated by commas. */
   readonly refers?: string
-  /** The same, where that depends on the object which names it. */
+  /** Like `refers`, for a reference whose collection depends on the object. */
   readonly refersOf?: (item: Item) => string
-  /** The collections of which it names one object; as text it is `COLLECTION:ID`. */
+  /** The collections that the value may refer to. The text form is `COLLECTION:ID`. */
   readonly refersToOneOf?: readonly string[]
 }
 
+/** An attribute that can be read from an object and optionally written. */
 export interface Field extends Attribute {
   read(item: Item): string | undefined
-  /** The merge patch that a typed value stands for. @throws CliError code `SYNTAX` */
+  /** Returns the merge patch that sets the value. @throws CliError code `SYNTAX` */
   write?(value: Value, item: Item | undefined): Readonly<Record<string, unknown>>
 }
 
 type Extra = Omit<Attribute, 'name'>
 
-/** A field with its own way from text to value and back. */
+/** Creates an attribute for the field at `path`, with optional conversions. */
 export function field(
   name: string,
   path: string,
@@ -57,7 +58,7 @@ export function field(
   }
 }
 
-/** A reference to an object of a collection, kept as its id. */
+/** Creates an attribute that stores the id of an object in another collection. */
 export function reference(
   name: string,
   path: string,
@@ -67,7 +68,7 @@ export function reference(
   return field(name, path, { refers: collection, ...extra })
 }
 
-/** References with commas between. */
+/** Creates an attribute for a comma-separated list of references. */
 export function references(name: string, path: string, collection: string): Field {
   return field(name, path, {
     refers: collection,
@@ -76,10 +77,12 @@ export function references(name: string, path: string, collection: string): Fiel
   })
 }
 
+/** Creates an attribute for a non-negative integer. */
 export function number(name: string, path: string, extra: Extra = {}): Field {
   return field(name, path, { encode: (text) => readNumber(name, text), ...extra })
 }
 
+/** Creates an attribute that is `true` or `false`. */
 export function flag(name: string, path: string, extra: Extra = {}): Field {
   return field(name, path, {
     values: ['true', 'false'],
@@ -88,14 +91,14 @@ export function flag(name: string, path: string, extra: Extra = {}): Field {
   })
 }
 
-/** `state up` or `down`. */
+/** The administrative state, `up` or `down`. */
 export const state = field('state', 'adminUp', {
   values: ['up', 'down'],
   decode: (value) => (value === undefined ? undefined : value === true ? 'up' : 'down'),
   encode: (text) => readChoice('state', text, { up: true, down: false }),
 })
 
-/** Words for values, both ways. */
+/** Creates an attribute that maps a fixed set of words to stored values. */
 export function choice(
   name: string,
   path: string,
@@ -108,12 +111,14 @@ export function choice(
   })
 }
 
+/** Parses a decimal or hexadecimal integer. @throws CliError code `SYNTAX` */
 export function readNumber(name: string, text: string): number {
   const value = Number(text)
   if (/^(0x[0-9a-f]+|\d+)$/i.test(text) && Number.isSafeInteger(value)) return value
-  throw new CliError('SYNTAX', `Syntax error at: ${name} ${text} (a whole number is needed)`)
+  throw new CliError('SYNTAX', `Syntax error at: ${name} ${text} (expected an integer)`)
 }
 
+/** Returns the stored value for a word. @throws CliError code `SYNTAX` */
 export function readChoice(
   name: string,
   text: string,
@@ -121,26 +126,28 @@ export function readChoice(
 ): unknown {
   if (Object.hasOwn(words, text)) return words[text]
   const list = Object.keys(words).join(', ')
-  throw new CliError('SYNTAX', `Syntax error at: ${name} ${text} (one of ${list})`)
+  throw new CliError('SYNTAX', `Syntax error at: ${name} ${text} (expected one of ${list})`)
 }
 
-/** The value at a path of names with dots between. */
+/** Returns the value at a dotted path. */
 export function at(item: unknown, path: string): unknown {
   let value = item
   for (const name of path.split('.')) value = isObject(value) ? value[name] : undefined
   return value
 }
 
-/** An object with `value` at a path. */
+/** Builds an object that has `value` at a dotted path. */
 export function nest(path: string, value: unknown): Readonly<Record<string, unknown>> {
   const [first = '', ...rest] = path.split('.')
   return { [first]: rest.length === 0 ? value : nest(rest.join('.'), value) }
 }
 
+/** Returns true if the value is a JSON object and not an array. */
 export function isObject(value: unknown): value is Readonly<Record<string, unknown>> {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }
 
+/** Converts a value to text. Null and undefined yield undefined. */
 export function textOf(value: unknown): string | undefined {
   return value === undefined || value === null ? undefined : String(value)
 }

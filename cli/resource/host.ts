@@ -1,4 +1,4 @@
-/** Hosts, and which of their interfaces are which ports. */
+/** The CLI collections for hosts, their interfaces and port bindings, and tunnel zones. */
 import type { Item } from '../client.ts'
 import { missing } from '../error.ts'
 import { type Collection, readOnly, stored } from './collection.ts'
@@ -11,7 +11,7 @@ const storedHost = readOnly(
     kind: 'host',
     fields: [
       field('name', 'name'),
-      // Set by what lists and finds hosts.
+      // The `list` and `find` operations below set this field.
       field('alive', 'alive'),
       {
         name: 'addresses',
@@ -21,7 +21,7 @@ const storedHost = readOnly(
   }),
 )
 
-/** A host, and whether its agent runs. */
+/** The hosts, each with a flag that shows whether its agent is running. */
 const host: Collection = {
   ...storedHost,
   async list(client, parent) {
@@ -39,7 +39,7 @@ const host: Collection = {
   },
 }
 
-/** The host's own interfaces: what ports may be bound to. */
+/** The host interfaces that can be bound to ports. */
 const interfaces: Collection = {
   name: 'interface',
   alias: undefined,
@@ -72,7 +72,7 @@ function withoutLength(cidr: string): string {
   return cidr.slice(0, cidr.lastIndexOf('/'))
 }
 
-/** A binding has the id of its port. */
+/** The port bindings of a host. A binding has the same id as its port. */
 const binding: Collection = {
   name: 'binding',
   alias: undefined,
@@ -93,7 +93,7 @@ const binding: Collection = {
   async create(client, above, values) {
     const id = values.get('port')?.text ?? missing('port PORT')
     const name = values.get('interface')?.text
-    // A linked port is bound to a host alone, which then speaks BGP by it.
+    // A linked port is bound to a host without an interface. That host runs the port's BGP sessions.
     const isLinked = name === undefined && (await client.find('port', id))?.peer !== undefined
     const value = {
       id,
@@ -118,14 +118,14 @@ const tunnelZone = stored({
       vxlan: 'vxlan',
       gre: 'gre',
       geneve: 'geneve',
-      // The original has zones of this type for switches.
+      // Midokura's MidoNet uses this zone type for hardware VTEPs.
       vtep: 'vxlan',
     }),
     number('port', 'udpPort'),
   ],
 })
 
-/** Which hosts are in a zone, and by which address. */
+/** The hosts of a tunnel zone and their tunnel addresses. */
 const member: Collection = {
   name: 'member',
   alias: undefined,
@@ -152,4 +152,5 @@ const member: Collection = {
   },
 }
 
+/** The host and tunnel zone collections. */
 export const hosts: readonly Collection[] = [host, interfaces, binding, tunnelZone, member]

@@ -1,4 +1,4 @@
-/** Mirrors, and the conditions of each. */
+/** The CLI collections for mirrors and their match conditions. */
 import type { Client, Item } from '../client.ts'
 import { CliError, missing } from '../error.ts'
 import { type Collection, merge, stored, type Values } from './collection.ts'
@@ -11,12 +11,12 @@ const mirror = stored({
   name: 'mirror',
   alias: 'mirror',
   kind: 'mirror',
-  // Where it copies may be said later, on the device: `set in-mirrors`.
+  // The mirror point can also be set later on the device, as in `set in-mirrors`.
   defaults: () => ({ point: 'preIn' }),
   fields: [
     field('name', 'name'),
     ...watched,
-    // In the original's words for its lists of mirrors.
+    // The values are named after Midokura's mirror lists.
     choice('point', 'point', mirrorPoints),
     reference('to-port', 'toPort', 'port'),
   ],
@@ -24,7 +24,7 @@ const mirror = stored({
 
 const matchFields = conditionFields('condition')
 
-/** A condition is kept in a list of the mirror's; its place there is its id. */
+/** The conditions of a mirror. The id of a condition is its index in the mirror's list. */
 const match: Collection = {
   name: 'match',
   alias: undefined,
@@ -49,8 +49,8 @@ const match: Collection = {
 }
 
 async function conditionsOf(client: Client, above: Item | undefined): Promise<readonly unknown[]> {
-  const standing = above && (await client.find('mirror', above.id))
-  return Array.isArray(standing?.conditions) ? standing.conditions : []
+  const current = above && (await client.find('mirror', above.id))
+  return Array.isArray(current?.conditions) ? current.conditions : []
 }
 
 async function change(
@@ -73,7 +73,7 @@ function conditionOf(values: Values): unknown {
   return cleared(item.condition)
 }
 
-/** Without the nulls of merge patches, which lists are not merged by. */
+/** Removes null values, because a merge patch replaces a list literally. */
 function cleared(value: unknown): unknown {
   if (!isObject(value)) return value
   return Object.fromEntries(
@@ -83,7 +83,8 @@ function cleared(value: unknown): unknown {
   )
 }
 
-/** The original's word for the same. */
+/** The name of the same collection in Midokura's midonet-cli. */
 const matches: Collection = { ...match, name: 'matches' }
 
+/** The mirror collections. */
 export const mirrors: readonly Collection[] = [mirror, match, matches]

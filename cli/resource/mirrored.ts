@@ -1,12 +1,12 @@
 /**
- * What devices say of objects that name them: their mirrors at each point, a router's load balancer.
- * To set them on the device changes those objects.
+ * Device attributes that are stored as back-references: a device's mirrors and a router's load balancer.
+ * Setting such an attribute on the device changes the mirror or the load balancer.
  */
 import type { Change, Client, Item } from '../client.ts'
 import type { Split } from './collection.ts'
 import { at, type Field } from './field.ts'
 
-/** The original's words for its lists of mirrors. */
+/** The stored mirror point for each name in Midokura's midonet-cli. */
 export const mirrorPoints: Readonly<Record<string, unknown>> = {
   in: 'preIn',
   'post-in-filter': 'postIn',
@@ -19,12 +19,14 @@ const mirrorFields = Object.entries(mirrorPoints).map(([word, point]) => ({
   point,
 }))
 
-/** `in-mirrors` and its like; bridges and routers have two of them, ports all. */
+/** The mirror lists of a port, such as `in-mirrors`. */
 export const portMirrors: readonly Field[] = mirrorFields.map(({ field }) => field)
+/** The two mirror lists of a bridge or a router. */
 export const deviceMirrors = portMirrors.filter(({ name }) => /^(in|out)-/.test(name))
+/** The load balancer of a router. */
 export const balancer: Field = listed('load-balancer', 'load-balancer')
 
-/** Ids that the list of devices has put into the item; kept in a field of that name until `splitNaming`. */
+/** Creates a back-reference attribute, which the two functions below read and write. */
 function listed(name: string, refers: string): Field {
   return {
     name,
@@ -37,8 +39,11 @@ function listed(name: string, refers: string): Field {
   }
 }
 
-/** Puts into devices what names them. */
-export async function withNaming(client: Client, items: readonly Item[]): Promise<readonly Item[]> {
+/** Adds the ids of the referring mirrors and load balancers to each device. */
+export async function withBackReferences(
+  client: Client,
+  items: readonly Item[],
+): Promise<readonly Item[]> {
   if (items.length === 0) return items
   const [mirrors, balancers] = await Promise.all([
     client.list('mirror'),
@@ -54,19 +59,16 @@ export async function withNaming(client: Client, items: readonly Item[]): Promis
   })
 }
 
-function idsOf(all: readonly Item[], isSo: (one: Item) => boolean): readonly string[] {
-  return all.filter(isSo).map(({ id }) => id)
+function idsOf(all: readonly Item[], matches: (one: Item) => boolean): readonly string[] {
+  return all.filter(matches).map(({ id }) => id)
 }
 
 function isAt(mirror: Item, device: string, point: unknown): boolean {
   return at(mirror, 'device.id') === device && mirror.point === point
 }
 
-/**
- * The changes of mirrors and load balancers that a change of a device stands for, and what is left
- * of that change.
- */
-export async function splitNaming(
+/** Divides a device patch into the device's own fields and the changes to mirrors and load balancers. */
+export async function splitBackReferences(
   client: Client,
   kind: string,
   id: string,

@@ -1,4 +1,4 @@
-/** Chains, their rules, and the groups that rules name. */
+/** The CLI collections for chains, rules, port groups and address groups. */
 import type { Change, Client, Item } from '../client.ts'
 import { CliError, missing, syntaxError } from '../error.ts'
 import { type Collection, stored, type Values } from './collection.ts'
@@ -15,7 +15,7 @@ const chain = stored({
   fields: [name, flag('observe', 'observes')],
 })
 
-/** What the words of `type` are in the topology; NAT has its own below. */
+/** The rule types whose CLI name equals the stored action kind. */
 const plainTypes = ['accept', 'continue', 'drop', 'reject', 'return'] as const
 const natTypes = ['snat', 'dnat', 'rev_snat', 'rev_dnat', 'masquerade'] as const
 const prefixTypes = ['prefix_snat', 'prefix_dnat'] as const
@@ -39,11 +39,11 @@ const rule = stored({
   alias: 'rule',
   kind: 'rule',
   parent: { collection: 'chain', field: 'chain' },
-  // As the original: a new rule comes first unless it says where.
+  // As in Midokura's midonet-cli, a new rule is inserted first unless it has a position.
   defaults: () => ({ position: 1 }),
   fields: [number('pos', 'position'), ...actionFields, ...conditionFields('condition')],
   combine: combineAction,
-  along: makeRoom,
+  relatedChanges: makeRoom,
 })
 
 function typeOf(item: Item): string | undefined {
@@ -67,8 +67,8 @@ function typeOf(item: Item): string | undefined {
 }
 
 /**
- * `first[-last][:port[-port]]`, several with commas between; IPv6 addresses in brackets. Of a prefix
- * the one that takes its place.
+ * Formats NAT targets as a comma-separated list of `first[-last][:port[-port]]`, with IPv6 addresses in
+ * brackets. The target of a prefix translation is the new prefix.
  */
 function targetOf(item: Item): string | undefined {
   const address = at(item, 'action.address') ?? at(item, 'action.to')
@@ -91,7 +91,7 @@ function range(first: unknown, last: unknown): string {
   return first === last ? `${first}` : `${first}-${last}`
 }
 
-/** The rule's action, of what it was and what is typed. */
+/** Builds the rule's action from its current action and the given attributes. */
 function combineAction(item: Item | undefined, values: Values): Readonly<Record<string, unknown>> {
   const typed = actionFields.filter((one) => values.has(one.name))
   if (typed.length === 0) {
@@ -104,11 +104,14 @@ function combineAction(item: Item | undefined, values: Values): Readonly<Record<
     return item && actionFields.find((one) => one.name === attribute)?.read(item)
   }
   const type = word('type')
-  // Passed over, it would leave a rule that translates more than was meant.
+  // Ignoring `from` would create a rule that translates more than the user intended.
   const from = values.get('from')?.text
   if (from !== undefined && !prefixTypes.some((one) => one === type))
-    throw syntaxError(['from', from], `only of type ${prefixTypes.join(', ')}; else src or dst`)
-  // A merge patch merges: what another kind of action had must go.
+    throw syntaxError(
+      ['from', from],
+      `only valid with type ${prefixTypes.join(' or ')}; use src or dst`,
+    )
+  // The merge patch must explicitly clear the fields of the previous action kind.
   const clean = { ...natParts, chain: null, verdict: null }
   return { action: { ...clean, ...redirectParts, ...actionOf(type, word) } }
 }
@@ -120,7 +123,7 @@ function actionOf(type: string | undefined, word: (name: string) => string | und
   switch (type) {
     case 'jump':
       return { kind: 'jump', chain: word('jump-to') ?? missing('jump-to CHAIN') }
-    // The original's older word.
+    // This is the older name in Midokura's midonet-cli.
     case 'l2-transform':
     case 'redirect':
       return redirectOf(word)
@@ -145,12 +148,12 @@ function actionOf(type: string | undefined, word: (name: string) => string | und
       if (plainTypes.some((one) => one === type)) return { kind: type }
       throw new CliError(
         'SYNTAX',
-        `Syntax error at: type ${type ?? ''} (one of ${types.join(', ')})`,
+        `Syntax error at: type ${type ?? ''} (expected one of ${types.join(', ')})`,
       )
   }
 }
 
-/** One address without ports is translated without state. */
+/** Builds a NAT action. A single address without ports selects stateless translation. */
 function natOf(type: 'snat' | 'dnat', text: string, verdict: string) {
   const targets = text.split(',').map(readTarget)
   const [first, ...others] = targets
@@ -177,7 +180,7 @@ function readTarget(text: string) {
 function readPrefix(name: string, text: string | undefined): string {
   if (text === undefined) return missing(`${name} PREFIX/LENGTH`)
   if (/^[\da-f.:]*:[\da-f.:]*\/\d+$/i.test(text)) return text
-  throw syntaxError([name, text], 'an IPv6 network such as fd00::/64')
+  throw syntaxError([name, text], 'expected an IPv6 network such as fd00::/64')
 }
 
 function readPorts(text: string) {
@@ -187,7 +190,7 @@ function readPorts(text: string) {
   return { first, last: readNumber('target', found[2] ?? String(first)) }
 }
 
-/** A rule put where one stands moves that one and those right behind it down by one. */
+/** Moves the rule at the requested position, and any rules directly after it, down by one. */
 async function makeRoom(
   client: Client,
   item: Item | undefined,
@@ -213,7 +216,7 @@ const portGroup = stored({
   fields: [name, flag('stateful', 'stateful')],
 })
 
-/** A port's membership is kept with the port. */
+/** The members of a port group. The membership is stored in the port. */
 const member: Collection = {
   name: 'member',
   alias: undefined,
@@ -245,7 +248,7 @@ async function membership(
   isIn: boolean,
 ): Promise<Change> {
   const port = await client.find('port', id)
-  if (port === undefined) throw new CliError('NOT_FOUND', `there is no port ${id}`)
+  if (port === undefined) throw new CliError('NOT_FOUND', `port ${id} not found`)
   const others = (Array.isArray(port.portGroups) ? port.portGroups : []).filter((g) => g !== group)
   const portGroups = isIn ? [...others, group] : others
   return {
@@ -264,15 +267,15 @@ const addressGroup = stored({
   fields: [name],
 })
 
-/** The addresses of a group are a list within it; `ipv4` and `ipv6` are those of either family. */
+/** The addresses of a group. The collections `ipv4` and `ipv6` list only one address family. */
 const groupAddresses: readonly Collection[] = ['ip', 'ipv4', 'ipv6'].map((name) => ({
   name,
   alias: undefined,
   parent: 'ip-address-group',
   attributes: [{ name: 'address' }],
   list: async (client, group) => {
-    const standing = group && (await client.find('addressGroup', group.id))
-    return addressesOf(standing)
+    const current = group && (await client.find('addressGroup', group.id))
+    return addressesOf(current)
       .filter((address) => name === 'ip' || address.includes(':') === (name === 'ipv6'))
       .map((address) => ({ id: address, group: group?.id }))
   },
@@ -292,16 +295,17 @@ async function changeAddresses(
   group: Item | undefined,
   change: (all: readonly string[]) => readonly string[],
 ): Promise<void> {
-  const standing = group && (await client.find('addressGroup', group.id))
-  if (standing === undefined) throw new CliError('NOT_FOUND', 'the group is gone')
-  const value = { addresses: change(addressesOf(standing)) }
-  await client.transact([{ op: 'patch', kind: 'addressGroup', id: standing.id, value }])
+  const current = group && (await client.find('addressGroup', group.id))
+  if (current === undefined) throw new CliError('NOT_FOUND', 'the address group no longer exists')
+  const value = { addresses: change(addressesOf(current)) }
+  await client.transact([{ op: 'patch', kind: 'addressGroup', id: current.id, value }])
 }
 
 function addressesOf(group: Item | undefined): readonly string[] {
   return Array.isArray(group?.addresses) ? group.addresses.map(String) : []
 }
 
+/** The policy collections. */
 export const policy: readonly Collection[] = [
   chain,
   rule,

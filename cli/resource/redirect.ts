@@ -1,4 +1,4 @@
-/** Rules of type redirect, in the original's words. */
+/** The CLI attributes of redirect rules, named as in Midokura's midonet-cli. */
 
 import { missing } from '../error.ts'
 import { at, type Field, readChoice, readNumber, textOf } from './field.ts'
@@ -9,7 +9,7 @@ function flagField(name: string, read: Field['read']): Field {
   return { name, values: Object.keys(flags), read }
 }
 
-/** `push-vlan` is the VLAN, or with 8192 for each step the priority above it. */
+/** The attributes. `push-vlan` is the whole tag: the VLAN id plus 8192 times the priority. */
 export const redirectFields: readonly Field[] = [
   { name: 'target-port', refers: 'port', read: (item) => textOf(at(item, 'action.port')) },
   flagField('ingress', (item) => {
@@ -28,7 +28,7 @@ export const redirectFields: readonly Field[] = [
   },
 ]
 
-/** What an action of another kind has not, for a merge patch. */
+/** A merge patch that clears all fields of a redirect action. */
 export const redirectParts = {
   port: null,
   direction: null,
@@ -38,7 +38,7 @@ export const redirectParts = {
   pushPriority: null,
 } as const
 
-/** The action that is typed. @throws CliError code `SYNTAX` */
+/** Builds a redirect action from the given attributes. @throws CliError code `SYNTAX` */
 export function redirectOf(word: (name: string) => string | undefined) {
   const flag = (name: string) => {
     const text = word(name)

@@ -1,4 +1,4 @@
-/** Routes, and what the agents have learned: routes of BGP, neighbours of routers, stations of bridges. */
+/** The CLI collections for routes, and for the neighbors and MAC addresses that the agents have learned. */
 import type { Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { type Collection, readOnly, stored } from './collection.ts'
@@ -10,7 +10,7 @@ const storedRoute = stored({
   kind: 'route',
   parent: { collection: 'router', field: 'router' },
   defaults: () => ({ action: 'port', weight: 100 }),
-  // From anywhere, of the same family.
+  // The default source prefix matches every address of the destination's family.
   combine: (item, values) => {
     if (item !== undefined || values.has('src')) return {}
     return { src: values.get('dst')?.text?.includes(':') === true ? '::/0' : '0.0.0.0/0' }
@@ -24,7 +24,7 @@ const storedRoute = stored({
     }),
     field('src', 'src'),
     field('dst', 'dst'),
-    // As the original: no gateway, the destination itself is on the link.
+    // As in Midokura's midonet-cli, a zero gateway means that the destination is on-link.
     field('gw', 'gateway', { encode: (text) => (/^(0\.0\.0\.0|::)$/.test(text) ? null : text) }),
     reference('port', 'port', 'port'),
     number('weight', 'weight'),
@@ -32,7 +32,7 @@ const storedRoute = stored({
   ],
 })
 
-/** Configured routes, and those that routing protocols brought. */
+/** Static routes and routes learned through BGP. */
 const route: Collection = {
   ...storedRoute,
   async list(client, parent) {
@@ -54,20 +54,20 @@ const route: Collection = {
     configured(item, () => storedRoute.remove?.(client, item, parent)),
 }
 
-/** A learned route as `list route` shows it. */
+/** Converts a learned route to the form of a static route. */
 function asRoute(item: Item): Item {
   const src = String(item.dst).includes(':') ? '::/0' : '0.0.0.0/0'
   return { ...item, src, action: 'port', learned: true }
 }
 
-/** @throws CliError when the route is a learned one */
+/** Runs `work` on a static route. @throws CliError if the route was learned */
 async function configured(item: Item, work: () => Promise<void> | undefined): Promise<void> {
   if (item.learned === true)
-    throw new CliError('REFUSED', 'the route is learned: it goes when its peer takes it back')
+    throw new CliError('REFUSED', 'a learned route cannot be changed; withdraw it at the BGP peer')
   await work()
 }
 
-/** Who answers at which address behind a router's ports. */
+/** The neighbor table of a router. */
 const neighbor = readOnly(
   stored({
     name: 'neighbor',
@@ -83,7 +83,7 @@ const neighbor = readOnly(
   }),
 )
 
-/** Stations that were seen behind a bridge's ports. */
+/** The learned MAC addresses of a bridge. */
 const mac = readOnly(
   stored({
     name: 'mac',
@@ -99,4 +99,5 @@ const mac = readOnly(
   }),
 )
 
+/** The route, neighbor and MAC address collections. */
 export const routes: readonly Collection[] = [route, neighbor, mac]

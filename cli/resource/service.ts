@@ -1,4 +1,4 @@
-/** What a bridge and its ports offer besides forwarding: DHCP, marks and limits, traces. */
+/** The CLI collections for DHCP, QoS policies and trace requests. */
 import type { Item } from '../client.ts'
 import { CliError, missing } from '../error.ts'
 import { type Collection, stored, type Values } from './collection.ts'
@@ -52,7 +52,7 @@ const dhcpHost = stored({
   ],
 })
 
-/** Several values with commas between. */
+/** Creates an attribute for a comma-separated list. */
 function list(
   attribute: string,
   path: string,
@@ -66,7 +66,7 @@ function list(
   })
 }
 
-/** `A:B` as the two fields of an object. @throws CliError code `SYNTAX` */
+/** Parses `A:B` into an object with two fields. @throws CliError code `SYNTAX` */
 function pair(
   attribute: string,
   text: string,
@@ -77,7 +77,10 @@ function pair(
   const cut = text.indexOf(between)
   if (cut > 0) return { [first]: text.slice(0, cut), [second]: text.slice(cut + 1) }
   const form = `${first}${between}${second}`
-  throw new CliError('SYNTAX', `Syntax error at: ${attribute} ${text} (${form}, commas between)`)
+  throw new CliError(
+    'SYNTAX',
+    `Syntax error at: ${attribute} ${text} (expected a comma-separated list of ${form})`,
+  )
 }
 
 const qosPolicy = stored({
@@ -87,7 +90,7 @@ const qosPolicy = stored({
   fields: [name],
 })
 
-/** A policy has one mark at most, and one limit: each is a field of it. */
+/** Creates a collection for a field of a QoS policy, which has at most one DSCP mark and one bandwidth limit. */
 function policyPart(
   part: string,
   path: string,
@@ -109,8 +112,8 @@ function policyPart(
     parent: 'qos-policy',
     attributes: Object.keys(attributes).map((attribute) => ({ name: attribute })),
     async list(client, policy) {
-      const standing = policy && (await client.find('qosPolicy', policy.id))
-      return standing === undefined || standing[path] === undefined ? [] : [standing]
+      const current = policy && (await client.find('qosPolicy', policy.id))
+      return current === undefined || current[path] === undefined ? [] : [current]
     },
     read: (item, attribute) => {
       const inside = attributes[attribute]
@@ -139,7 +142,7 @@ const limitRule = policyPart('bw-limit-rule', 'bandwidth', {
   'max-burst-kb': 'burstKb',
 })
 
-/** `port`, `router` or `bridge`: where packets are looked at. */
+/** The `port`, `router` and `bridge` attributes, which select the device whose packets are observed. */
 export const watched: readonly Field[] = (['port', 'router', 'bridge'] as const).map((kind) => ({
   name: kind,
   refers: kind,
@@ -164,6 +167,7 @@ const traceRequest = stored({
   ],
 })
 
+/** The DHCP, QoS and trace collections. */
 export const services: readonly Collection[] = [
   dhcp,
   dhcpHost,

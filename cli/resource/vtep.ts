@@ -1,4 +1,4 @@
-/** Hardware switches, their ports, and the VLANs of these that are bound to bridges. */
+/** The CLI collections for hardware VTEPs, their physical ports and their VLAN bindings. */
 import type { Client, Item } from '../client.ts'
 import { type Collection, stored } from './collection.ts'
 import { at, choice, field, flag, number, reference, textOf } from './field.ts'
@@ -39,7 +39,7 @@ async function withState(client: Client, item: Item): Promise<Item> {
   return { ...item, state: await client.find('vtepState', item.id) }
 }
 
-/** A switch, with what it has told its controller. */
+/** The VTEPs, each with the state that its controller has recorded. */
 const vtep: Collection = {
   ...storedVtep,
   async list(client, parent) {
@@ -65,7 +65,7 @@ const binding = stored({
   ],
 })
 
-/** The switch's own ports: what may be bound. */
+/** The physical ports that can be bound. */
 const physicalPort: Collection = {
   name: 'physical-port',
   alias: undefined,
@@ -78,4 +78,5 @@ const physicalPort: Collection = {
   read: ({ id }) => id,
 }
 
+/** The VTEP collections. */
 export const vteps: readonly Collection[] = [vtep, binding, physicalPort]

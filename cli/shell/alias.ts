@@ -1,7 +1,7 @@
 /**
- * Short names for objects: `router0`, `router0:port2`. Each object below the same parent gets the
- * next number when it is first seen, and keeps it as long as this program runs. An id may be that of
- * several: Docker's network, its bridge and its router share one.
+ * Aliases such as `router0` and `router0:port2`. An object gets the next number under its parent when it is
+ * first seen, and keeps that number until the program exits. Aliases are per collection, because a Docker
+ * network, its bridge and its router share one id.
  */
 
 import type { Client, Item } from '../client.ts'
@@ -9,11 +9,12 @@ import { CliError } from '../error.ts'
 import { anyCollection, catalog, childrenOf, findCollection } from '../resource/catalog.ts'
 import type { Collection } from '../resource/collection.ts'
 
+/** The aliases of one session. */
 export class Aliases {
   readonly #client: Client
-  /** Ids by namespace (parent's id, collection's name), in the order of their numbers. */
+  /** The ids in each namespace (parent id and collection name), ordered by alias number. */
   readonly #spaces = new Map<string, string[]>()
-  /** Aliases by collection and id. */
+  /** The aliases by collection and id. */
   readonly #names = new Map<string, string>()
   readonly #listed = new Set<string>()
 
@@ -21,7 +22,7 @@ export class Aliases {
     this.#client = client
   }
 
-  /** Gives numbers to objects that have none yet. */
+  /** Assigns aliases to the objects that have none. */
   note(collection: Collection, parentId: string | undefined, items: readonly Item[]): void {
     const { alias } = collection
     if (alias === undefined) return
@@ -39,7 +40,7 @@ export class Aliases {
     }
   }
 
-  /** Numbers all objects of a namespace once, so that they do not depend on what is looked at first. */
+  /** Numbers a whole namespace once, so that the numbers do not depend on the order of the commands. */
   async noteAll(collection: Collection, parent: Item | undefined): Promise<void> {
     const key = keyOf(collection, parent?.id)
     if (this.#listed.has(key)) return
@@ -47,17 +48,17 @@ export class Aliases {
     this.note(collection, parent?.id, await collection.list(this.#client, parent))
   }
 
-  /** The alias of an object that has one by now. */
+  /** Returns the alias of an object, if it has been assigned. */
   known(collection: string, id: string): string | undefined {
     return this.#names.get(nameOf(collection, id))
   }
 
-  /** The same, of whatever collection. */
+  /** Returns the alias of an id in any collection. */
   any(id: string): string | undefined {
     return [...this.#names].find(([name]) => name.endsWith(` ${id}`))?.[1]
   }
 
-  /** The alias of an object named by a reference, with those above it; the id when it is gone. */
+  /** Returns the qualified alias of a referenced object, or its id if the object does not exist. */
   async of(name: string, id: string): Promise<string> {
     const known = this.known(name, id)
     if (known !== undefined) return known
@@ -81,10 +82,7 @@ export class Aliases {
     }
   }
 
-  /**
-   * The object a word names in a collection: an id, an alias with or without what stands above it,
-   * or a name that only one has. @throws CliError code `NOT_FOUND`
-   */
+  /** Resolves an id, a plain or qualified alias, or a unique name. @throws CliError code `NOT_FOUND` */
   async resolve(collection: Collection, parent: Item | undefined, word: string): Promise<Item> {
     const parts = word.split(':')
     if (parts.length > 1) {
@@ -102,29 +100,32 @@ export class Aliases {
     const found =
       items.find((item) => item.id === id) ?? (named.length === 1 ? named[0] : undefined)
     if (found !== undefined) return found
-    const called = await this.#called(collection, items, word)
-    if (called !== undefined) return called
-    const many = named.length > 1 ? `; ${named.length} have that name, say the id` : ''
-    throw new CliError('NOT_FOUND', `there is no ${collection.name} ${word}${many}`)
+    const dockerName = await this.#resolveDockerName(collection, items, word)
+    if (dockerName !== undefined) return dockerName
+    const problem =
+      named.length > 1
+        ? `is ambiguous: ${named.length} objects have this name; use the id`
+        : 'not found'
+    throw new CliError('NOT_FOUND', `${collection.name} ${word} ${problem}`)
   }
 
-  /** What Docker calls so: a container is its port, a network its bridge and its router. */
-  async #called(
+  /** Resolves a Docker name. A container name means its port, and a network name means its bridge or router. */
+  async #resolveDockerName(
     collection: Collection,
     items: readonly Item[],
     word: string,
   ): Promise<Item | undefined> {
     if (!['port', 'bridge', 'router'].includes(collection.name)) return undefined
-    // `red:bridge` and `red:router` are the ends of the network's link to its router.
-    const [called, ...end] = word.split(':')
+    // `red:bridge` and `red:router` are the two ports that link the network to its router.
+    const [dockerName, ...end] = word.split(':')
     const ids = Object.entries(await this.#client.names()).flatMap(([id, name]) =>
-      name === called ? [[id, ...end].join(':')] : [],
+      name === dockerName ? [[id, ...end].join(':')] : [],
     )
     const found = items.filter(({ id }) => ids.includes(id))
     return found.length === 1 ? found[0] : undefined
   }
 
-  /** `router0:port2`, from the left. */
+  /** Resolves a qualified alias such as `router0:port2`. */
   async #resolveChain(parts: readonly string[]): Promise<Item | undefined> {
     let parent: Item | undefined
     let above: string | undefined
@@ -164,7 +165,7 @@ function collectionOfAlias(part: string, above: string | undefined): Collection 
   return childrenOf(above).find(({ alias }) => alias === prefix)
 }
 
-/** The collections that hold objects of the same name as children. */
+/** Returns the names of all collections that have a child collection of this name. */
 function parentsOf(collection: Collection): readonly string[] {
   return catalog.flatMap(({ name, parent }) =>
     name === collection.name && parent !== undefined ? [parent] : [],

@@ -1,8 +1,7 @@
 /**
- * `midonet cli apply FILE`: the file says what there is to be, in the words of the command line, and may be
- * applied again. An object that is there is changed where it differs. A chain has the rules of the file, in
- * its order, and a group its addresses, but for those of containers, which come and go with them. All of it
- * becomes one transaction.
+ * `midonet cli apply FILE`: declarative, idempotent configuration in the syntax of the CLI. Existing objects
+ * are updated. A chain gets exactly the rules in the file, in that order. An address group gets the addresses
+ * in the file, and keeps the addresses of its member containers. All changes are one transaction.
  */
 import { createReadStream } from 'node:fs'
 import type { Change, ClientSettings, Item } from '../client.ts'
@@ -16,26 +15,27 @@ import { isEqual, type PlannedChange, PlannedClient } from './planned-client.ts'
 import { Session } from './session.ts'
 import { quoteWord } from './words.ts'
 
+/** The options of the command. */
 export interface ApplyOptions {
-  /** `-` is standard input. */
+  /** The path of the file, or `-` for standard input. */
   readonly file: string
-  /** Says only what would change. */
+  /** True to report the changes without applying them. */
   readonly dryRun: boolean
 }
 
-/** What was changed, or would be, a line each. @throws CliError that names the line of the file */
+/** Applies the file and returns one line per change. @throws CliError with the line number */
 export async function applyFile(
   settings: ClientSettings,
   { file, dryRun }: ApplyOptions,
 ): Promise<readonly string[]> {
   const client = new PlannedClient(settings)
   try {
-    const wanted = new Wanted(client)
+    const wanted = new DesiredState(client)
     const session = new Session({ client, aliases: false, json: false, make: wanted.make })
     const input = file === '-' ? process.stdin : createReadStream(file)
     for await (const { number, text } of readScript(input))
-      await orName(`${file === '-' ? '' : `${file}: `}line ${number}`, async () => {
-        for (const words of commandsOf(text)) refuseOthers(words)
+      await withLocation(`${file === '-' ? '' : `${file}: `}line ${number}`, async () => {
+        for (const words of commandsOf(text)) rejectNonIdempotent(words)
         await session.run(text)
       })
     const changes = await client.changes()
@@ -47,18 +47,18 @@ export async function applyFile(
   }
 }
 
-/** Only what a second time leaves as it is. */
-function refuseOthers(words: readonly string[]): void {
+/** Rejects the commands that are not idempotent. */
+function rejectNonIdempotent(words: readonly string[]): void {
   const { verb } = parseCommand(words)
   if (verb === 'create' || verb === 'set' || verb === 'clear') return
-  const remedy = verb === 'delete' ? 'a rule goes when its line goes; for all else ' : ''
+  const remedy = verb === 'delete' ? 'to delete a rule, remove its line; otherwise ' : ''
   throw new CliError(
     'SYNTAX',
-    `an applied file says what there is: add or set, not ${verb}; ${remedy}use midonet cli -e`,
+    `apply supports create, add, set and clear, but not ${verb}; ${remedy}use midonet cli -e`,
   )
 }
 
-async function orName(where: string, work: () => Promise<void>): Promise<void> {
+async function withLocation(where: string, work: () => Promise<void>): Promise<void> {
   try {
     await work()
   } catch (error) {
@@ -67,10 +67,10 @@ async function orName(where: string, work: () => Promise<void>): Promise<void> {
   }
 }
 
-/** Sees to it that what a file names is there. */
-class Wanted {
+/** Turns each `create` command into an operation that ensures the object exists. */
+class DesiredState {
   readonly #client: PlannedClient
-  /** What stood below a parent before the file named the first of it. */
+  /** The existing children of each parent that the file has not matched yet. */
   readonly #before = new Map<string, Item[]>()
 
   constructor(client: PlannedClient) {
@@ -84,47 +84,57 @@ class Wanted {
   ): Promise<Item> => {
     const { name } = collection
     if (parent === undefined) return this.#named(collection, values)
-    const known = await this.#standing(collection, parent)
+    const known = await this.#unmatched(collection, parent)
     const placed = name === 'rule' ? await this.#inOrder(collection, parent, values) : values
-    const made = await collection.create?.(this.#client, parent, placed)
-    if (made === undefined) throw new CliError('SYNTAX', `a ${name} cannot be made here`)
-    const twin = known.findIndex((one) => isTwin(one, made))
-    const [standing] = twin < 0 ? [] : known.splice(twin, 1)
-    if (standing === undefined || collection.kind === undefined) return made
-    // It keeps its id, and with it what names it.
+    const created = await collection.create?.(this.#client, parent, placed)
+    if (created === undefined)
+      throw new CliError('SYNTAX', `cannot create ${name} objects here; see help ${name}`)
+    const index = known.findIndex((one) => isEquivalent(one, created))
+    const [existing] = index < 0 ? [] : known.splice(index, 1)
+    if (existing === undefined || collection.kind === undefined) return created
+    // The object keeps its id, so that references to it stay valid.
     const { kind } = collection
-    const value = { ...made, id: standing.id }
+    const value = { ...created, id: existing.id }
     await this.#client.transact([
-      { op: 'delete', kind, id: made.id },
+      { op: 'delete', kind, id: created.id },
       { op: 'put', kind, value },
     ])
     return value
   }
 
-  /** One at the top is known by its name. */
+  /** Creates or updates a top-level object, which is identified by its name. */
   async #named(collection: Collection, values: Values): Promise<Item> {
     const name = values.get('name')?.text
     if (name === undefined)
       throw new CliError(
         'SYNTAX',
-        `give the ${collection.name} a name: without one it would be made each time`,
+        `the ${collection.name} has no name, so each run would create another; add name NAME`,
       )
     const all = await collection.list(this.#client, undefined)
     const found = all.filter((one) => collection.read(one, 'name') === name)
     if (found.length > 1)
-      throw new CliError('SYNTAX', `${found.length} of ${collection.name} are called ${name}`)
-    const [standing] = found
-    if (standing === undefined) {
-      const made = await collection.create?.(this.#client, undefined, values)
-      if (made !== undefined) return made
-      throw new CliError('SYNTAX', `a ${collection.name} cannot be made here`)
+      throw new CliError(
+        'SYNTAX',
+        `${collection.name} ${name} is ambiguous: ${found.length} objects have this name; rename one`,
+      )
+    const [existing] = found
+    if (existing === undefined) {
+      const created = await collection.create?.(this.#client, undefined, values)
+      if (created !== undefined) return created
+      throw new CliError(
+        'SYNTAX',
+        `cannot create ${collection.name} objects here; see help ${collection.name}`,
+      )
     }
-    await collection.set?.(this.#client, standing, values)
-    return standing
+    await collection.set?.(this.#client, existing, values)
+    return existing
   }
 
-  /** What stands below a parent and was not named yet. Rules and addresses are as the file has them. */
-  async #standing(collection: Collection, parent: Item): Promise<Item[]> {
+  /**
+   * Returns the unmatched children of a parent. The first call clears rules and addresses, which the file
+   * replaces.
+   */
+  async #unmatched(collection: Collection, parent: Item): Promise<Item[]> {
     const key = `${parent.id} ${collection.name}`
     const known = this.#before.get(key)
     if (known !== undefined) return known
@@ -137,7 +147,7 @@ class Wanted {
     return all
   }
 
-  /** Takes out of a group what is not a container's. */
+  /** Removes the addresses of a group that do not belong to its member containers. */
   async #keepMembers(collection: Collection, group: Item, all: readonly Item[]): Promise<void> {
     const endpoints = await this.#client.list('endpoint', { securityGroups: String(group.name) })
     const own = new Set(
@@ -148,7 +158,7 @@ class Wanted {
     for (const one of all) if (!own.has(one.id)) await collection.remove?.(this.#client, one, group)
   }
 
-  /** Behind those that the file has named before, unless it says where. */
+  /** Positions a rule after the preceding rules of the file, unless it has an explicit position. */
   async #inOrder(collection: Collection, chain: Item, values: Values): Promise<Values> {
     if (values.has('pos')) return values
     const rules = await collection.list(this.#client, chain)
@@ -157,8 +167,8 @@ class Wanted {
   }
 }
 
-/** Whether an object says the same as another, but for its id and its place. */
-function isTwin(one: Item, other: Item): boolean {
+/** Returns true if two objects are equal except for their id and position. */
+function isEquivalent(one: Item, other: Item): boolean {
   const bare = ({ id: _, position: __, ...rest }: Item) => rest
   return isEqual(bare(one), bare(other))
 }
@@ -168,7 +178,7 @@ function operationOf({ kind, before, after }: PlannedChange): Change {
   return { op: before === undefined ? 'create' : 'put', kind, id: after.id, value: after }
 }
 
-/** Names of all that has one, by id. */
+/** Returns the names of chains, groups and devices by id. */
 async function namesIn(client: PlannedClient): Promise<ReadonlyMap<string, string>> {
   const names = new Map<string, string>()
   for (const kind of ['chain', 'addressGroup', 'portGroup', 'router', 'bridge'])
@@ -177,7 +187,7 @@ async function namesIn(client: PlannedClient): Promise<ReadonlyMap<string, strin
   return names
 }
 
-/** `add rule proto 6 dst-port 443 type accept to chain web`. */
+/** Describes a change, as in `add rule proto 6 dst-port 443 type accept (chain web)`. */
 function describe(
   { kind, before, after }: PlannedChange,
   names: ReadonlyMap<string, string>,

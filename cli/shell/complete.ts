@@ -1,4 +1,4 @@
-/** What the tabulator offers. */
+/** Tab completion for the interactive shell. */
 
 import type { Client } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -7,7 +7,7 @@ import { type Expected, expectedAfter, verbWords } from './parse.ts'
 import type { Session } from './session.ts'
 import { splitWords } from './words.ts'
 
-/** The words that could stand where the line ends, and the part of it they complete. */
+/** Returns the candidates for the end of the line, and the partial word that they complete. */
 export async function complete(
   session: Session,
   client: Client,
@@ -62,7 +62,7 @@ async function offers(
   }
 }
 
-/** Aliases of all objects of a collection at the top; ports with their devices. */
+/** Returns the qualified aliases of up to 200 objects of a top-level collection. */
 async function objectsOf(
   session: Session,
   client: Client,

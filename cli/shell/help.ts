@@ -1,13 +1,15 @@
-/** What `help` says. */
+/** The help texts of `midonet cli`. */
 import { catalog, childrenOf } from '../resource/catalog.ts'
+import type { Collection } from '../resource/collection.ts'
 import { verbWords } from './parse.ts'
 
-/** The whole, or about one collection. */
+/** Returns the help for the object type in `words`, or the overview. */
 export function helpText(words: readonly string[]): readonly string[] {
   const [name] = words
   const found = catalog.filter((one) => one.name === name)
   if (found.length === 0) return overview
-  const notes = name === 'rule' ? ['a new rule comes first; pos N puts it elsewhere'] : []
+  const notes =
+    name === 'rule' ? ['A new rule is inserted first. Use pos N to choose another position.'] : []
   const about = found.flatMap(({ parent, attributes }) => [
     `${parent === undefined ? '' : `${parent} ${parent.toUpperCase()} `}add ${name}`,
     ...attributes
@@ -21,22 +23,58 @@ export function helpText(words: readonly string[]): readonly string[] {
   return [...about, ...notes]
 }
 
-const overview: readonly string[] = [
-  'VERB COLLECTION [OBJECT] [ATTRIBUTE VALUE …]    or the object first:',
-  'COLLECTION OBJECT VERB [COLLECTION] [ATTRIBUTE VALUE …]',
+/** The description of each top-level collection. */
+const objectTypes: Readonly<Record<string, string>> = {
+  router: 'Virtual router',
+  bridge: 'Virtual switch',
+  port: 'Port of a router or a bridge',
+  chain: 'Ordered list of filter and NAT rules',
+  'port-group': 'Set of ports that rules can match',
+  'ip-address-group': 'Set of IP addresses that rules can match',
+  'qos-policy': 'Bandwidth limit and DSCP mark',
+  tracerequest: 'Request to record the path of matching packets',
+  'load-balancer': 'Layer 4 load balancer of a router',
+  'health-monitor': 'TCP health check for pool members',
+  mirror: 'Port mirror',
+  host: 'Host that runs an agent',
+  'tunnel-zone': 'Set of hosts that are connected by tunnels',
+  vtep: 'Hardware VXLAN switch',
+  network: 'Docker or CNI network (read-only)',
+  endpoint: 'Container interface (read-only)',
+  uplink: 'Link between a router and a host (read-only)',
+  'address-pool': 'IPAM pool (read-only)',
+  address: 'Allocated IP address (read-only)',
+}
+
+function describeType({ name }: Collection): string {
+  const children = childrenOf(name).map((child) => child.name)
+  const line = `  ${name.padEnd(18)}${objectTypes[name] ?? ''}`
+  return children.length === 0 ? line : `${line}\n${' '.repeat(22)}contains: ${children.join(', ')}`
+}
+
+/** The command syntax, the object types and examples. Both `help` and `--help` print it. */
+export const overview: readonly string[] = [
+  'Commands:',
+  '  VERB TYPE [OBJECT] [ATTRIBUTE VALUE …]',
+  '  TYPE OBJECT VERB [TYPE] [ATTRIBUTE VALUE …]',
   '',
-  `verbs        ${verbWords.join(' ')}; their beginnings will do`,
-  `collections  ${childrenOf(undefined)
-    .map(({ name }) => name)
-    .join(' ')}`,
-  'objects      an alias (router0, router0:port2), an id, or a name',
+  `  VERB is ${verbWords.join(', ')}, or a prefix.`,
+  '  OBJECT is a name, an id, or an alias such as router0 or router0:port2.',
+  '  Use "help TYPE" to list the attributes of a type, and "exit" to quit.',
   '',
-  '    router create name shop',
-  '    router router0 add port address 10.1.0.1 net 10.1.0.0/24',
-  '    bridge bridge0 add port',
-  '    router router0 port port0 set peer bridge0:port0',
-  '    chain chain0 add rule src !10.0.0.0/16 type drop',
-  '    list router',
+  'Object types:',
+  ...childrenOf(undefined).map(describeType),
   '',
-  'describe COLLECTION lists its attributes, help COLLECTION what they take; exit leaves.',
+  '  The security group NAME consists of the chains NAME (ingress) and NAME-out',
+  '  (egress), and the ip-address-group NAME, which contains its members.',
+  '',
+  'Examples:',
+  '  router create name shop',
+  '  router shop add port address 10.1.0.1 net 10.1.0.0/24',
+  '  bridge create name front',
+  '  bridge front add port',
+  '  router shop port port0 set peer bridge0:port0',
+  '  chain create name db',
+  '  chain db add rule proto tcp dst-port 5432 src 10.1.0.0/24 type accept',
+  '  list router',
 ]

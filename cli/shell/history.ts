@@ -1,7 +1,7 @@
-/** What was typed in earlier sessions, in a file that only its owner reads. */
+/** The command history of the interactive shell, stored in a file that only its owner can read. */
 import { readFileSync, writeFileSync } from 'node:fs'
 
-/** Latest first, as the terminal wants it; nothing when there is no file. */
+/** Returns the history with the newest line first, as readline expects. A missing file yields an empty history. */
 export function loadHistory(file: string, countMax: number): string[] {
   try {
     return readFileSync(file, 'utf8').split('\n').filter(Boolean).slice(0, countMax)
@@ -10,11 +10,11 @@ export function loadHistory(file: string, countMax: number): string[] {
   }
 }
 
-/** A history that cannot be kept is no reason to stop. */
+/** Saves the history. */
 export function saveHistory(file: string, lines: readonly string[]): void {
   try {
     writeFileSync(file, lines.join('\n'), { mode: 0o600 })
   } catch {
-    // A home that cannot be written: the session goes on without.
+    // The session continues without a saved history if the home directory is not writable.
   }
 }

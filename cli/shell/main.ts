@@ -1,6 +1,6 @@
 /**
- * `midonet cli`, also `midonet-cli`: the topology in the words of the original's command line.
- * Loads little: scripts call it often.
+ * `midonet cli` and `midonet-cli`: the topology shell, which is compatible with Midokura's midonet-cli.
+ * Scripts call it often, so it loads as few modules as possible.
  */
 
 import { homedir } from 'node:os'
@@ -11,28 +11,35 @@ import { agentSocket } from '../agent-socket.ts'
 import { Client, type ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
 import { complete } from './complete.ts'
+import { overview } from './help.ts'
 import { readScript } from './paste.ts'
 import { Session } from './session.ts'
 
-const usage = `usage: midonet cli [options] [-e COMMAND]…
-
+const usage = `Usage: midonet cli [options] [-e COMMAND]…
        midonet cli [options] apply FILE [--dry-run]
 
-Without -e: commands from standard input, one a line; on a terminal with history and completion.
-apply makes the topology what the file says, in one transaction, and may be run again.
+Create, list and change routers, bridges, ports and rules.
 
-  -e, --eval COMMAND   runs a command (several in turn), or all words after the options
-  -A, --no-aliases     prints ids instead of aliases such as router0:port2 (as with -e and scripts)
-      --aliases        prints aliases also with -e and in scripts
-      --json           prints JSON
-      --dry-run        of apply: says only what would change
-      --server URL     an agent's https://HOST:PORT instead of the one on this host
-      --token-file F   holds the token for --server
-      --ca-file F      holds the authority of its certificate
-  -h, --help           this text
+Without -e, commands are read from standard input, one per line. On a terminal,
+the shell offers history and Tab completion. "apply" changes the topology to
+match FILE in one transaction, and is safe to repeat.
 
-Exit status: 0 done, 1 refused or not found, 2 typed wrong. A script ends at the first error, which
-is told with its line; what stands before it is done.
+Options:
+  -e, --eval COMMAND     Run a command and exit (repeatable)
+  -A, --no-aliases       Print ids instead of aliases (default without a TTY)
+      --aliases          Print aliases such as router0:port2 in scripts and -e
+      --json             Print JSON
+      --dry-run          Show the changes that apply would make
+      --server URL       Connect to a remote agent at https://HOST:PORT
+      --token-file FILE  Read the API token for --server from this file
+      --ca-file FILE     Read the server's CA certificate from this file
+  -h, --help             Show help
+
+${overview.join('\n')}
+
+The exit status is 0 on success, 1 if a request fails or an object is not found,
+and 2 for a syntax error. A script stops at the first error and reports its line
+number. The commands before that line remain applied.
 `
 
 const options = {
@@ -47,7 +54,7 @@ const options = {
   help: { type: 'boolean', short: 'h' },
 } as const
 
-/** Runs the command line; resolves with the exit status. */
+/** Runs the command with these arguments and returns the exit status. */
 export async function runCli(args: readonly string[]): Promise<number> {
   try {
     const { values, positionals } = parseArgs({ args: [...args], options, allowPositionals: true })
@@ -57,7 +64,7 @@ export async function runCli(args: readonly string[]): Promise<number> {
     }
     if (values.eval === undefined && positionals[0] === 'apply')
       return await apply(values, positionals.slice(1))
-    // `-e router list` without quotes: the words go on.
+    // Positional arguments continue the last command, so that `-e router list` works without quotes.
     const commands = [...(values.eval ?? [])]
     const last = commands.pop()
     if (last !== undefined) commands.push([last, ...positionals].join(' '))
@@ -71,7 +78,7 @@ export async function runCli(args: readonly string[]): Promise<number> {
     })
     try {
       if (commands.length > 0) return await runAll(session, commands)
-      return isTerminal ? await converse(session, client) : await runScript(session)
+      return isTerminal ? await runInteractive(session, client) : await runScript(session)
     } finally {
       client.close()
     }
@@ -80,28 +87,28 @@ export async function runCli(args: readonly string[]): Promise<number> {
   }
 }
 
-/** What of the options says whom to ask. */
-interface Where {
+/** The options that select an agent. */
+interface AgentOptions {
   readonly server?: string | undefined
   readonly 'token-file'?: string | undefined
   readonly 'ca-file'?: string | undefined
 }
 
 async function apply(
-  values: Where & { readonly json?: boolean; readonly 'dry-run'?: boolean },
+  values: AgentOptions & { readonly json?: boolean; readonly 'dry-run'?: boolean },
   [file, ...others]: readonly string[],
 ): Promise<number> {
   if (file === undefined || others.length > 0)
-    throw new CliError('SYNTAX', 'apply takes one file, or - for standard input')
+    throw new CliError('SYNTAX', 'apply requires one file name, or - for standard input')
   const { applyFile } = await import('./apply.js')
   const dryRun = values['dry-run'] === true
   const changes = await applyFile(settingsOf(values), { file, dryRun })
   if (values.json === true) await print([JSON.stringify({ changes, applied: !dryRun })])
-  else await print(changes.length > 0 ? changes : ['all is as the file says'])
+  else await print(changes.length > 0 ? changes : ['no changes'])
   return 0
 }
 
-function settingsOf(values: Where): ClientSettings {
+function settingsOf(values: AgentOptions): ClientSettings {
   return {
     socketPath: agentSocket(),
     server: values.server,
@@ -131,7 +138,7 @@ async function runScript(session: Session): Promise<number> {
   return 0
 }
 
-/** Waits for a slow reader; one that has gone ends the program quietly. */
+/** Prints lines and waits for a slow reader. */
 function print(lines: readonly string[]): Promise<void> {
   if (lines.length === 0) return Promise.resolve()
   return new Promise((resolve) => {
@@ -141,7 +148,7 @@ function print(lines: readonly string[]): Promise<void> {
 
 const historyMax = 1000
 
-async function converse(session: Session, client: Client): Promise<number> {
+async function runInteractive(session: Session, client: Client): Promise<number> {
   const { loadHistory, saveHistory } = await import('./history.js')
   const file = `${homedir()}/.midonet_history`
   const terminal = createInterface({
@@ -161,7 +168,7 @@ async function converse(session: Session, client: Client): Promise<number> {
   terminal.on('history', (lines: string[]) => saveHistory(file, lines))
   terminal.on('SIGINT', () => {
     process.stdout.write('\n')
-    // As a shell: what was typed is given up, the session goes on.
+    // As in a shell, Ctrl-C discards the current line and does not end the session.
     terminal.write(null, { ctrl: true, name: 'e' })
     terminal.write(null, { ctrl: true, name: 'u' })
     terminal.prompt()

@@ -1,11 +1,11 @@
 /**
- * From words to a command. Verb first or object first, as people type:
+ * The command parser. The verb may precede or follow the object:
  *
  *   line  := [VERB] path [attributes] | path VERB [path] [attributes]
  *   path  := COLLECTION [OBJECT] ( COLLECTION [OBJECT] )*
  *
- * The walk also says what could come next, which is what the tabulator offers. Only a line that is
- * nothing else is read in other spellings, too: ROUTERS, --name, name=value.
+ * The parser also reports what may follow, which is the basis of Tab completion. Alternative spellings
+ * (ROUTERS, --name, name=value) are only tried if the strict parse fails.
  */
 import { closest } from '../../text/typing.ts'
 import { syntaxError } from '../error.ts'
@@ -13,9 +13,10 @@ import { childrenOf, findCollection } from '../resource/catalog.ts'
 import type { Collection } from '../resource/collection.ts'
 import type { Attribute } from '../resource/field.ts'
 
+/** The operation of a command. */
 export type Verb = 'show' | 'list' | 'create' | 'delete' | 'set' | 'clear' | 'describe'
 
-/** Every word for a verb; `add` is another one for create. */
+/** The spellings of the verbs. `add` is a synonym for `create`. */
 const verbs: Readonly<Record<string, Verb>> = {
   show: 'show',
   list: 'list',
@@ -26,31 +27,35 @@ const verbs: Readonly<Record<string, Verb>> = {
   clear: 'clear',
   describe: 'describe',
 }
+/** All verb spellings. */
 export const verbWords = Object.keys(verbs)
 
+/** One element of an object path. */
 export interface Step {
   readonly collection: Collection
   /** An alias, an id or a name. */
   readonly object: string | undefined
 }
 
+/** An attribute and its value as they appear in a command. */
 export interface TypedValue {
   readonly name: string
   readonly text: string
   readonly not: boolean
-  /** Of `port router R port P`: the router. */
+  /** The device in a qualified port reference, such as `port router R port P`. */
   readonly device?: Step
 }
 
+/** A parsed command. */
 export interface ParsedCommand {
   readonly verb: Verb
   readonly path: readonly Step[]
   readonly values: readonly TypedValue[]
-  /** Of show and clear. */
+  /** The attribute names of a `show` or `clear` command. */
   readonly names: readonly string[]
 }
 
-/** What may stand next. */
+/** A kind of word that may follow. */
 export type Expected =
   | { readonly kind: 'verb' }
   | { readonly kind: 'collection'; readonly of: string | undefined }
@@ -67,13 +72,13 @@ interface Walk {
   readonly path: { collection: Collection; object: string | undefined }[]
   readonly values: TypedValue[]
   readonly names: string[]
-  /** An attribute whose value is to come. */
+  /** The attribute that is waiting for its value. */
   pending: Attribute | undefined
-  /** Other spellings are taken. */
+  /** True if alternative spellings are accepted. */
   readonly isLenient: boolean
 }
 
-/** @throws CliError code `SYNTAX` */
+/** Parses the words of one command. @throws CliError code `SYNTAX` */
 export function parseCommand(words: readonly string[]): ParsedCommand {
   try {
     return commandOf(walkWords(words, false))
@@ -91,19 +96,19 @@ function commandOf(walk: Walk): ParsedCommand {
   if (pending !== undefined || path.length === 0) throw syntaxError([])
   const last = path.at(-1)
   if (verb === undefined) {
-    if (last?.object === undefined) throw syntaxError([], `${verbWords.join(', ')}?`)
+    if (last?.object === undefined) throw syntaxError([], `expected one of ${verbWords.join(', ')}`)
     return { verb: 'show', path, values, names }
   }
   const wantsObject = verb === 'show' || verb === 'set' || verb === 'clear' || verb === 'delete'
   const isMember = last?.collection.alias === undefined
   if (wantsObject && last?.object === undefined && !(isMember && values.length > 0))
-    throw syntaxError([], 'which object?')
+    throw syntaxError([], 'expected the name, id or alias of an object')
   if (verb === 'set' && values.length === 0) throw syntaxError([], 'ATTRIBUTE VALUE')
   if (verb === 'clear' && names.length === 0) throw syntaxError([], 'ATTRIBUTE')
   return { verb, path, values, names }
 }
 
-/** What could follow the words; empty when they are wrong already. */
+/** Returns what may follow the words, or nothing if they already contain an error. */
 export function expectedAfter(words: readonly string[]): readonly Expected[] {
   try {
     return expectationsOf(walkWords(words, false))
@@ -117,15 +122,15 @@ function walkWords(words: readonly string[], isLenient: boolean): Walk {
   const walk: Walk = { verb: undefined, ...lists, pending: undefined, isLenient }
   for (let index = 0; index < words.length; ) {
     const rest = words.slice(index)
-    const taken = takeTogether(walk, rest) || Number(step(walk, rest[0] ?? '', rest[1]))
-    if (taken === 0) throw syntaxError(rest, meantBy(walk, rest[0] ?? ''))
+    const taken = takePhrase(walk, rest) || Number(step(walk, rest[0] ?? '', rest[1]))
+    if (taken === 0) throw syntaxError(rest, suggest(walk, rest[0] ?? ''))
     index += taken
   }
   return walk
 }
 
-/** Words that mean one thing together; returns how many. */
-function takeTogether(walk: Walk, [word, object, below, port]: readonly string[]): number {
+/** Consumes a phrase of several words, and returns the number of words consumed. */
+function takePhrase(walk: Walk, [word, object, below, port]: readonly string[]): number {
   const { pending, path, verb } = walk
   const last = path.at(-1)
   if (pending?.refers === 'port' && below === 'port' && port !== undefined) {
@@ -137,7 +142,7 @@ function takeTogether(walk: Walk, [word, object, below, port]: readonly string[]
     walk.pending = undefined
     return 4
   }
-  // `chain name NAME add rule`.
+  // This handles the form `chain name NAME add rule`.
   const isNamed = verb === undefined && last?.object === undefined && word === 'name'
   if (!isNamed || last === undefined || object === undefined) return 0
   if (findAttribute(last.collection, word) === undefined) return 0
@@ -145,8 +150,8 @@ function takeTogether(walk: Walk, [word, object, below, port]: readonly string[]
   return 2
 }
 
-/** What could stand there and is spelled nearly so. */
-function meantBy(walk: Walk, word: string): string | undefined {
+/** Suggests a valid word with a similar spelling. */
+function suggest(walk: Walk, word: string): string | undefined {
   const words = expectationsOf(walk).flatMap((expected) => {
     if (expected.kind === 'verb') return verbWords
     if (expected.kind === 'collection') return childrenOf(expected.of).map(({ name }) => name)
@@ -158,7 +163,7 @@ function meantBy(walk: Walk, word: string): string | undefined {
   return meant === undefined || meant === word ? undefined : `did you mean ${meant}?`
 }
 
-/** Looks for a word as it stands, then in capitals, as an option and in the plural. */
+/** Looks up a word exactly. In lenient mode, it also tries other cases, option syntax and plurals. */
 function find<T>(walk: Walk, word: string, among: (word: string) => T | undefined): T | undefined {
   const found = among(word)
   if (found !== undefined || !walk.isLenient) return found
@@ -166,7 +171,7 @@ function find<T>(walk: Walk, word: string, among: (word: string) => T | undefine
   return among(plain) ?? among(plain.replace(/ies$/, 'y')) ?? among(plain.replace(/s$/, ''))
 }
 
-/** Takes one word in; false when it fits nowhere. */
+/** Consumes one word. Returns false if the word is not valid at this position. */
 function step(walk: Walk, word: string, next: string | undefined): boolean {
   if (walk.pending !== undefined) return takeValue(walk, walk.pending, word)
   const last = walk.path.at(-1)
@@ -197,17 +202,17 @@ function step(walk: Walk, word: string, next: string | undefined): boolean {
   return last !== undefined && takeAttribute(walk, last.collection, word)
 }
 
-/** Whether a word after a collection names an object of it. */
+/** Returns true if the word after a collection identifies an object. */
 function isObject(
   walk: Walk,
   { collection }: Step,
   word: string,
   next: string | undefined,
 ): boolean {
-  // `bridge create name dhcp` names a bridge, whatever else `dhcp` may be.
+  // An attribute name is never an object, as in `bridge create name dhcp`.
   if (findAttribute(collection, word) !== undefined) return false
   if (walk.verb !== 'create' && walk.verb !== 'list') return true
-  // Only one that something is listed or made below.
+  // After `create` or `list`, an object can only be the parent of a following collection.
   return next !== undefined && findCollection(next, collection.name) !== undefined
 }
 
@@ -217,7 +222,7 @@ function isAlias(last: Step | undefined, word: string): boolean {
     : false
 }
 
-/** `chain c add rule`: an object whose name begins a verb. */
+/** Detects an object name that is also a verb prefix, as in `chain c add rule`. */
 function isNameBefore(last: Step | undefined, word: string, next: string | undefined): boolean {
   const wantsObject = last?.object === undefined && last?.collection.alias !== undefined
   return wantsObject && !isVerb(word) && next !== undefined && isVerb(next)
@@ -227,7 +232,7 @@ function isVerb(word: string): boolean {
   return Object.hasOwn(verbs, word)
 }
 
-/** Whole words, or the beginning of one: the first that it could be. */
+/** Resolves a verb or a verb prefix. The first matching verb wins. */
 function verbOf(word: string): Verb | undefined {
   if (isVerb(word)) return verbs[word]
   const full = word === '' ? undefined : verbWords.find((one) => one.startsWith(word))

@@ -1,5 +1,7 @@
-/** Commands as people paste them: with prompts before them and what they printed between, or as they
- * were typed in a shell; several on a line, or one on several. */
+/**
+ * Parsing of pasted input. It may contain prompts, command output, `midonet cli` invocations from a shell,
+ * several commands on one line, or one command on several lines.
+ */
 import { createInterface } from 'node:readline'
 import { Readable } from 'node:stream'
 import { decodePieces } from '../../text/decode.ts'
@@ -8,14 +10,14 @@ import { splitWords } from './words.ts'
 
 const prompt = /^\s*(?:midonet(?:-cli)?>\s*)+/
 
-/** The commands on a line, each as its words. @throws CliError code `SYNTAX` */
+/** Splits a line into commands, and each command into words. @throws CliError code `SYNTAX` */
 export function commandsOf(line: string): readonly (readonly string[])[] {
   const words = splitWords(line.replace(prompt, ''))
   const typed = typedInShell(words)?.map(splitWords) ?? [words]
-  return typed.flatMap(apart).filter((one) => one.length > 0)
+  return typed.flatMap(splitAtSemicolons).filter((one) => one.length > 0)
 }
 
-/** What a shell was to run by `midonet cli`, nothing when that only began a session. */
+/** Extracts the commands from a shell invocation of `midonet cli`. Returns undefined for any other line. */
 function typedInShell(words: readonly string[]): readonly string[] | undefined {
   const at = words.findIndex((word) => /^midonet(-cli)?$/.test(word))
   const isShell = words.slice(0, at).every((word) => word === 'sudo' || /[$#%]$/.test(word))
@@ -31,8 +33,8 @@ function typedInShell(words: readonly string[]): readonly string[] | undefined {
   return commands.map((one) => one.join(' '))
 }
 
-/** At semicolons, which only a password may end with. */
-function apart(words: readonly string[]): readonly (readonly string[])[] {
+/** Splits words into commands at trailing semicolons. A semicolon at the end of a password is literal. */
+function splitAtSemicolons(words: readonly string[]): readonly (readonly string[])[] {
   const commands: string[][] = [[]]
   for (const [at, word] of words.entries()) {
     const isEnd = word.endsWith(';') && words[at - 1] !== 'password'
@@ -43,13 +45,14 @@ function apart(words: readonly string[]): readonly (readonly string[])[] {
   return commands
 }
 
+/** A logical line of a script. */
 export interface ScriptLine {
-  /** Counts from 1; of a command on several lines that of the last. */
+  /** The line number, starting at 1. A continued command has the number of its last line. */
   readonly number: number
   readonly text: string
 }
 
-/** The lines of a script, each as soon as it comes. */
+/** Yields the logical lines of a script as they arrive. */
 export async function* readScript(
   input: AsyncIterable<Uint8Array | string>,
 ): AsyncGenerator<ScriptLine> {
@@ -59,8 +62,8 @@ export async function* readScript(
   let hasPrompts = false
   for await (const line of lines) {
     number++
-    const goesOn = /(?:^|\s)\\\s*$/.test(line) && !/^\s*#/.test(line)
-    if (goesOn) {
+    const isContinued = /(?:^|\s)\\\s*$/.test(line) && !/^\s*#/.test(line)
+    if (isContinued) {
       begun += line.replace(/\\\s*$/, '')
       continue
     }
@@ -73,7 +76,7 @@ export async function* readScript(
   if (begun !== '') yield { number, text: begun }
 }
 
-/** Whether a line between prompts is what a command printed: it has no verb. */
+/** Returns true if a line between prompts has no verb, which marks it as pasted output. */
 function isPrinted(line: string): boolean {
   return !line.split(/\s+/).some((word) => verbWords.includes(word.toLowerCase()))
 }

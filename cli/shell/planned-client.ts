@@ -1,8 +1,8 @@
-/** The topology as it would be: changes are kept here, and nobody hears of them before they are asked for. */
+/** An API client that buffers changes in memory, so that `apply` can submit them as one transaction. */
 import { type Change, Client, type Item } from '../client.ts'
 import { isObject } from '../resource/field.ts'
 
-/** How one object would change; `before` or `after` is undefined where there is none. */
+/** The change to one object. `before` is undefined for a creation, and `after` for a deletion. */
 export interface PlannedChange {
   readonly kind: string
   readonly before: Item | undefined
@@ -14,6 +14,7 @@ interface Objects {
   readonly now: Map<string, Item>
 }
 
+/** A client whose reads include its buffered changes. */
 export class PlannedClient extends Client {
   readonly #kinds = new Map<string, Promise<Objects>>()
 
@@ -46,12 +47,12 @@ export class PlannedClient extends Client {
     return results
   }
 
-  /** Does it, all or nothing. @throws CliError with the reason */
+  /** Sends the operations to the agent as one transaction. @throws CliError */
   submit(operations: readonly Change[]): Promise<readonly (Item | undefined)[]> {
     return super.transact(operations)
   }
 
-  /** What was changed. */
+  /** Returns the net effect of the buffered changes. */
   async changes(): Promise<readonly PlannedChange[]> {
     const changes: PlannedChange[] = []
     for (const [kind, loading] of this.#kinds) {
@@ -76,12 +77,12 @@ export class PlannedClient extends Client {
   }
 }
 
-/** As the API filters: lists by what is in them. */
+/** Matches a field as the API's filters do. A list matches if it contains the value. */
 function has(value: unknown, text: string): boolean {
   return Array.isArray(value) ? value.map(String).includes(text) : String(value ?? '') === text
 }
 
-/** RFC 7396. */
+/** Applies a JSON merge patch (RFC 7396). */
 function patched(
   base: Readonly<Record<string, unknown>>,
   patch: Readonly<Record<string, unknown>>,
@@ -95,7 +96,7 @@ function patched(
   return result
 }
 
-/** Whether two values say the same, in whatever order their fields stand. */
+/** Compares two JSON values and ignores the order of object keys. */
 export function isEqual(a: unknown, b: unknown): boolean {
   if (Array.isArray(a) && Array.isArray(b))
     return a.length === b.length && a.every((one, at) => isEqual(one, b[at]))

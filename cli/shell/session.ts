@@ -1,4 +1,4 @@
-/** Runs lines: parses, resolves names to objects, asks the agent, and says what came of it. */
+/** A CLI session, which parses commands, resolves names, calls the API and formats the output. */
 
 import type { Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -11,23 +11,24 @@ import { type ParsedCommand, parseCommand, type Step, type TypedValue } from './
 import { commandsOf } from './paste.ts'
 import { quoteWord } from './words.ts'
 
+/** The client and the output options of a session. */
 export interface SessionSettings {
   readonly client: Client
-  /** Aliases in what is printed; else ids. Typed ones are understood always. */
+  /** True to print aliases instead of ids. Aliases are always accepted as input. */
   readonly aliases: boolean
   readonly json: boolean
-  /** What is done instead of making an object. */
+  /** Replaces the default behavior of `create`. */
   readonly make?: Make
 }
 
-/** Makes an object below a parent, or sees to it that there is one. */
+/** Creates an object under a parent, or ensures that it exists. */
 export type Make = (
   collection: Collection,
   parent: Item | undefined,
   values: Values,
 ) => Promise<Item>
 
-/** What a line printed; `ended` when it asked to leave. */
+/** The output of a line. `ended` is true after `exit` or `quit`. */
 export interface LineResult {
   readonly lines: readonly string[]
   readonly ended: boolean
@@ -39,6 +40,7 @@ interface Target {
   readonly item: Item | undefined
 }
 
+/** A session, whose aliases stay valid across commands. */
 export class Session {
   readonly #client: Client
   readonly #settings: SessionSettings
@@ -50,7 +52,7 @@ export class Session {
     this.aliases = new Aliases(settings.client)
   }
 
-  /** @throws CliError */
+  /** Runs the commands on a line. @throws CliError */
   async run(line: string): Promise<LineResult> {
     const lines: string[] = []
     for (const words of commandsOf(line)) {
@@ -72,7 +74,7 @@ export class Session {
     }
   }
 
-  /** A refusal that speaks of objects as they are typed. */
+  /** Replaces the ids in an API error with their aliases. */
   #renamed(error: unknown): unknown {
     if (!(error instanceof CliError) || error.code !== 'REFUSED') return error
     const message = error.message.replaceAll(
@@ -82,7 +84,7 @@ export class Session {
     return new CliError('REFUSED', message, { cause: error })
   }
 
-  /** The objects above and at the end of a path. @throws CliError code `NOT_FOUND` */
+  /** Resolves a path to its last object and that object's parent. @throws CliError code `NOT_FOUND` */
   async target(path: readonly Step[]): Promise<Target> {
     let parent: Item | undefined
     let item: Item | undefined
@@ -94,7 +96,8 @@ export class Session {
       if (step.object !== undefined) {
         item = await this.aliases.resolve(collection, parent, step.object)
         if (this.#settings.aliases) await this.aliases.of(collection.name, item.id)
-      } else if (at < path.length - 1) throw new CliError('SYNTAX', `which ${collection.name}?`)
+      } else if (at < path.length - 1)
+        throw new CliError('SYNTAX', `specify the name, id or alias of the ${collection.name}`)
     }
     if (collection === undefined)
       throw new CliError('SYNTAX', 'Missing arguments, incomplete command')
@@ -123,12 +126,12 @@ export class Session {
 
   async #list(target: Target, values: Values): Promise<readonly string[]> {
     const { collection, item, parent } = target
-    // `list router router0` is one object, as `show` says it.
+    // `list router router0` is equivalent to `show`.
     if (item !== undefined) return this.#show(target, undefined)
     const all = await collection.list(this.#client, parent)
-    if (collection.isElsewhere !== true) this.aliases.note(collection, parent?.id, all)
-    const items = all.filter((one) => fits(collection, one, values))
-    const isNamedAbove = parent === undefined || collection.isElsewhere === true
+    if (collection.isView !== true) this.aliases.note(collection, parent?.id, all)
+    const items = all.filter((one) => matches(collection, one, values))
+    const isNamedAbove = parent === undefined || collection.isView === true
     if (this.#settings.aliases && collection.parentOf !== undefined && isNamedAbove)
       for (const { id } of items) await this.aliases.of(collection.name, id)
     items.sort((a, b) => this.#order(collection, a, b))
@@ -139,7 +142,8 @@ export class Session {
   }
 
   async #show({ collection, item }: Target, name: string | undefined): Promise<readonly string[]> {
-    if (item === undefined) throw new CliError('SYNTAX', 'which object?')
+    if (item === undefined)
+      throw new CliError('SYNTAX', `specify the name, id or alias of the ${collection.name}`)
     if (name !== undefined) {
       const text = await this.#text(collection, item, name)
       return text === undefined ? [] : [text]
@@ -152,40 +156,46 @@ export class Session {
     if (collection.create === undefined || item !== undefined)
       throw new CliError(
         'SYNTAX',
-        `a ${collection.name} cannot be made here (${whereMade(collection)})`,
+        `cannot create ${collection.name} objects here; ${creationHint(collection)}`,
       )
-    // Those that stand have the lower numbers.
+    // Number the existing objects first, so that the new object gets the highest alias.
     if (this.#settings.aliases) await this.aliases.noteAll(collection, parent)
-    const made =
+    const created =
       (await this.#settings.make?.(collection, parent, values)) ??
       (await collection.create(this.#client, parent, values))
-    if (this.#settings.json) return [JSON.stringify(plain(collection, made))]
-    if (collection.alias === undefined) return [await this.#memberLine(collection, parent, made)]
-    this.aliases.note(collection, parent?.id, [made])
+    if (this.#settings.json) return [JSON.stringify(plain(collection, created))]
+    if (collection.alias === undefined) return [await this.#memberLine(collection, parent, created)]
+    this.aliases.note(collection, parent?.id, [created])
     return [
-      (this.#settings.aliases ? this.aliases.known(collection.name, made.id) : undefined) ??
-        made.id,
+      (this.#settings.aliases ? this.aliases.known(collection.name, created.id) : undefined) ??
+        created.id,
     ]
   }
 
   async #set({ collection, item }: Target, values: Values): Promise<readonly string[]> {
     if (collection.set === undefined || item === undefined)
-      throw new CliError('SYNTAX', `a ${collection.name} cannot be changed; delete and add it`)
+      throw new CliError(
+        'SYNTAX',
+        `${collection.name} objects cannot be changed; delete and add instead`,
+      )
     await collection.set(this.#client, item, values)
     return []
   }
 
   async #delete({ collection, item, parent }: Target, values: Values): Promise<readonly string[]> {
     if (collection.remove === undefined)
-      throw new CliError('SYNTAX', `a ${collection.name} cannot be deleted; the agents keep it`)
+      throw new CliError(
+        'SYNTAX',
+        `${collection.name} objects are managed by the agents and cannot be deleted`,
+      )
     let gone = item
     if (gone === undefined) {
       const all = await collection.list(this.#client, parent)
-      const chosen = all.filter((one) => fits(collection, one, values))
+      const chosen = all.filter((one) => matches(collection, one, values))
       if (chosen.length !== 1)
         throw new CliError(
           'NOT_FOUND',
-          `${chosen.length} ${collection.name} objects are so; say one`,
+          `${chosen.length} ${collection.name} objects match; specify exactly one`,
         )
       gone = chosen[0]
     }
@@ -193,7 +203,7 @@ export class Session {
     return []
   }
 
-  /** Rules by their positions; else in the order of aliases where there are any. */
+  /** Sorts rules by position, and other objects by alias if aliases are enabled. */
   #order(collection: Collection, a: Item, b: Item): number {
     const [first, second] = [a, b].map((item) => Number(collection.read(item, 'pos') ?? 0))
     if (first !== second) return (first ?? 0) - (second ?? 0)
@@ -205,7 +215,7 @@ export class Session {
   }
 
   async #line(collection: Collection, item: Item): Promise<string> {
-    // As the original: `peer peer0 asn 3`, `tzone tzone0 type vxlan`.
+    // The format is that of Midokura's midonet-cli: `peer peer0 asn 3`, `tzone tzone0 type vxlan`.
     const words = collection.isBare === true ? [] : [collection.alias ?? collection.name]
     const { name } = collection
     const alias = this.#settings.aliases ? this.aliases.known(name, item.id) : undefined
@@ -214,7 +224,7 @@ export class Session {
     return words.join(' ')
   }
 
-  /** `host host0 interface eth1 port router0:port2`. */
+  /** Formats an object without an alias, as in `host host0 interface eth1 port router0:port2`. */
   async #memberLine(collection: Collection, parent: Item | undefined, item: Item): Promise<string> {
     const pairs = await this.#pairs(collection, item)
     const above = collection.parent
@@ -233,7 +243,7 @@ export class Session {
     return pairs
   }
 
-  /** An attribute's text, with aliases for ids where they are wanted. */
+  /** Returns an attribute as text, with aliases in place of ids if aliases are enabled. */
   async #text(collection: Collection, item: Item, name: string): Promise<string | undefined> {
     const text = collection.read(item, name)
     const found = collection.attributes.find((attribute) => attribute.name === name)
@@ -251,7 +261,7 @@ export class Session {
     return `${not}${names.join(',')}`
   }
 
-  /** Typed values, references as ids. */
+  /** Resolves the references in the values of a command to ids. */
   async #values(collection: Collection, typed: readonly TypedValue[]): Promise<Values> {
     const values = new Map<string, Value>()
     for (const { name, text: word, not, device } of typed) {
@@ -275,14 +285,14 @@ export class Session {
     return values
   }
 
-  /** The id of a port that is named below its device. */
+  /** Resolves a port that is qualified by its device. */
   async #portOf(device: Step, object: string): Promise<string | undefined> {
     const collection = findCollection('port', device.collection.name)
     if (collection === undefined) return undefined
     return (await this.target([device, { collection, object }])).item?.id
   }
 
-  /** `COLLECTION:ID` of an object of one of these collections. @throws CliError code `NOT_FOUND` */
+  /** Resolves an object in one of several collections to `COLLECTION:ID`. @throws CliError code `NOT_FOUND` */
   async #oneOf(names: readonly string[], text: string): Promise<string> {
     for (const name of names) {
       const collection = findCollection(name, undefined)
@@ -292,7 +302,7 @@ export class Session {
       if (collection === undefined || !text.split(':').at(-1)?.startsWith(name)) continue
       return `${name}:${(await this.aliases.resolve(collection, undefined, text)).id}`
     }
-    throw new CliError('NOT_FOUND', `there is no ${names.join(', ')} ${text}`)
+    throw new CliError('NOT_FOUND', `${names.join(' or ')} ${text} not found`)
   }
 
   async #ids(refers: string, text: string): Promise<string> {
@@ -311,13 +321,13 @@ function cleared(names: readonly string[]): Values {
   return new Map(names.map((name) => [name, { text: undefined, not: false }]))
 }
 
-function fits(collection: Collection, item: Item, values: Values): boolean {
+function matches(collection: Collection, item: Item, values: Values): boolean {
   for (const [name, { text, not }] of values)
     if (collection.read(item, name) !== `${not ? '!' : ''}${text}`) return false
   return true
 }
 
-/** All attributes by name, with ids: for programs. */
+/** Returns the JSON form of an object: all attributes by name, with references as ids. */
 function plain(collection: Collection, item: Item): Readonly<Record<string, unknown>> {
   const pairs = collection.attributes.flatMap(({ name, synonym }) => {
     const text = collection.read(item, name)
@@ -338,8 +348,8 @@ function describe(collection: Collection | undefined): readonly string[] {
   ]
 }
 
-function whereMade(collection: Collection): string {
+function creationHint(collection: Collection): string {
   return collection.create === undefined && collection.name === 'port'
-    ? 'router R add port, bridge B add port'
-    : 'see help'
+    ? 'use router ROUTER add port, or bridge BRIDGE add port'
+    : `see help ${collection.name}`
 }

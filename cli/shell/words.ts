@@ -1,17 +1,17 @@
 /**
- * Splits a line into words as a shell does: blanks part, quotes and backslashes hold together. Signs
- * that programs for writing put in place of plain ones are taken for these.
+ * Shell-like word splitting with quotes and backslash escapes. Typographic quotes and dashes, which word
+ * processors substitute, are treated as their ASCII equivalents.
  */
 import { dashes, quotes, withoutInvisible } from '../../text/typing.ts'
 import { CliError } from '../error.ts'
 
-/** The words of a line; what follows an unquoted # is a comment. @throws CliError code `SYNTAX` */
+/** Splits a line into words. An unquoted # starts a comment. @throws CliError code `SYNTAX` */
 export function splitWords(typed: string): readonly string[] {
   const line = withoutInvisible(typed)
   const words: string[] = []
   let word: string | undefined
   let quote = ''
-  /** What ends the quote: the same plain sign, or any of a typographic one's kind. */
+  /** The characters that close the open quote. Any typographic quote of the same kind closes it. */
   let ends = ''
   for (let at = 0; at < line.length; at++) {
     const letter = line.charAt(at)
@@ -30,11 +30,14 @@ export function splitWords(typed: string): readonly string[] {
     } else if (letter === '#' && word === undefined) break
     else word = `${word ?? ''}${letter.replace(dashes, '-')}`
   }
-  if (ends !== '') throw new CliError('SYNTAX', `Syntax error at: ${quote} (a quote has no end)`)
+  if (ends !== '') throw new CliError('SYNTAX', `Syntax error at: ${quote} (unterminated quote)`)
   if (word !== undefined) words.push(word)
   const damaged = words.find((one) => one.includes('\uFFFD'))
   if (damaged !== undefined)
-    throw new CliError('SYNTAX', `Syntax error at: ${damaged} (not UTF-8; save the text as UTF-8)`)
+    throw new CliError(
+      'SYNTAX',
+      `Syntax error at: ${damaged} (invalid UTF-8; save the file as UTF-8)`,
+    )
   return words
 }
 
@@ -43,7 +46,7 @@ function endsOf(letter: string): string | undefined {
   return [quotes.double, quotes.single].find((kind) => kind.includes(letter))
 }
 
-/** A value as it can be typed again. */
+/** Quotes a value if necessary, so that it can be used as input again. */
 export function quoteWord(text: string): string {
   return /^[^\s"'\\#]+$/.test(text) ? text : `"${text.replaceAll(/["\\]/g, '\\$&')}"`
 }

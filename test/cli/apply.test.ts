@@ -1,4 +1,4 @@
-/** `midonet cli apply`: a file that says what there is to be. */
+/** Tests of `midonet cli apply`. */
 import { mkdtempSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -31,7 +31,7 @@ ip-address-group admins add ip address 192.0.2.7
 chain shop add rule ip-address-group-src admins proto tcp dst-port 22 type accept
 `
 
-test('a file is applied, in its order, and applying it again changes nothing', async (t) => {
+test('apply creates the rules in file order, and a second run changes nothing', async (t) => {
   const { apply, rules, store } = await world(t)
   const said = await apply(shop)
   t.is(said.length, 5, said.join('\n'))
@@ -45,7 +45,7 @@ test('a file is applied, in its order, and applying it again changes nothing', a
   t.is(store.revision, revision, 'nothing is written')
 })
 
-test('a rule whose line goes is removed, others keep their ids', async (t) => {
+test('removing a line deletes its rule, and the other rules keep their ids', async (t) => {
   const { apply, rules, store } = await world(t)
   await apply(shop)
   const before = new Map(
@@ -61,25 +61,25 @@ test('a rule whose line goes is removed, others keep their ids', async (t) => {
     t.is(before.get(condition?.dstPorts?.is.first), id)
 })
 
-test('a dry run says what would change, and changes nothing', async (t) => {
+test('a dry run reports the changes without applying them', async (t) => {
   const { apply, store } = await world(t)
   const { revision } = store
   t.is((await apply(shop, true)).length, 5)
   t.is(store.revision, revision)
 })
 
-test('an error names file and line, and nothing of the file is done', async (t) => {
+test('an error names the file and the line, and nothing is applied', async (t) => {
   const { apply, store, file } = await world(t)
   const { revision } = store
   await t.throwsAsync(apply(`${shop}chain shop add rule prot tcp type accept\n`), {
     message: `${file}: line 9: Syntax error at: prot tcp type accept (did you mean proto?)`,
   })
   await t.throwsAsync(apply(`${shop}delete chain shop\n`), { message: /line 9: .*not delete/ })
-  await t.throwsAsync(apply('router create\n'), { message: /line 1: give the router a name/ })
+  await t.throwsAsync(apply('router create\n'), { message: /line 1: the router has no name/ })
   t.is(store.revision, revision)
 })
 
-test('what others have made is left, and what differs is changed', async (t) => {
+test('apply updates objects that differ and leaves unrelated objects alone', async (t) => {
   const { apply, store } = await world(t)
   await store.transact((draft) => {
     draft.put('chain', { id: 'other', name: 'other' })

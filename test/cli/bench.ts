@@ -1,4 +1,4 @@
-/** A session of the command line with an agent, and scripts of commands with what they print. */
+/** A CLI session connected to a test agent, and a runner for scripts with expected output. */
 import { readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
@@ -9,7 +9,7 @@ import { startAgent } from '../driver/agent.ts'
 
 export interface Typist {
   readonly session: Session
-  /** What a line prints, joined; an error's text after `error: `. */
+  /** Returns the output of a line, or `error STATUS: MESSAGE`. */
   run(line: string): Promise<string>
 }
 
@@ -25,7 +25,7 @@ export async function open(t: ExecutionContext, aliases = true): Promise<Bench> 
   return { store, client, ...openSession(client, aliases) }
 }
 
-/** A session with an agent that runs. */
+/** Opens a session with a running agent. */
 export function openSession(client: Client, aliases = true): Typist {
   const session = new Session({ client, aliases, json: false })
   const run = async (line: string) => {
@@ -39,13 +39,13 @@ export function openSession(client: Client, aliases = true): Typist {
   return { session, run }
 }
 
-/** A file of commands beside this one. */
+/** Reads a script from this directory. */
 export function readScript(name: string): string {
   const file = new URL(`../../../test/cli/${name}.txt`, import.meta.url)
   return readFileSync(file, 'utf8').replaceAll(/^#.*\n/gm, '')
 }
 
-/** Lines of `> command` and what it prints. */
+/** Runs a script in which each `> command` line is followed by its expected output. */
 export async function check(t: ExecutionContext, bench: Typist, script: string): Promise<void> {
   const blocks = script
     .trim()
@@ -58,7 +58,7 @@ export async function check(t: ExecutionContext, bench: Typist, script: string):
   }
 }
 
-/** Without what is another on each host and in each run. */
+/** Replaces the values that differ between hosts and runs. */
 function plain(printed: string): string {
   return printed
     .replaceAll(/mac 02(:[0-9a-f]{2}){5}/g, 'mac M')

@@ -1,4 +1,4 @@
-/** The program `midonet-cni` beside a runtime: its table of errors, its forms, and nonsense. */
+/** Tests of `midonet-cni`: error codes, result formats and malformed input. */
 
 import { spawn } from 'node:child_process'
 import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -57,7 +57,7 @@ interface FakeAgent {
   readonly heard: Record<string, unknown>[]
 }
 
-/** An agent that answers everything with `answer`. */
+/** Starts a fake agent that returns the same response to every request. */
 async function agent(t: ExecutionContext, answer: object): Promise<FakeAgent> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-cni-'))
   const heard: Record<string, unknown>[] = []
@@ -73,7 +73,7 @@ async function agent(t: ExecutionContext, answer: object): Promise<FakeAgent> {
   return { env: { MIDONET_RUN_DIR: dir }, dir, heard }
 }
 
-/** An IPAM plugin that is a script; its lines have the command in $CNI_COMMAND. */
+/** Writes an IPAM plugin as a shell script, which reads its command from $CNI_COMMAND. */
 function plugin(dir: string, name: string, script: string): void {
   writeFileSync(join(dir, name), `#!/bin/sh\nin=$(cat)\n${script}\n`)
   chmodSync(join(dir, name), 0o755)
@@ -82,35 +82,35 @@ function plugin(dir: string, name: string, script: string): void {
 const none = { MIDONET_RUN_DIR: '/nonexistent' }
 
 for (const [what, command, input, env, code] of [
-  ['a version that nobody knows', 'ADD', { ...config, cniVersion: '9.0.0' }, {}, 1],
-  ['a version that is no text', 'ADD', { ...config, cniVersion: 1 }, {}, 1],
-  ['CHECK of a version without', 'CHECK', { ...config, cniVersion: '0.3.1' }, {}, 1],
-  ['GC of a version without', 'GC', { ...config, cniVersion: '1.0.0' }, {}, 1],
-  ['STATUS of a version without', 'STATUS', { ...config, cniVersion: '0.4.0' }, {}, 1],
-  ['a namespace that is not there', 'ADD', config, { CNI_NETNS: '/nonexistent' }, 3],
+  ['an unknown version', 'ADD', { ...config, cniVersion: '9.0.0' }, {}, 1],
+  ['a version that is not a string', 'ADD', { ...config, cniVersion: 1 }, {}, 1],
+  ['CHECK with a version that lacks it', 'CHECK', { ...config, cniVersion: '0.3.1' }, {}, 1],
+  ['GC with a version that lacks it', 'GC', { ...config, cniVersion: '1.0.0' }, {}, 1],
+  ['STATUS with a version that lacks it', 'STATUS', { ...config, cniVersion: '0.4.0' }, {}, 1],
+  ['a missing namespace file', 'ADD', config, { CNI_NETNS: '/nonexistent' }, 3],
   ['no command', '', config, {}, 4],
   ['an unknown command', 'add', config, {}, 4],
   ['no container', 'ADD', config, { CNI_CONTAINERID: '' }, 4],
-  ['a container id that is none', 'DEL', config, { CNI_CONTAINERID: '../x' }, 4],
-  ['an interface name that is none', 'ADD', config, { CNI_IFNAME: 'a/b' }, 4],
-  ['an interface name too long', 'ADD', config, { CNI_IFNAME: 'a'.repeat(16) }, 4],
+  ['an invalid container id', 'DEL', config, { CNI_CONTAINERID: '../x' }, 4],
+  ['an invalid interface name', 'ADD', config, { CNI_IFNAME: 'a/b' }, 4],
+  ['an interface name that is too long', 'ADD', config, { CNI_IFNAME: 'a'.repeat(16) }, 4],
   ['no namespace', 'ADD', config, { CNI_NETNS: '' }, 4],
-  ['a configuration without end', 'ADD', 'x'.repeat(5 * 1024 * 1024), {}, 5],
+  ['an oversized configuration', 'ADD', 'x'.repeat(5 * 1024 * 1024), {}, 5],
   ['a configuration that is not JSON', 'ADD', '{', {}, 6],
-  ['a configuration that is no object', 'ADD', '[1]', {}, 6],
+  ['a configuration that is not an object', 'ADD', '[1]', {}, 6],
   ['no configuration', 'DEL', '', {}, 6],
   ['no name', 'ADD', { cniVersion: '1.1.0' }, {}, 7],
-  ['a name that is none', 'ADD', { ...config, name: '-x' }, {}, 7],
+  ['an invalid name', 'ADD', { ...config, name: '-x' }, {}, 7],
   ['CHECK without a result', 'CHECK', config, {}, 7],
-  ['GC with a list that is none', 'GC', { ...config, 'cni.dev/valid-attachments': 'c1' }, {}, 7],
-  ['an IPAM plugin by its path', 'ADD', { ...config, ipam: { type: '../bin/sh' } }, {}, 7],
   [
-    'an IPAM plugin that is not there',
-    'ADD',
-    { ...config, ipam: { type: 'x' } },
-    { CNI_PATH: '/' },
+    'GC with an invalid attachment list',
+    'GC',
+    { ...config, 'cni.dev/valid-attachments': 'c1' },
+    {},
     7,
   ],
+  ['an IPAM plugin given as a path', 'ADD', { ...config, ipam: { type: '../bin/sh' } }, {}, 7],
+  ['a missing IPAM plugin', 'ADD', { ...config, ipam: { type: 'x' } }, { CNI_PATH: '/' }, 7],
   ['an IPAM plugin without a path', 'ADD', { ...config, ipam: { type: 'x' } }, {}, 4],
   ['no agent', 'ADD', config, {}, 11],
   ['no agent for STATUS', 'STATUS', config, {}, 50],
@@ -123,17 +123,17 @@ for (const [what, command, input, env, code] of [
     t.true(versions.some((version) => version === out.cniVersion))
   })
 
-test('errors of the environment name the variables', async (t) => {
+test('an environment error names the variables', async (t) => {
   const { out } = await call('ADD', config, { CNI_IFNAME: '', CNI_NETNS: '' })
   t.regex(String(out.msg), /^CNI_NETNS, CNI_IFNAME are not set/)
 })
 
-test('VERSION tells all versions, with a configuration and without', async (t) => {
+test('VERSION lists all versions, with or without a configuration', async (t) => {
   t.deepEqual((await call('VERSION', '')).out.supportedVersions, [...versions])
   t.is((await call('VERSION', { cniVersion: '0.4.0' })).out.cniVersion, '0.4.0')
 })
 
-test('a result is written in the form of each version and read again', (t) => {
+test('a result survives conversion to each version and back', (t) => {
   const ipv4 = {
     ip: '10.9.0.2/24',
     gateway: '10.9.0.1',
@@ -155,7 +155,7 @@ test('a result is written in the form of each version and read again', (t) => {
   t.deepEqual(readResult(writeResult(result, '1.1.0')), { ...result, dns: {} })
 })
 
-test('the agent hears what the runtime says, and its refusal is told', async (t) => {
+test("the agent receives the runtime's request, and its error is returned", async (t) => {
   const { env, heard } = await agent(t, { result })
   const dns = { nameservers: ['10.9.0.1'] }
   const { status, out } = await call('ADD', { ...config, dns }, { ...env, CNI_ARGS: 'IP=10.9.0.2' })
@@ -175,7 +175,7 @@ test('DEL needs no namespace', async (t) => {
   t.false('netns' in (heard[0] ?? {}))
 })
 
-test('an IPAM plugin gives addresses, and takes them back when the agent refuses', async (t) => {
+test('an IPAM plugin allocates the addresses, and releases them if the agent fails', async (t) => {
   const refusing = await agent(t, { error: { code: 103, msg: 'taken' } })
   const { dir } = refusing
   const given = '{"cniVersion":"0.2.0","ip4":{"ip":"10.1.0.5/24","gateway":"10.1.0.1"}}'
@@ -187,7 +187,7 @@ test('an IPAM plugin gives addresses, and takes them back when the agent refuses
   t.deepEqual(readFileSync(`${dir}/log`, 'utf8').trim().split('\n'), ['ADD c1', 'DEL c1'])
 })
 
-test('an older IPAM plugin is asked in its own version; one that fails is quoted', async (t) => {
+test('an older IPAM plugin is called with its own version, and its errors are quoted', async (t) => {
   const { env, dir, heard } = await agent(t, { result })
   const own = { ...env, CNI_PATH: dir }
   plugin(
@@ -209,7 +209,7 @@ VERSION*) echo '{"supportedVersions":["0.3.1","0.4.0"]}';;
   t.is((await call('ADD', { ...config, ipam: { type: 'empty' } }, own)).out.code, 7)
 })
 
-test('GC tells an IPAM plugin that does not know it of each that is gone', async (t) => {
+test('GC sends DEL for each stale attachment to an IPAM plugin without GC support', async (t) => {
   const removed = [{ container: 'c9', ifname: 'eth1', netns: '/run/netns/x' }]
   const { env, dir } = await agent(t, { removed })
   plugin(
@@ -224,7 +224,7 @@ test('GC tells an IPAM plugin that does not know it of each that is gone', async
   t.regex(readFileSync(`${dir}/log`, 'utf8'), /GC[^\n]*\nDEL c9 eth1\n/)
 })
 
-test('GC of a network without containers: runtimes send null, or no list at all', async (t) => {
+test('GC accepts a null or missing attachment list', async (t) => {
   const { env, heard } = await agent(t, { removed: [] })
   for (const values of [{ 'cni.dev/valid-attachments': null }, {}])
     t.deepEqual(await call('GC', { ...config, ...values }, env), { status: 0, out: {} })
@@ -234,7 +234,7 @@ test('GC of a network without containers: runtimes send null, or no list at all'
   )
 })
 
-test('GC tells an IPAM plugin that says yes and does nothing; one refusal stops no other', async (t) => {
+test('GC sends DEL to an IPAM plugin that ignores GC, and continues after a failure', async (t) => {
   const removed = ['c8', 'c9'].map((container) => ({ container, ifname: 'eth0', netns: '/x' }))
   const { env, dir } = await agent(t, { removed })
   plugin(
@@ -249,7 +249,7 @@ test('GC tells an IPAM plugin that says yes and does nothing; one refusal stops 
   t.deepEqual(readFileSync(`${dir}/log`, 'utf8').trim().split('\n'), ['GC', 'DEL c8', 'DEL c9'])
 })
 
-test('an IPAM plugin whose ADD fails is told DEL', async (t) => {
+test('an IPAM plugin receives DEL after its ADD fails', async (t) => {
   const { env, dir, heard } = await agent(t, { result })
   const script = `echo $CNI_COMMAND >>${dir}/log; [ $CNI_COMMAND = DEL ] || exit 1`
   plugin(dir, 'half', script)
@@ -258,12 +258,12 @@ test('an IPAM plugin whose ADD fails is told DEL', async (t) => {
     { ...config, ipam: { type: 'half' } },
     { ...env, CNI_PATH: dir },
   )
-  t.like(out, { code: 11, msg: 'IPAM plugin half: it ended with status 1' })
+  t.like(out, { code: 11, msg: 'IPAM plugin half: exited with status 1' })
   t.deepEqual(readFileSync(`${dir}/log`, 'utf8').trim().split('\n'), ['ADD', 'DEL'])
   t.deepEqual(heard, [])
 })
 
-test(`whatever comes, the answer is one object with a code (seed ${seed})`, async (t) => {
+test(`any input yields one JSON object with a code (seed ${seed})`, async (t) => {
   const names = fc.constantFrom('ADD', 'DEL', 'CHECK', 'GC', 'STATUS', 'VERSION', '')
   const keys = fc.constantFrom('cniVersion', 'name', 'ipam', 'prevResult', 'dns', 'x')
   const values = fc.oneof(fc.jsonValue({ maxDepth: 2 }), fc.constantFrom('1.1.0', 'blue'))
@@ -283,7 +283,7 @@ test(`whatever comes, the answer is one object with a code (seed ${seed})`, asyn
   )
 })
 
-test('the program answers within a moment', async (t) => {
+test('the executable responds to a command', async (t) => {
   const program = new URL('../../cli/cni.js', import.meta.url).pathname
   const child = spawn(process.execPath, [program], { env: { CNI_COMMAND: 'VERSION' } })
   child.stdin.end('{"cniVersion":"1.1.0"}')

@@ -1,8 +1,9 @@
-/** The program itself: arguments, scripts, exit status, and a terminal. */
+/** Tests of the `midonet cli` executable: arguments, scripts, exit status and the interactive shell. */
 import { spawn } from 'node:child_process'
 import { existsSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import test from 'ava'
+import { childrenOf } from '../../cli/resource/catalog.ts'
 import { type Agent, startAgent } from '../driver/agent.ts'
 
 const cli = new URL('../../cli.js', import.meta.url).pathname
@@ -13,7 +14,7 @@ interface Ended {
   readonly stderr: string
 }
 
-/** Runs a program with `input`, piece by piece: each as soon as the text before it was printed. */
+/** Runs a program. Each input is typed as soon as the program has printed its `after` text. */
 function run(
   agent: Agent,
   command: readonly string[],
@@ -57,7 +58,7 @@ function script(agent: Agent, text: string, ...args: string[]): Promise<Ended> {
   return run(agent, [process.execPath, cli, 'cli', ...args], [{ after: '', type: text }])
 }
 
-test('-e runs commands, prints ids and tells by its status how it went', async (t) => {
+test('-e runs commands, prints ids and sets the exit status', async (t) => {
   const agent = await startAgent(t)
   const made = await evaluate(agent, '-e', 'router create name r')
   const id = agent.store.list('router')[0]?.id ?? ''
@@ -68,17 +69,29 @@ test('-e runs commands, prints ids and tells by its status how it went', async (
   t.is(aliases.stdout, 'router router0 name r state up\n')
   const json = await evaluate(agent, '--json', '-e', 'router list')
   t.deepEqual(JSON.parse(json.stdout), [{ id, name: 'r', state: 'up' }])
-  const refused = await evaluate(agent, '-e', 'router nobody show')
-  t.deepEqual(refused, { status: 1, stdout: '', stderr: 'there is no router nobody\n' })
+  const refused = await evaluate(agent, '-e', 'router absent show')
+  t.deepEqual(refused, { status: 1, stdout: '', stderr: 'router absent not found\n' })
   t.is((await evaluate(agent, '-e', 'router r frobnicate')).status, 2)
   t.is((await evaluate(agent, '--frobnicate')).status, 2)
-  await agent.driver.close()
-  const away = await evaluate(agent, '-e', 'router list')
+  const away = await evaluate(
+    { ...agent, apiSocketPath: `${agent.dir}/none/agent.sock` },
+    '-e',
+    'router list',
+  )
   t.is(away.status, 1)
-  t.regex(away.stderr, /no agent runs here .*; start one: midonet agent/)
+  t.regex(away.stderr, /the agent is not running .*; start it with: midonet agent/)
 })
 
-test('a script on standard input ends at its first error', async (t) => {
+test('--help describes every object type, and its examples run', async (t) => {
+  const agent = await startAgent(t)
+  const { stdout } = await evaluate(agent, '--help')
+  for (const { name } of childrenOf(undefined)) t.regex(stdout, RegExp(`^  ${name} +[A-Z]`, 'm'))
+  const examples = /^Examples:\n(.*?)\n\n/ms.exec(stdout)?.[1] ?? ''
+  t.like(await script(agent, examples), { status: 0, stderr: '' })
+  t.is(agent.store.list('rule').length, 1)
+})
+
+test('a script on standard input stops at its first error', async (t) => {
   const agent = await startAgent(t)
   const good = await script(
     agent,
@@ -102,7 +115,7 @@ test('a script on standard input ends at its first error', async (t) => {
   )
 })
 
-test('on a terminal: prompt, completion, errors that end nothing, history', async (t) => {
+test('the interactive shell has a prompt, completion and history, and survives errors', async (t) => {
   const agent = await startAgent(t)
   const session = (input: readonly { after: string; type: string }[]) =>
     run(agent, ['script', '-qec', `"${process.execPath}" "${cli}" cli`, '/dev/null'], input, true)
@@ -116,7 +129,7 @@ test('on a terminal: prompt, completion, errors that end nothing, history', asyn
     { after: 'state ', type: 'do\t' },
     { after: 'down ', type: '\r' },
     { after: prompt, type: 'router router9 show\r' },
-    { after: 'there is no router router9', type: '' },
+    { after: 'router router9 not found', type: '' },
     { after: prompt, type: 'router router0 show state\r' },
     { after: 'down', type: '' },
     { after: prompt, type: 'exit\r' },

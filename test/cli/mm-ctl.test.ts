@@ -1,3 +1,4 @@
+/** Tests of `mm-ctl` against a fake agent. */
 import { execFile } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type ServerResponse } from 'node:http'
@@ -15,7 +16,7 @@ const refuse =
   (response) =>
     response.writeHead(status).end(JSON.stringify({ code, message: `it is ${code}` }))
 
-/** Binds a port at an agent that gives these answers in turn. */
+/** Binds a port at an agent that returns these responses in order. */
 async function bind(t: ExecutionContext, answers: readonly Answer[]) {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-mm-ctl-'))
   const asked: string[] = []
@@ -36,7 +37,7 @@ async function bind(t: ExecutionContext, answers: readonly Answer[]) {
   return { said, asked }
 }
 
-test('mm-ctl asks again when the agent is busy, or ends without an answer', async (t) => {
+test('mm-ctl retries if the agent is busy or closes the connection', async (t) => {
   const { said, asked } = await bind(t, [
     refuse(503, 'BUSY'),
     (response) => response.destroy(),
@@ -46,7 +47,7 @@ test('mm-ctl asks again when the agent is busy, or ends without an answer', asyn
   t.deepEqual(asked, Array(3).fill('/neutron/plug {"port":"pört","interface":"tap0"}'))
 })
 
-test('mm-ctl tells a refusal that would come again, and fails', async (t) => {
+test('mm-ctl reports a permanent error and fails', async (t) => {
   const { said, asked } = await bind(t, [refuse(404, 'NOT_FOUND')])
   t.is(said, '1 mm-ctl: it is NOT_FOUND\n')
   t.is(asked.length, 1)

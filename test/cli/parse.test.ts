@@ -1,8 +1,9 @@
+/** Tests of the command parser. */
 import test from 'ava'
 import { catalog, childrenOf } from '../../cli/resource/catalog.ts'
 import { parseCommand, verbWords } from '../../cli/shell/parse.ts'
 
-/** Every word that the command line itself knows. */
+/** All keywords of the CLI. */
 const known = [
   ...new Set([
     ...verbWords,
@@ -10,7 +11,7 @@ const known = [
   ]),
 ]
 
-test('an object may have any word of the command line for a name', (t) => {
+test('any keyword is a valid object name', (t) => {
   const named = childrenOf(undefined).filter(
     ({ create, attributes }) =>
       create !== undefined &&

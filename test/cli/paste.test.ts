@@ -1,4 +1,4 @@
-/** Scripts as people save and paste them do what the clean ones do, or say what is wrong with which line. */
+/** Tests of pasted and re-encoded scripts, which must behave like the clean script or report the faulty line. */
 import test, { type ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
 import { readScript } from '../../cli/shell/paste.ts'
@@ -7,7 +7,7 @@ import { exportText } from '../../topology/store/transfer.ts'
 import { dockerId, networkBody, startAgent } from '../driver/agent.ts'
 import { type Bench, check, open, openSession } from './bench.ts'
 
-/** Runs a script; returns what it printed, with the line of an error. */
+/** Runs a script and returns its output. An error includes its line number. */
 async function play({ run }: Pick<Bench, 'run'>, script: string | Buffer): Promise<string[]> {
   const printed: string[] = []
   const input = async function* () {
@@ -32,7 +32,7 @@ const forms: Readonly<Record<string, string | Buffer>> = {
   'in UTF-16': Buffer.from(`\uFEFF${clean}`, 'utf16le'),
   'with a comment in Latin-1': Buffer.from(`# für alle\n${clean}`, 'latin1'),
   'with prompts': clean.replaceAll(/^(?=.)/gm, 'midonet> '),
-  'with prompts and what was printed': `$ midonet-cli
+  'with prompts and output': `$ midonet-cli
 midonet> router create name vshop
 router0
 midonet> router router0 add port address 10.9.0.1 net 10.9.0.0/24
@@ -50,10 +50,10 @@ chain0:rule0
       word.toUpperCase(),
     )
     .replace('NAME web', 'name web'),
-  'with typographic signs': clean
+  'with typographic characters': clean
     .replaceAll(/name (\w+)/g, 'name \u201C$1\u201D')
     .replace('dst-port 80-90', 'dst\u2013port 80\u201390'),
-  'with signs that nobody sees': clean
+  'with invisible characters': clean
     .replaceAll('v', '\u001B[1;32m\u200Bv\u001B[0m')
     .replaceAll(' ', '\u00A0'),
   'with equals signs and options': clean
@@ -64,7 +64,7 @@ chain0:rule0
     .replace('chain web', 'chains web'),
 }
 
-/** What a script leaves, without what is another each time. */
+/** Returns the resulting topology without the values that differ between runs. */
 async function outcome(t: ExecutionContext, script: string | Buffer): Promise<unknown> {
   const bench = await open(t)
   const printed = await play(bench, script)
@@ -74,11 +74,11 @@ async function outcome(t: ExecutionContext, script: string | Buffer): Promise<un
 }
 
 for (const [name, script] of Object.entries(forms))
-  test(`a script ${name} does what the clean one does`, async (t) => {
+  test(`a script ${name} behaves like the clean script`, async (t) => {
     t.deepEqual(await outcome(t, script), await outcome(t, clean))
   })
 
-test('a mistake is told with its line, and with what was meant', async (t) => {
+test('a typing error is reported with its line and a suggestion', async (t) => {
   const bench = await open(t)
   const script = '# one\n# two\nrouter create name vshop\nrouter vshop add port adress 10.1.0.1\n'
   t.deepEqual(await play(bench, script), [
@@ -90,11 +90,11 @@ test('a mistake is told with its line, and with what was meant', async (t) => {
     'line 2: error 2: Syntax error at: ruoter create name b (did you mean router?)',
   ])
   t.throws(() => splitWords('router create name Stra\uFFFDe'), {
-    message: /save the text as UTF-8/,
+    message: /save the file as UTF-8/,
   })
 })
 
-test('values stay as they are where they are quoted, or may have such signs', (t) => {
+test('quoted values are preserved literally', (t) => {
   t.deepEqual(splitWords('password "a\u2013b; \u201Cc\u201D" x'), [
     'password',
     'a\u2013b; \u201Cc\u201D',
@@ -102,7 +102,7 @@ test('values stay as they are where they are quoted, or may have such signs', (t
   ])
 })
 
-test("scripts of the original's guides work", async (t) => {
+test("the scripts from Midokura's guides work", async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -139,7 +139,7 @@ test("scripts of the original's guides work", async (t) => {
   )
 })
 
-test("a network, its bridge and its router are told apart, and have Docker's name", async (t) => {
+test("a network, its bridge and its router have separate aliases and Docker's name", async (t) => {
   const id = dockerId(1)
   const agent = await startAgent(t)
   await agent.call('NetworkDriver.CreateNetwork', networkBody({ id, subnet: '10.1.0.0/24' }))

@@ -1,14 +1,14 @@
-/** Every command of the original that names a feature we have, with what it prints: `reference.txt`. */
+/** Tests of every supported command of Midokura's midonet-cli, with the expected output in reference.txt. */
 import test from 'ava'
 import { check, open, readScript } from './bench.ts'
 
-test('the commands of the original', async (t) => {
+test("the commands of Midokura's midonet-cli work", async (t) => {
   t.timeout(60_000)
   const bench = await open(t)
   await check(t, bench, readScript('reference'))
 })
 
-test('what the agents keep is listed, and is theirs to change', async (t) => {
+test('objects that the agents manage are listed and read-only', async (t) => {
   const bench = await open(t)
   const { store } = bench
   const host = store.list('host')[0]?.id ?? ''
@@ -50,9 +50,9 @@ test('what the agents keep is listed, and is theirs to change', async (t) => {
     > router router0 route route0 show learned
     true
     > router router0 route route0 set weight 1
-    error 1: the route is learned: it goes when its peer takes it back
+    error 1: a learned route cannot be changed; withdraw it at the BGP peer
     > router router0 route route0 delete
-    error 1: the route is learned: it goes when its peer takes it back
+    error 1: a learned route cannot be changed; withdraw it at the BGP peer
     > router router0 list neighbor
     neighbor address 10.0.1.2 mac M port router0:port0 host host0
     > bridge bridge0 list mac
@@ -64,7 +64,7 @@ test('what the agents keep is listed, and is theirs to change', async (t) => {
     > address list
     address address0 pool address-pool0 address 10.5.0.2 gateway false
     > address address0 delete
-    error 2: a address cannot be deleted; the agents keep it
+    error 2: address objects are managed by the agents and cannot be deleted
     > network list
     > endpoint list
     > uplink list

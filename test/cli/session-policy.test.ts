@@ -1,9 +1,9 @@
-/** Chains, rules, groups, VLANs and mirrors, typed: one session a test. */
+/** CLI sessions for chains, rules, groups, VLANs and mirrors. */
 import test from 'ava'
 import { complete } from '../../cli/shell/complete.ts'
 import { check, open } from './bench.ts'
 
-test('rules: the words of the original, positions, inversion, translation', async (t) => {
+test('rules support positions, negation and NAT', async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -46,7 +46,7 @@ test('rules: the words of the original, positions, inversion, translation', asyn
   )
 })
 
-test('rules that translate a prefix of IPv6 addresses', async (t) => {
+test('rules translate IPv6 prefixes', async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -90,12 +90,12 @@ test('rules that translate a prefix of IPv6 addresses', async (t) => {
   })
 })
 
-test('a prefix that cannot be translated is refused, and nothing made', async (t) => {
+test('an invalid prefix translation is rejected and creates nothing', async (t) => {
   const { run, store } = await open(t)
   await run('chain create name out')
   const syntax = 'error 2: Syntax error at:'
   const missing = 'error 2: Missing arguments, incomplete command'
-  const network = '(an IPv6 network such as fd00::/64)'
+  const network = '(expected an IPv6 network such as fd00::/64)'
   for (const [words, said] of [
     ['type prefix_snat', `${missing} (from PREFIX/LENGTH)`],
     ['type prefix_snat from fd00:1::/64', `${missing} (target PREFIX/LENGTH)`],
@@ -108,7 +108,7 @@ test('a prefix that cannot be translated is refused, and nothing made', async (t
     ],
     [
       'type snat from fd00:1::/64 target 2001:db8::1',
-      `${syntax} from fd00:1::/64 (only of type prefix_snat, prefix_dnat; else src or dst)`,
+      `${syntax} from fd00:1::/64 (only valid with type prefix_snat or prefix_dnat; use src or dst)`,
     ],
     ['type prefix_snat from !fd00:1::/64', `${syntax} !fd00:1::/64`],
     [
@@ -131,7 +131,7 @@ test('a prefix that cannot be translated is refused, and nothing made', async (t
   t.deepEqual(store.list('rule'), [])
 })
 
-test('the tabulator knows the words of prefixes', async (t) => {
+test('completion offers the attributes of prefix translation', async (t) => {
   const { run, session, client } = await open(t)
   await run('chain create name out')
   const offered = async (line: string) =>
@@ -147,7 +147,7 @@ test('the tabulator knows the words of prefixes', async (t) => {
   )
 })
 
-test('groups hold ports and addresses', async (t) => {
+test('groups contain ports and addresses', async (t) => {
   const bench = await open(t)
   await check(
     t,

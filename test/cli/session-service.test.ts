@@ -1,4 +1,4 @@
-/** What devices offer besides forwarding, typed: one session a test. */
+/** CLI sessions for load balancers, DHCP, QoS, traces, tunnel zones and BGP. */
 import test from 'ava'
 import { check, open } from './bench.ts'
 
@@ -35,7 +35,7 @@ test('load balancers, pools, members, VIPs, health monitors', async (t) => {
   )
 })
 
-test('DHCP, marks and limits, traces, zones', async (t) => {
+test('DHCP, QoS, trace requests and tunnel zones', async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -83,7 +83,7 @@ test('DHCP, marks and limits, traces, zones', async (t) => {
   )
 })
 
-test('BGP: the walk-through, whose peers and networks are listed, changed and deleted', async (t) => {
+test('BGP peers and networks are listed, changed and deleted', async (t) => {
   const bench = await open(t)
   await check(
     t,

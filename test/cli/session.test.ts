@@ -1,9 +1,9 @@
-/** Commands and what they print and do, as documentation: one session a test. */
+/** CLI sessions for routers, bridges and ports, with their expected output. */
 import test from 'ava'
 import { complete } from '../../cli/shell/complete.ts'
 import { check, open } from './bench.ts'
 
-test('the walk through a router with an uplink', async (t) => {
+test('a router with an uplink is created, changed and deleted', async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -42,7 +42,7 @@ test('the walk through a router with an uplink', async (t) => {
   t.deepEqual(bench.store.list('port'), [])
 })
 
-test('links are made and undone on both sides', async (t) => {
+test('linking and unlinking changes both ports', async (t) => {
   const bench = await open(t)
   await check(
     t,
@@ -87,36 +87,39 @@ test('links are made and undone on both sides', async (t) => {
   )
 })
 
-test('what cannot be is said, with the status a script needs', async (t) => {
+test('errors have a message and an exit status', async (t) => {
   const { run } = await open(t)
   await run('router create name r')
   for (const [line, said] of [
-    ['router router7 show', 'error 1: there is no router router7'],
+    ['router router7 show', 'error 1: router router7 not found'],
     ['router r show colour', 'error 2: Syntax error at: colour'],
-    ['router r set state sideways', 'error 2: Syntax error at: state sideways (one of up, down)'],
+    [
+      'router r set state sideways',
+      'error 2: Syntax error at: state sideways (expected one of up, down)',
+    ],
     ['router r set', 'error 2: Missing arguments, incomplete command (ATTRIBUTE VALUE)'],
     ['frobnicate', 'error 2: Syntax error at: frobnicate'],
     ['router', 'error 2: Missing arguments, incomplete command'],
-    ['router create name "r', 'error 2: Syntax error at: " (a quote has no end)'],
+    ['router create name "r', 'error 2: Syntax error at: " (unterminated quote)'],
     ['chain create name c extra', 'error 2: Syntax error at: extra'],
-    ['host create', 'error 2: a host cannot be made here (see help)'],
+    ['host create', 'error 2: cannot create host objects here; see help host'],
   ] as const) {
     const printed = await run(line)
     t.true(printed.startsWith(said), `${line}: ${printed}`)
   }
 })
 
-test('ids instead of aliases, for scripts', async (t) => {
+test('scripts get ids instead of aliases', async (t) => {
   const { run, store } = await open(t, false)
   const id = await run('router create name r')
   t.is(id, store.list('router')[0]?.id ?? '')
   t.is(await run('router list'), `router ${id} name r state up`)
   t.is(await run(`router ${id} show name`), 'r')
-  // Aliases are understood all the same.
+  // Aliases are still accepted as input.
   t.is(await run('router router0 show name'), 'r')
 })
 
-test('the tabulator knows verbs, collections, objects, attributes and values', async (t) => {
+test('completion offers verbs, types, objects, attributes and values', async (t) => {
   const { run, session, client } = await open(t)
   await run('router create name r')
   await run('router router0 add port address 10.1.0.1/24')
