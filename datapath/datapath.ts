@@ -1,24 +1,26 @@
 /**
- * The one interface to whatever forwards packets: the Open vSwitch kernel module, our eBPF program,
- * or memory in tests. Every call is synchronous: it belongs to the forwarding worker thread.
+ * The interface to the packet forwarding engine: the Open vSwitch kernel module, the eBPF programs, or an
+ * in-memory implementation in tests. All calls are synchronous and are made from the forwarding worker
+ * thread.
  */
 import { type Action, innerActions } from '../packet/action.ts'
 import type { Ends } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 
-/** A port of the datapath: a network interface taken into it. */
+/** A network interface that is attached to the datapath. */
 export interface Vport {
-  /** Never 0; stable while the interface lives, also over restarts of the agent. */
+  /** Never 0. It is stable for the life of the interface, also across agent restarts. */
   readonly number: number
   readonly name: string
 }
 
-/** The datapath copies the key; its bits outside the mask are ignored. A mask that was given never changes. */
+/** A flow's key and mask. The datapath copies the key and ignores unmasked bits. The mask must not change later. */
 export interface FlowMatch {
   readonly key: FlowKey
   readonly mask: FlowKey
 }
 
+/** The traffic counters of a flow. */
 export interface FlowStats {
   readonly packets: number
   readonly bytes: number
@@ -26,34 +28,34 @@ export interface FlowStats {
   readonly idleMs: number
 }
 
-/** Names an installed flow: an integer that the datapath may give again after the flow is removed. */
+/** Identifies an installed flow. The datapath may reuse the id after the flow is removed. */
 export type FlowId = number
 
+/** A flow as read from the datapath. */
 export interface InstalledFlow extends FlowMatch {
   readonly id: FlowId
-  /** As installed; undefined when the kernel holds actions that this version cannot read. */
+  /** Undefined if the kernel holds actions that this version cannot decode. */
   readonly actions: readonly Action[] | undefined
   readonly stats: FlowStats
 }
 
 /**
- * Work left undone on a packet by offloads of the sender (checksum to be completed, segments to be
- * cut). Goes with the packet's bytes to `execute`. In the form of struct virtio_net_hdr
- * (linux/virtio_net.h): u8 flags, u8 gso_type, u16 hdr_len, u16 gso_size, u16 csum_start,
- * u16 csum_offset; only a datapath that hands over packets with such work makes one.
+ * The pending checksum and segmentation offloads of a packet. Pass it to `execute` with the packet. The
+ * format is struct virtio_net_hdr (linux/virtio_net.h): u8 flags, u8 gso_type, u16 hdr_len, u16 gso_size, u16
+ * csum_start, u16 csum_offset. Only a datapath whose upcalls can have pending offloads produces it.
  */
 export type Offload = Readonly<Uint8Array>
 
 const offloadSize = 10
 const offloadChecksum = 1
 
-/** What each segment carries that the packet is still to be cut into; 0 when it is to stay whole. */
+/** Returns the payload size of each segment of a GSO packet, or 0 for other packets. */
 export function segmentSizeOf(offload: Offload): number {
   if (offload.length < offloadSize || offload[1] === 0) return 0
   return u16(offload, 4)
 }
 
-/** Where in the frame a checksum is to be completed: from where on it counts, and where it stands. */
+/** Returns `csum_start` and `csum_offset` of an offloaded checksum, or undefined if there is none. */
 export function pendingChecksumOf(
   offload: Offload,
 ): { readonly start: number; readonly offset: number } | undefined {
@@ -65,69 +67,71 @@ function u16(bytes: Offload, at: number): number {
   return (bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)
 }
 
-/** A packet handed to the agent. Valid only until the handler returns: copy what is kept. */
+/** A packet that the datapath passes to the agent. It is valid only until the handler returns. */
 export interface Upcall {
   readonly reason: 'miss' | 'action'
-  /** Frame from the Ethernet header on, an 802.1Q tag in place. */
+  /** The frame from the Ethernet header on, including any 802.1Q tag. */
   readonly packet: Uint8Array
   readonly key: FlowKey
-  /** False when the kernel knows more of this packet than `key` says: install no flow for it. */
+  /** False if the kernel's key has fields that `key` lacks. No flow may be installed for such a packet. */
   readonly keyComplete: boolean
   readonly offload: Offload | undefined
 }
 
+/** The global counters of a datapath. */
 export interface DatapathCounters {
   readonly flows: number
   readonly masks: number
   readonly upcalls: number
-  /** Upcalls lost for want of room between kernel and agent. */
+  /** Upcalls that were lost because the queue to the agent was full. */
   readonly lost: number
-  /** Times that such a loss was seen, where the datapath tells: it was caught up with each time. */
+  /** The number of queue overruns, if the datapath reports them. The agent caught up after each. */
   readonly overruns?: number
   /** Packets no flow matched; includes those that became upcalls. */
   readonly misses: number
-  /** New connections that `ct` found no free port for, where the datapath counts them. */
+  /** New connections for which `ct` found no free port, if the datapath counts them. */
   readonly portless?: number
 }
 
-/** What a meter lets pass. */
+/** The rate limit of a meter. */
 export interface MeterRate {
-  /** 1000 bits a second. */
+  /** The rate in kbit/s. */
   readonly kbps: number
-  /** What may come at once, in 1000 bits. */
+  /** The burst size in kbit. */
   readonly burstKb: number
 }
 
+/** The configuration and counters of a meter. */
 export interface MeterState {
-  /** Undefined where the kernel does not tell it and another agent has set it. */
+  /** Undefined if a previous agent set the rate and the kernel does not report it. */
   readonly rate: MeterRate | undefined
-  /** What has come to it and what of that it dropped, where the datapath counts. */
+  /** The packets that the meter has seen and dropped, if the datapath counts them. */
   readonly seen?: number
   readonly dropped?: number
 }
 
-/** Actions that not every datapath has: found out when it is opened. */
+/** The optional actions that a datapath supports. They are detected when it is opened. */
 export interface Capabilities {
   readonly meter: boolean
   readonly clone: boolean
   readonly checkPacketLength: boolean
-  /** `ct`, and `hash` and `recirculate` with it. */
+  /** Covers `ct`, `hash` and `recirculate`. */
   readonly ct: boolean
-  /** `track` and `checkReply`: a table of connections. */
+  /** Covers `track` and `checkReply`. */
   readonly track: boolean
 }
 
-/** How often one packet is looked up at most; it is dropped when `recirculate` asks for more. */
+/** The maximum number of flow lookups for one packet. A packet that needs more is dropped. */
 export const passesMax = 12
 
-/** Capabilities that have another name than the action. */
+/** The capabilities whose names differ from those of their actions. */
 const neededFor: Readonly<Partial<Record<Action['kind'], keyof Capabilities>>> = {
   hash: 'ct',
   recirculate: 'ct',
   checkReply: 'track',
 }
 
-/** Which of them some actions need that are not there. */
+/** Returns the first capability that the actions need and the datapath lacks. */
 export function missingCapability(
   actions: readonly Action[],
   capabilities: Capabilities,
@@ -143,7 +147,7 @@ export function missingCapability(
   return undefined
 }
 
-/** Whether no action holds others, and none is one that a datapath may lack. */
+/** Returns whether the list has no nested actions and no optional actions. */
 export function arePlain(actions: readonly Action[]): boolean {
   for (const { kind } of actions) {
     const isPlain = kind !== 'clone' && kind !== 'checkPacketLength'
@@ -168,109 +172,110 @@ function isOptional(kind: Action['kind']): kind is keyof Capabilities {
 /** A connection that the datapath tracks. */
 export interface TrackedConnection {
   readonly zone: number
-  /** As packet/connection.ts says. */
+  /** The undirected key. See packet/connection.ts. */
   readonly key: Uint32Array
   readonly mark: number
   /** `connectionFlags`. */
   readonly flags: number
-  /** Milliseconds until it is forgotten, if no more packets come. */
+  /** Milliseconds until the connection expires without further packets. */
   readonly leftMs: number
-  /** The ends of its first packet as `ct` has left them; undefined of those of `track`. */
+  /** The tuple of the first packet after NAT. Undefined for a `track` connection. */
   readonly translated?: Ends
-  /** As `ct` or `track` was told. */
+  /** The `owner` of the `ct` or `track` action. */
   readonly owner?: number
 }
 
-/** `stale`: an answer, but other rules than today's have let the connection pass. */
+/** The result of `checkReply`. `stale` is a reply on a connection that was allowed by earlier rules. */
 export type ReplyVerdict = 'reply' | 'stale' | 'other'
 
-/** What a zone has of a table of connections. */
+/** A zone's usage of the connection table. */
 export interface ZoneUse {
   readonly live: number
-  /** New ones that found its limit reached. */
+  /** New connections that were dropped at the limit. */
   readonly refused: number
 }
 
-/** The datapath's own table of connections, for the agent. */
+/** The agent's access to the datapath's connection table. */
 export interface Connections {
   /**
-   * How many open connections a zone may have: those that it owns, and those in it that nobody owns.
-   * Undefined for as many as there are.
+   * Limits the open connections of a zone: those that it owns, plus those in it that have no owner. Undefined
+   * removes the limit.
    */
   limit(zone: number, limit: number | undefined): void
-  /** Undefined for a zone without a limit. */
+  /** Returns the zone's usage, or undefined if it has no limit. */
   use(zone: number): ZoneUse | undefined
-  /** Brings these numbers up to date and tidies the table, a little at a time: call it a few times a second. */
+  /** Does one step of updating the counts and removing expired entries. Call it a few times a second. */
   countOn(): void
-  /** What `checkReply` finds of a packet; nothing is noted. */
+  /** Returns the result that `checkReply` would have for a packet, without changing any state. */
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict
-  /** Today's rules let the packet's connection pass, too. */
+  /** Updates the mark of the packet's connection, after the current rules have allowed it. */
   remark(frame: Uint8Array, zone: number, mark: number): void
-  /** All that have not ended: a whole table to read. */
+  /** Lists all unexpired connections. This reads the entire table. */
   list(): Iterable<TrackedConnection>
-  /** How many these are, without reading the table: it may be some seconds behind. */
+  /** Returns the number of connections without reading the table. It may be a few seconds old. */
   count(): number
-  /** Takes one in that was known elsewhere. */
+  /** Inserts a connection that was tracked elsewhere. */
   put(connection: TrackedConnection): void
-  /** The connection that `ct` would find for a packet; nothing is noted. */
+  /** Returns the connection that `ct` would find for a packet, without changing any state. */
   find(frame: Uint8Array, zone: number): TrackedConnection | undefined
-  /** One that is not there is no error. */
+  /** Removes a connection. A missing connection is not an error. */
   remove(connection: TrackedConnection): void
   /**
-   * Removes the connections of a zone, and those that it owns. That may take some calls of `countOn`,
-   * but is done before `limit` returns for the same zone; `list` leaves them out at once.
+   * Removes the connections in a zone and those that it owns. This may take several calls of `sweep`, but it
+   * completes before `limit` returns for the same zone. `list` omits the connections immediately.
    */
   forget(zone: number): void
 }
 
+/** A flow-based forwarding engine. */
 export interface Datapath {
   readonly kind: 'memory' | 'ebpf' | 'ovs'
   readonly capabilities: Capabilities
-  /** Undefined where it has none; see `capabilities`. */
+  /** Undefined if the datapath has no connection table. See `capabilities`. */
   readonly connections: Connections | undefined
-  /** What was found out about the kernel, for people: words that may each have a value. */
+  /** The detected kernel features, for display. */
   readonly features: readonly string[]
 
-  /** Takes an interface in; one already in is returned as it is. @throws DatapathError `ENODEV` */
+  /** Attaches an interface, or returns its existing vport. @throws DatapathError `ENODEV` */
   addPort(interfaceName: string): Vport
-  /** Gives an interface back. Unknown numbers are no error: the kernel may have removed it first. */
+  /** Detaches an interface. An unknown number is not an error, because the kernel may have removed it first. */
   removePort(number: number): void
   ports(): readonly Vport[]
 
   /**
-   * Installs a flow; one with the same masked key and mask is replaced in place, keeping its id.
-   * The list of actions becomes the datapath's: it must not be changed any more.
-   * Installed flows must not overlap with different actions: which one a packet takes is undefined.
-   * @throws DatapathError code `ENOSPC` (flow table full), `E2BIG` (too many actions or masks; execute instead),
-   * `EOPNOTSUPP` (an action that `capabilities` says is not there)
+   * Installs a flow. A flow with the same masked key and mask is replaced and keeps its id. The caller must
+   * not change `actions` afterwards. If flows with different actions overlap, it is undefined which one a
+   * packet takes.
+   * @throws DatapathError `ENOSPC` (the flow table is full), `E2BIG` (too many actions or masks; use
+   * `execute` instead) or `EOPNOTSUPP` (an action is not in `capabilities`)
    */
   install(match: FlowMatch, actions: readonly Action[]): FlowId
-  /** Removes a flow. Unknown ids are no error. */
+  /** Removes a flow. An unknown id is not an error. */
   remove(id: FlowId): void
-  /** Of many flows it costs more than `statsOf`. Undefined for unknown ids. */
+  /** Returns a flow's counters, or undefined for an unknown id. For many flows, `statsOf` is cheaper. */
   stats(id: FlowId): FlowStats | undefined
-  /** Statistics of many flows, in their order, without a system call for each. */
+  /** Returns the counters of many flows in order, without a system call for each. */
   statsOf(ids: readonly FlowId[]): readonly (FlowStats | undefined)[]
-  /** Every flow in the kernel, also those of an agent before this one. */
+  /** Lists all flows in the kernel, including those of a previous agent. */
   flows(): Iterable<InstalledFlow>
 
   /**
-   * Makes a meter or gives it another rate; ids are below 65536. Action `meter` with an id that has
-   * no meter lets all pass. @throws DatapathError `EOPNOTSUPP` where there are none
+   * Creates a meter or changes its rate. Ids are below 65536. A `meter` action with an unknown id passes all
+   * packets. @throws DatapathError `EOPNOTSUPP` if the datapath has no meters
    */
   setMeter(id: number, rate: MeterRate): void
-  /** Unknown ids are no error. */
+  /** Removes a meter. An unknown id is not an error. */
   removeMeter(id: number): void
-  /** Ids of all meters, also those of an agent before this one. */
+  /** Returns the ids of all meters, including those of a previous agent. */
   meters(): readonly number[]
-  /** How a meter is; undefined for unknown ids. */
+  /** Returns the state of a meter, or undefined for an unknown id. */
   meter(id: number): MeterState | undefined
 
   /**
-   * Sends one packet through actions. `userspace` among them is ignored. `inPort` is the key's, 0 for
-   * a packet that the agent has made. After `recirculate` it meets a flow or comes up as a miss; it may
-   * come up although there is a flow. The flow of a TCP handshake that was installed before is in place
-   * when the packet leaves; other flows may follow it.
+   * Runs actions on one packet. `userspace` actions are ignored. `inPort` is 0 for a packet that the agent
+   * has generated. After `recirculate`, the packet matches a flow or causes an upcall; it may cause an upcall
+   * even if a flow exists. A previously installed flow for a TCP handshake is active before the packet
+   * leaves. Other flows may become active later.
    */
   execute(
     packet: Uint8Array,
@@ -279,17 +284,17 @@ export interface Datapath {
     actions: readonly Action[],
   ): void
 
-  /** Handles up to `budget` waiting upcalls without blocking; says how many. */
+  /** Handles up to `budget` pending upcalls without blocking, and returns their number. */
   receive(budget: number, handle: (upcall: Upcall) => void): number
-  /** Blocks until an upcall waits, the wake descriptor is written to, or the time is over. */
+  /** Blocks until an upcall is pending, the wake descriptor is written to, or the timeout expires. */
   wait(timeoutMs: number): void
 
   counters(): DatapathCounters
-  /** Lets go; flows and ports stay in the kernel and go on forwarding. */
+  /** Releases the datapath. Flows and ports stay in the kernel and keep forwarding. */
   close(): void
 }
 
-/** The kernel or the datapath refused. `code` is the errno's name, such as `ENOSPC`. */
+/** A failed datapath operation. `code` is the name of the errno, such as `ENOSPC`. */
 export class DatapathError extends Error {
   override readonly name = 'DatapathError'
   readonly code: string

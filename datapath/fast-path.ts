@@ -1,42 +1,43 @@
 /**
- * The fast path: TCP and UDP over IPv4 between uplinks and the host's network device, translated by eBPF
- * programs of ours, past the host's routing, nftables and connection tracking. Whatever it does not take
- * goes the host's way. `fast-path/` is the kernel's side; `gateway/fast-path/` decides what may take it.
+ * The interface of the experimental fast path. Its eBPF programs translate IPv4 TCP and UDP between the
+ * uplinks and the host's network device, and bypass the host's routing, nftables and connection tracking. All
+ * other traffic passes through the host's stack. `fast-path/` has the kernel side, and `gateway/fast-path/`
+ * decides which traffic is eligible.
  */
 import type { Cidr } from '../packet/address.ts'
 
 /** A route of the host's local or main table. */
 export interface RouteInUse {
   readonly dst: Cidr
-  /** Index of its interface; undefined for all but a plain route with one next hop. */
+  /** The index of the interface. Undefined unless this is a unicast route with one next hop. */
   readonly device: number | undefined
   readonly gateway: number | undefined
 }
 
-/** What decides where the host sends IPv4. */
+/** The host's IPv4 routing configuration. */
 export interface HostRouting {
-  /** Of several to one destination the kernel takes the first. */
+  /** Among routes to the same destination, the kernel uses the first. */
   readonly routes: readonly RouteInUse[]
-  /** Whether `ip rule` has more than the kernel's three. */
+  /** Whether `ip rule` lists more than the three default rules. */
   readonly hasRules: boolean
   readonly hasIpsec: boolean
 }
 
-/** Where addresses are. `link` is an interface's index, `mtu` in bytes. */
+/** A route of the fast path. `link` is an interface index, and `mtu` is in bytes. */
 export type Way = { readonly dst: Cidr } & (
   | { readonly kind: 'host' }
   | {
       readonly kind: 'device'
       readonly link: number
       readonly mtu: number
-      /** The host's address towards them. */
+      /** The host's source address for this destination. */
       readonly source: number
-      /** Whether clients of published ports from there are left to the host. */
+      /** Whether clients of published ports in this prefix need hairpin NAT, which the host performs. */
       readonly isAstray?: boolean
     }
   | {
       readonly kind: 'uplink'
-      /** The datapath's end. */
+      /** The datapath end of the uplink. */
       readonly link: number
       readonly mtu: number
       readonly routerMac: number
@@ -50,21 +51,21 @@ export interface SocketAddress {
   readonly port: number
 }
 
-/** All that the programs are told. */
+/** The configuration of the programs. */
 export interface FastPlan {
-  /** The longest prefix counts. */
+  /** The longest prefix wins. */
   readonly ways: readonly Way[]
-  /** TCP ports of the host, and where they lead. */
+  /** The published TCP ports and their targets. */
   readonly published: readonly { readonly at: SocketAddress; readonly to: SocketAddress }[]
-  /** What published UDP ports lead to: these answer by the host, which led the question in. */
+  /** The targets of published UDP ports. Their replies must return through the host, like the requests. */
   readonly answering: readonly SocketAddress[]
-  /** UDP ports of this host's tunnels. The host's rules decide on packets to them, and none is a source port. */
+  /** The UDP ports of this host's tunnels. Packets to them are left to the host, and SNAT never uses them. */
   readonly tunnelPorts: readonly number[]
 }
 
-/** `inside` is translated to `outside`; `protocol` is IP's number. */
+/** A connection whose `inside` address is translated to `outside`. `protocol` is the IP protocol number. */
 export interface FastConnection {
-  /** `out` and `published` are containers'; `host` is one of the host's that had to take another port. */
+  /** `out` and `published` belong to containers. `host` is a host connection that needed another port. */
   readonly kind: 'out' | 'published' | 'host'
   readonly protocol: number
   readonly inside: SocketAddress
@@ -74,31 +75,31 @@ export interface FastConnection {
   readonly leftMs: number
 }
 
-/** How many of each the maps hold. */
+/** The capacities of the maps. */
 export const fastLimits = {
-  /** Further ones go the host's way. A power of 2. */
+  /** The host handles any further connections. Must be a power of two. */
   connections: 262_144,
   ways: 4_096,
   publications: 65_536,
-  /** How long it takes new connections after `open`: without an agent nobody sees a new firewall. */
+  /** Seconds for which `open` admits new connections. Without an agent, firewall changes go undetected. */
   openS: 10,
 } as const
 
 /** The programs and maps of one network namespace. */
 export interface FastPath {
-  /** Whether programs are there, of this agent or of one before. */
+  /** Whether programs are attached, by this agent or a previous one. */
   readonly isInstalled: boolean
   readRouting(): HostRouting
-  /** Whether traffic control of somebody else has the packets of an interface. */
+  /** Returns whether another program's tc filters are attached to an interface. */
   isFiltered(link: number): boolean
-  /** Makes maps and interfaces follow a plan; connections stay. @throws DatapathError */
+  /** Applies a plan to the maps and interfaces. Connections are preserved. @throws DatapathError */
   install(plan: FastPlan): void
-  /** Takes new connections for `fastLimits.openS`. */
+  /** Accepts new connections for `fastLimits.openS` seconds. */
   open(): void
-  /** Takes no new ones; those that stand go on. */
+  /** Stops accepting new connections. Established connections continue. */
   shut(): void
   countConnections(): number
   connections(): Iterable<FastConnection>
-  /** Takes the programs away, and with them every connection. */
+  /** Detaches the programs and discards all connections. */
   remove(): void
 }

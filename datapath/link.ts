@@ -1,6 +1,6 @@
 /**
- * Network interfaces of this host, as the driver and the gateway need them. Addresses are text.
- * The real one speaks rtnetlink (`rtnetlink.ts`); tests use one in memory.
+ * The interface to the host's network interfaces, for the driver and the gateway. Addresses are strings.
+ * linux/rtnetlink.ts implements it, and tests use an in-memory implementation.
  */
 
 export interface Link {
@@ -9,16 +9,17 @@ export interface Link {
   readonly mac: string
   readonly mtu: number
   readonly up: boolean
-  /** Whether there is something at its other end; undefined where nobody said. */
+  /** Whether the link has a carrier, if known. */
   readonly carrier?: boolean
   /** rtnetlink's IFLA_INFO_KIND, such as `veth`; undefined for physical devices. */
   readonly kind: string | undefined
-  /** Of a veth: the other end's index, in that end's own network namespace. */
+  /** For a veth, the index of the peer in the peer's network namespace. */
   readonly peerIndex: number | undefined
-  /** Of a veth: whether the other end is in another network namespace. */
+  /** For a veth, whether the peer is in another network namespace. */
   readonly peerElsewhere: boolean
 }
 
+/** The parameters of a new veth pair. */
 export interface VethRequest {
   readonly name: string
   readonly peerName: string
@@ -27,55 +28,57 @@ export interface VethRequest {
   readonly mtu: number
 }
 
+/** A route in the host's main table. */
 export interface HostRoute {
   /** `10.1.0.0/24`, `fd00::/64`; `0.0.0.0/0` and `::/0` are the default routes. */
   readonly dst: string
   readonly gateway: string | undefined
   readonly interface: string | undefined
-  /** The host's address towards it, where the route names one. */
+  /** The preferred source address, if the route has one. */
   readonly source?: string | undefined
 }
 
+/** The interfaces, addresses and routes of a network namespace. */
 export interface Links {
   list(): readonly Link[]
   find(name: string): Link | undefined
-  /** Makes both ends; the end `name` is set up, the peer is left down. @throws LinkError `EEXIST` */
+  /** Creates a veth pair. The end `name` is set up and the peer stays down. @throws LinkError `EEXIST` */
   createVeth(request: VethRequest): void
-  /** Removes a link, and with a veth its peer. Unknown names are no error. */
+  /** Removes a link, and the peer of a veth. An unknown name is not an error. */
   remove(name: string): void
   setUp(name: string): void
   setDown(name: string): void
   setMtu(name: string, mtu: number): void
-  /** Of either family. Idempotent. */
+  /** Adds an IPv4 or IPv6 address. Idempotent. */
   addAddress(name: string, cidr: string): void
-  /** Of either family. Unknown ones are no error. */
+  /** Removes an IPv4 or IPv6 address. An unknown address is not an error. */
   removeAddress(name: string, cidr: string): void
-  /** IPv4 addresses with prefix lengths, of all interfaces. */
+  /** Returns the IPv4 addresses of all interfaces, with prefix lengths. */
   addresses(): readonly { readonly interface: string; readonly cidr: string }[]
-  /** The same of IPv6. */
+  /** Like `addresses`, for IPv6. */
   addresses6(): readonly { readonly interface: string; readonly cidr: string }[]
   /** Adds or replaces a route of the main table, of either family. */
   setRoute(route: HostRoute): void
-  /** Unknown routes are no error. */
+  /** Removes a route. An unknown route is not an error. */
   removeRoute(route: HostRoute): void
-  /** IPv4 routes of the main table. */
+  /** Returns the IPv4 routes of the main table. */
   routes(): readonly HostRoute[]
-  /** The same of IPv6. */
+  /** Returns the IPv6 routes of the main table. */
   routes6(): readonly HostRoute[]
 }
 
-/** A file that names a network namespace, as another process has it open. */
+/** A network namespace file that another process has open. */
 export interface OpenedNamespaceFile {
   readonly path: string
-  /** That process, and its descriptor of the file: it may see other files than we do. */
+  /** The process and its descriptor of the file. The process may be in another mount namespace. */
   readonly pid: number
   readonly fd: number
-  /** The file's own numbers, by which it is known again. */
+  /** The device and inode numbers that identify the file. */
   readonly device: number
   readonly inode: number
 }
 
-/** With a path alone it is whatever is there now. */
+/** A reference to a network namespace. A bare path refers to whatever file is there now. */
 export type NamespaceFile = OpenedNamespaceFile | { readonly path: string }
 
 /** A route inside a network namespace, of either family. */
@@ -90,27 +93,27 @@ export interface ContainerRoute {
   readonly scope?: number | undefined
 }
 
-/** Interfaces of a container's network namespace. */
+/** The interfaces of a container's network namespace. */
 export interface ContainerLinks {
   find(name: string): Link | undefined
-  /** Makes a veth pair: `name` here, set up, and `peerName` there. @throws LinkError `EEXIST` */
+  /** Creates a veth pair with `name` up on the host and `peerName` in the container. @throws LinkError `EEXIST` */
   createVeth(request: VethRequest): void
   setUp(name: string): void
-  /** Of either family. Idempotent. */
+  /** Adds an IPv4 or IPv6 address. Idempotent. */
   addAddress(name: string, cidr: string): void
-  /** Addresses of an interface with their prefix lengths, of both families. */
+  /** Returns the IPv4 and IPv6 addresses of an interface, with prefix lengths. */
   addresses(name: string): readonly string[]
-  /** Adds a route by interface `name`; false when there is one to the same destination. */
+  /** Adds a route through interface `name`. Returns false if the destination already has a route. */
   addRoute(name: string, route: ContainerRoute): boolean
-  /** Destinations that interface `name` leads to, by the main table. */
+  /** Returns the destinations that the main table routes through interface `name`. */
   routes(name: string): readonly string[]
   close(): void
 }
 
-/** @throws LinkError code `ENOENT` when there is no such namespace */
+/** Opens a container's network namespace. @throws LinkError `ENOENT` if it does not exist */
 export type OpenContainer = (file: NamespaceFile) => ContainerLinks
 
-/** The kernel refused; `code` is the errno's name. */
+/** A failed link operation. `code` is the name of the errno. */
 export class LinkError extends Error {
   override readonly name = 'LinkError'
   readonly code: string
@@ -124,32 +127,32 @@ export class LinkError extends Error {
 /** A route of the main table with all of its next hops. */
 export interface KernelRoute {
   readonly dst: string
-  /** The host's address towards it, where the route names one. */
+  /** The preferred source address, if the route has one. */
   readonly source?: string
-  /** Who made it: rtm_protocol of linux/rtnetlink.h, 186 is BGP. */
+  /** The route's origin: rtm_protocol of linux/rtnetlink.h. 186 is BGP. */
   readonly protocol: number
   readonly hops: readonly {
     readonly gateway: string | undefined
-    /** Of the interface, in the route's own namespace. */
+    /** The interface index in the route's namespace. */
     readonly index: number
-    /** Its interface is down, or has nothing at its other end. */
+    /** The interface is down or has no carrier. */
     readonly isDown: boolean
   }[]
 }
 
-/** The routes of another namespace, followed. */
+/** A live view of the routes of another namespace. */
 export interface RouteMonitor {
   /** By destination. */
   readonly routes: ReadonlyMap<string, KernelRoute>
-  /** Takes in what has changed since; whether anything has. Does not wait. */
+  /** Applies pending changes without blocking. Returns whether there were any. */
   poll(): boolean
-  /** Reads all anew. */
+  /** Reads all routes again. */
   readAll(): void
   close(): void
 }
 
-/** Connections that the host's own connection tracking knows. */
+/** The host's netfilter connection table. */
 export interface Connections {
-  /** Forgets those of an IP protocol to any of `ports`, whatever the address; says how many. */
+  /** Deletes the connections of an IP protocol to any of `ports`, on any address. Returns their number. */
   forget(protocol: number, ports: ReadonlySet<number>): number
 }

@@ -1,8 +1,8 @@
 /**
- * Flows by what they match, in columns: no object for each, since there are many. A flow is found
- * by its key and mask, or by a packet's key under one of the masks.
+ * An index of flows by key and mask. The data is stored in columns, to avoid an object per flow. A flow is
+ * found by its key and mask, or by a packet's key under one of the masks.
  *
- * Open addressing with linear probing; removal moves later entries of the run back.
+ * The table uses open addressing with linear probing. Removal shifts later entries of the run back.
  */
 import { clearKey, copyKey, equalKeys, type FlowKey, keyWords } from '../packet/flow-key.ts'
 import type { FlowId, FlowMatch } from './datapath.ts'
@@ -12,20 +12,20 @@ const firstCapacity = 1024
 /** One mask that flows use. */
 export interface FlowMask {
   readonly mask: FlowKey
-  /** Which of its words have any bits: only these need be looked at. */
+  /** The indexes of the nonzero words, which are the only words that need comparing. */
   readonly words: readonly number[]
-  /** These words, as signed numbers, which need no box. */
+  /** The values of those words, as signed integers so that V8 does not box them. */
   readonly bits: readonly number[]
   readonly number: number
   /** How many flows use it. */
   uses: number
 }
 
-/** The masks in use. A packet is looked up under each, so there must not be too many. */
+/** The masks in use. A packet is looked up under each mask, so their number must stay small. */
 export class FlowMasks {
   readonly #masks: FlowMask[] = []
   readonly #freeNumbers: number[] = []
-  /** Flows come in runs of one mask: what was given last, and which it is. */
+  /** A cache of the last mask, because consecutive flows often share one. */
   #last: FlowMask | undefined
   #lastGiven: FlowKey | undefined
   #nextNumber = 0
@@ -43,7 +43,7 @@ export class FlowMasks {
     return undefined
   }
 
-  /** Counts one use more of a mask that does not change any more: it is known again by itself. */
+  /** Adds a reference to a mask. The mask must not change later, because it is cached by identity. */
   take(mask: FlowKey): FlowMask {
     const last = this.#last
     if (last !== undefined && mask === this.#lastGiven) {
@@ -57,7 +57,7 @@ export class FlowMasks {
     return one
   }
 
-  /** Counts one use less; a mask without any goes. */
+  /** Removes a reference, and removes the mask if none remains. */
   release(one: FlowMask): void {
     if (--one.uses > 0) return
     this.#masks.splice(this.#masks.indexOf(one), 1)
@@ -76,15 +76,15 @@ export class FlowMasks {
   }
 }
 
-/** Ids of flows by key and mask. */
+/** Maps keys and masks to flow ids. */
 export class MatchTable {
   readonly masks = new FlowMasks()
   #size = 0
-  /** By id: what the mask leaves of the key's words that it has bits in, their hash, the mask. */
+  /** Columns by flow id: the masked nonzero words of the key, their hash, and the mask. */
   #keys = new Uint32Array(firstCapacity * keyWords)
   #hashes = new Int32Array(firstCapacity)
   readonly #masksOf: (FlowMask | undefined)[] = []
-  /** By hash: an id and one, or 0. */
+  /** The hash slots. Each holds a flow id plus 1, or 0 if it is empty. */
   #slots = new Int32Array(firstCapacity * 2)
 
   get size(): number {
@@ -95,24 +95,24 @@ export class MatchTable {
     return this.#masksOf[id] !== undefined
   }
 
-  /** The flow with this key and mask. Bits of the key outside of the mask are not looked at. */
+  /** Returns the flow with this key and mask. Unmasked bits of the key are ignored. */
   find({ key, mask }: FlowMatch): FlowId | undefined {
     const known = this.masks.find(mask)
     return known === undefined ? undefined : this.findUnder(known, key)
   }
 
-  /** The flow with this mask that a packet's key falls under. */
+  /** Returns the flow with this mask that matches a packet's key. */
   findUnder(mask: FlowMask, key: FlowKey): FlowId | undefined {
-    const id = (this.#slots[this.#look(mask, key, hashUnder(mask, key))] ?? 0) - 1
+    const id = (this.#slots[this.#probe(mask, key, hashUnder(mask, key))] ?? 0) - 1
     return id < 0 ? undefined : id
   }
 
-  /** The flow with this key and mask; where there is none it is taken in as `id`, which is free. */
+  /** Returns the flow with this key and mask. If there is none, adds it under the unused `id`. */
   findOrAdd({ key, mask }: FlowMatch, id: FlowId): FlowId {
     const one = this.masks.take(mask)
     this.#makeRoom(id)
     const hash = this.#write(id, one, key)
-    const slot = this.#look(one, key, hash)
+    const slot = this.#probe(one, key, hash)
     const found = (this.#slots[slot] ?? 0) - 1
     if (found >= 0) {
       one.uses--
@@ -125,8 +125,8 @@ export class MatchTable {
     return id
   }
 
-  /** The slot of the flow with this key and mask; where there is none, the one it would take. */
-  #look(mask: FlowMask, key: FlowKey, hash: number): number {
+  /** Returns the slot of the flow with this key and mask, or the empty slot that it would take. */
+  #probe(mask: FlowMask, key: FlowKey, hash: number): number {
     const slots = this.#slots
     const hashes = this.#hashes
     const end = slots.length - 1
@@ -139,12 +139,12 @@ export class MatchTable {
     }
   }
 
-  /** Writes what a mask leaves of a key where a flow's stands; says its hash. */
+  /** Stores the masked key of a flow and returns its hash. */
   #write(id: FlowId, { words, bits, number }: FlowMask, key: FlowKey): number {
     const keys = this.#keys
     const start = (id * keyWords) | 0
     let hash = number
-    // Of every flow: so `mix` is written out, which is looked up wherever it is called.
+    // This runs for every flow, so `mix` is inlined by hand.
     for (let index = 0; index < words.length; index++) {
       const value = (key[words[index] ?? 0] ?? 0) & (bits[index] ?? 0)
       keys[start + index] = value
@@ -166,7 +166,7 @@ export class MatchTable {
     this.#closeGap(at)
   }
 
-  /** Writes key and mask of a flow; zeros when there is none. */
+  /** Copies out the key and mask of a flow, or zeros if the id is unknown. */
   read(id: FlowId, { key, mask }: FlowMatch): void {
     clearKey(key)
     clearKey(mask)
@@ -174,7 +174,7 @@ export class MatchTable {
     if (known !== undefined) copyKey(known, mask)
   }
 
-  /** Writes the key of a flow, where there is one; says its mask, which is also that of others. */
+  /** Copies out the key of a flow and returns its mask, which other flows share. */
   readKey(id: FlowId, key: FlowKey): FlowKey | undefined {
     const known = this.#masksOf[id]
     if (known === undefined) return undefined
@@ -203,7 +203,7 @@ export class MatchTable {
     this.#slots[at] = id + 1
   }
 
-  /** Moves back every entry of the run that the gap would cut off from its place. */
+  /** Shifts back every entry of the run that the gap would separate from its home slot. */
   #closeGap(start: number): void {
     const end = this.#slots.length - 1
     let gap = start
@@ -233,7 +233,7 @@ export class MatchTable {
   }
 }
 
-/** Over the words that the mask has bits in. Not proof against chosen collisions. */
+/** Hashes the words that the mask covers. The hash does not resist deliberate collisions. */
 function hashUnder({ mask, words, number }: FlowMask, key: FlowKey): number {
   let hash = number
   for (let index = 0; index < words.length; index++) {

@@ -1,21 +1,23 @@
-/** Which address and port `ct` gives a new connection, and what `hash` finds: in plain code. */
+/** The reference implementation of NAT address and port selection for `ct`, and of the `hash` action. */
+
 import { wordsOf6 } from '../packet/address6.ts'
-import { type Ends, isEchoKey, turnEnds } from '../packet/connection.ts'
+import { connectionProtocol, type Ends, isEchoKey, turnEnds } from '../packet/connection.ts'
 import type { NatRange } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { type FlowKey, word } from '../packet/flow-key.ts'
+import { ipSrcWord, portsWord } from '../packet/key-fields.ts'
 
 /**
- * Ports tried for one connection. Only after `fresh` of them will one do whose connection is over: its
- * server may still remember that.
+ * The number of ports tried for one connection. The port of a closed connection is reused only after `fresh`
+ * attempts, because the server may still remember that connection.
  */
 export const probes = { fresh: 32, all: 96 } as const
-/** A prime above any count of ports: steps of it come to each port once. */
+/** A prime larger than any port range, so that stepping by it visits every port once. */
 export const portStep = 65_537
-/** 2³² by the golden ratio. */
+/** 2^32 divided by the golden ratio. */
 export const hashFactor = 0x9e37_79b1
 
-/** 32 bits. */
+/** Returns a 32-bit hash. */
 export function hashWords(words: Iterable<number>): number {
   let hash = 0
   for (const one of words) {
@@ -25,44 +27,44 @@ export function hashWords(words: Iterable<number>): number {
   return hash >>> 0
 }
 
-/** Of addresses and ports; a key's `hash` is its highest 8 bits. */
+/** Hashes the addresses and ports. The key's `hash` field is the top 8 bits of the result. */
 export function hashOfKey(key: FlowKey): number {
-  return hashWords(key.subarray(10, 19))
+  return hashWords(key.subarray(ipSrcWord, portsWord + 1))
 }
 
-/** The address as in a flow key. */
+/** Returns an address in the four-word form of a flow key. */
 export function wordsOfAddress(address: number | bigint): Uint32Array {
   return Uint32Array.from(typeof address === 'number' ? [address, 0, 0, 0] : wordsOf6(address))
 }
 
-/** The ends that a connection with this `key` may get, `probes.all` of them in the order to try. */
-export function* candidates(key: Uint32Array, ends: Ends, range?: NatRange): Iterable<Ends> {
+/** Yields the `probes.all` translated tuples to try for a connection, in order. */
+export function* candidates(key: Uint32Array, tuple: Ends, range?: NatRange): Iterable<Ends> {
   const isSource = range?.side === 'src'
-  const moved = range === undefined ? ends : { ...ends, [range.side]: addressFor(ends, range) }
-  const protocol = word(key, 0) & 0xff
+  const moved = range === undefined ? tuple : { ...tuple, [range.side]: addressFor(tuple, range) }
+  const protocol = connectionProtocol(key)
   const hasPort = protocol === protoTcp || protocol === protoUdp || isEchoKey(key)
   if (range === undefined || range.lastPort === 0 || !hasPort) {
     for (let tried = 0; tried < probes.all; tried++) yield moved
     return
   }
   const count = range.lastPort - range.firstPort + 1
-  const hash = hashWords([ends.ports, ...ends.src, ...ends.dst])
-  const own = ((isSource ? ends : turnEnds(ends)).ports & 0xffff) - range.firstPort
+  const hash = hashWords([tuple.ports, ...tuple.src, ...tuple.dst])
+  const own = ((isSource ? tuple : turnEnds(tuple)).ports & 0xffff) - range.firstPort
   for (let tried = 0; tried < probes.all; tried++) {
     const isOwn = tried === 0 && own >= 0 && own < count
     const port = range.firstPort + (isOwn ? own : (hash + tried * portStep) % count)
-    const src = isSource || isEchoKey(key) ? port : ends.ports & 0xffff
-    const dst = isSource && !isEchoKey(key) ? ends.ports >>> 16 : port
+    const src = isSource || isEchoKey(key) ? port : tuple.ports & 0xffff
+    const dst = isSource && !isEchoKey(key) ? tuple.ports >>> 16 : port
     yield { ...moved, ports: (src | (dst << 16)) >>> 0 }
   }
 }
 
-/** Its own where the range has that; else always the same for one source. */
-function addressFor(ends: Ends, { side, firstAddress, lastAddress }: NatRange): Uint32Array {
+/** Keeps the original address if it is in the range. Otherwise a given source always gets the same address. */
+function addressFor(tuple: Ends, { side, firstAddress, lastAddress }: NatRange): Uint32Array {
   const address = wordsOfAddress(firstAddress)
   const lowest = typeof firstAddress === 'number' ? 0 : 3
   const count = Number(BigInt(lastAddress) - BigInt(firstAddress)) + 1
-  const own = (word(ends[side], lowest) - word(address, lowest)) >>> 0
-  address[lowest] = word(address, lowest) + (own < count ? own : hashWords(ends.src) % count)
+  const own = (word(tuple[side], lowest) - word(address, lowest)) >>> 0
+  address[lowest] = word(address, lowest) + (own < count ? own : hashWords(tuple.src) % count)
   return address
 }

@@ -1,12 +1,12 @@
 /**
- * The TCP state machine of our connection trackers. ebpf/conntrack/tcp.ts emits the same as instructions.
+ * The TCP state machine of the connection trackers. ebpf/conntrack/tcp.ts emits the same logic as eBPF.
  *
  *   new ──SYN-ACK──▶ half-open ──ACK──▶ established ──FIN──▶ half-closed ──FIN──▶ closed
  *                                            └──RST──▶ reset
  *
- * A segment changes the state only if its numbers fit those that its direction has sent before, so a
- * sender that cannot see the connection can neither complete nor end it. Other segments are left to the
- * receiver's TCP.
+ * A segment changes the state only if its numbers match those that its direction has sent before. An off-path
+ * sender can therefore neither complete nor close a connection. Other segments are left to the receiver's
+ * TCP.
  */
 import type { Segment } from '../packet/connection.ts'
 import {
@@ -17,19 +17,20 @@ import {
 } from '../packet/connection-life.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../packet/tcp.ts'
 
-/** The numbers of one direction. */
-export interface Numbers {
+/** The sequence state of one direction. */
+export interface SequenceState {
   /** The sequence number that follows its last segment. */
   next: number
-  /** Its last acknowledgment number; during the handshake, the one that it is expected to send. */
+  /** The last acknowledgment number or, during the handshake, the expected one. */
   acknowledged: number
 }
 
+/** The TCP state of a connection. */
 export interface TcpState {
   /** `connectionFlags`. */
   flags: number
-  readonly origin: Numbers
-  readonly reply: Numbers
+  readonly origin: SequenceState
+  readonly reply: SequenceState
 }
 
 /** The numbers of both directions after the first segment. The SYN-ACK replaces two of them. */
@@ -38,23 +39,26 @@ export function firstNumbers({ end }: Segment): Pick<TcpState, 'origin' | 'reply
 }
 
 /** Applies a segment to the state. Returns whether it extends the life of the connection. */
-export function noteSegment(
+export function applySegment(
   state: TcpState,
   tcpFlags: number,
   segment: Segment,
   isReply: boolean,
 ): boolean {
-  // Otherwise a workload could free its count with a reset and go on using the entry.
+  // Otherwise a workload could release its count with a reset and keep using the entry.
   if ((state.flags & connectionFlags.reset) !== 0) return false
   const shift = isReply ? replyShift : 0
   const step: Step = {
-    ...{ tcpFlags, segment, isReply, flags: state.flags },
+    tcpFlags,
+    segment,
+    isReply,
+    flags: state.flags,
     own: isReply ? state.reply : state.origin,
     peer: isReply ? state.origin : state.reply,
     isSynced: (state.flags & (directionFlags.synced << shift)) !== 0,
   }
   if ((tcpFlags & tcpRst) === 0) {
-    state.flags |= ((tcpFlags & tcpSyn) === 0 ? noteData(step) : noteSyn(step)) << shift
+    state.flags |= ((tcpFlags & tcpSyn) === 0 ? applyData(step) : applySyn(step)) << shift
     return true
   }
   if (!isValidReset(step)) return false
@@ -68,9 +72,9 @@ interface Step {
   readonly isReply: boolean
   /** `connectionFlags` before the segment. */
   readonly flags: number
-  readonly own: Numbers
-  readonly peer: Numbers
-  /** False for a connection that was picked up or handed over, until this direction has sent. */
+  readonly own: SequenceState
+  readonly peer: SequenceState
+  /** False for a connection that was picked up mid-stream or migrated, until this direction has sent. */
   readonly isSynced: boolean
 }
 
@@ -80,18 +84,18 @@ export const repliedBit = connectionFlags.replied >>> replyShift
 function isValidReset({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): boolean {
   if (!isSynced) return true
   if (!isReply || (flags & connectionFlags.replied) !== 0)
-    return isNear(segment.sequence, own.next, tolerance.close)
-  // A refusal acknowledges the SYN: RFC 9293, section 3.10.7.3.
+    return isWithin(segment.sequence, own.next, tolerance.close)
+  // An RST that rejects a connection acknowledges the SYN (RFC 9293, section 3.10.7.3).
   const isAcknowledging = (tcpFlags & tcpAck) !== 0
-  return isAcknowledging && isNear(segment.acknowledgment, own.acknowledged, tolerance.close)
+  return isAcknowledging && isWithin(segment.acknowledgment, own.acknowledged, tolerance.close)
 }
 
-/** Returns the bits that the segment adds to its direction's byte, as `noteData` does. */
-function noteSyn({ tcpFlags, segment, isReply, flags, own, peer, isSynced }: Step): number {
+/** Returns the bits that the segment adds to its direction's byte, as `applyData` does. */
+function applySyn({ tcpFlags, segment, isReply, flags, own, peer, isSynced }: Step): number {
   if ((flags & connectionFlags.assured) !== 0) return 0
   if (isSynced) {
     const isAcknowledging = (tcpFlags & tcpAck) !== 0
-    if (isAcknowledging && !isNear(segment.acknowledgment, own.acknowledged, tolerance.close))
+    if (isAcknowledging && !isWithin(segment.acknowledgment, own.acknowledged, tolerance.close))
       return 0
     own.next = segment.end
     peer.acknowledged = segment.end
@@ -99,14 +103,14 @@ function noteSyn({ tcpFlags, segment, isReply, flags, own, peer, isSynced }: Ste
   return isReply ? repliedBit : 0
 }
 
-function noteData({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): number {
+function applyData({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): number {
   const isReplied = (flags & connectionFlags.replied) !== 0
   if ((tcpFlags & tcpAck) === 0 || (!isReplied && (isSynced || !isReply))) return 0
   if (isSynced) {
     const isHandshake = !isReply && (flags & connectionFlags.assured) === 0
     const radius = isHandshake ? tolerance.close : tolerance.window
-    if (!isNear(segment.sequence, own.next, radius)) return 0
-    if (!isNear(segment.acknowledgment, own.acknowledged, radius)) return 0
+    if (!isWithin(segment.sequence, own.next, radius)) return 0
+    if (!isWithin(segment.acknowledgment, own.acknowledged, radius)) return 0
   }
   if (!isSynced || ((segment.end - own.next) | 0) > 0) own.next = segment.end
   own.acknowledged = segment.acknowledgment
@@ -115,6 +119,6 @@ function noteData({ tcpFlags, segment, isReply, flags, own, isSynced }: Step): n
 }
 
 /** Sequence numbers wrap around: RFC 9293, section 3.4. */
-function isNear(number: number, known: number, radius: number): boolean {
+function isWithin(number: number, known: number, radius: number): boolean {
   return (number - known + radius) >>> 0 <= 2 * radius
 }

@@ -1,32 +1,33 @@
 /**
- * What a datapath does to a packet, in order. An empty list drops.
+ * Datapath actions. They run in order, and an empty list drops the packet.
  *
- * Actions are values: the simulator makes them, a datapath encodes them, the text form prints them.
- * Set actions rewrite the packet and its checksums. They carry whole values, never increments, as
- * the Open vSwitch kernel module does: a simulation that computes a value from the packet's own
- * (the TTL less one) must have that field in the flow's mask.
+ * Actions are plain values: the simulator produces them and a datapath encodes them. Set actions also update
+ * the checksums. As in the Open vSwitch kernel module, they carry absolute values, never increments. A
+ * simulation that derives a value from the packet, such as the TTL minus one, must add that field to the
+ * flow's mask.
  */
 import type { CtAction } from './ct.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
 
+/** One step of a flow's action list. */
 export type Action =
-  /** Sends the packet as it is now out of a vport; later actions work on. */
+  /** Sends the packet in its current state to a vport. Later actions still run. */
   | { readonly kind: 'output'; readonly port: number }
   /** MAC addresses as 48-bit numbers. */
   | { readonly kind: 'setEth'; readonly dst: number; readonly src: number }
-  /** Bit 0x1000 of `tci` is not looked at: a key's `vlan` can be given as it is. */
+  /** Bit 0x1000 of `tci` is ignored, so a key's `vlan` can be passed unchanged. */
   | { readonly kind: 'pushVlan'; readonly tci: number }
   | { readonly kind: 'popVlan' }
   | { readonly kind: 'setIpSrc'; readonly address: number }
   | { readonly kind: 'setIpDst'; readonly address: number }
   | { readonly kind: 'setIpv6Src'; readonly address: bigint }
   | { readonly kind: 'setIpv6Dst'; readonly address: bigint }
-  /** Of IPv4 or IPv6: time to live or hop limit, type of service or traffic class. */
+  /** For IPv6, these set the hop limit and the traffic class. */
   | { readonly kind: 'setTtl'; readonly ttl: number }
   | { readonly kind: 'setTos'; readonly tos: number }
   | { readonly kind: 'setTpSrc'; readonly port: number }
   | { readonly kind: 'setTpDst'; readonly port: number }
-  /** Rewrites a whole Ethernet/IPv4 ARP body; turns a request into its reply. */
+  /** Rewrites the body of an Ethernet/IPv4 ARP packet, to turn a request into a reply. */
   | {
       readonly kind: 'setArp'
       readonly op: number
@@ -35,18 +36,18 @@ export type Action =
       readonly tha: number
       readonly tpa: number
     }
-  /** Tunnel header for the outputs to tunnel vports that follow; both addresses of one family. */
+  /** Sets the tunnel header for later outputs to tunnel vports. Both addresses have the same family. */
   | {
       readonly kind: 'setTunnel'
       readonly id: number
       readonly dst: UnderlayAddress
       readonly src: UnderlayAddress
     }
-  /** What exceeds the rate of a meter is dropped, and with it the actions that follow. */
+  /** Drops packets that exceed the meter's rate. Later actions do not run for them. */
   | { readonly kind: 'meter'; readonly id: number }
   /**
-   * Goes on with `greater` when the frame is longer than `length` bytes, else with `lessEqual`. A
-   * VLAN tag does not count; of a packet still to be cut into segments, one segment does.
+   * Runs `greater` if the frame is longer than `length` bytes, otherwise `lessEqual`. A VLAN tag does not
+   * count. For a GSO packet, the length of one segment counts.
    */
   | {
       readonly kind: 'checkPacketLength'
@@ -54,26 +55,23 @@ export type Action =
       readonly greater: readonly Action[]
       readonly lessEqual: readonly Action[]
     }
-  /** Does actions to a copy of the packet; those that follow find it as it was. */
+  /** Runs actions on a copy of the packet. Later actions see the unchanged packet. */
   | { readonly kind: 'clone'; readonly actions: readonly Action[] }
   | CtAction
-  /** Has the key's `hash` after `recirculate` spread connections evenly. */
+  /** Computes a connection hash, which is in the key's `hash` after `recirculate`. */
   | { readonly kind: 'hash' }
-  /**
-   * Remembers the packet's connection in a zone of the datapath's own table, or that it goes on.
-   * `mark` stands for the rules that let it pass.
-   */
+  /** Creates or updates the packet's connection in a zone. `mark` identifies the rules that allowed it. */
   | {
       readonly kind: 'track'
       readonly zone: number
       readonly mark: number
-      /** As that of `ct`; not 0. */
+      /** See `CtAction.owner`. Must not be 0. */
       readonly owner?: number
     }
   /**
-   * Lets pass only what answers a connection that the zone remembers: an ICMP error about it, and a
-   * later fragment whose first one passed, too. All else is dropped, or goes to the agent where it
-   * `isRefused`; so do answers to what other rules than `mark` had let pass.
+   * Passes only replies on a tracked connection of the zone. That includes ICMP errors about the connection,
+   * and later fragments whose first fragment passed. Other packets are dropped, or go to the agent if
+   * `isRefused` is set. Replies on a connection with a different `mark` always go to the agent.
    */
   | {
       readonly kind: 'checkReply'
@@ -82,17 +80,17 @@ export type Action =
       readonly isRefused: boolean
     }
   /**
-   * Ends the actions: the packet as it is now is looked up anew, with this number (1 to 65535) as
-   * the `recirculation` of its key. Only flows of that number match it, whatever their mask.
+   * Ends the list and looks the packet up again, with this id (1 to 65535) as the key's `recirculation`. Only
+   * flows with that id match it, whatever their mask.
    */
   | { readonly kind: 'recirculate'; readonly id: number }
-  /** Hands the packet to the agent. */
+  /** Sends the packet to the agent. */
   | { readonly kind: 'userspace'; readonly reason: number }
 
-/** How deep actions may stand in other actions: `clone` and `checkPacketLength` hold lists. */
+/** The maximum nesting depth of `clone` and `checkPacketLength`. */
 export const actionDepthMax = 4
 
-/** The lists of actions in an action. */
+/** Returns the action lists that are nested in an action. */
 export function innerActions(action: Action): readonly (readonly Action[])[] {
   switch (action.kind) {
     case 'clone':
@@ -106,7 +104,7 @@ export function innerActions(action: Action): readonly (readonly Action[])[] {
 
 const none: readonly (readonly Action[])[] = []
 
-/** Levels of lists in a list of actions: 1 when none holds another. */
+/** Returns the nesting depth of a list. A flat list has depth 1. */
 export function actionDepth(actions: readonly Action[]): number {
   let depth = 1
   for (const action of actions)

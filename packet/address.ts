@@ -1,35 +1,38 @@
 /**
- * Addresses as numbers in memory (MAC 48 bits, IPv4 32 bits unsigned, IPv6 128 bits as a bigint)
- * and as text at the rim.
+ * Network addresses. Internally they are numbers (MAC: 48 bits, IPv4: unsigned 32 bits, IPv6: a 128-bit
+ * bigint), and they are converted to text at the boundaries.
  */
 
-/** An IPv4 network: `address` has its host bits as given. */
+/** An IPv4 network. `address` may have host bits set. */
 export interface Cidr {
   readonly address: number
   readonly prefixLength: number
 }
 
+/** ff:ff:ff:ff:ff:ff */
 export const broadcastMac = 0xffff_ffff_ffff
 
-/** Multicast or broadcast: the group bit of the first octet. */
+/** Returns whether an address is multicast or broadcast. */
 export function isGroupMac(mac: number): boolean {
   return (Math.floor(mac / 0x100_0000_0000) & 1) === 1
 }
 
+/** Returns the high 16 bits of a MAC address. */
 export function macHigh(mac: number): number {
   return Math.floor(mac / 0x1_0000_0000)
 }
 
+/** Returns the low 32 bits of a MAC address. */
 export function macLow(mac: number): number {
   return mac >>> 0
 }
 
-/** The 48-bit number of two words. */
+/** The inverse of `macHigh` and `macLow`. */
 export function joinMac(high: number, low: number): number {
   return high * 0x1_0000_0000 + low
 }
 
-/** `02:00:00:00:00:0a` in either case; undefined when it is not a MAC address. */
+/** Parses `02:00:00:00:00:0a` in upper or lower case. Returns undefined if the text is invalid. */
 export function parseMac(text: string): number | undefined {
   if (text.length !== 17) return undefined
   let mac = 0
@@ -41,7 +44,7 @@ export function parseMac(text: string): number | undefined {
   return mac
 }
 
-/** -1 where there is none. Text is read by hand: a port's addresses are read some twenty times. */
+/** Returns a hex digit's value, or -1. This avoids a regex, because each port address is parsed about 20 times. */
 function hexDigitAt(text: string, at: number): number {
   const code = at < text.length ? text.charCodeAt(at) : 0
   if (code >= 0x30 && code <= 0x39) return code - 0x30
@@ -49,9 +52,10 @@ function hexDigitAt(text: string, at: number): number {
   return lower >= 0x61 && lower <= 0x66 ? lower - 0x61 + 10 : -1
 }
 
-/** Two hexadecimal digits of each octet: names of facts are made of addresses for every packet. */
+/** The hex digits of every octet. Addresses are formatted for every upcall, to build flow tags. */
 const octets = Array.from({ length: 256 }, (_, octet) => octet.toString(16).padStart(2, '0'))
 
+/** Formats a MAC address in lower case. */
 export function formatMac(mac: number): string {
   const high = Math.floor(mac / 0x1_0000_0000)
   const low = mac >>> 0
@@ -59,7 +63,7 @@ export function formatMac(mac: number): string {
   return `${vendor}:${octets[(low >>> 16) & 255]}:${octets[(low >>> 8) & 255]}:${octets[low & 255]}`
 }
 
-/** Dotted quad without leading zeros (they would be octal elsewhere); undefined when it is none. */
+/** Parses a dotted quad. Returns undefined if it is invalid or has leading zeros, which others read as octal. */
 export function parseIp(text: string): number | undefined {
   let address = 0
   let dots = 0
@@ -77,11 +81,12 @@ export function parseIp(text: string): number | undefined {
   return dots === 3 && octet >= 0 ? address * 256 + octet : undefined
 }
 
+/** Formats an IPv4 address. */
 export function formatIp(address: number): string {
   return `${address >>> 24}.${(address >>> 16) & 255}.${(address >>> 8) & 255}.${address & 255}`
 }
 
-/** `10.1.0.0/24`; undefined when it is not an IPv4 network. */
+/** Parses `10.1.0.0/24`. Returns undefined if the text is not an IPv4 network. */
 export function parseCidr(text: string): Cidr | undefined {
   const match = /^([0-9.]+)\/(0|[1-9]\d?)$/.exec(text)
   const address = parseIp(match?.[1] ?? '')
@@ -90,6 +95,7 @@ export function parseCidr(text: string): Cidr | undefined {
   return { address, prefixLength }
 }
 
+/** Formats an IPv4 network. */
 export function formatCidr({ address, prefixLength }: Cidr): string {
   return `${formatIp(address)}/${prefixLength}`
 }
@@ -109,6 +115,7 @@ export function broadcastOf(cidr: Cidr): number {
   return (networkOf(cidr) | ~prefixMask(cidr.prefixLength)) >>> 0
 }
 
+/** Returns whether a network contains an address. */
 export function contains(cidr: Cidr, address: number): boolean {
   return (address & prefixMask(cidr.prefixLength)) >>> 0 === networkOf(cidr)
 }
@@ -118,7 +125,7 @@ export function overlaps(a: Cidr, b: Cidr): boolean {
   return a.prefixLength <= b.prefixLength ? contains(a, b.address) : contains(b, a.address)
 }
 
-/** Any form of RFC 4291 section 2.2 without a zone; undefined when it is not an IPv6 address. */
+/** Parses any form of RFC 4291, section 2.2, without a zone. Returns undefined if the text is invalid. */
 export function parseIpv6(text: string): bigint | undefined {
   const gap = text.indexOf('::')
   const head = gap < 0 ? parseGroups(text, true) : parseGroups(text.slice(0, gap), false)
@@ -133,7 +140,7 @@ export function parseIpv6(text: string): bigint | undefined {
   return address
 }
 
-/** Groups of 16 bits; the last two may be a dotted quad where `quad` says so. */
+/** Parses 16-bit groups. If `quad` is set, the last two may be a dotted quad. */
 function parseGroups(text: string, quad: boolean): number[] | undefined {
   const groups: number[] = []
   if (text === '') return groups
@@ -153,7 +160,7 @@ function parseGroups(text: string, quad: boolean): number[] | undefined {
 
 /** The canonical form of RFC 5952, always in hex. */
 export function formatIpv6(address: bigint): string {
-  // Each shift of a BigInt would make another.
+  // Work on a string, because every BigInt shift allocates.
   const digits = BigInt.asUintN(128, address).toString(16).padStart(32, '0')
   const groups: number[] = []
   for (let at = 0; at < 32; at += 4) groups.push(Number.parseInt(digits.slice(at, at + 4), 16))

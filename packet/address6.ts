@@ -1,10 +1,10 @@
 /**
- * IPv6 addresses and networks. Where each packet's addresses are compared they are four words of
- * 32 bits, as the flow key has them; elsewhere bigints, and text at the rim.
+ * IPv6 addresses and networks. Per-packet code uses four 32-bit words, as in the flow key. Other code uses
+ * bigints.
  */
 import { formatIpv6, parseIpv6 } from './address.ts'
 
-/** An IPv6 network: `address` has its host bits as given. */
+/** An IPv6 network. `address` may have host bits set. */
 export interface Cidr6 {
   readonly address: bigint
   readonly prefixLength: number
@@ -13,7 +13,7 @@ export interface Cidr6 {
 /** An address as four unsigned words, most significant first. */
 export type Words6 = readonly [number, number, number, number]
 
-/** `fd00::/64`; undefined when it is not an IPv6 network. */
+/** Parses `fd00::/64`. Returns undefined if the text is not an IPv6 network. */
 export function parseCidr6(text: string): Cidr6 | undefined {
   const match = text.match(/^([0-9a-f:.]{2,45})\/(0|[1-9]\d{0,2})$/i)
   const address = parseIpv6(match?.[1] ?? 'none')
@@ -22,6 +22,7 @@ export function parseCidr6(text: string): Cidr6 | undefined {
   return { address, prefixLength }
 }
 
+/** Formats an IPv6 network. */
 export function formatCidr6({ address, prefixLength }: Cidr6): string {
   return `${formatIpv6(address)}/${prefixLength}`
 }
@@ -32,6 +33,7 @@ export function networkOf6({ address, prefixLength }: Cidr6): bigint {
   return (address >> hostBits) << hostBits
 }
 
+/** Returns whether a network contains an address. */
 export function contains6(cidr: Cidr6, address: bigint): boolean {
   return networkOf6({ address, prefixLength: cidr.prefixLength }) === networkOf6(cidr)
 }
@@ -41,6 +43,7 @@ export function overlaps6(a: Cidr6, b: Cidr6): boolean {
   return a.prefixLength <= b.prefixLength ? contains6(a, b.address) : contains6(b, a.address)
 }
 
+/** Converts a bigint to words. */
 export function wordsOf6(address: bigint): Words6 {
   const word = (shift: bigint) => Number((address >> shift) & 0xffff_ffffn)
   return [word(96n), word(64n), word(32n), word(0n)]
@@ -51,19 +54,22 @@ export function addressAt(key: ArrayLike<number>, at: 10 | 14): Words6 {
   return [key[at] ?? 0, key[at + 1] ?? 0, key[at + 2] ?? 0, key[at + 3] ?? 0]
 }
 
+/** Converts words to a bigint. */
 export function addressOf6([a, b, c, d]: Words6): bigint {
   return (BigInt(a) << 96n) | (BigInt(b) << 64n) | (BigInt(c) << 32n) | BigInt(d)
 }
 
+/** Formats an address that is given as words. */
 export function formatWords6(words: Words6): string {
   return formatIpv6(addressOf6(words))
 }
 
+/** Returns whether two addresses are equal. */
 export function equalWords6(a: Words6, b: Words6): boolean {
   return a[0] === b[0] && a[1] === b[1] && a[2] === b[2] && a[3] === b[3]
 }
 
-/** How many bits from the left four words of `key` share with an address. */
+/** Returns the length of the common prefix of an address and the four words of `key` at `at`. */
 export function commonBits(key: ArrayLike<number>, at: number, address: Words6): number {
   for (let index = 0; index < 4; index++) {
     const difference = (key[at + index] ?? 0) ^ (address[index] ?? 0)
@@ -72,7 +78,7 @@ export function commonBits(key: ArrayLike<number>, at: number, address: Words6):
   return 128
 }
 
-/** The first address of the network that an address is in. */
+/** Clears all bits after the first `length`. */
 export function cut6(words: Words6, length: number): Words6 {
   const word = (index: number) => {
     const bits = Math.min(32, Math.max(0, length - 32 * index))
@@ -81,7 +87,7 @@ export function cut6(words: Words6, length: number): Words6 {
   return [word(0), word(1), word(2), word(3)]
 }
 
-/** fe80::/10 */
+/** Returns whether an address with this first word is in fe80::/10. */
 export function isLinkLocal6(first: number): boolean {
   return first >>> 22 === 0x3fa
 }
@@ -98,10 +104,12 @@ export function groupMacOf6(address: bigint): number {
   return 0x3333_0000_0000 + Number(address & 0xffff_ffffn)
 }
 
-/** The group that whoever has the address listens to: RFC 4291 section 2.7.1. */
+/** Returns the solicited-node multicast group of an address (RFC 4291, section 2.7.1). */
 export function solicitedNodeOf(address: bigint): bigint {
   return 0xff02_0000_0000_0000_0000_0001_ff00_0000n | (address & 0xff_ffffn)
 }
 
+/** ff02::1 */
 export const allNodes6 = 0xff02_0000_0000_0000_0000_0000_0000_0001n
+/** ff02::2 */
 export const allRouters6 = 0xff02_0000_0000_0000_0000_0000_0000_0002n

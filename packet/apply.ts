@@ -1,22 +1,22 @@
 /**
- * What actions do to the bytes of a frame: the reference that datapaths are compared with, and the
- * forwarding of the memory datapath. It favours being plainly right over being fast.
+ * The reference implementation of actions on the bytes of a frame. The kernel datapaths are tested against
+ * it, and the in-memory datapath uses it. It favours clarity over speed.
  *
  * Setting a field that the packet lacks does nothing. In detail:
  *
- *  1. Headers stand where `extract.ts` finds them, looked for anew after a tag is pushed or popped.
- *     Behind two tags, nothing above Ethernet is found.
- *  2. setIpSrc and setIpDst are for IPv4, setIpv6Src and setIpv6Dst for IPv6, setTtl and setTos for
- *     both; setTpSrc and setTpDst for TCP and UDP over both, not in later fragments, and where the
- *     L4 checksum field is there (18 and 8 bytes).
- *  3. The IPv4 checksum follows every change of its header, the checksum of TCP, UDP and ICMPv6
- *     every change of an address or port, in first fragments too. A UDP checksum of 0 means none
- *     and stays; one that becomes 0 is written as 0xffff.
- *  4. Checksums are updated from what they were (RFC 1624), so that a wrong one stays wrong:
- *     forwarding must not hide damage.
- *  5. pushVlan puts a tag of type 0x8100 in front of any other; popVlan takes the outermost, when
- *     it is of that type and whole.
- *  6. A frame under 14 bytes goes out as it is.
+ * 1. Headers are located as in extract.ts, and again after a tag is pushed or popped. Nothing above Ethernet
+ *    is found behind two tags.
+ * 2. setIpSrc and setIpDst apply to IPv4, setIpv6Src and setIpv6Dst to IPv6, and setTtl and setTos to both.
+ *    setTpSrc and setTpDst apply to TCP and UDP, except in later fragments, and only if the header includes
+ *    its checksum field (18 and 8 bytes).
+ * 3. Every change to the IPv4 header updates its checksum. Every change to an address or port updates the
+ *    TCP, UDP or ICMPv6 checksum, also in first fragments. A UDP checksum of 0 means none and is preserved. A
+ *    computed checksum of 0 is written as 0xffff.
+ * 4. Checksums are updated incrementally (RFC 1624), so a wrong checksum stays wrong. Forwarding must not
+ *    hide corruption.
+ * 5. pushVlan adds an outermost tag of type 0x8100. popVlan removes the outermost tag if it has that type and
+ *    is complete.
+ * 6. A frame shorter than 14 bytes is output unchanged.
  */
 import type { Action } from './action.ts'
 import { readU8, readU16, readU32, writeU16, writeU32, writeU48 } from './bytes.ts'
@@ -34,38 +34,38 @@ import {
 } from './extract.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
 
-/** The tunnel header that goes with a frame to a tunnel vport. */
+/** The tunnel metadata of a frame that is sent to a tunnel vport. */
 export interface Tunnel {
   readonly id: number
   readonly dst: UnderlayAddress
   readonly src: UnderlayAddress
 }
 
-/** A frame as it leaves by a vport, with the tunnel header set last, if any. */
+/** A frame that is sent to a vport, with the most recent tunnel metadata, if any. */
 export interface Output {
   readonly port: number
   readonly frame: Uint8Array
   readonly tunnel?: Tunnel
 }
 
-/** What actions ask besides the packet. They must not keep the frames that they get. */
+/** Callbacks for the actions that need external state. They must not retain the frames. */
 export interface Surroundings {
-  /** An action hands the packet to the agent. */
+  /** Called for a `userspace` action. */
   readonly userspace?: ((frame: Uint8Array, reason: number) => void) | undefined
-  /** Whether a meter lets so many bytes pass; without this all do. */
+  /** Returns whether a meter passes this many bytes. By default, all packets pass. */
   readonly meter?: (id: number, size: number) => boolean
-  /** What becomes of a packet whose connection counts; without this it goes on. */
+  /** Runs `track` and `checkReply`. By default, the packet passes. */
   readonly track?: (
     frame: Uint8Array,
     action: Extract<Action, { kind: 'track' | 'checkReply' }>,
   ) => 'pass' | 'drop' | 'userspace'
-  /** The packet as `ct` leaves it, undefined when it is dropped; without this it stays as it is. */
+  /** Runs `ct` and returns the packet, or undefined to drop it. By default, the packet is unchanged. */
   readonly ct?: (frame: Uint8Array, action: CtAction) => Uint8Array | undefined
-  /** The packet is to be looked up anew; `isHashed` says that `hash` has come before. */
+  /** Called for `recirculate`. `isHashed` is whether a `hash` action preceded it. */
   readonly recirculate?: (frame: Uint8Array, id: number, isHashed: boolean) => void
 }
 
-/** Every output of the actions, in order, each with a frame of its own; `frame` is not changed. */
+/** Runs actions and returns their outputs in order. Each output is a copy, and `frame` is not changed. */
 export function applyActions(
   frame: Uint8Array,
   actions: readonly Action[],
@@ -76,7 +76,7 @@ export function applyActions(
   return walk.outputs
 }
 
-/** A packet on its way through actions. */
+/** The state of a packet while actions run. */
 interface Walk {
   packet: Bytes
   tunnel: { tunnel?: Tunnel }
@@ -134,7 +134,7 @@ function applyTo(walk: Walk, actions: readonly Resolved[]): void {
     }
 }
 
-/** The actions that the length of the packet chooses. No action before changes it but for tags. */
+/** Resolves `checkPacketLength` in advance. Only VLAN actions change the length, and tags do not count. */
 function resolve(frame: Uint8Array, actions: readonly Action[]): readonly Resolved[] {
   return actions.flatMap((action): readonly Resolved[] => {
     if (action.kind !== 'checkPacketLength') return [action]
@@ -163,7 +163,7 @@ type Rewrite = Exclude<
 >
 type Bytes = Uint8Array<ArrayBuffer>
 
-/** Changes the packet in place where its size stays. */
+/** Applies a rewrite, in place if the size does not change. */
 function rewrite(packet: Bytes, action: Rewrite): Bytes {
   if (packet.length < 14) return packet
   switch (action.kind) {
@@ -281,7 +281,7 @@ function setPort(packet: Bytes, offset: number, port: number): void {
 /** A checksum field. */
 interface Checksum {
   readonly at: number
-  /** UDP's, where 0 says that there is none. */
+  /** True for UDP, where 0 means that there is no checksum. */
   readonly optional: boolean
 }
 
@@ -306,7 +306,7 @@ function setWord(
   }
 }
 
-/** Where the header behind Ethernet and at most one tag starts, if it is of this type and size. */
+/** Returns the offset of the network header behind at most one tag, if it has this type and size. */
 function findNetwork(packet: Bytes, etherType: number, size: number): number | undefined {
   const tagged = readU16(packet, 12) === etherTypeVlan && packet.length >= 18
   const start = tagged ? 18 : 14

@@ -21,9 +21,12 @@ export interface Arp {
   readonly tpa: number
 }
 
+/** The operation of an ARP request. */
 export const arpRequest = 1
+/** The operation of an ARP reply. */
 export const arpReply = 2
 
+/** The ARP codec. */
 export const arp: Codec<Arp> = {
   name: 'arp',
 
@@ -33,7 +36,7 @@ export const arp: Codec<Arp> = {
 
   decode(reader) {
     if (reader.u32() !== 0x0001_0800 || reader.u16() !== 0x0604)
-      throw new MalformedError('arp: not about IPv4 over Ethernet')
+      throw new MalformedError('arp: not IPv4 over Ethernet')
     return {
       op: reader.u16(),
       sha: reader.u48(),

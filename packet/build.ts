@@ -1,4 +1,4 @@
-/** Frames that a virtual device sends itself: ARP, answers to echo requests, ICMP errors. */
+/** Builders for the IPv4 frames that a virtual device originates: ARP, echo replies and ICMP errors. */
 import { broadcastMac, isGroupMac } from './address.ts'
 import { type Arp, arp, arpReply, arpRequest } from './arp.ts'
 import {
@@ -15,12 +15,12 @@ import { etherTypeArp, etherTypeIpv4, protoIcmp } from './extract.ts'
 import { icmp, isIcmpErrorType } from './icmp.ts'
 import { type Ipv4, ipv4, ipv4Header } from './ipv4.ts'
 
-/** Asks who has `tpa`, by broadcast. */
+/** Builds a broadcast ARP request for `tpa`. */
 export function buildArpRequest(from: { sha: number; spa: number; tpa: number }): Uint8Array {
   return buildArp(broadcastMac, { op: arpRequest, ...from, tha: 0 })
 }
 
-/** Says that `spa` is at `sha`, to the one who asked. */
+/** Builds a unicast ARP reply. */
 export function buildArpReply(reply: Omit<Arp, 'op'>): Uint8Array {
   return buildArp(reply.tha, { op: arpReply, ...reply })
 }
@@ -42,8 +42,8 @@ export function buildFrame<T>(header: Ethernet, codec: Codec<T>, payload: T): Ui
 const ttl = 64
 
 /**
- * The answer to an echo request, from the one it was sent to; undefined when `frame` is no whole,
- * unfragmented echo request over IPv4. IP options are not answered.
+ * Builds the reply to an echo request, without IP options. Returns undefined unless `frame` is a complete,
+ * unfragmented IPv4 echo request.
  */
 export function buildEchoReply(frame: Uint8Array): Uint8Array | undefined {
   const request = readIpv4(frame)
@@ -64,28 +64,27 @@ export function buildEchoReply(frame: Uint8Array): Uint8Array | undefined {
   return buildFrame({ ...header, dst: header.src, src: header.dst }, ipv4, reply)
 }
 
-/** What to say about a packet, and who says it. */
+/** The type, code and sender of an ICMP error. */
 export interface IcmpErrorRequest {
   readonly type: number
   readonly code: number
   /** As in `IcmpError`: the MTU, the gateway, the pointer. */
   readonly parameter?: number
   readonly srcMac: number
-  /** The address of the port that the packet came in by. */
+  /** The address of the ingress port. */
   readonly srcIp: number
 }
 
-/** RFC 1812 section 4.3.2.3: as much as fits, the whole error being at most 576 bytes. */
+/** An error quotes as much as fits into 576 bytes (RFC 1812, section 4.3.2.3). */
 const errorSizeMax = 576
 
 /** Precedence 6, internetwork control: RFC 1812 section 4.3.2.5. */
 const errorTos = 0xc0
 
 /**
- * An ICMP error about the packet in `frame`, to its sender; undefined when RFC 1812 section 4.3.2.7
- * forbids one: about another error, a later fragment, a frame to a group, or a packet whose source
- * or destination is not one host, and when the header is damaged. Whether the destination is the
- * broadcast of a network is for the caller to know.
+ * Builds an ICMP error about `frame`. Returns undefined if the header is corrupt or RFC 1812, section
+ * 4.3.2.7, forbids an error: for another error, a later fragment, a multicast frame, or a source or
+ * destination that is not a single host. The caller must check for a directed broadcast.
  */
 export function buildIcmpError(
   frame: Uint8Array,
@@ -133,7 +132,7 @@ function isUnicast(address: number): boolean {
   return address >>> 28 < 0xe
 }
 
-/** Nor of network 0 or loopback. */
+/** Unicast, and in neither network 0 nor the loopback network. */
 function isOneHost(address: number): boolean {
   return isUnicast(address) && address >>> 24 !== 0 && address >>> 24 !== 127
 }
@@ -146,7 +145,7 @@ function readIpv4(frame: Uint8Array): { header: Ethernet; packet: Ipv4 } | undef
   })
 }
 
-/** What `read` reads; undefined when the bytes are not what they should be. */
+/** Returns the result of `read`, or undefined if the bytes are truncated or malformed. */
 export function attempt<T>(read: () => T): T | undefined {
   try {
     return read()

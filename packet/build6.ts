@@ -1,4 +1,4 @@
-/** IPv6 frames that a virtual device sends itself: neighbour discovery, echo replies, errors. */
+/** Builders for the IPv6 frames that a virtual device originates: neighbor discovery, echo replies and errors. */
 import { isGroupMac } from './address.ts'
 import { allNodes6, allRouters6, groupMacOf6, linkLocalOf, solicitedNodeOf } from './address6.ts'
 import { attempt, buildFrame } from './build.ts'
@@ -10,14 +10,14 @@ import { fragLater } from './flow-key.ts'
 import { type Icmpv6, icmpv6, type NdOption, ndSourceMac, ndTargetMac } from './icmpv6.ts'
 import { type Ipv6, ipv6 } from './ipv6.ts'
 
-/** RFC 4861: what came from farther away than the link has less. */
+/** The hop limit of neighbor discovery (RFC 4861). A lower value shows that a packet was routed. */
 export const ndHopLimit = 255
 const hopLimit = 64
 
-/** IPv6 asks of every link to carry so much; errors are no longer, RFC 4443 section 2.4 (c). */
+/** The minimum IPv6 MTU, which is also the maximum size of an error (RFC 4443, section 2.4 (c)). */
 const errorSizeMax = 1280
 
-/** ICMPv6 between two stations, in an untagged frame. */
+/** Builds an untagged ICMPv6 frame. */
 function buildIcmpv6(
   link: { readonly dst: number; readonly src: number },
   addresses: { readonly src: bigint; readonly dst: bigint },
@@ -35,7 +35,7 @@ function buildIcmpv6(
   })
 }
 
-/** Asks who has `target`, of all whose address ends like it. */
+/** Builds a neighbor solicitation to the solicited-node group of `target`. */
 export function buildNeighborSolicitation(from: {
   readonly mac: number
   readonly src: bigint
@@ -53,7 +53,7 @@ export function buildNeighborSolicitation(from: {
   )
 }
 
-/** What a neighbour says to who asked for it; to all nodes where nobody can be asked by address. */
+/** Builds a neighbor advertisement to the solicitor, or to all nodes if the solicitor has no address. */
 export function buildNeighborAdvertisement(
   solicitation: NeighborMessage,
   { mac, isRouter }: { readonly mac: number; readonly isRouter: boolean },
@@ -75,7 +75,7 @@ export function buildNeighborAdvertisement(
   )
 }
 
-/** What a router tells all nodes of a link. */
+/** The contents of a router advertisement. */
 export interface RouterAnnouncement {
   readonly mac: number
   readonly lifetimeSeconds: number
@@ -91,7 +91,7 @@ export interface RouterAnnouncement {
   }[]
 }
 
-/** To all nodes, or to one by its addresses. */
+/** Builds a router advertisement to all nodes or to one node. */
 export function buildRouterAdvertisement(
   given: RouterAnnouncement,
   to: { readonly mac: number; readonly address: bigint } = {
@@ -102,7 +102,7 @@ export function buildRouterAdvertisement(
   const flags = (given.managed ? 0x80 : 0) | (given.otherConfiguration ? 0x40 : 0)
   const options = [
     macOption(ndSourceMac, given.mac),
-    // Every link carries 1280; less cannot be told.
+    // An MTU below 1280 cannot be advertised.
     ...(given.mtu >= errorSizeMax ? [mtuOption(given.mtu)] : []),
     ...given.prefixes.map(prefixOption),
   ]
@@ -121,7 +121,7 @@ export function buildRouterAdvertisement(
   )
 }
 
-/** Asks the routers of a link what they have to say. */
+/** Builds a router solicitation. */
 export function buildRouterSolicitation(mac: number): Uint8Array {
   return buildIcmpv6(
     { dst: groupMacOf6(allRouters6), src: mac },
@@ -158,20 +158,20 @@ function prefixOption(prefix: RouterAnnouncement['prefixes'][number]): NdOption 
   return { type: 3, value }
 }
 
-/** A solicitation or advertisement of neighbours, as far as it says something. */
+/** The relevant fields of a neighbor solicitation or advertisement. */
 export interface NeighborMessage {
   readonly kind: 'neighborSolicitation' | 'neighborAdvertisement'
   readonly src: bigint
   readonly dst: bigint
   readonly srcMac: number
   readonly target: bigint
-  /** Of the option that goes with such a message. */
+  /** The address in the source or target link-layer address option. */
   readonly linkMac: number | undefined
   readonly solicited: boolean
   readonly override: boolean
 }
 
-/** Undefined unless the frame is a whole, untagged such message: RFC 4861 sections 7.1.1, 7.1.2. */
+/** Parses a complete, untagged and valid message (RFC 4861, sections 7.1.1 and 7.1.2), or returns undefined. */
 export function readNeighborMessage(frame: Uint8Array): NeighborMessage | undefined {
   return attempt(() => {
     const found = readIcmpv6(frame)
@@ -196,14 +196,14 @@ export function readNeighborMessage(frame: Uint8Array): NeighborMessage | undefi
   })
 }
 
-/** The MAC address of one station, else undefined. */
+/** Returns the option's MAC address if it is a unicast address. */
 function macOf(option: NdOption | undefined): number | undefined {
   if (option?.value.length !== 6) return undefined
   const mac = new Reader(option.value).u48()
   return mac === 0 || isGroupMac(mac) ? undefined : mac
 }
 
-/** Who solicited a router; undefined when the frame is no such solicitation. */
+/** Returns the sender of a router solicitation, or undefined if the frame is not one. */
 export function readRouterSolicitation(
   frame: Uint8Array,
 ): { readonly mac: number; readonly address: bigint } | undefined {
@@ -221,7 +221,7 @@ interface Received {
   readonly message: Icmpv6
 }
 
-/** ICMPv6 right behind the fixed header. */
+/** Parses ICMPv6 that directly follows the fixed header. */
 function readIcmpv6(frame: Uint8Array): Received | undefined {
   const reader = new Reader(frame)
   const header = ethernet.decode(reader)
@@ -231,7 +231,7 @@ function readIcmpv6(frame: Uint8Array): Received | undefined {
   return { header, packet, message: icmpv6(packet).decode(new Reader(packet.payload)) }
 }
 
-/** The answer to a whole echo request over IPv6; undefined when `frame` is none. */
+/** Builds the reply to a complete IPv6 echo request. Returns undefined for any other frame. */
 export function buildEchoReply6(frame: Uint8Array): Uint8Array | undefined {
   return attempt(() => {
     const found = readIcmpv6(frame)
@@ -244,11 +244,11 @@ export function buildEchoReply6(frame: Uint8Array): Uint8Array | undefined {
   })
 }
 
-/** What to say about a packet, and who says it. */
+/** The type, code and sender of an ICMPv6 error. */
 export interface Icmpv6ErrorRequest {
   readonly type: number
   readonly code: number
-  /** The MTU; of a parameter problem it is found in the packet. */
+  /** The MTU. For a parameter problem, the pointer is computed from the packet. */
   readonly parameter?: number
   readonly srcMac: number
   readonly src: bigint
@@ -257,9 +257,9 @@ export interface Icmpv6ErrorRequest {
 const parameterProblem = 4
 
 /**
- * An ICMPv6 error about the packet in `frame`, to its sender; undefined when RFC 4443 section 2.4
- * (e) forbids one: about an error or a redirect, a packet or frame to a group, or a packet whose
- * source is not one host; and about later fragments, which may be of an error.
+ * Builds an ICMPv6 error about `frame`. Returns undefined if RFC 4443, section 2.4 (e), forbids an error: for
+ * another error, a redirect, a multicast packet or frame, or a source that is not a single host. Later
+ * fragments get no error either, because they may belong to an error.
  */
 export function buildIcmpv6Error(
   frame: Uint8Array,
@@ -301,7 +301,7 @@ function readHeader(bytes: Uint8Array) {
   return { payloadSize, nextHeader, src: reader.u128(), dst: reader.u128() }
 }
 
-/** Where the number stands that nobody here knows: in the last header before the transport's. */
+/** Returns the offset of the unrecognized next-header field, in the last header before the transport header. */
 function pointerTo(bytes: Uint8Array, protocol: number): number {
   if (bytes[6] === protocol) return 6
   let at = 40
@@ -326,7 +326,7 @@ function isGroup(address: bigint): boolean {
   return address >> 120n === 0xffn
 }
 
-/** Neither a group, nor nobody, nor loopback. */
+/** Not multicast, unspecified or loopback. */
 function isOneHost(address: bigint): boolean {
   return !isGroup(address) && address > 1n
 }

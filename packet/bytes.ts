@@ -1,26 +1,25 @@
 /**
- * Bytes in and out. Codecs go through `Reader` and `Writer`, which check lengths once, at the
- * cursor; the per-packet path reads by offset with `readU16` and its kin, after checking itself.
- * All numbers are in network order.
+ * Byte-level access in network order. Codecs use `Reader` and `Writer`, which check lengths at the cursor.
+ * Per-packet code checks the length itself and uses `readU16` and similar functions.
  */
 
-/** The bytes end before the header does. */
+/** The input ends in the middle of a header. */
 export class TruncatedError extends Error {
   override readonly name = 'TruncatedError'
   readonly code = 'TRUNCATED'
 
   constructor(wanted: number, left: number) {
-    super(`truncated: ${wanted} bytes wanted, ${left} left`)
+    super(`truncated: ${wanted} bytes needed, ${left} left`)
   }
 }
 
-/** The bytes cannot be what they should be; the message names the header and the fault. */
+/** The input is invalid. The message names the header and the problem. */
 export class MalformedError extends Error {
   override readonly name = 'MalformedError'
   readonly code = 'MALFORMED'
 }
 
-/** How one header is read and written. What `decode` returns, `encode` writes back the same. */
+/** The decoder and encoder of one header type. `encode` is the inverse of `decode`. */
 export interface Codec<T> {
   readonly name: string
   /** Bytes that `encode` writes for this value. */
@@ -87,7 +86,7 @@ export class Reader {
   }
 }
 
-/** A cursor over bytes to be sent. The caller sizes them: running over is a mistake, RangeError. */
+/** A cursor over an output buffer. The caller must size the buffer; an overrun throws RangeError. */
 export class Writer {
   readonly #bytes: Uint8Array
   readonly #view: DataView
@@ -140,26 +139,29 @@ export class Writer {
   }
 }
 
-/** Reads a value from the start of some bytes; what follows it is not looked at. */
+/** Decodes a value from the start of `bytes` and ignores the rest. */
 export function decode<T>(codec: Codec<T>, bytes: Uint8Array): T {
   return codec.decode(new Reader(bytes))
 }
 
+/** Encodes a value into a new buffer. */
 export function encode<T>(codec: Codec<T>, value: T): Uint8Array {
   const bytes = new Uint8Array(codec.size(value))
   codec.encode(new Writer(bytes), value)
   return bytes
 }
 
-/** Bytes beyond the end read as 0: check the length first. */
+/** Reads a byte. Bytes beyond the end read as 0, so check the length first. */
 export function readU8(bytes: Uint8Array, at: number): number {
   return bytes[at] ?? 0
 }
 
+/** Reads 16 bits. */
 export function readU16(bytes: Uint8Array, at: number): number {
   return ((bytes[at] ?? 0) << 8) | (bytes[at + 1] ?? 0)
 }
 
+/** Reads 32 bits, unsigned. */
 export function readU32(bytes: Uint8Array, at: number): number {
   return (
     (((bytes[at] ?? 0) << 24) |
@@ -170,11 +172,13 @@ export function readU32(bytes: Uint8Array, at: number): number {
   )
 }
 
+/** Writes 16 bits. */
 export function writeU16(bytes: Uint8Array, at: number, value: number): void {
   bytes[at] = value >>> 8
   bytes[at + 1] = value
 }
 
+/** Writes 32 bits. */
 export function writeU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at] = value >>> 24
   bytes[at + 1] = value >>> 16
@@ -182,6 +186,7 @@ export function writeU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at + 3] = value
 }
 
+/** Writes a MAC address. */
 export function writeU48(bytes: Uint8Array, at: number, value: number): void {
   writeU16(bytes, at, Math.floor(value / 0x1_0000_0000))
   writeU32(bytes, at + 2, value >>> 0)

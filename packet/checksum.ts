@@ -4,11 +4,11 @@
  */
 import { readU8, readU16 } from './bytes.ts'
 
-/** Adds the words from `start` to before `end`; an odd last byte counts as if 0 followed. */
+/** Adds the words from `start` up to `end`. An odd last byte is padded with 0. */
 export function addBytes(sum: number, bytes: Uint8Array, start: number, end: number): number {
   let total = sum
   let at = start
-  // Up to 64 KiB of words stay below 2^32, and a sum is a double in any case.
+  // The sum of 64 KiB of words stays below 2^32, and a double could hold more.
   for (; at + 1 < end; at += 2) total += readU16(bytes, at)
   if (at < end) total += readU8(bytes, at) << 8
   return total
@@ -19,13 +19,14 @@ export function addU32(sum: number, value: number): number {
   return sum + (value >>> 16) + (value & 0xffff)
 }
 
-/** The checksum of what was summed. */
+/** Folds and inverts a sum. */
 export function finishSum(sum: number): number {
   let folded = sum
   while (folded > 0xffff) folded = Math.floor(folded / 0x1_0000) + (folded & 0xffff)
   return ~folded & 0xffff
 }
 
+/** Returns the Internet checksum of a range of bytes. */
 export function checksum(bytes: Uint8Array, start = 0, end = bytes.length): number {
   return finishSum(addBytes(0, bytes, start, end))
 }
@@ -47,7 +48,7 @@ function addAddress(sum: number, address: number | bigint): number {
   return total
 }
 
-/** The checksum of what such a packet carries, pseudo-header counted in. */
+/** Returns the checksum of a transport segment, including the pseudo-header. */
 export function transportChecksum(addresses: Addresses, proto: number, bytes: Uint8Array): number {
   return finishSum(addBytes(sumPseudo(addresses, proto, bytes.length), bytes, 0, bytes.length))
 }

@@ -1,4 +1,5 @@
-/** From a flow key back to a frame that has it: for tracing a packet that was only described. */
+/** Builds a frame from a flow key, to trace a packet that was only described. */
+
 import { arp } from './arp.ts'
 import { buildFrame } from './build.ts'
 import { type Codec, encode } from './bytes.ts'
@@ -13,7 +14,6 @@ import {
   protoSctp,
   protoTcp,
   protoUdp,
-  vlanPresent,
 } from './extract.ts'
 import { readBits } from './field-bits.ts'
 import { type FlowKey, fields, fragFirst, fragLater, fragNone, readField } from './flow-key.ts'
@@ -21,6 +21,7 @@ import { icmp } from './icmp.ts'
 import { icmpv6 } from './icmpv6.ts'
 import { type Ipv4, ipv4 } from './ipv4.ts'
 import { type Ipv6, ipv6 } from './ipv6.ts'
+import { vlanPresentBit } from './key-fields.ts'
 import { tcp } from './tcp.ts'
 import { udp } from './udp.ts'
 
@@ -33,23 +34,23 @@ const bare: Codec<Uint8Array> = {
 
 const none = new Uint8Array(0)
 
-/** The smallest sound packet with these headers, its payload zeros. Metadata has no place in it. */
+/** Returns the smallest valid frame with these headers and a zero payload. Metadata fields are ignored. */
 export function composeFrame(key: FlowKey): Uint8Array {
   const tci = readField(key, 'vlan')
   const etherType = readField(key, 'ethType')
   const header = {
     dst: readField(key, 'ethDst'),
     src: readField(key, 'ethSrc'),
-    // Its present bit took the place of the drop-eligible one.
+    // The key's present bit replaces the drop-eligible bit.
     vlan:
-      (tci & vlanPresent) === 0
+      (tci & vlanPresentBit) === 0
         ? undefined
         : { id: tci & 0xfff, priority: tci >>> 13, dropEligible: false },
     etherType,
   }
   if (etherType === etherTypeArp) return buildFrame(header, arp, arpOf(key))
   if (etherType === etherTypeIpv4) return buildFrame(header, ipv4, ipv4Of(key))
-  // No whole packet has protocol 0, which is that of an extension header.
+  // Protocol 0 is an extension header, so no complete packet has it.
   if (etherType === etherTypeIpv6 && readField(key, 'ipProto') !== protoHopByHop)
     return buildFrame(header, ipv6, ipv6Of(key))
   return buildFrame(header, bare, none)
@@ -97,7 +98,7 @@ function ipv6Of(key: FlowKey): Ipv6 {
   }
 }
 
-/** A fragment header, and behind that of the first fragment the transport's. */
+/** Builds a fragment header, followed by the transport header in a first fragment. */
 function fragmentOf(frag: number, protocol: number, transport: Uint8Array): Uint8Array {
   if (frag === fragLater) return Uint8Array.of(protoNone, 0, 0, 8, 0, 0, 0, 0)
   return Uint8Array.from([protocol, 0, 0, 1, 0, 0, 0, 0, ...transport])

@@ -2,8 +2,8 @@
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from './extract.ts'
 
 /**
- * What the packets of one direction have shown. Each direction has its own byte of `connectionFlags`,
- * so two processors that handle opposite directions never overwrite each other's bits.
+ * The flags of one direction. Each direction has a separate byte of `connectionFlags`, so two CPUs that
+ * handle opposite directions never overwrite each other's bits.
  */
 export const directionFlags = { fin: 0x04, reset: 0x10, assured: 0x20, synced: 0x40 } as const
 /** The byte of the reply direction is shifted by this many bits. */
@@ -29,9 +29,10 @@ export const connectionFlags = {
   /** The sequence numbers are known. */
   synced: eitherDirection(directionFlags.synced),
 } as const
+/** The FIN bits of both directions. */
 export const bothFins = eitherDirection(directionFlags.fin)
 
-/** Netfilter's default timeouts. docs/connections.md lists the differences and their reasons. */
+/** Netfilter's default timeouts. The manual's page on connection tracking explains the differences. */
 export const idleMs = {
   tcpNew: 120_000,
   tcpHalfOpen: 60_000,
@@ -65,8 +66,8 @@ export const tolerance = { close: 1 << 15, window: 1 << 24 } as const
 export const openedBy = { workload: 0x4000_0000, peer: 0x8000_0000, mask: 0xc000_0000 } as const
 
 /** Whether two marks name opposite sides. A mark that names no side matches both. */
-export function areOppositeSides(one: number, other: number): boolean {
-  return (one ^ other) >>> 30 === 3
+export function areOppositeSides(first: number, second: number): boolean {
+  return (first ^ second) >>> 30 === 3
 }
 
 /** Whether both sides have finished, or one has reset. */

@@ -1,15 +1,16 @@
 /**
- * The connection that a packet belongs to, as a datapath's table of connections tells them apart:
- * both directions have one key, in which the lower end stands first.
+ * Connection keys, which identify the connection of a packet in a datapath's table. Both directions share one
+ * key, in which the lower endpoint comes first.
  *
- *   word  0        protocol | IP version << 8 | 1 << 16 where the lower end of an echo asks
- *         1        ports: the lower end's | the other's << 16; of an echo its id, twice
- *         2..5     the lower end's address, as in a flow key
- *         6..9     the other's
+ *   word  0        protocol | IP version << 8 | 1 << 16 if the lower endpoint sends the echo requests
+ *         1        lower endpoint's port | other port << 16; for an ICMP echo, its id twice
+ *         2..5     lower endpoint's address, as in a flow key
+ *         6..9     other address
  *
- * An ICMP error belongs to the connection of the packet it quotes, in the other direction. Later
- * fragments have no ports, so they tell none: they fare as the first one did.
+ * An ICMP error belongs to the connection of the packet that it quotes, in the opposite direction. Later
+ * fragments have no ports and no key. They are treated like their first fragment.
  */
+
 import { readU8, readU16, readU32 } from './bytes.ts'
 import { protoFragment, protoNone, protoUnreadable, walkExtensions } from './extension.ts'
 import {
@@ -24,19 +25,31 @@ import {
 } from './extract.ts'
 import { type FlowKey, fragLater, word } from './flow-key.ts'
 import { icmpEchoReply, icmpEchoRequest, isIcmpErrorType } from './icmp.ts'
+import {
+  etherType,
+  flagsWord,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrcWord,
+  portsWord,
+  tpPorts,
+} from './key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from './tcp.ts'
 
+/** The number of words in a connection key. */
 export const connectionWords = 10
 
+/** The connection of a packet, and the packet's role in it. */
 export interface PacketConnection {
   /** `connectionWords` words. */
   readonly key: Uint32Array
-  /** Whether the end that stands first in the key has sent the packet. */
+  /** Whether the sender is the endpoint that comes first in the key. */
   readonly isLow: boolean
-  /** 0 where the packet is no TCP segment. */
+  /** 0 unless the packet is a TCP segment. */
   readonly tcpFlags: number
-  /** `error` for an ICMP error about the connection, `answer` for an echo reply. */
-  readonly kind: 'plain' | 'answer' | 'error'
+  /** `error` is an ICMP error about the connection, and `echoReply` is an ICMP echo reply. */
+  readonly kind: 'plain' | 'echoReply' | 'error'
 }
 
 /** The numbers of a TCP segment. */
@@ -52,25 +65,28 @@ const echo6 = { request: 128, reply: 129 } as const
 const fixedHeader6 = 40
 
 /**
- * `flowKey` is that of the frame as it is. Undefined for what belongs to no connection: no IP, later
- * fragments, ICMP that asks nothing.
+ * Returns the connection of a frame whose current flow key is `flowKey`. Returns undefined for non-IP
+ * packets, later fragments, and ICMP messages that are neither echoes nor errors.
  */
 export function connectionOf(frame: Uint8Array, flowKey: FlowKey): PacketConnection | undefined {
-  const isIpv6 = flowKey[8] === etherTypeIpv6
-  if (!isIpv6 && flowKey[8] !== etherTypeIpv4) return undefined
-  const transport = word(flowKey, 9)
-  const protocol = transport & 0xff
-  if (transport >>> 24 === fragLater || protocol === protoUnreadable || protocol === protoNone)
+  const isIpv6 = etherType(flowKey) === etherTypeIpv6
+  if (!isIpv6 && etherType(flowKey) !== etherTypeIpv4) return undefined
+  const protocol = ipProto(flowKey)
+  if (ipFrag(flowKey) === fragLater || protocol === protoUnreadable || protocol === protoNone)
     return undefined
   if (protocol === (isIpv6 ? protoIcmpv6 : protoIcmp)) return icmpConnection(frame, flowKey, isIpv6)
-  const tcpFlags = protocol === protoTcp ? word(flowKey, 19) & 0xff : 0
-  const ends = { src: flowKey.slice(10, 14), dst: flowKey.slice(14, 18), ports: word(flowKey, 18) }
-  return { ...keyOf(protocol, isIpv6, ends, undefined), tcpFlags, kind: 'plain' }
+  const tcpFlags = protocol === protoTcp ? word(flowKey, flagsWord) & 0xff : 0
+  const tuple = {
+    src: flowKey.slice(ipSrcWord, ipDstWord),
+    dst: flowKey.slice(ipDstWord, portsWord),
+    ports: tpPorts(flowKey),
+  }
+  return { ...keyOf(protocol, isIpv6, tuple, undefined), tcpFlags, kind: 'plain' }
 }
 
-/** The numbers of a frame whose connection has TCP flags; zeros where the header is cut off. */
+/** Returns the sequence numbers of a TCP frame, or zeros if its header is truncated. */
 export function segmentOf(frame: Uint8Array, { key, tcpFlags }: PacketConnection): Segment {
-  const start = transportStart(frame, ((word(key, 0) >>> 8) & 0xff) === 6)
+  const start = transportStart(frame, isIpv6Connection(key))
   if (start === 0 || frame.length < start + 14) return { sequence: 0, acknowledgment: 0, end: 0 }
   const sequence = readU32(frame, start + 4)
   const data = frame.length - start - 4 * (readU8(frame, start + 12) >>> 4)
@@ -89,15 +105,15 @@ export function isOpening({ tcpFlags }: PacketConnection): boolean {
  */
 export function mayBegin(packet: PacketConnection, action: 'track' | 'ct'): boolean {
   if (packet.kind !== 'plain' || (packet.tcpFlags & (tcpFin | tcpRst)) !== 0) return false
-  if ((word(packet.key, 0) & 0xff) !== protoTcp || isOpening(packet)) return true
+  if (connectionProtocol(packet.key) !== protoTcp || isOpening(packet)) return true
   return action === 'ct' && (packet.tcpFlags & tcpSyn) === 0
 }
 
 /**
- * What the fragments of a datagram have in common beside their addresses: the Identification.
- * Undefined where a fragment header of IPv6 does not come first.
+ * Returns the IP Identification of a fragment. Returns undefined for IPv6 unless the fragment header is the
+ * first extension header.
  */
-export function datagramOf(frame: Uint8Array, isIpv6: boolean): number | undefined {
+export function datagramIdOf(frame: Uint8Array, isIpv6: boolean): number | undefined {
   const ip = ipStart(frame)
   if (!isIpv6) return readU16(frame, ip + 4)
   if (readU8(frame, ip + 6) !== protoFragment || frame.length < ip + fixedHeader6 + 8)
@@ -105,6 +121,7 @@ export function datagramOf(frame: Uint8Array, isIpv6: boolean): number | undefin
   return readU32(frame, ip + fixedHeader6 + 4)
 }
 
+/** The addresses and ports of a packet. */
 export interface Ends {
   readonly src: Uint32Array
   readonly dst: Uint32Array
@@ -120,74 +137,78 @@ function icmpConnection(
   const start = transportStart(frame, isIpv6)
   if (start === 0 || frame.length < start + 8) return undefined
   const type = readU8(frame, start)
-  const asked = askedBy(type, isIpv6)
-  if (asked !== undefined) {
+  const echoKind = echoKindOf(type, isIpv6)
+  if (echoKind !== undefined) {
     const ports = twice(readU16(frame, start + 4))
-    const ends = { src: flowKey.slice(10, 14), dst: flowKey.slice(14, 18), ports }
+    const tuple = {
+      src: flowKey.slice(ipSrcWord, ipDstWord),
+      dst: flowKey.slice(ipDstWord, portsWord),
+      ports,
+    }
     const protocol = isIpv6 ? protoIcmpv6 : protoIcmp
-    const kind = asked === 'request' ? 'plain' : 'answer'
-    return { ...keyOf(protocol, isIpv6, ends, asked === 'request'), tcpFlags: 0, kind }
+    const kind = echoKind === 'request' ? 'plain' : 'echoReply'
+    return { ...keyOf(protocol, isIpv6, tuple, echoKind === 'request'), tcpFlags: 0, kind }
   }
   if (isIpv6 ? type >= echo6.request : !isIcmpErrorType(type)) return undefined
   const quoted = isIpv6 ? quoted6(frame, start + 8) : quoted4(frame, start + 8)
   if (quoted === undefined) return undefined
-  // An error goes to the sender of the quoted packet (RFC 5508, section 4.2), and to nobody else.
+  // An error must be addressed to the sender of the quoted packet (RFC 5508, section 4.2).
   const sender = endsOf(quoted.key, quoted.isLow).dst
-  if (sender.some((one, at) => one !== flowKey[14 + at])) return undefined
+  if (sender.some((part, at) => part !== flowKey[ipDstWord + at])) return undefined
   return { ...quoted, tcpFlags: 0, kind: 'error' }
 }
 
-function askedBy(type: number, isIpv6: boolean): 'request' | 'reply' | undefined {
+function echoKindOf(type: number, isIpv6: boolean): 'request' | 'reply' | undefined {
   if (type === (isIpv6 ? echo6.request : icmpEchoRequest)) return 'request'
   return type === (isIpv6 ? echo6.reply : icmpEchoReply) ? 'reply' : undefined
 }
 
-/** Where the transport header starts; 0 when there is none. */
+/** Returns the offset of the transport header, or 0 if there is none. */
 export function transportStart(frame: Uint8Array, isIpv6: boolean): number {
   const ip = ipStart(frame)
   if (!isIpv6) return ip + (readU8(frame, ip) & 0xf) * 4
   return walkExtensions(frame, ip + fixedHeader6, readU8(frame, ip + 6)).start
 }
 
-/** Where the IP header starts. */
+/** Returns the offset of the IP header. */
 export function ipStart(frame: Uint8Array): number {
   return readU16(frame, 12) === etherTypeVlan ? 18 : 14
 }
 
 type Keyed = Pick<PacketConnection, 'key' | 'isLow'>
 
-/** The connection of a quoted packet, as if its receiver had answered. */
+/** Returns the connection of a quoted IPv4 packet, in its reply direction. */
 function quoted4(frame: Uint8Array, ip: number): Keyed | undefined {
   if (frame.length < ip + 20 || (readU16(frame, ip + 6) & 0x1fff) !== 0) return undefined
   const start = ip + (readU8(frame, ip) & 0xf) * 4
   const [src, dst] = [Uint32Array.of(readU32(frame, ip + 12), 0, 0, 0), readU32(frame, ip + 16)]
-  const ends = { src, dst: Uint32Array.of(dst, 0, 0, 0) }
-  return answerTo(frame, start, readU8(frame, ip + 9), ends, false)
+  const tuple = { src, dst: Uint32Array.of(dst, 0, 0, 0) }
+  return replyKeyOf(frame, start, readU8(frame, ip + 9), tuple, false)
 }
 
-/** Of one with extension headers nothing is known. */
+/** Like `quoted4`, for IPv6. Extension headers in the quote are not followed. */
 function quoted6(frame: Uint8Array, ip: number): Keyed | undefined {
   if (frame.length < ip + fixedHeader6) return undefined
   const addressAt = (at: number) =>
     Uint32Array.from({ length: 4 }, (_, index) => readU32(frame, ip + at + 4 * index))
-  const ends = { src: addressAt(8), dst: addressAt(24) }
-  return answerTo(frame, ip + fixedHeader6, readU8(frame, ip + 6), ends, true)
+  const tuple = { src: addressAt(8), dst: addressAt(24) }
+  return replyKeyOf(frame, ip + fixedHeader6, readU8(frame, ip + 6), tuple, true)
 }
 
-function answerTo(
+function replyKeyOf(
   frame: Uint8Array,
   start: number,
   protocol: number,
   { src, dst }: Pick<Ends, 'src' | 'dst'>,
   isIpv6: boolean,
 ): Keyed | undefined {
-  // An error quotes 8 bytes of it at least: RFC 792.
+  // An error quotes at least 8 bytes of the transport header (RFC 792).
   if (frame.length < start + 8) return undefined
   if (protocol === (isIpv6 ? protoIcmpv6 : protoIcmp)) {
-    const asked = askedBy(readU8(frame, start), isIpv6)
-    if (asked === undefined) return undefined
+    const echoKind = echoKindOf(readU8(frame, start), isIpv6)
+    if (echoKind === undefined) return undefined
     const ports = twice(readU16(frame, start + 4))
-    return keyOf(protocol, isIpv6, { src: dst, dst: src, ports }, asked === 'reply')
+    return keyOf(protocol, isIpv6, { src: dst, dst: src, ports }, echoKind === 'reply')
   }
   const ports = hasPorts(protocol) ? readU16(frame, start + 2) | (readU16(frame, start) << 16) : 0
   return keyOf(protocol, isIpv6, { src: dst, dst: src, ports: ports >>> 0 }, undefined)
@@ -201,66 +222,73 @@ function twice(id: number): number {
   return (id | (id << 16)) >>> 0
 }
 
-/** The key of a connection; `isAsking` says of an echo whether its source asks. */
+/** Builds a connection key. For an ICMP echo, `isRequest` is whether the source sends the requests. */
 export function keyOf(
   protocol: number,
   isIpv6: boolean,
   { src, dst, ports }: Ends,
-  isAsking: boolean | undefined,
+  isRequest: boolean | undefined,
 ): Keyed {
   const isLow = isLowerEnd(src, dst, ports)
-  const asksLow = isAsking !== undefined && isAsking === isLow
+  const isLowRequester = isRequest !== undefined && isRequest === isLow
   const key = new Uint32Array(connectionWords)
-  key[0] = protocol | (isIpv6 ? 6 << 8 : 4 << 8) | (asksLow ? 1 << 16 : 0)
+  key[0] = protocol | (isIpv6 ? 6 << 8 : 4 << 8) | (isLowRequester ? 1 << 16 : 0)
   key[1] = isLow ? ports : (ports >>> 16) | (ports << 16)
   key.set(isLow ? src : dst, 2)
   key.set(isLow ? dst : src, 6)
   return { key, isLow }
 }
 
-/**
- * Any order does; this one compares 64 bits at a time, as they lie in the memory of a little-endian
- * machine.
- */
+/** Any total order works. This one compares 64 bits at a time, as a little-endian CPU loads them. */
 function isLowerEnd(src: Uint32Array, dst: Uint32Array, ports: number): boolean {
   for (const at of [1, 0, 3, 2])
     if (word(src, at) !== word(dst, at)) return word(src, at) < word(dst, at)
   return (ports & 0xffff) <= ports >>> 16
 }
 
-/** The ends of an answer. */
+/** Returns the tuple of the opposite direction. */
 export function turnEnds({ src, dst, ports }: Ends): Ends {
   return { src: dst, dst: src, ports: ((ports >>> 16) | (ports << 16)) >>> 0 }
 }
 
-/** The ends of a packet that the end which stands first in `key` sends, or the other. */
+/** Returns the tuple of a packet from the first endpoint of `key` or, if `isLow` is false, the second. */
 export function endsOf(key: Uint32Array, isLow: boolean): Ends {
   const up = { src: key.slice(2, 6), dst: key.slice(6, 10), ports: word(key, 1) }
   return isLow ? up : turnEnds(up)
 }
 
-/** Whether a key is that of an echo. */
+/** Returns whether a key belongs to an ICMP echo. */
 export function isEchoKey(key: Uint32Array): boolean {
   const kind = word(key, 0) & 0xffff
   return kind === (protoIcmp | (4 << 8)) || kind === (protoIcmpv6 | (6 << 8))
 }
 
 /**
- * The key of one direction only, as `ct` has them: that in which the first end of `key` sends, or the
- * other. Its sender stands first, bit 16 of word 0 says that it asks, and bit 17 is set. `ends` are those
- * that the packets have instead.
+ * Returns the key of one direction, as `ct` uses it. The sender comes first, bit 16 of word 0 is set if it
+ * sends the echo requests, and bit 17 is always set. `isLow` selects the direction. The last argument
+ * overrides the tuple.
  */
 export function directedKeyOf(
   key: Uint32Array,
   isLow: boolean,
   { src, dst, ports }: Ends = endsOf(key, isLow),
 ): Uint32Array {
-  const asks = isEchoKey(key) && ((word(key, 0) & (1 << 16)) !== 0) === isLow
-  const kind = (word(key, 0) & 0xffff) | (asks ? 1 << 16 : 0) | (1 << 17)
+  const isRequester = isEchoKey(key) && ((word(key, 0) & (1 << 16)) !== 0) === isLow
+  const kind = (word(key, 0) & 0xffff) | (isRequester ? 1 << 16 : 0) | (1 << 17)
   return Uint32Array.of(kind, ports, ...src, ...dst)
 }
 
-/** Whether a packet is one of the two that open a TCP connection: it has SYN set (RFC 9293, 3.5). */
+/** Returns whether a packet is a TCP SYN or SYN-ACK (RFC 9293, section 3.5). */
 export function isHandshake(key: FlowKey): boolean {
-  return (word(key, 19) & tcpSyn) !== 0 && (word(key, 9) & 0xff) === protoTcp
+  return (word(key, flagsWord) & tcpSyn) !== 0 && ipProto(key) === protoTcp
+}
+
+/** Returns the IP protocol number of a connection key. */
+export function connectionProtocol(key: Uint32Array): number {
+  return word(key, 0) & 0xff
+}
+
+/** Returns whether a connection key is for IPv6. */
+export function isIpv6Connection(key: Uint32Array): boolean {
+  return ((word(key, 0) >>> 8) & 0xff) === 6
 }

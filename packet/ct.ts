@@ -1,50 +1,50 @@
-/** What action `ct` is told, and what it says of a packet. The words are Open vSwitch's. */
+/** The parameters and results of the `ct` action, in Open vSwitch's terms. */
 
 /** Bits of a key's `ctState`: OVS_CS_F_… of linux/openvswitch.h. */
 export const ctStates = {
-  /** Of no connection, or of one that nobody has answered yet. */
+  /** The packet has no connection, or its connection has not seen a reply. */
   new: 0x01,
   established: 0x02,
   /** An ICMP error about a connection. */
   related: 0x04,
-  /** On its way back to who began the connection. */
+  /** The packet travels in the reply direction. */
   reply: 0x08,
-  /** Of no connection, and it cannot begin one. Such a packet is never translated. */
+  /** The packet has no connection and cannot start one. It is never translated. */
   invalid: 0x10,
-  /** `ct` has looked at it. */
+  /** The packet has passed through `ct`. */
   tracked: 0x20,
-  /** Its source has been rewritten. */
+  /** The source was rewritten. */
   srcNat: 0x40,
   dstNat: 0x80,
 } as const
 
-/** What one end of a new connection becomes. */
+/** The addresses and ports to which one endpoint of a new connection may be translated. */
 export interface NatRange {
   readonly side: 'src' | 'dst'
-  /** Both of one family; those of IPv6 differ in their lowest 32 bits at most. */
+  /** Both addresses have the same family. IPv6 addresses may differ only in their low 32 bits. */
   readonly firstAddress: number | bigint
   readonly lastAddress: number | bigint
-  /** Both 0 where the port stays. Of an echo they are ids. */
+  /** Both ports are 0 to keep the port. For an ICMP echo they are ids. */
   readonly firstPort: number
   readonly lastPort: number
 }
 
 /**
- * Looks for the packet's connection in a zone. What it finds is in the packet's key (`ctState`) after
- * `recirculate`. A zone is either of `ct`, or of `track` and `checkReply`.
+ * Looks up the packet's connection in a zone. The result is in the key's `ctState` after `recirculate`. A
+ * zone is used either by `ct`, or by `track` and `checkReply`.
  */
 export interface CtAction {
   readonly kind: 'ct'
   readonly zone: number
-  /** Remembers a new connection. The packet is dropped where there is no room, or no port, for it. */
+  /** Creates a new connection. The packet is dropped if the limit is reached or no port is free. */
   readonly commit: boolean
-  /** Written to a connection that is committed: those bits that the mask has. */
+  /** The masked bits are written to a connection when it is committed. */
   readonly mark?: { readonly value: number; readonly mask: number }
-  /** The zone whose limit a new connection counts against, and with which it is forgotten. */
+  /** The zone whose limit applies to a new connection. Flushing that zone removes the connection. */
   readonly owner?: number
   /**
-   * Rewrites the packet as its connection says, in either direction. With a range and `commit`, a new
-   * connection gets an address and a port of it whose answers are nobody else's: its own if it can.
+   * Applies the connection's NAT in either direction. With a range and `commit`, a new connection gets an
+   * address and port that make its reply tuple unique. It keeps its original values if possible.
    */
   readonly nat?: 'known' | NatRange
 }

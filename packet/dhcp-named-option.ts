@@ -3,7 +3,7 @@ import { parseIp } from './address.ts'
 import { MalformedError } from './bytes.ts'
 import type { DhcpOption } from './dhcp.ts'
 
-/** What a value is: lists are divided by commas; `domains` are coded as RFC 3397 says. */
+/** The syntax of a value. Lists are comma-separated. `domains` are encoded as in RFC 3397. */
 type Form = 'address' | 'addresses' | 'u8' | 'u16' | 'u32' | 'bool' | 'text' | 'domains' | 'hex'
 
 const named: Readonly<Record<string, readonly [code: number, form: Form]>> = {
@@ -64,7 +64,7 @@ const named: Readonly<Record<string, readonly [code: number, form: Form]>> = {
   wpad: [252, 'text'],
 }
 
-/** What makes the exchange itself: a client could not use an answer in which these are others. */
+/** The options of the DHCP exchange itself. Overriding them would break the reply. */
 const reserved: ReadonlySet<number> = new Set([0, 50, 52, 53, 54, 55, 57, 61, 82, 255])
 
 const formByCode = new Map(Object.values(named))
@@ -73,12 +73,13 @@ const formByCode = new Map(Object.values(named))
 export const optionNames: readonly string[] = Object.keys(named)
 
 /**
- * An option by number or name. A value of a number that has no name is hex (`0x…`) or text.
- * @throws MalformedError when there is no such option, or its value is another kind of thing
+ * Encodes an option by number or name. The value of an unnamed option is hex (`0x…`) or text. @throws
+ * MalformedError if the option is unknown or the value is invalid
  */
 export function encodeNamedOption(option: number | string, value: string): DhcpOption {
   const [code, form] = find(option)
-  if (reserved.has(code)) throw new MalformedError(`option ${code} belongs to the protocol`)
+  if (reserved.has(code))
+    throw new MalformedError(`option ${code} is reserved for the DHCP protocol`)
   const encoded = encodeValue(form, value)
   if (encoded === undefined)
     throw new MalformedError(`option ${option}: ${JSON.stringify(value)} is not ${wants[form]}`)
@@ -90,7 +91,7 @@ function find(option: number | string): readonly [code: number, form: Form | 'an
   if (typeof option === 'string' && Object.hasOwn(named, option)) return named[option] ?? [0, 'any']
   const code = Number(option)
   if (!Number.isInteger(code) || code < 1 || code > 254)
-    throw new MalformedError(`no option ${option}: give a number or a name such as ntp-server`)
+    throw new MalformedError(`unknown option ${option}: use a number or a name such as ntp-server`)
   return [code, formByCode.get(code) ?? 'any']
 }
 

@@ -3,26 +3,44 @@ import { type Cidr, networkOf } from './address.ts'
 import { MalformedError, Reader, Writer } from './bytes.ts'
 import type { Dhcp, DhcpOption } from './dhcp.ts'
 
+/** Subnet mask. */
 export const optionSubnetMask = 1
+/** Default routers. */
 export const optionRouter = 3
+/** DNS servers. */
 export const optionNameServer = 6
+/** Host name. */
 export const optionHostName = 12
+/** Interface MTU. */
 export const optionMtu = 26
+/** Requested IP address. */
 export const optionRequestedAddress = 50
+/** Lease time in seconds. */
 export const optionLeaseTime = 51
+/** DHCP message type. */
 export const optionMessageType = 53
+/** Server identifier. */
 export const optionServerId = 54
+/** Parameter request list. */
 export const optionParameterList = 55
+/** Classless static routes. */
 export const optionClasslessRoutes = 121
 
-/** Values of `optionMessageType`. */
+/** DHCPDISCOVER, a value of `optionMessageType` like the constants below. */
 export const dhcpDiscover = 1
+/** DHCPOFFER */
 export const dhcpOffer = 2
+/** DHCPREQUEST */
 export const dhcpRequest = 3
+/** DHCPDECLINE */
 export const dhcpDecline = 4
+/** DHCPACK */
 export const dhcpAck = 5
+/** DHCPNAK */
 export const dhcpNak = 6
+/** DHCPRELEASE */
 export const dhcpRelease = 7
+/** DHCPINFORM */
 export const dhcpInform = 8
 
 /** The value of an option, undefined when the message has none. */
@@ -30,18 +48,22 @@ export function findOption({ options }: Dhcp, code: number): Uint8Array | undefi
   return options.find((option) => option.code === code)?.value
 }
 
+/** Builds an option with an 8-bit value. */
 export function optionOfU8(code: number, value: number): DhcpOption {
   return { code, value: Uint8Array.of(value) }
 }
 
+/** Builds an option with a 16-bit value. */
 export function optionOfU16(code: number, value: number): DhcpOption {
   return build(code, 2, (writer) => writer.u16(value))
 }
 
+/** Builds an option with a 32-bit value. */
 export function optionOfU32(code: number, value: number): DhcpOption {
   return build(code, 4, (writer) => writer.u32(value))
 }
 
+/** Builds an option with a list of IPv4 addresses. */
 export function optionOfAddresses(code: number, addresses: readonly number[]): DhcpOption {
   return build(code, 4 * addresses.length, (writer) => {
     for (const address of addresses) writer.u32(address)
@@ -50,7 +72,7 @@ export function optionOfAddresses(code: number, addresses: readonly number[]): D
 
 /** @throws MalformedError when the value is not a list of addresses */
 export function readAddresses(value: Uint8Array): readonly number[] {
-  if (value.length % 4 !== 0) throw new MalformedError('dhcp: cut list of addresses')
+  if (value.length % 4 !== 0) throw new MalformedError('dhcp: truncated address list')
   const reader = new Reader(value)
   return Array.from({ length: value.length / 4 }, () => reader.u32())
 }

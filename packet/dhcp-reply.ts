@@ -1,4 +1,4 @@
-/** What a DHCP server says to a client that it knows: RFC 2131 section 4.3. */
+/** The replies of a DHCP server to a known client (RFC 2131, section 4.3). */
 import { broadcastMac, prefixMask } from './address.ts'
 import { buildFrame } from './build.ts'
 import { decode, encode, MalformedError, TruncatedError } from './bytes.ts'
@@ -33,12 +33,12 @@ import { etherTypeIpv4, protoUdp } from './extract.ts'
 import { ipv4 } from './ipv4.ts'
 import { udp } from './udp.ts'
 
-/** What one client is given. Addresses as numbers. */
+/** The configuration of one client. */
 export interface DhcpLease {
   readonly mac: number
   readonly address: number
   readonly prefixLength: number
-  /** Whom the client knows as the server. */
+  /** The server identifier. */
   readonly server: number
   readonly gateway: number | undefined
   readonly dnsServers: readonly number[]
@@ -47,7 +47,7 @@ export interface DhcpLease {
   readonly leaseSeconds: number
   readonly domain: string | undefined
   readonly name: string | undefined
-  /** These win over what the fields above say. */
+  /** Options that override the fields above. */
   readonly extra: readonly DhcpOption[]
 }
 
@@ -59,13 +59,12 @@ const broadcastFlag = 0x8000
 const broadcastIp = 0xffff_ffff
 const ports = { server: 67, client: 68 } as const
 const udpSize = 8
-/** RFC 951: some clients take nothing shorter. */
+/** The BOOTP minimum (RFC 951). Some clients reject shorter messages. */
 const messageSizeMin = 300
 
 /**
- * The frame that answers a client's message, sent from `serverMac`. Undefined when it wants no answer
- * from this server: it is none of DISCOVER, REQUEST and INFORM, is for another server, came by a
- * relay, is somebody else's, or cannot be read.
+ * Builds the reply to a client's message, from `serverMac`. Returns undefined if the message is malformed,
+ * relayed, for another server, from another client, or not a DISCOVER, REQUEST or INFORM.
  */
 export function buildDhcpReply(
   frame: Uint8Array,
@@ -115,7 +114,7 @@ function readRequest(frame: Uint8Array): Dhcp | undefined {
   try {
     const { payload, proto } = decode(ipv4, frame.subarray(ethernet.size(untagged)))
     if (proto !== protoUdp) return undefined
-    // UDP's checksum is not looked at: a sender on this machine may have left it to be completed.
+    // The UDP checksum is not verified, because a local sender may have offloaded it.
     const message = decode(dhcp, payload.subarray(udpSize))
     return message.op === 'request' ? message : undefined
   } catch (error) {
@@ -126,7 +125,7 @@ function readRequest(frame: Uint8Array): Dhcp | undefined {
 
 const untagged = { dst: 0, src: 0, vlan: undefined, etherType: etherTypeIpv4 }
 
-/** `isDirect` when the client can take a packet to its own address. */
+/** Chooses the reply. `isDirect` is whether the client can receive unicast to its address. */
 function replyTo(
   request: Dhcp,
   lease: DhcpLease,
@@ -150,7 +149,7 @@ function replyTo(
       return { message: inform(request, lease), isDirect: true }
     }
     default:
-      // RELEASE and DECLINE want no answer; addresses are nobody else's to get.
+      // RELEASE and DECLINE need no reply, and addresses are never reassigned.
       return undefined
   }
 }
@@ -245,7 +244,7 @@ function describe(lease: DhcpLease): DhcpOption[] {
   ]
 }
 
-/** Who reads option 121 reads no router option (RFC 3442), so the default route is in both. */
+/** A client that reads option 121 ignores the router option (RFC 3442), so both have the default route. */
 function routesOf({ routes, gateway }: DhcpLease): DhcpOption[] {
   if (routes.length === 0) return []
   const anywhere = { address: 0, prefixLength: 0 }

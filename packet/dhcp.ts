@@ -30,7 +30,7 @@ export interface Dhcp {
   readonly hops: number
   readonly transaction: number
   readonly seconds: number
-  /** 0x8000: the client wants the answer as a broadcast. */
+  /** 0x8000 requests a broadcast reply. */
   readonly flags: number
   /** [ciaddr] */
   readonly clientAddress: number
@@ -42,11 +42,11 @@ export interface Dhcp {
   readonly relayAddress: number
   /** [chaddr] */
   readonly mac: number
-  /** [sname] Up to 64 bytes, zeros behind it cut; may hold options when option 52 says so. */
+  /** [sname] Up to 64 bytes, without trailing zeros. Option 52 can make it hold options. */
   readonly serverName: Uint8Array
   /** [file] Up to 128 bytes, likewise. */
   readonly bootFile: Uint8Array
-  /** Each code once, in the order met; pad and end are not among them. */
+  /** One option per code, in order of appearance, without pad and end. */
   readonly options: readonly DhcpOption[]
 }
 
@@ -54,6 +54,7 @@ const cookie = 0x6382_5363
 const pad = 0
 const end = 255
 
+/** The DHCP codec. */
 export const dhcp: Codec<Dhcp> = {
   name: 'dhcp',
 
@@ -103,14 +104,14 @@ export const dhcp: Codec<Dhcp> = {
   },
 }
 
-/** The MAC address in its field of 16 bytes; what follows it means nothing. */
+/** Reads the MAC address from the 16-byte chaddr field, and ignores the padding. */
 function readMac(reader: Reader): number {
   const mac = reader.u48()
   reader.bytes(10)
   return mac
 }
 
-/** Reads up to the end option. Parts of one code are joined, as RFC 3396 asks. */
+/** Reads up to the end option, and concatenates the parts of a split option (RFC 3396). */
 function readOptions(reader: Reader): readonly DhcpOption[] {
   if (reader.u32() !== cookie) throw new MalformedError('dhcp: no magic cookie')
   const parts = new Map<number, Uint8Array[]>()

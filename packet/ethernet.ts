@@ -26,10 +26,11 @@ export interface Ethernet {
   readonly dst: number
   readonly src: number
   readonly vlan: Vlan | undefined
-  /** That of the payload: behind the tag, when there is one. */
+  /** The EtherType of the payload, after the tag if there is one. */
   readonly etherType: number
 }
 
+/** The Ethernet header codec. */
 export const ethernet: Codec<Ethernet> = {
   name: 'ethernet',
 

@@ -1,34 +1,39 @@
 /**
- * IPv6 extension headers, RFC 8200 section 4, on the way to the transport header.
+ * Parsing of IPv6 extension headers (RFC 8200, section 4), to find the transport header.
  *
- * Who decides by ports must not be deceived about where they are. So what is not followed to its
- * end is named by protocol numbers that no transport has, and filters let none of that pass which
- * says `protoUnreadable`.
+ * Port-based filters must not be misled about the position of the ports. A header chain that cannot be
+ * followed to its end therefore gets a protocol number that no transport has, and filters drop
+ * `protoUnreadable`.
  */
 import { readU8, readU16 } from './bytes.ts'
 import { fragFirst, fragLater, fragNone } from './flow-key.ts'
 
+/** The hop-by-hop options header. */
 export const protoHopByHop = 0
+/** The routing header. */
 export const protoRouting = 43
+/** The fragment header. */
 export const protoFragment = 44
+/** The IPsec authentication header. */
 export const protoAuthentication = 51
-/** Nothing comes after it; also said where the headers end too early. */
+/** No next header. Also used for a truncated header chain. */
 export const protoNone = 59
+/** The destination options header. */
 export const protoDestination = 60
-/** More headers than are followed, or a way that the sender chose. Reserved by IANA. */
+/** Used for too many headers and for source routing. IANA has reserved this number. */
 export const protoUnreadable = 255
 
-/** Extension headers of one packet that are followed. */
+/** The maximum number of extension headers that are followed. */
 export const extensionsMax = 8
 
-/** Where the transport header is, if it is to be read: `start` 0 says that it is not. */
+/** The position of the transport header. `start` is 0 if it cannot be read. */
 export interface Transport {
   readonly protocol: number
   readonly frag: number
   readonly start: number
 }
 
-/** Whether the number is that of a header with another one behind. */
+/** Returns whether a protocol number is that of an extension header. */
 export function isExtension(protocol: number): boolean {
   switch (protocol) {
     case protoHopByHop:
@@ -42,7 +47,7 @@ export function isExtension(protocol: number): boolean {
   }
 }
 
-/** Follows the headers from `first`, the fixed header's next, at `start`. */
+/** Follows the header chain from offset `start`, where the header has protocol number `first`. */
 export function walkExtensions(frame: Uint8Array, start: number, first: number): Transport {
   let protocol = first
   let frag = fragNone

@@ -1,4 +1,4 @@
-/** Fields of any width as bigints: for text and for IPv6, not for the path of every packet. */
+/** Access to key fields of any width as bigints, for the text format and IPv6. Too slow for per-packet code. */
 import type { Field, FlowKey } from './flow-key.ts'
 
 /** The field's bits as one number. */
@@ -27,6 +27,7 @@ export function clearBits(words: FlowKey, { word, shift, bits }: Field): void {
   }
 }
 
+/** Returns a number with the low `bits` bits set. */
 export function onesOf(bits: number): bigint {
   return (1n << BigInt(bits)) - 1n
 }

@@ -1,12 +1,13 @@
 /**
- * The flow key: the header and metadata fields a flow may match, as 20 words of 32 bits.
+ * The flow key: the header and metadata fields that a flow can match, as 20 words of 32 bits. key-fields.ts
+ * has named accessors.
  *
- * A key and a mask have the same layout, so masking is `key[i] & mask[i]` and a datapath can hand
- * the words to the kernel as they are. Values are numbers in host order, not bytes as on the wire.
+ * A key and a mask have the same layout, so masking is `key[i] & mask[i]`, and a datapath can pass the words
+ * to the kernel unchanged. Values are numbers in host order.
  *
- *   word  0        inPort     number of the vport the packet came in by
- *         1        tunnelId   24 bits; 0 when the packet came from no tunnel
- *         2        tunnelSrc  IPv4 address of the tunnel's other end
+ *   word  0        inPort     the ingress vport
+ *         1        tunnelId   24 bits; 0 if the packet did not arrive through a tunnel
+ *         2        tunnelSrc  the IPv4 address of the remote tunnel endpoint
  *         3  4     ethDst     high 16 bits | recirculation << 16, low 32 bits
  *         5  6     ethSrc     high 16 bits | ctState << 16 | hash << 24, low 32 bits
  *         7        vlan       TCI with bit 0x1000 set when a tag is present (as Open vSwitch)
@@ -26,22 +27,23 @@ export type FlowKey = Uint32Array
 /** Words in a key, and in a mask. */
 export const keyWords = 20
 
-/** Where a field stands: `bits` bits of `word` from bit `shift` on; over 32, highest word first. */
+/** The position of a field: `bits` bits of `word`, from bit `shift`. Wider fields have the highest word first. */
 export interface Field {
   readonly word: number
   readonly shift: number
   readonly bits: number
 }
 
+/** The position of every field. */
 export const fields = {
   inPort: { word: 0, shift: 0, bits: 32 },
   tunnelId: { word: 1, shift: 0, bits: 32 },
   tunnelSrc: { word: 2, shift: 0, bits: 32 },
-  /** Of `recirculate`; 0 for a packet that came in by a vport. */
+  /** The id of the last `recirculate`, or 0 on the first pass. */
   recirculation: { word: 3, shift: 16, bits: 16 },
   /** `ctStates` of the last `ct` before `recirculate`; else 0. */
   ctState: { word: 5, shift: 16, bits: 8 },
-  /** Of action `hash` before `recirculate`; else 0. */
+  /** The result of a `hash` action before `recirculate`, or 0. */
   hash: { word: 5, shift: 24, bits: 8 },
   ethDst: { word: 3, shift: 0, bits: 48 },
   ethSrc: { word: 5, shift: 0, bits: 48 },
@@ -65,16 +67,20 @@ export const fields = {
   arpOp: { word: 19, shift: 16, bits: 16 },
 } as const satisfies Record<string, Field>
 
-/** Of word 3: the bits of `recirculation`, which every flow matches. */
+/** The bits of `recirculation` in its word. Every flow matches them. */
 export const recirculationBits = 0xffff_0000
 
+/** The name of a key field. */
 export type FieldName = keyof typeof fields
 
-/** ipFrag: the packet is whole, the first fragment, or a later one (no L4 header to read). */
+/** The `ipFrag` of an unfragmented packet. */
 export const fragNone = 0
+/** The `ipFrag` of a first fragment. */
 export const fragFirst = 1
+/** The `ipFrag` of a later fragment, which has no transport header. */
 export const fragLater = 2
 
+/** Returns a key of zeros. */
 export function createKey(): FlowKey {
   return new Uint32Array(keyWords)
 }
@@ -89,10 +95,10 @@ export function word(key: FlowKey, at: number): number {
   return key[at] ?? 0
 }
 
-// Word by word, since every packet that the agent sees pays for it: a loop over so few words, or a
-// typed array's own `set`, takes more than twice as many instructions.
+// These functions are unrolled because they run for every upcall. A loop over so few words, or a typed
+// array's `set`, takes more than twice as many instructions.
 
-/** Makes `to` the same as `from`. */
+/** Copies `from` to `to`. */
 export function copyKey(from: FlowKey, to: FlowKey): void {
   to[0] = from[0] ?? 0
   to[1] = from[1] ?? 0
@@ -140,7 +146,7 @@ export function clearKey(key: FlowKey): void {
   key[19] = 0
 }
 
-/** Joins the first `bits` bits from word `from` on to a mask. */
+/** Sets a prefix of `bits` bits in a mask, starting at word `from`. */
 export function joinPrefix(mask: FlowKey, from: number, bits: number): void {
   for (let at = from, left = bits; left > 0; at++, left -= 32)
     mask[at] = (mask[at] ?? 0) | (left >= 32 ? 0xffff_ffff : 0xffff_ffff << (32 - left))
@@ -155,7 +161,7 @@ export function readField(key: FlowKey, name: Exclude<FieldName, 'ipv6Src' | 'ip
   return (value >>> shift) & ((1 << bits) - 1)
 }
 
-/** Sets a field of up to 48 bits; bits beyond the field's width are cut. */
+/** Sets a field of up to 48 bits. The value is truncated to the field's width. */
 export function writeField(
   key: FlowKey,
   name: Exclude<FieldName, 'ipv6Src' | 'ipv6Dst'>,
@@ -199,6 +205,7 @@ export function maskKey(key: FlowKey, mask: FlowKey, out: FlowKey): void {
   out[19] = (key[19] ?? 0) & (mask[19] ?? 0)
 }
 
+/** Returns whether two keys are equal. */
 export function equalKeys(a: FlowKey, b: FlowKey): boolean {
   return (
     a[0] === b[0] &&
@@ -224,9 +231,9 @@ export function equalKeys(a: FlowKey, b: FlowKey): boolean {
   )
 }
 
-/** Whether a packet's key is one that a flow with this key and mask matches. */
+/** Returns whether a flow with this key and mask matches a packet's key. */
 export function matches(packet: FlowKey, flow: FlowKey, mask: FlowKey): boolean {
-  // Where packets of one port differ most often: MAC addresses, ports.
+  // First test the words in which packets of one vport differ most often: MAC addresses and ports.
   if ((((packet[4] ?? 0) ^ (flow[4] ?? 0)) & (mask[4] ?? 0)) !== 0) return false
   if ((((packet[6] ?? 0) ^ (flow[6] ?? 0)) & (mask[6] ?? 0)) !== 0) return false
   if ((((packet[18] ?? 0) ^ (flow[18] ?? 0)) & (mask[18] ?? 0)) !== 0) return false
@@ -235,14 +242,14 @@ export function matches(packet: FlowKey, flow: FlowKey, mask: FlowKey): boolean 
   return true
 }
 
-/** The key of a packet the other way: its ends change places in Ethernet, IP and ports. */
+/** Returns the key of the opposite direction, with MAC addresses, IP addresses and ports swapped. */
 export function turnKey(key: FlowKey): FlowKey {
-  const turned = createKey()
-  copyKey(key, turned)
-  turned.set([word(key, 5) & 0xffff, word(key, 6), word(key, 3) & 0xffff, word(key, 4)], 3)
-  turned.set(key.subarray(10, 14), 14)
-  turned.set(key.subarray(14, 18), 10)
+  const reversed = createKey()
+  copyKey(key, reversed)
+  reversed.set([word(key, 5) & 0xffff, word(key, 6), word(key, 3) & 0xffff, word(key, 4)], 3)
+  reversed.set(key.subarray(10, 14), 14)
+  reversed.set(key.subarray(14, 18), 10)
   const ports = word(key, 18)
-  turned[18] = (ports >>> 16) | (ports << 16)
-  return turned
+  reversed[18] = (ports >>> 16) | (ports << 16)
+  return reversed
 }

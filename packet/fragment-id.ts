@@ -1,9 +1,9 @@
-/** What tells the fragments of one datagram from those of another; no flow key has it. */
+/** The IP Identification, which links the fragments of a datagram. The flow key does not include it. */
 import { readU8, readU16, readU32 } from './bytes.ts'
 import { extensionsMax, isExtension, protoAuthentication, protoFragment } from './extension.ts'
 import { etherTypeIpv4, etherTypeIpv6, etherTypeVlan } from './extract.ts'
 
-/** The Identification of a fragment of either version of IP; undefined when it is none. */
+/** Returns the Identification of an IPv4 or IPv6 fragment, or undefined if the frame is not a fragment. */
 export function fragmentIdOf(frame: Uint8Array): number | undefined {
   if (frame.length < 34) return undefined
   const start = readU16(frame, 12) === etherTypeVlan ? 18 : 14

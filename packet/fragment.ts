@@ -1,4 +1,4 @@
-/** IPv4 packets that are too long for a link: their length, and cutting them (RFC 791 section 3.2). */
+/** Length checks and IPv4 fragmentation (RFC 791, section 3.2). */
 import { buildFrame } from './build.ts'
 import { decode, MalformedError, Reader, readU16, TruncatedError } from './bytes.ts'
 import { checksum } from './checksum.ts'
@@ -6,14 +6,14 @@ import { ethernet } from './ethernet.ts'
 import { etherTypeIpv4, etherTypeVlan, protoTcp } from './extract.ts'
 import { ipv4 } from './ipv4.ts'
 
-/** Bytes of a frame before what it carries, behind at most one tag. */
+/** Returns the size of the Ethernet header, including at most one tag. */
 export function linkHeaderSize(frame: Uint8Array): number {
   return frame.length >= 18 && readU16(frame, 12) === etherTypeVlan ? 18 : 14
 }
 
 /**
- * Bytes of the longest IP packet that a frame will leave as. `segmentSize`, when it is not 0: what
- * each of the segments that it is still to be cut into carries above TCP or UDP.
+ * Returns the length of the longest IP packet that a frame will be sent as. `segmentSize` is the GSO payload
+ * size, or 0.
  */
 export function ipLength(frame: Uint8Array, segmentSize = 0): number {
   const start = linkHeaderSize(frame)
@@ -27,7 +27,7 @@ export function ipLength(frame: Uint8Array, segmentSize = 0): number {
   return Math.min(whole, header + above + segmentSize)
 }
 
-/** Whether routers may cut it: IPv4 without DF. */
+/** Returns whether the frame is IPv4 without the DF flag. */
 export function mayFragment(frame: Uint8Array): boolean {
   const start = linkHeaderSize(frame)
   if (frame.length < start + 20 || readU16(frame, start - 2) !== etherTypeIpv4) return false
@@ -35,9 +35,8 @@ export function mayFragment(frame: Uint8Array): boolean {
 }
 
 /**
- * A frame with an IPv4 packet cut into such that none is longer than `mtu`; undefined when it cannot
- * be read. `checksumAt`: where in the frame the sender has left TCP's or UDP's checksum to be
- * completed, the sum of the pseudo header standing there; it is completed first.
+ * Fragments an IPv4 frame to fit `mtu`. Returns undefined if the frame is malformed. `checksumAt` is the
+ * position of an offloaded TCP or UDP checksum, which holds the pseudo-header sum and is completed first.
  */
 export function fragmentFrame(
   frame: Uint8Array,
@@ -52,7 +51,7 @@ export function fragmentFrame(
     const packet = decode(ipv4, whole.subarray(ethernet.size(header)))
     const frames: Uint8Array[] = []
     for (let at = 0; at < packet.payload.length; ) {
-      // Only options that say so go into all fragments; the others stay with the first.
+      // Only options with the copied flag go into every fragment.
       const options = at === 0 ? packet.options : copiedOptions(packet.options)
       const room = (mtu - 20 - options.length) & ~7
       if (room <= 0) return undefined
@@ -88,7 +87,7 @@ function completeChecksum(
   return whole
 }
 
-/** The options with the copied bit, filled up to words: RFC 791 section 3.1. */
+/** Returns the options with the copied flag, padded to full words (RFC 791, section 3.1). */
 function copiedOptions(options: Uint8Array): Uint8Array {
   const kept: number[] = []
   for (let at = 0; at < options.length; ) {

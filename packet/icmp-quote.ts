@@ -1,20 +1,20 @@
 /**
- * What translators must know of an ICMP message over IPv4 and what the flow key does not say: the
- * id of an echo, and the packet that an error is about.
+ * The ICMP fields that NAT needs and the flow key lacks: the id of an echo, and the packet that an error
+ * quotes.
  *
- * Both stand for the connection the message belongs to, so a translation changes them together with
- * the header; there is no action for that, and the agent does it on the bytes.
+ * Both identify the message's connection, so NAT must rewrite them together with the IP header. No datapath
+ * action does that, so the agent rewrites the bytes.
  */
 import { readU8, readU16, readU32, writeU16 } from './bytes.ts'
 import { updateChecksum } from './checksum.ts'
 import { etherTypeIpv4, etherTypeVlan, protoIcmp, protoTcp, protoUdp } from './extract.ts'
 import { icmpEchoReply, icmpEchoRequest, isIcmpErrorType } from './icmp.ts'
 
-/** An echo's id, in both of `ports`; of an error, source and destination of the packet quoted. */
+/** The tuple of a quoted packet. For an echo, both halves of `ports` hold its id. */
 export interface IcmpQuote {
   readonly kind: 'echo' | 'error'
   readonly protocol: number
-  /** Of an echo, sent or quoted: whether it is the request. */
+  /** For an echo or a quoted echo, whether it is a request. */
   readonly isRequest: boolean
   src: number
   dst: number
@@ -22,7 +22,7 @@ export interface IcmpQuote {
   ports: number
 }
 
-/** Undefined when the frame is no such message or ends too early. */
+/** Returns undefined if the frame is truncated or is neither an ICMP echo nor an ICMP error. */
 export function readIcmpQuote(frame: Uint8Array): IcmpQuote | undefined {
   const start = findIcmp(frame)
   if (start === undefined) return undefined
@@ -52,7 +52,7 @@ function readQuoted(frame: Uint8Array, ip: number): IcmpQuote | undefined {
   return { kind: 'error', protocol, isRequest, ...address, ports: twice(readU16(frame, l4 + 4)) }
 }
 
-/** The frame with another quote, all checksums following as in RFC 1624. */
+/** Returns the frame with a new quote, and updates all checksums incrementally (RFC 1624). */
 export function writeIcmpQuote(frame: Uint8Array, quote: IcmpQuote): Uint8Array {
   const start = findIcmp(frame)
   if (start === undefined) return frame
@@ -79,14 +79,14 @@ export function writeIcmpQuote(frame: Uint8Array, quote: IcmpQuote): Uint8Array 
   return bytes
 }
 
-/** Where the checksum of the packet quoted is, if the quote reaches so far and it has one. */
+/** Returns the offset of the quoted transport checksum, if there is one and the quote includes it. */
 export function innerChecksum(bytes: Uint8Array, l4: number, protocol: number): number | undefined {
   const at = l4 + (protocol === protoTcp ? 16 : protocol === protoUdp ? 6 : 2)
   if (at + 2 > bytes.length) return undefined
   return protocol === protoUdp && readU16(bytes, at) === 0 ? undefined : at
 }
 
-/** Writes a word and what follows it; `outer` also covers the other checksums. */
+/** Writes a word and updates the checksums that cover it. `outer` also covers the other checksums. */
 function setWord(
   bytes: Uint8Array,
   at: number,
@@ -107,7 +107,7 @@ function setWord(
   }
 }
 
-/** Where the ICMP header of a packet that is no later fragment starts. */
+/** Returns the offset of the ICMP header, unless the packet is a later fragment. */
 function findIcmp(frame: Uint8Array): number | undefined {
   const ip = readU16(frame, 12) === etherTypeVlan ? 18 : 14
   if (frame.length < ip + 28 || readU16(frame, ip - 2) !== etherTypeIpv4) return undefined
@@ -117,7 +117,7 @@ function findIcmp(frame: Uint8Array): number | undefined {
   return start >= ip + 20 && frame.length >= start + 8 ? start : undefined
 }
 
-/** An id as source and destination port. */
+/** Returns an echo id as both source and destination port. */
 export function twice(id: number): number {
   return (id | (id << 16)) >>> 0
 }

@@ -7,7 +7,7 @@
  * +---------------+---------------+-------------------------------+
  * |    echo: identifier, sequence;  errors: a parameter           |
  * +---------------------------------------------------------------+
- * |    echo: data;  errors: the packet in question, in part       |
+ * |    echo: data;  errors: the start of the offending packet      |
  * +---------------------------------------------------------------+
  */
 import { type Codec, MalformedError, Reader, Writer } from './bytes.ts'
@@ -17,7 +17,7 @@ import { checksum } from './checksum.ts'
 export type Icmp =
   | IcmpEcho
   | IcmpError
-  /** Any other, kept as it is: `body` is all behind the checksum. */
+  /** Any other type. `body` is everything after the checksum. */
   | {
       readonly kind: 'other'
       readonly type: number
@@ -25,6 +25,7 @@ export type Icmp =
       readonly body: Uint8Array
     }
 
+/** An echo request or reply. */
 export interface IcmpEcho {
   readonly kind: 'echoRequest' | 'echoReply'
   readonly id: number
@@ -32,27 +33,37 @@ export interface IcmpEcho {
   readonly data: Uint8Array
 }
 
+/** An ICMP error. */
 export interface IcmpError {
   readonly kind: 'error'
   readonly type: number
   readonly code: number
   /** By type: the next hop's MTU in the low 16 bits, a gateway, a pointer in the high 8. */
   readonly parameter: number
-  /** The packet that caused the error from its IP header on, often cut: read it by `ipv4Header`. */
+  /** The offending packet from its IP header on. It is often truncated, so decode it with `ipv4Header`. */
   readonly quote: Uint8Array
 }
 
+/** Type: echo reply. */
 export const icmpEchoReply = 0
+/** Type: destination unreachable. */
 export const icmpUnreachable = 3
+/** Type: redirect. */
 export const icmpRedirect = 5
+/** Type: echo request. */
 export const icmpEchoRequest = 8
+/** Type: time exceeded. */
 export const icmpTimeExceeded = 11
 
-/** Codes of `icmpUnreachable`, RFC 792 and RFC 1812 section 5.2.7.1. */
+/** Code: network unreachable. The codes are from RFC 792 and RFC 1812, section 5.2.7.1. */
 export const unreachableNetwork = 0
+/** Code: host unreachable. */
 export const unreachableHost = 1
+/** Code: port unreachable. */
 export const unreachablePort = 3
+/** Code: fragmentation needed. */
 export const fragmentationNeeded = 4
+/** Code: administratively prohibited. */
 export const unreachableProhibited = 13
 
 /** Unreachable, source quench, redirect, time exceeded, parameter problem. */
@@ -60,7 +71,7 @@ export function isIcmpErrorType(type: number): boolean {
   return type === 3 || type === 4 || type === 5 || type === 11 || type === 12
 }
 
-/** The message ends where the bytes given end, so the IP payload must be given exactly. */
+/** The ICMP codec. The message has no length field, so the input must be exactly the IP payload. */
 export const icmp: Codec<Icmp> = {
   name: 'icmp',
 

@@ -1,7 +1,4 @@
-/**
- * What translators must know of an ICMPv6 message and what the flow key does not say: the id of an
- * echo, and the packet that an error is about. As for IPv4 (icmp-quote.ts).
- */
+/** The ICMPv6 fields that NAT needs and the flow key lacks. See icmp-quote.ts for the IPv4 equivalent. */
 import { equalWords6, type Words6 } from './address6.ts'
 import { readU8, readU16, readU32, writeU16 } from './bytes.ts'
 import { updateChecksum } from './checksum.ts'
@@ -12,11 +9,11 @@ import { innerChecksum, twice } from './icmp-quote.ts'
 const echoRequest = 128
 const echoReply = 129
 
-/** An echo's id, in both of `ports`; of an error, source and destination of the packet quoted. */
+/** The tuple of a quoted packet. For an echo, both halves of `ports` hold its id. */
 export interface Icmpv6Quote {
   readonly kind: 'echo' | 'error'
   readonly protocol: number
-  /** Of an echo, sent or quoted: whether it is the request. */
+  /** For an echo or a quoted echo, whether it is a request. */
   readonly isRequest: boolean
   readonly src: Words6
   readonly dst: Words6
@@ -26,7 +23,7 @@ export interface Icmpv6Quote {
 
 const nobody: Words6 = [0, 0, 0, 0]
 
-/** Undefined when the frame is no such message or ends too early. */
+/** Returns undefined if the frame is truncated or is neither an ICMPv6 echo nor an ICMPv6 error. */
 export function readIcmpv6Quote(frame: Uint8Array): Icmpv6Quote | undefined {
   const start = findIcmpv6(frame)
   if (start === undefined) return undefined
@@ -54,7 +51,7 @@ function readQuoted(frame: Uint8Array, ip: number): Icmpv6Quote | undefined {
   return { kind: 'error', protocol, isRequest: type === echoRequest, ...addresses, ports }
 }
 
-/** The frame with another quote, all checksums following as in RFC 1624. */
+/** Returns the frame with a new quote, and updates all checksums incrementally (RFC 1624). */
 export function writeIcmpv6Quote(frame: Uint8Array, quote: Icmpv6Quote): Uint8Array {
   const start = findIcmpv6(frame)
   if (start === undefined) return frame
@@ -85,7 +82,7 @@ export function writeIcmpv6Quote(frame: Uint8Array, quote: Icmpv6Quote): Uint8Ar
   return bytes
 }
 
-/** Writes a word; the inner checksum follows, and the outer one both. */
+/** Writes a word, and updates the inner checksum and the outer checksum, which covers both. */
 function setWord(
   bytes: Uint8Array,
   at: number,
@@ -113,7 +110,7 @@ function readWords(frame: Uint8Array, at: number): Words6 {
   ]
 }
 
-/** Where the ICMPv6 header of a packet that is no later fragment starts. */
+/** Returns the offset of the ICMPv6 header, unless the packet is a later fragment. */
 function findIcmpv6(frame: Uint8Array): number | undefined {
   const ip = readU16(frame, 12) === etherTypeVlan ? 18 : 14
   if (frame.length < ip + 48 || readU16(frame, ip - 2) !== etherTypeIpv6) return undefined

@@ -16,7 +16,7 @@ import { type Codec, MalformedError, Reader, Writer } from './bytes.ts'
 import { type Addresses, transportChecksum } from './checksum.ts'
 import { protoIcmpv6 } from './extract.ts'
 
-/** A Neighbor Discovery option; `value` is 6 bytes, or 8 more than that any number of times. */
+/** A Neighbor Discovery option. The length of `value` is 6 plus a multiple of 8. */
 export interface NdOption {
   readonly type: number
   readonly value: Uint8Array
@@ -30,7 +30,7 @@ export type Icmpv6 =
       readonly sequence: number
       readonly data: Uint8Array
     }
-  /** Types 1 to 4; `parameter` is the MTU or a pointer, `quote` the packet in question, in part. */
+  /** Types 1 to 4. `parameter` is the MTU or a pointer, and `quote` is the start of the offending packet. */
   | {
       readonly kind: 'error'
       readonly type: number
@@ -59,7 +59,7 @@ export type Icmpv6 =
       readonly destination: bigint
       readonly options: readonly NdOption[]
     }
-  /** Any other, kept as it is: `body` is all behind the checksum. */
+  /** Any other type. `body` is everything after the checksum. */
   | {
       readonly kind: 'other'
       readonly type: number
@@ -67,6 +67,7 @@ export type Icmpv6 =
       readonly body: Uint8Array
     }
 
+/** A router advertisement. */
 export interface RouterAdvertisement {
   readonly kind: 'routerAdvertisement'
   readonly hopLimit: number
@@ -78,7 +79,9 @@ export interface RouterAdvertisement {
   readonly options: readonly NdOption[]
 }
 
+/** The source link-layer address option. */
 export const ndSourceMac = 1
+/** The target link-layer address option. */
 export const ndTargetMac = 2
 
 const types = {
@@ -108,8 +111,8 @@ const flagSolicited = 0x4000_0000
 const flagOverride = 0x2000_0000
 
 /**
- * ICMPv6 between these addresses, which its checksum covers. The message ends where the bytes given
- * end. Reserved bits of known messages are ignored on receipt, as the RFCs ask.
+ * Returns the ICMPv6 codec for these addresses, which the checksum covers. The input must be exactly the
+ * message. Reserved bits are ignored on receipt, as the RFCs require.
  */
 export function icmpv6(addresses: Addresses): Codec<Icmpv6> {
   return {

@@ -19,7 +19,7 @@
 import { type Codec, MalformedError, Reader, Writer } from './bytes.ts'
 import { checksum } from './checksum.ts'
 
-/** An IPv4 header without what follows from the payload and from itself. */
+/** The fields of an IPv4 header, without the computed lengths and checksum. */
 export interface Ipv4Fields {
   readonly tos: number
   readonly id: number
@@ -35,16 +35,17 @@ export interface Ipv4Fields {
   readonly options: Uint8Array
 }
 
-/** A header on its own: its payload may be cut off, as in the quote of an ICMP error. */
+/** A header whose payload may be truncated, as in the quote of an ICMP error. */
 export interface Ipv4Header extends Ipv4Fields {
   readonly payloadSize: number
 }
 
-/** A whole IPv4 packet. */
+/** A complete IPv4 packet. */
 export interface Ipv4 extends Ipv4Fields {
   readonly payload: Uint8Array
 }
 
+/** The codec for an IPv4 header alone. */
 export const ipv4Header: Codec<Ipv4Header> = {
   name: 'ipv4 header',
 
@@ -114,7 +115,7 @@ function writeHeader(writer: Writer, value: Ipv4Fields, totalSize: number, sum: 
   writer.bytes(value.options)
 }
 
-/** Padding behind the total length, as Ethernet adds to short frames, is left unread. */
+/** The IPv4 codec. It ignores padding after the total length, which Ethernet adds to short frames. */
 export const ipv4: Codec<Ipv4> = {
   name: 'ipv4',
 

@@ -25,6 +25,7 @@ export interface Ipv6 {
   readonly payload: Uint8Array
 }
 
+/** The IPv6 codec. */
 export const ipv6: Codec<Ipv6> = {
   name: 'ipv6',
 

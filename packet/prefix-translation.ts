@@ -1,6 +1,6 @@
 /**
- * RFC 6296: one IPv6 prefix for another, so that the sum of the address stays, and with it every
- * checksum above. A word of the address that the prefix leaves free takes the difference.
+ * Checksum-neutral IPv6 prefix translation (NPTv6, RFC 6296). A 16-bit word outside the prefix absorbs the
+ * difference between the prefixes, so transport checksums stay valid.
  */
 import type { Words6 } from './address6.ts'
 import { addU32, finishSum } from './checksum.ts'
@@ -18,8 +18,8 @@ export function isTranslated6({ from, length }: PrefixTranslation, words: Words6
 }
 
 /**
- * The address under the other prefix; undefined where no free word can take the difference (RFC
- * 6296 section 3.5: all of them are 0xffff).
+ * Translates an address. Returns undefined if every word that could absorb the difference is 0xffff (RFC
+ * 6296, section 3.5).
  */
 export function translatePrefix(
   { from, to, length }: PrefixTranslation,
@@ -32,7 +32,7 @@ export function translatePrefix(
   })
   const free = freePart(parts, length)
   if (free === undefined) return undefined
-  // What the prefixes' sums differ by, in ones' complement.
+  // The difference between the sums of the prefixes, in ones' complement.
   const balance = addOnes(sumOf(from, length), ~sumOf(to, length) & 0xffff)
   const balanced = addOnes(parts[free] ?? 0, balance)
   parts[free] = balanced === 0xffff ? 0 : balanced

@@ -1,10 +1,11 @@
-/** The question of a health check: a SYN from a router to a server. */
+/** The probe of a health check: a TCP SYN from a router to a server. */
 import { buildFrame } from './build.ts'
 import { encode } from './bytes.ts'
 import { etherTypeIpv4, protoTcp } from './extract.ts'
 import { ipv4 } from './ipv4.ts'
 import { tcp, tcpSyn } from './tcp.ts'
 
+/** The addresses, ports and sequence number of a probe. */
 export interface Syn {
   readonly srcMac: number
   readonly dstMac: number
@@ -15,6 +16,7 @@ export interface Syn {
   readonly sequence: number
 }
 
+/** Builds the frame of a probe. */
 export function buildSyn({ srcMac, dstMac, src, dst, ...ports }: Syn): Uint8Array {
   const segment = {
     ...ports,

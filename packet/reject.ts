@@ -1,4 +1,4 @@
-/** What is sent back in the name of the one a packet was sent to, when it does not get there. */
+/** The rejections that are sent on behalf of a packet's destination: TCP resets and ICMP errors. */
 import { attempt, buildFrame, buildIcmpError } from './build.ts'
 import { buildIcmpv6Error } from './build6.ts'
 import { encode, Reader } from './bytes.ts'
@@ -16,15 +16,15 @@ const ttl = 64
 /** ICMPv6 types and codes, RFC 4443 sections 3.1 and 3.2. */
 const prohibited6 = { type: 1, code: 1 } as const
 const tooBig6 = { type: 2, code: 0 } as const
-/** ICMP's, RFC 792 and RFC 1191. */
+/** The ICMP equivalents (RFC 792 and RFC 1191). */
 const prohibited = { type: icmpUnreachable, code: unreachableProhibited } as const
 const tooBig = { type: icmpUnreachable, code: 4 } as const
-/** What every link of IPv6 carries: no sender goes below. */
+/** The minimum IPv6 MTU. */
 const mtu6Min = 1280
 
 /**
- * A reset of a TCP segment as RFC 9293 section 3.10.7.1 asks of a closed port, else an ICMP error
- * that says "prohibited"; undefined when the packet is one that must not be answered.
+ * Builds a TCP reset as for a closed port (RFC 9293, section 3.10.7.1), or else an ICMP "prohibited" error.
+ * Returns undefined if the packet must not get a reply.
  */
 export function buildRefusal(frame: Uint8Array): Uint8Array | undefined {
   const found = attempt(() => readPacket(frame))
@@ -32,10 +32,7 @@ export function buildRefusal(frame: Uint8Array): Uint8Array | undefined {
   return found.isTcp ? buildReset(found) : buildError(frame, found, prohibited, prohibited6)
 }
 
-/**
- * An ICMP error that says that the packet is larger than `mtu`; undefined when the packet is one that
- * must not be answered.
- */
+/** Builds an ICMP error for a packet that exceeds `mtu`. Returns undefined if the packet must not get a reply. */
 export function buildTooBig(frame: Uint8Array, mtu: number): Uint8Array | undefined {
   const found = attempt(() => readPacket(frame))
   if (found === undefined) return undefined
@@ -48,14 +45,14 @@ export function buildTooBig(frame: Uint8Array, mtu: number): Uint8Array | undefi
   )
 }
 
-/** An IP packet, and what it carries. */
+/** A parsed IP packet. */
 interface Packet {
   readonly header: Ethernet
   readonly addresses: Addresses
   readonly isTcp: boolean
-  /** Of a TCP packet that is no later fragment: the segment as far as it is there. */
+  /** The available bytes of the TCP segment. Undefined for other protocols and for later fragments. */
   readonly segment: Uint8Array | undefined
-  /** Bytes that the segment has by the IP header. */
+  /** The length of the segment according to the IP header. */
   readonly segmentSize: number
 }
 

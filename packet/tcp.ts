@@ -35,13 +35,18 @@ export interface Tcp {
   readonly payload: Uint8Array
 }
 
+/** The FIN flag. */
 export const tcpFin = 0x01
+/** The SYN flag. */
 export const tcpSyn = 0x02
+/** The RST flag. */
 export const tcpRst = 0x04
+/** The PSH flag. */
 export const tcpPsh = 0x08
+/** The ACK flag. */
 export const tcpAck = 0x10
 
-/** TCP between these addresses. The segment ends where the bytes given end. */
+/** Returns the TCP codec for these addresses. The input must be exactly the segment. */
 export function tcp(addresses: Addresses): Codec<Tcp> {
   return {
     name: 'tcp',

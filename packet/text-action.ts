@@ -5,14 +5,14 @@ import { formatCt, parseCt } from './text-ct.ts'
 import { type Notation, parseNumber, parseValue, Scanner } from './text-value.ts'
 import type { UnderlayAddress } from './tunnel-source.ts'
 
-/** `drop` when there are none. */
+/** Formats actions. An empty list is `drop`. */
 export function formatActions(actions: readonly Action[]): string {
   return actions.length === 0 ? 'drop' : actions.map(formatAction).join(',')
 }
 
 /**
- * What `formatActions` prints; also sets of several fields, and `tcp`, `udp` or `sctp` for `tp`.
- * @throws TextError
+ * Parses the output of `formatActions`. Also accepts sets of several fields, and `tcp`, `udp` or `sctp` for
+ * `tp`. @throws TextError
  */
 export function parseActions(text: string): readonly Action[] {
   return parseActionsFrom(new Scanner(text))
@@ -26,7 +26,7 @@ export function parseActionsFrom(scanner: Scanner): readonly Action[] {
 }
 
 function parseList(scanner: Scanner, depth: number): readonly Action[] {
-  if (depth > actionDepthMax) scanner.fail(`actions in actions ${actionDepthMax} deep at most`)
+  if (depth > actionDepthMax) scanner.fail(`at most ${actionDepthMax} levels of nested actions`)
   const actions: Action[] = []
   if (scanner.takes('drop')) return actions
   do actions.push(...parseAction(scanner, depth))
@@ -135,7 +135,7 @@ const shapes = {
 /** Fields in the order given. */
 type Fields = ReadonlyMap<string, number>
 
-/** Those of actions that begin by a word of their own, besides `set` and `userspace`. */
+/** The keywords of all actions other than `set` and `userspace`. */
 const words = [
   ...['meter', 'check_pkt_len', 'check_reply', 'clone', 'ct', 'hash', 'track', 'recirc'],
   ...['push_vlan', 'pop_vlan'],
@@ -190,7 +190,7 @@ function parseCheckLength(scanner: Scanner, depth: number): Action {
   return endAt(scanner, ')', { kind: 'checkPacketLength', length, greater, lessEqual })
 }
 
-/** `(zone=5,mark=0x7`, as two kinds of actions begin. */
+/** Parses `(zone=5,mark=0x7`, the common start of two actions. */
 function parseZone(scanner: Scanner): { readonly zone: number; readonly mark: number } {
   scanner.expect('(zone=')
   const zone = parseNumber(scanner, 'decimal', 32)
@@ -268,7 +268,7 @@ function parseSetIpv4(scanner: Scanner): readonly Action[] {
   })
 }
 
-/** Traffic class and hop limit are IPv4's type of service and time to live by other names. */
+/** The traffic class and the hop limit map to `setTos` and `setTtl`. */
 function parseSetIpv6(scanner: Scanner): readonly Action[] {
   const given = new Map<string, Action>()
   scanner.list(() => {
@@ -340,7 +340,7 @@ function parseFields(scanner: Scanner, known: Readonly<Record<string, Shape>>): 
   return given
 }
 
-/** As `parseFields`, where none may be missing: the result says the value of each. */
+/** Like `parseFields`, but all fields are required. Returns a getter for their values. */
 function parseAll<Name extends string>(
   scanner: Scanner,
   known: Readonly<Record<Name, Shape>>,

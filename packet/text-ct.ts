@@ -3,7 +3,7 @@ import { formatIp, formatIpv6, parseIp, parseIpv6 } from './address.ts'
 import type { CtAction, NatRange } from './ct.ts'
 import { formatValue, parseNumber, type Scanner } from './text-value.ts'
 
-/** `ct` alone where nothing more is to be said. */
+/** Formats a `ct` action. Without arguments it is just `ct`. */
 export function formatCt({ commit, zone, mark, owner, nat }: CtAction): string {
   const hex = (value: number) => formatValue('hex', BigInt(value))
   const parts = commit ? ['commit'] : []
@@ -22,7 +22,7 @@ function formatRange({ side, firstAddress, lastAddress, firstPort, lastPort }: N
   return `${side}=${span(text(firstAddress), text(lastAddress))}${ports}`
 }
 
-/** Reads what stands behind the word `ct`; a mark without a mask is a whole one. @throws TextError */
+/** Parses the arguments after `ct`. A mark without a mask sets all bits. @throws TextError */
 export function parseCt(scanner: Scanner): CtAction {
   let action: CtAction = { kind: 'ct', zone: 0, commit: false }
   if (!scanner.takes('(')) return action

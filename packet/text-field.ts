@@ -1,4 +1,4 @@
-/** Which words of the text form stand for which bits of a key, and moving those bits. */
+/** The mapping between the field names of the text format and the bits of a key. */
 import {
   etherTypeArp,
   etherTypeIpv4,
@@ -57,7 +57,7 @@ const eth: Group = {
     dst: { ...fields.ethDst, notation: 'mac' },
   },
 }
-/** Its third part, whether there is a tag at all, is written by rules of its own. */
+/** The VLAN group. Its third field, the presence of a tag, has special formatting rules. */
 export const vlanGroup: Group = {
   name: 'vlan',
   fields: {
@@ -120,7 +120,7 @@ const known = [...linkGroups, ipv4, ipv6, arp, tcp, tcpFlags, udp, sctp, icmpv4,
 /** Every group that can be read, by name. */
 export const groups: ReadonlyMap<string, Group> = new Map(known.map((group) => [group.name, group]))
 
-/** The groups to write a key in: those of its kind, as far as the mask makes the kind certain. */
+/** Returns the groups for formatting a key: those of its packet type, as far as the mask determines the type. */
 export function groupsOf(key: FlowKey, mask: FlowKey): readonly Group[] {
   const type = readField(mask, 'ethType') === 0xffff ? readField(key, 'ethType') : 0
   if (type === etherTypeArp) return [...linkGroups, arp]

@@ -1,7 +1,7 @@
-/** The pieces of the text form: a scanner that knows where it is, and values with masks. */
+/** The building blocks of the text format: a scanner, and values with masks. */
 import { formatIp, formatIpv6, formatMac, parseIp, parseIpv6, parseMac } from './address.ts'
 
-/** The text is not what it should be. `position` counts characters from 0. */
+/** A syntax error. `position` is a zero-based character index. */
 export class TextError extends Error {
   override readonly name = 'TextError'
   readonly code = 'INVALID_TEXT'
@@ -41,7 +41,7 @@ export class Scanner {
     return this.#text.slice(start, this.#at)
   }
 
-  /** Moves over `mark` when it is next, and says whether it was. */
+  /** Consumes `mark` if it is next, and returns whether it was. */
   takes(mark: string): boolean {
     this.#skipSpaces()
     if (!this.#text.startsWith(mark, this.#at)) return false
@@ -86,6 +86,7 @@ const expectations: Record<Notation, string> = {
 
 const fragNames = ['no', 'first', 'later']
 
+/** Formats a value in a notation. */
 export function formatValue(notation: Notation, value: bigint): string {
   switch (notation) {
     case 'decimal':
@@ -151,7 +152,7 @@ function readWord(notation: Notation, word: string): bigint | undefined {
   }
 }
 
-/** Decimal or 0x and hex digits, of at most 32 digits so that no input makes a giant. */
+/** Parses a decimal or 0x-prefixed number. The limit of 32 digits bounds the size of the result. */
 function numberOf(word: string): bigint | undefined {
   return /^(0x[0-9a-f]{1,32}|\d{1,32})$/i.test(word) ? BigInt(word) : undefined
 }

@@ -1,19 +1,20 @@
 /**
- * Flow keys, masks and flows as text, in the notation of Open vSwitch's datapath (`ovs-dpctl`):
+ * Flow keys, masks and flows as text, in the datapath notation of Open vSwitch (`ovs-dpctl`):
  *
  *   in_port(3),eth_type(0x0800),ipv4(src=10.1.0.0/255.255.255.0,proto=6,frag=no),tcp(dst=80)
  *
- * A field that is not in the mask is left out; one that is in it in part has its mask behind a
- * slash. Where Open vSwitch has no words for what our key can say, these are ours:
+ * A wildcarded field is omitted. A partially matched field has its mask after a slash. These extensions cover
+ * what the Open vSwitch notation cannot express:
  *
- *   vlan(none)          the packet has no tag (`cfi` is, as there, the bit that says it has one)
- *   tp(src=1,dst=2)     ports, where the protocol is another or not exactly known
- *   word(10=0xa/0xff)   bits of the key that no field of this kind of packet covers
+ *   vlan(none)          the packet has no tag (as in Open vSwitch, `cfi` marks a present tag)
+ *   tp(src=1,dst=2)     the ports of another protocol, or of one that is not matched exactly
+ *   word(10=0xa/0xff)   key bits that belong to no field of this packet type
  *
- * What is printed parses to the same, whatever key and mask; the key comes back masked.
+ * Any key and mask survive formatting and parsing, except that the key comes back masked.
  */
+
 import type { Action } from './action.ts'
-import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoTcp, vlanPresent } from './extract.ts'
+import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoTcp } from './extract.ts'
 import { addBits, clearBits, onesOf, readBits } from './field-bits.ts'
 import {
   createKey,
@@ -26,6 +27,7 @@ import {
   readField,
   writeField,
 } from './flow-key.ts'
+import { vlanPresentBit } from './key-fields.ts'
 import { formatActions, parseActionsFrom } from './text-action.ts'
 import { type Group, groups, groupsOf, type TextField, vlanGroup } from './text-field.ts'
 import {
@@ -40,13 +42,13 @@ import {
 export { formatActions, parseActions } from './text-action.ts'
 export { TextError } from './text-value.ts'
 
-/** A key and its mask as text says them: bits outside the mask are 0 in the key. */
+/** A parsed key and mask. Unmasked bits of the key are 0. */
 export interface KeyAndMask {
   readonly key: FlowKey
   readonly mask: FlowKey
 }
 
-/** Prints those bits of the key that are in the mask; without one, all that such a packet has. */
+/** Formats the masked bits of a key. The default mask covers all fields of the packet type. */
 export function formatKey(key: FlowKey, mask: FlowKey = presentMask(key)): string {
   const left = Uint32Array.from(mask)
   const parts = groupsOf(key, mask).map((group) => formatGroup(group, key, left))
@@ -91,7 +93,7 @@ export function presentMask(key: FlowKey): FlowKey {
   if (readField(key, 'tunnelId') || readField(key, 'tunnelSrc')) add('tunnelId', 'tunnelSrc')
   if (readField(key, 'recirculation')) add('recirculation', 'ctState')
   if (readField(key, 'hash')) add('hash')
-  if (readField(key, 'vlan') & vlanPresent) add('vlan')
+  if (readField(key, 'vlan') & vlanPresentBit) add('vlan')
   const type = readField(key, 'ethType')
   if (type === etherTypeArp) add('arpOp', 'ipSrc', 'ipDst', 'arpSha', 'arpTha')
   if (type !== etherTypeIpv4 && type !== etherTypeIpv6) return mask
@@ -107,7 +109,7 @@ export function presentMask(key: FlowKey): FlowKey {
 
 const transports: ReadonlySet<string> = new Set(['tcp', 'udp', 'sctp', 'icmp', 'icmpv6'])
 
-/** Prints a group and takes what it printed out of `left`; '' when the mask has nothing of it. */
+/** Formats a group and clears its bits in `left`. Returns '' if the mask has none of its bits. */
 function formatGroup(group: Group, key: FlowKey, left: FlowKey): string {
   if (group === vlanGroup) return formatVlan(key, left)
   const items = formatFields(group, Object.keys(group.fields), key, left)
@@ -148,7 +150,7 @@ function formatMasked({ notation, bits }: TextField, value: bigint, mask: bigint
   return mask === onesOf(bits) ? text : `${text}/${formatMask(notation, mask)}`
 }
 
-/** What no group said. */
+/** Formats the bits that no group has covered. */
 function formatWords(key: FlowKey, left: FlowKey): string {
   const items: string[] = []
   for (const [word, mask] of left.entries())
@@ -200,7 +202,7 @@ function parseWord(scanner: Scanner, into: KeyAndMask): void {
   parseMasked(scanner, wordField(word), into)
 }
 
-/** Reads `name=value` or `name=value/mask` and says the name. */
+/** Parses `name=value` or `name=value/mask`, and returns the name. */
 function parseField(scanner: Scanner, group: Group, into: KeyAndMask): string {
   const position = scanner.position
   const name = scanner.word()

@@ -1,4 +1,4 @@
-/** Gives a packet other ends, as `ct` does with `nat`: the reference for datapaths. */
+/** The reference implementation of the rewrite that `ct` performs with `nat`. */
 import type { Action } from './action.ts'
 import { addressOf6, type Words6 } from './address6.ts'
 import { applyActions } from './apply.ts'
@@ -8,8 +8,8 @@ import { readIcmpQuote, writeIcmpQuote } from './icmp-quote.ts'
 import { readIcmpv6Quote, writeIcmpv6Quote } from './icmpv6-quote.ts'
 
 /**
- * The frame whose connection has the ends `from`, as `connectionOf` reads them, with the ends `to`. An ICMP
- * error keeps an address of its own where the connection's does not change.
+ * Rewrites a frame whose connection tuple (see `connectionOf`) is `from` to the tuple `to`. An ICMP error
+ * keeps its outer address if the connection's address does not change.
  */
 export function translateFrame(
   frame: Uint8Array,
@@ -22,15 +22,15 @@ export function translateFrame(
   const ports = ((to.ports >>> 16) | (to.ports << 16)) >>> 0
   if (isIpv6) {
     const quote = readIcmpv6Quote(moved)
-    const turned = { src: words6(to.dst), dst: words6(to.src), ports }
-    return quote === undefined ? moved : writeIcmpv6Quote(moved, { ...quote, ...turned })
+    const reversed = { src: words6(to.dst), dst: words6(to.src), ports }
+    return quote === undefined ? moved : writeIcmpv6Quote(moved, { ...quote, ...reversed })
   }
   const quote = readIcmpQuote(moved)
   const turned = { src: word(to.dst, 0), dst: word(to.src, 0), ports }
   return quote === undefined ? moved : writeIcmpQuote(moved, { ...quote, ...turned })
 }
 
-/** The set actions that change the headers of TCP or UDP from one pair of ends to the other. */
+/** Returns the set actions that change a TCP or UDP packet from one tuple to another. */
 export function actionsFor(isIpv6: boolean, from: Ends, to: Ends): readonly Action[] {
   const actions: Action[] = []
   if (!isSameAddress(from.src, to.src))
@@ -51,9 +51,9 @@ export function actionsFor(isIpv6: boolean, from: Ends, to: Ends): readonly Acti
   return actions
 }
 
-/** Of addresses as a flow key has them. */
-export function isSameAddress(one: Uint32Array, other: Uint32Array): boolean {
-  return one.every((value, at) => value === other[at])
+/** Compares two addresses in the four-word form of a flow key. */
+export function isSameAddress(first: Uint32Array, second: Uint32Array): boolean {
+  return first.every((value, at) => value === second[at])
 }
 
 function words6(address: Uint32Array): Words6 {

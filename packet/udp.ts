@@ -16,12 +16,12 @@ import { protoUdp } from './extract.ts'
 export interface Udp {
   readonly srcPort: number
   readonly dstPort: number
-  /** False when sent without one, which IPv4 allows. */
+  /** False if the sender omitted the checksum, which IPv4 allows. */
   readonly hasChecksum: boolean
   readonly payload: Uint8Array
 }
 
-/** UDP between these addresses, for its checksum. Bytes behind its length are left unread. */
+/** Returns the UDP codec for these addresses, which the checksum covers. It ignores bytes after the length. */
 export function udp(addresses: Addresses): Codec<Udp> {
   return {
     name: 'udp',
@@ -52,7 +52,7 @@ export function udp(addresses: Addresses): Codec<Udp> {
     encode(writer, value) {
       const bytes = new Uint8Array(8 + value.payload.length)
       write(new Writer(bytes), value, 0)
-      // 0 would say that there is none; 0xffff is the same number in ones' complement.
+      // 0 would mean that there is no checksum. 0xffff is the same number in ones' complement.
       const checksum = transportChecksum(addresses, protoUdp, bytes) || 0xffff
       write(writer, value, value.hasChecksum ? checksum : 0)
     },

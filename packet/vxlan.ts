@@ -17,6 +17,7 @@ export interface Vxlan {
 
 const flagVni = 0x08
 
+/** The VXLAN header codec. */
 export const vxlan: Codec<Vxlan> = {
   name: 'vxlan',
 
@@ -27,7 +28,7 @@ export const vxlan: Codec<Vxlan> = {
   decode(reader) {
     const flags = reader.u8()
     if ((flags & flagVni) === 0) throw new MalformedError('vxlan: no VNI')
-    // Reserved bits are ignored on receipt, as the RFC asks.
+    // Reserved bits are ignored on receipt, as the RFC requires.
     reader.bytes(3)
     return { vni: reader.u32() >>> 8 }
   },

@@ -1,4 +1,4 @@
-/** Finds what an agent before has left in this network namespace: ports, and the maps with its flows. */
+/** Discovery of the ports and maps that a previous agent left in this network namespace. */
 import createDebug from 'debug'
 import type { NetlinkSocket } from '../linux/netlink.ts'
 import { listLinks } from '../linux/rtnetlink.ts'
@@ -8,30 +8,36 @@ import { adoptMaps, type Maps } from './maps.ts'
 
 const debug = createDebug('midonet:datapath')
 
-export interface LeftPort {
+/** An interface that runs a program of this datapath. */
+export interface ExistingPort {
   readonly index: number
   readonly name: string
-  /** Whether its program uses the maps that are adopted. */
-  readonly isOurs: boolean
-  /** The kernel's number of its program. */
+  /** Whether its program uses the adopted maps. */
+  readonly usesAdoptedMaps: boolean
+  /** The kernel's id of the program. */
   readonly programId: number
 }
 
-export interface Left {
-  readonly ports: readonly LeftPort[]
-  /** Undefined when there are none that this version can use. */
+/** The kernel state of a previous agent. */
+export interface ExistingState {
+  readonly ports: readonly ExistingPort[]
+  /** Undefined if there are no maps that this version can use. */
   readonly maps: Maps | undefined
 }
 
-/** Programs of the datapath `name` mark the ports. */
-export function findLeft(links: NetlinkSocket, name: string, connectionLimit?: number): Left {
+/** Finds the ports of the datapath `name` by their programs, and opens their maps. */
+export function findLeft(
+  links: NetlinkSocket,
+  name: string,
+  connectionLimit?: number,
+): ExistingState {
   const found = listLinks(links).flatMap((link) => {
     const attached = findAttached(links, link.index, name)
     return attached === undefined ? [] : [{ link, programId: attached.programId }]
   })
   if (found.length === 0) return { ports: [], maps: undefined }
 
-  // An agent that died while it replaced programs leaves two kinds: most ports decide.
+  // An agent that crashed while replacing programs leaves two sets of maps. The set with more ports wins.
   const programs = new Map<number, { readonly maps: string; count: number }>()
   for (const { programId } of found) {
     const known = programs.get(programId)
@@ -43,11 +49,11 @@ export function findLeft(links: NetlinkSocket, name: string, connectionLimit?: n
   const [best] = [...programs].sort(([, a], [, b]) => b.count - a.count)
   const maps = best === undefined ? undefined : adoptMaps(best[0], connectionLimit)
   if (maps === undefined)
-    debug('the flows left by another version cannot be used: starting without flows')
+    debug('the existing flows are from an incompatible version; starting without flows')
   const ports = found.map(({ link, programId }) => ({
     index: link.index,
     name: link.name,
-    isOurs: maps !== undefined && programs.get(programId)?.maps === best?.[1].maps,
+    usesAdoptedMaps: maps !== undefined && programs.get(programId)?.maps === best?.[1].maps,
     programId,
   }))
   return { ports, maps }

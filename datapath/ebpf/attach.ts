@@ -1,11 +1,12 @@
 /**
- * How an interface runs a program: by tcx where the kernel has it and the interface is one that the
- * agent has made, else by a filter of `clsact`. An interface of the host's own keeps to filters: those
- * that somebody has set before ours stay in force, and one that moves to another network namespace
- * leaves a filter behind but would take a tcx program along.
+ * Attachment of programs to interfaces, with tcx or with a `clsact` filter.
  *
- * An interface begins with a filter and goes over to tcx when it has been there for a while. What is
- * there is replaced in its own way, so a packet never meets two, and never none.
+ * tcx is used if the kernel has it and the agent created the interface. Host interfaces always use a filter,
+ * for two reasons: existing filters stay in force, and an interface that moves to another network namespace
+ * loses a filter but would keep a tcx program.
+ *
+ * An interface starts with a filter and is promoted to tcx later. A program is replaced by the mechanism that
+ * attached it, so a packet always meets exactly one program.
  */
 import { DatapathError } from '../datapath.ts'
 import { isOwn } from '../linux/interface-restore.ts'
@@ -15,27 +16,28 @@ import { type Direction, ensureClsact, findFilter, removeFilter, setFilter } fro
 import { describeProgramFd, openProgram } from './bpf.ts'
 import { attachTcx, detachTcx, listTcx } from './tcx.ts'
 
-/** A program in the kernel. */
+/** A loaded program. */
 export interface Loaded {
   readonly fd: number
-  /** The kernel's number of it. */
+  /** The kernel's id of the program. */
   readonly id: number
 }
 
+/** A program that is attached to an interface. */
 export interface Attached {
   readonly programId: number
   readonly by: 'tcx' | 'filter'
 }
 
-/** So many characters of the datapath's name begin its programs' names, and so many tell them apart. */
+/** A program's name is a prefix of the datapath's name and a prefix of its hash, of these lengths. */
 const nameSize = 7
 
-/** Names a program of a datapath within the kernel's 15 characters; `hash` says what it does. */
+/** Returns a program name that fits the kernel's 15 characters. `hash` identifies the code. */
 export function programName(datapath: string, hash: string): string {
   return `${datapath.slice(0, nameSize)}_${hash.slice(0, nameSize)}`
 }
 
-/** The program by which an interface is a port of the datapath `name`. */
+/** Returns the program that makes an interface a port of the datapath `name`. */
 export function findAttached(
   links: NetlinkSocket,
   index: number,
@@ -56,38 +58,39 @@ function isOfDatapath(programId: number, name: string): boolean {
   return program.startsWith(programName(name, ''))
 }
 
-export interface Place {
+/** The hook to which a program is attached. */
+export interface Hook {
   readonly index: number
   readonly interfaceName: string
   readonly direction: Direction
 }
 
 /**
- * Makes an interface run a program of the datapath `name`: in the way in which it runs one, else by a
- * filter, which the kernel takes at once. @throws DatapathError
+ * Attaches a program of the datapath `name`. An existing program is replaced by the same mechanism. Otherwise
+ * a filter is used, because the kernel adds it without delay. @throws DatapathError
  */
-export function attach(links: NetlinkSocket, place: Place, name: string, program: Loaded): void {
-  const { index, direction } = place
+export function attach(links: NetlinkSocket, hook: Hook, name: string, program: Loaded): void {
+  const { index, direction } = hook
   const before = findAttached(links, index, name, direction)
   if (before?.by !== 'tcx') {
     attachFilter(links, index, direction, name, program.fd)
     return
   }
   const fd = openProgram(before.programId)
-  // The kernel refuses to replace a program by itself.
+  // The kernel rejects replacing a program with itself.
   if (before.programId !== program.id) attachTcx(index, direction, program.fd, fd)
   if (fd !== undefined) close(fd)
   detachFilter(links, index, direction, name)
 }
 
 /**
- * Moves an interface's program from its filter to tcx where that can be; says whether it did. The
- * kernel waits meanwhile until no packet is under way, about 10 ms. While both are there tcx comes
- * first, and its program ends a packet's way. @throws DatapathError
+ * Moves an interface's program from its filter to tcx if possible, and returns whether it did. The kernel
+ * waits about 10 ms for packets in flight. While both are attached, tcx runs first and its verdict is final.
+ * @throws DatapathError
  */
 export function promote(
   links: NetlinkSocket,
-  { index, interfaceName, direction }: Place,
+  { index, interfaceName, direction }: Hook,
   name: string,
   program: Loaded,
 ): boolean {
@@ -98,7 +101,7 @@ export function promote(
   return true
 }
 
-/** Takes the program of the datapath `name` away. None, or no interface, is no error. */
+/** Detaches the program of the datapath `name`. A missing program or interface is not an error. */
 export function detach(links: NetlinkSocket, index: number, name: string): void {
   detachFilter(links, index, 'ingress', name)
   const before = findAttached(links, index, name)
@@ -117,7 +120,7 @@ function detachFilter(
   if (findFilter(links, index, direction)?.name === name) removeFilter(links, index, direction)
 }
 
-/** Whether there is tcx, and the right to find a program again by its number: a filter needs none. */
+/** Returns whether tcx exists and the process may open a program by id, which a filter does not require. */
 function canFindTcx(index: number, { id }: Loaded): boolean {
   if (listTcx(index, 'ingress') === undefined) return false
   const fd = openProgram(id)
@@ -125,7 +128,7 @@ function canFindTcx(index: number, { id }: Loaded): boolean {
   return fd !== undefined
 }
 
-/** Makes an interface run a program by a filter of that name. @throws DatapathError */
+/** Attaches a program with a filter of the given name. @throws DatapathError */
 export function attachFilter(
   links: NetlinkSocket,
   index: number,

@@ -1,15 +1,17 @@
 /**
- * The embedded datapath: eBPF programs at the vports, flows in maps that they share with this
- * process. It needs no kernel module beyond what distributions build in, and no compiler.
+ * The eBPF datapath: programs on the vports, and flows in maps that the programs share with the agent. It
+ * needs no compiler and no kernel module beyond those that distributions include.
  *
- * Everything in the kernel outlives the process but the two interfaces to it. What an agent before
- * has left is found through the programs on the interfaces of this network namespace, and adopted.
+ * All kernel state outlives the process, except for the two tap interfaces. A new agent finds that state
+ * through the programs on the interfaces of its network namespace, and adopts it.
  */
+
 import createDebug from 'debug'
 import type { Action } from '../../packet/action.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, readField } from '../../packet/flow-key.ts'
-import { keyOfFrame } from '../connection-table.ts'
+import { tunnelIdWord, tunnelSrcWord } from '../../packet/key-fields.ts'
+import { keyOfFrame } from '../connection-lookup.ts'
 import {
   type Connections,
   type Datapath,
@@ -39,13 +41,13 @@ import {
   read,
 } from '../linux/syscall.ts'
 import { hashOfKey } from '../nat-choice.ts'
-import { findLeft, type Left } from './adopt.ts'
+import { type ExistingState, findLeft } from './adopt.ts'
 import { attach, promote } from './attach.ts'
 import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
 import { table } from './layout.ts'
 import { Programs, raiseMemoryLimit } from './load.ts'
-import { closeMaps, createMaps, leaveOutgrown, type Maps } from './maps.ts'
+import { closeMaps, createMaps, finishMigration, type Maps } from './maps.ts'
 import { MeterTable } from './meter.ts'
 import { PortTable } from './port-table.ts'
 import { mergeRecircState } from './recirculate.ts'
@@ -53,18 +55,19 @@ import { openTap, PacketSender, type Tap, UpcallReader } from './tap.ts'
 
 const debug = createDebug('midonet:datapath')
 
+/** Options for `openEbpfDatapath`. */
 export interface EbpfOptions {
-  /** Names what is ours in the kernel; one datapath of a name in a network namespace. */
+  /** The name of the datapath's kernel objects. It must be unique in the network namespace. */
   readonly name?: string
-  /** A port goes over to tcx when it has been one for so long. */
+  /** The age at which a port is promoted from a filter to tcx. */
   readonly promoteAfterMs?: number
-  /** Connections tracked at once; beyond it the least recently used are forgotten. */
+  /** The capacity of the connection table. The least recently used connections are evicted first. */
   readonly connectionLimit?: number | undefined
 }
 
 /**
- * `wakeFd` ends `wait` when 8 bytes are written to it, by any thread. It stays open when the datapath
- * is closed, since another thread may be about to write; who writes to it closes it.
+ * Any thread can interrupt `wait` by writing 8 bytes to `wakeFd`. It stays open when the datapath is closed,
+ * because another thread may be about to write. The writer closes it.
  */
 export type EbpfDatapath = Datapath & {
   readonly wakeFd: number
@@ -81,7 +84,7 @@ export function openEbpfDatapath({
   const links = new NetlinkSocket(routeProtocol)
   const opened: (() => void)[] = [() => links.close()]
   try {
-    // First, since this fails while another agent runs.
+    // This comes first, because it fails while another agent is running.
     const upcalls = openTap(links, `${name}-up`)
     opened.push(() => close(upcalls.fd))
     const execute = openTap(links, `${name}-in`)
@@ -89,9 +92,9 @@ export function openEbpfDatapath({
     const left = findLeft(links, name, connectionLimit)
     const maps = left.maps ?? createMaps(connectionLimit)
     opened.push(() => closeMaps(maps))
-    const programs = new Programs(name, maps, maps.outgrown === undefined ? left.ports : [])
+    const programs = new Programs(name, maps, maps.oldConnections === undefined ? left.ports : [])
     opened.push(() => programs.close())
-    // Now, since the first port is not to wait for the verifier.
+    // Load the program now, so that the first port does not wait for the verifier.
     debug('%s: ports run program %d', name, programs.port.id)
     maps.table.view.setUint32(table.upcallPort, upcalls.index, true)
     const sending = {
@@ -117,7 +120,7 @@ interface Parts {
   readonly programs: Programs
   readonly upcalls: Tap
   readonly execute: Tap
-  readonly left: Left
+  readonly left: ExistingState
 }
 
 // sys/eventfd.h: EFD_NONBLOCK, EFD_CLOEXEC; poll.h: POLLIN
@@ -145,7 +148,7 @@ class KernelDatapath implements EbpfDatapath {
     this.#parts = parts
     const { maps, links, name, promoteAfterMs, programs, left, upcalls, execute } = parts
     const ct = programs.recirculates
-    // A clone of outputs only is taken, since it needs no copy.
+    // A clone that contains only outputs is still accepted, because it needs no copy.
     this.capabilities = { meter: true, clone: false, checkPacketLength: true, ct, track: true }
     this.features = [
       'meters',
@@ -158,7 +161,7 @@ class KernelDatapath implements EbpfDatapath {
     this.connections = new ConnectionMap(maps, monotonicMs)
     this.#ports = new PortTable({ links, name, promoteAfterMs, programs, ports: maps.byName.ports })
     for (const port of left.ports) this.#ports.adopt(port)
-    leaveOutgrown(maps)
+    finishMigration(maps)
     for (const [port, peer] of this.#flows.peers()) this.#ports.learn(port, peer)
     this.#meters = new MeterTable(maps.byName.meters)
     this.#reader = new UpcallReader(upcalls.fd)
@@ -190,7 +193,7 @@ class KernelDatapath implements EbpfDatapath {
     return id
   }
 
-  /** For a flow whose port's peer has moved since. It works as it is, only not as fast. */
+  /** Re-encodes a flow whose output peer has moved. The old encoding still works, but is slower. */
   #rewrite(flow: FlowId): void {
     try {
       this.#flows.rewrite(flow, this.#peerOf)
@@ -241,7 +244,7 @@ class KernelDatapath implements EbpfDatapath {
     this.#flows.prepareExecute(actions, isHashed ? hashOfKey(keyOfFrame(packet)) : 0)
     this.#parts.maps.table.view.setUint32(table.executePort, inPort, true)
     const sent = this.#sender.send(packet, offload, this.#reader.addressOf(packet))
-    // ENOBUFS and the like: as anywhere in a network, the packet is lost. A broken one is refused.
+    // On ENOBUFS and similar errors the packet is lost, as anywhere in a network. So is a malformed packet.
     if (sent < 0) debug('packet of %d bytes not sent: %s', packet.length, errnoName(-sent))
   }
 
@@ -251,11 +254,11 @@ class KernelDatapath implements EbpfDatapath {
       const raw = this.#reader.next()
       if (raw === 'none') break
       if (raw === 'noise' || !extractKey(raw.packet, raw.inPort, this.#key)) continue
-      this.#key[1] = raw.tunnelId
-      this.#key[2] = raw.tunnelSrc
+      this.#key[tunnelIdWord] = raw.tunnelId
+      this.#key[tunnelSrcWord] = raw.tunnelSrc
       const { packet, reason, offload } = raw
-      if (raw.again === 0) this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
-      else mergeRecircState(this.#key, raw.again)
+      if (raw.recircState === 0) this.#ports.learn(raw.inPort, readField(this.#key, 'ethSrc'))
+      else mergeRecircState(this.#key, raw.recircState)
       count++
       handle({ reason, packet, key: this.#key, keyComplete: raw.inPort !== 0, offload })
     }
@@ -295,7 +298,7 @@ class KernelDatapath implements EbpfDatapath {
   }
 }
 
-/** CLOCK_MONOTONIC, which the programs stamp flows with. */
+/** Returns CLOCK_MONOTONIC, the clock of the flows' timestamps. */
 function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6
 }

@@ -1,18 +1,18 @@
-/** `ct`, `hash` and `recirculate` as the slots that end a list of actions, and back. */
+/** The encoding of `ct`, `hash` and `recirculate` as the final slots of an action list. */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import type { CtAction, NatRange } from '../../packet/ct.ts'
 import { wordsOfAddress } from '../nat-choice.ts'
 import { ctFlags, ctPresent, ctSlot, entry, natRange, slot, slotPayload } from './layout.ts'
 
-/** How a list ends. `id` is 0 where the packet ends with `ct`. */
+/** The final actions of a list. `id` is 0 if the list ends with `ct`. */
 export interface Recirculation {
   readonly ct: CtAction | undefined
   readonly isHashed: boolean
   readonly id: number
 }
 
-/** The actions before such an end, and the end; undefined for a list that has none. */
+/** Splits a list into its leading actions and its final ones. Returns undefined if it has no such ending. */
 export function splitRecirculation(
   actions: readonly Action[],
 ): readonly [readonly Action[], Recirculation | undefined] {
@@ -28,7 +28,7 @@ export function splitRecirculation(
   return [actions.slice(0, ct === undefined ? end : end - 1), { ct, isHashed, id }]
 }
 
-/** `add` makes a slot of a kind, and says where in `view` it starts. */
+/** Encodes the final actions. `add` appends a slot and returns its offset in `view`. */
 export function encodeRecirculation(
   { ct, isHashed, id }: Recirculation,
   hash: number,
@@ -70,7 +70,7 @@ function encodeRange(range: NatRange, view: DataView, at: number): void {
   view.setUint16(at + natRange.portCount, lastPort === 0 ? 0 : lastPort - firstPort + 1, true)
 }
 
-/** The actions of the slots at the start of `bytes`. */
+/** Decodes the final actions from the slots at the start of `bytes`. */
 export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const at = bytes[0] === slot.natRange ? entry.slotSize : 0

@@ -1,6 +1,6 @@
 /**
- * Actions as slots, the form that our programs carry out, and back. Slots are written in the order
- * of the actions; outputs next to each other share slots; the last output takes the packet itself.
+ * The encoding of actions as the slots that the programs interpret. Slots are in action order. Adjacent
+ * outputs share a slot, and the last output redirects the packet itself instead of a copy.
  */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, wordsOf6 } from '../../packet/address6.ts'
@@ -10,16 +10,16 @@ import { DatapathError } from '../datapath.ts'
 import { decodeRecirculation, encodeRecirculation, splitRecirculation } from './encode-ct.ts'
 import { chainMax, entry, hopAddresses, outputsMax, slot, slotPayload } from './layout.ts'
 
-/** Slots that a chain of entries holds: one in each entry but the last is for the way on. */
+/** The capacity of a chain. Every entry but the last uses one slot as the link. */
 export const slotsMax = (chainMax - 1) * (entry.slotCount - 1) + entry.slotCount
 
 /**
- * The MAC address of a port's peer when the peer is in another network namespace: packets for it
- * can go there directly. Undefined when it is not, or when the address is not known.
+ * Returns the MAC address of a port's peer if the peer is in another network namespace, so that packets can
+ * be redirected straight to it. Returns undefined otherwise, or if the address is unknown.
  */
 export type PeerOf = (port: number) => number | undefined
 
-/** The slots of one action list; made once and filled anew. */
+/** A reusable buffer for the slots of one action list. */
 export class SlotList {
   readonly bytes = new Uint8Array(slotsMax * entry.slotSize)
   readonly #view = new DataView(this.bytes.buffer)
@@ -29,7 +29,7 @@ export class SlotList {
     return this.#count
   }
 
-  /** `hash` is what action `hash` finds, for `execute`. @throws DatapathError `E2BIG` */
+  /** Encodes a list. `hash` is the result of the `hash` action, for `execute`. @throws DatapathError `E2BIG` */
   encode(given: readonly Action[], peerOf: PeerOf, hash = 0): void {
     this.#count = 0
     this.bytes.fill(0)
@@ -56,7 +56,10 @@ export class SlotList {
   #checkLength({ length, greater }: Extract<Action, { kind: 'checkPacketLength' }>): void {
     const isForAgent = greater.length === 1 && greater[0]?.kind === 'userspace'
     if (greater.length > 0 && !isForAgent)
-      throw new DatapathError('E2BIG', 'long packets can only go to the agent: execute instead')
+      throw new DatapathError(
+        'E2BIG',
+        'oversized packets can only be sent to the agent: execute instead',
+      )
     const at = this.#add(slot.checkLength)
     this.bytes[at - slotPayload + 1] = isForAgent ? 1 : 0
     this.#view.setUint32(at, length, true)
@@ -68,7 +71,7 @@ export class SlotList {
     if (peer !== undefined) writeU48(this.bytes, at + 4, peer)
   }
 
-  /** Joins the last slot when that has outputs and room for one more. */
+  /** Adds an output, to the last slot if that is an `outputs` slot with room. */
   #output(port: number): void {
     const before = (this.#count - 1) * entry.slotSize
     const room =
@@ -81,14 +84,17 @@ export class SlotList {
     this.bytes[start + 1] = count + 1
   }
 
-  /** Values that go into the packet are in network order, the others in this machine's. */
+  /** Values that are written to the packet are in network order. All others are in host order. */
   #encodeOne(action: Exclude<Action, { kind: 'output' }>): void {
     if (action.kind === 'clone')
-      throw new DatapathError('EOPNOTSUPP', 'the ebpf datapath has no clone')
+      throw new DatapathError('EOPNOTSUPP', 'the ebpf datapath does not support clone')
     if (action.kind === 'ct' || action.kind === 'hash' || action.kind === 'recirculate')
-      throw new DatapathError('E2BIG', 'ct, hash and recirculate come last, in this order')
+      throw new DatapathError('E2BIG', 'ct, hash and recirculate must come last, in this order')
     if (action.kind === 'checkPacketLength')
-      throw new DatapathError('E2BIG', 'a check of the length comes first: execute instead')
+      throw new DatapathError(
+        'E2BIG',
+        'checkPacketLength must be the first action: execute instead',
+      )
     if (action.kind === 'setTunnel') {
       this.#setTunnel(action)
       return
@@ -147,7 +153,7 @@ export class SlotList {
     }
   }
 
-  /** Makes a `hop` of the last slot, if that is a `setEth`. */
+  /** Merges a TTL into the last slot if that is a `setEth`, making it a `hop`. */
   #joinHop(ttl: number): boolean {
     const start = (this.#count - 1) * entry.slotSize
     if (this.bytes[start] !== slot.setEth) return false
@@ -174,7 +180,7 @@ export class SlotList {
       writeU32(this.bytes, at + 4 * index, word)
   }
 
-  /** A new slot; says where its payload starts. */
+  /** Appends a slot and returns the offset of its payload. */
   #add(kind: number): number {
     if (this.#count === slotsMax)
       throw new DatapathError('E2BIG', `actions need over ${slotsMax} slots: execute instead`)
@@ -185,10 +191,7 @@ export class SlotList {
   }
 }
 
-/**
- * The same actions without those at the end that change a packet nobody gets, and with the packet
- * for the agent last: there is no way on after that.
- */
+/** Removes trailing actions that have no effect, and moves `userspace` to the end, because it is terminal. */
 function order(given: readonly Action[]): readonly Action[] {
   const actions = given.flatMap(flattenClone)
   const used = actions.slice(0, 1 + actions.findLastIndex(hasEffect))
@@ -200,7 +203,7 @@ function order(given: readonly Action[]): readonly Action[] {
   return [...others, ...used.slice(toAgent, toAgent + 1)]
 }
 
-/** A copy that is only sent somewhere needs none to be made. */
+/** A clone that only outputs needs no copy. */
 function flattenClone(action: Action): readonly Action[] {
   if (action.kind !== 'clone' || !action.actions.every(isSink)) return [action]
   return action.actions
@@ -214,14 +217,14 @@ function isSink({ kind }: Action): boolean {
   return kind === 'output' || kind === 'userspace'
 }
 
-/** The port and its peer's address in a slot that has both. */
+/** Returns the port and the peer's MAC address of a `lastPeer` slot. */
 export function decodePeer(bytes: Uint8Array): readonly [number, number] | undefined {
   if (bytes[0] !== slot.lastPeer) return undefined
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return [view.getUint32(slotPayload, true), readU48(bytes, slotPayload + 4)]
 }
 
-/** The actions of some slots; undefined when one of them is of no kind that is known here. */
+/** Decodes slots. Returns undefined if a slot has an unknown kind. */
 export function decodeSlots(bytes: Uint8Array): readonly Action[] | undefined {
   const actions: Action[] = []
   let tunnelSrc: bigint | undefined

@@ -1,20 +1,21 @@
 /**
- * Which entries are free. One that is given back rests for a while before it is given out again: a
- * program may still be reading it, and must not find another flow's actions in the middle.
+ * The allocator of flow entries. A released entry is reused only after a grace period, because a program may
+ * still be reading it and must not see another flow's actions.
  */
 import { DatapathError } from '../datapath.ts'
 
-/** Programs run for microseconds; this is for one that was interrupted. */
-const restMs = 100
+/** Programs run for microseconds. The margin is for a program that was preempted. */
+const graceMs = 100
 
+/** Allocates indexes of the `entries` map. */
 export class EntryPool {
   readonly #now: () => number
   readonly #free: number[] = []
-  /** Entries that rest, in the order in which they were given back. */
-  #resting: { readonly index: number; readonly since: number }[] = []
-  #restingFrom = 0
+  /** The entries in their grace period, in order of release. */
+  #released: { readonly index: number; readonly since: number }[] = []
+  #releasedFrom = 0
 
-  /** Indexes from `first` to before `end`, but for those in use. */
+  /** Manages the indexes from `first` up to but excluding `end`, except those in use. */
   constructor(
     first: number,
     end: number,
@@ -25,7 +26,7 @@ export class EntryPool {
     for (let index = end - 1; index >= first; index--) if (!inUse(index)) this.#free.push(index)
   }
 
-  /** @throws DatapathError `ENOSPC` */
+  /** Allocates entries. @throws DatapathError `ENOSPC` */
   take(count: number): readonly number[] {
     if (this.#free.length < count) this.#wake()
     if (this.#free.length < count)
@@ -33,24 +34,24 @@ export class EntryPool {
     return this.#free.splice(this.#free.length - count, count)
   }
 
-  /** Only for entries that no flow names any more. */
-  giveBack(indexes: readonly number[]): void {
+  /** Releases entries that no flow refers to. */
+  release(indexes: readonly number[]): void {
     const since = this.#now()
-    for (const index of indexes) this.#resting.push({ index, since })
+    for (const index of indexes) this.#released.push({ index, since })
   }
 
   #wake(): void {
-    const rested = this.#now() - restMs
+    const rested = this.#now() - graceMs
     for (;;) {
-      const next = this.#resting[this.#restingFrom]
+      const next = this.#released[this.#releasedFrom]
       if (next === undefined || next.since > rested) break
       this.#free.push(next.index)
-      this.#restingFrom++
+      this.#releasedFrom++
     }
-    // Moves what is left to the front now and then, not for each entry.
-    if (this.#restingFrom > 1024 || this.#restingFrom === this.#resting.length) {
-      this.#resting = this.#resting.slice(this.#restingFrom)
-      this.#restingFrom = 0
+    // Compact the queue occasionally instead of for every entry.
+    if (this.#releasedFrom > 1024 || this.#releasedFrom === this.#released.length) {
+      this.#released = this.#released.slice(this.#releasedFrom)
+      this.#releasedFrom = 0
     }
   }
 }

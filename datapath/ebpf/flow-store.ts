@@ -1,6 +1,8 @@
-/** The flows in the kernel's maps, and what this process knows of each. */
+/** The flows in the kernel's maps, and the agent's record of each. */
+
 import type { Action } from '../../packet/action.ts'
 import { type FlowKey, keyWords, maskKey, recirculationBits, word } from '../../packet/flow-key.ts'
+import { ethDstHighWord } from '../../packet/key-fields.ts'
 import type { FlowId, FlowMatch, FlowStats, InstalledFlow } from '../datapath.ts'
 import { decodePeer, decodeSlots, type PeerOf, SlotList } from './encode.ts'
 import { EntryPool } from './entry-pool.ts'
@@ -17,30 +19,31 @@ import { type Maps, maskIdWord } from './maps.ts'
 import { MaskTable } from './mask-table.ts'
 
 interface Flow {
-  /** As in the kernel: masked words, then the mask's id. */
+  /** The kernel's key: the masked words, then the mask id. */
   readonly key: Uint32Array
   /** Indexes of the entries, in the order of the chain. */
   entries: readonly number[]
 }
 
-/** Entries and their slots as bytes. */
+/** The size of the slots of one entry. */
 const slotsEnd = entry.slotCount * entry.slotSize
 const statWords = entry.slots / 4
 const nanosecondsPerMillisecond = 1_000_000
 
+/** Installs, removes and reads flows. */
 export class FlowStore {
   readonly #maps: Maps
   readonly #masks: MaskTable
   readonly #pool: EntryPool
   readonly #flows = new Map<FlowId, Flow>()
-  /** Which flow an entry is the first of: how a flow is found that is installed again. */
+  /** Maps the first entry of a chain to its flow, to find a flow that is installed again. */
   readonly #owners = new Map<number, FlowId>()
   readonly #freeIds: FlowId[] = []
   #idEnd = 1
   readonly #slots = new SlotList()
   readonly #now: () => number
 
-  /** Takes over the flows that the maps hold. `now` is the monotonic clock in milliseconds. */
+  /** Adopts the flows in the maps. `now` is the monotonic clock in milliseconds. */
   constructor(maps: Maps, now: () => number) {
     this.#maps = maps
     this.#now = now
@@ -64,7 +67,7 @@ export class FlowStore {
     return this.#masks.count
   }
 
-  /** The flows that send packets themselves, not copies, to a port. */
+  /** Returns the flows whose last output is this port. */
   outputsTo(port: number): readonly FlowId[] {
     return [...this.#flows.keys()].filter((id) => {
       const [first, ...rest] = this.actions(id) ?? []
@@ -74,7 +77,7 @@ export class FlowStore {
     })
   }
 
-  /** What flows know of the peers of ports: pairs of port and MAC address. */
+  /** Yields the pairs of port and peer MAC address that are encoded in flows. */
   *peers(): Iterable<readonly [number, number]> {
     const { bytes } = this.#maps.entries
     for (const { entries } of this.#flows.values())
@@ -95,17 +98,18 @@ export class FlowStore {
     try {
       maskId = this.#masks.add(mask)
     } catch (error) {
-      this.#pool.giveBack(chain)
+      this.#pool.release(chain)
       throw error
     }
     maskKey(key, mask, words)
-    words[3] = word(words, 3) | (word(key, 3) & recirculationBits)
+    words[ethDstHighWord] =
+      word(words, ethDstHighWord) | (word(key, ethDstHighWord) & recirculationBits)
     words[maskIdWord] = maskId
     this.#writeChain(chain)
     try {
       return this.#store(words, chain)
     } catch (error) {
-      this.#pool.giveBack(chain)
+      this.#pool.release(chain)
       // Frees the mask when it is new.
       this.#masks.use(maskId)
       this.#masks.release(maskId)
@@ -113,7 +117,7 @@ export class FlowStore {
     }
   }
 
-  /** Writes a flow's actions again, for what has changed about its ports. */
+  /** Encodes a flow's actions again after its ports have changed. */
   rewrite(id: FlowId, peerOf: PeerOf): void {
     const flow = this.#flows.get(id)
     const actions = this.actions(id)
@@ -124,7 +128,7 @@ export class FlowStore {
     this.#switch(id, flow, chain)
   }
 
-  /** Makes the reserved entries carry out actions. @throws DatapathError `E2BIG` */
+  /** Writes actions to the entries that are reserved for `execute`. @throws DatapathError `E2BIG` */
   prepareExecute(actions: readonly Action[], hash: number): void {
     const outputs = actions.filter(({ kind }) => kind !== 'userspace')
     this.#slots.encode(outputs, () => undefined, hash)
@@ -141,7 +145,7 @@ export class FlowStore {
     flows.keyWords.set(flow.key)
     flows.remove()
     this.#owners.delete(flow.entries[0] ?? 0)
-    this.#pool.giveBack(flow.entries)
+    this.#pool.release(flow.entries)
     this.#masks.release(flow.key[maskIdWord] ?? 0)
   }
 
@@ -152,7 +156,7 @@ export class FlowStore {
     return {
       packets: this.#u64(head, entry.packets),
       bytes: this.#u64(head, entry.bytes),
-      // The kernel's cheap clock lags a tick, so a flow in use can seem to be of the future.
+      // The kernel's coarse clock is off by up to a tick, so the idle time of a busy flow can be negative.
       idleMs: usedAtMs === 0 ? Number.POSITIVE_INFINITY : Math.max(0, this.#now() - usedAtMs),
     }
   }
@@ -172,7 +176,7 @@ export class FlowStore {
     }
   }
 
-  /** Flows in the kernel that can be taken over; those that cannot are removed. */
+  /** Returns the kernel flows that can be adopted, and removes the others. */
   #stored(): readonly (readonly [Uint32Array, number])[] {
     const { flows } = this.#maps.byName
     const found: [Uint32Array, number][] = []
@@ -187,7 +191,7 @@ export class FlowStore {
     return found
   }
 
-  /** Switches the kernel to new entries: as a fresh flow, or in place of the one with this key. */
+  /** Points the key at a new chain, as a new flow or as a replacement. */
   #store(key: FlowKey, chain: readonly number[]): FlowId {
     const { flows } = this.#maps.byName
     const head = chain[0] ?? 0
@@ -203,7 +207,7 @@ export class FlowStore {
       this.#switch(before, flow, chain)
       return before
     }
-    // In the kernel but unknown here: only another process can have put it there.
+    // The flow is in the kernel but unknown here, so another process must have installed it.
     flows.valueView.setUint32(0, head, true)
     flows.update()
     this.#masks.use(key[maskIdWord] ?? 0)
@@ -221,7 +225,7 @@ export class FlowStore {
     flows.update()
     this.#owners.delete(before)
     this.#owners.set(head, id)
-    this.#pool.giveBack(flow.entries)
+    this.#pool.release(flow.entries)
     flow.entries = chain
   }
 
@@ -289,7 +293,7 @@ export class FlowStore {
 
 const executeChain = Array.from({ length: executeEntries }, (_, index) => index)
 
-/** Entries for so many slots: each but the last gives one of its slots to the way on. */
+/** Returns the number of entries for this many slots. Every entry but the last uses one slot as the link. */
 function chainLength(slots: number): number {
   return slots <= entry.slotCount ? 1 : Math.ceil((slots - 1) / (entry.slotCount - 1))
 }

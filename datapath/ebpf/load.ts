@@ -7,7 +7,7 @@ import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { DatapathError, passesMax } from '../datapath.ts'
 import { close, setLimit } from '../linux/syscall.ts'
-import type { Left } from './adopt.ts'
+import type { ExistingState } from './adopt.ts'
 import type { Program } from './assembler.ts'
 import { type Loaded, programName } from './attach.ts'
 import { describeProgramFd, loadProgram, openProgram } from './bpf.ts'
@@ -35,13 +35,15 @@ export class Programs {
   constructor(
     name: string,
     { byName }: Maps,
-    existing: Left['ports'] = [],
+    existing: ExistingState['ports'] = [],
     hasTypes = existsSync('/sys/kernel/btf/vmlinux'),
   ) {
     this.#hasTypes = hasTypes
     this.#name = name
     this.#maps = byName
-    const attached = existing.flatMap(({ isOurs, programId }) => (isOurs ? [programId] : []))
+    const attached = existing.flatMap(({ usesAdoptedMaps, programId }) =>
+      usesAdoptedMaps ? [programId] : [],
+    )
     this.#running = [...new Set(attached)]
   }
 

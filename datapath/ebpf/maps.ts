@@ -1,4 +1,4 @@
-/** The maps of one datapath: made anew, or found through the programs of an agent before. */
+/** The maps of one datapath. They are either created, or adopted through the programs of a previous agent. */
 import { provisionalMax } from '../../packet/connection-life.ts'
 import { keyWords } from '../../packet/flow-key.ts'
 import type { Arena } from '../linux/syscall.ts'
@@ -25,10 +25,11 @@ import {
   zone,
 } from './layout.ts'
 
+/** The open maps of a datapath. */
 export interface Maps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
-  /** The connections of an agent before, whose table had another size or form. */
-  readonly outgrown: BpfMap | undefined
+  /** The connection table of a previous agent, if it had another size or format. */
+  readonly oldConnections: BpfMap | undefined
   /** The memory of `table` and of `entries`. */
   readonly table: Arena
   readonly entries: Arena
@@ -76,10 +77,10 @@ const earlierConnections: readonly MapShape[] = earlierValueSizes.map((valueSize
   valueSize,
 }))
 
-/** Index of the mask's id in the words of a key of `flows`. */
+/** The index of the mask id among the words of a `flows` key. */
 export const maskIdWord = keyWords
 
-/** @throws DatapathError */
+/** Creates empty maps. @throws DatapathError */
 export function createMaps(connectionLimit: number = connectionsMax): Maps {
   const maps = withMemory({
     table: createMap(shapes.table),
@@ -102,8 +103,8 @@ function shapeFor(connectionLimit: number): MapShape {
 }
 
 /**
- * The maps that a program uses; undefined when they are not as this version makes them. Without a
- * limit the table of connections keeps its size.
+ * Opens the maps that a program uses. Returns undefined if their format is incompatible. Without a limit, the
+ * connection table keeps its size.
  */
 export function adoptMaps(programId: number, connectionLimit?: number): Maps | undefined {
   const opened = (describeProgram(programId)?.mapIds ?? [])
@@ -119,7 +120,7 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
     find('meters'),
   ]
   if (tableMap && flows && entries && ports && meters) {
-    // Versions before this one tracked nothing in the kernel.
+    // Earlier versions had no connection table in the kernel.
     const before = find('connections')
     const kept = before && before.shape.count - spareConnections
     const shape = shapeFor(connectionLimit ?? kept ?? connectionsMax)
@@ -140,16 +141,17 @@ export function adoptMaps(programId: number, connectionLimit?: number): Maps | u
   return undefined
 }
 
-function withMemory(byName: Maps['byName'], outgrown?: BpfMap): Maps {
-  return { byName, outgrown, table: byName.table.share(), entries: byName.entries.share() }
+function withMemory(byName: Maps['byName'], oldConnections?: BpfMap): Maps {
+  return { byName, oldConnections, table: byName.table.share(), entries: byName.entries.share() }
 }
 
-/** Once no program uses the table of before: what has come into it meanwhile is taken over, too. */
-export function leaveOutgrown({ byName, outgrown }: Maps): void {
-  if (outgrown !== undefined) copyConnections(outgrown, byName.connections)
-  outgrown?.close()
+/** Migrates the latest entries of the old connection table. Call it when no program uses that table. */
+export function finishMigration({ byName, oldConnections }: Maps): void {
+  if (oldConnections !== undefined) copyConnections(oldConnections, byName.connections)
+  oldConnections?.close()
 }
 
+/** Closes the descriptors of all maps. */
 export function closeMaps({ byName }: Maps): void {
   for (const map of Object.values(byName)) map.close()
 }

@@ -1,16 +1,17 @@
-/** The masks in use, each with an id that the keys of its flows carry. */
+/** The masks in use. Each has an id, which the keys of its flows include. */
 import { createKey, equalKeys, type FlowKey, keyWords } from '../../packet/flow-key.ts'
 import { DatapathError } from '../datapath.ts'
 import type { Arena } from '../linux/syscall.ts'
 import { masksMax, table } from './layout.ts'
 
+/** Allocates mask ids and counts their references. */
 export class MaskTable {
   readonly #memory: Arena
   /** How many flows use each mask. */
   readonly #uses = new Uint32Array(masksMax)
   readonly #masks = Array.from({ length: masksMax }, createKey)
 
-  /** Reads what an agent before has left; the caller says by `use` which of it flows need. */
+  /** Reads the masks of a previous agent. The caller must call `use` for every adopted flow. */
   constructor(memory: Arena) {
     this.#memory = memory
     for (let id = 0; id < masksMax; id++)
@@ -21,22 +22,22 @@ export class MaskTable {
     return this.#uses.reduce((count, uses) => count + (uses > 0 ? 1 : 0), 0)
   }
 
-  /** The mask with this id. */
+  /** Returns the mask with this id. */
   at(id: number): FlowKey | undefined {
     return this.#masks[id]
   }
 
-  /** Whether programs can find flows of this mask. */
+  /** Returns whether the programs try this mask. */
   isSet(id: number): boolean {
     return id < masksMax && this.#memory.words[this.#word(id) - 2] === 1
   }
 
-  /** Counts one flow more for a mask. */
+  /** Adds a reference to a mask. */
   use(id: number): void {
     this.#uses[id] = (this.#uses[id] ?? 0) + 1
   }
 
-  /** The id of a mask, which becomes one of the table when it is not. @throws DatapathError `E2BIG` */
+  /** Returns the id of a mask, and adds the mask if it is new. @throws DatapathError `E2BIG` */
   add(mask: FlowKey): number {
     let free = masksMax
     for (let id = masksMax - 1; id >= 0; id--) {
@@ -55,7 +56,7 @@ export class MaskTable {
     return free
   }
 
-  /** Counts one flow less, and frees the mask when that was the last, or when none was counted. */
+  /** Removes a reference, and frees the mask if none remains. */
   release(id: number): void {
     this.#uses[id] = Math.max(0, (this.#uses[id] ?? 0) - 1)
     if (this.#uses[id] === 0) this.#memory.words[this.#word(id) - 2] = 0
@@ -70,7 +71,7 @@ export class MaskTable {
       if (this.#uses[id] === 0 && this.isSet(id)) this.release(id)
   }
 
-  /** Index of the mask's first word in the memory. */
+  /** Returns the index of the mask's first word in shared memory. */
   #word(id: number): number {
     return (table.masks + id * table.maskSize + table.maskWords) / 4
   }

@@ -1,12 +1,12 @@
-/** The vports: interfaces that run the port program. A vport's number is the interface's index. */
+/** The vports: interfaces that run the port program. A vport's number is its interface index. */
 import createDebug from 'debug'
 import { isGroupMac } from '../../packet/address.ts'
 import { DatapathError, type Vport } from '../datapath.ts'
-import { borrow, giveBack } from '../linux/interface-restore.ts'
+import { borrow, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, type NetlinkSocket } from '../linux/netlink.ts'
-import { raiseLink, readLink, readPeerMac, silenceIpv6 } from '../linux/rtnetlink.ts'
+import { disableIpv6, raiseLink, readLink, readPeerMac } from '../linux/rtnetlink.ts'
 import { errnoName, interfaceIndex, interfaceName } from '../linux/syscall.ts'
-import type { LeftPort } from './adopt.ts'
+import type { ExistingPort } from './adopt.ts'
 import { attach, detach, findAttached, type Loaded, promote } from './attach.ts'
 import type { BpfMap } from './bpf.ts'
 import type { Programs } from './load.ts'
@@ -15,33 +15,34 @@ const debug = createDebug('midonet:datapath')
 
 interface Port {
   readonly vport: Vport
-  /** Whether the peer is in another network namespace, as found at `askedAt`. */
+  /** Whether the peer was in another network namespace at `queriedAt`. */
   isPeerElsewhere: boolean
-  askedAt: number
-  /** The peer's own MAC address, as the kernel said at `learnedAt`. */
+  queriedAt: number
+  /** The peer's MAC address, as the kernel reported it at `learnedAt`. */
   peer: number | undefined
   learnedAt: number
 }
 
-/** From one port that goes over to tcx to the next: it takes 1 % of the time at most. */
+/** The interval between promotions to tcx, which limits them to 1% of the time. */
 const promotePauseMs = 1_000
-/** The kernel is asked again where a port's peer is, when that matters, but not all the time. */
-const askAgainMs = 100
-/** A port whose packets come from ever new addresses must not keep the agent busy with it. */
+/** The minimum interval between queries for the namespace of a port's peer. */
+const requeryMs = 100
+/** Keeps a port with constantly changing source addresses from occupying the agent. */
 const learnAgainMs = 10_000
-/** Interfaces whose packets bring a tunnel header along, as rtnetlink calls their kind. */
+/** The rtnetlink kinds of interfaces whose packets carry tunnel metadata. */
 const tunnelKinds: ReadonlySet<string> = new Set(['vxlan', 'geneve', 'gretap'])
 
+/** Attaches and detaches ports, and tracks their veth peers. */
 export class PortTable {
   readonly #links: NetlinkSocket
   readonly #name: string
   readonly #programs: Programs
-  /** What limits each port's upcalls; a port that is not in there makes none. */
+  /** The upcall rate limit of each port. A port without an entry makes no upcalls. */
   readonly #limits: BpfMap
   readonly #ports = new Map<number, Port>()
   #moved = new Set<number>()
-  /** Ports that may run a filter still, oldest first, and since when they have been ports. */
-  readonly #young = new Map<number, number>()
+  /** The ports that may still use a filter, oldest first, with the time at which each was added. */
+  readonly #unpromoted = new Map<number, number>()
   readonly #promoteAfterMs: number
   #nextPromotionMs = 0
 
@@ -59,14 +60,17 @@ export class PortTable {
     this.#limits = parts.ports
   }
 
-  /** @throws DatapathError `ENODEV` */
+  /** Attaches an interface. @throws DatapathError `ENODEV` */
   add(interfaceName: string): Vport {
     const index = interfaceIndex(interfaceName)
     if (index < 0)
-      throw new DatapathError(errnoName(-index), `no interface ${interfaceName}: create it first`)
+      throw new DatapathError(
+        errnoName(-index),
+        `interface ${interfaceName} does not exist: create it first`,
+      )
     const known = this.#ports.get(index)
     try {
-      // A port that someone has taken our program from is taken in anew.
+      // A port whose program was removed externally is attached again.
       if (known?.vport.name === interfaceName && this.#isAttached(index)) return known.vport
       return this.#take(index, interfaceName)
     } catch (error) {
@@ -75,29 +79,29 @@ export class PortTable {
     }
   }
 
-  /** Takes over a port of an agent before; one that runs the same program is left alone. */
-  adopt({ index, name, isOurs, programId }: LeftPort): void {
+  /** Adopts a port of a previous agent. A port that already runs the right program is left alone. */
+  adopt({ index, name, usesAdoptedMaps, programId }: ExistingPort): void {
     try {
-      if (isOurs && programId === this.#programOf(index).id) this.#remember(index, name)
+      if (usesAdoptedMaps && programId === this.#programOf(index).id) this.#remember(index, name)
       else this.#take(index, name)
     } catch (error) {
-      // An interface can go at any time; one that stays and refuses will refuse `add` too.
+      // An interface can disappear at any time. Any other failure will be reported by `add`.
       if (!(error instanceof NetlinkError || error instanceof DatapathError)) throw error
-      debug('port %s is not taken over: %s', name, error.message)
+      debug('cannot adopt port %s: %s', name, error.message)
     }
   }
 
   remove(number: number): void {
     if (!this.#ports.delete(number)) return
     this.#moved.delete(number)
-    this.#young.delete(number)
+    this.#unpromoted.delete(number)
     detach(this.#links, number, this.#name)
-    giveBack(this.#links, number)
+    restore(this.#links, number)
     this.#limits.keyWords[0] = number
     this.#limits.remove()
   }
 
-  /** Those that still exist: with an interface the kernel removes its program. */
+  /** Returns the ports that still exist. The kernel removes a program together with its interface. */
   list(): readonly Vport[] {
     for (const number of this.#ports.keys())
       if (interfaceName(number) === undefined) this.remove(number)
@@ -105,46 +109,46 @@ export class PortTable {
   }
 
   /**
-   * Moves the oldest port that runs a filter to tcx, if its time has come. It takes about 10 ms, which
-   * a container that starts does not wait for, and one that soon ends does not cost.
+   * Promotes the oldest filter port to tcx if it is due. Promotion takes about 10 ms. Deferring it keeps that
+   * out of container startup and skips it for short-lived containers.
    */
   promoteOne(): void {
-    if (this.#young.size === 0) return
+    if (this.#unpromoted.size === 0) return
     const now = performance.now()
-    const [oldest] = this.#young
+    const [oldest] = this.#unpromoted
     if (oldest === undefined || now < this.#nextPromotionMs) return
     const [index, since] = oldest
     if (now - since < this.#promoteAfterMs) return
-    this.#young.delete(index)
+    this.#unpromoted.delete(index)
     const interfaceName = this.#ports.get(index)?.vport.name ?? ''
     const place = { index, interfaceName, direction: 'ingress' } as const
     try {
       const done = promote(this.#links, place, this.#name, this.#programOf(index))
       if (done) this.#nextPromotionMs = performance.now() + promotePauseMs
     } catch (error) {
-      // It works as it is.
+      // The filter keeps working.
       if (!(error instanceof NetlinkError || error instanceof DatapathError)) throw error
-      debug('port %s keeps to its filter: %s', interfaceName, error.message)
+      debug('cannot promote port %s to tcx: %s', interfaceName, error.message)
     }
   }
 
-  /** The address of a port's peer if packets can go there directly. */
+  /** Returns the MAC address of a port's peer if packets can be redirected straight to it. */
   peerOf(number: number): number | undefined {
     const port = this.#ports.get(number)
     if (port === undefined) return undefined
     const now = performance.now()
-    if (now - port.askedAt >= askAgainMs) {
+    if (now - port.queriedAt >= requeryMs) {
       const isElsewhere = this.#ask(number)
       if (isElsewhere !== port.isPeerElsewhere) this.#moved.add(number)
       port.isPeerElsewhere = isElsewhere
-      port.askedAt = now
+      port.queriedAt = now
     }
     return port.isPeerElsewhere ? port.peer : undefined
   }
 
   /**
-   * Looks for the peer's address when a packet comes from one that is not known to be it. The packet
-   * proves nothing: what a bridge or router behind the port sends on has others' addresses.
+   * Queries the peer's address when a packet has an unknown source address. The packet itself proves nothing,
+   * because a bridge or router behind the port forwards frames with other addresses.
    */
   learn(number: number, source: number): void {
     const port = this.#ports.get(number)
@@ -158,7 +162,7 @@ export class PortTable {
     this.#moved.add(number)
   }
 
-  /** Ports about whose peer something new was found since the last call. */
+  /** Returns the ports whose peer information has changed since the last call. */
   takeMoved(): ReadonlySet<number> {
     const moved = this.#moved
     if (moved.size > 0) this.#moved = new Set()
@@ -167,7 +171,7 @@ export class PortTable {
 
   #take(index: number, interfaceName: string): Vport {
     borrow(this.#links, index, interfaceName, true)
-    silenceIpv6(interfaceName)
+    disableIpv6(interfaceName)
     const vport = this.#remember(index, interfaceName)
     try {
       const place = { index, interfaceName, direction: 'ingress' } as const
@@ -180,7 +184,7 @@ export class PortTable {
     return vport
   }
 
-  /** Tunnels have one of their own. */
+  /** Returns the program for an interface. Tunnels have a separate program. */
   #programOf(index: number): Loaded {
     const isTunnel = tunnelKinds.has(readLink(this.#links, index)?.kind ?? '')
     return isTunnel ? this.#programs.tunnel : this.#programs.port
@@ -191,12 +195,12 @@ export class PortTable {
     this.#limits.valueView.setBigUint64(0, 0n, true)
     this.#limits.update()
     const vport = { number: index, name }
-    this.#young.delete(index)
-    this.#young.set(index, performance.now())
+    this.#unpromoted.delete(index)
+    this.#unpromoted.set(index, performance.now())
     this.#ports.set(index, {
       vport,
       isPeerElsewhere: this.#ask(index),
-      askedAt: performance.now(),
+      queriedAt: performance.now(),
       peer: undefined,
       learnedAt: 0,
     })
@@ -211,7 +215,7 @@ export class PortTable {
     try {
       return readPeerMac(this.#links, index)
     } catch (error) {
-      // Gone meanwhile, or in a namespace that we may not ask about: then nothing goes there directly.
+      // The peer is gone or its namespace is inaccessible, so direct redirection is not used.
       if (!(error instanceof NetlinkError)) throw error
       return undefined
     }
@@ -221,7 +225,7 @@ export class PortTable {
     try {
       return readLink(this.#links, index)?.peerElsewhere === true
     } catch {
-      // Gone meanwhile: `list` will see it.
+      // The interface is gone, which `list` will detect.
       return false
     }
   }

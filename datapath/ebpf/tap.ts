@@ -1,14 +1,13 @@
 /**
- * The two interfaces between the kernel and the agent. Both are TAP devices that go with the
- * process: flows in the kernel outlive it, packets that need it are dropped until there is a new one.
+ * The two TAP devices between the kernel and the agent, for upcalls and for `execute`. They disappear with
+ * the process. Flows outlive it, but packets that need an upcall are dropped until a new agent starts.
  *
- * Frames pass with a struct virtio_net_hdr (linux/virtio_net.h) in front, which carries the work
- * that the sender left to the hardware: u8 flags, u8 gso_type, u16 hdr_len, u16 gso_size,
- * u16 csum_start, u16 csum_offset.
+ * Each frame is preceded by a struct virtio_net_hdr (linux/virtio_net.h), which describes its pending
+ * offloads. See `Offload` in datapath.ts for the fields.
  */
 import { DatapathError, type Upcall } from '../datapath.ts'
 import type { NetlinkSocket } from '../linux/netlink.ts'
-import { raiseLink, silenceIpv6 } from '../linux/rtnetlink.ts'
+import { disableIpv6, raiseLink } from '../linux/rtnetlink.ts'
 import {
   type Arena,
   arena,
@@ -37,8 +36,9 @@ const tapFlags = 0x0002 | 0x1000 | 0x4000
 const offloads = 0x0f
 const offloadsUdp = 0x60
 
+/** The size of struct virtio_net_hdr. */
 export const virtioHeaderSize = 10
-/** The largest a TAP device may have: no frame of any vport is too large for `execute`. */
+/** The maximum MTU of a TAP device, so that `execute` can send any frame of any vport. */
 const mtuMax = 65_521
 const queueLength = 8192
 const tagSize = 4
@@ -50,7 +50,7 @@ export interface Tap {
   readonly index: number
 }
 
-/** @throws DatapathError */
+/** Creates a TAP device. @throws DatapathError */
 export function openTap(links: NetlinkSocket, name: string): Tap {
   const fd = open('/dev/net/tun', openFlags)
   if (fd < 0) throw tunRefusal(fd)
@@ -63,7 +63,7 @@ export function openTap(links: NetlinkSocket, name: string): Tap {
     if (made < 0) throw refusal(name, made)
     if (ioctl(fd, setOffload, offloads | offloadsUdp) < 0)
       check(`TUNSETOFFLOAD ${name}`, ioctl(fd, setOffload, offloads))
-    silenceIpv6(name)
+    disableIpv6(name)
     const index = check(`index of ${name}`, interfaceIndex(name))
     raiseLink(links, index, { mtu: mtuMax, queueLength })
     return { fd, index }
@@ -85,7 +85,7 @@ function tunRefusal(result: number): DatapathError {
 function refusal(name: string, result: number): DatapathError {
   const code = errnoName(-result)
   if (code === 'EBUSY')
-    return new DatapathError(code, `${name} is in use: another agent runs here; stop it first`)
+    return new DatapathError(code, `${name} is in use: another agent is running; stop it first`)
   if (code === 'EPERM')
     return new DatapathError(
       code,
@@ -101,20 +101,20 @@ function scratch(): Arena {
   return small
 }
 
-/** A packet for the agent, before its key is known. */
-export interface Raw {
+/** An upcall whose flow key has not been parsed yet. */
+export interface RawUpcall {
   readonly inPort: number
   readonly reason: Upcall['reason']
-  /** 0 for a packet that came from no tunnel. */
+  /** 0 if the packet did not arrive through a tunnel. */
   readonly tunnelId: number
   readonly tunnelSrc: number
-  /** 0 for a packet that was not recirculated. */
-  readonly again: number
+  /** The recirculation state, or 0 on the first pass. */
+  readonly recircState: number
   readonly packet: Uint8Array
   readonly offload: Uint8Array | undefined
 }
 
-/** Reads packets from the interface that our programs send them to. */
+/** Reads upcalls from their TAP device. */
 export class UpcallReader {
   readonly #fd: number
   readonly #memory: Arena = arena(frameMax)
@@ -123,14 +123,14 @@ export class UpcallReader {
     this.#fd = fd
   }
 
-  /** The next packet, valid until the next call; `none` when none waits, `noise` when it is not ours. */
-  next(): Raw | 'none' | 'noise' {
+  /** Returns the next upcall, valid until the next call. `none`: the queue is empty. `noise`: a foreign packet. */
+  next(): RawUpcall | 'none' | 'noise' {
     const size = read(this.#fd, this.#memory.address, this.#memory.size)
     if (size === eAgain) return 'none'
     return decodeUpcall(this.#memory.bytes.subarray(0, check('reading an upcall', size))) ?? 'noise'
   }
 
-  /** Where a packet that `next` gave stands, if it is in there. */
+  /** Returns the native address of a packet if it is in the read buffer. */
   addressOf(packet: Uint8Array): number | undefined {
     if (packet.buffer !== this.#memory.bytes.buffer) return undefined
     return this.#memory.address + packet.byteOffset
@@ -138,10 +138,10 @@ export class UpcallReader {
 }
 
 /**
- * Takes off what stands before the frame, in place. The device has put a tag that the kernel kept
- * beside the frame to byte 12 of all; it belongs to byte 12 of the frame.
+ * Strips the upcall header in place. The device has inserted any out-of-band VLAN tag at byte 12 of the
+ * header, so this moves the tag to byte 12 of the frame.
  */
-export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
+export function decodeUpcall(bytes: Uint8Array): RawUpcall | undefined {
   const start = virtioHeaderSize + upcallHeader.size
   if (bytes.length < start + 14) return undefined
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
@@ -152,7 +152,7 @@ export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
   const tunnelAt = virtioHeaderSize + (isTagged ? tagSize : 0)
   const tunnelId = view.getUint32(tunnelAt + upcallHeader.tunnelId, true)
   const tunnelSrc = view.getUint32(tunnelAt + upcallHeader.tunnelSrc, true)
-  const again = view.getUint32(tunnelAt + upcallHeader.recircState, true)
+  const recircState = view.getUint32(tunnelAt + upcallHeader.recircState, true)
   if (isTagged) {
     const tagAt = virtioHeaderSize + 12
     const tag = bytes.slice(tagAt, tagAt + tagSize)
@@ -160,10 +160,18 @@ export function decodeUpcall(bytes: Uint8Array): Raw | undefined {
     bytes.set(tag, start + 12)
   }
   const offload = decodeOffload(bytes, view)
-  return { inPort, reason, tunnelId, tunnelSrc, again, packet: bytes.subarray(start), offload }
+  return {
+    inPort,
+    reason,
+    tunnelId,
+    tunnelSrc,
+    recircState,
+    packet: bytes.subarray(start),
+    offload,
+  }
 }
 
-/** The virtio header, with our own header's size taken off what counts from the start. */
+/** Returns the virtio header, with its offsets reduced by the size of the upcall header. */
 function decodeOffload(bytes: Uint8Array, view: DataView): Uint8Array | undefined {
   const needsChecksum = (view.getUint8(0) & 1) !== 0
   const isSegmented = view.getUint8(1) !== 0
@@ -184,7 +192,7 @@ const solSocket = 1
 const sendBuffer = 7
 const mark = 36
 
-/** Sends packets by the interface whose egress runs the program that carries out actions. */
+/** Sends packets through the interface whose egress hook runs the `execute` program. */
 export class PacketSender {
   readonly #fd: number
   readonly #memory: Arena = arena(4096 + frameMax)
@@ -204,7 +212,7 @@ export class PacketSender {
     check('bind(AF_PACKET)', bind(this.#fd, address))
   }
 
-  /** `at` is the packet's address when it stands in memory that the kernel can read as it is. */
+  /** Sends a packet. `at` is its address if it is already in native memory. */
   send(
     packet: Uint8Array,
     offload: Readonly<Uint8Array> | undefined,

@@ -1,8 +1,7 @@
 /**
- * Programs on an interface without a queueing discipline and filters between (tcx, Linux 6.6): a
- * packet saves the way through those. As a filter does, a program stays when the process ends, since
- * no link holds it; a link would need a mounted file system of BPF's to outlive us, and a managed
- * plugin has none. Offsets are those of union bpf_attr in linux/bpf.h.
+ * Program attachment with tcx (Linux 6.6), which avoids the overhead of a qdisc and filters. Programs are
+ * attached without a BPF link, so that they stay when the process exits. A link would have to be pinned in
+ * bpffs, which a managed plugin does not have. Offsets are those of union bpf_attr in linux/bpf.h.
  */
 import type { Direction } from '../linux/tc.ts'
 import { beginCall, bpfError } from './bpf.ts'
@@ -13,7 +12,7 @@ const replace = 4 // BPF_F_REPLACE
 /** BPF_MPROG_MAX */
 const programsMax = 64
 
-/** The kernel's numbers of an interface's programs; undefined where it has no tcx, or no interface. */
+/** Returns the ids of an interface's programs, or undefined if tcx or the interface does not exist. */
 export function listTcx(index: number, direction: Direction): readonly number[] | undefined {
   const attr = beginCall()
   attr.u32(0, index).u32(4, attachTypes[direction])
@@ -24,7 +23,7 @@ export function listTcx(index: number, direction: Direction): readonly number[] 
   )
 }
 
-/** Adds a program, or puts it where `before` is, without a gap. @throws DatapathError */
+/** Attaches a program, or atomically replaces `before`. @throws DatapathError */
 export function attachTcx(
   index: number,
   direction: Direction,
@@ -37,7 +36,7 @@ export function attachTcx(
   if (result < 0) throw bpfError(`program on interface ${index}`, result)
 }
 
-/** Takes a program away. None, or no interface, is no error. */
+/** Detaches a program. A missing program or interface is not an error. */
 export function detachTcx(index: number, direction: Direction, programFd: number): void {
   const attr = beginCall().u32(0, index).u32(4, programFd).u32(8, attachTypes[direction])
   attr.call(command.detach, 32)

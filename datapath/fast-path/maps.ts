@@ -1,4 +1,4 @@
-/** The agent's side of the fast path's maps: plans are written into them, connections read. */
+/** The agent's access to the maps of the experimental fast path: it writes plans and reads connections. */
 import type { Cidr } from '../../packet/address.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { type BpfMap, createMap, describeProgram, openMap } from '../ebpf/bpf.ts'
@@ -23,12 +23,12 @@ type Entry = readonly [key: Buffer, value: Buffer]
 
 const msPerTick = 2 ** tickBits / 1e6
 
-/** One set of the maps: made anew, or taken over by `of`. */
+/** One set of maps, either created or adopted by `of`. */
 export class FastMaps {
   readonly byName: Readonly<Record<MapName, BpfMap>>
   readonly #control: Arena
   readonly #slots: Arena
-  /** What was last written. */
+  /** The plan that was written last. */
   #plan = ''
   #tunnelPorts = ''
 
@@ -43,7 +43,7 @@ export class FastMaps {
     this.#slots = this.byName.slots.share()
   }
 
-  /** Those of a program that uses all of them as this version makes them. */
+  /** Adopts the maps of a program. Returns undefined unless all of them are compatible. */
   static of(programId: number): FastMaps | undefined {
     const wanted = Object.values(shapes)
     const ids = describeProgram(programId)?.mapIds ?? []
@@ -55,7 +55,7 @@ export class FastMaps {
     return undefined
   }
 
-  /** @throws DatapathError */
+  /** Writes a plan to the maps. @throws DatapathError */
   write(plan: FastPlan): void {
     const text = JSON.stringify(plan)
     if (text === this.#plan) return
@@ -71,7 +71,7 @@ export class FastMaps {
     this.#plan = text
   }
 
-  /** Ends the containers' UDP connections that had these ports before the tunnels did. */
+  /** Ends the containers' UDP connections on ports that tunnels now use. */
   #forgetOnPorts(ports: readonly number[]): void {
     const { view } = this.#slots
     for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size) {
@@ -82,12 +82,12 @@ export class FastMaps {
     }
   }
 
-  /** New connections are taken for so many seconds from now. */
+  /** Accepts new connections for this many seconds from now. */
   openFor(seconds: number): void {
     this.#control.view.setUint32(control.openUntil, seconds === 0 ? 0 : now() + seconds, true)
   }
 
-  /** Those that are not over. */
+  /** Returns the number of open connections. */
   count(): number {
     const [{ view, bytes }, time] = [this.#slots, now()]
     let count = 0
@@ -108,19 +108,19 @@ export class FastMaps {
     }
   }
 
-  /** Shared memory is never given back: one who needs maps again keeps these. */
+  /** Discards all connections. The maps are kept for reuse, because shared memory is never unmapped. */
   forgetConnections(): void {
     for (let at = 0; at < shapes.slots.count * connection.size; at += connection.size)
       this.#slots.view.setUint32(at + connection.expiresAt, 0, true)
   }
 }
 
-/** In ticks; Node reads the same clock as the programs. */
+/** Returns the time in ticks. Node reads the same clock as the programs. */
 function now(): number {
   return Number(process.hrtime.bigint() >> BigInt(tickBits))
 }
 
-/** What stays is there all the while. */
+/** Replaces the contents of a map. Unchanged entries are present throughout. */
 function replaceAll(map: BpfMap, entries: readonly Entry[]): void {
   const textOf = (key: Uint32Array) => Buffer.from(key.buffer).toString('hex')
   const stale = new Map(Array.from(map.keys(), (key) => [textOf(key), key]))

@@ -1,4 +1,7 @@
-/** How the host routes IPv4, as far as the fast path must follow it or keep out. Of linux/rtnetlink.h. */
+/**
+ * Reads the host's IPv4 routing, which the experimental fast path must follow. Constants are from
+ * linux/rtnetlink.h.
+ */
 import { readU32 } from '../../packet/bytes.ts'
 import type { HostRouting, RouteInUse } from '../fast-path.ts'
 import { families } from '../linux/kernel-route.ts'
@@ -21,9 +24,9 @@ const specials: readonly number[] = [8, 9, 18, 22]
 /** NETLINK_XFRM, XFRM_MSG_GETPOLICY of linux/xfrm.h. */
 const [xfrmProtocol, getPolicy] = [6, 0x15]
 
-/** @throws NetlinkError */
+/** Reads the routes, and detects policy rules and IPsec. @throws NetlinkError */
 export function readRouting(socket: NetlinkSocket): HostRouting {
-  // struct rtmsg and struct fib_rule_hdr have one size, and their table in one place.
+  // struct rtmsg and struct fib_rule_hdr have the same size and the same offset of the table field.
   const all = new PayloadWriter().u8(families[4]).bytes(new Uint8Array(11)).finish()
   const found = socket.dump('list routes', getRoute, all).map(({ payload }) => decode(payload))
   const routes = [tables.local, tables.main].flatMap((table) =>
@@ -56,7 +59,7 @@ function hasRules(socket: NetlinkSocket, all: Uint8Array): boolean {
     const found = socket.dump('list rules', getRule, all).map(({ payload }) => payload[4])
     return found.length > 0 && found.join() !== [tables.local, tables.main, tables.default].join()
   } catch (error) {
-    // A kernel that has no rules at all.
+    // The kernel does not support policy routing.
     if (error instanceof NetlinkError && error.code === 'EOPNOTSUPP') return false
     throw error
   }
@@ -67,7 +70,7 @@ function hasIpsec(): boolean {
   try {
     socket = new NetlinkSocket(xfrmProtocol)
   } catch (error) {
-    // Nobody can have set a policy without such a socket.
+    // Without XFRM sockets, no policy can have been set.
     if (error instanceof SystemCallError) return false
     throw error
   }

@@ -1,8 +1,8 @@
 /**
- * The host's connection tracking, as far as published ports need it: a UDP client that never pauses
- * keeps its entry alive, and with it the address that the port had before.
+ * Deletion of host conntrack entries for published ports. A UDP client that never pauses keeps its entry
+ * alive, and with it the port's previous target.
  *
- * linux/netfilter/nfnetlink.h, linux/netfilter/nfnetlink_conntrack.h
+ * Constants are from linux/netfilter/nfnetlink.h and linux/netfilter/nfnetlink_conntrack.h.
  */
 import type { Connections } from '../link.ts'
 import {
@@ -17,7 +17,7 @@ import {
 const netfilterProtocol = 12
 const subsystem = 1 << 8 // NFNL_SUBSYS_CTNETLINK
 const message = { get: subsystem | 1, delete: subsystem | 2 } as const
-/** Of either family; each connection's message begins with its own. */
+/** Requests both families. Each connection's message starts with its family. */
 const anyFamily = 0
 // enum ctattr_type, ctattr_tuple, ctattr_l4proto
 const cta = { tupleOriginal: 1, id: 12 } as const
@@ -34,7 +34,7 @@ export function openConnections(): Connections {
       for (const { payload } of socket.dump('list connections', message.get, all)) {
         const attributes = decodeAttributes(payload.subarray(4))
         if (isTo(attributes, protocol, ports))
-          forgotten += forgetOne(socket, payload[0] ?? anyFamily, attributes)
+          forgotten += deleteConnection(socket, payload[0] ?? anyFamily, attributes)
       }
       return forgotten
     },
@@ -61,8 +61,8 @@ function isTo(
   return number === protocol && ports.has((high << 8) | low)
 }
 
-/** One that has ended by itself meanwhile is as good. */
-function forgetOne(
+/** Deletes a connection. It is not an error if the connection has expired in the meantime. */
+function deleteConnection(
   socket: NetlinkSocket,
   family: number,
   attributes: readonly Attribute[],
@@ -73,7 +73,7 @@ function forgetOne(
   if (tuple !== undefined) payload.nest(cta.tupleOriginal, (writer) => writer.bytes(tuple))
   if (id !== undefined) payload.attribute(cta.id, id)
   try {
-    socket.change('forget connection', message.delete, 0, payload.finish())
+    socket.change('delete connection', message.delete, 0, payload.finish())
     return 1
   } catch (error) {
     if (error instanceof NetlinkError && error.code === 'ENOENT') return 0

@@ -1,8 +1,7 @@
 /**
- * Interfaces of a container's network namespace. A netlink socket belongs to the namespace in which
- * its thread opened it: the thread goes there for that moment, opens, and comes back before anything
- * else runs.
- * Numbers without another source are of linux/rtnetlink.h and linux/if_link.h.
+ * The interfaces of a container's network namespace. A netlink socket belongs to the namespace in which it
+ * was opened. The thread therefore enters the namespace, opens the socket, and returns before anything else
+ * runs. Constants are from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
 import { closeSync, fstatSync, openSync, type Stats, statSync, writeFileSync } from 'node:fs'
 import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
@@ -42,7 +41,7 @@ const onLink = 4 // RTNH_F_ONLINK, linux/rtnetlink.h
 const inet6 = 10
 const cloneNewNet = 0x4000_0000 // linux/sched.h
 
-/** Goes through the file to its namespace. @throws LinkError code `ENOENT`, `EINVAL` */
+/** Opens the namespace that a file refers to. @throws LinkError `ENOENT` or `EINVAL` */
 export function openContainer(file: NamespaceFile): ContainerLinks {
   const fd = openNamespace(file)
   try {
@@ -53,7 +52,7 @@ export function openContainer(file: NamespaceFile): ContainerLinks {
   }
 }
 
-/** The other process's own descriptor is sure; by the path we may see another file than it does. */
+/** Prefers the other process's descriptor, because the path may resolve to a different file here. */
 function openNamespace(file: NamespaceFile): number {
   const { path } = file
   const names = 'fd' in file ? [`/proc/${file.pid}/fd/${file.fd}`, path] : [path]
@@ -61,13 +60,13 @@ function openNamespace(file: NamespaceFile): number {
     !('fd' in file) || (dev === file.device && ino === file.inode)
   for (const name of names) {
     const stats = statSync(name, { throwIfNoEntry: false })
-    // Namespaces are regular files of their own file system; opening a pipe would block.
+    // A namespace is a regular file of nsfs. Opening a pipe would block.
     if (stats?.isFile() !== true || !isIt(stats)) continue
     const opened = openSync(name, 'r')
     if (isIt(fstatSync(opened))) return opened
     closeSync(opened)
   }
-  throw new LinkError('ENOENT', `there is no network namespace ${path}`)
+  throw new LinkError('ENOENT', `network namespace ${path} does not exist`)
 }
 
 /** Runs synchronous work with the thread in another network namespace. */
@@ -75,11 +74,11 @@ function inNamespace<T>(fd: number, work: () => T): T {
   const own = openSync('/proc/thread-self/ns/net', 'r')
   try {
     const result = setNamespace(fd, cloneNewNet)
-    if (result < 0) throw new LinkError('EINVAL', 'the file is no network namespace')
+    if (result < 0) throw new LinkError('EINVAL', 'the file is not a network namespace')
     try {
       return work()
     } finally {
-      // In a container's namespace the agent would take that container's links for the host's.
+      // Staying in a container's namespace would make the agent mistake its links for the host's.
       if (setNamespace(own, cloneNewNet) < 0) process.abort()
     }
   } finally {
@@ -137,7 +136,7 @@ class NamespaceLinks implements ContainerLinks {
 
   addRoute(name: string, route: ContainerRoute): boolean {
     const { index } = this.#require(name)
-    const isDirect = route.gw === undefined || this.#isNear(name, route.gw)
+    const isDirect = route.gw === undefined || this.#isOnLink(name, route.gw)
     const payload = encodeRoute(route, index, isDirect ? 0 : onLink)
     const flags = flag.create | flag.exclusive
     try {
@@ -177,8 +176,8 @@ class NamespaceLinks implements ContainerLinks {
     throw new LinkError('ENODEV', `no interface ${name} in the network namespace`)
   }
 
-  /** Whether an address is in a network of the interface's. */
-  #isNear(name: string, address: string): boolean {
+  /** Returns whether an address is in one of the interface's subnets. */
+  #isOnLink(name: string, address: string): boolean {
     const bits = address.includes(':') ? 128 : 32
     const value = addressValue(address)
     return this.addresses(name).some((cidr) => {
@@ -194,7 +193,7 @@ class NamespaceLinks implements ContainerLinks {
       try {
         writeFileSync(`/proc/sys/net/${setting}`, value)
       } catch {
-        // A kernel without IPv6 refuses the address itself, with its own reason.
+        // A kernel without IPv6 rejects the address itself, with a more specific error.
       }
     })
   }
@@ -210,7 +209,8 @@ function encodeRoute(route: ContainerRoute, index: number, flags: number): Uint8
   const ipv6 = parseCidr6(route.dst)
   const ipv4 = parseCidr(route.dst)
   const prefixLength = ipv6?.prefixLength ?? ipv4?.prefixLength
-  if (prefixLength === undefined) throw new LinkError('EINVAL', `${route.dst} is no network`)
+  if (prefixLength === undefined)
+    throw new LinkError('EINVAL', `${route.dst} is not a valid network`)
   const scope = route.scope ?? (gw === undefined && ipv6 === undefined ? scopeLink : scopeUniverse)
   const payload = new PayloadWriter().u8(ipv6 === undefined ? 2 : inet6).u8(prefixLength)
   payload
@@ -245,7 +245,7 @@ function gatewayBytes(text: string): Uint8Array {
   const ipv6 = text.includes(':') ? parseIpv6(text) : undefined
   if (ipv6 !== undefined) return ip6Bytes(ipv6)
   const ipv4 = parseIp(text)
-  if (ipv4 === undefined) throw new LinkError('EINVAL', `${text} is no address`)
+  if (ipv4 === undefined) throw new LinkError('EINVAL', `${text} is not a valid address`)
   return bytesOf(ipv4)
 }
 
@@ -255,7 +255,7 @@ function bytesOf(address: number): Uint8Array {
   return bytes
 }
 
-/** A refusal by the kernel becomes a LinkError. */
+/** Converts a netlink error to a LinkError. */
 function guard<T>(run: () => T): T {
   try {
     return run()

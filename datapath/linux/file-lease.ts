@@ -1,4 +1,4 @@
-/** Having a file to oneself for a moment. Numbers are of asm-generic/fcntl.h and signal.h. */
+/** Brief exclusive access to a file through a lease. Constants are from asm-generic/fcntl.h and signal.h. */
 import { eAgain, fileControl } from './syscall.ts'
 
 const setSignal = 10
@@ -11,11 +11,12 @@ const limits = { tries: 4, pauseMs: 1 } as const
 const pause = new Int32Array(new SharedArrayBuffer(4))
 
 /**
- * Makes whoever opens a file wait until `fd`, open for writing, is closed. False where file systems or rights
- * do not allow that, and when somebody has had the file open for some milliseconds.
+ * Blocks other processes from opening a file until `fd`, which is open for writing, is closed. Returns false
+ * if the file system or permissions do not allow it, or if another process keeps the file open for several
+ * milliseconds.
  */
 export function holdFile(fd: number): boolean {
-  // The kernel tells of each who waits by a signal: of this one nothing comes.
+  // The kernel sends a signal for each blocked opener. SIGURG is ignored by default.
   if (fileControl(fd, setSignal, sigUrgent) < 0) return false
   for (let tries = 1; ; tries++) {
     const result = fileControl(fd, setLease, writeLock)

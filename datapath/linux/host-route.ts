@@ -1,7 +1,4 @@
-/**
- * Routes of the main table, of either family, as requests of rtnetlink.
- * Numbers without another source are of linux/rtnetlink.h.
- */
+/** rtnetlink requests for IPv4 and IPv6 routes of the main table. Constants are from linux/rtnetlink.h. */
 import { networkOf, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { writeU32 } from '../../packet/bytes.ts'
@@ -17,21 +14,21 @@ const protocolStatic = 4
 const scopes = { universe: 0, link: 253, nowhere: 255 } as const
 const routeUnicast = 1
 
-/** What adds or replaces a route by the interface of an index. @throws LinkError `EINVAL` */
+/** Builds the request that adds or replaces a route through an interface. @throws LinkError `EINVAL` */
 export function routeToSet(route: HostRoute, index: number | undefined): Uint8Array {
-  // To a neighbour of IPv4 alone: routes of IPv6 have no scope.
+  // Link scope applies only to IPv4, because IPv6 routes have no scope.
   const isOnLink = route.gateway === undefined && !route.dst.includes(':')
   const payload = head(route, protocolStatic, isOnLink ? scopes.link : scopes.universe)
   if (route.source !== undefined) payload.attribute(rta.source, bytesOf(route.source))
   return finish(payload, index)
 }
 
-/** What removes one, whoever made it: it names no protocol and no type. @throws LinkError `EINVAL` */
+/** Builds the request that removes a route of any protocol and type. @throws LinkError `EINVAL` */
 export function routeToRemove(route: HostRoute, index: number | undefined): Uint8Array {
   return finish(head(route, 0, scopes.nowhere), index)
 }
 
-/** One for each next hop; `names` are interfaces by index. @throws NetlinkError */
+/** Lists routes, one per next hop. `names` maps interface indexes to names. @throws NetlinkError */
 export function listRoutes(
   socket: NetlinkSocket,
   family: keyof typeof families,
@@ -49,11 +46,11 @@ export function listRoutes(
   })
 }
 
-/** struct rtmsg, and where the route leads. */
+/** Writes struct rtmsg, the destination and the gateway. */
 function head({ dst, gateway }: HostRoute, protocol: number, scope: number): PayloadWriter {
   const [ipv4, ipv6] = [parseCidr(dst), parseCidr6(dst)]
   const prefixLength = ipv4?.prefixLength ?? ipv6?.prefixLength
-  if (prefixLength === undefined) throw new LinkError('EINVAL', `${dst} is no network`)
+  if (prefixLength === undefined) throw new LinkError('EINVAL', `${dst} is not a valid network`)
   const payload = new PayloadWriter().u8(families[ipv4 === undefined ? 6 : 4])
   payload.u8(prefixLength).u8(0).u8(0).u8(tableMain).u8(protocol).u8(scope)
   payload.u8(protocol === 0 ? 0 : routeUnicast).u32(0)
@@ -73,7 +70,7 @@ function bytesOf(text: string): Uint8Array {
   const [ipv4, ipv6] = [parseIp(text), text.includes(':') ? parseIpv6(text) : undefined]
   if (ipv4 !== undefined) return ipBytes(ipv4)
   if (ipv6 !== undefined) return ip6Bytes(ipv6)
-  throw new LinkError('EINVAL', `${text} is no address`)
+  throw new LinkError('EINVAL', `${text} is not a valid address`)
 }
 
 function ipBytes(address: number): Uint8Array {

@@ -1,9 +1,8 @@
 /**
- * Interfaces of the host's own that the datapath borrows: what is changed for its time in the
- * datapath is noted in the interface's alias, where it outlives the agent and goes with the
- * interface, and is put back when the interface is given back.
+ * Saves and restores the settings of host interfaces that the datapath borrows. The original settings are
+ * stored in the interface's alias, where they outlive the agent and move with the interface.
  *
- *   midonet:{"up":false,"ipv6":true,…}      the interface's own alias is kept inside
+ *   midonet:{"up":false,"ipv6":true,…}      the original alias is one of the fields
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { parseCidr6 } from '../../packet/address6.ts'
@@ -23,10 +22,10 @@ import { routeProtocol } from './rtnetlink.ts'
 import { settingFile } from './sysctl.ts'
 import { ensureClsact, removeClsact, removeFilter } from './tc.ts'
 
-/** Linux keeps that many bytes of an alias: IFALIASZ less the end of string. */
+/** The maximum length of an alias: IFALIASZ without the terminator. */
 const aliasMax = 255
 const mark = 'midonet:'
-/** Interfaces that the agent makes for its own use, and removes itself. */
+/** Matches the interfaces that the agent creates and removes itself. */
 const ownName = /^(m[npub][0-9a-f]{11}|mt-(vxlan|gre|geneve)\d{0,5})$/
 
 const message = { newLink: 16, getLink: 18, newAddress: 20, getAddress: 22 } as const
@@ -38,24 +37,24 @@ const ifaPermanent = 0x80 // IFA_F_PERMANENT
 const noDad = 0x02 // IFA_F_NODAD
 const scopeLink = 253 // RT_SCOPE_LINK
 
-interface Before {
+interface SavedSettings {
   readonly up: boolean
   readonly promiscuous: boolean
   readonly ipv6: boolean
-  /** Whether there was none of the queueing discipline that runs programs. */
+  /** Whether the interface had no `clsact` qdisc. */
   readonly qdisc: boolean
   readonly addresses6: readonly string[]
   readonly alias: string
 }
 
-/** Whether the agent has made the interface of that name. */
+/** Returns whether the agent created the interface with this name. */
 export function isOwn(name: string): boolean {
   return ownName.test(name)
 }
 
 /**
- * Notes how an interface is, and makes it take in frames for whomever. `runsPrograms` says that the
- * datapath needs `clsact` on it. What was noted before stays. @throws NetlinkError
+ * Saves an interface's settings and puts it in promiscuous mode. `runsPrograms` is whether the datapath needs
+ * `clsact` on it. Settings that were saved earlier are preserved. @throws NetlinkError
  */
 export function borrow(
   socket: NetlinkSocket,
@@ -66,7 +65,7 @@ export function borrow(
   if (isOwn(name)) return
   const state = readLink(socket, index)
   if (state === undefined || state.alias.startsWith(mark)) return
-  const before: Before = {
+  const before: SavedSettings = {
     up: (state.flags & flags.up) !== 0,
     promiscuous: (state.flags & flags.promiscuous) !== 0,
     ipv6: readSetting(name) === '0',
@@ -75,42 +74,42 @@ export function borrow(
     alias: state.alias,
   }
   const text = mark + JSON.stringify(before)
-  // Too much to be noted whole: addresses are left out before anything else.
+  // If the settings do not fit the alias, the addresses and the original alias are omitted.
   const short = mark + JSON.stringify({ ...before, addresses6: [], alias: '' })
   change(socket, index, 0, 0, Buffer.byteLength(text) <= aliasMax ? text : short)
   change(socket, index, flags.promiscuous, flags.promiscuous, undefined)
 }
 
-/** Puts back what was changed. An interface that is gone, or was never borrowed, is no error. */
-export function giveBack(socket: NetlinkSocket, index: number): void {
+/** Restores an interface. It is not an error if the interface is gone or was never borrowed. */
+export function restore(socket: NetlinkSocket, index: number): void {
   try {
     const state = readLink(socket, index)
-    const before = state && readNote(state.alias)
+    const before = state && readSavedSettings(state.alias)
     if (state === undefined || before === undefined) return
     if (before.qdisc) removeClsact(socket, index)
     const set = (before.up ? flags.up : 0) | (before.promiscuous ? flags.promiscuous : 0)
     change(socket, index, set, flags.up | flags.promiscuous, before.alias)
-    // Last: an interface that goes down loses them.
+    // The addresses come last, because an interface loses them when it goes down.
     if (!before.ipv6) return
     writeSetting(state.name, '0')
     for (const cidr of before.addresses6) addAddress6(socket, index, cidr)
   } catch (error) {
-    // It can go at any time.
+    // The interface can disappear at any time.
     if (!(error instanceof NetlinkError)) throw error
   }
 }
 
-/** Gives back all that is borrowed in the thread's network namespace; says which. */
+/** Restores all borrowed interfaces in the thread's network namespace, and returns their names. */
 export function giveAllBack(): readonly string[] {
   const socket = new NetlinkSocket(routeProtocol)
   try {
     const borrowed = socket
       .dump('list links', message.getLink, header(0, 0, 0).finish())
       .map(decodeLinkState)
-      .filter(({ alias }) => readNote(alias) !== undefined)
+      .filter(({ alias }) => readSavedSettings(alias) !== undefined)
     for (const { index } of borrowed) {
       removeFilter(socket, index, 'ingress')
-      giveBack(socket, index)
+      restore(socket, index)
     }
     return borrowed.map(({ name }) => name)
   } finally {
@@ -118,8 +117,8 @@ export function giveAllBack(): readonly string[] {
   }
 }
 
-/** The note of an alias, if it is one; its fields are checked, since anybody can write there. */
-export function readNote(alias: string): Before | undefined {
+/** Parses the settings in an alias. All fields are validated, because other programs can write the alias. */
+export function readSavedSettings(alias: string): SavedSettings | undefined {
   if (!alias.startsWith(mark)) return undefined
   let value: Readonly<Record<string, unknown>>
   try {
@@ -161,12 +160,12 @@ function change(
   alias: string | undefined,
 ): void {
   const payload = header(index, set, mask)
-  // Without a byte of text the kernel removes the alias.
+  // An empty attribute removes the alias.
   if (alias !== undefined) payload.attribute(ifla.alias, Buffer.from(alias))
   socket.change(`change link ${index}`, message.newLink, 0, payload.finish())
 }
 
-/** Static addresses but the link's own. */
+/** Returns the static IPv6 addresses, except link-local ones. */
 function addresses6(socket: NetlinkSocket, index: number): readonly string[] {
   const payload = new PayloadWriter().u8(inet6).u8(0).u8(0).u8(0).u32(0).finish()
   const replies = socket.dump('list addresses', message.getAddress, payload)
@@ -181,7 +180,7 @@ function addresses6(socket: NetlinkSocket, index: number): readonly string[] {
 function addAddress6(socket: NetlinkSocket, index: number, text: string): void {
   const cidr = parseCidr6(text)
   if (cidr === undefined) return
-  // It was there before: no wait for duplicate address detection.
+  // The interface had this address before, so duplicate address detection is skipped.
   const payload = new PayloadWriter().u8(inet6).u8(cidr.prefixLength).u8(noDad).u8(0).u32(index)
   payload.attribute(ifaAddress, ip6Bytes(cidr.address))
   try {
@@ -208,6 +207,6 @@ function writeSetting(name: string, value: string): void {
   try {
     writeFileSync(settingFile(`net/ipv6/conf/${name}/disable_ipv6`), value)
   } catch {
-    // A kernel without IPv6, or a read-only /proc: then it was not changed either.
+    // Without IPv6, or with a read-only /proc, the setting was never changed.
   }
 }

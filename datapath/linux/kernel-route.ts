@@ -1,4 +1,4 @@
-/** Routes as rtnetlink tells them: struct rtmsg and its attributes, of linux/rtnetlink.h. */
+/** The decoder of rtnetlink route messages: struct rtmsg and its attributes (linux/rtnetlink.h). */
 import { formatIp } from '../../packet/address.ts'
 import { readU32 } from '../../packet/bytes.ts'
 import type { KernelRoute } from '../link.ts'
@@ -13,7 +13,7 @@ const rta = { dst: 1, outInterface: 4, gateway: 5, source: 7, multipath: 9, tabl
 // RTNH_F_DEAD, RTNH_F_LINKDOWN
 const hopDown = 0x01 | 0x10
 
-/** A unicast route of the main table; undefined when the message is another's, or cut. */
+/** Decodes a unicast route of the main table. Returns undefined for other routes and truncated messages. */
 export function decodeKernelRoute(
   payload: Uint8Array,
   family: keyof typeof families = 4,

@@ -1,13 +1,13 @@
 /**
- * Network namespaces, by their files (such as below /run/netns). What is opened in one stays in it
- * for its life; the thread is back where it was before anything else runs.
+ * Running code in another network namespace, such as one under /run/netns. A socket stays in the namespace in
+ * which it was opened. The thread returns to its namespace before anything else runs.
  */
 import { check, close, open, setNamespace, unshare } from './syscall.ts'
 
 const cloneNewNet = 0x4000_0000 // CLONE_NEWNET
 const readOnlyCloexec = 0x80000
 
-/** Runs `work`, which must not wait, in a network namespace. @throws SystemCallError */
+/** Runs `work`, which must be synchronous, in a network namespace. @throws SystemCallError */
 export function inNamespace<T>(path: string, work: () => T): T {
   const own = check('open own namespace', open('/proc/thread-self/ns/net', readOnlyCloexec))
   try {
@@ -20,7 +20,7 @@ export function inNamespace<T>(path: string, work: () => T): T {
     try {
       return work()
     } finally {
-      // Going on in the wrong namespace would be worse than to end.
+      // Failing is better than continuing in the wrong namespace.
       check('setns back', setNamespace(own, cloneNewNet))
     }
   } finally {
@@ -28,7 +28,7 @@ export function inNamespace<T>(path: string, work: () => T): T {
   }
 }
 
-/** The same in a new one, which lives as long as what `work` opens there. @throws SystemCallError */
+/** Runs `work` in a new namespace, which lives as long as the descriptors opened in it. @throws SystemCallError */
 export function inNewNamespace<T>(work: () => T): T {
   return inNamespace('/proc/thread-self/ns/net', () => {
     check('unshare', unshare(cloneNewNet))

@@ -1,6 +1,6 @@
 /**
- * Netlink: messages and attributes as bytes, and a socket that asks and waits for the answer.
- * Layouts are those of linux/netlink.h; numbers are in host order, which here is little-endian.
+ * Netlink messages and attributes, and a synchronous request socket. The layouts are those of
+ * linux/netlink.h. Numbers are in host order, which is assumed to be little-endian.
  *
  *   message     u32 length  u16 type  u16 flags  u32 sequence  u32 port  payload…  (aligned to 4)
  *   attribute   u16 length  u16 type  payload…                                     (aligned to 4)
@@ -20,12 +20,12 @@ import {
   write,
 } from './syscall.ts'
 
-/** The kernel refused a request. `code` is the errno's name, such as `EEXIST`. */
+/** The kernel rejected a request. `code` is the name of the errno, such as `EEXIST`. */
 export class NetlinkError extends Error {
   override readonly name = 'NetlinkError'
   readonly code: string
 
-  /** `reason` is what the kernel says beside the errno, if anything. */
+  /** `reason` is the kernel's extended error message, if any. */
   constructor(request: string, errno: number, reason: string | undefined) {
     const code = errnoName(errno)
     super(reason === undefined ? `${request}: ${code}` : `${request}: ${code}: ${reason}`)
@@ -33,6 +33,7 @@ export class NetlinkError extends Error {
   }
 }
 
+/** A netlink message. */
 export interface NetlinkMessage {
   readonly type: number
   readonly flags: number
@@ -40,7 +41,7 @@ export interface NetlinkMessage {
   readonly payload: Uint8Array
 }
 
-/** `type` is without the flag bits NLA_F_NESTED and NLA_F_NET_BYTEORDER. */
+/** A netlink attribute. `type` excludes the flag bits NLA_F_NESTED and NLA_F_NET_BYTEORDER. */
 export interface Attribute {
   readonly type: number
   readonly payload: Uint8Array
@@ -71,7 +72,7 @@ export class PayloadWriter {
   #size = 0
 
   u8(value: number): this {
-    // First, since growing replaces the view.
+    // Grow first, because growing replaces the view.
     const at = this.#grow(1)
     this.#view.setUint8(at, value)
     return this
@@ -106,12 +107,12 @@ export class PayloadWriter {
     return this.u16(8).u16(type).u32(value)
   }
 
-  /** A string with the zero at its end that the kernel expects. */
+  /** Writes a NUL-terminated string attribute. */
   attributeText(type: number, value: string): this {
     return this.attribute(type, Buffer.from(`${value}\0`))
   }
 
-  /** An attribute whose payload `fill` writes. */
+  /** Writes a nested attribute whose payload `fill` writes. */
   nest(type: number, fill: (writer: this) => void): this {
     const start = this.#size
     this.u16(0).u16(type | nestedBit)
@@ -120,7 +121,7 @@ export class PayloadWriter {
     return this.#align()
   }
 
-  /** What was written so far; valid until more is. */
+  /** Returns the bytes written so far. They are valid until the next write. */
   finish(): Uint8Array {
     return this.#bytes.subarray(0, this.#size)
   }
@@ -143,7 +144,7 @@ export class PayloadWriter {
   }
 }
 
-/** Writes one message to `out`; says its size with the padding. */
+/** Writes one message to `out` and returns its padded size. */
 export function encodeMessage(message: NetlinkMessage, out: Uint8Array): number {
   const { type, flags, sequence, payload } = message
   const view = new DataView(out.buffer, out.byteOffset, out.byteLength)
@@ -156,7 +157,7 @@ export function encodeMessage(message: NetlinkMessage, out: Uint8Array): number 
   return headerSize + payload.length
 }
 
-/** The messages of one datagram; what is cut off at the end is left out. Payloads are views. */
+/** Decodes the messages of a datagram and ignores a truncated last message. Payloads are views. */
 export function decodeMessages(bytes: Uint8Array): readonly NetlinkMessage[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const messages: NetlinkMessage[] = []
@@ -169,7 +170,7 @@ export function decodeMessages(bytes: Uint8Array): readonly NetlinkMessage[] {
   return messages
 }
 
-/** The message at a place, whose header says how long it is: no longer than what is there. */
+/** Decodes the message at an offset. Its length must have been checked. */
 function messageAt(bytes: Uint8Array, at: number): NetlinkMessage {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return {
@@ -180,7 +181,7 @@ function messageAt(bytes: Uint8Array, at: number): NetlinkMessage {
   }
 }
 
-/** All attributes, also those nobody knows; what is cut off at the end is left out. */
+/** Decodes all attributes, including unknown ones, and ignores a truncated last attribute. */
 export function decodeAttributes(bytes: Uint8Array): readonly Attribute[] {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const attributes: Attribute[] = []
@@ -194,7 +195,7 @@ export function decodeAttributes(bytes: Uint8Array): readonly Attribute[] {
   return attributes
 }
 
-/** The last attribute of a type, as the kernel reads them too. */
+/** Returns the payload of the last attribute of a type. The kernel also uses the last. */
 export function findAttribute(
   attributes: readonly Attribute[],
   type: number,
@@ -202,25 +203,26 @@ export function findAttribute(
   return attributes.findLast((attribute) => attribute.type === type)?.payload
 }
 
+/** Decodes a 32-bit attribute payload. */
 export function payloadU32(payload: Uint8Array | undefined): number | undefined {
   if (payload === undefined || payload.length < 4) return undefined
   return new DataView(payload.buffer, payload.byteOffset).getUint32(0, true)
 }
 
-/** A string without the zero at its end. */
+/** Decodes a NUL-terminated string. */
 export function payloadText(payload: Uint8Array | undefined): string | undefined {
   if (payload === undefined) return undefined
   const end = payload.indexOf(0)
   return Buffer.from(end < 0 ? payload : payload.subarray(0, end)).toString()
 }
 
-/** What an NLMSG_ERROR says: errno 0 is an acknowledgement. */
+/** Decodes an NLMSG_ERROR message. Errno 0 is an acknowledgment. */
 export function decodeAck(message: NetlinkMessage): {
   readonly errno: number
   readonly reason: string | undefined
 } {
   const { payload, flags } = message
-  if (payload.length < 4 + headerSize) return { errno: 5, reason: 'acknowledgement cut short' }
+  if (payload.length < 4 + headerSize) return { errno: 5, reason: 'truncated acknowledgment' }
   const view = new DataView(payload.buffer, payload.byteOffset, payload.byteLength)
   const errno = -view.getInt32(0, true)
   // linux/netlink.h: NLM_F_ACK_TLVS 0x200, and NLM_F_CAPPED 0x100 when the request is not echoed.
@@ -241,7 +243,7 @@ const extAck = 11
 const receiveSize = 1 << 17
 const sendSize = 1 << 16
 const timeoutSeconds = 10n
-/** Dumps that the kernel says it was disturbed in are asked for again, so many times. */
+/** The number of attempts at a dump that the kernel reports as interrupted. */
 const dumpAttemptsMax = 10
 
 /** A netlink socket for one request at a time, in the network namespace of the thread that opens it. */
@@ -259,18 +261,18 @@ export class NetlinkSocket {
     check('bind(AF_NETLINK)', bind(this.#fd, address))
     const timeout = new Uint8Array(new BigInt64Array([timeoutSeconds, 0n]).buffer)
     setSocketOptionBytes(this.#fd, solSocket, soReceiveTimeout, timeout)
-    // Older kernels know neither: then the errno alone has to do.
+    // Older kernels have neither option. Errors then have only an errno.
     setSocketOption(this.#fd, solNetlink, capAck, 1)
     setSocketOption(this.#fd, solNetlink, extAck, 1)
   }
 
-  /** Asks for a change; `name` names the request in an error. @throws NetlinkError */
+  /** Requests a change. `name` describes the request in errors. @throws NetlinkError */
   change(name: string, type: number, flags: number, payload: Uint8Array): void {
     this.#send(name, type, flags | flag.ack, payload)
     this.#receive(name, ignore)
   }
 
-  /** Asks for one object. @throws NetlinkError */
+  /** Requests one object. @throws NetlinkError */
   query(name: string, type: number, payload: Uint8Array): readonly NetlinkMessage[] {
     const replies: NetlinkMessage[] = []
     this.#send(name, type, flag.ack, payload)
@@ -278,14 +280,14 @@ export class NetlinkSocket {
     return replies
   }
 
-  /** Asks for all objects. @throws NetlinkError */
+  /** Requests all objects. @throws NetlinkError */
   dump(name: string, type: number, payload: Uint8Array): readonly NetlinkMessage[] {
     return this.dumpAs(name, type, payload, messageAt)
   }
 
   /**
-   * The same for very many: `read` makes what is wanted of the message at `at` of `bytes`, a copy
-   * that it may keep; nothing else is made of it. @throws NetlinkError
+   * Like `dump`, for large results. `read` converts the message at offset `at` of `bytes`, which is a copy
+   * that it may keep. No other objects are allocated per message. @throws NetlinkError
    */
   dumpAs<T>(
     name: string,
@@ -299,7 +301,7 @@ export class NetlinkSocket {
       this.#send(name, type, flag.dump, payload)
       if (this.#receive(name, (bytes, at) => replies.push(read(bytes, at)))) return replies
     }
-    // What a crowd of changes goes on disturbing is still worth more than nothing.
+    // A dump that constant changes keep interrupting is still better than none.
     return replies
   }
 
@@ -315,14 +317,14 @@ export class NetlinkSocket {
     if (written < 0) throw new NetlinkError(name, -written, undefined)
   }
 
-  /** Hands on the replies, copied, until the end; false when the kernel says they do not fit together. */
+  /** Passes copies of the responses to `handle`. Returns false if the kernel reports an inconsistent dump. */
   #receive(name: string, handle: (bytes: Uint8Array, at: number) => void): boolean {
     let whole = true
     const address = this.#arena.address + sendSize
     for (;;) {
       const size = receiveInto(this.#fd, address, receiveSize, 0)
       if (size === eInterrupted) continue
-      if (size < 0) throw new NetlinkError(name, -size, 'no answer from the kernel')
+      if (size < 0) throw new NetlinkError(name, -size, 'no response from the kernel')
       const bytes = this.#arena.bytes.slice(sendSize, sendSize + size)
       const view = new DataView(bytes.buffer)
       for (let at = 0, length = 0; at + headerSize <= size; at += (length + 3) & ~3) {
@@ -357,7 +359,7 @@ function ignore(): void {}
 
 let shared: Arena | undefined
 
-/** One for all sockets of a thread: each request is over before the next begins. */
+/** Returns the buffer that all sockets of a thread share. Requests never overlap. */
 function sharedArena(): Arena {
   shared ??= arena(sendSize + receiveSize)
   return shared

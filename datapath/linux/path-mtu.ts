@@ -1,4 +1,4 @@
-/** What the path to an address carries, as the kernel knows it from its routes. */
+/** The path MTU according to the kernel's routes. */
 import { ip6Bytes } from './ip6-bytes.ts'
 import {
   decodeAttributes,
@@ -20,8 +20,8 @@ const inet6Conf = 2
 const confMtu = 2
 
 /**
- * The path MTU to an IPv6 address: what a router on the way has said (RFC 8201), else the MTU of the
- * link that packets leave by; 0 when there is no route. The socket is one of `routeProtocol`.
+ * Returns the path MTU to an IPv6 address: the discovered value (RFC 8201), or else the MTU of the egress
+ * link. Returns 0 if there is no route. The socket must use `routeProtocol`.
  */
 export function pathMtu6(socket: NetlinkSocket, address: bigint): number {
   const header = new PayloadWriter().u8(inet6).u8(128).u8(0).u8(0).u32(0).u32(0)
@@ -40,7 +40,7 @@ export function pathMtu6(socket: NetlinkSocket, address: bigint): number {
   }
 }
 
-/** What IPv6 sends by a link: the device's MTU, or less when a router advertises that (RFC 4861). */
+/** Returns a link's IPv6 MTU, which a router advertisement can lower below the device's MTU (RFC 4861). */
 function linkMtu(socket: NetlinkSocket, index: number): number {
   // struct ifinfomsg: the interface's index after four bytes.
   const request = new PayloadWriter().u32(0).u32(index).u32(0).u32(0).finish()

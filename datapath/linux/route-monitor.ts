@@ -1,6 +1,6 @@
 /**
- * The routes of a namespace as they come and go: rtnetlink's notifications, which the kernel loses
- * when nobody reads them in time; then, and every so often, all routes are read anew.
+ * A monitor of the routes of a namespace, based on rtnetlink notifications. The kernel drops notifications
+ * that are not read in time. All routes are read again when that happens, and periodically.
  */
 
 import type { KernelRoute, RouteMonitor } from '../link.ts'
@@ -31,11 +31,12 @@ const groupIpv4Route = 0x40 // RTMGRP_IPV4_ROUTE
 const solSocket = 1
 const forceReceiveBuffer = 33 // SO_RCVBUFFORCE
 
+/** The buffer sizes of the monitor. */
 export const limits = {
-  /** Bytes of notifications that wait: some ten thousand. */
+  /** The receive buffer size, enough for tens of thousands of notifications. */
   waitingSize: 16 * 1024 * 1024,
   receiveSize: 1 << 16,
-  /** Datagrams taken in one look. */
+  /** The number of datagrams read in one poll. */
   datagrams: 4_096,
 } as const
 
@@ -76,7 +77,7 @@ class Monitor implements RouteMonitor {
         this.readAll()
         return true
       }
-      // Nothing waits.
+      // No notification is pending.
       if (size < 0) return changed
       for (const { type, payload } of decodeMessages(bytes.slice(0, size))) {
         if (type !== newRoute && type !== delRoute) continue

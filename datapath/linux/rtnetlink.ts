@@ -1,6 +1,6 @@
 /**
- * Interfaces, addresses and routes of the network namespace of the thread, through rtnetlink.
- * Numbers without another source are of linux/rtnetlink.h and linux/if_link.h.
+ * The interfaces, addresses and routes of the thread's network namespace, through rtnetlink. Constants are
+ * from linux/rtnetlink.h and linux/if_link.h unless noted.
  */
 import { writeFileSync } from 'node:fs'
 import { formatCidr, formatMac, parseCidr, parseMac } from '../../packet/address.ts'
@@ -58,7 +58,7 @@ const inet = 2
 const inet6 = 10
 const flagNoDad = 0x02 // IFA_F_NODAD
 
-/** Links of the thread's network namespace. @throws SystemCallError */
+/** Opens the links of the thread's network namespace. @throws SystemCallError */
 export function openLinks(): Links & { close(): void } {
   return new RouteLinks()
 }
@@ -220,7 +220,7 @@ class RouteLinks implements Links {
     this.#guard(() => this.#socket.change(name, type, flags, payload), harmless)
   }
 
-  /** Runs a request; a refusal becomes a LinkError, or nothing when it is a harmless one. */
+  /** Runs a request. Converts a netlink error to a LinkError, or ignores it if it is listed as harmless. */
   #guard<T>(run: () => T): T
   #guard<T>(run: () => T, harmless: readonly string[]): T | undefined
   #guard<T>(run: () => T, harmless: readonly string[] = []): T | undefined {
@@ -234,28 +234,28 @@ class RouteLinks implements Links {
   }
 }
 
-/** Stops the kernel from speaking IPv6 of its own accord on an interface that is only forwarded. */
-export function silenceIpv6(name: string): void {
+/** Disables IPv6 on an interface that only forwards, so that the kernel sends no packets of its own there. */
+export function disableIpv6(name: string): void {
   try {
     writeFileSync(settingFile(`net/ipv6/conf/${name}/disable_ipv6`), '1')
   } catch {
-    // No IPv6 in this kernel, or a read-only /proc: then there is less, or noise, but no harm.
+    // The kernel has no IPv6 or /proc is read-only. At worst the interface sends harmless IPv6 packets.
   }
 }
 
-/** What the kernel counts at an interface: rtnl_link_stats64's tx_dropped. */
+/** Returns tx_dropped from the rtnl_link_stats64 of a link message. */
 export function decodeTransmitDrops({ payload }: NetlinkMessage): number {
   const stats = findAttribute(decodeAttributes(payload.subarray(16)), ifla.stats64)
   if (stats === undefined || stats.length < 64) return 0
   return Number(new DataView(stats.buffer, stats.byteOffset).getBigUint64(56, true))
 }
 
-/** All links of the namespace that the socket was opened in. @throws NetlinkError */
+/** Returns all links of the socket's namespace. @throws NetlinkError */
 export function listLinks(socket: NetlinkSocket): readonly Link[] {
   return socket.dump('list links', message.getLink, linkHeader(0)).map(decodeLink)
 }
 
-/** One request for what `decodeTransmitDrops` reads. */
+/** Returns the raw link message, for `decodeTransmitDrops`. */
 export function queryLink(socket: NetlinkSocket, index: number): NetlinkMessage | undefined {
   return socket.query('read link', message.getLink, linkHeader(index))[0]
 }
@@ -272,13 +272,13 @@ export function raiseLink(
   socket.change(`set link ${index} up`, message.newLink, 0, payload.finish())
 }
 
-/** Undefined when there is no such link. @throws NetlinkError */
+/** Returns a link, or undefined if it does not exist. @throws NetlinkError */
 export function readLink(socket: NetlinkSocket, index: number): Link | undefined {
   const reply = queryLink(socket, index)
   return reply && decodeLink(reply)
 }
 
-/** The MAC address of a veth's other end, wherever that is; undefined when it cannot be told. */
+/** Returns the MAC address of a veth's peer in any namespace, or undefined if it cannot be read. */
 export function readPeerMac(socket: NetlinkSocket, index: number): number | undefined {
   const [link] = socket.query('read link', message.getLink, linkHeader(index))
   if (link === undefined || decodeLink(link).kind !== 'veth') return undefined
@@ -296,7 +296,7 @@ export function linkHeader(index: number, flags = 0, change = 0): Uint8Array {
   return new PayloadWriter().u8(0).u8(0).u16(0).u32(index).u32(flags).u32(change).finish()
 }
 
-/** Attributes of one end of a veth pair to be made; without `mac` the kernel chooses. */
+/** Writes the attributes of one end of a new veth pair. Without `mac`, the kernel chooses an address. */
 export function describeEnd(
   writer: PayloadWriter,
   name: string,
@@ -306,7 +306,7 @@ export function describeEnd(
   writer.attributeText(ifla.name, name).attributeU32(ifla.mtu, mtu)
   if (mac === undefined) return writer
   const bytes = new Uint8Array(6)
-  writeU48(bytes, 0, demand(parseMac(mac), `${mac} is no MAC address`))
+  writeU48(bytes, 0, demand(parseMac(mac), `${mac} is not a valid MAC address`))
   return writer.attribute(ifla.address, bytes)
 }
 
@@ -334,10 +334,11 @@ function decodeLink({ payload }: NetlinkMessage): Link {
 /** struct ifaddrmsg, of either family. */
 function addressPayload(index: number, cidr: string): Uint8Array {
   const ipv6 = parseCidr6(cidr)
-  const ipv4 = ipv6 ?? demand(parseCidr(cidr), `${cidr} is no address with prefix`)
+  const ipv4 =
+    ipv6 ?? demand(parseCidr(cidr), `${cidr} is not a valid address with a prefix length`)
   const bytes = ipv6 === undefined ? ipBytes(Number(ipv4.address)) : ip6Bytes(ipv6.address)
   const payload = new PayloadWriter().u8(ipv6 === undefined ? inet : inet6).u8(ipv4.prefixLength)
-  // Nobody else can have it: no wait for duplicate address detection.
+  // The address is unique, so duplicate address detection is skipped.
   const flags = ipv6 === undefined ? 0 : flagNoDad
   payload.u8(flags).u8(0).u32(index)
   return payload.attribute(ifa.local, bytes).attribute(ifa.address, bytes).finish()

@@ -1,11 +1,10 @@
 /**
- * The door to the kernel: the system calls that Node lacks, through the C library. Nothing else
- * imports koffi. Calls return what the kernel returns, or an errno below zero; `check` makes that
- * an exception where it is one.
+ * The system calls that Node lacks, called through the C library. No other module imports koffi. A call
+ * returns the kernel's result or a negative errno. `check` converts the latter to an exception.
  *
- * Memory that the kernel reads or writes is an `Arena`: pages outside the garbage collector's
- * reach, seen through typed views. Arenas live as long as the process (a view into unmapped pages
- * would crash it), so they are made once and kept, never per message.
+ * Memory that the kernel reads or writes is an `Arena`: pages that the garbage collector does not manage,
+ * accessed through typed views. Arenas are never unmapped, because a view of unmapped pages would crash the
+ * process. Allocate them once, never per message.
  */
 import { getSystemErrorName } from 'node:util'
 import koffi from 'koffi'
@@ -35,8 +34,8 @@ export interface Arena {
 
 const libc = koffi.load(null)
 
-// Functions of errno's range answer -1 and leave the reason in errno; addresses are numbers, since
-// a process's own stay below 2^47.
+// These functions return -1 and set errno on failure. Addresses fit a number, because user-space addresses
+// are below 2^47.
 type Call = (...values: readonly (number | string | Uint8Array)[]) => number
 const cSocket: Call = libc.func('int socket(int, int, int)')
 const cBind: Call = libc.func('int bind(int, const uint8_t *, unsigned int)')
@@ -64,21 +63,23 @@ const cEpollControl: Call = libc.func('int epoll_ctl(int, int, int, uintptr_t)')
 const cEpollWait: Call = libc.func('int epoll_wait(int, uintptr_t, int, int)')
 const cSyscall: Call = libc.func('long syscall(long, long, uintptr_t, long)')
 
-/** Of the negative results below, the ones that callers ask for. */
+/** -EAGAIN, as the calls below return it. */
 export const eAgain = -11
+/** -EINTR. */
 export const eInterrupted = -4
+/** -ENOBUFS. */
 export const eNoBuffers = -105
 
-/** The name of an errno, such as `ENOSPC`. */
+/** Returns the name of an errno, such as `ENOSPC`. */
 export function errnoName(errno: number): string {
-  // Node has the C library's other name for it; the kernel's sources, and we, have this one.
+  // Node calls it ENOTSUP. This project uses the kernel's name.
   if (errno === 95) return 'EOPNOTSUPP'
-  // Known inside the kernel only, but bpf(2) and netlink let it out: linux/errno.h.
+  // This errno is internal to the kernel (linux/errno.h), but bpf(2) and netlink leak it.
   if (errno === 524) return 'ENOTSUPP'
   return getSystemErrorName(-errno)
 }
 
-/** The result of a call, or an exception that names the call. @throws SystemCallError */
+/** Returns the result of a call, or throws an error that names the call. @throws SystemCallError */
 export function check(call: string, result: number): number {
   if (result < 0) throw new SystemCallError(call, -result)
   return result
@@ -88,20 +89,24 @@ function settle(result: number): number {
   return result === -1 ? -koffi.errno() : result
 }
 
+/** socket(2). */
 export function socket(domain: number, type: number, protocol: number): number {
   return settle(cSocket(domain, type, protocol))
 }
 
+/** bind(2). */
 export function bind(fd: number, address: Uint8Array): number {
   return settle(cBind(fd, address, address.length))
 }
 
+/** setsockopt(2) with an integer value. */
 export function setSocketOption(fd: number, level: number, option: number, value: number): number {
   const bytes = new Uint8Array(4)
   new DataView(bytes.buffer).setInt32(0, value, true)
   return setSocketOptionBytes(fd, level, option, bytes)
 }
 
+/** setsockopt(2) with a binary value. */
 export function setSocketOptionBytes(
   fd: number,
   level: number,
@@ -111,60 +116,67 @@ export function setSocketOptionBytes(
   return settle(cSetsockopt(fd, level, option, value, value.length))
 }
 
+/** recv(2) into native memory. */
 export function receiveInto(fd: number, address: number, size: number, flags: number): number {
   return settle(cRecv(fd, address, size, flags))
 }
 
-/** `address` points to `count` of struct mmsghdr; says how many were filled. */
+/** recvmmsg(2). `address` points to `count` struct mmsghdr. Returns the number received. */
 export function receiveMany(fd: number, address: number, count: number, flags: number): number {
   return settle(cRecvmmsg(fd, address, count, flags, 0))
 }
 
-/** `address` points to `count` of struct mmsghdr; says how many were sent. */
+/** sendmmsg(2). `address` points to `count` struct mmsghdr. Returns the number sent. */
 export function sendMany(fd: number, address: number, count: number, flags: number): number {
   return settle(cSendmmsg(fd, address, count, flags))
 }
 
+/** read(2). */
 export function read(fd: number, address: number, size: number): number {
   return settle(cRead(fd, address, size))
 }
 
+/** write(2). */
 export function write(fd: number, address: number, size: number): number {
   return settle(cWrite(fd, address, size))
 }
 
-/** `address` points to `count` of struct iovec. */
+/** writev(2). `address` points to `count` struct iovec. */
 export function writeVector(fd: number, address: number, count: number): number {
   return settle(cWritev(fd, address, count))
 }
 
-/** `address` points to `count` of struct pollfd; a negative timeout waits for ever. */
+/** poll(2). `address` points to `count` struct pollfd. A negative timeout waits forever. */
 export function poll(address: number, count: number, timeoutMs: number): number {
   return settle(cPoll(address, count, timeoutMs))
 }
 
+/** epoll_create1(2). */
 export function epollCreate(flags: number): number {
   return settle(cEpollCreate(flags))
 }
 
-/** `address` points to a struct epoll_event. */
+/** epoll_ctl(2). `address` points to a struct epoll_event. */
 export function epollControl(fd: number, command: number, other: number, address: number): number {
   return settle(cEpollControl(fd, command, other, address))
 }
 
-/** `address` points to room for `count` of struct epoll_event. */
+/** epoll_wait(2). `address` points to space for `count` struct epoll_event. */
 export function epollWait(fd: number, address: number, count: number, timeoutMs: number): number {
   return settle(cEpollWait(fd, address, count, timeoutMs))
 }
 
+/** open(2). */
 export function open(path: string, flags: number): number {
   return settle(cOpen(path, flags))
 }
 
+/** close(2). */
 export function close(fd: number): number {
   return settle(cClose(fd))
 }
 
+/** ioctl(2). */
 export function ioctl(fd: number, request: number, argument: number): number {
   return settle(cIoctl(fd, request, argument))
 }
@@ -174,28 +186,29 @@ export function fileControl(fd: number, command: number, argument: number): numb
   return settle(cFcntl(fd, command, argument))
 }
 
+/** eventfd(2) with an initial value of 0. */
 export function eventfd(flags: number): number {
   return settle(cEventfd(0, flags))
 }
 
-/** Moves the calling thread, and no other, to the namespace. */
+/** setns(2). It affects only the calling thread. */
 export function setNamespace(fd: number, type: number): number {
   return settle(cSetns(fd, type))
 }
 
-/** Moves the calling thread, and no other, to fresh namespaces. */
+/** unshare(2). It affects only the calling thread. */
 export function unshare(flags: number): number {
   return settle(cUnshare(flags))
 }
 
-/** Both limits at once; `Infinity` is no limit. */
+/** Sets the soft and the hard resource limit. `Infinity` means unlimited. */
 export function setLimit(resource: number, value: number): number {
   const pair = new BigUint64Array(2)
   pair.fill(Number.isFinite(value) ? BigInt(value) : 0xffff_ffff_ffff_ffffn)
   return settle(cSetrlimit(resource, new Uint8Array(pair.buffer)))
 }
 
-/** An interface's index in the thread's network namespace, or an errno below zero. */
+/** Returns an interface's index in the thread's network namespace, or a negative errno. */
 export function interfaceIndex(name: string): number {
   const index = cNametoindex(name)
   return index === 0 ? -koffi.errno() : index
@@ -203,7 +216,7 @@ export function interfaceIndex(name: string): number {
 
 let nameArena: Arena | undefined
 
-/** The name of the interface with this index; undefined when there is none. */
+/** Returns the name of the interface with this index, or undefined if it does not exist. */
 export function interfaceName(index: number): string | undefined {
   nameArena ??= arena(4096)
   if (cIndextoname(index, nameArena.address) === 0) return undefined
@@ -212,7 +225,7 @@ export function interfaceName(index: number): string | undefined {
 
 const bpfNumber = process.arch === 'arm64' ? 280 : 321
 
-/** bpf(2): `address` points to a union bpf_attr of which `size` bytes count. */
+/** bpf(2). `address` points to `size` bytes of a union bpf_attr. */
 export function bpf(command: number, address: number, size: number): number {
   return settle(cSyscall(bpfNumber, command, address, size))
 }
@@ -222,12 +235,12 @@ const protReadWrite = 0x3
 const mapShared = 0x01
 const mapPrivateAnonymous = 0x22
 
-/** Fresh zeroed memory. @throws SystemCallError */
+/** Allocates zeroed native memory. @throws SystemCallError */
 export function arena(size: number): Arena {
   return map(size, mapPrivateAnonymous, -1)
 }
 
-/** Memory shared with a file's, or a BPF map's. @throws SystemCallError */
+/** Maps a file or an eBPF map into shared memory. @throws SystemCallError */
 export function mapShare(fd: number, size: number): Arena {
   return map(size, mapShared, fd)
 }

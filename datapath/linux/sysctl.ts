@@ -1,12 +1,12 @@
 /**
- * Where the kernel's settings are. A managed plugin's own /proc/sys is read-only; what of it belongs
- * to the network is mounted beside (plugin.json), and is that of this process's network either way.
+ * The location of the sysctl files. In a managed plugin /proc/sys is read-only, so plugin.json mounts its
+ * network part elsewhere. Both locations show the settings of this process's network namespace.
  */
 import { existsSync } from 'node:fs'
 
 const folder = existsSync('/host/proc/sys/net') ? '/host/proc/sys' : '/proc/sys'
 
-/** The file of a setting such as `net/ipv4/ip_forward`. */
+/** Returns the file of a setting such as `net/ipv4/ip_forward`. */
 export function settingFile(path: string): string {
   return `${folder}/${path}`
 }

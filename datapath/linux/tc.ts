@@ -1,6 +1,6 @@
 /**
- * The kernel's traffic control, as far as it runs our programs: the `clsact` queueing discipline
- * and `bpf` filters in direct-action mode. Numbers are of linux/pkt_sched.h and linux/pkt_cls.h.
+ * The parts of traffic control that run eBPF programs: the `clsact` qdisc and `bpf` filters in direct-action
+ * mode. Constants are from linux/pkt_sched.h and linux/pkt_cls.h.
  */
 import {
   decodeAttributes,
@@ -13,6 +13,7 @@ import {
   payloadU32,
 } from './netlink.ts'
 
+/** The tc hook of an interface. */
 export type Direction = 'ingress' | 'egress'
 
 /** A program that an interface runs. */
@@ -34,11 +35,11 @@ const parents = { ingress: 0xffff_fff2, egress: 0xffff_fff3 } // TC_H_MIN_INGRES
 const tca = { kind: 1, options: 2 }
 const bpf = { fd: 6, name: 7, flags: 8, id: 11 }
 const directAction = 1
-/** Our place among an interface's filters: priority, and ETH_P_ALL in network order. */
+/** The priority of MidoNet's filters, and ETH_P_ALL in network order. */
 const info = (0x4d4e << 16) | 0x0300
 const handle = 1
 
-/** Makes sure that an interface can run filters; says whether it had to. @throws NetlinkError */
+/** Adds a `clsact` qdisc if there is none, and returns whether it did. @throws NetlinkError */
 export function ensureClsact(socket: NetlinkSocket, index: number): boolean {
   const payload = tcHeader(index, clsactHandle, clsactParent, 0).attributeText(tca.kind, 'clsact')
   const flags = flag.create | flag.exclusive
@@ -51,7 +52,7 @@ export function ensureClsact(socket: NetlinkSocket, index: number): boolean {
   }
 }
 
-/** Takes that away again, with all filters. None, or no interface, is no error. */
+/** Removes the qdisc with all its filters. A missing qdisc or interface is not an error. */
 export function removeClsact(socket: NetlinkSocket, index: number): void {
   const payload = tcHeader(index, clsactHandle, clsactParent, 0).attributeText(tca.kind, 'clsact')
   try {
@@ -61,7 +62,7 @@ export function removeClsact(socket: NetlinkSocket, index: number): void {
   }
 }
 
-/** Makes an interface run a program; takes the place of the one before without a gap. */
+/** Attaches a program, atomically replacing the previous one. */
 export function setFilter(
   socket: NetlinkSocket,
   index: number,
@@ -82,7 +83,7 @@ export function setFilter(
   socket.change(`program on interface ${index}`, newFilter, flags, payload.finish())
 }
 
-/** Takes our filter away. No filter, or no interface, is no error. */
+/** Removes MidoNet's filter. A missing filter or interface is not an error. */
 export function removeFilter(socket: NetlinkSocket, index: number, direction: Direction): void {
   const payload = tcHeader(index, handle, parents[direction], info).attributeText(tca.kind, 'bpf')
   try {
@@ -93,7 +94,7 @@ export function removeFilter(socket: NetlinkSocket, index: number, direction: Di
   }
 }
 
-/** The filter at our place on an interface, if one is there. */
+/** Returns the filter at MidoNet's priority, if there is one. */
 export function findFilter(
   socket: NetlinkSocket,
   index: number,
@@ -113,8 +114,8 @@ export function findFilter(
 }
 
 /**
- * Whether an interface has filters besides ours of that name, or the `ingress` discipline, which stands where
- * `clsact` would. @throws NetlinkError
+ * Returns whether an interface has filters other than MidoNet's filter `name`, or has the `ingress` qdisc,
+ * which conflicts with `clsact`. @throws NetlinkError
  */
 export function hasOtherFilters(socket: NetlinkSocket, index: number, name: string): boolean {
   const hasOthers = (direction: Direction) =>
@@ -144,7 +145,7 @@ function listFilters(
   }
 }
 
-/** A field of struct tcmsg; undefined when the message is cut. */
+/** Reads a field of struct tcmsg. Returns undefined if the message is truncated. */
 function readWord(message: Uint8Array, offset: number): number | undefined {
   return message.length < 20 ? undefined : payloadU32(message.subarray(offset, offset + 4))
 }

@@ -1,7 +1,7 @@
 /**
- * Tunnel interfaces in external mode: the kernel sets up no tunnel of their own, each packet brings
- * its tunnel header along (action `setTunnel`), and what arrives is handed on with its header as
- * the key's `tunnelId` and `tunnelSrc`. One interface serves all peers.
+ * Tunnel interfaces in external (collect-metadata) mode. One interface serves all peers. The `setTunnel`
+ * action supplies the header of each outgoing packet, and the header of an incoming packet becomes the key's
+ * `tunnelId` and `tunnelSrc`.
  */
 import { tunnelPorts } from '../../packet/vxlan.ts'
 import { LinkError } from '../link.ts'
@@ -15,6 +15,7 @@ import {
   payloadText,
 } from './netlink.ts'
 
+/** The parameters of a tunnel interface. */
 export interface TunnelDevice {
   readonly kind: 'vxlan' | 'gre' | 'geneve'
   readonly name: string
@@ -22,7 +23,7 @@ export interface TunnelDevice {
   readonly port?: number
 }
 
-/** As large as the kernel allows: what fits is for the underlay to say, and for the overlay's MTU. */
+/** Close to the kernel's maximum, so that only the underlay and the overlay MTU limit the packet size. */
 const mtu = 65_000
 
 // linux/if_link.h: IFLA_VXLAN_…, IFLA_GENEVE_…; linux/if_tunnel.h: IFLA_GRE_…
@@ -35,10 +36,10 @@ const kinds = { vxlan: 'vxlan', gre: 'gretap', geneve: 'geneve' } as const
 const message = { newLink: 16, delLink: 17, getLink: 18 } as const
 const ifla = { name: 3, mtu: 4, info: 18 } as const
 const [infoKind, infoData] = [1, 2]
-/** struct ifinfomsg, empty: the name says which link is meant. */
+/** An empty struct ifinfomsg. The name attribute identifies the link. */
 const anyLink = new Uint8Array(16)
 
-/** Makes the interface, or takes the one there is if it is the same. @throws LinkError */
+/** Creates the interface, or reuses an identical existing one. @throws LinkError */
 export function ensureTunnelDevice(links: NetlinkSocket, device: TunnelDevice): void {
   const { kind, name } = device
   const named = (): PayloadWriter =>
@@ -59,7 +60,8 @@ export function ensureTunnelDevice(links: NetlinkSocket, device: TunnelDevice): 
     links.change(`create ${kind} interface ${name}`, message.newLink, flags, payload.finish())
   } catch (error) {
     if (!(error instanceof NetlinkError)) throw error
-    const hint = error.code === 'EOPNOTSUPP' ? ': this kernel has no such tunnels' : ''
+    const hint =
+      error.code === 'EOPNOTSUPP' ? ': this kernel does not support this tunnel type' : ''
     throw new LinkError(error.code, `${error.message}${hint}`, { cause: error })
   }
 }

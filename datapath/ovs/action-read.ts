@@ -1,4 +1,4 @@
-/** Actions out of the kernel's attributes, as `action.ts` writes them, and cookies. */
+/** The decoder of the action attributes and userspace cookies that action.ts writes. */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6 } from '../../packet/address6.ts'
 import { readU16, readU32 } from '../../packet/bytes.ts'
@@ -18,17 +18,17 @@ import {
 } from './protocol.ts'
 import { readIpv4Set, readIpv6Set } from './set-ip.ts'
 
-/** First words of a cookie: 'mid', and what follows it: a reason, */
+/** The first word of a cookie that holds a reason: 'mid' and a type byte. */
 export const cookieReason = 0x0164_696d
-/** or actions as text. */
+/** The first word of a cookie that holds actions as text. */
 export const cookieActions = 0x0264_696d
 
-/** What a cookie that came back with a packet says. */
+/** The contents of the cookie of an upcall. */
 export type Cookie =
   | { readonly kind: 'reason'; readonly reason: number }
   | { readonly kind: 'actions'; readonly actions: readonly Action[] }
 
-/** Undefined when the cookie is not ours. */
+/** Decodes a cookie. Returns undefined if MidoNet did not write it. */
 export function readCookie(bytes: Uint8Array): Cookie | undefined {
   const first = payloadU32(bytes)
   if (first === cookieReason) return { kind: 'reason', reason: payloadU32(bytes.subarray(4)) ?? 0 }
@@ -41,13 +41,13 @@ export function readCookie(bytes: Uint8Array): Cookie | undefined {
   }
 }
 
-/** The actions of a flow in the kernel, from `start` to `end`; undefined when some are not of our making. */
+/** Decodes the actions from `start` to `end`. Returns undefined if MidoNet did not write them. */
 export function readActions(
   bytes: Uint8Array,
   start = 0,
   end = bytes.length,
 ): readonly Action[] | undefined {
-  // Many thousand flows may be read at once, and nearly all only send packets out of one port.
+  // Thousands of flows may be read at once, and nearly all have a single output.
   if (end - start === 8 && hostU32(bytes, start) === oneOutput)
     return outputTo(hostU32(bytes, start + 4))
   if (hasNote(bytes, start, end)) return readNote(bytes.subarray(start, end))
@@ -60,7 +60,7 @@ export function readActions(
   return actions
 }
 
-/** Whether the actions from `start` to `end` begin with what `writeNote` writes. */
+/** Returns whether the actions start with the note that `writeNote` writes. */
 export function hasNote(bytes: Uint8Array, start: number, end: number): boolean {
   return end > start && ((hostU32(bytes, start) >>> 16) & 0x3fff) === actionAttr.sample
 }
@@ -71,10 +71,10 @@ function readNote(bytes: Uint8Array): readonly Action[] | undefined {
   return list && readActions(list)
 }
 
-/** The word that the attribute of an output starts with. */
+/** The header word of an output attribute. */
 const oneOutput = 8 | (actionAttr.output << 16)
 
-/** The list that was made last. */
+/** The single-output list that was decoded last, for reuse. */
 let lastOutput: readonly [{ readonly kind: 'output'; readonly port: number }] | undefined
 
 function outputTo(port: number): readonly Action[] {

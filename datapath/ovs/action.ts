@@ -1,8 +1,9 @@
 /**
- * Actions in the kernel's attributes. The module sets no ARP fields, and no headers it does not
- * know from the flow; a flow that needs such is made of one action that hands the packet over,
- * with the real actions in its cookie, and this process carries them out.
+ * The encoder of actions as Open vSwitch attributes. The module cannot set ARP fields, or headers that the
+ * flow does not match. Such a flow gets a single userspace action with the real actions in its cookie, and
+ * the agent runs them (the slow path).
  */
+
 import { type Action, innerActions } from '../../packet/action.ts'
 import {
   etherTypeArp,
@@ -12,7 +13,8 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { type FlowKey, fragLater, fragNone } from '../../packet/flow-key.ts'
+import { type FlowKey, fragLater, fragNone, word } from '../../packet/flow-key.ts'
+import { etherType, ipFrag, ipHeaderWord, ipProto, vlanTci } from '../../packet/key-fields.ts'
 import { formatActions } from '../../packet/text.ts'
 import { cookieActions, cookieReason } from './action-read.ts'
 import { writeCt, writeTrack } from './ct/action.ts'
@@ -32,16 +34,16 @@ import {
 import { type HeaderAction, writeIpv4Set, writeIpv6Set } from './set-ip.ts'
 import { writeTunnelSet } from './tunnel-key.ts'
 
-/** What actions ask of the flow they belong to. */
+/** The requirements that actions place on their flow. */
 export interface Plan {
   readonly needs: Need
-  /** Whether the kernel cannot do them and hands packets over instead. */
+  /** Whether the actions need the slow path. */
   readonly slow: boolean
 }
 
 const nothing: Plan = { needs: need.nothing, slow: false }
 
-/** Whether an action, and all in it, asks nothing of the flow. */
+/** Returns whether an action, including nested ones, has no requirements. */
 function isPlain(action: Action): boolean {
   switch (action.kind) {
     case 'output':
@@ -63,26 +65,26 @@ function isPlain(action: Action): boolean {
   }
 }
 
-/** Whether a packet is only sent: nearly always so, and asks nothing of anything. */
+/** Returns whether all actions are outputs. That is the common case, and has no requirements. */
 export function areOutputs(actions: readonly Action[]): boolean {
   for (let index = 0; index < actions.length; index++)
     if (actions[index]?.kind !== 'output') return false
   return true
 }
 
-/** With the actions in them. Tags that a copy or one branch gets count for all: that is careful. */
+/** Flattens nested actions. VLAN tags that a clone or a branch pushes then count for all, which is conservative. */
 function flatten(actions: readonly Action[]): readonly Action[] {
   return actions.flatMap((action) => [action, ...innerActions(action).flatMap(flatten)])
 }
 
-/** Looks at what actions do to packets of a key. */
+/** Works out the requirements of actions for the packets of a key. */
 export function planActions(given: readonly Action[], key: FlowKey): Plan {
   if (areOutputs(given) || given.every(isPlain)) return nothing
   const actions = flatten(given)
   const plan = planRewrites(actions, key)
   if (!actions.some(({ kind }) => kind === 'ct' || isTracking(kind))) return plan
-  // Why fragments are the agent's: ct/in-hand.ts.
-  const isFragment = (key[9] ?? 0) >>> 24 !== fragNone
+  // ct/packet-actions.ts explains why the agent handles fragments.
+  const isFragment = ipFrag(key) !== fragNone
   const slow = plan.slow || (isFragment && actions.some(({ kind }) => isTracking(kind)))
   return { needs: need.connection, slow }
 }
@@ -98,7 +100,7 @@ function planRewrites(actions: readonly Action[], key: FlowKey): Plan {
     if (tags.follow(action) || isPlain(action) || innerActions(action).length > 0) continue
     if (tags.count > 1 || action.kind === 'ct' || isTracking(action.kind)) continue
     if (tags.isHidden) return { needs: need.network, slow: true }
-    if (action.kind === 'setArp' && key[8] === etherTypeArp)
+    if (action.kind === 'setArp' && etherType(key) === etherTypeArp)
       return { needs: need.network, slow: true }
     const isPort = action.kind === 'setTpSrc' || action.kind === 'setTpDst'
     if (needs !== need.transport) needs = isPort ? need.transport : need.network
@@ -106,22 +108,25 @@ function planRewrites(actions: readonly Action[], key: FlowKey): Plan {
   return { needs, slow: false }
 }
 
-/** How many tags a packet has while actions are carried out. */
+/** Tracks the number of VLAN tags of a packet through an action list. */
 export class Tags {
   count: number
-  /** Whether the innermost tag known hides what is behind it. */
+  /** Whether the innermost known tag hides the headers behind it. */
   readonly isHidden: boolean
   readonly #key: FlowKey
 
   constructor(key: FlowKey) {
     this.#key = key
-    this.isHidden = key[8] === etherTypeVlan || key[8] === etherTypeServiceTag
-    this.count = ((key[7] ?? 0) & tagPresent ? 1 : 0) + (this.isHidden ? 1 : 0)
+    this.isHidden = etherType(key) === etherTypeVlan || etherType(key) === etherTypeServiceTag
+    this.count = (vlanTci(key) & tagPresent ? 1 : 0) + (this.isHidden ? 1 : 0)
   }
 
-  /** Whether the kernel finds a header of IP in the packet. */
+  /** Whether the kernel can parse the packet's IP header. */
   get showsIp(): boolean {
-    return this.count <= 1 && (this.#key[8] === etherTypeIpv4 || this.#key[8] === etherTypeIpv6)
+    return (
+      this.count <= 1 &&
+      (etherType(this.#key) === etherTypeIpv4 || etherType(this.#key) === etherTypeIpv6)
+    )
   }
 
   copy(): Tags {
@@ -130,7 +135,7 @@ export class Tags {
     return copy
   }
 
-  /** True when the action was about tags. */
+  /** Applies an action, and returns whether it was a VLAN action. */
   follow({ kind }: Action): boolean {
     if (kind === 'pushVlan') this.count++
     else if (kind === 'popVlan') this.count = Math.max(0, this.count - 1)
@@ -140,8 +145,8 @@ export class Tags {
 }
 
 /**
- * Writes actions for packets of a key; those that do nothing to such packets are left out. Those about
- * connections must have been lowered (ct/lowering.ts).
+ * Writes actions for the packets of a key, omitting those that have no effect on such packets. Connection
+ * tracking actions must have been lowered by ct/lowering.ts.
  */
 export function writeActions(
   out: Output,
@@ -153,7 +158,7 @@ export function writeActions(
   else writeList(out, actions, key, new Tags(key), upcallPid)
 }
 
-/** The same where `areOutputs`. */
+/** A faster `writeActions` for lists that satisfy `areOutputs`. */
 export function writeOutputs(out: Output, actions: readonly Action[]): void {
   for (let index = 0; index < actions.length; index++) {
     const action = actions[index]
@@ -176,7 +181,7 @@ function writeList(
     const action = actions[index]
     if (action === undefined) return
     if (action.kind === 'checkPacketLength') {
-      // The kernel does what is in it to a copy, unless it is the last: what follows goes into it.
+      // The kernel runs the branches on a copy unless this action is last, so later actions move into them.
       const then = actions.slice(index + 1)
       writeCheckLength(out, action, then, (list) =>
         writeList(out, list, key, tags.copy(), upcallPid),
@@ -189,7 +194,7 @@ function writeList(
       out.close(start)
       continue
     }
-    // The kernel would go on behind `recirculate` with a copy.
+    // The kernel would run actions after `recirculate` on a copy.
     if (action.kind === 'recirculate') out.attribute32(actionAttr.recirculate, action.id)
     if (action.kind === 'recirculate' || action.kind === 'checkReply') return
     tags.follow(action)
@@ -216,8 +221,8 @@ function writeAction(
       return
     }
     case 'popVlan':
-      // Of a tag of another type our actions know nothing.
-      if (key[8] !== etherTypeServiceTag || (key[7] ?? 0) !== 0)
+      // The VLAN actions do not apply to an 802.1ad tag.
+      if (etherType(key) !== etherTypeServiceTag || vlanTci(key) !== 0)
         out.close(out.open(actionAttr.popVlan))
       return
     case 'setEth':
@@ -273,12 +278,15 @@ function writeCheckLength(
   out.close(start)
 }
 
-/** A set of one field of IP, TCP or UDP: its value with the rest 0, then its mask. */
+/** Writes a masked set of one IP, TCP or UDP field: the value, then the mask. */
 function writeHeader(out: Output, action: HeaderAction, key: FlowKey): void {
-  const isIpv6 = key[8] === etherTypeIpv6
+  const isIpv6 = etherType(key) === etherTypeIpv6
   if (action.kind === 'setTpSrc' || action.kind === 'setTpDst') {
-    const protocol = (key[9] ?? 0) & 0xff
-    if ((protocol !== protoTcp && protocol !== protoUdp) || (key[9] ?? 0) >>> 24 === fragLater)
+    const protocol = ipProto(key)
+    if (
+      (protocol !== protoTcp && protocol !== protoUdp) ||
+      word(key, ipHeaderWord) >>> 24 === fragLater
+    )
       return
     const isSrc = action.kind === 'setTpSrc'
     const start = out.open(actionAttr.setMasked)
@@ -312,14 +320,14 @@ function writeTunnel(out: Output, action: Extract<Action, { kind: 'setTunnel' }>
   out.close(start)
 }
 
-/** Writes the one action that hands packets over to have `actions` done to them. */
+/** Writes the userspace action that sends packets to the slow path with `actions` as its cookie. */
 export function writeSlowActions(out: Output, actions: readonly Action[], upcallPid: number): void {
   writeUserspace(out, upcallPid, cookieActions, Buffer.from(formatActions(actions)))
 }
 
 /**
- * Writes an action that is never done, a sample of no packets, whose cookie tells the next agent what
- * the actions were before they were lowered.
+ * Writes a sample action with probability 0, which never runs. Its cookie records the actions before
+ * lowering, for the next agent.
  */
 export function writeNote(out: Output, actions: readonly Action[], upcallPid: number): void {
   const start = out.nest(actionAttr.sample)

@@ -1,8 +1,9 @@
 /**
- * The sockets between the kernel and the forwarding thread. Each vport has one for its upcalls, so
- * that a noisy one fills its own and no other; one more sends. Their netlink port ids follow from
- * the datapath's name and the vport's number: a flow that hands packets over finds the next agent
- * too, and a second agent at the same time is refused.
+ * The netlink sockets between the kernel and the forwarding thread. Each vport has an upcall socket, so a
+ * noisy vport overflows only that socket. One more socket sends requests.
+ *
+ * The netlink port ids are derived from the datapath name and the vport number. Userspace actions in existing
+ * flows therefore reach the next agent, and a second concurrent agent fails to bind.
  */
 import { DatapathError } from '../datapath.ts'
 import {
@@ -37,28 +38,29 @@ const capAck = 10
 const doNotWait = 0x40
 const eAddressInUse = -98
 
+/** Batch and buffer sizes of the sockets. */
 export const limits = {
   receiveBuffer: 4 << 20,
-  /** Upcalls taken in one call of a vport that is alone, and of one while others wait. */
+  /** Upcalls read per call from a vport, when it is the only ready vport and when others are waiting. */
   perVport: 32,
   perVportShared: 8,
   /** The largest message: a packet of 64 KiB with its key. */
   messageSizeMax: 68 * 1024,
-  /** Sockets looked at in one go. */
+  /** Ready sockets returned by one wait. */
   ready: 64,
-  /** Answers taken in one call, and the largest that is sought: what is left of longer ones is cut. */
-  answers: 64,
+  /** Responses read per call, and the buffer size for each. Longer responses are truncated. */
+  responses: 64,
   answerSizeMax: 256,
 } as const
 
 /**
- * The netlink port id of the datapath's own socket. That of a vport's has the vport's number in its
- * low 16 bits, which are 0 here.
+ * Returns the netlink port id of the datapath's socket. Its low 16 bits are 0. A vport's socket has the vport
+ * number there.
  */
 export function portIdOf(name: string): number {
   let hash = 0
   for (const byte of Buffer.from(name)) hash = (Math.imul(hash, 31) + byte) >>> 0
-  // Above every process id, which is what the kernel gives out.
+  // The id is above every process id, which the kernel uses for automatic port ids.
   return (0x4000 | (hash & 0x3fff)) << 16
 }
 
@@ -79,11 +81,11 @@ export function openUpcallSocket(portId: number): number {
   return fd
 }
 
-/** The socket that requests without an answer go by, many in one call. */
+/** The socket for batches of unacknowledged requests. */
 export class Sender {
   readonly #fd: number
   readonly #memory: Arena = arena(1 << 16)
-  readonly #slots = new MessageSlots(limits.answers, limits.answerSizeMax)
+  readonly #slots = new MessageSlots(limits.responses, limits.answerSizeMax)
 
   constructor() {
     this.#fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawCloexec, genericProtocol))
@@ -94,53 +96,53 @@ export class Sender {
     setSocketOption(this.#fd, solSocket, soReceiveBufferForce, limits.receiveBuffer)
   }
 
-  /** Readable when the kernel has refused something. */
+  /** Readable when the kernel has rejected a request. */
   get fd(): number {
     return this.#fd
   }
 
-  /** The kernel does all that is asked before this returns. @throws SystemCallError */
+  /** Sends requests. The kernel processes all of them before this returns. @throws SystemCallError */
   send(address: number, size: number): void {
     let written = write(this.#fd, address, size)
     while (written === eInterrupted) written = write(this.#fd, address, size)
     check('sending to the kernel', written)
   }
 
-  /** Hands on the datagrams that came back, each valid until the next. */
+  /** Passes each pending datagram to `handle`. It is valid until the next. */
   drain(handle: (bytes: Uint8Array) => void): void {
     for (;;) {
       const size = receiveInto(this.#fd, this.#memory.address, this.#memory.size, doNotWait)
       if (size === eAgain) return
       if (size === eInterrupted || size === eNoBuffers) continue
-      handle(this.#memory.bytes.subarray(0, check('hearing from the kernel', size)))
+      handle(this.#memory.bytes.subarray(0, check('receiving from the kernel', size)))
     }
   }
 
-  /** Memory that `collect` hands on parts of. */
-  get answers(): Arena {
+  /** The memory that the offsets of `collect` refer to. */
+  get responses(): Arena {
     return this.#slots.memory
   }
 
-  /** Hands on where in `answers` each datagram stands that came back, one message in each. */
+  /** Passes the offsets in `responses` of each pending datagram to `handle`. Each holds one message. */
   collect(handle: (start: number, end: number) => void): void {
     const slots = this.#slots
     for (;;) {
       const got = slots.receive(this.#fd, slots.count)
       if (got === eAgain) return
       if (got === eInterrupted || got === eNoBuffers) continue
-      check('hearing from the kernel', got)
+      check('receiving from the kernel', got)
       for (let slot = 0; slot < got; slot++)
         handle(slot * slots.size, slot * slots.size + slots.lengthOf(slot))
       if (got < slots.count) return
     }
   }
 
-  /** One datagram, waited for. */
+  /** Waits for one datagram. */
   receive(): Uint8Array {
     for (;;) {
       const size = receiveInto(this.#fd, this.#memory.address, this.#memory.size, 0)
       if (size === eInterrupted || size === eNoBuffers) continue
-      return this.#memory.bytes.subarray(0, check('hearing from the kernel', size))
+      return this.#memory.bytes.subarray(0, check('receiving from the kernel', size))
     }
   }
 
@@ -158,39 +160,39 @@ const eventData = eventSize - 8
 // sys/eventfd.h: EFD_NONBLOCK, EFD_CLOEXEC
 const eventFlags = 0x800 | 0x80000
 
-/** Sockets that upcalls come by, and the descriptor that ends the wait for them. */
+/** The upcall sockets, and the descriptor that interrupts a wait for them. */
 export class Receiver {
   readonly wakeFd: number
-  /** Whether something was refused, when sockets were looked at last. */
-  hasRefusals = false
-  /** How many messages came with the one that is being handed on, itself among them. */
+  /** Whether the last wait found rejected requests. */
+  hasErrors = false
+  /** The number of messages in the batch that is being handled. */
   together = 0
-  /** Times that a socket was full: the kernel counts what was lost by it. */
+  /** The number of socket overflows. The kernel counts the lost packets. */
   overruns = 0
   readonly #epoll: number
   readonly #refusals: number
   readonly #events: Arena = arena(4096)
   readonly #slots = new MessageSlots(limits.perVport, limits.messageSizeMax)
-  /** By slot: what was looked at last, since a view costs more than the rest of reading a message. */
+  /** The last view of each slot, cached because creating a view costs more than reading a message. */
   readonly #views: (Uint8Array | undefined)[] = []
   readonly #viewAt = new Int32Array(limits.perVport)
   readonly #viewSize = new Int32Array(limits.perVport)
 
-  /** @param refusals readable when the kernel has refused something */
-  constructor(refusals: number) {
-    this.#refusals = refusals
+  /** @param errorFd readable when the kernel has rejected a request */
+  constructor(errorFd: number) {
+    this.#refusals = errorFd
     this.#epoll = check('epoll_create1', epollCreate(epollCloexec))
     this.wakeFd = check('eventfd', eventfd(eventFlags))
     this.add(this.wakeFd)
-    this.add(refusals)
+    this.add(errorFd)
   }
 
-  /** Memory that received messages stand in. */
+  /** The memory that holds the received messages. */
   get memory(): Arena {
     return this.#slots.memory
   }
 
-  /** What stands at a place of a received message, until the next are received. */
+  /** Returns a view of part of a received message. It is valid until the next receive. */
   part(at: number, size: number): Uint8Array {
     const slot = Math.floor(at / limits.messageSizeMax)
     const known = this.#views[slot]
@@ -203,7 +205,7 @@ export class Receiver {
     return view
   }
 
-  /** A socket leaves when it is closed. */
+  /** Adds a socket. Closing the socket removes it. */
   add(fd: number): void {
     const { view, address } = this.#events
     view.setUint32(0, epollIn, true)
@@ -212,25 +214,25 @@ export class Receiver {
     check('epoll_ctl', epollControl(this.#epoll, epollAdd, fd, address))
   }
 
-  /** Sockets with upcalls to read. The wake descriptor is not among them; `true` reads it. */
+  /** Returns the sockets with pending upcalls, without the wake descriptor. `readsWake` resets that descriptor. */
   ready(timeoutMs: number, readsWake: boolean): readonly number[] {
     const { address, view } = this.#events
     const count = epollWait(this.#epoll, address, limits.ready, timeoutMs)
     if (count < 0 && count !== eInterrupted) check('epoll_wait', count)
     const sockets: number[] = []
     let isWoken = false
-    this.hasRefusals = false
+    this.hasErrors = false
     for (let index = 0; index < count; index++) {
       const fd = view.getInt32(index * eventSize + eventData, true)
       if (fd === this.wakeFd) isWoken = true
-      else if (fd === this.#refusals) this.hasRefusals = true
+      else if (fd === this.#refusals) this.hasErrors = true
       else sockets.push(fd)
     }
     if (readsWake && isWoken) read(this.wakeFd, address, 8)
     return sockets
   }
 
-  /** Reads up to `count` messages of a socket; hands on where each starts and ends in `bytes`. */
+  /** Reads up to `count` messages from a socket, and passes the offsets of each to `handle`. */
   receive(fd: number, count: number, handle: (start: number, end: number) => void): number {
     const slots = this.#slots
     let got = slots.receive(fd, count)

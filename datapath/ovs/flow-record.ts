@@ -1,6 +1,6 @@
 /**
- * What this process knows of each flow in the kernel: its name there (UFID), its canonical key and
- * mask, and the statistics last read. Kept in columns, since there are many.
+ * The agent's record of each kernel flow: its UFID, its canonical key and mask, and the statistics last read.
+ * The data is stored in columns, to avoid an object per flow.
  *
  *   UFID   u32 'mido'   u32 process   u32 serial   u32 id
  */
@@ -13,28 +13,30 @@ import type { KernelMatch } from './match.ts'
 import type { Output } from './output.ts'
 import { flowAttr } from './protocol.ts'
 
+/** The size of a UFID in bytes. */
 export const ufidSize = 16
 const ufidMagic = 0x6f64_696d
-/** Of no reading of statistics yet. */
+/** The reading number of a flow whose statistics have never been read. */
 const unread = 0
 const firstCapacity = 1024
 
-/** The name of a flow in the kernel. */
+/** The unique flow identifier by which the kernel finds a flow. */
 export interface Ufid {
   readonly process: number
   readonly serial: number
   readonly id: FlowId
 }
 
+/** The records of all flows, by id. */
 export class FlowRecords {
   readonly #matches = new MatchTable()
   readonly #freeIds: FlowId[] = []
   #idEnd = 0
-  /** Process, serial, and state: 0 free, 1 in the kernel, 2 refused by it after all. */
+  /** Process, serial and state. The state is 0 (free), 1 (installed) or 2 (rejected by the kernel). */
   #names = new Uint32Array(firstCapacity * 3)
   /** Packets, bytes, and when the last packet came. */
   #stats = new Float64Array(firstCapacity * 3)
-  /** Which reading of statistics each was last part of. */
+  /** The number of the last statistics reading that included each flow. */
   #readings = new Uint32Array(firstCapacity)
 
   get size(): number {
@@ -49,14 +51,14 @@ export class FlowRecords {
     return this.#matches.find(match)
   }
 
-  /** Writes the key of a flow; says its mask, which is also that of others: not to be changed. */
+  /** Copies out the key of a flow and returns its mask, which is shared and must not be changed. */
   readKey(id: FlowId, key: FlowKey): FlowKey | undefined {
     return this.#matches.readKey(id, key)
   }
 
   /**
-   * The flow with this match; where there is none, one that is new, with the id that is wanted. The
-   * mask must not change any more.
+   * Returns the flow with this match, or adds a flow, preferably with the id `wanted`. The mask must not
+   * change later.
    */
   findOrAdd(match: KernelMatch, process: number, serial: number, wanted?: FlowId): FlowId {
     const id = this.#takeId(wanted)
@@ -76,7 +78,7 @@ export class FlowRecords {
     return id
   }
 
-  /** Forgets a flow; its id is free again. */
+  /** Removes a record and frees its id. */
   remove(id: FlowId): void {
     const state = this.#state(id)
     if (state === 0) return
@@ -85,14 +87,14 @@ export class FlowRecords {
     this.#freeIds.push(id)
   }
 
-  /** The kernel did not take it: the id stays taken until its owner removes the flow. */
-  refuse(id: FlowId): void {
+  /** Marks a flow as rejected by the kernel. Its id stays reserved until the owner removes the flow. */
+  markRejected(id: FlowId): void {
     if (this.#state(id) !== 1) return
     this.#matches.remove(id)
     this.#names[id * 3 + 2] = 2
   }
 
-  /** Whether the kernel has it. */
+  /** Returns whether the flow is installed. */
   has(id: FlowId): boolean {
     return this.#state(id) === 1
   }
@@ -101,21 +103,21 @@ export class FlowRecords {
     return { process: this.#names[id * 3] ?? 0, serial: this.#names[id * 3 + 1] ?? 0, id }
   }
 
-  /** Writes a flow's name as an attribute of the message that is being written. */
+  /** Writes a flow's UFID as an attribute of the current message. */
   writeUfid(id: FlowId, out: Output): void {
     const names = this.#names
     out.attribute128(flowAttr.ufid, ufidMagic, names[id * 3] ?? 0, names[id * 3 + 1] ?? 0, id)
   }
 
-  /** The flow with this name, if it is here. */
+  /** Returns the flow with this UFID, if it is known. */
   named({ process, serial, id }: Ufid): FlowId | undefined {
     const at = id * 3
     const known = this.#names[at] === process && this.#names[at + 1] === serial && this.has(id)
     return known ? id : undefined
   }
 
-  /** `reading` numbers the reading of statistics that this is part of, from 1 on. */
-  note(id: FlowId, reading: number, packets: number, bytes: number, usedMs: number): void {
+  /** Stores statistics. `reading` is the number of the statistics reading, starting at 1. */
+  storeStats(id: FlowId, reading: number, packets: number, bytes: number, usedMs: number): void {
     const at = id * 3
     this.#readings[id] = reading
     this.#stats[at] = packets
@@ -123,7 +125,7 @@ export class FlowRecords {
     this.#stats[at + 2] = usedMs
   }
 
-  /** Whether it was part of a reading or a later one. */
+  /** Returns whether this reading or a later one included the flow. */
   wasRead(id: FlowId, reading: number): boolean {
     return (this.#readings[id] ?? unread) >= reading
   }
@@ -142,7 +144,7 @@ export class FlowRecords {
   #takeId(wanted: FlowId | undefined): FlowId {
     if (wanted === undefined) return this.#freeIds.pop() ?? this.#idEnd++
     if (this.#state(wanted) !== 0) return this.#freeIds.pop() ?? this.#idEnd++
-    // Flows are adopted in the order of their ids: what is skipped is free.
+    // Flows are adopted in id order, so skipped ids are free.
     if (wanted < this.#idEnd) return this.#freeIds.pop() ?? this.#idEnd++
     while (this.#idEnd < wanted) this.#freeIds.push(this.#idEnd++)
     return this.#idEnd++
@@ -164,12 +166,12 @@ export class FlowRecords {
   }
 }
 
-/** The kernel's clock for flows lags, so that one in use can seem to be of the future. */
+/** Returns the idle time, at least 0. The kernel's coarse clock can put a busy flow's last use in the future. */
 export function idleSince(usedMs: number, nowMs: number): number {
   return usedMs === 0 ? Number.POSITIVE_INFINITY : Math.max(0, nowMs - usedMs)
 }
 
-/** The name at `at` that is `size` bytes long; undefined when it is not of our making. */
+/** Decodes a UFID. Returns undefined if MidoNet did not create it. */
 export function readUfid(bytes: Uint8Array, at: number, size: number): Ufid | undefined {
   if (size !== ufidSize || hostU32(bytes, at) !== ufidMagic) return undefined
   return {

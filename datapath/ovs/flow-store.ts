@@ -1,6 +1,6 @@
 /**
- * The flows, and packets sent through actions. Requests gather while a batch of upcalls is handled
- * and go to the kernel in one call; what the kernel refuses comes back by the request's number.
+ * Flow installation and packet execution. Requests are queued while a batch of upcalls is handled, and are
+ * sent in one system call. Errors come back with the sequence number of the request.
  */
 import { randomBytes } from 'node:crypto'
 import { availableParallelism } from 'node:os'
@@ -42,43 +42,46 @@ import type { WireSender } from './wire.ts'
 
 const debug = createDebug('midonet:datapath')
 
+/** The capacities of the flow table and of a batch. */
 export const limits = {
   flows: 1 << 17,
-  /** The kernel tries mask after mask. */
+  /** The kernel tries the masks one by one. */
   masks: 128,
-  /** Masks more for flows that match all of a packet: one for each kind of it. */
-  masksOfWhole: 32,
-  /** Requests that go to the kernel in one call; its socket takes up to 206 KiB. */
+  /** Additional masks for exact-match flows, one for each kind of packet. */
+  exactMasks: 32,
+  /** The bytes sent in one call. The socket accepts up to 206 KiB. */
   batchSize: 60 * 1024,
   memory: 256 * 1024,
-  /** How long what adoption has read is given out as it is. */
+  /** How long the dump from adoption is reused. */
   foundAgeMs: 1000,
 } as const
 
-/** What the module's errors mean for a flow, where they do not say it. */
-const refusals: Readonly<Record<string, readonly [string, string]>> = {
-  ENOMEM: ['ENOSPC', 'it has no memory for it'],
-  ENOENT: ['EEXIST', 'it overlaps another one'],
+/** Maps the module's misleading errnos to a better code and an explanation. */
+const errorMeanings: Readonly<Record<string, readonly [string, string]>> = {
+  ENOMEM: ['ENOSPC', 'out of memory'],
+  ENOENT: ['EEXIST', 'it overlaps another flow'],
 }
 
-/** Requests are numbered by what they are and the flow they are about. */
+/** A request's sequence number is its kind combined with the flow id. */
 const numbered = { install: 1 << 28, replace: 2 << 28, execute: 3 << 28, remove: 4 << 28 } as const
 const kindBits = 0x7000_0000
 const typeError = 2
 const ethernetSize = 14
 
+/** The dependencies of `FlowStore`. */
 export interface FlowStoreParts {
   readonly module: Module
   readonly sender: Sender
-  /** Where packets of a vport go that an action hands over. */
+  /** Returns the netlink port id that receives the userspace actions of a vport. */
   readonly portId: (vport: number) => number
   readonly wire: WireSender
-  /** The interface of a vport that frames for it may be sent by; 0 for none. */
+  /** Returns the interface on which frames for a vport may be sent directly, or 0. */
   readonly wireOf: (vport: number) => number
-  /** Undefined where the kernel tracks no connections for us. */
+  /** Undefined if connection tracking is unavailable. */
   readonly table: ConntrackTable | undefined
 }
 
+/** Installs and removes flows, and executes packets. */
 export class FlowStore {
   readonly records = new FlowRecords()
   readonly tracking: Tracking | undefined
@@ -90,22 +93,22 @@ export class FlowStore {
   readonly #requests: Requests
   readonly #reader = new MatchReader()
   readonly #key = createKey()
-  /** Packets leave at once, before the flow that is asked for next: there is no batch to wait for. */
+  /** Whether packets are sent immediately, before the next flow, because there is no batch to wait for. */
   isUrgent = false
-  /** On one processor nobody could take a packet up before this thread rests. */
+  /** With one CPU, no receiver can process a packet before this thread sleeps. */
   readonly #isAlone = availableParallelism() === 1
   #serial = 0
-  /** The packet in hand, and where the kernel can read it. */
+  /** The current upcall's packet, and its native address. */
   #held: Uint8Array | undefined
   #heldAt = 0
-  /** The kernel's key of it, unless that is a plain one. */
+  /** The kernel's key of that packet, unless the key is plain. */
   heldKey: Uint8Array | undefined
   #batching = false
-  /** The flow of a handshake is among the requests: its packet must not leave before them. */
+  /** Whether a queued flow is for a handshake, whose packet must not be sent before the flow is installed. */
   #areFlowsFirst = false
-  /** What adoption has read, while nothing has changed since. */
+  /** The dump from adoption, while nothing has changed. */
   #found: { readonly flows: readonly ModuleFlow[]; readonly atMs: number } | undefined
-  /** The install that is waited for, outside of batches, and its errno. */
+  /** The synchronous install that is in progress outside a batch, and its errno. */
   #awaited: FlowId | undefined
   #errno = 0
 
@@ -125,7 +128,7 @@ export class FlowStore {
     this.#adopt()
   }
 
-  /** Gathers what is asked for until `run` is over. */
+  /** Queues all requests until `run` returns. */
   batch<T>(run: () => T): T {
     if (this.#batching) return run()
     this.#batching = true
@@ -138,7 +141,7 @@ export class FlowStore {
     }
   }
 
-  /** The packet at an address is being handed over: it may be sent on from there. */
+  /** Records the native address of the current upcall's packet, so that it can be sent without a copy. */
   hold(packet: Uint8Array, address: number): void {
     this.#held = packet
     this.#heldAt = address
@@ -158,7 +161,7 @@ export class FlowStore {
       if (plan.needs === need.connection && !plan.slow) lowering = this.#lower(match, actions)
       const doing = plan.slow ? 'slowly' : (lowering?.actions ?? 'itself')
       const sequence = (isNew ? numbered.install : numbered.replace) | id
-      // The kernel masks the key of a new flow; that of one it has must be as it holds it.
+      // The kernel masks the key of a new flow, but the key of an existing flow must match exactly.
       if (!isNew) maskKey(key, shape.mask, this.#key)
       this.#requests.create(sequence, id, isNew ? key : this.#key, shape, actions, doing)
       this.#areFlowsFirst ||= isHandshake(key)
@@ -172,7 +175,7 @@ export class FlowStore {
     return id
   }
 
-  /** Installs a flow that is there once more; one that the kernel does not take now is removed. */
+  /** Installs an existing flow again. If the kernel rejects it, the flow is removed. */
   renew(id: FlowId, actions: readonly Action[]): void {
     const key = createKey()
     const mask = this.records.has(id) ? this.records.readKey(id, key) : undefined
@@ -180,16 +183,16 @@ export class FlowStore {
     try {
       const now = this.install({ key, mask }, actions)
       if (now === id) return
-      // Its mask is of another version of the agent.
+      // Another version of the agent chose its mask.
       this.remove(now)
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
-      debug('flow %d is not renewed: %s', id, error.message)
+      debug('cannot reinstall flow %d: %s', id, error.message)
     }
     this.#requests.remove(numbered.remove | id, id)
     this.#sendSoon()
-    // Its id stays taken until its owner hears that it is gone.
-    this.records.refuse(id)
+    // The id stays reserved until the owner learns that the flow is gone.
+    this.records.markRejected(id)
   }
 
   #lower({ key, mask }: KernelMatch, actions: readonly Action[]): Lowering {
@@ -200,7 +203,10 @@ export class FlowStore {
 
   #needTracking(): Tracking {
     if (this.tracking !== undefined) return this.tracking
-    throw new DatapathError('EOPNOTSUPP', 'this kernel tracks no connections: see midonet status')
+    throw new DatapathError(
+      'EOPNOTSUPP',
+      'this kernel does not support connection tracking: see midonet status',
+    )
   }
 
   remove(id: FlowId): void {
@@ -217,26 +223,26 @@ export class FlowStore {
   stats(id: FlowId): FlowStats | undefined {
     if (!this.records.has(id)) return undefined
     this.flush()
-    this.listen()
+    this.handleErrors()
     return this.#stats.read(id)
   }
 
-  /** The same of many flows, in their order. */
+  /** Returns the statistics of many flows, in order. */
   statsOf(ids: readonly FlowId[]): readonly (FlowStats | undefined)[] {
     this.flush()
-    this.listen()
+    this.handleErrors()
     return this.#stats.readMany(ids)
   }
 
   *all(): Iterable<InstalledFlow> {
     this.flush()
-    this.listen()
+    this.handleErrors()
     const nowMs = monotonicMs()
     const found = this.#found
     this.#found = undefined
     const isFresh = found !== undefined && nowMs - found.atMs < limits.foundAgeMs
     const flows = isFresh ? found.flows : this.#parts.module.flows()
-    // One piece of memory for all: of many flows, that of each alone costs more than the rest.
+    // Use one buffer for all flows, because an allocation per flow would dominate the cost.
     const size = isFresh ? keyWords : 2 * keyWords
     const words = new Uint32Array(flows.length * size)
     for (let index = 0; index < flows.length; index++) {
@@ -246,7 +252,7 @@ export class FlowStore {
       if (id === undefined) continue
       const key = words.subarray(index * size, index * size + keyWords)
       const end = (index + 1) * size
-      // What was just adopted need not be read again, and its mask is that of many.
+      // Just-adopted flows need not be decoded again, and they share their masks.
       const mask = isFresh
         ? this.records.readKey(id, key)
         : this.#readMatch(shown, { key, mask: words.subarray(end - keyWords, end) })
@@ -263,12 +269,12 @@ export class FlowStore {
     return ufid === undefined ? undefined : this.records.named(ufid)
   }
 
-  /** The mask; undefined when the match is not one of ours. */
+  /** Decodes a match and returns its mask, or undefined if MidoNet did not write it. */
   #readMatch(shown: ModuleFlow, match: KernelMatch): FlowKey | undefined {
     return this.#reader.read(shown, match) ? match.mask : undefined
   }
 
-  /** True when the same actions in a flow would hand the packet over, and this process knows so. */
+  /** Executes a packet. Returns true if the actions include an upcall that a flow would have made. */
   execute(
     packet: Uint8Array,
     offload: Offload | undefined,
@@ -281,22 +287,28 @@ export class FlowStore {
     const fragmentSize = fragmentSizeOf(packet, offload)
     const { needs, slow } = planActions(actions, this.#key)
     if (needs !== need.connection)
-      return this.#carryOut(packet, { inPort, fragmentSize, tunnel: undefined }, actions, slow)
+      return this.#executeActions(
+        packet,
+        { inPort, fragmentSize, tunnel: undefined },
+        actions,
+        slow,
+      )
     const length = ethernetSize + (fragmentSize || ipLength(packet))
-    const { actions: left, isHandedOver } = this.#needTracking().inHand(packet, length, actions)
+    const { actions: left, makesUpcall } = this.#needTracking().forPacket(packet, length, actions)
     const origin = { inPort, fragmentSize, tunnel: this.#tunnelOf(packet) }
-    if (left.length > 0) this.#carryOut(packet, origin, left, planActions(left, this.#key).slow)
-    return isHandedOver
+    if (left.length > 0)
+      this.#executeActions(packet, origin, left, planActions(left, this.#key).slow)
+    return makesUpcall
   }
 
-  /** The attribute of the tunnel that a packet came by, while it is the one in hand. */
+  /** Returns the tunnel attribute of a packet, if it is the current upcall's packet. */
   #tunnelOf(packet: Uint8Array): Uint8Array | undefined {
     const key = packet === this.#held ? this.heldKey : undefined
     return key && findAttribute(decodeAttributes(key), keyAttr.tunnel)
   }
 
-  /** Where the kernel cannot change a packet so, this process does; only its outputs are left then. */
-  #carryOut(
+  /** Rewrites a packet in the agent if the kernel cannot, and leaves only the outputs to the kernel. */
+  #executeActions(
     packet: Uint8Array,
     origin: Origin,
     actions: readonly Action[],
@@ -318,7 +330,7 @@ export class FlowStore {
     return isHandedOver
   }
 
-  /** Sends a packet that is only sent past the module; false when it must go through it. */
+  /** Sends an output-only packet directly, bypassing the module. Returns false if that is not possible. */
   #wire(packet: Uint8Array, actions: readonly Action[]): boolean {
     const { wire, wireOf } = this.#parts
     for (let index = 0; index < actions.length; index++)
@@ -332,13 +344,13 @@ export class FlowStore {
     return true
   }
 
-  /** Sends the packets that stand where others will be received; before them the flow of a handshake. */
+  /** Sends the queued packets that are still in the receive buffer. A handshake's flow is installed first. */
   sendReceived(): void {
     if (this.#areFlowsFirst) this.#sendRequests()
     this.#parts.wire.flush()
   }
 
-  /** Brings what was asked for to the kernel. Packets go before other flows: somebody waits for them. */
+  /** Sends all queued requests. Packets precede other flows, because they affect latency. */
   flush(): void {
     this.sendReceived()
     this.#sendRequests()
@@ -352,8 +364,8 @@ export class FlowStore {
     out.clear()
   }
 
-  /** Hears what the kernel has refused of what it was asked for. */
-  listen(): void {
+  /** Handles the errors that the kernel has returned. */
+  handleErrors(): void {
     this.#parts.sender.drain((bytes) => {
       for (const message of decodeMessages(bytes))
         if (message.type === typeError) this.#hear(message.sequence, decodeAck(message))
@@ -363,13 +375,13 @@ export class FlowStore {
   #hear(sequence: number, { errno, reason }: { errno: number; reason: string | undefined }): void {
     const [kind, id] = [sequence & kindBits, sequence & ~kindBits]
     if (errno === 0 || kind === numbered.remove) return
-    debug('request %s refused: %s %s', sequence.toString(16), errnoName(errno), reason ?? '')
+    debug('request %s rejected: %s %s', sequence.toString(16), errnoName(errno), reason ?? '')
     if (kind === numbered.execute) return
     if (id === this.#awaited) this.#errno = errno
-    else if (kind === numbered.install) this.records.refuse(id)
+    else if (kind === numbered.install) this.records.markRejected(id)
   }
 
-  /** Lets a flow that was asked for outside of a batch be there, or not, before going on. */
+  /** Waits for the result of an install outside a batch. */
   #settle(id: FlowId): void {
     if (this.#batching) {
       this.#sendSoon()
@@ -378,28 +390,28 @@ export class FlowStore {
     this.#awaited = id
     this.#errno = 0
     this.flush()
-    this.listen()
+    this.handleErrors()
     this.#awaited = undefined
     if (this.#errno === 0) return
     const code = errnoName(this.#errno)
-    const [ours, why] = refusals[code] ?? [code, 'its log says why']
-    throw new DatapathError(ours, `the kernel refused a flow: ${code}: ${why}`)
+    const [mappedCode, why] = errorMeanings[code] ?? [code, 'see the kernel log']
+    throw new DatapathError(mappedCode, `the kernel rejected a flow: ${code}: ${why}`)
   }
 
   #sendSoon(): void {
     if (!this.#batching || this.#out.size >= limits.batchSize) this.flush()
   }
 
-  /** @throws DatapathError `ENOSPC`, `E2BIG` when the match at hand would be one too many */
-  #checkRoom(match: KernelMatch, asked: FlowKey): void {
+  /** @throws DatapathError `ENOSPC` or `E2BIG` if the match would exceed the flow or mask limit */
+  #checkRoom(match: KernelMatch, requested: FlowKey): void {
     const { size, masks } = this.records
     if (size < limits.flows && masks.size < limits.masks) return
     if (this.records.find(match) !== undefined) return
     if (size >= limits.flows)
       throw new DatapathError('ENOSPC', `${limits.flows} flows are in use: remove some`)
     if (masks.find(match.mask) !== undefined) return
-    const isWhole = asked.every((word) => word === 0xffff_ffff)
-    const most = limits.masks + (isWhole ? limits.masksOfWhole : 0)
+    const isWhole = requested.every((word) => word === 0xffff_ffff)
+    const most = limits.masks + (isWhole ? limits.exactMasks : 0)
     if (masks.size >= most)
       throw new DatapathError('E2BIG', `${most} masks are in use: execute instead`)
   }
@@ -410,7 +422,7 @@ export class FlowStore {
     else this.#sendSoon()
   }
 
-  /** Takes over what an agent before has left; what cannot be read is removed. */
+  /** Adopts the flows of a previous agent, and removes those that cannot be decoded. */
   #adopt(): void {
     const match = createMatch()
     const flows = this.#parts.module.flows()
@@ -418,10 +430,10 @@ export class FlowStore {
     const inOrder = found.sort((a, b) => (a.ufid?.id ?? 0) - (b.ufid?.id ?? 0))
     const hidden: HiddenName[] = []
     const lowered: (readonly [FlowId, ModuleFlow])[] = []
-    let strange = 0
+    let foreign = 0
     for (const { flow, ufid } of inOrder) {
       if (ufid !== undefined && this.#reader.read(flow, match)) {
-        // What is read next comes to the same place.
+        // The next flow is decoded into the same buffer.
         const mask = this.records.masks.find(match.mask)?.mask ?? match.mask.slice()
         const { key } = match
         const id = this.records.findOrAdd({ key, mask }, ufid.process, ufid.serial, ufid.id)
@@ -433,17 +445,17 @@ export class FlowStore {
         hidden.push(name)
         continue
       }
-      strange++
+      foreign++
       this.#parts.module.removeFlow(flow)
     }
     this.tracking?.adopt(hidden)
-    // Each goes over to forks of this agent in one step: no packet finds none.
+    // Each flow switches to this agent's forks atomically, so every packet finds a fork.
     for (const [id, { memory, actions, actionsEnd }] of lowered) {
-      const asked = readActions(memory, actions, actionsEnd)
-      if (asked !== undefined) this.renew(id, asked)
+      const requested = readActions(memory, actions, actionsEnd)
+      if (requested !== undefined) this.renew(id, requested)
     }
     this.#found = { flows, atMs: monotonicMs() }
-    debug('%d flows found, %d of them not ours and removed', found.length, strange)
+    debug('%d flows found, %d foreign flows removed', found.length, foreign)
   }
 }
 

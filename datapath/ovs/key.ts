@@ -1,4 +1,5 @@
-/** Flow keys in the kernel's attributes: written from a canonical match, and read back. */
+/** The encoding of flow keys and masks as Open vSwitch attributes. */
+
 import { readU16, readU32 } from '../../packet/bytes.ts'
 import {
   etherTypeArp,
@@ -8,7 +9,40 @@ import {
   protoSctp,
   protoTcp,
 } from '../../packet/extract.ts'
-import { clearKey, type FlowKey, fragLater } from '../../packet/flow-key.ts'
+import { clearKey, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import {
+  arpOp,
+  arpShaHighWord,
+  arpShaLowWord,
+  arpThaHighWord,
+  arpThaLowWord,
+  ethDstHigh,
+  ethDstHighWord,
+  ethDstLow,
+  ethDstLowWord,
+  etherType,
+  etherTypeWord,
+  ethSrcHigh,
+  ethSrcHighWord,
+  ethSrcLow,
+  ethSrcLowWord,
+  flagsWord,
+  inPort,
+  inPortWord,
+  ipDst,
+  ipDstWord,
+  ipHeaderWord,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  portsWord,
+  recirculationId,
+  tpPorts,
+  tunnelId,
+  tunnelSrc,
+  vlanTci,
+  vlanWord,
+} from '../../packet/key-fields.ts'
 import { DatapathError } from '../datapath.ts'
 import { readStates, statesToMatch, widenStates } from './ct/state.ts'
 import { hasPorts, isIcmp, type KernelMatch } from './match.ts'
@@ -16,83 +50,86 @@ import type { Output } from './output.ts'
 import { etherTypeServiceTag, keyAttr, tagPresent, vportsMax } from './protocol.ts'
 import { readTunnel, writeTunnel } from './tunnel-key.ts'
 
-/** Neighbour solicitation and advertisement: the kernel wants their addresses in a key. */
+/** Neighbor solicitation and advertisement. The kernel requires their addresses in a key. */
 const neighborTypes: ReadonlySet<number> = new Set([135, 136])
 
-/**
- * Writes the attributes of a canonical match's key, or those of its mask. `recirculation` is for
- * numbers that a key has no room for.
- */
+/** Writes the key or the mask of a canonical match. `recirculation` is for ids that do not fit a flow key. */
 export function writeKey(
   out: Output,
   match: KernelMatch,
   asMask: boolean,
-  recirculation = (match.key[3] ?? 0) >>> 16,
+  recirculation = recirculationId(match.key),
 ): void {
   const { key, mask } = match
   const words = asMask ? mask : key
   if (!endsInTag(match)) writeRecirculation(out, recirculation, asMask)
-  if ((mask[5] ?? 0) >>> 16 !== 0) writeFindings(out, match, asMask)
-  if (((mask[1] ?? 0) | (mask[2] ?? 0)) !== 0) writeTunnel(out, match, asMask)
-  if (mask[0] !== 0) {
-    if ((key[0] ?? 0) >= vportsMax)
-      throw new DatapathError('EINVAL', `vport ${key[0]} cannot be: they are below ${vportsMax}`)
-    out.attribute32(keyAttr.inPort, words[0] ?? 0)
+  if (word(mask, ethSrcHighWord) >>> 16 !== 0) writeCtAndHash(out, match, asMask)
+  if ((tunnelId(mask) | tunnelSrc(mask)) !== 0) writeTunnel(out, match, asMask)
+  if (mask[inPortWord] !== 0) {
+    if (inPort(key) >= vportsMax)
+      throw new DatapathError(
+        'EINVAL',
+        `vport ${key[inPortWord]} is out of range: vport numbers must be below ${vportsMax}`,
+      )
+    out.attribute32(keyAttr.inPort, inPort(words))
   }
   const start = out.open(keyAttr.ethernet)
-  out.be16((words[5] ?? 0) & 0xffff)
-  out.be32(words[6] ?? 0)
-  out.be16((words[3] ?? 0) & 0xffff)
-  out.be32(words[4] ?? 0)
+  out.be16(ethSrcHigh(words))
+  out.be32(ethSrcLow(words))
+  out.be16(ethDstHigh(words))
+  out.be32(ethDstLow(words))
   out.close(start)
-  if ((key[7] ?? 0) & tagPresent) {
+  if (vlanTci(key) & tagPresent) {
     out.attributeBe16(keyAttr.etherType, asMask ? 0xffff : etherTypeVlan)
-    out.attributeBe16(keyAttr.vlan, words[7] ?? 0)
+    out.attributeBe16(keyAttr.vlan, vlanTci(words))
     const encap = out.nest(keyAttr.encap)
-    writeAbove(out, match, asMask)
+    writeNetworkLayer(out, match, asMask)
     out.close(encap)
-  } else if (key[8] === etherTypeVlan) {
-    throw new DatapathError('EOPNOTSUPP', 'the kernel cannot match a tag that is cut off')
+  } else if (etherType(key) === etherTypeVlan) {
+    throw new DatapathError('EOPNOTSUPP', 'the kernel cannot match a truncated VLAN tag')
   } else {
-    writeAbove(out, match, asMask)
+    writeNetworkLayer(out, match, asMask)
   }
 }
 
-/** Whether the last that is matched is a tag, of which only the type is known to us. */
+/** Returns whether the last matched header is a VLAN tag of which only the type is known. */
 function endsInTag({ key, mask }: KernelMatch): boolean {
-  return mask[8] !== 0 && (key[8] === etherTypeVlan || key[8] === etherTypeServiceTag)
+  return (
+    etherType(mask) !== 0 &&
+    (etherType(key) === etherTypeVlan || etherType(key) === etherTypeServiceTag)
+  )
 }
 
-/** Without it a flow would match packets that are on their way through the datapath again. */
+/** Without this attribute, a flow would also match recirculated packets. */
 function writeRecirculation(out: Output, recirculation: number, asMask: boolean): void {
   out.attribute32(keyAttr.recirculation, asMask ? 0xffff_ffff : recirculation)
 }
 
-/** What `ct` and `hash` have found. Our hash is the lowest byte of the kernel's. */
-function writeFindings(out: Output, { key, mask }: KernelMatch, asMask: boolean): void {
-  const [found, asked] = [(key[5] ?? 0) >>> 16, (mask[5] ?? 0) >>> 16]
-  const states = statesToMatch(found & 0xff, asked & 0xff)
+/** Writes the results of `ct` and `hash`. The key's hash is the lowest byte of the kernel's. */
+function writeCtAndHash(out: Output, { key, mask }: KernelMatch, asMask: boolean): void {
+  const [found, requested] = [word(key, ethSrcHighWord) >>> 16, word(mask, ethSrcHighWord) >>> 16]
+  const states = statesToMatch(found & 0xff, requested & 0xff)
   if (states !== 0) out.attribute32(keyAttr.ctState, asMask ? states : found & states)
-  if (asked >>> 8 !== 0) out.attribute32(keyAttr.hash, (asMask ? asked : found) >>> 8)
+  if (requested >>> 8 !== 0) out.attribute32(keyAttr.hash, (asMask ? requested : found) >>> 8)
 }
 
-/** From the (inner) EtherType on. */
-function writeAbove(out: Output, match: KernelMatch, asMask: boolean): void {
+/** Writes the inner EtherType and all higher layers. */
+function writeNetworkLayer(out: Output, match: KernelMatch, asMask: boolean): void {
   const { key, mask } = match
-  if (mask[8] === 0) return
-  const type = key[8] ?? 0
+  if (etherType(mask) === 0) return
+  const type = etherType(key)
   const words = asMask ? mask : key
-  // No type stands for a length: then the mask alone has the attribute.
-  if (asMask || type !== 0) out.attributeBe16(keyAttr.etherType, words[8] ?? 0)
+  // EtherType 0 means an 802.3 length. Only the mask has the attribute then.
+  if (asMask || type !== 0) out.attributeBe16(keyAttr.etherType, etherType(words))
   if (endsInTag(match)) {
     out.attributeBe16(keyAttr.vlan, tagPresent)
-    // An empty nest is none to the kernel; what stands in one counts as if it stood outside.
+    // The kernel ignores an empty nest, and treats its contents as if they were outside it.
     const encap = out.nest(keyAttr.encap)
-    writeRecirculation(out, (key[3] ?? 0) >>> 16, asMask)
+    writeRecirculation(out, recirculationId(key), asMask)
     out.close(encap)
   } else if (type === etherTypeArp) {
-    if ((key[19] ?? 0) >>> 24 !== 0)
-      throw new DatapathError('EOPNOTSUPP', 'the kernel knows no ARP operation above 255')
+    if (word(key, flagsWord) >>> 24 !== 0)
+      throw new DatapathError('EOPNOTSUPP', 'the kernel cannot match an ARP operation above 255')
     writeArp(out, words)
   } else if (type === etherTypeIpv4 || type === etherTypeIpv6) {
     writeIp(out, words, type === etherTypeIpv6)
@@ -102,13 +139,13 @@ function writeAbove(out: Output, match: KernelMatch, asMask: boolean): void {
 
 function writeArp(out: Output, words: FlowKey): void {
   const start = out.open(keyAttr.arp)
-  out.be32(words[10] ?? 0)
-  out.be32(words[14] ?? 0)
-  out.be16(((words[19] ?? 0) >>> 16) & 0xff)
-  out.be16(words[11] ?? 0)
-  out.be32(words[12] ?? 0)
-  out.be16(words[15] ?? 0)
-  out.be32(words[16] ?? 0)
+  out.be32(ipSrc(words))
+  out.be32(ipDst(words))
+  out.be16(arpOp(words) & 0xff)
+  out.be16(word(words, arpShaHighWord))
+  out.be32(word(words, arpShaLowWord))
+  out.be16(word(words, arpThaHighWord))
+  out.be32(word(words, arpThaLowWord))
   out.zeros(2)
   out.close(start)
 }
@@ -119,7 +156,7 @@ function writeIp(out: Output, words: FlowKey, isIpv6: boolean): void {
   for (let word = 0; word < addressWords; word++) out.be32(words[10 + word] ?? 0)
   for (let word = 0; word < addressWords; word++) out.be32(words[14 + word] ?? 0)
   if (isIpv6) out.be32(0)
-  const rest = words[9] ?? 0
+  const rest = word(words, ipHeaderWord)
   out.u8(rest & 0xff)
   out.u8((rest >>> 8) & 0xff)
   out.u8((rest >>> 16) & 0xff)
@@ -127,19 +164,19 @@ function writeIp(out: Output, words: FlowKey, isIpv6: boolean): void {
   out.close(start)
 }
 
-/** The kernel wants the attribute of an exactly known protocol also where the mask leaves it open. */
+/** The kernel requires the transport attribute of an exactly matched protocol, even if it is fully wildcarded. */
 function writeTransport(out: Output, { key, mask }: KernelMatch, asMask: boolean): void {
-  const protocol = (key[9] ?? 0) & 0xff
-  if (((mask[9] ?? 0) & 0xff) === 0 || (key[9] ?? 0) >>> 24 === fragLater) return
-  const isIpv6 = key[8] === etherTypeIpv6
+  const protocol = ipProto(key)
+  if (ipProto(mask) === 0 || word(key, ipHeaderWord) >>> 24 === fragLater) return
+  const isIpv6 = etherType(key) === etherTypeIpv6
   const words = asMask ? mask : key
-  const value = words[18] ?? 0
+  const value = tpPorts(words)
   if (hasPorts(protocol)) {
     const start = out.open(portsAttr(protocol))
     out.be16(value & 0xffff)
     out.be16(value >>> 16)
     out.close(start)
-    if (protocol === protoTcp) out.attributeBe16(keyAttr.tcpFlags, (words[19] ?? 0) & 0xff)
+    if (protocol === protoTcp) out.attributeBe16(keyAttr.tcpFlags, word(words, flagsWord) & 0xff)
   } else if (isIcmp(protocol, isIpv6)) {
     const start = out.open(isIpv6 ? keyAttr.icmpv6 : keyAttr.icmp)
     out.u8(value & 0xff)
@@ -153,17 +190,18 @@ function writeTransport(out: Output, { key, mask }: KernelMatch, asMask: boolean
   }
 }
 
+/** Returns the key attribute for the ports of a transport protocol. */
 export function portsAttr(protocol: number): number {
   if (protocol === protoTcp) return keyAttr.tcp
   return protocol === protoSctp ? keyAttr.sctp : keyAttr.udp
 }
 
-/** How a key was read: `false` when it holds what our key cannot say. */
+/** False if the kernel's key has information that a flow key cannot represent. */
 type IsComplete = boolean
 
 /**
- * Reads attributes `start` to `end` of `bytes` into `out`. False when some of them say what our key
- * has no words for; what it has words for is read all the same.
+ * Decodes the attributes from `start` to `end` into `out`. Returns false if some of them cannot be
+ * represented in a flow key. All others are still decoded.
  */
 export function readKey(
   bytes: Uint8Array,
@@ -201,7 +239,7 @@ function readAttributes(
   return complete
 }
 
-/** What is behind a tag. Our key goes behind one, when it is of type 0x8100. */
+/** Decodes the headers inside a VLAN tag. A flow key covers only one tag, of type 0x8100. */
 function readEncap(
   bytes: Uint8Array,
   start: number,
@@ -210,12 +248,12 @@ function readEncap(
   depth: number,
   out: FlowKey,
 ): IsComplete {
-  if (depth > 0 || out[7] === 0) return false
-  out[8] = 0
+  if (depth > 0 || out[vlanWord] === 0) return false
+  out[etherTypeWord] = 0
   return readAttributes(bytes, start, end, asMask, 1, out)
 }
 
-/** One attribute that holds no others but a tunnel's; false when it is unknown or says too much. */
+/** Decodes one attribute other than `encap`. Returns false if it is unknown or cannot be represented. */
 function readAttribute(
   type: number,
   bytes: Uint8Array,
@@ -227,20 +265,21 @@ function readAttribute(
 ): IsComplete {
   switch (type) {
     case keyAttr.inPort:
-      out[0] = hostU32(bytes, at)
+      out[inPortWord] = hostU32(bytes, at)
       return true
     case keyAttr.ethernet:
-      out[5] = ((out[5] ?? 0) & 0xffff_0000) | readU16(bytes, at)
-      out[6] = readU32(bytes, at + 2)
-      out[3] = ((out[3] ?? 0) & 0xffff_0000) | readU16(bytes, at + 6)
-      out[4] = readU32(bytes, at + 8)
+      out[ethSrcHighWord] = (word(out, ethSrcHighWord) & 0xffff_0000) | readU16(bytes, at)
+      out[ethSrcLowWord] = readU32(bytes, at + 2)
+      out[ethDstHighWord] = (word(out, ethDstHighWord) & 0xffff_0000) | readU16(bytes, at + 6)
+      out[ethDstLowWord] = readU32(bytes, at + 8)
       return true
     case keyAttr.etherType:
-      out[8] = readU16(bytes, at)
+      out[etherTypeWord] = readU16(bytes, at)
       return true
     case keyAttr.vlan:
-      // Behind one tag, and behind one of another type, a further one is just an EtherType.
-      if (depth === 0 && (asMask || out[8] === etherTypeVlan)) out[7] = readU16(bytes, at)
+      // A tag inside another tag of any type is treated as a plain EtherType.
+      if (depth === 0 && (asMask || etherType(out) === etherTypeVlan))
+        out[vlanWord] = readU16(bytes, at)
       return true
     case keyAttr.ipv4:
     case keyAttr.ipv6:
@@ -252,34 +291,36 @@ function readAttribute(
     case keyAttr.tcp:
     case keyAttr.udp:
     case keyAttr.sctp:
-      out[18] = readU16(bytes, at) | (readU16(bytes, at + 2) << 16)
+      out[portsWord] = readU16(bytes, at) | (readU16(bytes, at + 2) << 16)
       return true
     case keyAttr.icmp:
     case keyAttr.icmpv6:
-      out[18] = spread(bytes[at] ?? 0, asMask) | (spread(bytes[at + 1] ?? 0, asMask) << 16)
+      out[portsWord] = spread(bytes[at] ?? 0, asMask) | (spread(bytes[at + 1] ?? 0, asMask) << 16)
       return true
     case keyAttr.tcpFlags:
-      out[19] = spread(readU16(bytes, at) & 0xff, asMask)
+      out[flagsWord] = spread(readU16(bytes, at) & 0xff, asMask)
       return true
     case keyAttr.tunnel:
       return readTunnel(bytes, at, at + size, asMask, out)
-    // What no decision of ours rests on, and no mask of ours has.
+    // No forwarding decision depends on these, and no mask includes them.
     case keyAttr.priority:
     case keyAttr.mark:
     case keyAttr.nd:
     case keyAttr.extensions:
       return true
     case keyAttr.recirculation:
-      out[3] = ((out[3] ?? 0) & 0xffff) | (hostU32(bytes, at) << 16)
+      out[ethDstHighWord] = ethDstHigh(out) | (hostU32(bytes, at) << 16)
       return asMask || hostU32(bytes, at) <= 0xffff
     case keyAttr.hash:
-      if (asMask || isAgain(out)) out[5] = (out[5] ?? 0) | (hostU32(bytes, at) << 24)
+      if (asMask || isRecirculatedKey(out))
+        out[ethSrcHighWord] = word(out, ethSrcHighWord) | (hostU32(bytes, at) << 24)
       return true
     case keyAttr.ctState: {
       const states = hostU32(bytes, at)
-      // What the host's own tracking has left on a packet is none of our `ct`.
-      if (!asMask && !isAgain(out)) return states === 0
-      out[5] = (out[5] ?? 0) | ((asMask ? states & 0xff : readStates(states)) << 16)
+      // State that the host's connection tracking left on a packet is not a result of MidoNet's `ct`.
+      if (!asMask && !isRecirculatedKey(out)) return states === 0
+      out[ethSrcHighWord] =
+        word(out, ethSrcHighWord) | ((asMask ? states & 0xff : readStates(states)) << 16)
       return asMask || states <= 0xff
     }
     case keyAttr.ctZone:
@@ -287,19 +328,19 @@ function readAttribute(
     case keyAttr.ctLabels:
     case keyAttr.ctTuple4:
     case keyAttr.ctTuple6:
-      // No flow of the agent matches these, and who gives out numbers knows which zone each is of.
-      return asMask || isAgain(out) || isZero(bytes, at, size)
+      // The agent's flows do not match these, and a recirculation id already implies its zone.
+      return asMask || isRecirculatedKey(out) || isZero(bytes, at, size)
     default:
       return false
   }
 }
 
-/** Whether the packet is looked up again, after actions: the kernel says so before all else. */
-export function isAgain(key: FlowKey): boolean {
-  return (key[3] ?? 0) >>> 16 !== 0
+/** Returns whether the packet is recirculated. The kernel writes that attribute first. */
+export function isRecirculatedKey(key: FlowKey): boolean {
+  return recirculationId(key) !== 0
 }
 
-/** Of eight bits all are sixteen: the key's field is wider than what it holds. */
+/** Widens an all-ones 8-bit mask to 16 bits, because the key's field is wider than its value. */
 function spread(value: number, asMask: boolean): number {
   return asMask && value === 0xff ? 0xffff : value
 }
@@ -311,21 +352,21 @@ function readIp(bytes: Uint8Array, at: number, isIpv6: boolean, out: FlowKey): v
     out[10 + word] = readU32(bytes, at + word * 4)
     out[14 + word] = readU32(bytes, at + size + word * 4)
   }
-  out[9] = hostU32(bytes, at + size * 2 + (isIpv6 ? 4 : 0))
+  out[ipHeaderWord] = hostU32(bytes, at + size * 2 + (isIpv6 ? 4 : 0))
 }
 
 function readArp(bytes: Uint8Array, at: number, asMask: boolean, out: FlowKey): void {
-  out[10] = readU32(bytes, at)
-  out[14] = readU32(bytes, at + 4)
+  out[ipSrcWord] = readU32(bytes, at)
+  out[ipDstWord] = readU32(bytes, at + 4)
   const op = readU16(bytes, at + 8)
-  out[19] = (asMask && op !== 0 ? 0xffff : op) << 16
-  out[11] = readU16(bytes, at + 10)
-  out[12] = readU32(bytes, at + 12)
-  out[15] = readU16(bytes, at + 16)
-  out[16] = readU32(bytes, at + 18)
+  out[flagsWord] = (asMask && op !== 0 ? 0xffff : op) << 16
+  out[arpShaHighWord] = readU16(bytes, at + 10)
+  out[arpShaLowWord] = readU32(bytes, at + 12)
+  out[arpThaHighWord] = readU16(bytes, at + 16)
+  out[arpThaLowWord] = readU32(bytes, at + 18)
 }
 
-/** Where in `memory` the kernel has written a match. */
+/** The offsets of a dumped match in `memory`. */
 export interface ShownMatch {
   readonly memory: Uint8Array
   readonly key: number
@@ -334,16 +375,17 @@ export interface ShownMatch {
   readonly maskEnd: number
 }
 
-/** Makes of a match's attributes what was written: what the kernel does not show of it. */
+/** Restores the parts of a match that the kernel omits from a dump. */
 export function finishMatch({ key, mask }: KernelMatch): void {
-  // That a packet is not looked up again is always matched, and goes without saying.
-  if (!isAgain(key)) mask[3] = (mask[3] ?? 0) & 0xffff
-  mask[5] = (mask[5] ?? 0) | (widenStates(((mask[5] ?? 0) >>> 16) & 0xff) << 16)
-  // The kernel shows no tag where there is none, but it matches that.
-  if (!(key[7] ?? 0)) mask[7] = 0xffff
+  // Recirculation id 0 is always matched implicitly.
+  if (!isRecirculatedKey(key)) mask[ethDstHighWord] = ethDstHigh(mask)
+  mask[ethSrcHighWord] =
+    word(mask, ethSrcHighWord) | (widenStates((word(mask, ethSrcHighWord) >>> 16) & 0xff) << 16)
+  // The kernel dumps no attribute for an untagged frame, but it does match the absence of a tag.
+  if (!vlanTci(key)) mask[vlanWord] = 0xffff
 }
 
-/** A number in the kernel's own order. */
+/** Reads a 32-bit number in host order. */
 export function hostU32(bytes: Uint8Array, at: number): number {
   return (
     ((bytes[at] ?? 0) |

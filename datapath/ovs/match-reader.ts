@@ -1,23 +1,24 @@
 /**
- * Reads matches that the kernel shows, of which there may be many thousands at once: plain keys by
- * words, and a mask that is the same as the one before not again.
+ * A fast decoder for dumps of many thousands of matches. It reads plain keys by words, and skips a mask that
+ * equals the previous mask.
  */
 import { copyKey, createKey } from '../../packet/flow-key.ts'
 import { finishMatch, readKey, type ShownMatch } from './key.ts'
 import type { KernelMatch } from './match.ts'
 import { readPlainKey } from './plain-key.ts'
 
+/** Decodes consecutive matches. */
 export class MatchReader {
-  /** What the match before stood in, as bytes and as words. */
+  /** The memory of the previous match, as bytes and as words. */
   #memory: Uint8Array | undefined
   #words: Uint32Array = new Uint32Array(0)
-  /** The mask before: how many words it took, which, what it is, and whether it is one of ours. */
+  /** The previous mask: its encoded size and words, its decoded value, and whether MidoNet wrote it. */
   #maskSize = -1
   readonly #maskWords = new Uint32Array(64)
   readonly #mask = createKey()
   #isMaskOurs = false
 
-  /** A match as it was written. False when it is not one of ours. */
+  /** Decodes a match. Returns false if MidoNet did not write it. */
   read(shown: ShownMatch, out: KernelMatch): boolean {
     const { memory, key, keyEnd } = shown
     if (memory !== this.#memory) {
@@ -47,7 +48,7 @@ export class MatchReader {
   #readMask({ memory, mask, maskEnd }: ShownMatch): void {
     this.#isMaskOurs = readKey(memory, mask, maskEnd, true, this.#mask)
     const size = (maskEnd - mask) >>> 2
-    // What is not kept whole is read again.
+    // A mask that cannot be cached in full is decoded again.
     const isKept = ((mask | maskEnd) & 3) === 0 && size <= this.#maskWords.length
     this.#maskSize = isKept ? size : -1
     if (isKept) this.#maskWords.set(this.#words.subarray(mask >>> 2, maskEnd >>> 2))

@@ -1,39 +1,41 @@
 /**
- * The module's meters: each drops what is over its rate. The kernel neither lists them nor tells
- * their rates; those of an agent before are asked for by the numbers that they can have: those of
- * vports, also of vports that have gone since, and those that flows name.
+ * The module's meters. The kernel can neither list meters nor report their rates. The meters of a previous
+ * agent are found by probing the possible ids: the numbers of current and deleted vports, and the ids in
+ * flows.
  */
 import { DatapathError, type MeterRate, type MeterState } from '../datapath.ts'
 import { type Attribute, decodeAttributes, findAttribute } from '../linux/netlink.ts'
 import { attributesOf, type Module, readU64 } from './module.ts'
 import { bandAttr, meterAttr, meterBandDrop, meterCommand } from './protocol.ts'
 
+/** The extent of the search for existing meters. */
 export const limits = {
-  /** Numbers asked for beyond the highest vport's: of vports that went while no agent ran. */
-  askedBeyond: 256,
+  /** Ids probed above the highest vport number, for vports that were deleted while no agent ran. */
+  probedBeyond: 256,
 } as const
 
+/** Creates, reads and removes meters. */
 export class MeterTable {
   readonly #module: Module
-  /** How many there can be; 0 where the module has none. */
+  /** The maximum number of meters, or 0 if the module has none. */
   readonly #max: number
-  /** The rates of those that stand; undefined of those that another agent made. */
+  /** The rates of the existing meters. The rate of an adopted meter is undefined. */
   readonly #rates = new Map<number, MeterRate | undefined>()
 
   /** @throws DatapathError */
   constructor(module: Module, max: number, highestVport: number) {
     this.#module = module
     this.#max = max
-    const end = Math.min(max, highestVport + limits.askedBeyond)
+    const end = Math.min(max, highestVport + limits.probedBeyond)
     for (let id = 0; id < end; id++) this.adopt(id)
   }
 
-  /** Takes over the meter with this number, if there is one. @throws DatapathError */
+  /** Adopts the meter with this id if it exists. @throws DatapathError */
   adopt(id: number): void {
     if (!this.#rates.has(id) && this.read(id) !== undefined) this.#rates.set(id, undefined)
   }
 
-  /** @throws DatapathError `EOPNOTSUPP` where the kernel has no meters, or none of this number */
+  /** Creates or changes a meter. @throws DatapathError `EOPNOTSUPP` if the kernel does not support this id */
   set(id: number, { kbps, burstKb }: MeterRate): void {
     if (id >= this.#max)
       throw new DatapathError(
@@ -54,7 +56,7 @@ export class MeterTable {
     this.#rates.set(id, { kbps, burstKb })
   }
 
-  /** Unknown numbers are no error. @throws DatapathError */
+  /** Removes a meter. An unknown id is not an error. @throws DatapathError */
   remove(id: number): void {
     if (this.#max === 0) return
     const payload = this.#module.payload(meterCommand.remove).attributeU32(meterAttr.id, id)
@@ -62,12 +64,12 @@ export class MeterTable {
     this.#rates.delete(id)
   }
 
-  /** Also those of an agent before this one. */
+  /** Returns all ids, including those of a previous agent. */
   ids(): readonly number[] {
     return [...this.#rates.keys()]
   }
 
-  /** What it has counted; undefined for unknown numbers. @throws DatapathError */
+  /** Returns a meter's state, or undefined for an unknown id. @throws DatapathError */
   read(id: number): MeterState | undefined {
     if (id >= this.#max) return undefined
     const payload = this.#module.payload(meterCommand.get).attributeU32(meterAttr.id, id)

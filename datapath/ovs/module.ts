@@ -1,4 +1,4 @@
-/** The kernel module as objects: its datapath and vports, asked one at a time. */
+/** Synchronous requests to the Open vSwitch kernel module about a datapath and its vports. */
 import { DatapathError } from '../datapath.ts'
 import {
   type Attribute,
@@ -35,10 +35,11 @@ export interface Families {
   readonly packet: number
   /** 0 where the module has no meters. */
   readonly meter: number
-  /** 0 where it cannot limit a zone's connections. */
+  /** 0 if the module has no conntrack zone limits. */
   readonly limit: number
 }
 
+/** A vport as the kernel reports it. */
 export interface ModuleVport {
   readonly number: number
   readonly type: number
@@ -46,16 +47,13 @@ export interface ModuleVport {
   readonly ifindex: number
 }
 
-/** What the datapath has counted since it was made. */
+/** The datapath's counters since its creation. */
 export interface ModuleStats {
   readonly misses: number
   readonly lost: number
 }
 
-/**
- * A flow as the kernel shows it. A part stands in `memory` from the first figure up to its end; both
- * are 0 for what is not there.
- */
+/** A dumped flow. Each part is a start and an end offset in `memory`. Both are 0 for a missing part. */
 export interface ModuleFlow {
   readonly memory: Uint8Array
   readonly ufid: number
@@ -78,7 +76,7 @@ export class Module {
   readonly datapath: number
   readonly #socket: NetlinkSocket
 
-  /** Makes the datapath, or takes the one there is. @throws DatapathError */
+  /** Creates the datapath or opens the existing one. @throws DatapathError */
   constructor(name: string) {
     this.#socket = new NetlinkSocket(genericProtocol)
     try {
@@ -91,7 +89,7 @@ export class Module {
     }
   }
 
-  /** Takes an interface in, or makes an internal one; `number` must be free. @throws DatapathError */
+  /** Attaches an interface or creates an internal one. `number` must be unused. @throws DatapathError */
   createVport(
     name: string,
     number: number | undefined,
@@ -102,29 +100,30 @@ export class Module {
     if (number !== undefined) payload.attributeU32(vportAttr.number, number)
     payload.attributeU32(vportAttr.type, type).attributeText(vportAttr.name, name)
     payload.attributeU32(vportAttr.upcallPid, upcallPid)
-    this.change(`take in ${name}`, this.families.vport, payload)
-    const asked = this.payload(vportCommand.get).attributeText(vportAttr.name, name).finish()
+    this.change(`add vport ${name}`, this.families.vport, payload)
+    const request = this.payload(vportCommand.get).attributeText(vportAttr.name, name).finish()
     const [vport] = this.#guard(() =>
-      this.#socket.query(`find vport ${name}`, this.families.vport, asked).map(readVport),
+      this.#socket.query(`find vport ${name}`, this.families.vport, request).map(readVport),
     )
-    if (vport === undefined) throw new DatapathError('ENODEV', `vport ${name} has gone again`)
+    if (vport === undefined)
+      throw new DatapathError('ENODEV', `vport ${name} disappeared after it was created`)
     return vport
   }
 
-  /** Says where a vport's packets go that no flow matches. @throws DatapathError */
+  /** Sets the netlink port id that receives a vport's flow misses. @throws DatapathError */
   directVport(number: number, upcallPid: number): void {
     const payload = this.payload(vportCommand.set).attributeU32(vportAttr.number, number)
     payload.attributeU32(vportAttr.upcallPid, upcallPid)
     this.change(`set up vport ${number}`, this.families.vport, payload)
   }
 
-  /** Unknown numbers are no error. @throws DatapathError */
+  /** Removes a vport. An unknown number is not an error. @throws DatapathError */
   removeVport(number: number): void {
     const payload = this.payload(vportCommand.remove).attributeU32(vportAttr.number, number)
     this.change(`remove vport ${number}`, this.families.vport, payload, ['ENODEV'])
   }
 
-  /** All vports but the module's own one. @throws DatapathError */
+  /** Returns all vports except the local vport 0. @throws DatapathError */
   vports(): readonly ModuleVport[] {
     const payload = this.payload(vportCommand.get).finish()
     return this.#guard(() => this.#socket.dump('list vports', this.families.vport, payload))
@@ -139,14 +138,14 @@ export class Module {
     return { misses: readU64(stats, 8), lost: readU64(stats, 16) }
   }
 
-  /** What the kernel says of the datapath. @throws DatapathError */
+  /** Returns the datapath's raw attributes. @throws DatapathError */
   attributes(): readonly Attribute[] {
     const payload = this.payload(datapathCommand.get, datapathVersion)
     const [reply] = this.query('read the datapath', this.families.datapath, payload)
     return reply === undefined ? [] : attributesOf(reply)
   }
 
-  /** Every flow with all its parts. @throws DatapathError */
+  /** Dumps all flows. @throws DatapathError */
   flows(): readonly ModuleFlow[] {
     const payload = this.payload(flowCommand.get).finish()
     return this.#guard(() =>
@@ -154,7 +153,7 @@ export class Module {
     )
   }
 
-  /** Removes a flow by what the kernel showed of it. @throws DatapathError */
+  /** Removes a dumped flow. @throws DatapathError */
   removeFlow({ memory, ufid, ufidEnd, key, keyEnd }: ModuleFlow): void {
     const payload = this.payload(flowCommand.remove)
     if (ufid !== 0) payload.attribute(flowAttr.ufid, memory.subarray(ufid, ufidEnd))
@@ -173,11 +172,14 @@ export class Module {
     this.change(`create datapath ${name}`, this.families.datapath, payload, ['EEXIST'])
     const index = findDatapath(this.#socket, this.families.datapath, name)
     if (index === undefined)
-      throw new DatapathError('ENODEV', `datapath ${name} cannot be made: ${name} is a link`)
+      throw new DatapathError(
+        'ENODEV',
+        `datapath ${name} cannot be created: an interface named ${name} exists`,
+      )
     return index
   }
 
-  /** One that was there may have been somebody else's, with other features. */
+  /** Sets the features, because another program may have created an existing datapath with different ones. */
   #setUp(name: string): void {
     const payload = this.payload(datapathCommand.set, datapathVersion)
     payload.attributeU32(datapathAttr.userFeatures, featureUnaligned)
@@ -189,7 +191,7 @@ export class Module {
     return header(command, version, this.datapath)
   }
 
-  /** Asks one thing; nothing comes back of what `absent` names. @throws DatapathError */
+  /** Sends a query. The errors in `absent` give an empty result. @throws DatapathError */
   query(
     name: string,
     family: number,
@@ -204,7 +206,7 @@ export class Module {
     }
   }
 
-  /** Has the kernel do something; errors that are `harmless` are none. @throws DatapathError */
+  /** Requests a change, and ignores the errors in `harmless`. @throws DatapathError */
   change(
     name: string,
     type: number,
@@ -228,7 +230,7 @@ export class Module {
   }
 }
 
-/** Takes the datapath of this name away, with its flows; the interfaces stay. */
+/** Deletes the named datapath and its flows. The interfaces remain. */
 export function removeDatapath(name: string): boolean {
   const socket = new NetlinkSocket(genericProtocol)
   try {
@@ -259,7 +261,7 @@ function findDatapath(socket: NetlinkSocket, family: number, name: string): numb
   }
 }
 
-/** Asking for a family makes the kernel load the module that has it. */
+/** Resolves the family ids. The lookup makes the kernel load the module. */
 function findFamilies(socket: NetlinkSocket): Families {
   const find = (name: string): number => {
     const payload = new PayloadWriter().u8(control.getFamily).u8(1).u16(0)
@@ -297,7 +299,7 @@ export function header(command: number, version: number, datapath: number): Payl
   return new PayloadWriter().u8(command).u8(version).u16(0).u32(datapath)
 }
 
-/** Those of a message of Open vSwitch's families. */
+/** Returns the attributes of an Open vSwitch message. */
 export function attributesOf({ payload }: NetlinkMessage): readonly Attribute[] {
   return decodeAttributes(payload.subarray(8))
 }
@@ -313,9 +315,9 @@ function readVport(message: NetlinkMessage): ModuleVport {
   }
 }
 
-/** Attribute by attribute, without an object for each: there may be many thousand flows. */
+/** Decodes a flow without an object per attribute, because a dump may have many thousands of flows. */
 function readFlow(memory: Uint8Array, message: number): ModuleFlow {
-  // Without patterns: code that is soon as fast as it gets.
+  // Plain variables instead of destructuring make this fast before V8 has optimized it.
   let ufid = 0
   let ufidEnd = 0
   let key = 0
@@ -376,15 +378,15 @@ function readFlow(memory: Uint8Array, message: number): ModuleFlow {
   }
 }
 
-/** As far as a number can hold it. */
+/** Reads a 64-bit counter, with the precision of a double. */
 export function readU64(bytes: Uint8Array, at: number): number {
   return hostU32(bytes, at) + hostU32(bytes, at + 4) * 0x1_0000_0000
 }
 
 const advice: Readonly<Record<string, string>> = {
-  ENOENT: 'this kernel has no openvswitch module; install or load it, or take the ebpf datapath',
+  ENOENT: 'this kernel has no openvswitch module; install or load it, or use the ebpf datapath',
   EPERM: 'run as root with CAP_NET_ADMIN',
-  EBUSY: 'the interface belongs to another bridge or datapath; take it out there first',
+  EBUSY: 'the interface belongs to another bridge or datapath; remove it from there first',
 }
 
 function asDatapathError(error: unknown): unknown {

@@ -1,4 +1,4 @@
-/** Messages to the kernel, one behind the other in memory it reads: no object for each. */
+/** A writer of consecutive netlink messages in native memory, without an object per message. */
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { type Arena, arena } from '../linux/syscall.ts'
 import { type PlainLayers, writePlainKey } from './plain-key.ts'
@@ -6,11 +6,12 @@ import { messageHeader } from './protocol.ts'
 
 const nestedBit = 0x8000
 
+/** A buffer of outgoing messages. */
 export class Output {
   readonly arena: Arena
   readonly #view: DataView
   readonly #bytes: Uint8Array
-  /** Attributes begin at words, and most are made of them. */
+  /** A word view of the buffer. Attributes are word-aligned, and most consist of words. */
   readonly #words: Uint32Array
   #size = 0
   #message = 0
@@ -47,7 +48,7 @@ export class Output {
     this.#words[this.#message] = this.#size - this.#message * 4
   }
 
-  /** Takes back the message that was begun last. */
+  /** Discards the current message. */
   cancel(): void {
     this.#size = this.#message * 4
   }
@@ -70,7 +71,7 @@ export class Output {
     while (this.#size & 3) this.#bytes[this.#size++] = 0
   }
 
-  /** An attribute of one number in host order. */
+  /** Writes an attribute with one 32-bit number in host order. */
   attribute32(type: number, value: number): void {
     const at = this.#size >>> 2
     this.#words[at] = 8 | (type << 16)
@@ -78,7 +79,7 @@ export class Output {
     this.#size += 8
   }
 
-  /** The same of 16 bits. */
+  /** Writes an attribute with one 16-bit number in host order. */
   attribute16(type: number, value: number): void {
     const at = this.#size >>> 2
     this.#words[at] = 6 | (type << 16)
@@ -86,7 +87,7 @@ export class Output {
     this.#size += 8
   }
 
-  /** An attribute of four numbers in host order. */
+  /** Writes an attribute with four 32-bit numbers in host order. */
   attribute128(type: number, a: number, b: number, c: number, d: number): void {
     const words = this.#words
     const at = this.#size >>> 2
@@ -98,7 +99,7 @@ export class Output {
     this.#size += 20
   }
 
-  /** Attributes that are known as they stand. */
+  /** Copies attributes that are already encoded. */
   attributes(known: Uint32Array): void {
     const words = this.#words
     const at = this.#size >>> 2
@@ -106,7 +107,7 @@ export class Output {
     this.#size += known.length * 4
   }
 
-  /** An attribute of those of a plain key. */
+  /** Writes a nested attribute with a plain key. */
   plainKey(type: number, key: FlowKey, mask: FlowKey, layers: PlainLayers): void {
     const at = this.#size >>> 2
     const end = writePlainKey(this.#words, at + 1, key, mask, layers)
@@ -114,7 +115,7 @@ export class Output {
     this.#size = end * 4
   }
 
-  /** An attribute of one number of 16 bits in network order. */
+  /** Writes an attribute with one 16-bit number in network order. */
   attributeBe16(type: number, value: number): void {
     const at = this.#size
     this.#view.setUint32(at, 6 | (type << 16), true)
@@ -133,7 +134,7 @@ export class Output {
     this.#bytes[this.#size++] = value
   }
 
-  /** Network order, as the rest. */
+  /** Writes a number in network order, as do the methods below. */
   be16(value: number): void {
     this.#view.setUint16(this.#size, value)
     this.#size += 2

@@ -1,15 +1,28 @@
 /**
- * The datapath of Open vSwitch's kernel module, owned by this process alone: no other program of
- * Open vSwitch runs. The datapath, its vports and flows stay when the process ends, and are
- * adopted by the next.
+ * The datapath on the Open vSwitch kernel module. The agent controls it directly, without any Open vSwitch
+ * daemon. The datapath, its vports and its flows outlive the process, and the next agent adopts them.
  *
- * The kernel hands over packets whole: it cuts segments and completes checksums first. The only
- * offload to pass on is that of a datagram which it has put together (datagram.ts).
+ * The kernel segments packets and completes their checksums before an upcall. The only offload is therefore
+ * that of a reassembled datagram (see datagram.ts).
  */
+
 import createDebug from 'debug'
 import type { Action } from '../../packet/action.ts'
 import { etherTypeIpv4, extractKey, protoTcp, protoUdp } from '../../packet/extract.ts'
-import { createKey, equalKeys, type FlowKey, fragNone } from '../../packet/flow-key.ts'
+import { createKey, equalKeys, type FlowKey, fragNone, word } from '../../packet/flow-key.ts'
+import {
+  ethDstHigh,
+  ethDstHighWord,
+  etherType,
+  ethSrcHigh,
+  ethSrcHighWord,
+  inPortWord,
+  ipHeaderWord,
+  tunnelId,
+  tunnelIdWord,
+  tunnelSrc,
+  tunnelSrcWord,
+} from '../../packet/key-fields.ts'
 import type {
   Capabilities,
   Connections,
@@ -42,15 +55,16 @@ import { WireSender } from './wire.ts'
 
 const debug = createDebug('midonet:datapath')
 
+/** Options for `openOvsDatapath`. */
 export interface OvsOptions {
-  /** Names the datapath and its link; one of a name in a network namespace. */
+  /** The name of the datapath and its interface. It must be unique in the network namespace. */
   readonly name?: string
 }
 
-/** `wakeFd` ends `wait` when 8 bytes are written to it, by any thread; who writes closes it. */
+/** Any thread can interrupt `wait` by writing 8 bytes to `wakeFd`. The writer closes it. */
 export type OvsDatapath = Datapath & {
   readonly wakeFd: number
-  /** Makes an interface of the host's own: what it sends comes in here. @throws DatapathError */
+  /** Creates an internal port: a host interface whose packets enter the datapath. @throws DatapathError */
   addInternalPort(interfaceName: string): Vport
 }
 
@@ -73,7 +87,7 @@ export function openOvsDatapath({ name = 'midonet' }: OvsOptions = {}): OvsDatap
   }
 }
 
-/** The word that the attribute starts with. */
+/** The header word of the recirculation attribute. */
 const recirculationHead = 8 | (keyAttr.recirculation << 16)
 
 type Handler = (upcall: Upcall) => void
@@ -100,13 +114,13 @@ class KernelDatapath implements OvsDatapath {
   readonly #wire: WireSender
   readonly #flows: FlowStore
   readonly #meters: MeterTable
-  /** The key as the packet's bytes say it, and as the kernel does. */
+  /** The key as parsed from the packet, and the key that the kernel reported. */
   readonly #key = createKey()
   readonly #kernelKey = createKey()
   /** Sockets that the last wait found ready. */
   #waiting: readonly number[] | undefined
   #handler: Handler | undefined
-  /** Of the packet that is being handed over. */
+  /** The offload of the current upcall. */
   #offload: Offload | undefined
   #upcalls = 0
   #handled = 0
@@ -146,7 +160,7 @@ class KernelDatapath implements OvsDatapath {
   }
 
   removePort(number: number): void {
-    // Its socket's number may be another's soon.
+    // The descriptor of its socket may soon be reused.
     this.#waiting = undefined
     this.#ports.remove(number)
   }
@@ -213,21 +227,21 @@ class KernelDatapath implements OvsDatapath {
       const each = sockets.length === 1 ? limits.perVport : limits.perVportShared
       const count = this.#round(sockets, Math.min(left, each), left)
       left -= count
-      // Every system call counts where packets come singly: what comes now, the next wait finds.
+      // Save a system call at low packet rates. The next wait finds any packet that arrives now.
       if (count < sockets.length * each) break
       sockets = this.#ready(0, false)
     }
     return this.#handled
   }
 
-  /** Up to `each` messages from each socket; says how many there were. */
+  /** Handles up to `each` messages from each socket, and returns the total. */
   #round(sockets: readonly number[], each: number, budget: number): number {
     return this.#flows.batch(() => {
       let count = 0
       for (const fd of sockets) {
         if (count >= budget) break
         count += this.#receiver.receive(fd, Math.min(each, budget - count), this.#take)
-        // The next socket's messages come to the same place.
+        // The next socket's messages overwrite this buffer.
         this.#flows.sendReceived()
       }
       return count
@@ -236,7 +250,7 @@ class KernelDatapath implements OvsDatapath {
 
   #ready(timeoutMs: number, readsWake: boolean): readonly number[] {
     const sockets = this.#receiver.ready(timeoutMs, readsWake)
-    if (this.#receiver.hasRefusals) this.#flows.listen()
+    if (this.#receiver.hasErrors) this.#flows.handleErrors()
     return sockets
   }
 
@@ -263,7 +277,7 @@ class KernelDatapath implements OvsDatapath {
     this.#module.close()
   }
 
-  /** One message: the packet, the kernel's key of it, and the cookie of the action if one sent it. */
+  /** Handles one upcall message: the packet, the kernel's key and, for a userspace action, the cookie. */
   readonly #take = (start: number, end: number): void => {
     const { address, bytes, words } = this.#receiver.memory
     if (((words[(start >>> 2) + 1] ?? 0) & 0xffff) !== this.#module.families.packet) return
@@ -296,12 +310,17 @@ class KernelDatapath implements OvsDatapath {
     const isForked = recirculation >= forkIds.first
     if (isForked && !this.#undoFork(recirculation)) return
     const isMiss = bytes[start + 16] === packetCommand.miss && !isForked
-    if (!isMiss && cookie !== undefined && this.#actSlowly(packet, cookie, handle)) return
-    // No packet comes in by vport 0: a flow for one that the agent has made would serve no other.
-    this.#handOver(isMiss ? 'miss' : 'action', packet, complete && this.#kernelKey[0] !== 0, handle)
+    if (!isMiss && cookie !== undefined && this.#runSlowPath(packet, cookie, handle)) return
+    // Only packets from the agent have vport 0, and a flow for one of them would match nothing else.
+    this.#deliver(
+      isMiss ? 'miss' : 'action',
+      packet,
+      complete && this.#kernelKey[inPortWord] !== 0,
+      handle,
+    )
   }
 
-  /** Reads the kernel's key of a packet; false when it says more than ours can. */
+  /** Decodes the kernel's key. Returns false if a flow key cannot represent all of it. */
   #readKey(start: number, end: number): boolean {
     const { bytes, words } = this.#receiver.memory
     const isPlain = readPlainKey(words, start, end, this.#kernelKey)
@@ -309,59 +328,58 @@ class KernelDatapath implements OvsDatapath {
     return isPlain || readKey(bytes, start, end, false, this.#kernelKey)
   }
 
-  /** Makes the key of a packet that a fork hands over that of the flow before; false when it is gone. */
+  /** Restores the key that a packet had before a fork. Returns false if the fork is gone. */
   #undoFork(id: number): boolean {
     const [recirculation, states] = this.#flows.tracking?.before(id) ?? []
     if (recirculation === undefined || states === undefined) return false
     const key = this.#kernelKey
-    key[3] = ((key[3] ?? 0) & 0xffff) | (recirculation << 16)
-    key[5] = ((key[5] ?? 0) & 0xffff) | (states << 16)
+    key[ethDstHighWord] = ethDstHigh(key) | (recirculation << 16)
+    key[ethSrcHighWord] = ethSrcHigh(key) | (states << 16)
     return true
   }
 
-  /** Carries out the actions that the kernel could not; false when the cookie holds none. */
-  #actSlowly(packet: Uint8Array, cookie: Uint8Array, handle: Handler): boolean {
+  /** Runs the slow-path actions in a cookie. Returns false if the cookie has none. */
+  #runSlowPath(packet: Uint8Array, cookie: Uint8Array, handle: Handler): boolean {
     const read = readCookie(cookie)
     if (read?.kind !== 'actions') return false
-    const inPort = this.#kernelKey[0] ?? 0
+    const inPort = word(this.#kernelKey, inPortWord)
     if (this.#flows.execute(packet, this.#offload, inPort, read.actions))
-      this.#handOver('action', packet, false, handle)
+      this.#deliver('action', packet, false, handle)
     return true
   }
 
-  #handOver(
-    reason: Upcall['reason'],
-    packet: Uint8Array,
-    complete: boolean,
-    handle: Handler,
-  ): void {
+  #deliver(reason: Upcall['reason'], packet: Uint8Array, complete: boolean, handle: Handler): void {
     const [own, kernelKey] = [this.#key, this.#kernelKey]
     const isAlike = complete && isReadAlike(packet, kernelKey)
     if (!isAlike) {
-      if (!extractKey(packet, kernelKey[0] ?? 0, own)) return
-      own[1] = kernelKey[1] ?? 0
-      own[2] = kernelKey[2] ?? 0
-      own[3] = (own[3] ?? 0) | ((kernelKey[3] ?? 0) & 0xffff_0000)
-      own[5] = (own[5] ?? 0) | ((kernelKey[5] ?? 0) & 0xffff_0000)
+      if (!extractKey(packet, word(kernelKey, inPortWord), own)) return
+      own[tunnelIdWord] = tunnelId(kernelKey)
+      own[tunnelSrcWord] = tunnelSrc(kernelKey)
+      own[ethDstHighWord] =
+        word(own, ethDstHighWord) | (word(kernelKey, ethDstHighWord) & 0xffff_0000)
+      own[ethSrcHighWord] =
+        word(own, ethSrcHighWord) | (word(kernelKey, ethSrcHighWord) & 0xffff_0000)
     }
     this.#upcalls++
     this.#handled++
-    // The kernel reads the packet as we do: flows for it match what we think they match.
+    // A flow is only safe if the kernel parses the packet exactly as the agent does.
     const keyComplete = isAlike || (complete && equalKeys(own, kernelKey))
     handle({ reason, packet, key: isAlike ? kernelKey : own, keyComplete, offload: this.#offload })
   }
 }
 
 /**
- * Whether we would read of a packet what the kernel has: it is whole TCP or UDP over IPv4 without
- * options, as nearly all are. Reading it all the same costs half as much as simulating it.
+ * Returns whether the agent's parser is certain to produce the kernel's key. That holds for unfragmented TCP
+ * and UDP over IPv4 without options, which is nearly all traffic. Parsing again costs half as much as a
+ * simulation.
  */
 function isReadAlike(packet: Uint8Array, key: FlowKey): boolean {
-  const above = key[9] ?? 0
-  if (key[8] !== etherTypeIpv4 || above >>> 24 !== fragNone || packet[14] !== 0x45) return false
+  const above = word(key, ipHeaderWord)
+  if (etherType(key) !== etherTypeIpv4 || above >>> 24 !== fragNone || packet[14] !== 0x45)
+    return false
   const protocol = above & 0xff
   if (protocol === protoUdp) return packet.length >= 42
-  // The kernel reads nothing of TCP whose options are cut off: net/openvswitch/flow.c, tcphdr_ok.
+  // The kernel does not parse a TCP header with truncated options (tcphdr_ok in net/openvswitch/flow.c).
   const words = (packet[46] ?? 0) >>> 4
   return protocol === protoTcp && words >= 5 && packet.length >= 34 + words * 4
 }

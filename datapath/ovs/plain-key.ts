@@ -1,13 +1,42 @@
 /**
- * The kernel's key of an ordinary packet, as upcalls bring it: of a frame without a tag, from no
- * tunnel and not looked up again. Every upcall pays for reading it, so it is read by words, in which
- * the kernel aligns it; `readKey` reads whatever is not plain.
+ * The fast codec for plain keys: those of untagged, untunneled packets that are not recirculated. Every
+ * upcall decodes a key, so this code works on aligned words. `readKey` in key.ts handles all other keys.
  */
+
 import { etherTypeIpv4, protoTcp, protoUdp } from '../../packet/extract.ts'
-import { clearKey, type FlowKey, fragLater } from '../../packet/flow-key.ts'
+import { clearKey, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import {
+  arpShaHighWord,
+  arpShaLowWord,
+  arpThaHighWord,
+  arpThaLowWord,
+  ethDstHighWord,
+  ethDstLow,
+  ethDstLowWord,
+  etherTypeWord,
+  ethSrcHighWord,
+  ethSrcLow,
+  ethSrcLowWord,
+  flagsWord,
+  inPortWord,
+  ipDst,
+  ipDstWord,
+  ipHeaderWord,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  portsWord,
+  tpPorts,
+  tunnelId,
+  tunnelIdWord,
+  tunnelSrc,
+  tunnelSrcWord,
+  vlanTci,
+  vlanWord,
+} from '../../packet/key-fields.ts'
 import { keyAttr, tagPresent } from './protocol.ts'
 
-/** The word that an attribute of so many bytes starts with. */
+/** Returns the header word of an attribute. */
 function head(size: number, type: number): number {
   return (4 + size) | (type << 16)
 }
@@ -30,10 +59,10 @@ const tcp = head(4, keyAttr.tcp)
 const tcpFlags = head(2, keyAttr.tcpFlags)
 const udp = head(4, keyAttr.udp)
 
-/** Words of the attributes of a UDP packet over IPv4, in the order in which kernels write them. */
+/** The number of words in the key of an IPv4 UDP packet, in the kernel's usual attribute order. */
 const usualWords = 33
 
-/** Reads the key that nearly all packets have, TCP or UDP over IPv4, without looking for its parts. */
+/** Decodes the most common key, TCP or UDP over IPv4, from fixed offsets. */
 function readUsualKey(words: Uint32Array, at: number, count: number, out: FlowKey): boolean {
   const isUsual =
     words[at] === recirculation &&
@@ -57,33 +86,33 @@ function readUsualKey(words: Uint32Array, at: number, count: number, out: FlowKe
   if (((words[at + 1] ?? 0) | tracked | labels | (words[at + 20] ?? 0)) !== 0) return false
   const middle = words[at + 23] ?? 0
   const ports = words[at + 32] ?? 0
-  out[0] = words[at + 7] ?? 0
-  out[5] = swap16(words[at + 22] ?? 0)
-  out[6] = (swap16((words[at + 22] ?? 0) >>> 16) << 16) | swap16(middle)
-  out[3] = swap16(middle >>> 16)
-  out[4] = swap32(words[at + 24] ?? 0)
-  out[8] = swap16(words[at + 26] ?? 0)
-  out[10] = swap32(words[at + 28] ?? 0)
-  out[14] = swap32(words[at + 29] ?? 0)
-  out[9] = words[at + 30] ?? 0
-  out[18] = swap16(ports) | (swap16(ports >>> 16) << 16)
-  out[19] = count > usualWords ? ((words[at + 34] ?? 0) >>> 8) & 0xff : 0
-  // What such a packet does not have: a tunnel, a tag, addresses of more than a word.
-  out[1] = 0
-  out[2] = 0
-  out[7] = 0
-  out[11] = 0
-  out[12] = 0
-  out[13] = 0
-  out[15] = 0
-  out[16] = 0
-  out[17] = 0
+  out[inPortWord] = words[at + 7] ?? 0
+  out[ethSrcHighWord] = swap16(words[at + 22] ?? 0)
+  out[ethSrcLowWord] = (swap16((words[at + 22] ?? 0) >>> 16) << 16) | swap16(middle)
+  out[ethDstHighWord] = swap16(middle >>> 16)
+  out[ethDstLowWord] = swap32(words[at + 24] ?? 0)
+  out[etherTypeWord] = swap16(words[at + 26] ?? 0)
+  out[ipSrcWord] = swap32(words[at + 28] ?? 0)
+  out[ipDstWord] = swap32(words[at + 29] ?? 0)
+  out[ipHeaderWord] = words[at + 30] ?? 0
+  out[portsWord] = swap16(ports) | (swap16(ports >>> 16) << 16)
+  out[flagsWord] = count > usualWords ? ((words[at + 34] ?? 0) >>> 8) & 0xff : 0
+  // Such a packet has no tunnel, no tag and no IPv6 addresses.
+  out[tunnelIdWord] = 0
+  out[tunnelSrcWord] = 0
+  out[vlanWord] = 0
+  out[arpShaHighWord] = 0
+  out[arpShaLowWord] = 0
+  out[ipSrcWord + 3] = 0
+  out[arpThaHighWord] = 0
+  out[arpThaLowWord] = 0
+  out[ipDstWord + 3] = 0
   return true
 }
 
 /**
- * Reads the attributes from byte `start` to `end`, both aligned, into `out`. False when there is one
- * among them that is not of a plain key, or cut off: then `out` is of no use.
+ * Decodes the attributes between the aligned byte offsets `start` and `end`. Returns false, and leaves `out`
+ * undefined, if an attribute is truncated or does not belong to a plain key.
  */
 export function readPlainKey(
   words: Uint32Array,
@@ -119,26 +148,26 @@ export function readPlainKey(
         at += 5
         break
       case inPort:
-        out[0] = value
+        out[inPortWord] = value
         at += 2
         break
       case ethernet: {
         const middle = words[at + 2] ?? 0
-        out[5] = swap16(value)
-        out[6] = (swap16(value >>> 16) << 16) | swap16(middle)
-        out[3] = swap16(middle >>> 16)
-        out[4] = swap32(words[at + 3] ?? 0)
+        out[ethSrcHighWord] = swap16(value)
+        out[ethSrcLowWord] = (swap16(value >>> 16) << 16) | swap16(middle)
+        out[ethDstHighWord] = swap16(middle >>> 16)
+        out[ethDstLowWord] = swap32(words[at + 3] ?? 0)
         at += 4
         break
       }
       case etherType:
-        out[8] = swap16(value)
+        out[etherTypeWord] = swap16(value)
         at += 2
         break
       case ipv4:
-        out[10] = swap32(value)
-        out[14] = swap32(words[at + 2] ?? 0)
-        out[9] = words[at + 3] ?? 0
+        out[ipSrcWord] = swap32(value)
+        out[ipDstWord] = swap32(words[at + 2] ?? 0)
+        out[ipHeaderWord] = words[at + 3] ?? 0
         at += 4
         break
       case ipv6:
@@ -146,16 +175,16 @@ export function readPlainKey(
           out[10 + word] = swap32(words[at + 1 + word] ?? 0)
           out[14 + word] = swap32(words[at + 5 + word] ?? 0)
         }
-        out[9] = words[at + 10] ?? 0
+        out[ipHeaderWord] = words[at + 10] ?? 0
         at += 11
         break
       case tcp:
       case udp:
-        out[18] = swap16(value) | (swap16(value >>> 16) << 16)
+        out[portsWord] = swap16(value) | (swap16(value >>> 16) << 16)
         at += 2
         break
       case tcpFlags:
-        out[19] = (value >>> 8) & 0xff
+        out[flagsWord] = (value >>> 8) & 0xff
         at += 2
         break
       default:
@@ -165,7 +194,7 @@ export function readPlainKey(
   return at * 4 === end
 }
 
-/** The low 16 bits from the order of the wire. */
+/** Swaps the bytes of the low 16 bits. */
 function swap16(word: number): number {
   return ((word & 0xff) << 8) | ((word >>> 8) & 0xff)
 }
@@ -174,24 +203,26 @@ function swap32(word: number): number {
   return (swap16(word) << 16) | swap16(word >>> 16)
 }
 
-/** How far up `writePlainKey` writes a key; `none` where it cannot. */
+/** The highest layer that `writePlainKey` writes. `none` means that the key is not plain. */
 export const layersOf = { none: 0, ethernet: 1, ipv4: 2, udp: 3, tcp: 4 } as const
+/** A value of `layersOf`. */
 export type PlainLayers = (typeof layersOf)[keyof typeof layersOf]
 
 /** The layers that `writeKey` would write of a key under a canonical mask. */
 export function plainLayers(key: FlowKey, mask: FlowKey): PlainLayers {
-  const isMarked = ((key[3] ?? 0) | (mask[5] ?? 0)) >>> 16 !== 0
-  const isTunneled = ((key[1] ?? 0) | (key[2] ?? 0)) !== 0
-  if (isMarked || isTunneled || mask[0] === 0 || (key[7] ?? 0) & tagPresent) return layersOf.none
-  if (mask[8] === 0) return layersOf.ethernet
-  if (key[8] !== etherTypeIpv4) return layersOf.none
-  const above = key[9] ?? 0
-  if (((mask[9] ?? 0) & 0xff) === 0 || above >>> 24 === fragLater) return layersOf.ipv4
+  const isMarked = (word(key, ethDstHighWord) | word(mask, ethSrcHighWord)) >>> 16 !== 0
+  const isTunneled = (tunnelId(key) | tunnelSrc(key)) !== 0
+  if (isMarked || isTunneled || mask[inPortWord] === 0 || vlanTci(key) & tagPresent)
+    return layersOf.none
+  if (mask[etherTypeWord] === 0) return layersOf.ethernet
+  if (key[etherTypeWord] !== etherTypeIpv4) return layersOf.none
+  const above = word(key, ipHeaderWord)
+  if (ipProto(mask) === 0 || above >>> 24 === fragLater) return layersOf.ipv4
   if ((above & 0xff) === protoUdp) return layersOf.udp
   return (above & 0xff) === protoTcp ? layersOf.tcp : layersOf.none
 }
 
-/** Writes a key's attributes from word `at` on, as `writeKey` does; says where they end. */
+/** Writes the same attributes as `writeKey`, starting at word `at`. Returns the end index. */
 export function writePlainKey(
   words: Uint32Array,
   at: number,
@@ -202,26 +233,26 @@ export function writePlainKey(
   words[at] = recirculation
   words[at + 1] = 0
   words[at + 2] = inPort
-  words[at + 3] = key[0] ?? 0
+  words[at + 3] = word(key, inPortWord)
   words[at + 4] = ethernet
-  const source = key[6] ?? 0
-  words[at + 5] = swap16(key[5] ?? 0) | (swap16(source >>> 16) << 16)
-  words[at + 6] = swap16(source) | (swap16(key[3] ?? 0) << 16)
-  words[at + 7] = swap32(key[4] ?? 0)
+  const source = ethSrcLow(key)
+  words[at + 5] = swap16(word(key, ethSrcHighWord)) | (swap16(source >>> 16) << 16)
+  words[at + 6] = swap16(source) | (swap16(word(key, ethDstHighWord)) << 16)
+  words[at + 7] = swap32(ethDstLow(key))
   if (layers === layersOf.ethernet) return at + 8
   words[at + 8] = etherType
-  words[at + 9] = swap16(key[8] ?? 0)
+  words[at + 9] = swap16(word(key, etherTypeWord))
   words[at + 10] = ipv4
-  words[at + 11] = swap32(key[10] ?? 0)
-  words[at + 12] = swap32(key[14] ?? 0)
-  // A protocol that is not matched must not be told: the kernel would want the ports.
-  words[at + 13] = (key[9] ?? 0) & (mask[9] ?? 0)
+  words[at + 11] = swap32(ipSrc(key))
+  words[at + 12] = swap32(ipDst(key))
+  // Omit a protocol that is not matched, or the kernel would require the ports.
+  words[at + 13] = word(key, ipHeaderWord) & word(mask, ipHeaderWord)
   if (layers === layersOf.ipv4) return at + 14
-  const ports = key[18] ?? 0
+  const ports = tpPorts(key)
   words[at + 14] = layers === layersOf.tcp ? tcp : udp
   words[at + 15] = swap16(ports) | (swap16(ports >>> 16) << 16)
   if (layers === layersOf.udp) return at + 16
   words[at + 16] = tcpFlags
-  words[at + 17] = ((key[19] ?? 0) & 0xff) << 8
+  words[at + 17] = (word(key, flagsWord) & 0xff) << 8
   return at + 18
 }

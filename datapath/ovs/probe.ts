@@ -1,6 +1,6 @@
 /**
- * What this kernel's module can do, found out by trying, since distributions put features into older
- * kernels and leave some out. Actions are tried in a flow that no packet matches.
+ * Feature detection for the kernel module. Distributions backport some features and omit others, so each is
+ * tested. Actions are tested in a flow that no packet matches.
  */
 import { type Capabilities, DatapathError } from '../datapath.ts'
 import { findAttribute, type PayloadWriter, payloadU32 } from '../linux/netlink.ts'
@@ -19,17 +19,18 @@ import {
   vportCommand,
 } from './protocol.ts'
 
+/** The detected features. */
 export interface Probed {
   readonly capabilities: Capabilities
-  /** For people. */
+  /** The features as text, for display. */
   readonly features: readonly string[]
-  /** Meters have lower numbers; 0 where there are none. */
+  /** The upper bound of meter ids, or 0 if the module has no meters. */
   readonly metersMax: number
 }
 
 /**
- * `hasTable`: whether netfilter's table of connections can be read.
- * @throws DatapathError when the kernel does not answer at all
+ * Detects the features. `hasTable` is whether the netfilter table is accessible. @throws DatapathError if the
+ * kernel does not respond
  */
 export function probeModule(module: Module, hasTable: boolean): Probed {
   const tracks = hasTable && accepts(module, writeTracking)
@@ -64,7 +65,7 @@ export function probeModule(module: Module, hasTable: boolean): Probed {
   return { capabilities, features, metersMax }
 }
 
-/** All that we ask of `ct`, each part of which a kernel may be built without. */
+/** Writes every `ct` feature that MidoNet uses. A kernel can be built without any of them. */
 function writeTracking(list: PayloadWriter): void {
   list.nest(actionAttr.ct, (ct) =>
     ct
@@ -77,17 +78,17 @@ function writeTracking(list: PayloadWriter): void {
   )
 }
 
-/** How many meters there can be; 0 where the module has none. */
+/** Returns the maximum number of meters, or 0 if the module has none. */
 function countMeters(module: Module): number {
   const family = module.families.meter
   if (family === 0) return 0
   const payload = module.payload(meterCommand.features)
-  const [reply] = module.query('ask for meters', family, payload, ['EOPNOTSUPP', 'EINVAL'])
+  const [reply] = module.query('read the meter features', family, payload, ['EOPNOTSUPP', 'EINVAL'])
   if (reply === undefined) return 0
   return payloadU32(findAttribute(attributesOf(reply), meterAttr.metersMax)) ?? 0
 }
 
-/** Whether a flow with these actions is taken. */
+/** Returns whether the kernel accepts a flow with these actions. */
 function accepts(module: Module, write: (list: PayloadWriter) => unknown): boolean {
   const payload = withKey(module.payload(flowCommand.create))
   payload.nest(flowAttr.actions, write).attribute(flowAttr.probe, nothing)
@@ -98,11 +99,11 @@ function accepts(module: Module, write: (list: PayloadWriter) => unknown): boole
     throw error
   }
   const removal = withKey(module.payload(flowCommand.remove))
-  module.change('remove what was tried', module.families.flow, removal, ['ENOENT'])
+  module.change('remove the probe flow', module.families.flow, removal, ['ENOENT'])
   return true
 }
 
-/** Of an IPv4 packet that is looked up again under a number that is never given out. */
+/** Writes the key of an IPv4 packet with a recirculation id that is never used. */
 function withKey(payload: PayloadWriter): PayloadWriter {
   return payload.nest(flowAttr.key, (key) =>
     key
@@ -116,7 +117,7 @@ function withKey(payload: PayloadWriter): PayloadWriter {
 
 const nothing = new Uint8Array(0)
 
-/** The module's own vport, 0, is always there. */
+/** Queries the local vport 0, which always exists. */
 function hasUpcallStats(module: Module): boolean {
   const payload = module.payload(vportCommand.get).attributeU32(vportAttr.number, 0)
   const [reply] = module.query('read a vport', module.families.vport, payload, ['ENODEV'])

@@ -1,4 +1,4 @@
-/** Numbers of linux/openvswitch.h and linux/genetlink.h, as of Linux 6.12; older kernels know fewer. */
+/** Constants of linux/openvswitch.h and linux/genetlink.h, as of Linux 6.12. Older kernels lack some of them. */
 
 /** NETLINK_GENERIC */
 export const genericProtocol = 16
@@ -6,10 +6,14 @@ export const genericProtocol = 16
 /** nlmsghdr, genlmsghdr and ovs_header: where attributes start. */
 export const messageHeader = 24
 
+/** GENL_ID_CTRL, CTRL_CMD_GETFAMILY and CTRL_ATTR_FAMILY_… */
 export const control = { family: 16, getFamily: 3, attrId: 1, attrName: 2 } as const
 
+/** OVS_DP_CMD_… */
 export const datapathCommand = { create: 1, remove: 2, get: 3, set: 4 } as const
+/** OVS_DATAPATH_VERSION */
 export const datapathVersion = 2
+/** OVS_DP_ATTR_… */
 export const datapathAttr = {
   name: 1,
   upcallPid: 2,
@@ -20,7 +24,9 @@ export const datapathAttr = {
 /** OVS_DP_F_UNALIGNED: upcalls may end without padding. */
 export const featureUnaligned = 1
 
+/** OVS_VPORT_CMD_… */
 export const vportCommand = { create: 1, remove: 2, get: 3, set: 4 } as const
+/** OVS_VPORT_ATTR_… */
 export const vportAttr = {
   number: 1,
   type: 2,
@@ -29,13 +35,16 @@ export const vportAttr = {
   ifindex: 8,
   upcallStats: 10,
 } as const
-/** OVS_VPORT_TYPE_… */
+/** OVS_VPORT_TYPE_NETDEV */
 export const vportNetdev = 1
+/** OVS_VPORT_TYPE_INTERNAL */
 export const vportInternal = 2
 /** DP_MAX_PORTS: vports have lower numbers. */
 export const vportsMax = 0xffff
 
+/** OVS_FLOW_CMD_… */
 export const flowCommand = { create: 1, remove: 2, get: 3 } as const
+/** OVS_FLOW_ATTR_… */
 export const flowAttr = {
   key: 1,
   actions: 2,
@@ -49,7 +58,9 @@ export const flowAttr = {
 /** OVS_UFID_F_OMIT_KEY, _MASK and _ACTIONS */
 export const ufidOnly = 7
 
+/** OVS_PACKET_CMD_… */
 export const packetCommand = { miss: 1, action: 2, execute: 3 } as const
+/** OVS_PACKET_ATTR_… */
 export const packetAttr = { packet: 1, key: 2, actions: 3, userdata: 4, mru: 9 } as const
 
 /** OVS_KEY_ATTR_… */
@@ -80,7 +91,7 @@ export const keyAttr = {
   ctLabels: 25,
   ctTuple4: 26,
   ctTuple6: 27,
-  /** Which extension headers there are; from Linux 5.18 on. */
+  /** The IPv6 extension header flags, since Linux 5.18. */
   extensions: 32,
 } as const
 
@@ -127,22 +138,25 @@ export const natAttr = {
   firstPort: 5,
   lastPort: 6,
 } as const
-/** OVS_CT_LIMIT_CMD_… and OVS_CT_LIMIT_ATTR_… */
+/** OVS_CT_LIMIT_CMD_… */
 export const limitCommand = { set: 1, remove: 2, get: 3 } as const
+/** OVS_CT_LIMIT_ATTR_… */
 export const limitAttr = { zones: 1 } as const
 /** OVS_SAMPLE_ATTR_… */
 export const sampleAttr = { probability: 1, actions: 2 } as const
 /** OVS_CHECK_PKT_LEN_ATTR_… */
 export const checkLengthAttr = { length: 1, greater: 2, lessEqual: 3 } as const
+/** OVS_USERSPACE_ATTR_… */
 export const userspaceAttr = { pid: 1, userdata: 2 } as const
 
-/** OVS_FRAG_TYPE_LATER is the key's `fragLater`; a tag's presence is our bit too: VLAN_CFI_MASK. */
+/** VLAN_CFI_MASK, which marks a present tag as in a flow key. OVS_FRAG_TYPE_… also equal the key's values. */
 export const tagPresent = 0x1000
+/** The 802.1ad EtherType. */
 export const etherTypeServiceTag = 0x88a8
 
-/** OVS_METER_CMD_…; there is none that lists them */
+/** OVS_METER_CMD_…; no command lists the meters. */
 export const meterCommand = { features: 1, set: 2, remove: 3, get: 4 } as const
-/** OVS_METER_ATTR_…; `kbps` is there or not, without a value. */
+/** OVS_METER_ATTR_…; `kbps` is a flag without a value. */
 export const meterAttr = { id: 1, kbps: 2, stats: 3, bands: 4, metersMax: 7 } as const
 /** OVS_BAND_ATTR_… */
 export const bandAttr = { type: 1, rate: 2, burst: 3, stats: 4 } as const

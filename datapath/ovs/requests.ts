@@ -1,6 +1,8 @@
-/** The requests about flows and packets, each written behind the one before. */
+/** The encoder of flow and packet requests, which are appended to a batch. */
+
 import { type Action, actionDepth, actionDepthMax } from '../../packet/action.ts'
 import { createKey, type FlowKey, maskKey } from '../../packet/flow-key.ts'
+import { inPort } from '../../packet/key-fields.ts'
 import { DatapathError, type FlowId } from '../datapath.ts'
 import { areOutputs, writeActions, writeNote, writeOutputs, writeSlowActions } from './action.ts'
 import type { FlowRecords } from './flow-record.ts'
@@ -12,34 +14,37 @@ import { layersOf } from './plain-key.ts'
 import { flowAttr, flowCommand, keyAttr, packetAttr, packetCommand, vportsMax } from './protocol.ts'
 import type { Shape } from './shape.ts'
 
+/** The size limit of an action list. */
 export const limits = {
-  /** The kernel takes 32 KiB; the time that a packet takes is bounded by less. */
+  /** The kernel accepts 32 KiB. The lower limit bounds the processing time of a packet. */
   actionsSize: 4096,
 } as const
 
-/** NLM_F_REQUEST; an answer comes only where the kernel refuses. */
+/** NLM_F_REQUEST. The kernel responds only to report an error. */
 const request = 1
 
+/** The dependencies of `Requests`. */
 export interface RequestParts {
   readonly module: Module
   readonly records: FlowRecords
-  /** Where packets of a vport go that an action hands over. */
+  /** Returns the netlink port id that receives the userspace actions of a vport. */
   readonly portId: (vport: number) => number
   readonly out: Output
 }
 
-/** What the kernel has told of a packet that its bytes do not say. */
+/** The upcall metadata that is not in the packet's bytes. */
 export interface Origin {
   readonly inPort: number
-  /** Of a datagram that was put together: datagram.ts. Else 0. */
+  /** The fragment size of a reassembled datagram (see datagram.ts), or 0. */
   readonly fragmentSize: number
-  /** The attribute of the tunnel that it came by, where it is to be looked up again. */
+  /** The attribute of the ingress tunnel, if the packet will be recirculated. */
   readonly tunnel: Uint8Array | undefined
 }
 
-/** How the kernel does a flow's actions: as they are, by handing packets over, or by those given. */
-export type Doing = 'itself' | 'slowly' | readonly Action[]
+/** How a flow's actions run: directly in the kernel, in the slow path, or as the given lowered actions. */
+export type ActionMode = 'itself' | 'slowly' | readonly Action[]
 
+/** Appends requests to the output buffer. */
 export class Requests {
   readonly #parts: RequestParts
   readonly #key = createKey()
@@ -48,26 +53,26 @@ export class Requests {
     this.#parts = parts
   }
 
-  /** Has a flow made, or replaced when it is there. @throws DatapathError */
+  /** Appends a request that creates or replaces a flow. @throws DatapathError */
   create(
     sequence: number,
     id: FlowId,
     key: FlowKey,
     shape: Shape,
     actions: readonly Action[],
-    doing: Doing,
+    mode: ActionMode,
   ): void {
     const { module, records, out } = this.#parts
     const isSent = areOutputs(actions)
     checkSize(actions, isSent)
-    // Without NLM_F_CREATE: made, or replaced when it is there.
+    // Without NLM_F_CREATE, the kernel creates the flow or replaces an existing one.
     out.begin(module.families.flow, request, sequence, flowCommand.create, module.datapath)
     try {
       records.writeUfid(id, out)
       this.#writeMatch(key, shape)
       const list = out.nest(flowAttr.actions)
       if (isSent) writeOutputs(out, actions)
-      else this.#writeActions(key, shape, actions, doing)
+      else this.#writeActions(key, shape, actions, mode)
       out.close(list)
     } catch (error) {
       out.cancel()
@@ -83,7 +88,7 @@ export class Requests {
     out.end()
   }
 
-  /** Has a packet sent through actions; `key` is the packet's. @throws DatapathError */
+  /** Appends a request that runs actions on a packet whose key is `key`. @throws DatapathError */
   execute(
     sequence: number,
     packet: Uint8Array,
@@ -101,15 +106,15 @@ export class Requests {
     if (tunnel !== undefined) out.attributeBytes(keyAttr.tunnel, tunnel)
     out.close(metadata)
     const list = out.nest(packetAttr.actions)
-    const isAsked = actions.some(asksAgent)
-    writeActions(out, isAsked ? actions.filter((one) => !asksAgent(one)) : actions, key, 0)
+    const isAsked = actions.some(makesUpcall)
+    writeActions(out, isAsked ? actions.filter((one) => !makesUpcall(one)) : actions, key, 0)
     out.close(list)
     out.end()
   }
 
   #writeMatch(key: FlowKey, { mask, maskWords, layers }: Shape): void {
     const { out } = this.#parts
-    if (layers !== layersOf.none && (key[0] ?? 0) < vportsMax)
+    if (layers !== layersOf.none && inPort(key) < vportsMax)
       out.plainKey(flowAttr.key, key, mask, layers)
     else this.#writeMasked(flowAttr.key, key, mask, false)
     if (maskWords !== undefined) out.attributes(maskWords)
@@ -128,29 +133,29 @@ export class Requests {
     return { key: this.#key, mask }
   }
 
-  /** Actions may take for granted what the flow matches of its packets, and no more. */
-  #writeActions(key: FlowKey, { mask }: Shape, actions: readonly Action[], doing: Doing): void {
+  /** Actions may depend only on the fields that the flow matches. */
+  #writeActions(key: FlowKey, { mask }: Shape, actions: readonly Action[], mode: ActionMode): void {
     const { portId, out } = this.#parts
     const known = this.#masked(key, mask).key
     const pid = portId(known[0] ?? 0)
-    if (doing === 'slowly') writeSlowActions(out, actions, pid)
-    else if (doing === 'itself') writeActions(out, actions, known, pid)
+    if (mode === 'slowly') writeSlowActions(out, actions, pid)
+    else if (mode === 'itself') writeActions(out, actions, known, pid)
     else {
       writeNote(out, actions, pid)
-      writeActions(out, doing, known, pid)
+      writeActions(out, mode, known, pid)
     }
   }
 }
 
-/** An action takes 8 bytes at least, and not much more in the mean. */
+/** Estimates the size. An action takes at least 8 bytes, and not much more on average. */
 function checkSize(actions: readonly Action[], isSent: boolean): void {
   if (actions.length * 8 > limits.actionsSize)
     throw new DatapathError('E2BIG', `${actions.length} actions are too many for one packet`)
   if (!isSent && actionDepth(actions) > actionDepthMax)
-    throw new DatapathError('E2BIG', `actions stand ${actionDepthMax} deep in others at most`)
+    throw new DatapathError('E2BIG', `actions may be nested at most ${actionDepthMax} levels deep`)
 }
 
-/** What a packet that the agent sends does not ask again. */
-function asksAgent({ kind }: Action): boolean {
+/** Returns whether an action would send the packet back to the agent, which `execute` omits. */
+function makesUpcall({ kind }: Action): boolean {
   return kind === 'userspace'
 }

@@ -1,4 +1,4 @@
-/** Sets of fields of IPv4 and IPv6 in the kernel's attributes: values, then their masks. */
+/** The encoding of masked set actions for IPv4 and IPv6 fields: the values, then their masks. */
 import type { Action } from '../../packet/action.ts'
 import { addressOf6, type Words6, wordsOf6 } from '../../packet/address6.ts'
 import { readU32 } from '../../packet/bytes.ts'
@@ -63,7 +63,7 @@ export function writeIpv4Set(out: Output, action: IpAction): void {
   out.close(start)
 }
 
-/** The actions of one set. */
+/** Decodes a masked IPv4 set into actions. */
 export function readIpv4Set(payload: Uint8Array): readonly Action[] {
   const actions: Action[] = []
   if (readU32(payload, 12) !== 0) actions.push({ kind: 'setIpSrc', address: readU32(payload, 0) })
@@ -73,7 +73,7 @@ export function readIpv4Set(payload: Uint8Array): readonly Action[] {
   return actions
 }
 
-/** The actions of one set. */
+/** Decodes a masked IPv6 set into actions. */
 export function readIpv6Set(payload: Uint8Array): readonly Action[] {
   const actions: Action[] = []
   if (readU32(payload, 40) !== 0)

@@ -1,63 +1,66 @@
 /**
- * What the kernel matches of a kind of packet under a mask. Most flows are of few kinds: the mask as
- * the kernel holds it, and the attributes that say so, are worked out once for each.
+ * A cache of canonical masks. Most flows have one of a few shapes, a combination of packet type and mask. The
+ * kernel's mask and its encoded attribute are computed once per shape.
  */
-import { equalKeys, type FlowKey, fragLater } from '../../packet/flow-key.ts'
-import { isAgain, writeKey } from './key.ts'
+
+import { equalKeys, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import { etherType, ipHeaderWord, tunnelId, tunnelSrc, vlanTci } from '../../packet/key-fields.ts'
+import { isRecirculatedKey, writeKey } from './key.ts'
 import { canonize, createMatch, type KernelMatch, type Need } from './match.ts'
 import { Output } from './output.ts'
 import { type PlainLayers, plainLayers } from './plain-key.ts'
 import { flowAttr, tagPresent } from './protocol.ts'
 
+/** The size of the cache. */
 export const limits = {
-  /** Kinds kept; when there are more, all are worked out anew. */
+  /** The cache is cleared when it exceeds this size. */
   shapes: 256,
 } as const
 
 /** How a kind of flow is matched. */
 export interface Shape {
-  /** Never changes: one list for all flows that have it. */
+  /** The canonical mask. All flows of the shape share it, so it must not change. */
   readonly mask: FlowKey
-  /** The attribute that holds the mask; undefined where it depends on more of the key. */
+  /** The encoded mask attribute, or undefined if it depends on other parts of the key. */
   readonly maskWords: Uint32Array | undefined
-  /** What `writePlainKey` has to write of the key, where it can. */
+  /** The layers that `writePlainKey` must write. */
   readonly layers: PlainLayers
 }
 
 interface Kept extends Shape {
-  /** What they were asked for: the mask itself, and what `kindOf` says. */
-  readonly asked: FlowKey
+  /** The cache key: the requested mask and the result of `kindOf`. */
+  readonly requested: FlowKey
   readonly kind: number
 }
 
-/** The kinds of flows met so far, the last of them found at once. */
+/** The shapes seen so far, with a shortcut for the most recent. */
 export class Shapes {
   readonly #kept: Kept[] = []
   #last: Kept | undefined
   readonly #match = createMatch()
   readonly #out = new Output(4096)
 
-  /** The same mask, by identity, never changes. */
-  of(key: FlowKey, asked: FlowKey, needs: Need): Shape {
+  /** Returns the shape of a flow. Masks are cached by identity, so they must not change. */
+  of(key: FlowKey, requested: FlowKey, needs: Need): Shape {
     const kind = kindOf(key, needs)
     const last = this.#last
-    if (last !== undefined && last.asked === asked && last.kind === kind) return last
+    if (last !== undefined && last.requested === requested && last.kind === kind) return last
     for (const one of this.#kept)
-      if (one.asked === asked && one.kind === kind) {
+      if (one.requested === requested && one.kind === kind) {
         this.#last = one
         return one
       }
-    return this.#make(key, asked, needs, kind)
+    return this.#make(key, requested, needs, kind)
   }
 
-  #make(key: FlowKey, asked: FlowKey, needs: Need, kind: number): Shape {
+  #make(key: FlowKey, requested: FlowKey, needs: Need, kind: number): Shape {
     const match = this.#match
-    canonize(key, asked, needs, match)
+    canonize(key, requested, needs, match)
     const mask =
       this.#kept.find((one) => equalKeys(one.mask, match.mask))?.mask ?? match.mask.slice()
     const layers = plainLayers(match.key, mask)
-    const maskWords = isTunneled(key) || isAgain(key) ? undefined : this.#write(match)
-    const one: Kept = { asked, kind, mask, maskWords, layers }
+    const maskWords = isTunneled(key) || isRecirculatedKey(key) ? undefined : this.#write(match)
+    const one: Kept = { requested, kind, mask, maskWords, layers }
     if (this.#kept.length >= limits.shapes) this.#kept.length = 0
     this.#kept.push(one)
     this.#last = one
@@ -76,16 +79,16 @@ export class Shapes {
 }
 
 function isTunneled(key: FlowKey): boolean {
-  return ((key[1] ?? 0) | (key[2] ?? 0)) !== 0
+  return (tunnelId(key) | tunnelSrc(key)) !== 0
 }
 
-/** All of a key that its mask and how it is written depend on. */
+/** Packs the parts of a key that determine its canonical mask and its encoding. */
 function kindOf(key: FlowKey, needs: Need): number {
-  const above = key[9] ?? 0
+  const above = word(key, ipHeaderWord)
   const flags =
-    ((key[7] ?? 0) & tagPresent ? 1 : 0) |
+    (vlanTci(key) & tagPresent ? 1 : 0) |
     (above >>> 24 === fragLater ? 2 : 0) |
-    (isAgain(key) ? 4 : 0) |
+    (isRecirculatedKey(key) ? 4 : 0) |
     (isTunneled(key) ? 8 : 0)
-  return ((key[8] ?? 0) & 0xffff) | ((above & 0xff) << 16) | (flags << 24) | (needs << 28)
+  return (etherType(key) & 0xffff) | ((above & 0xff) << 16) | (flags << 24) | (needs << 28)
 }

@@ -1,4 +1,4 @@
-/** Room for the messages that one system call receives: each has a slot of its own. */
+/** Receive buffers for recvmmsg(2), one slot per message. */
 import { type Arena, arena, receiveMany } from '../linux/syscall.ts'
 
 // struct mmsghdr with its struct iovec behind; the length received is at 56.
@@ -7,10 +7,10 @@ const vectorSize = 16
 const lengthAt = 56
 const doNotWait = 0x40
 
-/** Made once: its memory lives as long as the process. */
+/** A set of slots. Create it once, because its memory is never freed. */
 export class MessageSlots {
   readonly count: number
-  /** Bytes of a slot: slot `n` begins at `n * size`. */
+  /** The size of a slot. Slot `n` starts at `n * size`. */
   readonly size: number
   readonly memory: Arena
   readonly #headers: Arena
@@ -30,12 +30,12 @@ export class MessageSlots {
     }
   }
 
-  /** Takes up to `count` messages that are there; how many, or an errno below zero. */
+  /** Receives up to `count` pending messages. Returns their number or a negative errno. */
   receive(fd: number, count: number): number {
     return receiveMany(fd, this.#headers.address, Math.min(count, this.count), doNotWait)
   }
 
-  /** Bytes of the message in a slot. */
+  /** Returns the length of the message in a slot. */
   lengthOf(slot: number): number {
     return this.#headers.view.getUint32(slot * headerSize + lengthAt, true)
   }

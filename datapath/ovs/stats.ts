@@ -1,7 +1,7 @@
 /**
- * Statistics of flows. The kernel has no memory to share them in: those of known flows are asked for
- * together, a request for each in one call. Who comes with one flow after the other is served one by
- * one at first, and when it gets many by reading all that there are, at most once a second.
+ * Flow statistics. The module has no shared memory for them, so they are requested, many flows in one system
+ * call. A caller that reads flow by flow gets single requests at first. Beyond a threshold it is served from
+ * a full dump, taken at most once a second.
  */
 import type { FlowId, FlowStats } from '../datapath.ts'
 import type { Sender } from './channel.ts'
@@ -10,12 +10,13 @@ import { readU64 } from './module.ts'
 import type { Output } from './output.ts'
 import { flowAttr, flowCommand, messageHeader, ufidOnly } from './protocol.ts'
 
+/** The thresholds for reading statistics. */
 export const limits = {
-  /** Flows asked for singly within a second. */
+  /** The number of single requests allowed per second. */
   singles: 32,
-  /** How old statistics may be that all were read at once. */
+  /** The maximum age of statistics from a full dump. */
   ageMs: 1000,
-  /** Requests in one call: their answers must find room in the socket, a kilobyte for each. */
+  /** Requests per call. The responses, about a kilobyte each, must fit the socket buffer. */
   together: 512,
 } as const
 
@@ -25,19 +26,21 @@ const typeError = 2
 const typeDone = 3
 const sequence = 0x7fff_0001
 
+/** The dependencies of `StatsReader`. */
 export interface StatsParts {
   readonly records: FlowRecords
   readonly sender: Sender
-  /** Empty when statistics are read. */
+  /** The request buffer. It must be empty when statistics are read. */
   readonly out: Output
   readonly family: number
   readonly datapath: number
 }
 
+/** Reads the statistics of flows. */
 export class StatsReader {
   readonly #parts: StatsParts
   #reading = 0
-  /** The last reading of all there are. */
+  /** The number of the last full dump. */
   #readingOfAll = Number.POSITIVE_INFINITY
   #readAtMs = Number.NEGATIVE_INFINITY
   #singles: number = limits.singles
@@ -47,7 +50,7 @@ export class StatsReader {
     this.#parts = parts
   }
 
-  /** Undefined when the kernel does not have the flow any more: then it is not a record either. */
+  /** Returns a flow's statistics. If the kernel no longer has the flow, drops its record and returns undefined. */
   read(id: FlowId): FlowStats | undefined {
     const { records } = this.#parts
     const nowMs = monotonicMs()
@@ -60,12 +63,12 @@ export class StatsReader {
       return this.#readOne(id) ? records.stats(id, nowMs) : undefined
     }
     if (nowMs - this.#readAtMs >= limits.ageMs) this.#readAll(nowMs)
-    // A flow younger than the last reading, or one that somebody else has removed.
+    // The flow is newer than the last dump, or another program has removed it.
     if (!records.wasRead(id, this.#readingOfAll) && !this.#readOne(id)) return undefined
     return records.stats(id, nowMs)
   }
 
-  /** The same of many flows, in their order. */
+  /** Returns the statistics of many flows, in order. */
   readMany(ids: readonly FlowId[]): (FlowStats | undefined)[] {
     const { records, sender, out } = this.#parts
     const reading = ++this.#reading
@@ -86,14 +89,14 @@ export class StatsReader {
     const nowMs = monotonicMs()
     return ids.map((id) => {
       if (!records.has(id)) return undefined
-      // The answer may have found no room: one that is waited for is certain.
+      // The response may have been dropped from a full socket. A single request is reliable.
       const isThere = records.wasRead(id, reading) || this.#readOne(id)
       return isThere ? records.stats(id, nowMs) : undefined
     })
   }
 
   readonly #heed = (start: number, end: number): void => {
-    const { bytes } = this.#parts.sender.answers
+    const { bytes } = this.#parts.sender.responses
     if ((bytes[start + 4] ?? 0) !== typeError || bytes[start + 5] !== 0)
       this.#note(bytes, start + messageHeader, end)
   }
@@ -105,11 +108,11 @@ export class StatsReader {
     out.attribute32(flowAttr.ufidFlags, ufidOnly)
   }
 
-  /** False when somebody else has removed the flow. */
+  /** Reads one flow. Returns false if another program has removed it. */
   #readOne(id: FlowId): boolean {
     this.#ask(id)
-    const isThere = this.#exchange() === 'answered'
-    if (!isThere) this.#parts.records.refuse(id)
+    const isThere = this.#exchange() === 'ok'
+    if (!isThere) this.#parts.records.markRejected(id)
     return isThere
   }
 
@@ -122,8 +125,8 @@ export class StatsReader {
     this.#exchange()
   }
 
-  /** Sends what was begun and takes in the answer, up to its end. */
-  #exchange(): 'answered' | 'refused' {
+  /** Sends the pending request and processes the entire response. */
+  #exchange(): 'ok' | 'error' {
     const { out, sender } = this.#parts
     out.end()
     sender.drain(() => {})
@@ -135,10 +138,10 @@ export class StatsReader {
       for (let at = 0; at + 16 <= bytes.length; ) {
         const size = view.getUint32(at, true)
         const type = view.getUint16(at + 4, true)
-        if (type === typeDone) return 'answered'
-        if (type === typeError) return 'refused'
+        if (type === typeDone) return 'ok'
+        if (type === typeError) return 'error'
         this.#note(bytes, at + messageHeader, at + size)
-        if ((view.getUint16(at + 6, true) & 2) === 0) return 'answered'
+        if ((view.getUint16(at + 6, true) & 2) === 0) return 'ok'
         at += (size + 3) & ~3
       }
     }
@@ -161,11 +164,11 @@ export class StatsReader {
       } else if (type === flowAttr.used) usedMs = readU64(bytes, at + 4)
       at += (size + 3) & ~3
     }
-    if (id !== undefined) records.note(id, this.#reading, packets, count, usedMs)
+    if (id !== undefined) records.storeStats(id, this.#reading, packets, count, usedMs)
   }
 }
 
-/** The clock that the kernel tells a flow's last use in. */
+/** Returns the clock in which the kernel reports a flow's last use. */
 export function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6
 }

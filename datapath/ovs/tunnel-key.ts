@@ -1,19 +1,21 @@
-/** The tunnel header in the kernel's attributes: of a flow key, and of the action that sets it. */
+/** The encoding of tunnel metadata, in a flow key and in the `setTunnel` action. */
+
 import type { Action } from '../../packet/action.ts'
 import { type Words6, wordsOf6 } from '../../packet/address6.ts'
 import { readU32 } from '../../packet/bytes.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
+import { tunnelIdWord, tunnelSrc, tunnelSrcWord } from '../../packet/key-fields.ts'
 import { mixWords, type UnderlayAddress } from '../../packet/tunnel-source.ts'
 import type { KernelMatch } from './match.ts'
 import type { Output } from './output.ts'
 import { keyAttr, tunnelAttr } from './protocol.ts'
 
-/** Hops that an outer header may take: as many as there can be. */
+/** The TTL of the outer header. */
 const tunnelTtl = 64
-/** IPv6 addresses kept of those that packets came from; one that is not is asked for no flow. */
+/** The number of IPv6 tunnel sources that are remembered. Flows are only installed for remembered sources. */
 const sourcesMax = 4096
 
-/** Whose `tunnelSrc` a number is that is no IPv4 address: a key has the number only. */
+/** Maps the 32-bit `tunnelSrc` of a key back to its IPv6 address. */
 const sources6 = new Map<number, Words6>()
 
 /** Writes the tunnel of a match's key, or of its mask. */
@@ -21,12 +23,13 @@ export function writeTunnel(out: Output, { key, mask }: KernelMatch, asMask: boo
   const start = out.nest(keyAttr.tunnel)
   const id = out.open(tunnelAttr.id)
   out.be32(0)
-  out.be32((asMask ? mask[1] : key[1]) ?? 0)
+  out.be32((asMask ? mask[tunnelIdWord] : key[tunnelIdWord]) ?? 0)
   out.close(id)
-  const source = sources6.get(key[2] ?? 0)
-  if (source === undefined) writeSource4(out, (asMask ? mask[2] : key[2]) ?? 0, asMask)
-  else writeSource6(out, source, mask[2] !== 0, asMask)
-  // A key without a time to live is none to the kernel; the mask leaves it open.
+  const source = sources6.get(tunnelSrc(key))
+  if (source === undefined)
+    writeSource4(out, (asMask ? mask[tunnelSrcWord] : key[tunnelSrcWord]) ?? 0, asMask)
+  else writeSource6(out, source, mask[tunnelSrcWord] !== 0, asMask)
+  // The kernel rejects a tunnel key without a TTL. The mask wildcards it.
   if (!asMask) {
     const ttl = out.open(tunnelAttr.ttl)
     out.u8(0)
@@ -35,7 +38,7 @@ export function writeTunnel(out: Output, { key, mask }: KernelMatch, asMask: boo
   out.close(start)
 }
 
-/** The destination is ours in any case, but a key without one is none to the kernel. */
+/** The destination is always this host, but the kernel rejects a tunnel key without one. */
 function writeSource4(out: Output, src: number, asMask: boolean): void {
   writeBe32(out, tunnelAttr.src, src)
   if (!asMask) writeBe32(out, tunnelAttr.dst, 0xffff_ffff)
@@ -47,10 +50,10 @@ function writeSource6(out: Output, source: Words6, isAsked: boolean, asMask: boo
   if (!asMask) writeWords(out, tunnelAttr.ipv6Dst, anyHost)
 }
 
-/** Not the unspecified address, which the kernel refuses. */
+/** A placeholder. The kernel rejects the unspecified address. */
 const anyHost: Words6 = [0xffff_ffff, 0xffff_ffff, 0xffff_ffff, 0xffff_ffff]
 
-/** Whether all that the kernel says is in the key now. */
+/** Decodes a tunnel attribute. Returns whether the key represents all of it. */
 export function readTunnel(
   bytes: Uint8Array,
   start: number,
@@ -65,9 +68,9 @@ export function readTunnel(
     const type = ((bytes[at + 2] ?? 0) | ((bytes[at + 3] ?? 0) << 8)) & 0x3fff
     if (type === tunnelAttr.id) {
       if (!asMask && readU32(bytes, at + 4) !== 0) complete = false
-      out[1] = readU32(bytes, at + 8)
-    } else if (type === tunnelAttr.src) out[2] = readU32(bytes, at + 4)
-    else if (type === tunnelAttr.ipv6Src) out[2] = readSource6(bytes, at + 4, asMask)
+      out[tunnelIdWord] = readU32(bytes, at + 8)
+    } else if (type === tunnelAttr.src) out[tunnelSrcWord] = readU32(bytes, at + 4)
+    else if (type === tunnelAttr.ipv6Src) out[tunnelSrcWord] = readSource6(bytes, at + 4, asMask)
     else if (!ignored.has(type)) complete = false
     at += (size + 3) & ~3
   }
@@ -99,7 +102,7 @@ const ignored: ReadonlySet<number> = new Set([
   tunnelAttr.pad,
 ])
 
-/** Writes what action `setTunnel` sets. A packet too long for the underlay is cut there. */
+/** Writes the attributes of `setTunnel`. The underlay fragments a packet that is too long. */
 export function writeTunnelSet(
   out: Output,
   { id, src, dst }: Extract<Action, { kind: 'setTunnel' }>,

@@ -1,8 +1,8 @@
-/** The vports: interfaces taken into the datapath, each with a socket for its upcalls. */
+/** The vports: interfaces that are attached to the datapath, each with an upcall socket. */
 import { DatapathError, type Vport } from '../datapath.ts'
-import { borrow, giveBack } from '../linux/interface-restore.ts'
+import { borrow, restore } from '../linux/interface-restore.ts'
 import { NetlinkError, NetlinkSocket } from '../linux/netlink.ts'
-import { raiseLink, routeProtocol, silenceIpv6 } from '../linux/rtnetlink.ts'
+import { disableIpv6, raiseLink, routeProtocol } from '../linux/rtnetlink.ts'
 import { close, errnoName, interfaceIndex, interfaceName } from '../linux/syscall.ts'
 import { openUpcallSocket, portIdOf, type Receiver } from './channel.ts'
 import type { Module } from './module.ts'
@@ -15,14 +15,15 @@ interface Port {
   readonly fd: number
 }
 
+/** Attaches and detaches vports. */
 export class VportTable {
-  /** The datapath's own port id: those of vports follow from it. */
+  /** The datapath's netlink port id, from which those of the vports are derived. */
   readonly #ownId: number
   readonly #module: Module
   readonly #receiver: Receiver
   readonly #links = new NetlinkSocket(routeProtocol)
   readonly #ports = new Map<number, Port>()
-  /** Takes upcalls that belong to no vport; and while it is open, no other agent can start. */
+  /** Receives the upcalls that belong to no vport. While it is open, no other agent can start. */
   readonly #own: number
 
   /** @throws DatapathError `EBUSY` */
@@ -32,8 +33,8 @@ export class VportTable {
     this.#receiver = receiver
     this.#own = openUpcallSocket(this.#ownId)
     receiver.add(this.#own)
-    silenceIpv6(name)
-    // Packets that the agent has made are of vport 0 when they are looked up again.
+    disableIpv6(name)
+    // Recirculated packets that the agent has generated have vport 0.
     module.directVport(0, this.#ownId)
     for (const { number, type, name: interfaceName, ifindex } of module.vports()) {
       const fd = this.#openSocket(number)
@@ -42,30 +43,33 @@ export class VportTable {
     }
   }
 
-  /** @throws DatapathError `ENODEV` */
+  /** Attaches an interface. @throws DatapathError `ENODEV` */
   add(name: string): Vport {
     const index = interfaceIndex(name)
     if (index < 0)
-      throw new DatapathError(errnoName(-index), `no interface ${name}: create it first`)
+      throw new DatapathError(
+        errnoName(-index),
+        `interface ${name} does not exist: create it first`,
+      )
     for (const port of this.#ports.values())
       if (port.ifindex === index && port.vport.name === name) return port.vport
     this.#borrow(index, name)
-    silenceIpv6(name)
+    disableIpv6(name)
     const port = this.#take(name, index)
     this.#ports.set(port.vport.number, port)
     this.#raise(index)
     return port.vport
   }
 
-  /** Makes an interface that ends here; it goes with its vport. @throws DatapathError `EEXIST` */
+  /** Creates an internal interface, which is removed with its vport. @throws DatapathError `EEXIST` */
   addInternal(name: string): Vport {
     for (const { vport, ifindex } of this.#ports.values())
       if (vport.name === name && interfaceName(ifindex) === name) return vport
     if (interfaceIndex(name) >= 0)
-      throw new DatapathError('EEXIST', `there is an interface ${name}: choose another name`)
+      throw new DatapathError('EEXIST', `interface ${name} already exists: choose another name`)
     const port = this.#takeFree(name, this.#free(), vportInternal)
     this.#ports.set(port.vport.number, port)
-    silenceIpv6(name)
+    disableIpv6(name)
     this.#raise(port.ifindex)
     return port.vport
   }
@@ -75,11 +79,11 @@ export class VportTable {
     if (port === undefined) return
     this.#ports.delete(number)
     this.#module.removeVport(number)
-    giveBack(this.#links, port.ifindex)
+    restore(this.#links, port.ifindex)
     close(port.fd)
   }
 
-  /** Those that still exist: with an interface the kernel removes its vport. */
+  /** Returns the vports that still exist. The kernel removes a vport together with its interface. */
   list(): readonly Vport[] {
     for (const [number, { ifindex, fd }] of this.#ports) {
       if (interfaceName(ifindex) !== undefined) continue
@@ -89,12 +93,12 @@ export class VportTable {
     return [...this.#ports.values()].map(({ vport }) => vport)
   }
 
-  /** The port id that packets of a vport are handed over to. */
+  /** Returns the netlink port id that receives a vport's upcalls. */
   portId(number: number): number {
     return this.#ports.has(number) ? this.#ownId | number : this.#ownId
   }
 
-  /** The index of the interface that a vport sends by; 0 when its frames end in the module. */
+  /** Returns the index of a vport's interface, or 0 for an internal port. */
   wireOf(number: number): number {
     const port = this.#ports.get(number)
     return port?.type === vportNetdev ? port.ifindex : 0
@@ -106,13 +110,13 @@ export class VportTable {
     this.#links.close()
   }
 
-  /** The interface's own index as number, where it is small enough and free; else what is free. */
+  /** Uses the interface index as the vport number if it is small enough and free, or else any free number. */
   #take(name: string, index: number): Port {
     return this.#takeFree(name, [index, ...this.#free()], vportNetdev)
   }
 
   #takeFree(name: string, numbers: Iterable<number>, type: number): Port {
-    let refusal: DatapathError | undefined
+    let lastError: DatapathError | undefined
     for (const number of numbers) {
       if (number >= vportsMax || this.#ports.has(number)) continue
       const fd = this.#openSocket(number)
@@ -121,12 +125,12 @@ export class VportTable {
         return { vport: { number: made.number, name }, type, ifindex: made.ifindex, fd }
       } catch (error) {
         close(fd)
-        // Another vport has this number, which only somebody else can have made.
+        // A vport that another program created has this number.
         if (!(error instanceof DatapathError) || error.code !== 'EBUSY') throw error
-        refusal = error
+        lastError = error
       }
     }
-    throw refusal ?? new DatapathError('ENOSPC', `${name}: ${vportsMax} vports are in use`)
+    throw lastError ?? new DatapathError('ENOSPC', `${name}: ${vportsMax} vports are in use`)
   }
 
   *#free(): Iterable<number> {

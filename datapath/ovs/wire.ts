@@ -1,8 +1,7 @@
 /**
- * Frames that only go out of interfaces, sent past the module: by a packet socket, many in one
- * call. The kernel spares what it does for each packet that it is asked to carry actions out on: a
- * flow made for it, its key read from it, its actions copied. Otherwise it is the same: the frame
- * meets the interface's queue, MTU and statistics as if the module had sent it (packet(7)).
+ * Direct transmission of output-only frames through a packet socket, many in one call. This bypasses the
+ * module, which would build a temporary flow, parse a key and copy the actions for every packet. The
+ * interface's queue, MTU and statistics apply as if the module had sent the frame (see packet(7)).
  */
 import createDebug from 'debug'
 import { DatapathError } from '../datapath.ts'
@@ -27,12 +26,13 @@ const doNotWait = 0x40
 const solSocket = 1
 const sendBufferForce = 32
 
+/** Batch and buffer sizes. */
 export const limits = {
   /** Frames in one call. */
   frames: 64,
-  /** Of frames on their way: it takes longer to fill than to be told of. */
+  /** The socket's send buffer, sized so that it does not fill between completions. */
   sendBuffer: 4 << 20,
-  /** For those that stand where the kernel cannot read them; the largest is 64 KiB. */
+  /** The buffer for frames that are not in native memory. The largest frame is 64 KiB. */
   copies: 256 * 1024,
 } as const
 
@@ -45,9 +45,9 @@ const vectorAt = 16
 const vectorCount = 24
 
 /**
- * A packet socket, and the frames that wait for its next call. A frame may stand in memory that is
- * used again: `flush` before that. One that its interface does not take (it is down, or gone, or its
- * queue full, or the frame too long) is dropped alone.
+ * A packet socket and its queue of frames. A queued frame may refer to memory that is reused, so call `flush`
+ * before reusing it. If an interface rejects a frame (it is down or gone, its queue is full, or the frame is
+ * too long), only that frame is dropped.
  */
 export class WireSender {
   readonly #fd: number
@@ -85,13 +85,13 @@ export class WireSender {
     }
   }
 
-  /** Whether `add` would take a frame without sending those that wait. */
+  /** Returns whether `add` can queue a frame without flushing. */
   hasRoom(frame: Uint8Array, address: number): boolean {
     if (this.#count === limits.frames) return false
     return address !== 0 || this.#copied + frame.length <= limits.copies
   }
 
-  /** Takes a frame for an interface; `address` is where the kernel can read it, 0 for nowhere. */
+  /** Queues a frame for an interface. `address` is its native address, or 0 if it must be copied. */
   add(ifindex: number, frame: Uint8Array, address: number): void {
     if (!this.hasRoom(frame, address)) this.flush()
     const at = address === 0 ? this.#copy(frame) : address
@@ -104,7 +104,7 @@ export class WireSender {
     this.#count++
   }
 
-  /** The interfaces have them, or have refused them, before this returns. */
+  /** Sends the queue. Every frame has been transmitted or dropped when this returns. */
   flush(): void {
     const count = this.#count
     if (count === 0) return
@@ -119,8 +119,8 @@ export class WireSender {
       )
       if (sent > 0) done += sent
       else if (sent !== eInterrupted) {
-        // The first that is left; those behind it may be for other interfaces.
-        debug('an interface has not taken a packet: %s', errnoName(-sent))
+        // Skip only the failed frame, because later frames may be for other interfaces.
+        debug('an interface rejected a packet: %s', errnoName(-sent))
         done++
       }
     }

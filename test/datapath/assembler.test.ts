@@ -69,7 +69,7 @@ test('jumps count from the next instruction, forward and back', (t) => {
   )
 })
 
-test('a map takes two instructions, and says where its descriptor belongs', (t) => {
+test('a map reference takes two instructions and a relocation', (t) => {
   const assembler = new Assembler().mov(r0, 0).map(r1, 'flows').mapValue(r2, 'table', 64)
   const { code, relocations } = assembler.finish()
   t.is(
@@ -82,7 +82,7 @@ test('a map takes two instructions, and says where its descriptor belongs', (t) 
   ])
 })
 
-test('mistakes with labels are found', (t) => {
+test('undefined, duplicate and distant labels are rejected', (t) => {
   t.throws(() => new Assembler().jump('nowhere').finish(), { instanceOf: AssemblerError })
   t.throws(() => new Assembler().label('twice').label('twice'), { instanceOf: AssemblerError })
   const far = new Assembler().jump('end')
@@ -90,7 +90,7 @@ test('mistakes with labels are found', (t) => {
   t.throws(() => far.label('end').finish(), { instanceOf: AssemblerError })
 })
 
-test('an entry given back rests before it is given out again', (t) => {
+test('a released entry is reused only after a grace period', (t) => {
   let now = 0
   const pool = new EntryPool(
     8,
@@ -99,10 +99,10 @@ test('an entry given back rests before it is given out again', (t) => {
     (index) => index === 9,
   )
   t.deepEqual([...pool.take(3)].toSorted(), [10, 11, 8].toSorted())
-  pool.giveBack([10, 11])
+  pool.release([10, 11])
   t.throws(() => pool.take(1), { instanceOf: DatapathError })
   now += 60
-  pool.giveBack([8])
+  pool.release([8])
   now += 60
   t.deepEqual([...pool.take(2)].toSorted(), [10, 11])
   t.throws(() => pool.take(1), { instanceOf: DatapathError })

@@ -19,7 +19,7 @@ function kinds(text: string, peer?: number): number[] {
   return Array.from({ length: bytes.length / 32 }, (_, index) => bytes[index * 32] ?? -1)
 }
 
-test('what is encoded decodes to the same, up to the last output', (t) => {
+test('encoded actions decode unchanged, up to the last output', (t) => {
   fc.assert(
     fc.property(fc.array(anyAction, { maxLength: 15 }), fc.nat(0xffff), (before, port) => {
       const actions: Action[] = before
@@ -33,7 +33,7 @@ test('what is encoded decodes to the same, up to the last output', (t) => {
   )
 })
 
-test('the last output takes the packet itself, straight to its peer where that can be', (t) => {
+test('the last output redirects the packet itself, to the peer if possible', (t) => {
   t.deepEqual(kinds('set(ipv4(ttl=1)),5'), [slot.setTtl, slot.last])
   t.deepEqual(kinds('5', 0x02_0000_0000_0a), [slot.lastPeer])
   t.deepEqual(decodePeer(encode(parseActions('5'), 0x02_0000_0000_0a)), [5, 0x02_0000_0000_0a])
@@ -43,7 +43,7 @@ test('the last output takes the packet itself, straight to its peer where that c
   t.deepEqual(kinds('set(ipv4(ttl=1))'), [])
 })
 
-test('an output that is the same object as the last one is not taken for it', (t) => {
+test('an earlier output that is the same object as the last one is still a copy', (t) => {
   const output = { kind: 'output', port: 5 } as const
   const tunnel = (id: number): Action => ({ kind: 'setTunnel', id, dst: 1, src: 2 })
   const bytes = encode([tunnel(1), output, tunnel(2), output])
@@ -51,7 +51,7 @@ test('an output that is the same object as the last one is not taken for it', (t
   t.is(bytes[96], slot.last)
 })
 
-test('what a router does takes one slot, and is read back as it was', (t) => {
+test('a router hop takes one slot and decodes unchanged', (t) => {
   const addresses = 'set(eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02))'
   const routed = `${addresses},set(ipv4(ttl=63)),5`
   t.deepEqual(kinds(routed), [slot.hop, slot.last])
@@ -76,7 +76,7 @@ test('the packet for the agent comes last', (t) => {
   t.is(error?.code, 'E2BIG')
 })
 
-test('a list that is too long is refused', (t) => {
+test('a list that is too long is rejected', (t) => {
   const pops = (count: number): Action[] =>
     Array.from({ length: count }, () => ({ kind: 'popVlan' }))
   t.notThrows(() => encode([...pops(slotsMax - 1), { kind: 'output', port: 1 }]))
@@ -86,7 +86,7 @@ test('a list that is too long is refused', (t) => {
   t.is(error?.code, 'E2BIG')
 })
 
-test('slots of an unknown kind are not guessed at', (t) => {
+test('slots of an unknown kind are not decoded', (t) => {
   const bytes = encode(parseActions('pop_vlan,1'))
   bytes[0] = 99
   t.is(decodeSlots(bytes), undefined)

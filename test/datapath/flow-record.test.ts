@@ -1,4 +1,4 @@
-/** What is known of flows in the kernel: whose statistics are whose. */
+/** The records of kernel flows and their statistics. */
 import test from 'ava'
 import { FlowRecords } from '../../datapath/ovs/flow-record.ts'
 import { createMatch } from '../../datapath/ovs/match.ts'
@@ -10,10 +10,10 @@ function matchOf(port: number) {
   return match
 }
 
-test('a flow that gets the id of another has not been read with it', (t) => {
+test('a flow that reuses an id does not inherit its statistics reading', (t) => {
   const records = new FlowRecords()
   const first = records.findOrAdd(matchOf(1), 7, 1)
-  records.note(first, 1, 10, 1000, 5)
+  records.storeStats(first, 1, 10, 1000, 5)
   t.true(records.wasRead(first, 1))
   t.is(records.stats(first, 6).packets, 10)
   records.remove(first)

@@ -3,7 +3,7 @@ import { decodeKernelRoute } from '../../datapath/linux/kernel-route.ts'
 import fc from '../fast-check.ts'
 import { fromHex } from '../packet/captures.ts'
 
-/** `20.0.0.0/8 proto bgp metric 20`, and what leads there, as the kernel writes it. */
+/** The route `20.0.0.0/8 proto bgp metric 20` with its next hops, as the kernel encodes it. */
 const start = [
   '02080000feba000100000000', // struct rtmsg
   '08000f00fe000000', // table
@@ -29,7 +29,7 @@ test('a route with one next hop, and one with several', (t) => {
   ])
 })
 
-test('what is cut, changed or of no sense throws nothing', (t) => {
+test('truncated, corrupted and random messages do not throw', (t) => {
   for (const bytes of [fromHex(single), fromHex(double)])
     for (let size = 0; size <= bytes.length; size++)
       t.notThrows(() => decodeKernelRoute(bytes.subarray(0, size)))
@@ -44,7 +44,7 @@ test('what is cut, changed or of no sense throws nothing', (t) => {
   )
 })
 
-test('routes of another family, table or kind are nobody’s', (t) => {
+test('routes of another family, table or type are ignored', (t) => {
   const changed = (at: number, value: number) => {
     const bytes = fromHex(single)
     bytes[at] = value

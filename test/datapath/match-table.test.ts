@@ -1,11 +1,11 @@
-/** The table of flows by match against a plain list, and how evenly it spreads them. */
+/** Compares the match table with a plain list, and checks its hash distribution. */
 import test, { type ExecutionContext } from 'ava'
 import { MatchTable } from '../../datapath/match-table.ts'
 import { createKey, equalKeys, type FlowKey, maskKey, matches } from '../../packet/flow-key.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 
-/** Few values and few masks, so that matches meet. */
+/** Few values and masks, so that matches collide. */
 const keys = fc
   .tuple(fc.nat(3), fc.nat(3), fc.constantFrom(0, 1, 0xffff_fffe))
   .map(([port, address, ports]) => {
@@ -34,7 +34,7 @@ interface Known {
   readonly mask: FlowKey
 }
 
-test('a flow is found by its match, and by the packets that fall under it', (t) => {
+test('a flow is found by its match and by matching packets', (t) => {
   fc.assert(
     fc.property(steps, keys, (list, packet) => {
       const table = new MatchTable()

@@ -1,9 +1,8 @@
 /**
- * A datapath in memory, for tests: packets go in by `inject` and come out in `sent`. It keeps the
- * interface's promises with plain maps and the reference interpreter of actions.
+ * An in-memory datapath for tests. `inject` delivers packets and `sent` collects the output. It implements
+ * the interface with plain maps and the reference interpreter of actions.
  */
 
-import { ConnectionTable } from '../../datapath/connection-table.ts'
 import {
   arePlain,
   type Capabilities,
@@ -34,23 +33,24 @@ import {
   readField,
   writeField,
 } from '../../packet/flow-key.ts'
+import { ConnectionTable } from './connection-table.ts'
 
 export interface MemoryDatapathOptions {
   /** Milliseconds; only differences matter. */
   readonly now?: () => number
-  /** Flows beyond which `install` says ENOSPC. */
+  /** The flow limit. Beyond it, `install` throws ENOSPC. */
   readonly flowsMax?: number
-  /** Masks beyond which `install` says E2BIG. */
+  /** The mask limit. Beyond it, `install` throws E2BIG. */
   readonly masksMax?: number
-  /** Actions in a flow beyond which `install` says E2BIG. */
+  /** The limit on actions per flow. Beyond it, `install` throws E2BIG. */
   readonly actionsMax?: number
-  /** Upcalls waiting beyond which they are lost. */
+  /** The capacity of the upcall queue. */
   readonly queueMax?: number
-  /** Connections remembered; further ones push out the least recently used. */
+  /** The capacity of the connection table, with LRU eviction. */
   readonly connectionsMax?: number
   /** Whether it has a table of connections at all. */
   readonly track?: boolean
-  /** Whether it has `ct` with that. */
+  /** Whether it also supports `ct`. */
   readonly ct?: boolean
 }
 
@@ -61,7 +61,7 @@ export interface SentFrame {
   readonly tunnel?: Tunnel
 }
 
-/** What a frame out of a tunnel says: `tunnelId` and `tunnelSrc` of its key. */
+/** The tunnel metadata of a received frame. */
 export interface Origin {
   readonly id: number
   readonly src: number
@@ -83,7 +83,7 @@ export class MemoryDatapath implements Datapath {
   readonly #actions: (readonly Action[] | undefined)[] = []
   readonly #stats: number[] = []
   readonly #freeIds: FlowId[] = []
-  /** By id: the how manieth flow it was. */
+  /** The installation order of each flow, by id. */
   readonly #serials: number[] = []
   #serial = 0
   readonly connections: ConnectionTable | undefined
@@ -112,7 +112,7 @@ export class MemoryDatapath implements Datapath {
     this.connections = track ? new ConnectionTable(now, connectionsMax) : undefined
   }
 
-  /** As if the kernel had lost this interface, and its vport with it. */
+  /** Simulates the deletion of an interface and its vport. */
   loseInterface(name: string): void {
     this.#missing.add(name)
     const number = this.#numbers.get(name)
@@ -120,7 +120,7 @@ export class MemoryDatapath implements Datapath {
     this.#numbers.delete(name)
   }
 
-  /** As if a lost interface were there again, with a new vport number when taken in. */
+  /** Simulates the return of a deleted interface. It gets a new vport number. */
   gainInterface(name: string): void {
     this.#missing.delete(name)
   }
@@ -137,7 +137,7 @@ export class MemoryDatapath implements Datapath {
     this.#pass(frame, key, 1)
   }
 
-  /** Looks a packet up, for the so manieth time. */
+  /** Runs one pass of a packet through the flow table. */
   #pass(frame: Uint8Array, key: FlowKey, passes: number): void {
     const id = this.#lookup(key)
     if (id === undefined) {
@@ -260,7 +260,7 @@ export class MemoryDatapath implements Datapath {
     return meter && { rate: { kbps: meter.kbps, burstKb: meter.burstKb } }
   }
 
-  /** A token bucket: whether so many bytes may pass now. */
+  /** Returns whether the token bucket passes this many bytes now. */
   #passMeter(id: number, size: number): boolean {
     const meter = this.#meters.get(id)
     if (meter === undefined) return true
@@ -328,7 +328,7 @@ export class MemoryDatapath implements Datapath {
     this.#stats[at + 2] = this.#options.now()
   }
 
-  /** `passes` is 0 for a packet of the agent: only `recirculate` hands that back. */
+  /** `passes` is 0 for a packet from the agent, which only `recirculate` can turn into an upcall. */
   #run(frame: Uint8Array, key: FlowKey, actions: readonly Action[], passes: number): void {
     let state = 0
     const again: [Uint8Array, FlowKey][] = []
@@ -383,7 +383,7 @@ export class MemoryDatapath implements Datapath {
   }
 }
 
-/** The key of a packet that actions have changed, with all that `before` says besides its headers. */
+/** Returns the key of a rewritten packet, with the metadata of `before`. */
 function keyAfter(packet: Uint8Array, before: FlowKey): FlowKey {
   const key = createKey()
   extractKey(packet, 0, key)

@@ -1,4 +1,4 @@
-/** A memory datapath as the tests of datapaths see it. */
+/** The in-memory datapath as a `World` for the shared suites. */
 import type { MemoryDatapath } from './memory-datapath.ts'
 import type { World } from './net.ts'
 

@@ -28,7 +28,7 @@ test('idle time follows the clock that was given', (t) => {
   t.is(datapath.stats(id)?.idleMs, 250)
 })
 
-test('a full flow table refuses', (t) => {
+test('a full flow table rejects new flows', (t) => {
   const datapath = new MemoryDatapath({ flowsMax: 1 })
   datapath.install(exact(hello, 1), [])
   const error = t.throws(() => datapath.install(exact(hello, 2), []), {
@@ -38,7 +38,7 @@ test('a full flow table refuses', (t) => {
   t.notThrows(() => datapath.install(exact(hello, 1), []))
 })
 
-test('upcalls that find no room are counted as lost', (t) => {
+test('upcalls beyond the queue capacity are counted as lost', (t) => {
   const datapath = new MemoryDatapath({ queueMax: 2 })
   datapath.addPort('a0')
   for (let count = 0; count < 5; count++) datapath.inject('a0', hello)
@@ -46,7 +46,7 @@ test('upcalls that find no room are counted as lost', (t) => {
   t.deepEqual([misses, upcalls, lost], [5, 2, 3])
 })
 
-test('an interface that is lost takes its port with it', (t) => {
+test('deleting an interface removes its port', (t) => {
   const datapath = new MemoryDatapath()
   const before = datapath.addPort('a0')
   datapath.loseInterface('a0')

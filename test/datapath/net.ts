@@ -1,4 +1,4 @@
-/** A world with three ports, as the tests of datapaths see it. */
+/** A test network with three ports, for the shared datapath suites. */
 import type { Datapath, FlowMatch, Upcall } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
 import { applyActions } from '../../packet/apply.ts'
@@ -8,7 +8,7 @@ import { parseActions } from '../../packet/text.ts'
 import { hexOf } from '../packet/captures.ts'
 
 const patienceMs = 30_000
-/** Waited for in vain. */
+/** A wait timed out. */
 const nobody = new Int32Array(new SharedArrayBuffer(4))
 
 /** A frame that came out of an interface. */
@@ -25,7 +25,7 @@ export interface World {
   send(name: string, frame: Uint8Array): void
   /** Frames that came out since the last call; in order for each interface. */
   take(): readonly Delivered[]
-  /** The datapath as an agent finds it that starts after this one died. */
+  /** Reopens the datapath, as a new agent does after a crash. */
   reopen(): World
 }
 
@@ -65,7 +65,7 @@ export class Net {
     return this.world.datapath.install(match, actions)
   }
 
-  /** Packets and bytes; those of many flows may be a second old, so `packets` are waited for. */
+  /** Returns packets and bytes. Statistics may be a second old, so this waits for `packets`. */
   stats(id: number, packets = 0): readonly [number, number] {
     const { datapath } = this.world
     const end = performance.now() + patienceMs

@@ -34,7 +34,7 @@ const message = fc.record({
   payload: fc.uint8Array({ maxLength: 80 }),
 })
 
-/** Bytes of several things, each with zeros up to a multiple of four. */
+/** Concatenates byte arrays, each padded to a multiple of four. */
 function padded(parts: readonly Uint8Array[]): Buffer {
   return Buffer.concat(parts.flatMap((part) => [part, Buffer.alloc(-part.length & 3)]))
 }
@@ -112,12 +112,12 @@ test('a nested attribute carries its flag and its size', (t) => {
   t.is(payloadText(findAttribute(inner, 7)), 'mn')
 })
 
-// As Linux 6.18 refused an MTU of 70000 for a veth: NLM_F_CAPPED and NLM_F_ACK_TLVS are set.
+// The response of Linux 6.18 to an MTU of 70000 on a veth. NLM_F_CAPPED and NLM_F_ACK_TLVS are set.
 const refusal =
   '4800000002000003d2040000933f7edeeaffffff3000000010000500d204000000000000' +
   '240001006d74752067726561746572207468616e20646576696365206d6178696d756d00'
 
-test('a refusal is told in the words of the kernel', (t) => {
+test('an error includes the extended message of the kernel', (t) => {
   const bytes = fromHex(refusal)
   const [reply] = decodeMessages(bytes)
   const ack = decodeAck(reply ?? { type: 0, flags: 0, sequence: 0, payload: new Uint8Array(0) })
@@ -126,12 +126,12 @@ test('a refusal is told in the words of the kernel', (t) => {
   t.is(Math.abs(parseError(theirs?.data ?? Buffer.alloc(0), theirs?.flags ?? 0).errno), 22)
 })
 
-test('what the kernel does not support has the name that callers ask for', (t) => {
+test('unsupported operations have the errno names that callers test for', (t) => {
   t.is(errnoName(95), 'EOPNOTSUPP')
   t.is(new NetlinkError('create mt-geneve', 95, 'Unknown device type').code, 'EOPNOTSUPP')
 })
 
-test('what is cut short is left out, and nothing throws', (t) => {
+test('truncated input is ignored and does not throw', (t) => {
   fc.assert(
     fc.property(fc.uint8Array({ maxLength: 120 }), (bytes) => {
       for (const found of decodeMessages(bytes)) decodeAck(found)

@@ -1,4 +1,4 @@
-/** What is said to the module about connections, as far as it needs no kernel. */
+/** The encoding of connection tracking for the Open vSwitch module. These tests need no kernel. */
 import test from 'ava'
 import { encodeMessage } from '../../datapath/linux/netlink.ts'
 import { planActions, writeActions, writeNote } from '../../datapath/ovs/action.ts'
@@ -45,7 +45,7 @@ test('a flow for a state matches the kernel’s states that are read as it, and 
     }
 })
 
-test('lowered actions are read back as they were asked for', (t) => {
+test('lowered actions are read back in their original form', (t) => {
   const asked = parseActions('check_reply(zone=70000,mark=7,else=drop),2')
   const out = new Output(4096)
   writeNote(out, asked, 1)
@@ -53,7 +53,7 @@ test('lowered actions are read back as they were asked for', (t) => {
   t.deepEqual(readActions(out.arena.bytes.slice(0, out.size)), asked)
 })
 
-test('fragments that are tracked are the agent’s, those that are translated the kernel’s', (t) => {
+test('tracked fragments use the slow path, and translated fragments do not', (t) => {
   const key = keyOf(udp(there), 1)
   const plan = (text: string) => planActions(parseActions(text), key)
   t.deepEqual(plan('track(zone=1,mark=7),2'), { needs: need.connection, slow: false })
@@ -62,7 +62,7 @@ test('fragments that are tracked are the agent’s, those that are translated th
   t.false(plan('ct(zone=1,nat),recirc(1)').slow)
 })
 
-test('the size of a datagram’s fragments goes with it', (t) => {
+test('the offload of a datagram carries its fragment size', (t) => {
   for (const start of [udp(there), tcp({ ...there, src: 'fd00::1', dst: 'fd00::2' }, 0)]) {
     const long = Uint8Array.from({ length: 4_000 }, (_, at) => start[at] ?? 0)
     t.is(fragmentSizeOf(long, offloadOfDatagram(long, 1_280)), 1_280)

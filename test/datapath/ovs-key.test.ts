@@ -34,7 +34,7 @@ function written(write: (out: Output) => void): Uint8Array {
   return out.arena.bytes.slice(0, out.size)
 }
 
-/** One for all: what it keeps of one match must not get into another. */
+/** Shared by all tests, to detect state that leaks from one match into the next. */
 const reader = new MatchReader()
 
 function roundTrip(match: KernelMatch): { read: KernelMatch; complete: boolean } {
@@ -53,13 +53,13 @@ function keyOf(frame: Uint8Array): Uint32Array {
   return key
 }
 
-test('the kernel’s key of a packet is the one that we extract', (t) => {
+test('the kernel’s key of a packet equals the extracted key', (t) => {
   const key = createKey()
   t.true(readKey(upcallKey, 0, upcallKey.length, false, key))
   t.is(formatKey(key), formatKey(keyOf(upcallPacket)))
 })
 
-test('a key that says more than ours is known for it', (t) => {
+test('a kernel key with extra fields is reported as incomplete', (t) => {
   const key = createKey()
   const hex = (text: string) => fromHex(text)
   const isComplete = (bytes: Uint8Array) => readKey(bytes, 0, bytes.length, false, key)
@@ -74,7 +74,7 @@ test('a key that says more than ours is known for it', (t) => {
   t.is(key[0], 1, 'what is known is read all the same')
 })
 
-test(`what a newer kernel says besides is never lost (SEED=${seed})`, (t) => {
+test(`unknown attributes of a newer kernel are never ignored (SEED=${seed})`, (t) => {
   const known = new Set<number>(Object.values(keyAttr))
   const unknown = fc.integer({ min: 1, max: 0x3fff }).filter((type) => !known.has(type))
   const value = fc.uint8Array({ minLength: 0, maxLength: 16 })
@@ -105,7 +105,7 @@ function plainKey(bytes: Uint8Array): Uint32Array | undefined {
   return readPlainKey(words, 8, 8 + bytes.length, key) ? key : undefined
 }
 
-test(`a plain key is read as any other (SEED=${seed})`, (t) => {
+test(`the plain-key decoder agrees with the general decoder (SEED=${seed})`, (t) => {
   const expected = createKey()
   const anyMask = createKey().fill(0xffff_ffff)
   const match = createMatch()
@@ -126,10 +126,10 @@ test(`a plain key is read as any other (SEED=${seed})`, (t) => {
   t.true(isOften(plain, 300), `${plain} keys were plain`)
 })
 
-test(`a key as kernels write it is read as any other (SEED=${seed})`, (t) => {
+test(`keys in the usual kernel order decode like all others (SEED=${seed})`, (t) => {
   const [expected, match] = [createKey(), createMatch()]
   const anyMask = createKey().fill(0xffff_ffff)
-  // What comes before the headers, in which a bit may be another.
+  // The metadata attributes before the headers, in which one bit may be flipped.
   const before = upcallKey.subarray(0, 84)
   let plain = 0
   fc.assert(
@@ -152,7 +152,7 @@ test(`a key as kernels write it is read as any other (SEED=${seed})`, (t) => {
   t.true(isOften(plain, 100), `${plain} keys were plain`)
 })
 
-test(`a key is plain only when nothing is lost by it (SEED=${seed})`, (t) => {
+test(`a key is plain only if no information is lost (SEED=${seed})`, (t) => {
   const anyType = fc.oneof(fc.constantFrom(...Object.values(keyAttr)), fc.nat({ max: 0x3fff }))
   const anyAttribute = fc.tuple(
     anyType,
@@ -180,13 +180,13 @@ function zeros(count: number): Uint8Array {
   return new Uint8Array(count)
 }
 
-test(`what the kernel can match comes back as it was written (SEED=${seed})`, (t) => {
+test(`a canonical match survives encoding and decoding (SEED=${seed})`, (t) => {
   const anyMask = fc.uint32Array({ minLength: keyWords, maxLength: keyWords })
   const anyWhole = fc.constant(createKey().fill(0xffff_ffff))
   fc.assert(
     fc.property(anySoundFrame, fc.oneof(anyMask, anyWhole), (frame, mask) => {
       const key = keyOf(frame)
-      // Refused: a tag cut off at the end of the frame, and ARP operations that nobody uses.
+      // The encoder rejects a truncated tag and ARP operations above 255.
       fc.pre(key[8] !== 0x8100 || key[7] !== 0)
       fc.pre(key[8] !== 0x0806 || (key[19] ?? 0) >>> 24 === 0)
       const match = createMatch()
@@ -199,14 +199,14 @@ test(`what the kernel can match comes back as it was written (SEED=${seed})`, (t
   )
 })
 
-test(`a match never says less than asked (SEED=${seed})`, (t) => {
+test(`a canonical match is never wider than requested (SEED=${seed})`, (t) => {
   const anyMask = fc.uint32Array({ minLength: keyWords, maxLength: keyWords })
   fc.assert(
     fc.property(anySoundFrame, anySoundFrame, anyMask, (frame, other, mask) => {
       const [key, another] = [keyOf(frame), keyOf(other)]
       const match = createMatch()
       canonize(key, mask, need.nothing, match)
-      // A packet that the kernel's flow matches is one that the flow asked for matches.
+      // Every packet that the kernel's flow matches is also matched by the requested flow.
       const isMatched = another.every(
         (word, at) => ((word ^ (match.key[at] ?? 0)) & (match.mask[at] ?? 0)) === 0,
       )
@@ -219,7 +219,7 @@ test(`a match never says less than asked (SEED=${seed})`, (t) => {
   )
 })
 
-test('layers that a match rests on are matched exactly', (t) => {
+test('the layers below a matched layer are matched exactly', (t) => {
   const match = createMatch()
   const mask = createKey()
   mask[18] = 0xffff
@@ -239,7 +239,7 @@ test('actions come back as they were written', (t) => {
   t.deepEqual(readActions(bytes), actions)
 })
 
-test('what the kernel cannot do is seen, and what does nothing is left out', (t) => {
+test('unsupported actions select the slow path, and no-op actions are omitted', (t) => {
   const [arp, udp] = [captures.arpRequest, captures.udpHello].map((hex) => keyOf(fromHex(hex)))
   if (arp === undefined || udp === undefined) return t.fail()
   const answer = parseActions(
@@ -252,6 +252,6 @@ test('what the kernel cannot do is seen, and what does nothing is left out', (t)
   t.is(readActions(bytes)?.length, 3)
 })
 
-test('actions of another make are not mistaken for ours', (t) => {
+test('foreign actions are not decoded', (t) => {
   t.is(readActions(fromHex('0800070000000100')), undefined, 'recirculation')
 })

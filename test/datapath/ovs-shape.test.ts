@@ -1,4 +1,4 @@
-/** What is worked out once for a kind of flow is what each flow of it would have had. */
+/** A cached shape must give the same result as encoding each flow separately. */
 
 import test from 'ava'
 import { writeKey } from '../../datapath/ovs/key.ts'
@@ -13,7 +13,7 @@ import { isOften, scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { anySoundFrame } from '../packet/arbitrary.ts'
 
-/** Words are matched wholly, in part or not at all, and mostly nothing of the kernel's own. */
+/** Words are matched fully, partly or not at all. Most masks have no kernel metadata. */
 const anyMask = fc
   .tuple(
     fc.array(fc.oneof(fc.constant(0), fc.constant(0xffff_ffff), fc.nat(0xffff_ffff)), {
@@ -46,14 +46,14 @@ function keyOf(frame: Uint8Array): FlowKey {
   return key
 }
 
-test(`a flow of a known kind is as if it were the first (SEED=${seed})`, (t) => {
+test(`a cached shape equals a newly computed one (SEED=${seed})`, (t) => {
   let plain = 0
   fc.assert(
     fc.property(anyFlows, ([masks, flows]) => {
       const shapes = new Shapes()
       for (const [frame, number, needs] of flows) {
         const key = keyOf(frame)
-        // Refused: a tag cut off at the end of the frame, and ARP operations that nobody uses.
+        // The encoder rejects a truncated tag and ARP operations above 255.
         if (key[8] === 0x8100 && key[7] === 0) continue
         if (key[8] === 0x0806 && (key[19] ?? 0) >>> 24 !== 0) continue
         const asked = masks[number % masks.length] ?? createKey()
@@ -85,7 +85,7 @@ test(`a flow of a known kind is as if it were the first (SEED=${seed})`, (t) => 
   t.true(isOften(plain, 100), `${plain} plain keys`)
 })
 
-test('a protocol that is not matched is not told', (t) => {
+test('a protocol that is not matched is omitted from the key', (t) => {
   const key = keyOf(fc.sample(anySoundFrame, { seed: 1, numRuns: 1 })[0] ?? new Uint8Array())
   key.set([0x0800, 17 | (64 << 16)], 8)
   key[7] = 0
@@ -99,7 +99,7 @@ test('a protocol that is not matched is not told', (t) => {
   t.is(out.arena.words[14], 0)
 })
 
-test('kinds are bounded', (t) => {
+test('the shape cache is bounded', (t) => {
   const shapes = new Shapes()
   const key = createKey()
   const first = createKey()

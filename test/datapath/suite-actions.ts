@@ -1,4 +1,4 @@
-/** What every datapath must do to packets: compared with the reference interpreter. */
+/** The actions that every datapath must support, compared with the reference interpreter. */
 import type { ExecutionContext, TestFn } from 'ava'
 import { DatapathError } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
@@ -75,7 +75,7 @@ export function testActions(test: TestFn, open: () => World): void {
     checkActions(t, net, later, set)
   })
 
-  test.serial('more extension headers than are followed hide it, on all datapaths alike', (t) => {
+  test.serial('too many extension headers hide the transport header on every datapath', (t) => {
     const net = new Net(open())
     const hello6 = fromHex(captures.udpHelloV6)
     const long = withHeaders(hello6, [60, 60, 60, 60, 60, 60, 60, 60, 60])
@@ -107,7 +107,7 @@ export function testActions(test: TestFn, open: () => World): void {
     t.is(net.take().length, 100)
   })
 
-  test.serial('a packet to a port that is gone is lost, and nothing else with it', (t) => {
+  test.serial('an output to a deleted port does not affect other outputs', (t) => {
     const net = new Net(open())
     net.install(exact(hello, net.port(a)), [
       { kind: 'output', port: 999_999 },
@@ -135,7 +135,7 @@ function checkActions(t: ExecutionContext, net: Net, frame: Uint8Array, text: st
   net.world.datapath.remove(id)
 }
 
-/** Of each kind that a datapath may have: what it does with it, or that it says that it has not. */
+/** Each optional action must either work or be reported as unsupported. */
 function testOptional(test: TestFn, open: () => World): void {
   const optional = [
     ['clone', 'clone(set(ipv4(ttl=9)),push_vlan(vid=7,pcp=0),$c),$b'],
@@ -144,7 +144,7 @@ function testOptional(test: TestFn, open: () => World): void {
     ['checkPacketLength', 'check_pkt_len(size=1000,gt(drop),le(set(ipv4(ttl=9)),$b,$c))'],
   ] as const
   for (const [name, text] of optional)
-    test.serial(`${text}, where there is ${name}`, (t) => {
+    test.serial(`${text}, if ${name} is supported`, (t) => {
       const net = new Net(open())
       if (net.world.datapath.capabilities[name]) {
         checkActions(t, net, hello, text)

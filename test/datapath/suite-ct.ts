@@ -1,4 +1,4 @@
-/** Actions `ct`, `hash` and `recirculate`: what is found of a packet, and what it becomes. */
+/** The shared tests of the actions `ct`, `hash` and `recirculate`. */
 import type { ExecutionContext, TestFn } from 'ava'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { checksum } from '../../packet/checksum.ts'
@@ -13,7 +13,7 @@ import { keyOf, Net, some, type World } from './net.ts'
 import { anyPacket, type Ends, echo, errorAbout, tcp, turned, udp } from './suite-track.ts'
 
 const [a, b] = [0, 1]
-/** Who asks, what it is given, and where it is led; for both versions of IP. */
+/** The client, its SNAT address and the DNAT target, for both IP versions. */
 const families = [
   { src: '10.0.0.1', dst: '10.0.0.2', other: '10.0.9.9', range: '10.0.9.9' },
   { src: 'fd00::1', dst: 'fd00::2', other: 'fd09::9', range: '[fd09::9]' },
@@ -29,7 +29,7 @@ interface Seen {
   readonly packet: string
 }
 
-/** Sends packets through `ct` in a zone of its own, and shows what comes up afterwards. */
+/** Sends packets through `ct` in a dedicated zone, and returns the resulting upcalls. */
 export class CtNet {
   readonly net: Net
   readonly zone: number
@@ -74,7 +74,7 @@ export function testCt(test: TestFn, open: () => World): void {
 }
 
 function testStates(test: TestFn, open: () => World): void {
-  test.serial('ct tells new from established, and answers from questions', (t) => {
+  test.serial('ct distinguishes new from established, and replies from requests', (t) => {
     const ct = new CtNet(open())
     const back = turned(there)
     const state = (words: string, packet: Uint8Array) => ct.through(words, packet)?.state
@@ -87,7 +87,7 @@ function testStates(test: TestFn, open: () => World): void {
     t.is(new CtNet(ct.net.world).through('', udp(back))?.state, 'new', 'another zone')
   })
 
-  test.serial('what cannot begin a connection is invalid, and stays as it is', (t) => {
+  test.serial('a packet that cannot start a connection is invalid and unchanged', (t) => {
     const ct = new CtNet(open())
     const strays = [tcp(there, tcpRst), tcp(there, tcpAck | tcpFin), echo(there, false)]
     for (const packet of [...strays, errorAbout(udp(there)) ?? udp(there)])
@@ -99,7 +99,7 @@ function testTranslation(test: TestFn, open: () => World): void {
   for (const { range, other, ...ends } of families) {
     const asked = { ...there, ...ends }
 
-    test.serial(`a source is translated, and its answers back: ${ends.src}`, (t) => {
+    test.serial(`SNAT is applied, and reversed for replies: ${ends.src}`, (t) => {
       const ct = new CtNet(open())
       const given = { ...asked, src: other, srcPort: 5 }
       const snat = `commit,nat(src=${range}:5)`
@@ -110,7 +110,7 @@ function testTranslation(test: TestFn, open: () => World): void {
       t.deepEqual(ct.through('', udp(asked)), seen('established', udp(asked)), 'without nat')
     })
 
-    test.serial(`a destination is translated, and stays what it was: ${ends.src}`, (t) => {
+    test.serial(`DNAT is applied and stays the same for the connection: ${ends.src}`, (t) => {
       const ct = new CtNet(open())
       const led = { ...asked, dst: other, dstPort: 80 }
       const first = ct.through(`commit,nat(dst=${range}:80)`, tcp(asked, tcpSyn))
@@ -132,7 +132,7 @@ function testTranslation(test: TestFn, open: () => World): void {
     writeU16(long, 38, long.length - 34)
     writeU16(long, 40, 0)
     const fragments = fragmentFrame(long, 300) ?? []
-    // Netfilter puts them together first.
+    // Netfilter reassembles them first.
     const all = fragments.flatMap((one) => ct.through('commit,nat(src=10.0.9.9:5)', one) ?? [])
     t.true(all.length === fragments.length || all[0]?.packet.length === 2 * long.length)
     for (const { state, packet } of all) {
@@ -196,7 +196,7 @@ function testPorts(test: TestFn, open: () => World): void {
     t.deepEqual([...new Set(addresses)].toSorted(), [0x0901, 0x0902])
   })
 
-  test.serial('a new SYN takes the port of a connection that is over', (t) => {
+  test.serial('a new SYN reuses the port of a closed connection', (t) => {
     const ct = new CtNet(open())
     const back = turned({ ...there, src: '10.0.9.9', srcPort: 5 })
     for (let round = 0; round < 3; round++) {
@@ -215,7 +215,7 @@ function testTable(test: TestFn, open: () => World): void {
     return { ct, connections: ct.net.world.datapath.connections ?? t.fail('it has no table') }
   }
 
-  test.serial('the agent finds a translated connection, takes it out and puts it in', (t) => {
+  test.serial('the agent can find, remove and insert a translated connection', (t) => {
     const { ct, connections } = opened(t, 'owner=77,')
     const found = connections.find(back, ct.zone) ?? t.fail('not found')
     const same = (one: typeof found | undefined) => ({ ...one, leftMs: 0 })
@@ -231,7 +231,7 @@ function testTable(test: TestFn, open: () => World): void {
     t.is(ct.through('nat', back)?.packet, hexOf(udp(turned(there))))
   })
 
-  test.serial('connections go with their zone, and with their owner', (t) => {
+  test.serial('flushing a zone removes its connections and those that it owns', (t) => {
     const owner = ++zones
     const all = [opened(t, `owner=${owner},`), opened(t), opened(t)] as const
     const { connections } = all[2]
@@ -295,7 +295,7 @@ function testRecirculation(test: TestFn, open: () => World): void {
     t.deepEqual(net.receive(), [])
   })
 
-  test.serial('a packet that goes round and round is dropped', (t) => {
+  test.serial('a packet that recirculates endlessly is dropped', (t) => {
     const net = new Net(open())
     install(net, '', 'recirc(1)')
     install(net, ',recirc_id(1)', 'recirc(1)')
@@ -303,7 +303,7 @@ function testRecirculation(test: TestFn, open: () => World): void {
     t.deepEqual([net.take(), net.receive()], [[], []])
   })
 
-  test.serial('what the agent sends comes back to it after recirculation', (t) => {
+  test.serial('an executed packet causes an upcall after recirculation', (t) => {
     const { net, zone } = new CtNet(open())
     for (const inPort of [net.port(a), 0]) {
       const actions = net.actions(`ct(commit,zone=${zone},nat(src=10.0.9.9)),recirc(3)`)
@@ -358,7 +358,7 @@ const anyWords = fc.constantFrom(
   ),
 )
 
-/** Packets among so few ends that they meet each other's connections and translations. */
+/** Packets among so few endpoints that their connections and translations collide. */
 export const anyCtTraffic = fc.array(fc.record({ words: anyWords, packet: anyPacket }), {
   minLength: 30,
   maxLength: 150,

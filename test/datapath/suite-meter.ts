@@ -1,4 +1,4 @@
-/** Actions that not every packet of a flow fares the same by: the length, and meters. */
+/** The shared tests of actions whose result varies within a flow: length checks and meters. */
 import type { TestFn } from 'ava'
 import { captures, fromHex } from '../packet/captures.ts'
 import { change, exact, Net, type World, withOptions } from './net.ts'
@@ -7,7 +7,7 @@ const [a, b] = [0, 1]
 const hello = fromHex(captures.udpHello)
 
 export function testMeters(test: TestFn, open: () => World): void {
-  test.serial('what is longer than a flow allows goes to the agent, as it came', (t) => {
+  test.serial('a packet over the length limit goes to the agent unchanged', (t) => {
     const net = new Net(open())
     const text = (size: number) =>
       `check_pkt_len(size=${size},gt(userspace(reason=1)),le(set(ipv4(ttl=9)),$b))`
@@ -35,10 +35,10 @@ export function testMeters(test: TestFn, open: () => World): void {
     t.deepEqual([net.take(), net.receive()], [[], []])
   })
 
-  test.serial('a meter lets pass what its rate allows, and is found again', (t) => {
+  test.serial('a meter enforces its rate and can be read back', (t) => {
     const net = new Net(open())
     const { datapath } = net.world
-    // So slow that hardly anything comes into the bucket while the test runs: a bit in a millisecond.
+    // The rate is one bit per millisecond, so the bucket barely refills during the test.
     const startMs = performance.now()
     datapath.setMeter(7, { kbps: 1, burstKb: 1 })
     net.install(exact(hello, net.port(a)), net.actions('meter(7),$b'))

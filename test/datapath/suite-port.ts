@@ -1,4 +1,4 @@
-/** Ports, how much there may be of flows, and what stays when the agent goes. */
+/** The shared tests of ports, flow limits and agent restarts. */
 import type { TestFn } from 'ava'
 import { DatapathError } from '../../datapath/datapath.ts'
 import { captures, fromHex } from '../packet/captures.ts'
@@ -9,7 +9,7 @@ const hello = fromHex(captures.udpHello)
 const syn = fromHex(captures.tcpSyn)
 
 export function testPorts(test: TestFn, open: () => World): void {
-  test.serial('a port is taken in once, and given back', (t) => {
+  test.serial('a port is added once and can be removed', (t) => {
     const net = new Net(open())
     const { datapath, interfaces } = net.world
     const name = interfaces[a] ?? ''
@@ -29,7 +29,7 @@ export function testPorts(test: TestFn, open: () => World): void {
     t.is(datapath.addPort(interfaces[b] ?? '').number, net.port(b))
   })
 
-  test.serial('an interface that is no port any more forwards nothing', (t) => {
+  test.serial('a detached interface forwards nothing', (t) => {
     const net = new Net(open())
     net.install(exact(hello, net.port(a)), net.to(b))
     net.world.datapath.removePort(net.port(a))
@@ -38,7 +38,7 @@ export function testPorts(test: TestFn, open: () => World): void {
     t.deepEqual([net.take(), net.receive()], [[], []])
   })
 
-  test.serial('an interface that is not there is refused', (t) => {
+  test.serial('a missing interface is rejected', (t) => {
     const { datapath } = open()
     const error = t.throws(() => datapath.addPort('mdnowhere'), { instanceOf: DatapathError })
     t.is(error?.code, 'ENODEV')
@@ -47,7 +47,7 @@ export function testPorts(test: TestFn, open: () => World): void {
 }
 
 export function testLimits(test: TestFn, open: () => World): void {
-  test.serial('too many actions are refused, and leave nothing', (t) => {
+  test.serial('too many actions are rejected without side effects', (t) => {
     const net = new Net(open())
     const outputs = Array.from({ length: 1000 }, () => net.to(b)).flat()
     const match = exact(hello, net.port(a))
@@ -57,13 +57,13 @@ export function testLimits(test: TestFn, open: () => World): void {
     t.deepEqual([flows, masks], [0, 0])
   })
 
-  test.serial('32 masks fit, too many are refused, and freed ones are used again', (t) => {
+  test.serial('32 masks fit, too many are rejected, and freed masks are reused', (t) => {
     const net = new Net(open())
     const install = (index: number): number => {
       const match = exact(hello, net.port(a))
       match.mask[18] = index
       match.key[18] = index
-      // Apart from all others: flows must not overlap.
+      // Disjoint from all other flows, because flows must not overlap.
       match.key[10] = index
       return net.install(match, net.to(b))
     }
@@ -84,7 +84,7 @@ export function testLimits(test: TestFn, open: () => World): void {
 }
 
 export function testAdoption(test: TestFn, open: () => World): void {
-  test.serial('a new agent finds ports and flows, and traffic goes on meanwhile', (t) => {
+  test.serial('a new agent adopts ports and flows without interrupting traffic', (t) => {
     const before = new Net(open())
     const match = some(hello, before.port(a), ['inPort', 'ethDst', 'ipProto'])
     const id = before.install(match, before.to(b))

@@ -1,4 +1,4 @@
-/** The state machine of our own trackers, against senders that try to mislead it. */
+/** The TCP state machine of MidoNet's trackers, including its handling of forged segments. */
 import type { TestFn } from 'ava'
 import { writeU32 } from '../../packet/bytes.ts'
 import { idleMs, openedBy, provisionalMax } from '../../packet/connection-life.ts'
@@ -23,7 +23,7 @@ class Tracker {
   readonly passes: (way: Way, packet: Uint8Array) => boolean
   readonly #world: World
 
-  /** Connections come from a peer that is no local workload, as from the outside. */
+  /** Connections come from a remote peer, not from a local workload. */
   constructor(world: World, action: 'track' | 'ct') {
     this.#world = world
     const net = action === 'track' ? new TrackedNet(world) : new CtNet(world)

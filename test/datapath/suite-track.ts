@@ -1,4 +1,4 @@
-/** The datapath's own table of connections: what is tracked, and what counts as an answer. */
+/** The shared tests of `track` and `checkReply`. */
 import type { TestFn } from 'ava'
 import { buildIcmpError } from '../../packet/build.ts'
 import { buildIcmpv6Error } from '../../packet/build6.ts'
@@ -59,7 +59,7 @@ export function echo(ends: Ends, isRequest: boolean): Uint8Array {
   return bytes
 }
 
-/** An ICMP error of the one whom the packet was for. */
+/** An ICMP error from the packet's destination. */
 export function errorAbout(packet: Uint8Array): Uint8Array | undefined {
   if (packet[12] === 0x86)
     return buildIcmpv6Error(packet, { type: 1, code: 4, srcMac: 0x0200_0000_000b, src: 0xfd00n })
@@ -69,8 +69,8 @@ export function errorAbout(packet: Uint8Array): Uint8Array | undefined {
 let zones = 0
 
 /**
- * What comes by `a` is tracked, what comes by `b` must be an answer; both go to `c`. Each has a zone
- * of its own, unless one is given.
+ * Packets from `a` are tracked, and packets from `b` must be replies. Both go to `c`. Each instance has a
+ * separate zone unless one is given.
  */
 export class TrackedNet {
   readonly net: Net
@@ -91,7 +91,7 @@ export class TrackedNet {
     net.install(some(any, net.port(b), ['inPort']), net.actions(check))
   }
 
-  /** Both ways are tracked from now on, as between members of one group; each sender is an owner. */
+  /** Tracks both directions, as between members of one security group. Each sender is an owner. */
   allowBoth(there: number, back: number): void {
     const { net } = this
     const any = frame(`${macs},eth_type(0x0800)`)
@@ -141,7 +141,7 @@ export function testOwners(test: TestFn, open: () => World): void {
 }
 
 export function testTracking(test: TestFn, open: () => World): void {
-  test.serial('answers pass, and nothing else', (t) => {
+  test.serial('only replies pass', (t) => {
     const tracked = new TrackedNet(open())
     const back = turned(there)
     t.false(tracked.passes('back', udp(back)), 'nobody has asked')
@@ -157,7 +157,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.is(tracked.refused(), 1)
   })
 
-  test.serial('a packet is tracked also after both its ends were translated', (t) => {
+  test.serial('a packet is also tracked after both endpoints were translated', (t) => {
     const tracked = new TrackedNet(open())
     const { net, zone } = tracked
     const ends = 'set(ipv4(src=10.0.1.1)),set(ipv4(dst=10.0.1.2)),set(tp(src=1)),set(tp(dst=2))'
@@ -169,7 +169,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     )
   })
 
-  test.serial('answers to what other rules had let pass are for the agent', (t) => {
+  test.serial('replies on a connection with a stale mark go to the agent', (t) => {
     const tracked = new TrackedNet(open())
     const back = turned(there)
     tracked.passes('there', udp(there))
@@ -180,7 +180,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.true(tracked.passes('back', udp(back)))
   })
 
-  test.serial('a closed connection makes room for the next, and only for who may open it', (t) => {
+  test.serial('only a permitted sender can reopen a closed connection', (t) => {
     const tracked = new TrackedNet(open())
     const back = turned(there)
     const [ackFin] = [tcpAck | tcpFin]
@@ -196,7 +196,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.false(tracked.passes('back', tcp(back, tcpSyn)))
   })
 
-  test.serial('pings are told apart by id and by who asks', (t) => {
+  test.serial('pings are distinguished by id and by requester', (t) => {
     const tracked = new TrackedNet(open())
     for (const ends of [there, { ...there, src: 'fd00::1', dst: 'fd00::2' }]) {
       const back = { ...turned(ends), srcPort: there.srcPort }
@@ -207,7 +207,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     }
   })
 
-  test.serial('ICMP errors about a connection are answers, and those about others are not', (t) => {
+  test.serial('ICMP errors count as replies only for a tracked connection', (t) => {
     const tracked = new TrackedNet(open())
     for (const ends of [there, { ...there, src: 'fd00::1', dst: 'fd00::2' }])
       for (const packet of [udp(ends), tcp(ends, tcpSyn), echo(ends, true)]) {
@@ -218,7 +218,7 @@ export function testTracking(test: TestFn, open: () => World): void {
       }
   })
 
-  test.serial('a zone that is full takes no more, and others go on', (t) => {
+  test.serial('a full zone accepts no new connections, and other zones are unaffected', (t) => {
     const world = open()
     const { connections } = world.datapath
     const [full, other] = [new TrackedNet(world), new TrackedNet(world)]
@@ -230,7 +230,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     const passed = [1, 2, 3, 4, 5].map((port) => full.passes('there', from(port)))
     t.deepEqual(passed, [true, true, true, false, false])
     t.true(full.passes('there', from(2)), 'one that it has')
-    // The limit of Open vSwitch’s module does not count what it refuses.
+    // The limit of the Open vSwitch module does not count its drops.
     const refused = world.datapath.kind === 'ovs' ? 0 : 2
     t.deepEqual(connections?.use(full.zone), { live: 3, refused })
     other.allow(7)
@@ -241,7 +241,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     t.true(full.passes('there', from(4)))
   })
 
-  test.serial('the agent is told what the datapath would find', (t) => {
+  test.serial('the agent gets the same verdict as the datapath', (t) => {
     const tracked = new TrackedNet(open())
     const { connections } = tracked.net.world.datapath
     for (const ends of [there, { ...there, src: 'fd00::1', dst: 'fd00::2' }]) {
@@ -262,7 +262,7 @@ export function testTracking(test: TestFn, open: () => World): void {
     }
   })
 
-  test.serial('later fragments fare as the first one did', (t) => {
+  test.serial('later fragments are treated like the first', (t) => {
     const tracked = new TrackedNet(open())
     const long = new Uint8Array(1_000)
     long.set(udp(turned(there)))
@@ -308,7 +308,7 @@ export const anyPacket = fc
     return isError ? (errorAbout(packet) ?? packet) : packet
   })
 
-/** Packets by either way, and now and then other rules. */
+/** Packets in either direction, with occasional rule changes. */
 export const anyTraffic = fc.array(
   fc.oneof(
     {

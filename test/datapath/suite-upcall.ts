@@ -1,4 +1,4 @@
-/** What is handed over to the agent, and what it does about it. */
+/** The shared tests of upcalls. */
 import type { TestFn } from 'ava'
 import { captures, fromHex, hexOf } from '../packet/captures.ts'
 import { change, exact, keyOf, Net, type World } from './net.ts'
@@ -8,7 +8,7 @@ const hello = fromHex(captures.udpHello)
 const syn = fromHex(captures.tcpSyn)
 
 export function testUpcalls(test: TestFn, open: () => World): void {
-  test.serial('an action hands a packet over as it is then', (t) => {
+  test.serial('a userspace action sends the packet in its current state', (t) => {
     const net = new Net(open())
     net.install(exact(hello, net.port(a)), net.actions('set(ipv4(ttl=9)),$b,userspace(reason=1)'))
     net.send(a, hello)
@@ -21,14 +21,14 @@ export function testUpcalls(test: TestFn, open: () => World): void {
     t.deepEqual(net.take(), [[b, hexOf(changed)]])
   })
 
-  test.serial('executing hands nothing over', (t) => {
+  test.serial('execute ignores userspace actions', (t) => {
     const net = new Net(open())
     net.world.datapath.execute(hello, undefined, net.port(a), net.actions('userspace(reason=1),$b'))
     t.deepEqual(net.take(), [[b, captures.udpHello]])
     t.deepEqual(net.receive(), [])
   })
 
-  test.serial('a tag is in its place in what is handed over', (t) => {
+  test.serial('an upcall has its VLAN tag in the frame', (t) => {
     const net = new Net(open())
     const tagged = change(hello, 'push_vlan(vid=5,pcp=3)')
     const twice = change(tagged, 'push_vlan(vid=6,pcp=0)')
@@ -42,7 +42,7 @@ export function testUpcalls(test: TestFn, open: () => World): void {
     t.deepEqual(upcalls[0]?.key, keyOf(tagged, net.port(a)))
   })
 
-  test.serial('no more is received than the budget says', (t) => {
+  test.serial('receive respects its budget', (t) => {
     const net = new Net(open())
     for (let count = 0; count < 5; count++) net.send(a, hello)
     let seen = 0
@@ -58,7 +58,7 @@ export function testUpcalls(test: TestFn, open: () => World): void {
 }
 
 export function testHandling(test: TestFn, open: () => World): void {
-  test.serial('misses and upcalls are counted, and waiting ends when one is there', (t) => {
+  test.serial('misses and upcalls are counted, and an upcall ends a wait', (t) => {
     const net = new Net(open())
     const before = net.world.datapath.counters()
     net.send(a, hello)

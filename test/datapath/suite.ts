@@ -1,6 +1,6 @@
 /**
- * What every datapath must do. An implementation takes part by a `World`: the datapath, interfaces
- * to it, and a way to put frames in and see those that come out.
+ * The suite that every datapath must pass. An implementation supplies a `World`: the datapath, its
+ * interfaces, and functions that inject and capture frames.
  */
 import type { ExecutionContext, TestFn } from 'ava'
 import type { FlowMatch } from '../../datapath/datapath.ts'
@@ -32,7 +32,7 @@ export function testDatapath(test: TestFn, open: () => World): void {
 }
 
 function testMatching(test: TestFn, open: () => World): void {
-  test.serial('a packet no flow matches is handed over; executed, it goes on', (t) => {
+  test.serial('a miss causes an upcall, and execute forwards the packet', (t) => {
     const net = new Net(open())
     net.send(a, hello)
     const [upcall] = net.receive()
@@ -94,7 +94,7 @@ function testMatching(test: TestFn, open: () => World): void {
 }
 
 function testReplacing(test: TestFn, open: () => World): void {
-  test.serial('flows of several masks stand side by side', (t) => {
+  test.serial('flows with different masks coexist', (t) => {
     const net = new Net(open())
     net.install(exact(hello, net.port(a)), net.to(b))
     net.install(some(syn, net.port(a), ['inPort', 'ipProto']), net.to(c))
@@ -132,7 +132,7 @@ function testReplacing(test: TestFn, open: () => World): void {
     t.is(net.world.datapath.counters().flows, 1)
   })
 
-  test.serial('a removed flow is gone, and unknown ids are no error', (t) => {
+  test.serial('a removed flow is gone, and an unknown id is not an error', (t) => {
     const net = new Net(open())
     const { datapath } = net.world
     const first = net.install(exact(hello, net.port(a)), net.to(b))
@@ -151,7 +151,7 @@ function testReplacing(test: TestFn, open: () => World): void {
 }
 
 function testMany(test: TestFn, open: () => World): void {
-  test.serial('many flows come and go, and each is the one that was asked for', (t) => {
+  test.serial('flows keep their identity while many are added and removed', (t) => {
     const net = new Net(open())
     const { datapath } = net.world
     for (let round = 0; round < 3; round++) {
@@ -174,7 +174,7 @@ function testMany(test: TestFn, open: () => World): void {
     }
   })
 
-  test.serial('statistics of many flows are told in their order', (t) => {
+  test.serial('statistics of many flows are returned in order', (t) => {
     const net = new Net(open())
     const { datapath } = net.world
     const ids = Array.from({ length: 1_200 }, (_, index) => {
@@ -202,7 +202,7 @@ function testMany(test: TestFn, open: () => World): void {
     for (const id of ids) datapath.remove(id)
   })
 
-  test.serial('what is installed can be read back', (t) => {
+  test.serial('installed flows can be read back', (t) => {
     const net = new Net(open())
     const match = some(hello, net.port(a), ['inPort', 'ethType', 'ipDst'])
     const actions = net.actions(
@@ -221,7 +221,7 @@ function testMany(test: TestFn, open: () => World): void {
   })
 }
 
-/** Installs a flow, alone; a datapath may match more of a packet than it was asked to. */
+/** Installs a single flow. A datapath may match more fields than requested. */
 function checkReadBack(
   t: ExecutionContext,
   net: Net,

@@ -1,6 +1,6 @@
 /**
- * Runs in a guest (test/vm): our whole agent on the kernel module's datapath. A test plays Docker
- * at the plugin's socket; containers are network namespaces.
+ * Runs in a guest (test/vm): the complete agent on the Open vSwitch datapath. The test acts as Docker on the
+ * plugin socket, and containers are network namespaces.
  */
 import { spawn } from 'node:child_process'
 import test from 'ava'
@@ -10,7 +10,7 @@ import { fixture } from '../fixture.ts'
 import { Pings } from '../lab/pings.ts'
 import { GuestHost, ping, run } from './guest-host.ts'
 
-// A namespace keeps the agent apart from the datapath of the files that are bundled with this one.
+// A namespace isolates the agent from the datapaths of the other files in this bundle.
 const host = new GuestHost('agent')
 const [red, blue] = [dockerId(1), dockerId(2)]
 
@@ -49,7 +49,7 @@ test.serial('flows do the work, not the agent', async (t) => {
   const before = (await host.status()).forwarding.forwarder
   t.regex(ping('red1', '10.2.0.2', 10), /10 packets received/)
   const after = (await host.status()).forwarding.forwarder
-  // Neighbours are asked for now and then, which is the agent's to answer.
+  // Occasional ARP requests still need the agent.
   t.true(after.packets - before.packets <= 4, `${after.packets - before.packets} packets`)
   t.true(after.flows >= 2)
   t.is(after.lost, 0)
@@ -65,7 +65,7 @@ if (isLong)
   })
 
 if (isLong)
-  test.serial('the flows are there to be seen, in the words of Open vSwitch', async (t) => {
+  test.serial('flows are listed in Open vSwitch notation', async (t) => {
     await containers()
     ping('red1', '10.2.0.2', 1)
     const flows = host.midonet('dpctl', 'dump-flows')
@@ -74,7 +74,7 @@ if (isLong)
   })
 
 if (isLong)
-  test.serial('meters and interfaces come and go by hand, too', async (t) => {
+  test.serial('meters and interfaces can be added and removed manually', async (t) => {
     await containers()
     const dpctl = (...words: readonly string[]): string => host.midonet('dpctl', ...words)
     const meter = 'meter=4711,kbps,band=type=drop,rate=1000,burst_size=600'
@@ -92,10 +92,10 @@ if (isLong)
 
 if (isLong)
   test.serial(
-    'a killed agent loses no packet, and the next one takes its flows over',
+    'no packet is lost when the agent is killed, and the next agent adopts its flows',
     async (t) => {
       await containers()
-      // Neighbours known for long: the kernel module answers no ARP request, so none is due meanwhile.
+      // The module cannot reply to ARP, so neighbor entries must not expire during the test.
       for (const name of ['red1', 'blue1'])
         for (const key of ['base_reachable_time_ms', 'delay_first_probe_time'])
           run('ip', 'netns', 'exec', name, 'sysctl', '-w', `net.ipv4.neigh.eth0.${key}=600000`)

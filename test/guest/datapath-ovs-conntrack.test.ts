@@ -52,7 +52,7 @@ function fresh(): void {
   for (const tap of [tapA, tapB]) tap.take()
 }
 
-test.serial('connections are remembered in a zone, and answers known by it', (t) => {
+test.serial('connections are tracked in a zone, and replies are recognized', (t) => {
   fresh()
   const ip = 'eth_type(0x0800),ipv4(proto=17)'
   install(`in_port($a),${ip}`, 'ct(commit,zone=5,mark=0x7/0xff),recirc(1)')
@@ -75,7 +75,7 @@ test.serial('connections are remembered in a zone, and answers known by it', (t)
   t.true(again?.complete, 'no flow matches the mark')
 })
 
-test.serial('such flows are read back as they were asked for, also by the next agent', (t) => {
+test.serial('tracking flows are read back unchanged, also by the next agent', (t) => {
   fresh()
   const actions = 'ct(commit,zone=5,mark=0x7/0xff),clone(pop_vlan,2),recirc(0x9)'
   install('in_port($a),eth_type(0x0800)', actions)
@@ -106,7 +106,7 @@ test.serial('a meter outlives the agent, and counts', (t) => {
   for (const id of datapath.meters()) datapath.removeMeter(id)
 })
 
-test.serial('a meter holds back packets before they are handed over', (t) => {
+test.serial('a meter drops packets before their upcall', (t) => {
   fresh()
   const large = Uint8Array.from({ length: 1500 }, (_, at) => request[at] ?? 0)
   const startMs = performance.now()
@@ -121,7 +121,7 @@ test.serial('a meter holds back packets before they are handed over', (t) => {
   datapath.removeMeter(9)
 })
 
-test.serial('what this kernel can do was found out by trying', (t) => {
+test.serial('the features of this kernel are detected', (t) => {
   fresh()
   t.deepEqual(datapath.capabilities, {
     meter: true,

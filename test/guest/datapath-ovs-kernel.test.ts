@@ -1,4 +1,4 @@
-/** Runs in a guest (test/vm): what is peculiar to the kernel module. */
+/** Runs in a guest (test/vm): behaviour that is specific to the Open vSwitch module. */
 
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
@@ -36,7 +36,7 @@ function connect(): { readonly a: number; readonly b: number } {
   return ports
 }
 
-test.serial('a noisy port fills its own socket; the others’ packets come soon', (t) => {
+test.serial('a noisy port overflows only its socket and does not delay other ports', (t) => {
   t.timeout(120_000)
   const { a, b } = connect()
   const before = current.counters()
@@ -63,13 +63,13 @@ test.serial('a noisy port fills its own socket; the others’ packets come soon'
   )
 })
 
-test.serial('a second agent in the same network is refused in plain words', (t) => {
+test.serial('a second agent in the same namespace gets a clear error', (t) => {
   const error = t.throws(() => openOvsDatapath(), { instanceOf: DatapathError })
   t.is(error?.code, 'EBUSY')
   t.regex(error?.message ?? '', /another agent/)
 })
 
-test.serial('a packet that an interface does not take keeps no other back', (t) => {
+test.serial('a packet that an interface rejects does not block others', (t) => {
   const { a, b } = connect()
   const long = new Uint8Array(9_100)
   long.set(hello)
@@ -93,7 +93,7 @@ test.serial('a packet that an interface does not take keeps no other back', (t) 
 
 test.serial('a handshake’s flow is in place before its packet leaves, also in a burst', (t) => {
   const { a, b } = connect()
-  // What leaves by one end comes in by the other, before the call that sent it returns.
+  // A packet sent on one end arrives at the other before the send call returns.
   const pair = 'ip link add mdc type veth peer name mdd; ip link set mdc up; ip link set mdd up'
   t.is(spawnSync('sh', ['-ec', pair]).status, 0)
   const [out, back] = [current.addPort('mdc').number, current.addPort('mdd').number]
@@ -105,7 +105,7 @@ test.serial('a handshake’s flow is in place before its packet leaves, also in 
       'eth(src=02:00:00:00:00:01,dst=02:00:00:00:00:02),eth_type(0x0800),ipv4(src=10.0.0.1,' +
         `dst=10.0.0.2,proto=6,tos=0,ttl=64,frag=no),tcp(src=${srcPort},dst=80),tcp_flags(0x2)`,
     )
-    // Of two that come together neither is sent on at once.
+    // When two packets arrive together, neither is sent immediately.
     for (const packet of [syn, hello]) tapA.send(packet)
     current.receive(256, ({ packet }) => {
       if (hexOf(packet) !== hexOf(syn)) return
@@ -130,7 +130,7 @@ test.serial('waiting ends when the wake descriptor is written to, and not before
   t.true(performance.now() - start < 119_000, 'the wait ran into its timeout')
 })
 
-test.serial('a packet of which the kernel knows more is handed over as such', (t) => {
+test.serial('an upcall with extra kernel fields is marked as incomplete', (t) => {
   connect()
   const keyComplete = (frame: Uint8Array): boolean | undefined => {
     let seen: boolean | undefined
@@ -152,7 +152,7 @@ test.serial('a packet of which the kernel knows more is handed over as such', (t
   t.false(keyComplete(tcp.subarray(0, tcp.length - 1)), 'of cut options the kernel says nothing')
 })
 
-test.serial('flows and ports outlive the datapath’s owner; strange flows do not', (t) => {
+test.serial('flows and ports outlive the agent, and foreign flows are removed', (t) => {
   const { a, b } = connect()
   const id = current.install(exact(hello, a), [{ kind: 'output', port: b }])
   tapA.send(hello)
@@ -162,7 +162,7 @@ test.serial('flows and ports outlive the datapath’s owner; strange flows do no
   t.is(current.stats(id)?.packets, 2)
   tapB.take()
   current.close()
-  // Gone with its flows, as when somebody else cleans up.
+  // Delete the datapath with its flows, as an external cleanup would.
   t.true(removeDatapath('midonet'))
   t.false(removeDatapath('midonet'))
   current = openOvsDatapath()
@@ -170,7 +170,7 @@ test.serial('flows and ports outlive the datapath’s owner; strange flows do no
   t.deepEqual(current.ports(), [])
 })
 
-test.serial('an internal port is an interface of the host’s own, and goes with its vport', (t) => {
+test.serial('an internal port is a host interface that is removed with its vport', (t) => {
   const { a } = connect()
   const received = (): number => {
     const { stdout } = spawnSync('ip', ['-s', '-j', 'link', 'show', 'mdi'], { encoding: 'utf8' })
@@ -212,7 +212,7 @@ test.serial('ten thousand flows are taken over', (t) => {
   t.true(all.every((id) => current.stats(id) !== undefined))
 })
 
-test.serial('a datapath’s flows removed behind our back are known to be gone', (t) => {
+test.serial('externally removed flows are detected', (t) => {
   const { a, b } = connect()
   const id = current.install(exact(hello, a), [{ kind: 'output', port: b }])
   const module = new Module('midonet')
@@ -223,7 +223,7 @@ test.serial('a datapath’s flows removed behind our back are known to be gone',
   t.is(current.counters().flows, 0)
 })
 
-test.serial('that some of many flows were removed behind our back is known', (t) => {
+test.serial('externally removed flows are detected among many', (t) => {
   const { a, b } = connect()
   const ids = [1, 2, 3, 4].map((port) => {
     const match = exact(hello, a)
@@ -240,7 +240,7 @@ test.serial('that some of many flows were removed behind our back is known', (t)
   for (const id of ids) current.remove(id)
 })
 
-/** The kernel drops what is cut off behind a tag before anybody sees it. */
+/** The kernel drops a frame that is truncated after its tag before any flow lookup. */
 const anyFrame = fc
   .oneof(anySoundFrame, mutated, fc.uint8Array({ minLength: 20, maxLength: 90 }))
   .filter((frame) => frame.length >= 20)

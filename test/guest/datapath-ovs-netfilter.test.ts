@@ -1,4 +1,4 @@
-/** Runs in a guest (test/vm): what keeping connections in netfilter asks beyond the shared suites. */
+/** Runs in a guest (test/vm): netfilter-specific connection tracking cases that the shared suites omit. */
 
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
@@ -62,22 +62,25 @@ function fragmentsOf(ends: Ends): readonly Uint8Array[] {
   return fragmentFrame(long, 1_100) ?? []
 }
 
-test.serial('flows that do the same share hidden ones, which go with the last', async (t) => {
-  const net = new Net(restore())
-  const { datapath } = net.world
-  const ids = [1, 2, 3].map((port) =>
-    net.install(
-      some(udp(from(port)), net.port(b), ['inPort', 'tpSrc']),
-      net.actions('check_reply(zone=900,mark=7,else=drop),$c'),
-    ),
-  )
-  t.deepEqual([[...datapath.flows()].length, datapath.counters().flows], [3, 3])
-  t.is(module.flows().length, 3 + 2 + 1, 'with one fork, and one that tells of the zone')
-  for (const id of ids) datapath.remove(id)
-  await countUntil(t, net.world, () => module.flows().length, 0)
-})
+test.serial(
+  'equivalent flows share hidden flows, which are removed with the last user',
+  async (t) => {
+    const net = new Net(restore())
+    const { datapath } = net.world
+    const ids = [1, 2, 3].map((port) =>
+      net.install(
+        some(udp(from(port)), net.port(b), ['inPort', 'tpSrc']),
+        net.actions('check_reply(zone=900,mark=7,else=drop),$c'),
+      ),
+    )
+    t.deepEqual([[...datapath.flows()].length, datapath.counters().flows], [3, 3])
+    t.is(module.flows().length, 3 + 2 + 1, 'with one fork, and one that tells of the zone')
+    for (const id of ids) datapath.remove(id)
+    await countUntil(t, net.world, () => module.flows().length, 0)
+  },
+)
 
-test.serial('zones that the kernel’s numbers would confuse stay apart, also later', (t) => {
+test.serial('zones whose kernel numbers would collide stay separate', (t) => {
   const world = restoreForAllKinds()
   const zones = [0, 1, 2].map((index) => 901 + index * zoneRange.count)
   for (const [index, zone] of zones.entries())
@@ -90,7 +93,7 @@ test.serial('zones that the kernel’s numbers would confuse stay apart, also la
   }
 })
 
-test.serial('answers pass while no agent runs, and the next one keeps flows and counts', (t) => {
+test.serial('replies pass while no agent runs, and the next agent keeps flows and counts', (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 902)
   const { world } = tracked.net
   t.true(tracked.passes('there', udp(there)))
@@ -114,7 +117,7 @@ test.serial('answers pass while no agent runs, and the next one keeps flows and 
   world.reopen()
 })
 
-test.serial('what a check hands over has the key of the flow that it stands in', (t) => {
+test.serial('an upcall from a reply check has the key of the enclosing flow', (t) => {
   const net = new Net(restore())
   const ip = `in_port(${net.port(b)}),eth_type(0x0800),ipv4(proto=17)`
   net.install(parseKey(ip), net.actions('ct(zone=903,nat),recirc(4)'))
@@ -128,7 +131,7 @@ test.serial('what a check hands over has the key of the flow that it stands in',
   t.deepEqual([net.take(), net.receive()], [[], []], 'sent by the agent it does not come back')
 })
 
-test.serial('checks stand behind each other, behind tags, and in a check of length', (t) => {
+test.serial('reply checks work in sequence, after tags and inside a length check', (t) => {
   const net = new Net(restoreForAllKinds())
   const any = (port: number) => some(udp(there), net.port(port), ['inPort'])
   const check = (zone: number) => `check_reply(zone=${zone},mark=7,else=drop)`
@@ -143,7 +146,7 @@ test.serial('checks stand behind each other, behind tags, and in a check of leng
   t.deepEqual(passed, [0, 1])
 })
 
-test.serial('fragments pass by what their first one is, whatever flows the others take', (t) => {
+test.serial('later fragments follow the first fragment, whichever flows they match', (t) => {
   const net = new Net(restore())
   const [track, check] = ['track(zone=907,mark=7),$c', 'check_reply(zone=907,mark=7,else=drop),$c']
   const passed = (port: number, ends: Ends, first: string, later: string): number => {
@@ -164,7 +167,7 @@ test.serial('fragments pass by what their first one is, whatever flows the other
   t.deepEqual(net.receive(), [])
 })
 
-test.serial('a datagram that ct has put together leaves in fragments again', (t) => {
+test.serial('a datagram that ct has reassembled is fragmented again', (t) => {
   const net = new Net(restoreForAllKinds())
   const { datapath } = net.world
   const snat = net.actions('ct(commit,zone=908,nat(src=10.0.9.9)),recirc(1)')
@@ -182,7 +185,7 @@ test.serial('a datagram that ct has put together leaves in fragments again', (t)
   )
 })
 
-test.serial('flows tell a translated destination from a translated source', (t) => {
+test.serial('flows distinguish DNAT from SNAT', (t) => {
   const net = new Net(restoreForAllKinds())
   const states = (bits: string) => parseKey(`recirc_id(1),ct_state(${bits}/0xc8),eth_type(0x0800)`)
   const ids = [net.install(states('0x80'), net.to(b)), net.install(states('0x40'), net.to(c))]
@@ -197,7 +200,7 @@ test.serial('flows tell a translated destination from a translated source', (t) 
   t.deepEqual(read && [read.key, read.mask].map((one) => readField(one, 'ctState')), [0x80, 0xc8])
 })
 
-test.serial('what the one who began sends later is translated too', (t) => {
+test.serial('later packets from the origin are translated too', (t) => {
   const ct = new CtNet(restoreForAllKinds(), 910)
   const led = { ...there, dst: '10.0.9.9' }
   ct.through('commit,nat(dst=10.0.9.9)', udp(there))
@@ -212,7 +215,7 @@ test.serial('what the one who began sends later is translated too', (t) => {
   })
 })
 
-test.serial('connections live as long as ours do, and are picked up in mid-stream', (t) => {
+test.serial('connections have MidoNet’s timeouts and are picked up mid-stream', (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 911)
   const connections = tableOf(tracked.net.world)
   const lives = (way: 'there' | 'back', packet: Uint8Array, ms: number): void => {
@@ -230,7 +233,7 @@ test.serial('connections live as long as ours do, and are picked up in mid-strea
   t.is(connections.find(tcp(from(1), tcpAck), tracked.zone)?.flags, lowBegan | replied | finReply)
 })
 
-test.serial('connections of all kinds are put in as they were taken out', (t) => {
+test.serial('connections of all kinds survive removal and insertion', (t) => {
   const ct = new CtNet(restoreForAllKinds(), 912)
   const connections = tableOf(ct.net.world)
   const six = { ...there, src: 'fd00::1', dst: 'fd00::2' }
@@ -250,7 +253,7 @@ test.serial('connections of all kinds are put in as they were taken out', (t) =>
   }
 })
 
-test.serial('an owner that was found full gets no more, until some have gone', async (t) => {
+test.serial('a full owner gets new connections only after some have ended', async (t) => {
   const ct = new CtNet(restoreForAllKinds(), 913)
   const { net } = ct
   const connections = tableOf(net.world)
@@ -276,7 +279,7 @@ test.serial('an owner that was found full gets no more, until some have gone', a
   connections.limit(owner, undefined)
 })
 
-test.serial('in a crowded zone a connection counts against who began it', async (t) => {
+test.serial('in a crowded zone a connection counts against its originator', async (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 930)
   const { net, zone } = tracked
   const connections = tableOf(net.world)
@@ -299,7 +302,7 @@ test.serial('in a crowded zone a connection counts against who began it', async 
   for (const one of all) connections.limit(one, undefined)
 })
 
-test.serial('a large table is counted, and a zone forgotten, a part at a time', async (t) => {
+test.serial('a large table is counted, and a zone flushed, incrementally', async (t) => {
   const tracked = new TrackedNet(restoreForAllKinds(), 915)
   const { world } = tracked.net
   const connections = tableOf(world)
@@ -329,31 +332,28 @@ test.serial('a large table is counted, and a zone forgotten, a part at a time', 
   t.false(tracked.passes('back', udp(back)))
 })
 
-test.serial(
-  'entries of others are left alone, also in a zone of ours and when all is cleaned',
-  (t) => {
-    const tracked = new TrackedNet(restoreForAllKinds(), 916)
-    const { world } = tracked.net
-    tracked.passes('there', udp(there))
-    const table = new ConntrackTable()
-    const key = keyOf(udp(there), 0)
-    const ends = { src: key.slice(10, 14), dst: key.slice(14, 18), ports: 0x0007_0007 }
-    const original = { protocol: 17, isIpv6: false, ends, isAsking: undefined }
-    const life = { mark: 0, flags: 0, leftMs: 600_000, owner: undefined, isOfCt: false }
-    const zone = zoneRange.first + tracked.zone
-    const payload = writeEntry({ zone, original, translated: ends, ...life })
-    // Its label stands last.
-    payload.finish().fill(0, -16)
-    table.request('make a connection', tableMessage.create, flag.create, payload, [])
-    tableOf(world).forget(tracked.zone)
-    tableOf(world).limit(tracked.zone, undefined)
-    world.datapath.close()
-    t.teardown(() => world.reopen())
-    removeDatapath('midonet')
-    removeConnections()
-    t.regex(
-      readFileSync('/proc/thread-self/net/nf_conntrack', 'utf8'),
-      /^[^\n]*sport=7 dport=7 [^\n]*\n$/,
-    )
-  },
-)
+test.serial('foreign entries are preserved, also in a MidoNet zone and during cleanup', (t) => {
+  const tracked = new TrackedNet(restoreForAllKinds(), 916)
+  const { world } = tracked.net
+  tracked.passes('there', udp(there))
+  const table = new ConntrackTable()
+  const key = keyOf(udp(there), 0)
+  const ends = { src: key.slice(10, 14), dst: key.slice(14, 18), ports: 0x0007_0007 }
+  const original = { protocol: 17, isIpv6: false, ends, isAsking: undefined }
+  const life = { mark: 0, flags: 0, leftMs: 600_000, owner: undefined, isOfCt: false }
+  const zone = zoneRange.first + tracked.zone
+  const payload = writeEntry({ zone, original, translated: ends, ...life })
+  // The label is the last attribute.
+  payload.finish().fill(0, -16)
+  table.request('make a connection', tableMessage.create, flag.create, payload, [])
+  tableOf(world).forget(tracked.zone)
+  tableOf(world).limit(tracked.zone, undefined)
+  world.datapath.close()
+  t.teardown(() => world.reopen())
+  removeDatapath('midonet')
+  removeConnections()
+  t.regex(
+    readFileSync('/proc/thread-self/net/nf_conntrack', 'utf8'),
+    /^[^\n]*sport=7 dport=7 [^\n]*\n$/,
+  )
+})

@@ -20,11 +20,11 @@ test.before(async () => {
   await engine.sleeper('blue1', 'blue')
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('shut down the host', async () => {
   await engine?.close()
 })
 
-test.afterEach.always('what the agent said', (t) => {
+test.afterEach.always('print the agent log', (t) => {
   if (!t.passed) t.log(engine?.log())
 })
 
@@ -45,27 +45,33 @@ test.serial(
   },
 )
 
-test.serial('a killed agent loses no packet, and the next one takes its flows over', async (t) => {
-  const [red2, blue1] = [await engine.address('red2', 'red'), await engine.address('blue1', 'blue')]
-  await longNeighbours()
-  const pings = [
-    await startPing(t, 'red1', red2),
-    await startPing(t, 'red1', blue1),
-    await startPing(t, 'red2', outsideAddress),
-  ]
-  const replies = (count: number) => Promise.all(pings.map((one) => one.waitForReplies(count)))
-  // Eight seconds of traffic: neighbour probes that were already scheduled are over by then.
-  await replies(40)
-  await engine.stopAgent('KILL')
-  await replies(10)
-  await engine.startAgent()
-  await replies(10)
-  for (const one of pings) one.assertNoLoss(t)
-  t.true(await engine.reaches('blue1', red2))
-  t.true(await engine.reaches('red2', outsideAddress))
-})
+test.serial(
+  'no packet is lost when the agent is killed, and the next agent adopts its flows',
+  async (t) => {
+    const [red2, blue1] = [
+      await engine.address('red2', 'red'),
+      await engine.address('blue1', 'blue'),
+    ]
+    await longNeighbours()
+    const pings = [
+      await startPing(t, 'red1', red2),
+      await startPing(t, 'red1', blue1),
+      await startPing(t, 'red2', outsideAddress),
+    ]
+    const replies = (count: number) => Promise.all(pings.map((one) => one.waitForReplies(count)))
+    // Eight seconds of traffic: neighbour probes that were already scheduled are over by then.
+    await replies(40)
+    await engine.stopAgent('KILL')
+    await replies(10)
+    await engine.startAgent()
+    await replies(10)
+    for (const one of pings) one.assertNoLoss(t)
+    t.true(await engine.reaches('blue1', red2))
+    t.true(await engine.reaches('red2', outsideAddress))
+  },
+)
 
-/** Without an agent the kernel module answers no ARP request, so none is to be due meanwhile. */
+/** Without an agent the module cannot reply to ARP, so neighbor entries must not expire during the test. */
 async function longNeighbours(): Promise<void> {
   const script = `for file in /proc/sys/net/ipv4/neigh/*; do
   echo 600000 > $file/base_reachable_time_ms; echo 600 > $file/delay_first_probe_time

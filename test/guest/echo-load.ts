@@ -1,6 +1,6 @@
 /**
- * New connections without the ends' TCP, which is most of what a real one costs: frames of UDP from ever
- * new ports, and their echoes, by packet sockets in both stations of group-world.ts.
+ * A load of new connections without the cost of the endpoints' TCP, which would dominate. Packet sockets in
+ * both endpoints of group-world.ts send UDP frames from changing ports, and echo them.
  */
 import { inNamespace } from '../../datapath/linux/namespace.ts'
 import {
@@ -20,7 +20,7 @@ import { firstPort, groupStations } from './group-world.ts'
 
 // bits/socket.h: AF_PACKET, SOCK_RAW; poll.h: POLLIN
 const [afPacket, sockRaw, pollIn] = [17, 3, 1]
-/** Questions under way at a time. */
+/** The number of requests in flight. */
 const window = 64
 /** In a frame: the two ports and the checksum of UDP. */
 const [srcPortAt, dstPortAt, checksumAt] = [34, 36, 40]
@@ -30,7 +30,7 @@ const waitsInVain = 5_000
 
 type Station = (typeof groupStations)[number]
 
-/** A station's packet socket, and the frame that it sends. */
+/** An endpoint's packet socket, and the frame that it sends. */
 class End {
   readonly #fd: number
   readonly #memory = arena(4096)
@@ -38,7 +38,7 @@ class End {
   readonly #size: number
 
   constructor(own: Station, other: Station) {
-    // Its kernel would answer that nobody listens.
+    // Otherwise its kernel would reply with port unreachable.
     runTool('ip', ['-n', own.name, 'address', 'flush', 'dev', 'eth0'])
     this.#fd = inNamespace(`/run/netns/${own.name}`, openPacketSocket)
     const bytes = frame(
@@ -82,8 +82,8 @@ function openPacketSocket(): number {
 }
 
 /**
- * Takes the stations' addresses away. Returns what makes about so many connections, and says how many that
- * were in a second. @throws LoadError
+ * Removes the endpoints' addresses. Returns a function that makes about the given number of connections and
+ * returns their rate per second. @throws LoadError
  */
 export function openEchoes(): (count: number) => number {
   const [a, b] = groupStations

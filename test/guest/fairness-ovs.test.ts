@@ -42,7 +42,7 @@ function flood(kind: number): void {
 
 test.serial('a port that floods the agent with new flows does not hold up another’s', (t) => {
   t.timeout(300_000)
-  // More than its socket holds wait when the first of the other port comes.
+  // The flooding port's socket is overflowing when the other port's first packet arrives.
   flood(0xaa)
   server.take()
   const waited: number[] = []
@@ -57,7 +57,7 @@ test.serial('a port that floods the agent with new flows does not hold up anothe
   t.true((overruns ?? 0) > 0)
 })
 
-test.serial('what is left of the flood is worked off, and the port serves again', (t) => {
+test.serial('the backlog of the flood is drained, and the port recovers', (t) => {
   t.timeout(300_000)
   flood(0xad)
   while (forwarder.round(256) > 0);

@@ -1,8 +1,7 @@
 /**
- * Runs in a guest, under flow-load.ts: the forwarding side of an agent on the kernel module, two
- * interfaces on a bridge. With `acl`, all that comes in passes 100 rules that follow connections;
- * with `group`, the second interface is behind the security group of group-world.ts.
- * Says READY when it forwards, with the milliseconds that taking over took.
+ * Runs in a guest under flow-load.ts: an agent's forwarder on the Open vSwitch module, with two interfaces on
+ * a bridge. With `acl`, all input passes 100 stateful rules. With `group`, the second interface is behind the
+ * security group of group-world.ts. Prints READY and the adoption time in milliseconds once it forwards.
  */
 import { performance } from 'node:perf_hooks'
 import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
@@ -27,7 +26,7 @@ forwarder.apply(
     put('bridge', { id: 'br', adminUp: true, ...(acl ? { inboundChain: 'c' } : {}) }),
     ...(acl ? aclItems() : []),
     ...(group ? groupItems() : []),
-    // Who sends is learned, as the peer does too.
+    // Source addresses are learned, as in ovs-vswitchd.
     put('port', { ...onBridge, id: 'pa' }),
     put('port', { ...onBridge, id: 'pb', stations: there, ...(group ? groupChains : {}) }),
     put('binding', { id: 'pa', host, interface: 'mda' }),

@@ -1,12 +1,12 @@
 /**
- * Runs in a guest, best with `npm run vm -- --icount`: `flow-load.js ours|peer [acl|adopt]`. How fast our
- * forwarding side, or ovs-vswitchd, sets up flows on the kernel module: every packet a new flow, 64
- * under way at a time, then one at a time. The cost of making and taking the packets, measured with
- * a flow that is there, is taken off. Prints one line of JSON.
+ * Runs in a guest, preferably with `npm run vm -- --icount`: `flow-load.js ours|peer [acl|adopt]`. Measures
+ * the flow setup rate of MidoNet's forwarder or of ovs-vswitchd. Every packet is a new flow, first with 64 in
+ * flight and then one at a time. The cost of the harness is measured with an existing flow and subtracted.
+ * Prints one line of JSON.
  *
- * ovs-vswitchd keeps 10 000 flows at first, in time more, and beyond that it only executes. What is
- * compared is setting up flows: so both warm up in parts, and rest after each until its flows have
- * gone for being idle; and that it set up all that was measured is looked at.
+ * ovs-vswitchd initially keeps 10,000 flows, and only executes packets beyond that limit. To compare flow
+ * setup, both sides warm up in stages and pause after each until their flows have expired. The run then
+ * verifies that every measured packet installed a flow.
  */
 import { spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
@@ -24,7 +24,7 @@ const measured = 7_680
 /** For `adopt`, which is about the next agent only, as many as make 10 000 flows. */
 const warmUps =
   policy === 'adopt' ? [2_176] : [8_000, 12_000, 12_000, 12_000, 12_000, 12_000, 12_000]
-/** One may have a collection of garbage in it that comes once in many. */
+/** A single round may include a rare garbage collection. */
 const rounds = policy === 'adopt' ? 1 : 3
 const alone = 200
 /** Of those that come one at a time: until both sides run as fast as they will. */
@@ -43,7 +43,7 @@ const packet = udp(stationMac(0x0a, 0), stationMac(0x0b, 0))
 const view = new DataView(packet.buffer, packet.byteOffset)
 let number = 0
 
-/** Makes the packet one of another flow: of another pair of stations, or another connection. */
+/** Changes the packet so that it belongs to a new flow: another pair of endpoints, or another connection. */
 function renew(): void {
   number++
   if (isAcl) view.setUint16(34, 2_000 + (number % 60_000))
@@ -64,9 +64,9 @@ function exchange(count: number, each: number, isNew: boolean): void {
 }
 
 /**
- * Takes so many packets from a port. Where instructions are counted the clock leaps to the end of a
- * wait as soon as nothing runs, and nothing runs while a page comes from the host: so it waits often.
- * @throws LoadError when they do not come
+ * Receives `count` packets from a port. With instruction counting, the clock jumps to the end of a wait
+ * whenever nothing runs, which includes page faults served by the host. This therefore uses many short waits.
+ * @throws LoadError on timeout
  */
 function expect(port: TapPort, count: number): void {
   for (let left = count, vain = 0; left > 0; ) {
@@ -83,10 +83,10 @@ function rest(): void {
   if (policy !== 'adopt') Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, restMs)
 }
 
-/** What a new flow takes, the harness in it. */
+/** The cost of a new flow, including the harness. */
 function measureRound(): number {
   rest()
-  // We forget who has sent nothing for 15 s, the peer after 300 s: both know the stations again.
+  // MidoNet expires an idle MAC entry after 15 s and ovs-vswitchd after 300 s, so both must learn them again.
   if (policy !== 'adopt') exchange(senders, window, true)
   return nanoseconds(() => exchange(measured, window, true)) / measured
 }
@@ -119,12 +119,12 @@ function rssMb(pid: number): number {
 
 const started = side === 'ours' ? await startOurs(policy) : undefined
 const pid = started === undefined ? startPeer(policy) : (started[0].pid ?? 0)
-// Where the stations are is known to both before the traffic starts.
+// Both sides learn the endpoints before the traffic starts.
 for (let index = 0; index < stations; index++)
   b.send(udp(stationMac(0x0b, index), stationMac(0x0a, 0)))
 expect(a, stations)
 exchange(practice, window, false)
-// What is put off while flows are set up must not be taken for the harness: it is measured before.
+// Measure the harness first, so that deferred flow setup work is not attributed to it.
 const idle = nanoseconds(() => exchange(measured, window, false)) / measured
 for (const count of warmUps) {
   rest()
@@ -158,7 +158,7 @@ console.log(
     flowsPerSecond: Math.round(1e9 / (each - idle)),
     firstPacketUs: Math.round(firstPacket / 1000),
     rssMb: memory,
-    // Of ours only the last round's are there.
+    // Only the last round's flows of MidoNet still exist.
     newFlows: (started === undefined ? rounds : 1) * measured + alone,
     misses: started === undefined ? misses : adopted.flows,
     ...adopted,

@@ -1,4 +1,4 @@
-/** What the loads compare: our forwarding side, ovs-vswitchd and OVN, each with a bridge of mda and mdb. */
+/** The systems that the loads compare: MidoNet's forwarder, ovs-vswitchd and OVN. Each bridges mda and mdb. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
@@ -11,7 +11,7 @@ export class LoadError extends Error {
   readonly code = 'NOT_STARTED'
 }
 
-/** Starts our forwarding side; says what it said when it was ready. @throws LoadError */
+/** Starts MidoNet's forwarder and returns its ready line. @throws LoadError */
 export async function startOurs(
   policy: string,
 ): Promise<[ChildProcess, { flows: number; adoptMs: number }]> {
@@ -30,7 +30,7 @@ const environment = {
   OVN_LOGDIR: '/tmp/ovs',
 }
 
-/** New flows that ovs-vswitchd has not installed, for it had as many as it wants. @throws LoadError */
+/** Returns the flows that ovs-vswitchd skipped because of its flow limit. @throws LoadError */
 export function countUnkept(): number {
   const counter = ['coverage/read-counter', 'upcall_flow_limit_hit']
   return Number(runTool('ovs-appctl', counter, environment))
@@ -38,7 +38,7 @@ export function countUnkept(): number {
 
 const peerFlows: Readonly<Record<string, () => string>> = { acl: aclFlows, group: groupFlows }
 
-/** Starts Open vSwitch with a bridge of both interfaces; says its process id. @throws LoadError */
+/** Starts Open vSwitch with a bridge of both interfaces, and returns its process id. @throws LoadError */
 export function startPeer(policy: string): number {
   startSwitch()
   run('ovs-vsctl', 'add-br', 'br0', '--', 'add-port', 'br0', 'mda', '--', 'add-port', 'br0', 'mdb')
@@ -56,7 +56,7 @@ export function startOvn(): void {
   const north = startDatabase('nb', '/usr/share/ovn/ovn-nb.ovsschema')
   const south = startDatabase('sb', '/usr/share/ovn/ovn-sb.ovsschema')
   const nbctl = (...words: readonly string[]) => run('ovn-nbctl', `--db=${north}`, ...words)
-  // The clock of a guest that counts instructions leaps: nobody is to be taken for dead by it.
+  // The clock jumps in a guest that counts instructions, which must not trigger liveness timeouts.
   nbctl('init', '--', 'set', 'NB_Global', '.', 'options:northd_probe_interval=0')
   run('ovn-sbctl', `--db=${south}`, 'init')
   const settings = [
@@ -85,7 +85,7 @@ function startSwitch(): void {
   run('ovs-vswitchd', database, '--pidfile', '--detach', '--log-file=/tmp/ovs/log')
 }
 
-/** Says where it is reached. */
+/** Returns its socket address. */
 function startDatabase(name: string, schema: string): string {
   const path = `/tmp/ovs/${name}`
   run('ovsdb-tool', 'create', `${path}.db`, schema)

@@ -1,4 +1,4 @@
-/** The stations of steady-load.ts and group-load.ts: namespaces at the bridge that is measured. */
+/** The endpoints of steady-load.ts and group-load.ts: namespaces on the bridge under test. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { runTool } from './flow-sides.ts'
 
@@ -13,12 +13,12 @@ export function furnish(name: string, link: string, mac: string, prefix: string)
   runTool('ip', ['-n', name, 'link', 'set', 'eth0', 'up'])
 }
 
-/** Starts a command in a station. */
+/** Starts a command in an endpoint. */
 export function inside(name: string, ...command: readonly string[]): ChildProcess {
   return spawn('ip', ['netns', 'exec', name, ...command], { stdio: 'ignore' })
 }
 
-/** Runs a command in station a to its end; what it printed. @throws LoadError */
+/** Runs a command in endpoint a and returns its output. @throws LoadError */
 export function client(...command: readonly string[]): string {
   return runTool('ip', ['netns', 'exec', 'a', ...command])
 }

@@ -1,16 +1,16 @@
-/** What ours and the peer forward in flow-load.ts: the same stations, the same 100 rules. */
+/** The configuration that both sides use in flow-load.ts: the same endpoints and the same 100 rules. */
 import { type Item, put } from '../forwarder/world.ts'
 
 export const stations = 64
 export const senders = 640
-/** Destination ports that nobody may reach; the traffic goes to others. */
+/** Blocked destination ports. The load uses other ports. */
 const closed = Array.from({ length: 98 }, (_, index) => 1000 + index)
 
 export function stationMac(side: number, index: number): string {
   return `02:00:00:${side.toString(16).padStart(2, '0')}:00:${index.toString(16).padStart(2, '0')}`
 }
 
-/** A chain of 100 rules: answers pass, 98 ports are closed, the rest opens connections. */
+/** A chain of 100 rules: replies pass, 98 ports are blocked, and other packets open connections. */
 export function aclItems(): Item[] {
   const rule = { chain: 'c' }
   return [

@@ -16,11 +16,11 @@ import { firstPort, groupStations } from './group-world.ts'
 const [side = 'ours'] = process.argv.slice(2)
 const load = new URL('../bench/connection-load.js', import.meta.url).pathname
 const [a, b] = groupStations
-/** Longer than we rest between two readings of the table. */
+/** Longer than the pause between two scans of the connection table. */
 const seconds = 6
 /** Until each side has tidied up after its start: Node collects garbage some seconds later. */
 const settleMs = 30_000
-/** Times that the server is asked for before it counts as not there. */
+/** The number of attempts to reach the server. */
 const tries = 50
 const [bursts, burstSize] = [5, 4_000]
 
@@ -69,7 +69,7 @@ async function untilServed(): Promise<void> {
   }
 }
 
-/** @throws LoadError when what the group refuses arrives */
+/** @throws LoadError if traffic that the group denies arrives */
 function checkClosed(): void {
   const said = client('sh', '-c', `busybox ping -c 1 -w 1 ${b.address} || true`)
   if (!said.includes(' 0 packets received')) throw new LoadError(`the group is open: ${said}`)

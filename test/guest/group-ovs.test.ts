@@ -48,7 +48,7 @@ async function upcalls(): Promise<number> {
   return Number(/upcalls:(\d+)/.exec(await stage.cli('dpctl', 'show'))?.[1])
 }
 
-/** A connection from b that stands, by which only a sends: a line a second. Says how many have come. */
+/** An established connection from b on which a sends a line per second. Reports the number received. */
 async function listen(port: number): Promise<() => number> {
   const lines = 'for n in $(seq 900); do echo $n; sleep 1; done'
   stage.spawn(
@@ -87,7 +87,7 @@ test.before(async (t) => {
   for (const station of ['a', 'b']) {
     stage.spawn('ip', 'netns', 'exec', station, process.execPath, load, 'answer', '7000')
     await serve(stage, station, 80)
-    // The module answers no ARP request: none is to be due while no agent runs.
+    // The module cannot reply to ARP, so neighbor entries must not expire while no agent runs.
     await stage.in(station, 'sysctl -w net.ipv4.neigh.eth0.base_reachable_time_ms=2000000')
   }
   await serve(stage, 'b', 81)
@@ -96,7 +96,7 @@ test.before(async (t) => {
 
 test.after.always(() => stage.close())
 
-test.serial('fragments of questions and answers pass, and refused ones do not', async (t) => {
+test.serial('fragments of requests and replies pass, and denied fragments do not', async (t) => {
   const long = { over: 'udp', bytes: 4000 } as const
   t.is(await ask(stage, 'a', { ...long, to: `${atB}:80` }), `from ${atA} got 4000\n`)
   t.is(await ask(stage, 'a', { ...long, to: `${atB}:81`, isBlocked: true }), 'silence\n')
@@ -104,7 +104,7 @@ test.serial('fragments of questions and answers pass, and refused ones do not', 
   t.regex(await stage.in('a', `busybox ping -c 1 -w 3 -s 4000 ${atB}`), / 0 packets received/)
 })
 
-test.serial('new connections cost no upcall, and go on while no agent runs', async (t) => {
+test.serial('new connections need no upcall and work while no agent runs', async (t) => {
   const heard = await listen(99)
   /** Connects in both directions until each has made 100 connections, however long that takes. */
   const both = async () => {
@@ -130,7 +130,7 @@ test.serial('new connections cost no upcall, and go on while no agent runs', asy
   t.is(await ask(stage, 'a', { over: 'tcp', to: `${atB}:81`, isBlocked: true }), 'silence\n')
 })
 
-test.serial('other rules hold for connections that stand', async (t) => {
+test.serial('rule changes apply to established connections', async (t) => {
   const [first, second] = [await listen(97), await listen(98)]
   const rule = { id: 'from-b-0', chain: 'from-b', position: 0 }
   const forward = { flow: { is: 'forward' } }

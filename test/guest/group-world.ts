@@ -1,6 +1,6 @@
 /**
- * What all sides forward in group-load.ts: station b is behind a group of 100 rules, of which the last
- * two let the loads in. Answers pass, b may ask anybody, and all else to it is dropped.
+ * The configuration that all sides use in group-load.ts. Endpoint b is behind a group of 100 rules, of which
+ * the last two admit the loads. Replies pass, b may connect anywhere, and all other traffic to it is dropped.
  */
 import { type Item, put } from '../forwarder/world.ts'
 import { stationMac } from './flow-world.ts'
@@ -9,7 +9,7 @@ import { stationMac } from './flow-world.ts'
 export const firstPort = 7008
 const lastPort = firstPort + 15
 
-/** Who asks, and who answers. */
+/** The client and the server. */
 export const groupStations = [
   { name: 'a', port: 'pa', link: 'mda', mac: stationMac(0x0a, 0), address: '10.1.0.1' },
   { name: 'b', port: 'pb', link: 'mdb', mac: stationMac(0x0b, 0), address: '10.1.0.2' },
@@ -70,7 +70,7 @@ export function groupFlows(): string {
   ].join('\n')
 }
 
-/** The same as OVN's ACLs: the words of `acl-add`. What none matches passes, and is answered. */
+/** The same rules as arguments of OVN's `acl-add`. Unmatched traffic and its replies pass. */
 export function groupAcls(): readonly (readonly string[])[] {
   const to = 'outport == "pb"'
   return [

@@ -1,6 +1,6 @@
 /**
- * A host of a guest: our agent on the kernel module, in the guest's own network or in a network
- * namespace. A test plays Docker at the plugin's socket; containers are network namespaces.
+ * A host in a guest: the agent on the Open vSwitch module, in the guest's root network namespace or in
+ * another. The test acts as Docker on the plugin socket, and containers are network namespaces.
  */
 
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
@@ -99,7 +99,7 @@ export class GuestHost {
     return body as unknown as Status
   }
 
-  /** `midonet` with these words. */
+  /** Runs `midonet` with these arguments. */
   midonet(...words: readonly string[]): string {
     const folder = `MIDONET_RUN_DIR=${this.#folder}/run`
     return run(...this.#inside('env', folder, process.execPath, cli, ...words)).trimEnd()
@@ -144,7 +144,7 @@ export class GuestHost {
   }
 }
 
-/** What ping says, sent from a container. */
+/** Returns the output of ping in a container. */
 export function ping(from: string, to: string, count = 3): string {
   return run('ip', 'netns', 'exec', from, 'busybox', 'ping', '-c', `${count}`, '-W', '30', to)
 }

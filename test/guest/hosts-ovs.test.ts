@@ -16,7 +16,7 @@ test.before(async () => {
     await host.network(red, '10.1.0.0/24')
     await host.container(`${name}1`, red, 0x11, '10.1.0.2/24')
     await host.container(`${name}2`, red, 0x12, '10.1.0.3/24')
-    // The module answers no ARP request, so no neighbour probe may be due while an agent is dead.
+    // The module cannot reply to ARP, so no neighbor probe may be due while an agent is down.
     for (const container of [`${name}1`, `${name}2`])
       for (const key of ['base_reachable_time_ms', 'delay_first_probe_time'])
         run('ip', 'netns', 'exec', container, 'sysctl', '-w', `net.ipv4.neigh.eth0.${key}=600000`)
@@ -44,7 +44,7 @@ test.serial('the same addresses on both do not disturb each other', async (t) =>
   t.true(after.b - before.b <= 2, 'a packet of one host came to the other')
 })
 
-test.serial('one host goes on while the other’s agent is dead', async (t) => {
+test.serial('one host keeps working while the agent of the other is down', async (t) => {
   t.regex(ping('a1', '10.1.0.3'), /3 packets received/)
   await hosts[0].stop('SIGKILL')
   await hosts[1].container('b3', red, 0x13, '10.1.0.4/24')

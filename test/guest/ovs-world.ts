@@ -24,7 +24,7 @@ function keep(upcall: Upcall): void {
 
 let isClosed = false
 
-/** The datapath, handing on what was kept before anything new. */
+/** The datapath, wrapped so that it delivers the saved upcalls first. */
 function keeping(datapath: OvsDatapath): Datapath {
   const receive = (budget: number, handle: (upcall: Upcall) => void): number => {
     const first = kept.splice(0, budget)

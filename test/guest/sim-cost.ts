@@ -50,8 +50,7 @@ function cost(world: SimWorld): number {
   return taken.sort((a, b) => a - b)[taken.length >> 1] ?? 0
 }
 
-// Functions of their own, not closures made in each round: those the compiler would make anew each
-// time while they run, in the time that is measured.
+// These are top-level functions, because V8 would recompile per-round closures during the measurement.
 
 /** Reads the keys of a batch of packets. */
 function readAll(world: SimWorld, first: number, key: FlowKey): void {

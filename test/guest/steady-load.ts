@@ -1,7 +1,7 @@
 /**
- * Runs in a guest, best with `npm run vm -- --icount`: `steady-load.js ours|peer`. A TCP stream and
- * round trips between two namespaces on a bridge of the kernel module, all of whose flows are there:
- * what they cost then is the module's, and what our flows ask of it. Prints one line of JSON.
+ * Runs in a guest, preferably with `npm run vm -- --icount`: `steady-load.js ours|peer`. Measures a TCP
+ * stream and round trips between two namespaces after all flows are installed. The cost is then that of the
+ * module and of the flows' actions. Prints one line of JSON.
  */
 import { enterFreshNetwork } from '../lab/tap-port.ts'
 import { LoadError, startOurs, startPeer } from './flow-sides.ts'
@@ -11,7 +11,7 @@ import { stationMac } from './flow-world.ts'
 const [side = 'ours'] = process.argv.slice(2)
 const seconds = '2'
 const address = '10.1.0.2'
-/** Times that a server is asked for before it counts as not there. */
+/** The number of attempts to reach a server. */
 const tries = 50
 
 enterFreshNetwork()

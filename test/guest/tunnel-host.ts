@@ -1,9 +1,8 @@
 /**
- * One host of `tunnel-ovs.test.ts`, run in its network namespace; it is told what to do line by
- * line, and says when it is done. `KIND run` takes in a tunnel interface and the station's veth and
- * installs the flows between them. `KIND listen` installs none of the way back, and says the key of
- * the first packet out of the tunnel, and its key when it has been sent through `ct`. It ends
- * with its input; the kernel goes on.
+ * One host of tunnel-ovs.test.ts, run in its network namespace. It reads commands line by line and
+ * acknowledges each. `KIND run` attaches a tunnel interface and the endpoint's veth, and installs the flows
+ * between them. `KIND listen` omits the inbound flows, and prints the key of the first packet from the
+ * tunnel, before and after `ct`. The process exits at the end of its input, and the kernel keeps forwarding.
  */
 import { createInterface } from 'node:readline'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
@@ -25,7 +24,7 @@ function takeIn(kind: TunnelDevice['kind']): number {
   for (const port of datapath.ports()) if (port.number !== station) datapath.removePort(port.number)
   const name = `mn-${kind}`
   ensureTunnelDevice(links, { kind, name })
-  // A second time it is the one there is.
+  // A second call reuses the existing interface.
   ensureTunnelDevice(links, { kind, name })
   const tunnel = datapath.addPort(name).number
   datapath.install(

@@ -33,12 +33,12 @@ class Host {
     this.#lines = createInterface({ input })[Symbol.asyncIterator]()
   }
 
-  /** Tells it what to do. */
+  /** Sends a command. */
   tell(line: string): void {
     this.#child.stdin?.write(`${line}\n`)
   }
 
-  /** What it says next. */
+  /** Returns the next line of output. */
   async hear(): Promise<string> {
     return (await this.#lines.next()).value ?? 'it ended'
   }
@@ -52,7 +52,7 @@ let [hostA, hostB]: Host[] = []
 
 test.before(async (t) => {
   t.timeout(300_000)
-  // Without IPv6: the first packet that arrives is looked at, and a station looks for routers by itself.
+  // Disable IPv6, because the test inspects the first packet and an endpoint would send router solicitations.
   for (const { host: name, station, address } of sides)
     t.is(
       sh(`ip netns add ${name}; ip netns add ${station}
@@ -79,7 +79,7 @@ test.after.always(() => {
 })
 
 for (const kind of ['vxlan', 'geneve', 'gre'])
-  test.serial(`${kind}: what arrives says its tunnel, and ping and TCP go through`, async (t) => {
+  test.serial(`${kind}: upcalls carry the tunnel metadata, and ping and TCP work`, async (t) => {
     t.timeout(300_000)
     if (hostA === undefined || hostB === undefined) return t.fail()
     hostB.tell(`${kind} listen`)
@@ -98,7 +98,7 @@ for (const kind of ['vxlan', 'geneve', 'gre'])
     t.is(await transfer(sent), sent)
   })
 
-/** Sends so many bytes from the one station to the other over TCP; says how many arrived. */
+/** Sends bytes from one endpoint to the other over TCP, and returns the number received. */
 async function transfer(sent: number): Promise<number> {
   const server = netcat('cB', '-l', '-p', '80')
   let size = 0

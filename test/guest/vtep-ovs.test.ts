@@ -43,7 +43,7 @@ const ping = (from: string, to: string) => stage.in(from, `busybox ping -c 1 -W 
 const answered = / 0% packet loss/
 
 test.serial(
-  'a server reaches its gateway, and stations on its bridge and behind the router',
+  'a server reaches its gateway, and endpoints on its bridge and behind the router',
   async (t) => {
     for (const to of ['10.1.0.1', '10.1.0.2', '10.2.0.2'])
       await eventually(t, () => ping('hs-sw', to), answered)

@@ -19,7 +19,7 @@ import {
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 
-test('addresses come back from their text', (t) => {
+test('addresses survive formatting and parsing', (t) => {
   fc.assert(
     fc.property(fc.nat(0xffff_ffff), fc.nat(0xffff_ffff_ffff), (ip, mac) => {
       t.is(parseIp(formatIp(ip)), ip)
@@ -28,7 +28,7 @@ test('addresses come back from their text', (t) => {
   )
 })
 
-test('an IPv6 address comes back from its text, zeros in any place', (t) => {
+test('an IPv6 address survives formatting and parsing, with zeros anywhere', (t) => {
   const group = fc.oneof(fc.constant(0n), fc.bigInt({ min: 0n, max: 0xffffn }))
   fc.assert(
     fc.property(fc.array(group, { minLength: 8, maxLength: 8 }), (groups) => {

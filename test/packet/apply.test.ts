@@ -189,7 +189,7 @@ function readFrame(frame: Uint8Array, tags: readonly number[] = []): Model {
   return { tags, dst, src, ip, rest: hexOf(payload) }
 }
 
-/** What comes behind extension headers, by a walk of its own. */
+/** Finds the protocol after the extension headers, independently of the product's parser. */
 function readIpv6(reader: Reader): Partial<Model> {
   const { payload, ...ip6 } = ipv6.decode(reader)
   let [next, at] = [ip6.nextHeader, 0]
@@ -258,7 +258,7 @@ function applyToModel(model: Model, action: Action): Model {
   }
 }
 
-test('actions on bytes are actions on values, every checksum right when summed anew', (t) => {
+test('actions on bytes match actions on decoded values, with valid checksums', (t) => {
   fc.assert(
     fc.property(anySoundFrame, fc.array(anyAction, { maxLength: 8 }), (frame, actions) => {
       const expected = actions.reduce(applyToModel, readFrame(frame))
@@ -269,7 +269,7 @@ test('actions on bytes are actions on values, every checksum right when summed a
   )
 })
 
-test('no bytes make it throw, and the size changes only by tags', (t) => {
+test('no input throws, and only tags change the size', (t) => {
   fc.assert(
     fc.property(
       fc.oneof(mutated, fc.uint8Array({ maxLength: 60 })),
@@ -287,7 +287,7 @@ test('no bytes make it throw, and the size changes only by tags', (t) => {
   )
 })
 
-test('what is done to a copy does not touch the packet, nor the tunnel that it takes', (t) => {
+test('a clone affects neither the packet nor its tunnel metadata', (t) => {
   const frame = fromHex(captures.udpHello)
   const outputs = applyActions(
     frame,
@@ -310,7 +310,7 @@ test('what is done to a copy does not touch the packet, nor the tunnel that it t
   t.is(hexOf(outputs[3]?.frame ?? new Uint8Array(0)), captures.udpHello)
 })
 
-test('a meter ends the list it stands in, not the one around it', (t) => {
+test('a meter ends only the list that contains it', (t) => {
   const outputs = applyActions(
     fromHex(captures.udpHello),
     parseActions('clone(meter(1),1),2,meter(2),3'),
@@ -322,7 +322,7 @@ test('a meter ends the list it stands in, not the one around it', (t) => {
   )
 })
 
-test('what comes after a look-up anew is not of this list', (t) => {
+test('actions after recirculate do not run', (t) => {
   const outputs = applyActions(fromHex(captures.udpHello), parseActions('ct(zone=1),1,recirc(2),3'))
   t.deepEqual(
     outputs.map(({ port }) => port),

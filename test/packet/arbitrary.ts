@@ -20,7 +20,7 @@ const u32 = fc.integer({ min: 0, max: 0xffff_ffff })
 const u128 = fc.bigInt({ min: 0n, max: (1n << 128n) - 1n })
 const mac = fc.integer({ min: 0, max: 0xffff_ffff_ffff })
 
-/** Types and protocols that mean something come up often, so that kinds of packets do. */
+/** Favours meaningful types and protocols, so that every kind of packet is common. */
 const ethType = fc.oneof(fc.constantFrom(0x0800, 0x0806, 0x86dd, 0x8100, 0), u16)
 const proto = fc.oneof(fc.constantFrom(1, 6, 17, 58, 132), u8)
 
@@ -73,7 +73,7 @@ export const anyAction: fc.Arbitrary<Action> = fc.oneof(
   fc.record({ kind: fc.constant('userspace' as const), reason: u32 }),
 )
 
-/** Also those that hold others, or have the kernel do something besides. */
+/** Includes nested and stateful actions. */
 export const anyDeepAction: fc.Arbitrary<Action> = fc.letrec<{ action: Action }>((tie) => {
   const list = fc.array(tie('action'), { maxLength: 3 })
   const mark = fc.option(fc.record({ value: u32, mask: u32 }), { nil: undefined })
@@ -202,7 +202,7 @@ const extension = fc.oneof(
   })),
 )
 
-/** Of `size` + 1 times 8 bytes, filled with options that say nothing. */
+/** A header of (`size` + 1) * 8 bytes, filled with padding options. */
 function padding(size: number): Uint8Array {
   const bytes = new Uint8Array(8 * (size + 1))
   bytes.set([0, size, 1, bytes.length - 4])

@@ -54,7 +54,7 @@ test('an echo reply keeps the tag', (t) => {
   })
 })
 
-test('only a whole and sound echo request is answered', (t) => {
+test('only a complete and valid echo request gets a reply', (t) => {
   t.is(buildEchoReply(fromHex(captures.echoReply)), undefined)
   t.is(buildEchoReply(fromHex(captures.udpHello)), undefined)
   t.is(buildEchoReply(fromHex(captures.echoRequestV6)), undefined)
@@ -136,7 +136,7 @@ test('an ICMP error about an echo request is sent', (t) => {
   t.truthy(buildIcmpError(fromHex(captures.echoRequest), unreachable))
 })
 
-test('any frame is answered with a sound frame or not at all', (t) => {
+test('any frame gets a valid reply or none', (t) => {
   fc.assert(
     fc.property(mutated, (frame) => {
       for (const answer of [buildEchoReply(frame), buildIcmpError(frame, unreachable)])

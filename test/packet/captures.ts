@@ -1,7 +1,7 @@
 /**
- * Frames as Linux 6 sent them over a veth pair without offloads, between 10.9.0.1
- * (02:00:00:00:00:0a) and 10.9.0.2 (02:00:00:00:00:0b): busybox ping, udhcpc and udhcpd, UDP to a
- * port nobody listens on, a TCP connection refused, an ARP request inside VXLAN.
+ * Frames that Linux 6 sent over a veth pair without offloads, between 10.9.0.1 (02:00:00:00:00:0a) and
+ * 10.9.0.2 (02:00:00:00:00:0b): busybox ping, udhcpc and udhcpd, UDP to a closed port, a refused TCP
+ * connection, and an ARP request inside VXLAN.
  */
 
 const zeros = (count: number) => '00'.repeat(count)

@@ -9,7 +9,7 @@ import {
 } from '../../packet/bytes.ts'
 import { fromHex, hexOf } from './captures.ts'
 
-/** Bytes decode to the value and nothing is left, the value encodes to them, no cut of them decodes. */
+/** Checks that the bytes decode to the value, that the value encodes to them, and that no truncation decodes. */
 export function check<T>(t: ExecutionContext, codec: Codec<T>, value: T, hex: string): void {
   const bytes = fromHex(hex)
   const reader = new Reader(bytes)
@@ -21,7 +21,7 @@ export function check<T>(t: ExecutionContext, codec: Codec<T>, value: T, hex: st
     t.is(decodeAnything(codec, bytes.slice(0, size)), undefined, `cut to ${size} bytes`)
 }
 
-/** Decodes, and lets pass only the two errors that bad bytes may cause. */
+/** Decodes, and tolerates only the two errors that invalid input may cause. */
 export function decodeAnything<T>(codec: Codec<T>, bytes: Uint8Array): T | undefined {
   try {
     return decode(codec, bytes)

@@ -21,7 +21,7 @@ test('the example of RFC 1624 section 4', (t) => {
   t.is(updateChecksum(0xdd2f, 0x5555, 0x3285), 0x0000)
 })
 
-test('an update is the same as summing anew', (t) => {
+test('an incremental update equals a full recomputation', (t) => {
   const word = fc.integer({ min: 0, max: 0xffff })
   fc.assert(
     fc.property(

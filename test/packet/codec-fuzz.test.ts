@@ -24,7 +24,7 @@ const aToB6 = {
 
 const sample = (name: CaptureName, start = 0) => fromHex(capture(name, start))
 
-/** Each codec with bytes that it accepts: most changed bytes fail a checksum, and test only the refusal. */
+/** Each codec with valid input. Most mutations break a checksum and test only the rejection. */
 const codecs: readonly (readonly [Codec<unknown>, Uint8Array])[] = [
   [ethernet, sample('arpRequest')],
   [arp, sample('arpRequest', 14)],
@@ -74,7 +74,7 @@ for (const [at, [codec, valid]] of codecs.entries())
     )
   })
 
-test('whatever stands behind a right checksum is taken, and written as it was read', (t) => {
+test('any body with a valid checksum is decoded and encoded unchanged', (t) => {
   const message = fc.record({
     kind: fc.constant('other' as const),
     type: fc.integer({ min: 0, max: 255 }),
@@ -91,7 +91,7 @@ test('whatever stands behind a right checksum is taken, and written as it was re
   )
 })
 
-test('any bytes as dhcp options are taken or refused', (t) => {
+test('arbitrary dhcp option bytes are either decoded or rejected', (t) => {
   const start = fromHex(capture('dhcpOffer', 42)).subarray(0, 240)
   const option = fc.constantFrom('00', '3501', '3501ff', 'ff', '7900', '79ff')
   const options = fc.oneof(

@@ -44,7 +44,7 @@ test('the default route and a host route are the ends of option 121', (t) => {
   t.is(hexOf(option.value), '000a00000120c0a8000100000000')
 })
 
-test('routes come back, host bits cut', (t) => {
+test('routes survive encoding, without their host bits', (t) => {
   const u32 = fc.nat(0xffff_ffff)
   const route = fc.record({ address: u32, prefixLength: fc.nat(32), gateway: u32 })
   fc.assert(
@@ -58,7 +58,7 @@ test('routes come back, host bits cut', (t) => {
   )
 })
 
-test('bad lists are refused', (t) => {
+test('invalid lists are rejected', (t) => {
   t.throws(() => readAddresses(new Uint8Array(5)), { instanceOf: MalformedError })
   t.throws(() => readRoutes(Uint8Array.of(33, 0, 0, 0, 0, 0)), { instanceOf: MalformedError })
   t.throws(() => readRoutes(Uint8Array.of(24, 10, 0, 0, 1, 2)), { instanceOf: TruncatedError })

@@ -24,7 +24,7 @@ const lease: DhcpLease = {
 }
 const server = 0x02a8_9cde_3927
 
-test('a message cut or damaged anywhere is answered or not, and never throws', (t) => {
+test('a truncated or corrupted message never throws', (t) => {
   const frame = clientFrame(lease.mac, 'request', new Map([['ask', '10.1.0.10']]))
   t.truthy(buildDhcpReply(frame, lease, server))
   for (let size = 0; size < frame.length; size++)
@@ -39,7 +39,7 @@ test('a message cut or damaged anywhere is answered or not, and never throws', (
   )
 })
 
-test('what another client asks, or one behind a relay, is left alone', (t) => {
+test('requests from another client or through a relay are ignored', (t) => {
   const other = clientFrame(0x0200_0000_000b, 'discover', new Map())
   t.is(buildDhcpReply(other, lease, server), undefined)
   const relayed = clientFrame(lease.mac, 'discover', new Map())
@@ -47,7 +47,7 @@ test('what another client asks, or one behind a relay, is left alone', (t) => {
   t.is(buildDhcpReply(relayed, lease, server), undefined)
 })
 
-test('options are known by number and name, and values that do not fit are refused', (t) => {
+test('options are accepted by number and name, and invalid values are rejected', (t) => {
   t.deepEqual(encodeNamedOption('ntp-server', '10.0.0.1,10.0.0.2'), {
     code: 42,
     value: Uint8Array.of(10, 0, 0, 1, 10, 0, 0, 2),
@@ -73,7 +73,7 @@ test('options are known by number and name, and values that do not fit are refus
   t.true(optionNames.includes('tftp-server'))
 })
 
-test('fragments put together are the packet', (t) => {
+test('reassembled fragments equal the packet', (t) => {
   const hello = fromHex(captures.udpHello)
   const frame = new Uint8Array(14 + 20 + 3000)
   frame.set(hello.subarray(0, 34))
@@ -97,12 +97,12 @@ test('fragments put together are the packet', (t) => {
     parts.map((_, at) => at < parts.length - 1),
   )
   t.true(mayFragment(frame))
-  // A checksum that its sender left is completed over the whole before it is cut.
+  // An offloaded checksum is completed before fragmentation.
   const left = fragmentFrame(frame, 1000, { start: 34, offset: 6 }) ?? []
   t.not(readU16(left[0] ?? frame, 40), readU16(frame, 40))
 })
 
-test('of a packet to be cut into segments one segment counts', (t) => {
+test('the length of a GSO packet is that of one segment', (t) => {
   const syn = fromHex(captures.tcpSyn)
   const headers = syn.length - 14
   const long = new Uint8Array(60_000)

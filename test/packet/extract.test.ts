@@ -64,7 +64,7 @@ test('a second tag is just an ethType, and so is the tag of a provider', (t) => 
   t.is(keyOf(fromHex(`${hex.slice(0, 24)}88a80005${hex.slice(24)}`)), `${ab},eth_type(0x88a8)`)
 })
 
-test('a tag cut off is just an ethType', (t) => {
+test('a truncated tag is just an ethType', (t) => {
   const frame = fromHex(`${captures.udpHello.slice(0, 24)}8100000508`)
   t.is(keyOf(frame), `${ab},eth_type(0x8100)`)
 })
@@ -75,7 +75,7 @@ test('a frame that ends with its Ethernet header has a key, tagged or not', (t) 
   t.is(keyOf(fromHex(tagged(header))), `${ab},${tag},eth_type(0x88cc)`)
 })
 
-test('a length is no ethType, and the least ethType no length', (t) => {
+test('a length is not an ethType, and the lowest ethType is not a length', (t) => {
   const macs = captures.udpHello.slice(0, 24)
   t.is(keyOf(fromHex(`${macs}05ff4242`)), `${ab},eth_type(0x0000)`)
   t.is(keyOf(fromHex(`${macs}06004242`)), `${ab},eth_type(0x0600)`)
@@ -85,7 +85,7 @@ test('a length is no ethType, and the least ethType no length', (t) => {
 const optioned = (hex: string) =>
   `${hex.slice(0, 28)}46${hex.slice(30, 68)}01020304${hex.slice(68)}`
 
-test('ports stand behind IP options', (t) => {
+test('ports are found after IP options', (t) => {
   const frame = fromHex(optioned(captures.udpHello))
   t.is(keyOf(frame), `${ab},${ip(17)},udp(src=54312,dst=9999)`)
 })
@@ -152,7 +152,7 @@ test('an IHL under 5 or another ARP leaves the ethType', (t) => {
   t.deepEqual([...key.subarray(8)], [0x0806, ...new Array<number>(11).fill(0)])
 })
 
-test('no bytes make it throw, and nothing stays of what was in the key', (t) => {
+test('no input throws, and the previous key is fully overwritten', (t) => {
   const key = createKey()
   const again = createKey()
   fc.assert(

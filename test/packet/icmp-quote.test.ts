@@ -56,7 +56,7 @@ const bodies: Readonly<Record<string, (data: Uint8Array) => Uint8Array>> = {
 }
 
 for (const [name, body] of Object.entries(bodies))
-  test(`an error about ${name} is about another packet after, and sound`, (t) => {
+  test(`rewriting the quote of an error about ${name} keeps it valid`, (t) => {
     t.notThrows(() =>
       fc.assert(
         fc.property(
@@ -103,7 +103,7 @@ test('an echo gets another id, and its checksum follows', (t) => {
   t.is(checksum(changed, 34), 0)
 })
 
-test('no cut frame makes the quote throw', (t) => {
+test('no truncated frame makes the quote parser throw', (t) => {
   const error = { type: 3, code: 1, srcMac: 3, srcIp: 1 }
   const frame = buildIcmpError(bodies.udp?.(none) ?? none, error) ?? none
   for (let size = 0; size < frame.length; size++)
@@ -111,7 +111,7 @@ test('no cut frame makes the quote throw', (t) => {
   t.is(readIcmpQuote(frame.subarray(0, 69)), undefined)
 })
 
-test('a refused segment is reset with the number its sender waits for', (t) => {
+test('a rejected segment is reset with the number that its sender expects', (t) => {
   const refusal = buildRefusal(bodies.tcp?.(Uint8Array.of(1)) ?? none) ?? none
   const answer = ipv4.decode(new Reader(refusal.subarray(14)))
   const reset = decode(tcp({ src: answer.src, dst: answer.dst }), answer.payload)
@@ -122,7 +122,7 @@ test('a refused segment is reset with the number its sender waits for', (t) => {
   t.like(answered, { sequence: 0, acknowledgment: 1001, flags: 0x14 })
 })
 
-test('resets are not reset, and what is no TCP is prohibited', (t) => {
+test('resets are not reset, and other protocols get an ICMP error', (t) => {
   const reset = encode(tcp(addresses), { ...segment, flags: 0x04, payload: none })
   t.is(buildRefusal(packet(6, reset)), undefined)
   const refusal = ipv4.decode(

@@ -38,7 +38,7 @@ for (const text of texts)
     t.is(formatKey(key, mask), text)
   })
 
-test('fields stand where the key has them', (t) => {
+test('parsed fields are at their positions in the key', (t) => {
   const { key, mask } = parseKey(
     'in_port(3),eth(src=02:00:00:00:00:0a),vlan(vid=5,pcp=2),ipv4(dst=10.2.0.0/255.255.0.0,ttl=64),tcp(dst=80)',
   )
@@ -107,7 +107,7 @@ const wrong: readonly (readonly [string, number, RegExp])[] = [
 ]
 
 for (const [text, position, message] of wrong)
-  test(`"${text}" is refused with the place and what was expected`, (t) => {
+  test(`"${text}" is rejected with the position and the expected input`, (t) => {
     const error = t.throws(() => parseKey(text), { instanceOf: TextError, code: 'INVALID_TEXT' })
     t.is(error?.position, position)
     t.regex(error?.message ?? '', message)
@@ -129,7 +129,7 @@ test('actions within actions print as they were read, and so does connection tra
   })
 })
 
-test('what connection tracking said is matched by its bits', (t) => {
+test('the connection tracking state is matched by its bits', (t) => {
   const text = 'recirc_id(0x7),in_port(1),ct_state(0x22/0x23),eth(dst=02:00:00:00:00:0a)'
   const { key, mask } = parseKey(text)
   t.is(formatKey(key, mask), text)
@@ -155,7 +155,7 @@ const wrongActions = [
 ]
 
 for (const text of wrongActions)
-  test(`the actions "${text}" are refused`, (t) => {
+  test(`the actions "${text}" are rejected`, (t) => {
     t.throws(() => parseActions(text), { instanceOf: TextError })
   })
 

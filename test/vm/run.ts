@@ -15,7 +15,7 @@ interface Request {
   readonly options: VmOptions
 }
 
-/** Options end with the first word that is none. @throws GuestError */
+/** Options end at the first argument that is not an option. @throws GuestError */
 function readArguments(args: readonly string[]): Request {
   const words = [...args]
   let options: VmOptions = {}

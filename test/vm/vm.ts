@@ -1,12 +1,11 @@
 /**
- * A machine with the kernel module of Open vSwitch, for commands that need one: QEMU boots a Debian
- * kernel by emulation: a host that is itself a guest seldom lends its hardware. The guest's files are the host's, as
- * they are now, below a layer in memory: what a command writes is gone with the guest, except in
- * /run/vm.
+ * A VM with the Open vSwitch kernel module, for commands that need it. QEMU boots a Debian kernel under
+ * emulation, because nested virtualization is rarely available. The guest sees the host's current files under
+ * an in-memory overlay. Whatever a command writes is discarded with the guest, except in /run/vm.
  *
  *   host files ──9p, read-only──┐
  *   memory ─────────────────────┴─ overlay: root of the guest      serial port 2: the command's output
- *   build/vm/run-<pid> ──9p────── /run/vm                          serial port 1: the kernel's words
+ *   build/vm/run-<pid> ──9p────── /run/vm                          serial port 1: the kernel console
  */
 import { spawn } from 'node:child_process'
 import { existsSync, mkdirSync, readFileSync, realpathSync, rmSync, writeFileSync } from 'node:fs'
@@ -157,7 +156,7 @@ function machine(
     ...['-cpu', 'qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+cx16'],
     ...['-m', String(memoryMb), '-display', 'none', '-no-reboot', '-net', 'none'],
     ...['-kernel', image, '-initrd', initrd, '-monitor', 'none'],
-    // The emulator translates a program anew for each address that it is loaded at.
+    // The emulator translates a program again for each address that it is loaded at.
     ...[
       '-append',
       'console=ttyS0 panic=-1 quiet mitigations=off init_on_alloc=0 nokaslr norandmaps',

@@ -1,7 +1,8 @@
-/** The table of connections that the programs keep, for the agent. */
+/** The agent's access to the connection table of the eBPF programs. */
+
 import {
   connectionOf,
-  datagramOf,
+  datagramIdOf,
   directedKeyOf,
   endsOf,
   isEchoKey,
@@ -11,12 +12,13 @@ import {
 import { connectionFlags, fragmentMs } from '../../../packet/connection-life.ts'
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
+import { etherType, ipFrag, ipSrcWord, portsWord } from '../../../packet/key-fields.ts'
 import {
   directedKeysOf,
   judgeReply,
   type KnownConnection,
   keyOfFrame,
-} from '../../connection-table.ts'
+} from '../../connection-lookup.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import type { BpfMap } from '../bpf.ts'
 import { connection, connectionKey, createdShift, datagram, numbers } from '../layout.ts'
@@ -26,6 +28,7 @@ import { ZoneLimits } from './zone-limits.ts'
 
 const { lowBegan: isOrigin } = connectionFlags
 
+/** Implements `Connections` on the `connections` map. */
 export class ConnectionMap implements Connections {
   readonly #connections: BpfMap
   readonly #datagrams: BpfMap
@@ -43,7 +46,7 @@ export class ConnectionMap implements Connections {
   }
 
   limit(zone: number, limit: number | undefined): void {
-    if (this.#sweep.forgotten.has(zone)) this.#sweep.finish()
+    if (this.#sweep.flushed.has(zone)) this.#sweep.finish()
     this.#limits.set(zone, limit)
   }
 
@@ -60,12 +63,12 @@ export class ConnectionMap implements Connections {
   }
 
   forget(zone: number): void {
-    this.#sweep.forgotten.add(zone)
+    this.#sweep.flushed.add(zone)
   }
 
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const flowKey = keyOfFrame(frame)
-    if (word(flowKey, 9) >>> 24 === fragLater) return this.#hasPassed(frame, flowKey, zone)
+    if (ipFrag(flowKey) === fragLater) return this.#hasPassed(frame, flowKey, zone)
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined) return 'other'
     const isThere = this.#lookUp(zone, packet.key)
@@ -90,7 +93,7 @@ export class ConnectionMap implements Connections {
 
   *list(): Iterable<TrackedConnection> {
     const nowMs = this.#now()
-    const { forgotten } = this.#sweep
+    const { flushed } = this.#sweep
     const words = connectionKey.size / 4
     for (const { keys, values, count } of this.#connections.batches())
       for (let index = 0; index < count; index++) {
@@ -100,7 +103,7 @@ export class ConnectionMap implements Connections {
         const key = keys.words.slice(index * words + 1, (index + 1) * words)
         if (expiresMs < nowMs || (isDirected(key) && (flags & isOrigin) === 0)) continue
         const one = readConnection(zone, key, values.view, at, nowMs)
-        if (!forgotten.has(zone) && !forgotten.has(one.owner ?? zone)) yield one
+        if (!flushed.has(zone) && !flushed.has(one.owner ?? zone)) yield one
       }
   }
 
@@ -141,17 +144,17 @@ export class ConnectionMap implements Connections {
     this.#connections.keyWords.set(key, 1)
   }
 
-  /** What is found stands in the map's value. */
+  /** Looks up a key. The result is in the map's value buffer. */
   #lookUp(zone: number, key: Uint32Array): boolean {
     this.#writeKey(zone, key)
     return this.#connections.lookup()
   }
 
   #hasPassed(frame: Uint8Array, flowKey: FlowKey, zone: number): ReplyVerdict {
-    const id = datagramOf(frame, flowKey[8] === etherTypeIpv6)
+    const id = datagramIdOf(frame, etherType(flowKey) === etherTypeIpv6)
     if (id === undefined) return 'other'
     const { keyWords, valueView } = this.#datagrams
-    keyWords.set([zone, id, ...flowKey.subarray(10, 18)])
+    keyWords.set([zone, id, ...flowKey.subarray(ipSrcWord, portsWord)])
     if (!this.#datagrams.lookup()) return 'other'
     const passedAt = Number(valueView.getBigUint64(datagram.passedAt, true))
     return this.#now() - passedAt / nanosecondsPerMillisecond <= fragmentMs ? 'reply' : 'other'
@@ -166,12 +169,12 @@ function readValue(view: DataView, at: number): KnownConnection {
   return {
     expiresMs: expiryOf(view, at),
     mark: view.getUint32(at + connection.mark, true),
-    // Sequence numbers are not handed over with a connection.
+    // Sequence numbers are not migrated with a connection.
     flags: view.getUint16(at + connection.flags, true) & ~connectionFlags.synced,
   }
 }
 
-/** The connection of an entry, which may be that of either direction. */
+/** Decodes the connection of an entry of either direction. */
 function readConnection(
   zone: number,
   key: Uint32Array,

@@ -1,4 +1,4 @@
-/** Takes over the connections of an earlier agent whose table has another size or format. */
+/** Migration of connections from a previous agent whose table has another size or format. */
 import { connectionFlags, openedBy } from '../../../packet/connection-life.ts'
 import type { BpfMap } from '../bpf.ts'
 import { connection } from '../layout.ts'
@@ -7,8 +7,8 @@ import { connection } from '../layout.ts'
 export const earlierValueSizes = [connection.owner, connection.numbers] as const
 
 /**
- * The flags of those formats, and today's for each. They did not record the end of the handshake, so a
- * connection that has had a reply counts as established.
+ * The flags of those formats and their current equivalents. The old formats did not record the end of the
+ * handshake, so a connection that has seen a reply counts as established.
  */
 const earlierFlags = [
   [1, connectionFlags.lowBegan],

@@ -1,7 +1,7 @@
 /**
- * Goes through the table of connections little by little: counts them, and removes those that time has
- * ended and those of zones that are forgotten. The kernel makes room only by age, so what is left lying
- * would push out connections that stand and are silent. No connection needs this to stay.
+ * The incremental sweep of the connection table. It counts connections, and removes expired connections and
+ * those of flushed zones. The kernel evicts only by age, so dead entries would otherwise push out idle
+ * established connections. No connection depends on the sweep to stay alive.
  */
 import { connectionFlags, isCounted } from '../../../packet/connection-life.ts'
 import type { Arena } from '../../linux/syscall.ts'
@@ -9,34 +9,36 @@ import type { Batch, BpfMap } from '../bpf.ts'
 import { connection, connectionKey, table } from '../layout.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 
+/** The conversion factor from the kernel's clock. */
 export const nanosecondsPerMillisecond = 1_000_000
 
-/** One way through the table. */
+/** One pass over the table. */
 interface Round {
   readonly batches: Iterator<Batch>
-  /** The zones that were forgotten when it began. */
-  readonly forgotten: readonly number[]
+  /** The zones that were flushed before the pass began. */
+  readonly flushed: readonly number[]
   /** Open connections, by the zone whose limit counts. */
   readonly open: Map<number, number>
   connections: number
 }
 
-/** When the connection of the value at `at` ends, in milliseconds. */
+/** Returns the expiry time, in milliseconds, of the value at offset `at`. */
 export function expiryOf(values: DataView, at: number): number {
   const low = values.getUint32(at + connection.expiresAt, true)
   const high = values.getUint32(at + connection.expiresAt + 4, true)
   return (high * 2 ** 32 + low) / nanosecondsPerMillisecond
 }
 
+/** Sweeps the table one batch at a time. */
 export class Sweep {
   /** Zones whose connections are still to be removed. */
-  readonly forgotten = new Set<number>()
+  readonly flushed = new Set<number>()
   readonly #connections: BpfMap
   readonly #limits: ZoneLimits
   readonly #table: Arena
   readonly #now: () => number
   #round: Round | undefined
-  /** Of the last round. */
+  /** The count of the last pass. */
   #count: number | undefined
 
   /** `now` is the monotonic clock in milliseconds. */
@@ -47,18 +49,18 @@ export class Sweep {
     this.#now = now
   }
 
-  /** Connections that the last round has found. */
+  /** The number of connections that the last pass found. */
   get count(): number {
     if (this.#count === undefined) this.finish()
     return this.#count ?? 0
   }
 
-  /** The agent has put a connection in. */
+  /** Records that the agent has inserted a connection. */
   noteNew(): void {
     this.#table.view.setUint32(table.hasNewConnections, 1, true)
   }
 
-  /** Goes on by one batch. */
+  /** Processes one batch. */
   step(): void {
     const { view } = this.#table
     const isEmpty = this.#count === 0 && view.getUint32(table.hasNewConnections, true) === 0
@@ -66,7 +68,7 @@ export class Sweep {
     else this.#step()
   }
 
-  /** Goes through all of the table now. */
+  /** Sweeps the entire table now. */
   finish(): void {
     this.#round = undefined
     do this.#step()
@@ -75,7 +77,7 @@ export class Sweep {
 
   #begin(): Round {
     const batches = this.#connections.batches()[Symbol.iterator]()
-    return { batches, forgotten: [...this.forgotten], open: new Map(), connections: 0 }
+    return { batches, flushed: [...this.flushed], open: new Map(), connections: 0 }
   }
 
   #step(): void {
@@ -95,7 +97,7 @@ export class Sweep {
       const kind = keys.view.getUint32(key + connectionKey.kind, true)
       const isDirected = (kind & connectionKey.isDirected) !== 0
       const counted = values.view.getUint32(value + connection.owner, true) || zone
-      const isGone = this.forgotten.has(zone) || this.forgotten.has(counted)
+      const isGone = this.flushed.has(zone) || this.flushed.has(counted)
       if (isGone || expiryOf(values.view, value) < nowMs) {
         this.#remove(keys.words.subarray(key / 4, (key + connectionKey.size) / 4), isGone, nowMs)
         continue
@@ -107,16 +109,16 @@ export class Sweep {
     }
   }
 
-  /** Another connection may have taken the key of an ended one since it was read. */
+  /** Removes an entry. Another connection may have reused the key of an expired one since it was read. */
   #remove(key: Uint32Array, isGone: boolean, nowMs: number): void {
     const map = this.#connections
     map.keyWords.set(key)
     if (isGone || (map.lookup() && expiryOf(map.valueView, 0) < nowMs)) map.remove()
   }
 
-  #end({ forgotten, open, connections }: Round): void {
+  #end({ flushed, open, connections }: Round): void {
     if (connections > 0 || this.#count !== 0) this.#limits.correct(open)
-    for (const zone of forgotten) this.forgotten.delete(zone)
+    for (const zone of flushed) this.flushed.delete(zone)
     const now = BigInt(Math.round(this.#now() * nanosecondsPerMillisecond))
     this.#table.view.setBigUint64(table.countedAt, now, true)
     this.#count = connections

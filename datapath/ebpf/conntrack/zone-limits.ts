@@ -1,21 +1,22 @@
 /**
- * How many connections each zone may have: one port must not take the others' place. The programs
- * count those that begin and those that close; sweep.ts finds those that time has ended.
+ * Per-zone connection limits, which keep one port from filling the table. The programs count the connections
+ * that open and close, and sweep.ts corrects for those that expire.
  */
 import { DatapathError, type ZoneUse } from '../../datapath.ts'
 import type { BpfMap } from '../bpf.ts'
 import { zone } from '../layout.ts'
 
+/** The agent's access to the `zones` map. */
 export class ZoneLimits {
   readonly #zones: BpfMap
-  /** Those that this process has given a limit. */
+  /** The zones whose limit this process has set. */
   readonly #own = new Set<number>()
 
   constructor(zones: BpfMap) {
     this.#zones = zones
   }
 
-  /** Undefined takes the limit away. More zones than there can be vports get none. */
+  /** Sets a limit, or removes it if undefined. Zones beyond the maximum number of vports get no limit. */
   set(number: number, limit: number | undefined): void {
     const { keyWords, valueView: view } = this.#zones
     keyWords[0] = number
@@ -39,7 +40,7 @@ export class ZoneLimits {
     }
   }
 
-  /** Those of ports that went while no agent ran; whether there were any. */
+  /** Removes the zones of ports that were deleted while no agent ran. Returns whether there were any. */
   #removeForeign(): boolean {
     if (this.#own.size >= this.#zones.shape.count) return false
     const foreign = [...this.#zones.keys()].filter(([number = 0]) => !this.#own.has(number))
@@ -60,7 +61,7 @@ export class ZoneLimits {
     }
   }
 
-  /** Writes down how many open connections the zones were found to have. */
+  /** Stores the numbers of open connections that a sweep found. */
   correct(counts: ReadonlyMap<number, number>): void {
     const { keyWords, valueView: view } = this.#zones
     for (const [number = 0] of [...this.#zones.keys()]) {

@@ -1,6 +1,6 @@
 /**
- * Counts our connections, and removes those of zones that are forgotten. The kernel neither counts
- * nor removes by owner, and before Linux 6.8 not by zone: so its table is read, a little at a time.
+ * Counts MidoNet's connections and removes those of flushed zones. The kernel cannot count or remove by
+ * owner, nor by zone before Linux 6.8, so the table is scanned incrementally.
  */
 import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
 import { readEntry, readSummary, type Summary } from './entry.ts'
@@ -8,19 +8,20 @@ import { TableScan } from './scan.ts'
 import type { ConntrackTable } from './table.ts'
 import type { Zones } from './zones.ts'
 
+/** The pace of the scan. */
 export const limits = {
-  /** Entries read in one step, and in one of a reading that is urgent: packets wait meanwhile. */
+  /** Entries read per step of a normal and of an urgent scan. Upcalls wait during a step. */
   entries: 2048,
   entriesUrgent: 4096,
-  /** Between two readings. */
-  restMs: 5_000,
+  /** The pause between two scans. */
+  pauseMs: 5_000,
 } as const
 
-/** What one reading of the table has found. */
+/** The result of one scan. */
 export class Count {
-  /** Our entries. */
+  /** The number of MidoNet's entries. */
   total = 0
-  /** Connections that are not over, by the agent's zone whose limit counts. */
+  /** Open connections, by the agent zone whose limit applies. */
   readonly open = new Map<number, number>()
   /** Provisional connections, which `open` leaves out. */
   readonly provisional = new Map<number, number>()
@@ -40,20 +41,20 @@ export class Count {
 interface Reading {
   readonly scan: TableScan
   readonly count: Count
-  /** Zones that were forgotten before it began: nothing of them is left when it ends. */
-  readonly forgotten: readonly number[]
+  /** The zones that were flushed before the scan began. They are empty when it ends. */
+  readonly flushed: readonly number[]
 }
 
-/** Reads the table again and again. All methods throw DatapathError or SystemCallError. */
+/** Scans the table periodically. All methods throw DatapathError or SystemCallError. */
 export class Census {
-  /** Of the last reading that has ended. */
+  /** The result of the last complete scan. */
   count = new Count()
   readonly #table: ConntrackTable
   readonly #zones: Zones
-  readonly #forgotten = new Set<number>()
+  readonly #flushed = new Set<number>()
   #reading: Reading | undefined
   #dueMs = 0
-  /** Entries of the whole table when the last reading began. */
+  /** The size of the entire table when the last scan began. */
   #sizeBefore = 0
 
   constructor(table: ConntrackTable, zones: Zones) {
@@ -61,30 +62,30 @@ export class Census {
     this.#zones = zones
   }
 
-  /** Has the connections of a zone, and those that it owns, removed. */
-  forget(zone: number): void {
+  /** Schedules the removal of the connections in a zone and of those that it owns. */
+  flushZone(zone: number): void {
     if (this.#zones.size === 0) return
-    // A reading under way may have passed what was made since the zone was forgotten last.
-    if (this.#forgotten.has(zone)) this.close()
-    this.#forgotten.add(zone)
+    // A running scan may already have passed entries that were created since the previous flush.
+    if (this.#flushed.has(zone)) this.close()
+    this.#flushed.add(zone)
   }
 
   /** Whether connections of a zone, or owned by it, are still to be removed. */
-  isForgotten(zone: number | undefined): boolean {
-    return zone !== undefined && this.#forgotten.has(zone)
+  isFlushed(zone: number | undefined): boolean {
+    return zone !== undefined && this.#flushed.has(zone)
   }
 
-  /** How many entries the table has gained since the last reading began, whosever they are. */
+  /** Returns the number of entries, of any owner, that the table has gained since the last scan began. */
   growth(): number {
     return this.#table.size() - this.#sizeBefore
   }
 
-  /** Reads on, if it is time; true when a reading has ended. */
+  /** Does one step if it is due. Returns true when a scan has completed. */
   step(nowMs: number, isUrgent: boolean): boolean {
-    const hurries = isUrgent || this.#forgotten.size > 0
+    const hurries = isUrgent || this.#flushed.size > 0
     if (this.#reading === undefined && !hurries && nowMs < this.#dueMs) return false
     if (!this.#read(hurries ? limits.entriesUrgent : limits.entries)) return false
-    this.#dueMs = nowMs + limits.restMs
+    this.#dueMs = nowMs + limits.pauseMs
     return true
   }
 
@@ -94,21 +95,21 @@ export class Census {
     this.#read(Number.POSITIVE_INFINITY)
   }
 
-  /** Gives up the reading that is under way. */
+  /** Aborts the running scan. */
   close(): void {
     this.#reading?.scan.close()
     this.#reading = undefined
   }
 
   #read(budget: number): boolean {
-    const { scan, count, forgotten } = this.#reading ?? this.#begin()
+    const { scan, count, flushed } = this.#reading ?? this.#begin()
     const take = (bytes: Uint8Array, at: number): void => this.#take(bytes, at, count)
-    // Of an empty table the kernel would look into every bucket all the same.
-    const hasMore = (): boolean => this.#sizeBefore > 0 && !scan.isOver
+    // The kernel would visit every bucket even if the table is empty.
+    const hasMore = (): boolean => this.#sizeBefore > 0 && !scan.isComplete
     for (let left = budget; left > 0 && hasMore(); ) left -= scan.next(take)
     if (hasMore()) return false
     this.close()
-    for (const zone of forgotten) this.#forgotten.delete(zone)
+    for (const zone of flushed) this.#flushed.delete(zone)
     this.count = count
     this.#zones.endCount(count.numbers)
     return true
@@ -117,7 +118,7 @@ export class Census {
   #begin(): Reading {
     this.#zones.beginCount()
     this.#sizeBefore = this.#table.size()
-    this.#reading = { scan: new TableScan(), count: new Count(), forgotten: [...this.#forgotten] }
+    this.#reading = { scan: new TableScan(), count: new Count(), flushed: [...this.#flushed] }
     return this.#reading
   }
 
@@ -125,7 +126,7 @@ export class Census {
     const summary = readSummary(bytes, at)
     const zone = summary && this.#zones.at(summary.zone)
     if (summary === undefined || zone === undefined) return
-    const isGone = this.isForgotten(zone) || this.isForgotten(summary.owner)
+    const isGone = this.isFlushed(zone) || this.isFlushed(summary.owner)
     const entry = isGone ? readEntry(bytes, at) : undefined
     if (entry === undefined) count.add(zone, summary)
     else this.#table.remove(entry)

@@ -1,8 +1,11 @@
-/** What the agent asks of the module's connections, answered from netfilter's table. */
+/** The agent's access to the connections of the Open vSwitch datapath, through the netfilter table. */
+
 import {
   connectionOf,
-  datagramOf,
+  connectionProtocol,
+  datagramIdOf,
   endsOf,
+  isIpv6Connection,
   keyOf,
   mayBegin,
   type PacketConnection,
@@ -15,7 +18,8 @@ import {
 } from '../../../packet/connection-life.ts'
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../../packet/flow-key.ts'
-import { judgeReply, keyOfFrame } from '../../connection-table.ts'
+import { etherType, ipFrag, ipSrcWord, portsWord } from '../../../packet/key-fields.ts'
+import { judgeReply, keyOfFrame } from '../../connection-lookup.ts'
 import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from '../../datapath.ts'
 import { monotonicMs } from '../stats.ts'
 import type { Census } from './census.ts'
@@ -26,26 +30,27 @@ import type { ConntrackTable } from './table.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
+/** The capacity of the fragment cache. */
 export const limits = {
-  /** Datagrams whose first fragment has passed; the oldest is forgotten first. */
+  /** The number of datagrams whose first fragment is remembered. The oldest is evicted first. */
   datagrams: 4096,
 } as const
 
-/** What the table is kept with. */
+/** The dependencies of `KernelConnections`. */
 export interface ConnectionParts {
   readonly table: ConntrackTable
   readonly zones: Zones
   readonly forks: Forks
   readonly census: Census
   readonly zoneLimits: ZoneLimits
-  /** Brings packets and flows that wait to the kernel. */
+  /** Sends pending packets and flows to the kernel. */
   readonly flush: () => void
 }
 
-/** Only entries with our label, in our zones, are shown or changed. */
+/** Implements `Connections`. It only sees entries with MidoNet's label in MidoNet's zones. */
 export class KernelConnections implements Connections {
   readonly #parts: ConnectionParts
-  /** When the first fragment of each has passed. */
+  /** The time at which the first fragment of each datagram passed. */
   readonly #datagrams = new Map<string, number>()
 
   constructor(parts: ConnectionParts) {
@@ -61,7 +66,7 @@ export class KernelConnections implements Connections {
   use(zone: number): ZoneUse | undefined {
     const { zoneLimits, forks } = this.#parts
     const use = zoneLimits.use(zone)
-    return use && { live: use.live, refused: use.refused + forks.refused(zone) }
+    return use && { live: use.live, refused: use.refused + forks.dropped(zone) }
   }
 
   countOn(): void {
@@ -75,7 +80,7 @@ export class KernelConnections implements Connections {
 
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const key = keyOfFrame(frame)
-    if (word(key, 9) >>> 24 === fragLater) {
+    if (ipFrag(key) === fragLater) {
       const sinceMs = this.#datagrams.get(datagramIn(zone, frame, key) ?? '')
       return sinceMs !== undefined && monotonicMs() - sinceMs <= fragmentMs ? 'reply' : 'other'
     }
@@ -83,8 +88,8 @@ export class KernelConnections implements Connections {
     const entry = packet && this.#get(zone, packet)
     if (packet === undefined || entry === undefined) return 'other'
     const { flags } = describe(zone, entry)
-    // The module also writes the mark for a reply that rules accept, and earlier versions recorded no
-    // side. So the side is trusted only if today's rules wrote it.
+    // The module also writes the mark for a reply that rules accept, and earlier versions recorded no side.
+    // The side is therefore trusted only if the current rules wrote it.
     const isCurrent = ((entry.mark ^ mark) & ~openedBy.mask) === 0
     const known = isCurrent ? entry.mark : entry.mark & ~openedBy.mask
     return judgeReply({ expiresMs: entry.leftMs, mark: known, flags }, packet, mark, 0)
@@ -96,8 +101,8 @@ export class KernelConnections implements Connections {
   }
 
   /**
-   * Does for a first fragment what the kernel does for a whole packet, and lets the later ones follow.
-   * With a mark it is tracked, without one it has passed as an answer.
+   * Tracks a first fragment as the kernel would track a complete packet, and admits its later fragments. With
+   * a mark, the fragment is tracked. Without one, it has passed as a reply.
    */
   noteFragment(frame: Uint8Array, zone: number, mark: number | undefined): void {
     const key = keyOfFrame(frame)
@@ -107,7 +112,7 @@ export class KernelConnections implements Connections {
     if (entry !== undefined) this.#refresh(zone, entry, packet, mark)
     else if (mark !== undefined && mayBegin(packet, 'track')) {
       const flags = packet.isLow ? connectionFlags.lowBegan : 0
-      const leftMs = lifetimeOf(word(packet.key, 0) & 0xff, flags)
+      const leftMs = lifetimeOf(connectionProtocol(packet.key), flags)
       this.put({ zone, key: packet.key, mark, flags, leftMs })
     }
     const datagram = datagramIn(zone, frame, key)
@@ -118,7 +123,7 @@ export class KernelConnections implements Connections {
     if (this.#datagrams.size > limits.datagrams) this.#datagrams.delete(oldest)
   }
 
-  /** Whether a packet would begin a connection in a zone. */
+  /** Returns whether a packet would start a connection in a zone. */
   begins(frame: Uint8Array, zone: number): boolean {
     const packet = connectionOf(frame, keyOfFrame(frame))
     return packet !== undefined && mayBegin(packet, 'ct') && this.#get(zone, packet) === undefined
@@ -130,13 +135,13 @@ export class KernelConnections implements Connections {
     flush()
     const scan = new TableScan()
     try {
-      while (!scan.isOver) {
+      while (!scan.isComplete) {
         const part: TrackedConnection[] = []
         scan.next((bytes, at) => {
           const entry = readEntry(bytes, at)
           const zone = entry && zones.at(entry.zone)
           if (entry === undefined || zone === undefined) return
-          if (!census.isForgotten(zone) && !census.isForgotten(entry.owner))
+          if (!census.isFlushed(zone) && !census.isFlushed(entry.owner))
             part.push(describe(zone, entry))
         })
         yield* part
@@ -150,7 +155,7 @@ export class KernelConnections implements Connections {
     return this.#parts.census.count.total
   }
 
-  /** One for which the kernel has no room, or whose answers are another's, is lost. */
+  /** Inserts a connection. It is lost if the table is full or its reply tuple is taken. */
   put(connection: TrackedConnection): void {
     const { table, zones } = this.#parts
     const { zone, owner, mark, flags, leftMs, translated } = connection
@@ -173,12 +178,12 @@ export class KernelConnections implements Connections {
   }
 
   forget(zone: number): void {
-    this.#parts.census.forget(zone)
+    this.#parts.census.flushZone(zone)
   }
 
   #finishForgetting(zone: number | undefined): void {
     const { census, zoneLimits, flush } = this.#parts
-    if (!census.isForgotten(zone)) return
+    if (!census.isFlushed(zone)) return
     flush()
     census.readAll()
     zoneLimits.follow(census.count)
@@ -201,23 +206,23 @@ export class KernelConnections implements Connections {
   #get(zone: number, { key, isLow }: Pick<PacketConnection, 'key' | 'isLow'>): Entry | undefined {
     const { table, zones, census, flush } = this.#parts
     const number = zones.find(zone)
-    if (number === undefined || census.isForgotten(zone)) return undefined
-    // The packet that begins it may not have left yet.
+    if (number === undefined || census.isFlushed(zone)) return undefined
+    // The connection's first packet may still be queued.
     flush()
     const entry = table.get(number, tupleOf(key, isLow))
-    return census.isForgotten(entry?.owner) ? undefined : entry
+    return census.isFlushed(entry?.owner) ? undefined : entry
   }
 }
 
 function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | undefined {
-  const id = datagramOf(frame, key[8] === etherTypeIpv6)
-  return id === undefined ? undefined : `${zone} ${id} ${key.subarray(10, 18)}`
+  const id = datagramIdOf(frame, etherType(key) === etherTypeIpv6)
+  return id === undefined ? undefined : `${zone} ${id} ${key.subarray(ipSrcWord, portsWord)}`
 }
 
-/** The direction in which the end sends that stands first in a connection's key, or the other. */
+/** Returns the direction in which the first endpoint of a key sends or, if `isLow` is false, the second. */
 function tupleOf(key: Uint32Array, isLow: boolean): Tuple {
-  const protocol = word(key, 0) & 0xff
-  const isIpv6 = ((word(key, 0) >>> 8) & 0xff) === 6
+  const protocol = connectionProtocol(key)
+  const isIpv6 = isIpv6Connection(key)
   const asksLow = ((word(key, 0) >>> 16) & 1) !== 0
   const isAsking = isEcho(protocol, isIpv6) ? asksLow === isLow : undefined
   return { protocol, isIpv6, ends: endsOf(key, isLow), isAsking }

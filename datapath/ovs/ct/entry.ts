@@ -1,8 +1,8 @@
 /**
- * Entries of netfilter's connection tracking as ctnetlink shows and takes them
- * (linux/netfilter/nfnetlink_conntrack.h); its numbers are in network order. Ours carry a label:
+ * The ctnetlink encoding of conntrack entries (linux/netfilter/nfnetlink_conntrack.h). Numbers are in network
+ * order. MidoNet's entries carry a label:
  *
- *   word 0   `labelBits`      word 1   the zone that owns it, as the agent numbers zones
+ *   word 0   `labelBits`      word 1   the agent zone that owns the entry
  */
 import { readU16, readU32 } from '../../../packet/bytes.ts'
 import { type Ends, turnEnds } from '../../../packet/connection.ts'
@@ -12,21 +12,21 @@ import { PayloadWriter } from '../../linux/netlink.ts'
 import { hostU32 } from '../key.ts'
 import { hasPorts } from '../match.ts'
 
-/** `ours` tells our entries from those of whoever else has chosen the same zone. */
-export const labelBits = { ours: 0x6d69_0000, ofCt: 1, owned: 2 } as const
+/** The bits of label word 0. `midonet` distinguishes MidoNet's entries from others in the same zone. */
+export const labelBits = { midonet: 0x6d69_0000, ofCt: 1, owned: 2 } as const
 
 /** One direction of a connection. */
 export interface Tuple {
   readonly protocol: number
   readonly isIpv6: boolean
   readonly ends: Ends
-  /** Of an echo, whether this direction asks; else undefined. */
+  /** For an ICMP echo, whether this direction carries the requests. Otherwise undefined. */
   readonly isAsking: boolean | undefined
 }
 
-/** What a count of the table needs of an entry. */
+/** The fields of an entry that the census needs. */
 export interface Summary {
-  /** The kernel's number. */
+  /** The kernel zone. */
   readonly zone: number
   readonly owner: number | undefined
   readonly isOfCt: boolean
@@ -34,10 +34,10 @@ export interface Summary {
   readonly flags: number
 }
 
-/** A connection as the kernel has it. */
+/** A conntrack entry. */
 export interface Entry extends Summary {
   readonly original: Tuple
-  /** The ends of its first packet after translation. */
+  /** The tuple of the first packet after NAT. */
   readonly translated: Ends
   readonly mark: number
   readonly leftMs: number
@@ -61,7 +61,7 @@ const protocolAttr = { number: 1, srcPort: 2, dstPort: 3 } as const
 const infoTcp = 1
 const tcpAttr = { state: 1, original: 4, reply: 5 } as const
 const natPorts = { all: 3, first: 1, last: 2 } as const
-/** What differs between the families: AF_…, attributes, and the types of an echo. */
+/** The constants that differ between the families: address family, attribute types and echo types. */
 const ipv4 = { family: 2, src: 1, dst: 2, first: 1, last: 2, id: 4, asks: 8, answers: 0 } as const
 const ipv6 = {
   family: 10,
@@ -89,7 +89,7 @@ const tcpFlag = { closedFirst: 0x04, liberal: 0x08 } as const
 const headerSize = 20
 const absent = -1
 
-/** Where the payload of an attribute starts, among those from `start` to `end`. */
+/** Returns the payload offset of an attribute between `start` and `end`. */
 function seek(bytes: Uint8Array, start: number, end: number, type: number): number {
   for (let at = start; at + 4 <= end; ) {
     const head = hostU32(bytes, at)
@@ -99,24 +99,24 @@ function seek(bytes: Uint8Array, start: number, end: number, type: number): numb
   return absent
 }
 
-/** The same among those of the message at `at`. */
+/** Like `seek`, among the attributes of the message at `at`. */
 function ofMessage(bytes: Uint8Array, at: number, type: number): number {
   return seek(bytes, at + headerSize, at + hostU32(bytes, at), type)
 }
 
-/** The same among those in the payload of another. */
+/** Like `seek`, among the attributes nested in another. */
 function inside(bytes: Uint8Array, payload: number, type: number): number {
   if (payload === absent) return absent
   return seek(bytes, payload, payload - 4 + (hostU32(bytes, payload - 4) & 0xffff), type)
 }
 
-/** Of the message at `at`; undefined for an entry that is not ours. Whole tables are read by it. */
+/** Decodes only the summary, for scans of the entire table. Returns undefined for a foreign entry. */
 export function readSummary(bytes: Uint8Array, at: number): Summary | undefined {
   const zone = ofMessage(bytes, at, cta.zone)
   const labels = zone === absent ? absent : ofMessage(bytes, at, cta.labels)
   if (labels === absent) return undefined
   const label = hostU32(bytes, labels)
-  if ((label & ~0xffff) !== labelBits.ours) return undefined
+  if ((label & ~0xffff) !== labelBits.midonet) return undefined
   return {
     zone: readU16(bytes, zone),
     owner: (label & labelBits.owned) === 0 ? undefined : hostU32(bytes, labels + 4),
@@ -144,7 +144,7 @@ function readFlags(bytes: Uint8Array, at: number, hasNoOwner: boolean): number {
   return flags | (isOrigin ? connectionFlags.finOrigin : connectionFlags.finReply)
 }
 
-/** All of the message at `at`; undefined for an entry that is not ours. */
+/** Decodes the message at `at`. Returns undefined for a foreign entry. */
 export function readEntry(bytes: Uint8Array, at: number): Entry | undefined {
   const summary = readSummary(bytes, at)
   if (summary === undefined) return undefined
@@ -180,7 +180,7 @@ function readTuple(bytes: Uint8Array, tuple: number, isIpv6: boolean): Tuple {
   return { protocol, isIpv6, ends: { src: address(of.src), dst: address(of.dst), ports }, isAsking }
 }
 
-/** Whether connections of a protocol are echoes. */
+/** Returns whether the protocol is the ICMP of this address family. */
 export function isEcho(protocol: number, isIpv6: boolean): boolean {
   return protocol === (isIpv6 ? protoIcmpv6 : protoIcmp)
 }
@@ -193,12 +193,12 @@ export function nameEntry(zone: number, tuple: Tuple): PayloadWriter {
   return payload.attribute(cta.zone, be16(zone))
 }
 
-/** A request that gives an entry another mark. */
+/** Builds a request that changes an entry's mark. */
 export function writeMark({ zone, original }: Entry, mark: number): PayloadWriter {
   return nameEntry(zone, original).attribute(cta.mark, be32(mark))
 }
 
-/** A request that gives an entry its mark, its time, and whether it was answered. */
+/** Builds a request that sets an entry's mark, timeout and reply status. */
 export function writeLife(entry: Entry): PayloadWriter {
   const bits =
     status.confirmed |
@@ -209,14 +209,14 @@ export function writeLife(entry: Entry): PayloadWriter {
     .attribute(cta.status, be32(bits))
 }
 
-/** A request that makes an entry. */
+/** Builds a request that creates an entry. */
 export function writeEntry(entry: Entry): PayloadWriter {
   const { original, owner, isOfCt } = entry
   const { ends, isAsking } = original
   const payload = writeLife(entry)
-  // The kernel works the translation into it.
-  const answer = { ends: turnEnds(ends), isAsking: isAsking === undefined ? undefined : !isAsking }
-  writeTuple(payload, cta.reply, { ...original, ...answer })
+  // The kernel applies the NAT to this reply tuple.
+  const reply = { ends: turnEnds(ends), isAsking: isAsking === undefined ? undefined : !isAsking }
+  writeTuple(payload, cta.reply, { ...original, ...reply })
   writeNat(payload, 'src', entry)
   writeNat(payload, 'dst', entry)
   if (original.protocol === protoTcp) writeTcp(payload, entry.flags)
@@ -227,7 +227,7 @@ export function writeEntry(entry: Entry): PayloadWriter {
 /** The first word of an entry's label. */
 export function labelOf(isOfCt: boolean, owner: number | undefined): number {
   const owned = owner === undefined ? 0 : labelBits.owned
-  return labelBits.ours | (isOfCt ? labelBits.ofCt : 0) | owned
+  return labelBits.midonet | (isOfCt ? labelBits.ofCt : 0) | owned
 }
 
 function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
@@ -245,7 +245,7 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
         payload.attribute(protocolAttr.dstPort, be16(ends.ports >>> 16))
         return
       }
-      // Id, type and code are numbered in a row.
+      // The attributes for id, type and code have consecutive numbers.
       payload.attribute(of.id, be16(ends.ports))
       payload.attribute(of.id + 1, Uint8Array.of(isAsking ? of.asks : of.answers))
       payload.attribute(of.id + 2, Uint8Array.of(0))
@@ -253,14 +253,14 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
   })
 }
 
-/** A range of one address and one port, where that end is translated. */
+/** Writes a range of one address and one port, if that endpoint is translated. */
 function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): void {
   const { ends, isIpv6, isAsking } = entry.original
   const { translated } = entry
   const portOf = ({ ports }: Ends): number => (side === 'src' ? ports & 0xffff : ports >>> 16)
   const isMoved = (end: 'src' | 'dst'): boolean =>
     translated[end].some((word, at) => word !== ends[end][at])
-  // An echo has one id for both ends: it goes with the address that changes.
+  // An echo has one id for both endpoints. It is set together with the address that changes.
   const hasPort = isAsking === undefined || (side === 'src' && !isMoved('dst'))
   if (!isMoved(side) && (!hasPort || portOf(translated) === portOf(ends))) return
   const of = isIpv6 ? ipv6 : ipv4
@@ -274,8 +274,8 @@ function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): vo
 }
 
 /**
- * Nobody knows its sequence numbers, so none is out of the window. One that nobody has answered is
- * established too: in that state the kernel lets a handshake pass, in no other what follows it.
+ * Writes the TCP state. The sequence numbers are unknown, so window checks are disabled. An unreplied
+ * connection is also written as established, the only state that passes both a handshake and what follows.
  */
 function writeTcp(payload: PayloadWriter, flags: number): void {
   let state: number = (flags & bothFins) === 0 ? tcpState.established : tcpState.finWait

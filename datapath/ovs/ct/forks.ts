@@ -1,25 +1,27 @@
 /**
- * The module has no action that asks what `ct` has found: only flows can. So a list of actions that
- * depends on it is cut in two. The first half ends with `recirculate`, and a fork, a few hidden flows
- * under that number, does the rest. Flows whose rest is the same share one.
+ * Forks: branches on the result of `ct`. No action of the module can test that result; only a flow can match
+ * it. An action list that depends on it is therefore split in two. The first half ends with `recirculate`. A
+ * fork, which is a few hidden flows with that recirculation id, runs the second half. Flows with the same
+ * second half share a fork.
  */
 import { DatapathError } from '../../datapath.ts'
 import type { Branch, HiddenFlows, HiddenName } from './hidden-flows.ts'
 import { zoneNote } from './zones.ts'
 
+/** The maximum number of forks. */
 export const limits = { forks: 1 << 16 } as const
 
-/** Above the numbers of `recirculate`, and below those that tell of zones. */
+/** The recirculation ids of forks: above those of the `recirculate` action and below those of zone notes. */
 export const forkIds = { first: 0x1_0000, end: zoneNote } as const
 
-/** What a fork is made of. */
+/** The description of a fork. */
 export interface ForkPlan {
-  /** The same for forks that do the same, and for no others. */
+  /** Identifies the fork's behaviour. Equal names share a fork. */
   readonly name: string
   readonly branches: readonly Branch[]
-  /** What the flow before it matches in the high 16 bits of words 3 and 5 of its key. */
+  /** The recirculation id, and the ct state and hash, that the preceding flow matches. */
   readonly from: readonly [recirculation: number, state: number]
-  /** The zone whose new connections its first branch refuses, since it has too many. */
+  /** The zone whose new connections the first branch drops, because the zone is at its limit. */
   readonly refusesFor?: number
 }
 
@@ -34,27 +36,27 @@ export class Forks {
   readonly #hidden: HiddenFlows
   readonly #byName = new Map<string, Fork>()
   readonly #byId = new Map<number, Fork>()
-  /** Those that no flow leads to any more: packets may be on their way to them until `tidy`. */
+  /** Forks that no flow refers to. They stay until `tidy`, because packets may still be in flight. */
   readonly #unheld = new Set<Fork>()
   readonly #refusing = new Set<Fork>()
-  /** Flows of an agent before, by their number. */
+  /** The hidden flows of a previous agent, by recirculation id. */
   readonly #inherited = new Map<number, HiddenName[]>()
   readonly #onRefused: (zone: number, packets: number) => void
   #next: number = forkIds.first
 
-  /** `onRefused` hears what a fork has refused when it goes. */
-  constructor(hidden: HiddenFlows, onRefused: (zone: number, packets: number) => void) {
+  /** `onDropped` receives the drop count of a fork when the fork is removed. */
+  constructor(hidden: HiddenFlows, onDropped: (zone: number, packets: number) => void) {
     this.#hidden = hidden
-    this.#onRefused = onRefused
+    this.#onRefused = onDropped
   }
 
-  /** A flow of an agent before: it serves until `tidy`, when flows lead to forks of ours. */
+  /** Adopts a flow of a previous agent. It stays until `tidy`, by which time flows use the new forks. */
   inherit(name: HiddenName): void {
     const others = this.#inherited.get(name.recirculation) ?? []
     this.#inherited.set(name.recirculation, [...others, name])
   }
 
-  /** The number of a fork, which stays until `release` is called. */
+  /** Returns the id of a fork, which exists until `release` is called. */
   hold(plan: ForkPlan): { readonly id: number; readonly release: () => void } {
     const fork = this.#byName.get(plan.name) ?? this.#add(plan)
     fork.holders++
@@ -65,20 +67,20 @@ export class Forks {
     return { id: fork.id, release }
   }
 
-  /** What a packet was that no branch of a fork has matched; undefined when the fork is gone. */
+  /** Returns the state before the fork of a packet that matched no branch, or undefined if the fork is gone. */
   from(id: number): ForkPlan['from'] | undefined {
     return this.#byId.get(id)?.plan.from
   }
 
-  /** Packets that the forks which stand have refused for a zone. */
-  refused(zone: number): number {
+  /** Returns the number of packets that the existing forks have dropped for a zone. */
+  dropped(zone: number): number {
     let packets = 0
     for (const { id, plan } of this.#refusing)
       if (plan.refusesFor === zone) packets += this.#hidden.packets(nameOf(id, 0))
     return packets
   }
 
-  /** Removes those that nothing leads to; the kernel must have heard of all flows that went. */
+  /** Removes unreferenced forks. All flow removals must have reached the kernel. */
   tidy(): void {
     for (const names of this.#inherited.values())
       for (const name of names) this.#hidden.remove(name)
@@ -97,9 +99,12 @@ export class Forks {
 
   #add(plan: ForkPlan): Fork {
     if (this.#byId.size >= limits.forks)
-      throw new DatapathError('ENOSPC', `${limits.forks} flows look for answers: remove some`)
+      throw new DatapathError(
+        'ENOSPC',
+        `${limits.forks} flows with reply checks are in use: remove some`,
+      )
     const fork = { id: this.#takeId(), plan, holders: 0 }
-    // What the kernel takes of it before it refuses a branch is tidied away.
+    // If the kernel rejects a branch, `tidy` removes the branches that it has accepted.
     this.#byId.set(fork.id, fork)
     this.#unheld.add(fork)
     for (const [index, branch] of plan.branches.entries())
@@ -109,7 +114,7 @@ export class Forks {
     return fork
   }
 
-  /** In turn, so that a packet that waits for the agent is not taken for one of a later fork. */
+  /** Allocates ids round-robin, so that a queued upcall is not attributed to a later fork. */
   #takeId(): number {
     for (;;) {
       const id = this.#next

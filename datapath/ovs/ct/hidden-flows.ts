@@ -1,8 +1,8 @@
 /**
- * Flows that the datapath has for its own ends, and shows nobody. Each matches a number for looking
- * up again that is above those of `recirculate`, and is named by it:
+ * Internal flows that `flows()` does not list. Each matches a recirculation id above those of the
+ * `recirculate` action, and has that id in its UFID:
  *
- *   UFID   u32 'midh'   u32 that number   u32 which of its flows   u32 a value for the next agent
+ *   UFID   u32 'midh'   u32 recirculation id   u32 branch   u32 a value for the next agent
  */
 import type { Action } from '../../../packet/action.ts'
 import { createKey } from '../../../packet/flow-key.ts'
@@ -19,32 +19,32 @@ const ufidMagic = 0x6864_696d
 /** Room for the longest list of actions. */
 const memorySize = 1 << 17
 
-/** The name of one. */
+/** The UFID of a hidden flow. */
 export interface HiddenName {
   readonly recirculation: number
   readonly index: number
   readonly value: number
 }
 
-/** What becomes of packets that `ct` has found to be so. */
+/** A hidden flow that matches one result of `ct`. */
 export interface Branch {
-  /** `ctStates`: those that are looked at, and which of them are set. */
+  /** The mask and the value of the `ctStates` to match. */
   readonly states: readonly [mask: number, value: number]
   readonly mark?: number
-  /** Whether the connection is one that we have committed. */
+  /** Whether the connection must have been committed by MidoNet. */
   readonly isKnown?: boolean
-  /** For the packets that the actions are written for; without it they drop any. */
+  /** The actions, and the packets that they are valid for. Without this, the branch drops all packets. */
   readonly onward?: Onward
 }
 
-/** Actions as the kernel does them, and all that they take for granted of a packet. */
+/** Kernel actions, and the match that they require. */
 export interface Onward {
   readonly match: KernelMatch
   readonly actions: readonly Action[]
   readonly upcallPid: number
 }
 
-/** Asks the kernel for each at once, so that it is there before a flow that leads to it. */
+/** Manages hidden flows synchronously, so that each exists before a flow that recirculates to it. */
 export class HiddenFlows {
   readonly #module: Module
   readonly #out = new Output(memorySize)
@@ -55,7 +55,7 @@ export class HiddenFlows {
     canonize(createKey(), createKey(), need.nothing, this.#any)
   }
 
-  /** @throws DatapathError */
+  /** Installs a hidden flow. @throws DatapathError */
   add(name: HiddenName, branch: Branch): void {
     const out = this.#out
     out.clear()
@@ -67,16 +67,16 @@ export class HiddenFlows {
     out.close(list)
     const payload = this.#about(flowCommand.create, name)
     payload.bytes(out.arena.bytes.subarray(0, out.size))
-    this.#module.change('make a flow for connections', this.#module.families.flow, payload)
+    this.#module.change('create a connection tracking flow', this.#module.families.flow, payload)
   }
 
-  /** One that is not there is no error. @throws DatapathError */
+  /** Removes a hidden flow. A missing flow is not an error. @throws DatapathError */
   remove(name: HiddenName): void {
     const payload = this.#about(flowCommand.remove, name)
     this.#module.change('remove a flow', this.#module.families.flow, payload, ['ENOENT'])
   }
 
-  /** How many packets one has met. @throws DatapathError */
+  /** Returns the packet count of a hidden flow. @throws DatapathError */
   packets(name: HiddenName): number {
     const payload = this.#about(flowCommand.get, name)
     const [reply] = this.#module.query('read a flow', this.#module.families.flow, payload, [
@@ -99,12 +99,12 @@ export class HiddenFlows {
     out.attribute32(keyAttr.ctState, states[asMask ? 0 : 1])
     if (mark !== undefined) out.attribute32(keyAttr.ctMark, asMask ? 0xffff_ffff : mark)
     if (isKnown !== undefined)
-      out.attribute128(keyAttr.ctLabels, asMask || isKnown ? labelBits.ours : 0, 0, 0, 0)
+      out.attribute128(keyAttr.ctLabels, asMask || isKnown ? labelBits.midonet : 0, 0, 0, 0)
     out.close(start)
   }
 }
 
-/** The name of a flow that the kernel shows; undefined when it is no hidden one. */
+/** Returns the name of a dumped flow, or undefined if it is not a hidden flow. */
 export function hiddenName({ memory, ufid, ufidEnd }: ModuleFlow): HiddenName | undefined {
   if (ufidEnd - ufid !== 16 || hostU32(memory, ufid) !== ufidMagic) return undefined
   return {

@@ -1,24 +1,26 @@
 /**
- * Makes of a flow's actions those that the kernel does: zones get its numbers, and what depends on a
- * packet's connection becomes a fork.
+ * Lowers a flow's actions to those of the kernel module. Agent zones become kernel zones, and actions that
+ * depend on the packet's connection become a fork.
  *
- *   checkReply, rest   ─▶  ct, recirculate ─┬─ an answer, with the mark ─▶ rest
- *                                           ├─ no answer ─▶ dropped; no flow where it `isRefused`
- *                                           └─ no flow: the packet comes to the agent
+ *   checkReply, rest   ─▶  ct, recirculate ─┬─ a reply with the mark ─▶ rest
+ *                                           ├─ not a reply ─▶ drop (no flow if `isRefused`)
+ *                                           └─ no flow: upcall
  *
- * While a zone has as many connections as it may, what would commit one for it is behind a gate:
+ * While a zone is at its connection limit, actions that would commit for it are behind a gate:
  *
- *   commit, rest       ─▶  ct, recirculate ─┬─ would begin a connection ─▶ dropped, and counted
- *                                           └─ all else ─▶ commit, rest
+ *   commit, rest       ─▶  ct, recirculate ─┬─ would start a connection ─▶ drop and count
+ *                                           └─ otherwise ─▶ commit, rest
  *
- * The module writes a label with each commit, also for an answer, which would make its sender the owner.
- * So `track` names its owner only in such a fork, on the first branch. That costs each packet a look-up,
- * and is done only while the zone is crowded; until then connections count against the zone itself.
+ * The module writes the label on every commit, even for a reply, which would make the replier the owner.
+ * `track` therefore names its owner only on the first branch of such a fork. That costs a lookup per packet,
+ * so it is done only while the zone is crowded. Until then, connections count against the zone itself.
  */
+
 import type { Action } from '../../../packet/action.ts'
 import { type CtAction, ctStates } from '../../../packet/ct.ts'
 import { protoTcp } from '../../../packet/extract.ts'
 import { createKey, type FlowKey, word } from '../../../packet/flow-key.ts'
+import { ethSrcHighWord, flagsWord, ipProto, recirculationId } from '../../../packet/key-fields.ts'
 import { tcpAck } from '../../../packet/tcp.ts'
 import { formatActions } from '../../../packet/text.ts'
 import { Tags } from '../action.ts'
@@ -30,7 +32,7 @@ import type { Branch, Onward } from './hidden-flows.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
-/** What lowering draws on. */
+/** The dependencies of lowering. */
 export interface LoweringParts {
   readonly zones: Zones
   readonly forks: Forks
@@ -41,52 +43,52 @@ export interface LoweringParts {
 export type Commit = CtAction | Track
 type Check = Extract<Action, { kind: 'checkReply' }>
 
-/** The zone whose limit refuses the connections that an action begins; undefined where it begins none. */
+/** Returns the zone whose limit applies to an action, or undefined if the action starts no connections. */
 export function limitedBy(action: Commit): number | undefined {
   return action.kind === 'track' || action.commit ? (action.owner ?? action.zone) : undefined
 }
 
-/** An action as it is for packets that may be of a connection that stands. */
-export function forStanding(action: Commit): Commit {
+/** Returns the form of an action for packets that may belong to an existing connection. */
+export function forExisting(action: Commit): Commit {
   return action.kind === 'track' ? { kind: 'track', zone: action.zone, mark: action.mark } : action
 }
 
 /**
- * Whether `track` must only look up the connection of a key's packets. A commit would let netfilter pick up
- * a TCP connection in mid-stream, and take whoever sends first for its origin.
+ * Returns whether `track` must only look up the connection of a key's packets. A commit would let netfilter
+ * pick up a TCP connection mid-stream, and treat the first sender as its origin.
  */
 export function isMidStream(action: Commit, key: FlowKey): boolean {
-  const isTcp = (word(key, 9) & 0xff) === protoTcp
-  return action.kind === 'track' && isTcp && (word(key, 19) & tcpAck) !== 0
+  const isTcp = ipProto(key) === protoTcp
+  return action.kind === 'track' && isTcp && (word(key, flagsWord) & tcpAck) !== 0
 }
 
 /** The actions of one flow, and what they hold in the kernel. */
 export class Lowering {
-  /** As they were given. */
-  readonly asked: readonly Action[]
+  /** The actions before lowering. */
+  readonly original: readonly Action[]
   readonly actions: readonly Action[]
-  /** When one of these becomes crowded or full, or is so no longer, the actions must be made anew. */
+  /** The actions must be lowered again when one of these zones enters or leaves the crowded or full state. */
   readonly limitedBy = new Set<number>()
   readonly #parts: LoweringParts
   readonly #key: FlowKey
   readonly #upcallPid: number
   readonly #releases: (() => void)[] = []
 
-  /** `key` has what the flow matches, and no more. @throws DatapathError */
-  constructor(parts: LoweringParts, asked: readonly Action[], key: FlowKey, upcallPid: number) {
-    this.asked = asked
+  /** `key` must contain only the bits that the flow matches. @throws DatapathError */
+  constructor(parts: LoweringParts, original: readonly Action[], key: FlowKey, upcallPid: number) {
+    this.original = original
     this.#parts = parts
     this.#key = key
     this.#upcallPid = upcallPid
     try {
-      this.actions = this.#lower(asked, new Tags(key))
+      this.actions = this.#lower(original, new Tags(key))
     } catch (error) {
       this.release()
       throw error
     }
   }
 
-  /** The flow is gone, or has other actions. */
+  /** Releases the zones and forks, after the flow was removed or its actions were replaced. */
   release(): void {
     for (const release of this.#releases.splice(0)) release()
   }
@@ -98,7 +100,7 @@ export class Lowering {
       tags.follow(action)
       switch (action.kind) {
         case 'checkPacketLength': {
-          // What follows must not be reached past a fork in it.
+          // Later actions move into the branches, so that they cannot bypass a fork in a branch.
           const greater = this.#lower([...action.greater, ...rest()], tags.copy())
           const lessEqual = this.#lower([...action.lessEqual, ...rest()], tags.copy())
           return [...done, { ...action, greater, lessEqual }]
@@ -120,7 +122,7 @@ export class Lowering {
           }
           const gate = this.#gate(action, numbered, rest, tags)
           if (gate !== undefined) return [...done, ...gate]
-          done.push(forStanding(numbered))
+          done.push(forExisting(numbered))
           break
         }
         default:
@@ -139,22 +141,22 @@ export class Lowering {
     return this.#fork(this.#number(zone), plan)
   }
 
-  /** `commit` is what was `asked`, in the kernel's zone. Undefined where new connections fare as others. */
+  /** `commit` is `original` with its kernel zone. Returns undefined if new connections need no special handling. */
   #gate(
-    asked: Commit,
+    original: Commit,
     commit: Commit,
     rest: () => readonly Action[],
     tags: Tags,
   ): Action[] | undefined {
     const { zoneLimits } = this.#parts
-    const counted = limitedBy(asked)
+    const counted = limitedBy(original)
     if (counted === undefined) return undefined
-    const isOwned = asked.kind === 'track' && asked.owner !== undefined
+    const isOwned = original.kind === 'track' && original.owner !== undefined
     this.limitedBy.add(counted)
-    if (isOwned) this.limitedBy.add(asked.zone)
+    if (isOwned) this.limitedBy.add(original.zone)
     const isFull = zoneLimits.isFull(counted)
-    if (!isFull && !(isOwned && zoneLimits.isCrowded(asked.zone))) return undefined
-    const onward = this.#onward([forStanding(commit)], rest(), tags)
+    if (!isFull && !(isOwned && zoneLimits.isCrowded(original.zone))) return undefined
+    const onward = this.#onward([forExisting(commit)], rest(), tags)
     const first = isFull ? {} : { onward: this.#onward([commit], rest(), tags) }
     const branches: Branch[] = [
       { states: [ctStates.new, ctStates.new], isKnown: false, ...first },
@@ -172,7 +174,7 @@ export class Lowering {
   }
 
   #plan(what: string, branches: readonly Branch[], { match, actions }: Onward): ForkPlan {
-    const from = [word(this.#key, 3) >>> 16, word(this.#key, 5) >>> 16] as const
+    const from = [recirculationId(this.#key), word(this.#key, ethSrcHighWord) >>> 16] as const
     const kind = [7, 8, 9, 18].map((at) => match.key[at])
     const name = `${what} ${from} ${kind} ${this.#upcallPid} ${formatActions(actions)}`
     return { name, branches, from }
@@ -194,7 +196,7 @@ export class Lowering {
   }
 }
 
-/** What the kernel must know of a packet to take actions for it: none of its addresses. */
+/** Returns the minimal match for which the kernel accepts the actions. It has no addresses. */
 function kindOfPacket(key: FlowKey, tags: Tags): KernelMatch {
   const kind = createKey()
   kind[7] = tags.count === 0 ? 0 : tagPresent

@@ -1,21 +1,23 @@
 /**
- * The actions for one packet that the agent holds. What a fork would find is asked of the table, so
- * that no fork is needed, and a packet cannot come back to the agent without end.
+ * Resolves the actions for a single packet that the agent executes. The result of each fork is read from the
+ * table, so no fork is needed and the packet cannot return to the agent in a loop.
  *
- * Fragments are tracked here, not by the kernel: its `ct` keeps them until the datagram is whole, and
- * then goes on with the flow of the one that came last, which rules about ports have not judged.
+ * Fragments are tracked here and not by the kernel. Its `ct` holds them until the datagram is complete, and
+ * then continues with the flow of the last fragment, which port-based rules have not evaluated.
  */
+
 import type { Action } from '../../../packet/action.ts'
 import { applyActions } from '../../../packet/apply.ts'
-import { type FlowKey, fragNone, word } from '../../../packet/flow-key.ts'
-import { keyOfFrame } from '../../connection-table.ts'
+import { type FlowKey, fragNone } from '../../../packet/flow-key.ts'
+import { ipFrag } from '../../../packet/key-fields.ts'
+import { keyOfFrame } from '../../connection-lookup.ts'
 import type { KernelConnections } from './connections.ts'
-import { type Commit, forStanding, isMidStream, limitedBy } from './lowering.ts'
+import { type Commit, forExisting, isMidStream, limitedBy } from './lowering.ts'
 import type { ZoneLimits } from './zone-limits.ts'
 import type { Zones } from './zones.ts'
 
-/** What is asked about a packet. */
-export interface InHandParts {
+/** The dependencies of `PacketActions`. */
+export interface PacketActionsParts {
   readonly connections: KernelConnections
   readonly zones: Zones
   readonly zoneLimits: ZoneLimits
@@ -23,29 +25,34 @@ export interface InHandParts {
 
 type Check = Extract<Action, { kind: 'checkReply' }>
 
-/** The way of one packet through its actions. */
-export class InHand {
-  /** What is left for the kernel to do. */
+/** The resolved actions of one packet. */
+export class PacketActions {
+  /** The actions that remain for the kernel. */
   readonly actions: readonly Action[]
-  /** Whether a flow with these actions would have handed the packet to the agent. */
-  isHandedOver = false
-  readonly #parts: InHandParts
+  /** Whether a flow with these actions would have made an upcall. */
+  makesUpcall = false
+  readonly #parts: PacketActionsParts
   readonly #packet: Uint8Array
   readonly #length: number
   readonly #key: FlowKey
   readonly #isFragment: boolean
 
-  /** `length` is what `checkPacketLength` is to find. @throws DatapathError */
-  constructor(parts: InHandParts, packet: Uint8Array, length: number, asked: readonly Action[]) {
+  /** `length` is the length that `checkPacketLength` compares. @throws DatapathError */
+  constructor(
+    parts: PacketActionsParts,
+    packet: Uint8Array,
+    length: number,
+    original: readonly Action[],
+  ) {
     this.#parts = parts
     this.#packet = packet
     this.#length = length
     this.#key = keyOfFrame(packet)
-    this.#isFragment = word(this.#key, 9) >>> 24 !== fragNone
-    this.actions = this.#walk(asked, [], [])
+    this.#isFragment = ipFrag(this.#key) !== fragNone
+    this.actions = this.#walk(original, [], [])
   }
 
-  /** Adds to `done`; `outer` was done before the copy was made that the list is for. */
+  /** Resolves `list` and appends to `done`. `outer` holds the actions that ran before the enclosing clone. */
   #walk(list: readonly Action[], outer: readonly Action[], done: Action[]): Action[] {
     const frame = (): Uint8Array => rewritten(this.#packet, [...outer, ...done])
     for (const [at, action] of list.entries())
@@ -67,7 +74,7 @@ export class InHand {
         case 'recirculate':
           return [...done, action]
         case 'userspace':
-          this.isHandedOver = true
+          this.makesUpcall = true
           break
         default:
           done.push(action)
@@ -79,11 +86,11 @@ export class InHand {
     const { connections, zones } = this.#parts
     const verdict = connections.verdict(frame, zone, mark)
     if (verdict !== 'reply') {
-      this.isHandedOver ||= isRefused || verdict === 'stale'
+      this.makesUpcall ||= isRefused || verdict === 'stale'
       return false
     }
     if (this.#isFragment) connections.noteFragment(frame, zone, undefined)
-    // The kernel follows a connection only by the packets that it looks at.
+    // The kernel only updates a connection for packets that pass through `ct`.
     else done.push({ kind: 'ct', zone: zones.use(zone), commit: false })
     return true
   }
@@ -97,20 +104,20 @@ export class InHand {
     const counted = limitedBy(action)
     const begins = (): boolean => connections.begins(frame(), action.zone)
     if (counted !== undefined && zoneLimits.isFull(counted) && begins()) {
-      zoneLimits.refuse(counted, 1)
+      zoneLimits.countDrops(counted, 1)
       return false
     }
     const isOwned = action.owner !== undefined && zoneLimits.isCrowded(action.zone) && begins()
     if (action.kind === 'track' && this.#isFragment)
       connections.noteFragment(frame(), action.zone, action.mark)
-    else done.push({ ...(isOwned ? action : forStanding(action)), zone: zones.use(action.zone) })
+    else done.push({ ...(isOwned ? action : forExisting(action)), zone: zones.use(action.zone) })
     return true
   }
 }
 
 const anyOutput: Action = { kind: 'output', port: 0 }
 
-/** The packet as actions leave it, but for what `ct` translates. */
+/** Returns the packet after the actions, without the NAT of `ct`. */
 function rewritten(packet: Uint8Array, actions: readonly Action[]): Uint8Array {
   if (actions.length === 0) return packet
   return applyActions(packet, [...actions, anyOutput]).at(-1)?.frame ?? packet

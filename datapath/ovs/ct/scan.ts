@@ -1,7 +1,6 @@
 /**
- * A reading of netfilter's whole table that can be put down and taken up again: the kernel writes the
- * next part of a dump when the one before has been received. Entries that come or go meanwhile may
- * be missed.
+ * A resumable dump of the netfilter table. The kernel produces the next part of a dump only after the
+ * previous part has been received. Entries that are added or removed in the meantime may be missed.
  */
 import { encodeMessage, flag } from '../../linux/netlink.ts'
 import {
@@ -29,18 +28,18 @@ const partSize = 1 << 16
 
 let memory: Arena | undefined
 
-/** Has a socket of its own until `close`. All methods throw SystemCallError. */
+/** One dump, on a dedicated socket until `close`. All methods throw SystemCallError. */
 export class TableScan {
   readonly #fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawCloexec, netfilterProtocol))
   #isAsked = false
   #isOver = false
 
-  /** Whether all was read. */
-  get isOver(): boolean {
+  /** Whether the dump is complete. */
+  get isComplete(): boolean {
     return this.#isOver
   }
 
-  /** Hands on where each entry of the next part stands; says how many there were. */
+  /** Passes the offset of each entry of the next part to `handle`, and returns their number. */
   next(handle: (bytes: Uint8Array, at: number) => void): number {
     memory ??= arena(partSize)
     if (!this.#isAsked) this.#ask(memory)
@@ -67,7 +66,7 @@ export class TableScan {
   #ask({ address, bytes }: Arena): void {
     const message = { type: tableMessage.get, flags: request | flag.dump, sequence: 1 }
     const size = encodeMessage({ ...message, payload: new Uint8Array(4) }, bytes)
-    check('asking for connections', write(this.#fd, address, size))
+    check('requesting connections', write(this.#fd, address, size))
     this.#isAsked = true
   }
 }

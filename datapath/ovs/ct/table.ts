@@ -1,4 +1,4 @@
-/** Netfilter's table of connections, one entry at a time (linux/netfilter/nfnetlink_conntrack.h). */
+/** Access to single entries of the netfilter connection table (linux/netfilter/nfnetlink_conntrack.h). */
 import { readU32 } from '../../../packet/bytes.ts'
 import { DatapathError } from '../../datapath.ts'
 import {
@@ -21,11 +21,11 @@ const entriesAttr = 1
 const anyFamily = new Uint8Array(4)
 const messageHeader = 16
 
-/** That of the thread's network namespace. All methods throw DatapathError. */
+/** The table of the thread's network namespace. All methods throw DatapathError. */
 export class ConntrackTable {
   readonly #socket = new NetlinkSocket(netfilterProtocol)
 
-  /** Our entry that has a tuple in either direction. */
+  /** Returns MidoNet's entry that has this tuple in either direction. */
   get(zone: number, tuple: Tuple): Entry | undefined {
     const payload = nameEntry(zone, tuple).finish()
     const [reply] =
@@ -38,27 +38,27 @@ export class ConntrackTable {
     return readEntry(new Uint8Array(buffer), byteOffset - messageHeader)
   }
 
-  /** False where one of its tuples is taken, or the table is full. */
+  /** Creates an entry. Returns false if one of its tuples is taken or the table is full. */
   create(entry: Entry): boolean {
     const flags = flag.create | flag.exclusive
-    return this.request('make a connection', tableMessage.create, flags, writeEntry(entry), [
+    return this.request('create a connection', tableMessage.create, flags, writeEntry(entry), [
       'EEXIST',
       'ENOMEM',
     ])
   }
 
-  /** One that has ended meanwhile, or was answered, is left as it is. */
+  /** Changes an entry. An entry that has expired or seen a reply in the meantime is left alone. */
   change(request: PayloadWriter): void {
     this.request('change a connection', tableMessage.create, 0, request, ['ENOENT', 'EBUSY'])
   }
 
-  /** One that is not there is no error. */
+  /** Removes an entry. A missing entry is not an error. */
   remove({ zone, original }: Entry): void {
     const payload = nameEntry(zone, original)
     this.request('remove a connection', tableMessage.remove, 0, payload, ['ENOENT'])
   }
 
-  /** How many entries there are, those of the host and of others among them. */
+  /** Returns the number of all entries, including the host's. */
   size(): number {
     const [reply] =
       attempt([], () => this.#socket.query('count connections', tableMessage.stats, anyFamily)) ??
@@ -67,7 +67,7 @@ export class ConntrackTable {
     return count === undefined ? 0 : readU32(count, 0)
   }
 
-  /** Asks netfilter for a change; false where it is refused by one of the `harmless` errors. */
+  /** Sends a change request. Returns false if it fails with one of the `harmless` errors. */
   request(
     name: string,
     type: number,

@@ -1,7 +1,6 @@
 /**
- * How long netfilter keeps our connections: by policies of our own, one for each protocol, which
- * `ct` names. The host's settings stay as they are, and hold for other protocols
- * (linux/netfilter/nfnetlink_cttimeout.h).
+ * The netfilter timeout policies of MidoNet's connections (linux/netfilter/nfnetlink_cttimeout.h). There is
+ * one policy per protocol, and `ct` names it. The host's settings are unchanged and apply to other protocols.
  */
 import { idleMs } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../../packet/extract.ts'
@@ -31,7 +30,7 @@ interface Policy {
   readonly name: string
   readonly isIpv6: boolean
   readonly protocol: number
-  /** Of attributes 1, 2, … */
+  /** The values of attributes 1, 2, and so on. */
   readonly statesMs: readonly number[]
 }
 
@@ -54,7 +53,7 @@ export function policyOf(protocol: number, isIpv6: boolean): string | undefined 
   return policies.find((one) => one.protocol === protocol && one.isIpv6 === isIpv6)?.name
 }
 
-/** Makes the policies, or brings them up to date. @throws DatapathError */
+/** Creates or updates the policies. @throws DatapathError */
 export function setPolicies(table: ConntrackTable): void {
   for (const { name, isIpv6, protocol, statesMs } of policies) {
     const payload = named(name)
@@ -67,7 +66,7 @@ export function setPolicies(table: ConntrackTable): void {
   }
 }
 
-/** Removes the policies; false while a flow names one. @throws DatapathError */
+/** Removes the policies. Returns false while a flow refers to one. @throws DatapathError */
 export function removePolicies(table: ConntrackTable): boolean {
   try {
     for (const { name } of policies)

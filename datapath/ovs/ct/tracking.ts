@@ -1,6 +1,6 @@
 /**
- * Connections on the module: netfilter keeps them, in zones and with a label of ours. This is what
- * the flows see of it; `connections` is what the agent does.
+ * Connection tracking for the Open vSwitch datapath. Netfilter stores the connections, in zones and with
+ * MidoNet's label. This file is the interface for flows, and connections.ts is the interface for the agent.
  */
 import type { Action } from '../../../packet/action.ts'
 import type { FlowKey } from '../../../packet/flow-key.ts'
@@ -12,23 +12,23 @@ import { KernelConnections } from './connections.ts'
 import { type ForkPlan, Forks } from './forks.ts'
 import { HiddenFlows, type HiddenName } from './hidden-flows.ts'
 import { Lowering, type LoweringParts } from './lowering.ts'
-import { InHand, type InHandParts } from './packet-actions.ts'
+import { PacketActions, type PacketActionsParts } from './packet-actions.ts'
 import { ConntrackTable } from './table.ts'
 import { setPolicies } from './timeouts.ts'
 import { ZoneLimits } from './zone-limits.ts'
 import { Zones } from './zones.ts'
 
-/** What is asked of who keeps the flows. */
+/** The operations that tracking needs from the flow store. */
 export interface TrackedFlows {
-  /** Brings packets and flows that wait to the kernel. */
+  /** Sends pending packets and flows to the kernel. */
   flush(): void
-  /** Installs a flow that is there once more. */
+  /** Installs an existing flow again. */
   renew(id: FlowId, actions: readonly Action[]): void
 }
 
 /**
- * Netfilter's table with our timeouts; undefined where the kernel lacks nf_conntrack_netlink or
- * nfnetlink_cttimeout.
+ * Opens the netfilter table and sets the timeout policies. Returns undefined if the kernel lacks
+ * nf_conntrack_netlink or nfnetlink_cttimeout.
  */
 export function openTable(): ConntrackTable | undefined {
   let table: ConntrackTable | undefined
@@ -44,23 +44,23 @@ export function openTable(): ConntrackTable | undefined {
   }
 }
 
-/** All methods throw DatapathError. */
+/** Manages the zones, forks and limits of flows. All methods throw DatapathError. */
 export class Tracking {
   readonly connections: KernelConnections
-  readonly #parts: LoweringParts & InHandParts
+  readonly #parts: LoweringParts & PacketActionsParts
   readonly #table: ConntrackTable
   readonly #census: Census
   readonly #lowered = new Map<FlowId, Lowering>()
 
-  /** The table is closed with it. */
+  /** Takes ownership of `table`. */
   constructor(module: Module, table: ConntrackTable, flows: TrackedFlows) {
     const hidden = new HiddenFlows(module)
     const zones = new Zones(hidden)
     const zoneLimits = new ZoneLimits(module, zones, (zone) => {
-      for (const [id, { limitedBy, asked }] of [...this.#lowered])
-        if (limitedBy.has(zone)) flows.renew(id, asked)
+      for (const [id, { limitedBy, original }] of [...this.#lowered])
+        if (limitedBy.has(zone)) flows.renew(id, original)
     })
-    const forks = new Forks(hidden, (zone, packets) => zoneLimits.refuse(zone, packets))
+    const forks = new Forks(hidden, (zone, packets) => zoneLimits.countDrops(zone, packets))
     const census = new Census(table, zones)
     const flush = (): void => flows.flush()
     const connections = new KernelConnections({ table, zones, forks, census, zoneLimits, flush })
@@ -70,31 +70,31 @@ export class Tracking {
     this.#parts = { zones, forks, zoneLimits, connections }
   }
 
-  /** Takes over the hidden flows of an agent before; its other flows are to be renewed then. */
+  /** Adopts the hidden flows of a previous agent. The caller must then renew that agent's other flows. */
   adopt(names: readonly HiddenName[]): void {
     const { zones, forks, zoneLimits } = this.#parts
     for (const name of names) if (!zones.adopt(name)) forks.inherit(name)
     zoneLimits.clearInherited()
   }
 
-  /** What the kernel is to do for a flow's actions; `keep` or release it. */
+  /** Lowers a flow's actions. The caller must `keep` or release the result. */
   lower(actions: readonly Action[], key: FlowKey, upcallPid: number): Lowering {
     return new Lowering(this.#parts, actions, key, upcallPid)
   }
 
-  /** A flow has these actions from now on; undefined when it is gone, or has such that need nothing. */
+  /** Records a flow's lowering. Undefined means that the flow is gone or needs none. */
   keep(id: FlowId, lowering: Lowering | undefined): void {
     this.#lowered.get(id)?.release()
     if (lowering === undefined) this.#lowered.delete(id)
     else this.#lowered.set(id, lowering)
   }
 
-  /** What the kernel is to do for one packet. */
-  inHand(packet: Uint8Array, length: number, actions: readonly Action[]): InHand {
-    return new InHand(this.#parts, packet, length, actions)
+  /** Returns the kernel actions for a single packet. */
+  forPacket(packet: Uint8Array, length: number, actions: readonly Action[]): PacketActions {
+    return new PacketActions(this.#parts, packet, length, actions)
   }
 
-  /** What the flow matched that has led a packet to a fork; undefined when that is gone. */
+  /** Returns the state that the flow before a fork matched, or undefined if the fork is gone. */
   before(forkId: number): ForkPlan['from'] | undefined {
     return this.#parts.forks.from(forkId)
   }

@@ -1,10 +1,10 @@
 /**
- * How many connections a zone may have. A zone that the census finds full gets a gate
- * (lowering.ts), which also holds for what it owns in other zones; until then it may overshoot.
+ * Per-zone connection limits. A zone that the census finds full gets a gate (see lowering.ts), which also
+ * covers the connections that it owns in other zones. Until then it may overshoot.
  *
- * The module's own limit (ovs_ct_limit) is exact, but knows no owners, and walks a list of all that
- * it has counted, as often as once for each new connection (net/netfilter/nf_conncount.c). So it
- * only guards the last `limits.near` places of a zone, and counts from when it is set.
+ * The module's limit (ovs_ct_limit) is exact, but it has no concept of owners, and it may walk a list of all
+ * counted connections for every new one (net/netfilter/nf_conncount.c). It is therefore used only for the
+ * last `limits.guarded` connections of a zone, and counts from the moment when it is set.
  */
 import type { ZoneUse } from '../../datapath.ts'
 import { findAttribute, type PayloadWriter } from '../../linux/netlink.ts'
@@ -14,11 +14,12 @@ import { limitAttr, limitCommand } from '../protocol.ts'
 import type { Count } from './census.ts'
 import type { Zones } from './zones.ts'
 
-export const limits = { near: 4096 } as const
+/** The number of connections below a zone's limit at which the module's limit is set. */
+export const limits = { guarded: 4096 } as const
 
 interface Limited {
   limit: number
-  /** As the census has found. */
+  /** The count of the last census. */
   live: number
   refused: number
   guard: Guard | undefined
@@ -29,7 +30,7 @@ interface Guard {
   /** The kernel's zone. */
   readonly number: number
   readonly release: () => void
-  /** What the module had counted when it was set last. */
+  /** The module's count when its limit was last set. */
   before: number
 }
 
@@ -40,19 +41,19 @@ export class ZoneLimits {
   readonly #limited = new Map<number, Limited>()
   readonly #onChange: (zone: number) => void
 
-  /** `onChange` hears of a zone that has become crowded or full, or is so no longer. */
+  /** `onChange` is called when a zone enters or leaves the crowded or full state. */
   constructor(module: Module, zones: Zones, onChange: (zone: number) => void) {
     this.#module = module
     this.#zones = zones
     this.#onChange = onChange
   }
 
-  /** Takes away the module's limits that an agent before has set. */
+  /** Removes the module's limits that a previous agent has set. */
   clearInherited(): void {
     for (const number of this.#zones.numbers()) this.#remove(number)
   }
 
-  /** Gives a zone that has `live` connections a limit, or none. */
+  /** Sets or removes the limit of a zone that has `live` connections. */
   set(zone: number, limit: number | undefined, live: number): void {
     const known = this.#limited.get(zone)
     const limited = known ?? { limit: Number.POSITIVE_INFINITY, live, refused: 0, guard: undefined }
@@ -62,8 +63,8 @@ export class ZoneLimits {
   }
 
   /**
-   * Follows what the census has found. Provisional connections can make a zone crowded, so that a local
-   * sender of a SYN flood is identified. They never make it full.
+   * Applies the result of a census. Provisional connections can make a zone crowded, so that a local sender
+   * of a SYN flood is identified. They never make it full.
    */
   follow({ open, provisional }: Count): void {
     for (const [zone, limited] of this.#limited) {
@@ -81,13 +82,13 @@ export class ZoneLimits {
     return limited !== undefined && limited.live >= limited.limit
   }
 
-  /** Whether a zone has half of what it may: from then on it matters who begins its connections. */
+  /** Returns whether a zone has reached half of its limit. From then on, connections are attributed to owners. */
   isCrowded(zone: number): boolean {
     const limited = this.#limited.get(zone)
     return limited !== undefined && limited.live >= limited.limit / 2
   }
 
-  /** Whether a zone may have become crowded or full, now that the table has so many entries more. */
+  /** Returns whether a zone may have become crowded or full, given this growth of the table. */
   mayBeReached(growth: number): boolean {
     for (const [zone, limited] of this.#limited) {
       if (limited.live >= limited.limit) continue
@@ -97,19 +98,19 @@ export class ZoneLimits {
     return false
   }
 
-  /** Counts packets that were refused for a zone. */
-  refuse(zone: number, packets: number): void {
+  /** Counts packets that were dropped at a zone's limit. */
+  countDrops(zone: number, packets: number): void {
     const limited = this.#limited.get(zone)
     if (limited !== undefined) limited.refused += packets
   }
 
-  /** Without what gates that stand have refused; the module does not count what its limit does. */
+  /** Returns a zone's usage, without the drops of existing gates. The module does not count drops at its limit. */
   use(zone: number): ZoneUse | undefined {
     const limited = this.#limited.get(zone)
     return limited && { live: this.#live(limited), refused: limited.refused }
   }
 
-  /** What the module has refused stays in its count for a while. */
+  /** Estimates the live count. Connections that the module has dropped stay in its count for a while. */
   #live({ live, limit, guard }: Limited): number {
     if (guard === undefined) return live
     return Math.min(limit, live + Math.max(0, this.#count(guard.number) - guard.before))
@@ -120,7 +121,7 @@ export class ZoneLimits {
     limited.limit = limit
     limited.live = live
     const room = limit - live
-    const isGuarded = room > 0 && room <= limits.near && this.#module.families.limit !== 0
+    const isGuarded = room > 0 && room <= limits.guarded && this.#module.families.limit !== 0
     if (isGuarded) this.#guard(zone, limited, room)
     if (this.isCrowded(zone) !== wasCrowded || this.isFull(zone) !== wasFull) this.#onChange(zone)
     if (isGuarded || limited.guard === undefined) return
@@ -147,7 +148,11 @@ export class ZoneLimits {
   #remove(number: number): void {
     const family = this.#module.families.limit
     if (family === 0) return
-    this.#module.change('lift a limit', family, this.#about(limitCommand.remove, number, 0))
+    this.#module.change(
+      'remove a connection limit',
+      family,
+      this.#about(limitCommand.remove, number, 0),
+    )
   }
 
   /** struct ovs_zone_limit: zone, limit, count. */

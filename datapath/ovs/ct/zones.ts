@@ -1,27 +1,27 @@
 /**
- * The agent's zones have 32 bits, the kernel's 16. Each gets a number when it is first used, and
- * keeps it while a flow names it or the table has an entry of it. A hidden flow that no packet
- * matches tells the next agent which is whose.
+ * The mapping of 32-bit agent zones to 16-bit kernel zones. A zone gets a kernel zone on first use, and keeps
+ * it while a flow refers to it or it has entries. A zone note, a hidden flow that no packet matches, records
+ * each mapping for the next agent.
  */
 import { ctStates } from '../../../packet/ct.ts'
 import { DatapathError } from '../../datapath.ts'
 import type { HiddenFlows, HiddenName } from './hidden-flows.ts'
 
-/** The kernel's zones that are used: 0 is the host's, and others count up from 1 or down from 65535. */
+/** The kernel zones that MidoNet uses. Zone 0 is the host's. Other software counts up from 1 or down from 65535. */
 export const zoneRange = { first: 0x4000, count: 0xb000 } as const
-/** With a zone's number in its low bits, what the flow that tells of it matches. */
+/** The recirculation id of a zone note, without the kernel zone in its low bits. */
 export const zoneNote = 0xfffe_0000
 
 interface Zone {
   readonly zone: number
   readonly number: number
-  /** Flows that name it. */
+  /** The number of flows that refer to the zone. */
   holders: number
   /** Whether an entry may have been made since `beginCount`. */
   isTouched: boolean
 }
 
-/** Which number of the kernel each zone has. */
+/** Allocates kernel zones. */
 export class Zones {
   readonly #hidden: HiddenFlows
   readonly #byZone = new Map<number, Zone>()
@@ -35,34 +35,34 @@ export class Zones {
     return this.#byZone.size
   }
 
-  /** The kernel's numbers that are taken. */
+  /** Returns the kernel zones in use. */
   numbers(): readonly number[] {
     return [...this.#byNumber.keys()]
   }
 
-  /** Takes over what an agent before has noted; false when the flow is no such note. */
+  /** Adopts a zone note of a previous agent. Returns false if the flow is not a zone note. */
   adopt({ recirculation, value }: HiddenName): boolean {
     if (recirculation >>> 16 !== zoneNote >>> 16) return false
     this.#enter(value, recirculation & 0xffff)
     return true
   }
 
-  /** The kernel's number of a zone, if it has one. */
+  /** Returns the kernel zone of an agent zone, if it has one. */
   find(zone: number): number | undefined {
     return this.#byZone.get(zone)?.number
   }
 
-  /** The zone that has a number of the kernel. */
+  /** Returns the agent zone of a kernel zone. */
   at(number: number): number | undefined {
     return this.#byNumber.get(number)?.zone
   }
 
-  /** The number of a zone in which an entry is about to be made. @throws DatapathError */
+  /** Returns the kernel zone for an entry that is about to be created. @throws DatapathError */
   use(zone: number): number {
     return this.#touch(zone).number
   }
 
-  /** The same for a flow; it stays until `release` is called. @throws DatapathError */
+  /** Returns the kernel zone for a flow. It is reserved until `release` is called. @throws DatapathError */
   hold(zone: number): { readonly number: number; readonly release: () => void } {
     const held = this.#touch(zone)
     held.holders++
@@ -73,12 +73,12 @@ export class Zones {
     return { number: held.number, release }
   }
 
-  /** The whole table is about to be read. */
+  /** Marks the start of a census. */
   beginCount(): void {
     for (const one of this.#byZone.values()) one.isTouched = false
   }
 
-  /** Gives back the numbers that nothing needs; `seen` have entries. @throws DatapathError */
+  /** Frees the unused kernel zones. `seen` are those that have entries. @throws DatapathError */
   endCount(seen: ReadonlySet<number>): void {
     for (const { zone, number, holders, isTouched } of this.#byZone.values()) {
       if (holders > 0 || isTouched || seen.has(number)) continue
@@ -100,7 +100,7 @@ export class Zones {
       throw new DatapathError('ENOSPC', `${count} zones have connections: remove some ports`)
     let offset = zone % count
     while (this.#byNumber.has(first + offset)) offset = (offset + 1) % count
-    // The mask of the flows that drop what is no answer: the kernel tries one less.
+    // Reuse the mask of the flows that drop non-replies, so that the kernel has one mask less to try.
     this.#hidden.add(nameOf(zone, first + offset), { states: [ctStates.reply, 0] })
     return this.#enter(zone, first + offset)
   }

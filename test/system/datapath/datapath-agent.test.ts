@@ -13,7 +13,7 @@ import { captures, fromHex, hexOf } from '../../packet/captures.ts'
 import { eventually } from '../../wait.ts'
 
 const hello = fromHex(captures.udpHello)
-/** The name of an interface of ours: where the kernel has tcx, that runs its program. */
+/** A MidoNet interface name, so that its program uses tcx if the kernel has it. */
 const own = 'mn0000000000a'
 const child = new URL('../../lab/datapath-child.js', import.meta.url).pathname
 
@@ -81,14 +81,14 @@ test.serial('traffic outlives an agent that is killed, and the next one takes ov
   tapB.close()
 })
 
-test.serial('without the right to load programs the error says which', (t) => {
+test.serial('without permission to load programs, the error names the capability', (t) => {
   // Still root, so that it can read its own files wherever they lie.
   const args = ['--bounding-set', '-all', process.execPath, child, 'lo', 'lo']
   const { stdout } = spawnSync('setpriv', args, { encoding: 'utf8' })
   t.regex(stdout, /^(EPERM|EACCES) .*run as root with CAP_BPF and CAP_NET_ADMIN/)
 })
 
-test.serial('without the tun device the error says so', (t) => {
+test.serial('without the tun device, the error names the device', (t) => {
   const script = `mount -t tmpfs none /dev/net && exec '${process.execPath}' '${child}' lo lo`
   const { stdout } = spawnSync('unshare', ['--mount', 'sh', '-c', script], { encoding: 'utf8' })
   t.regex(stdout, /^ENOENT \/dev\/net\/tun: .*load the tun module/)
@@ -128,7 +128,7 @@ test.serial(
     await firstLine(holder)
     const inside = ['nsenter', `--net=/proc/${holder.pid}/ns/net`]
     spawnSync('ip', ['link', 'set', 'mdpw', 'netns', String(holder.pid)])
-    // All that is heard from there has the address of somebody behind the peer.
+    // All frames from the peer carry the address of a host behind it.
     const behind = `echo 1 >/proc/sys/net/ipv6/conf/mdpw/disable_ipv6
       ip link set mdpw up
       ip link add link mdpw name behind address 02:00:00:00:00:77 type macvlan
@@ -137,7 +137,7 @@ test.serial(
     tapA.send(hello)
     t.is(traffic('mdpw', inside).rx - here.tx, 1, 'the old flow still works')
 
-    // Whoever is there says something once it is up; so the peer's address is asked for.
+    // The peer sends a frame once it is up, which triggers the query for its address.
     await eventually(
       t,
       () => datapath.receive(100, () => {}),
@@ -161,8 +161,8 @@ test.serial(
     t.is(traffic('mdpv', []).tx - before.tx, 0, 'past the port itself')
     t.is([...datapath.flows()].length, 2)
 
-    // A packet for somebody else goes to the port as any does: the peer has to see that it is not its,
-    // though it has sent on what came from there.
+    // A packet for another address takes the normal path. The peer must see that the packet is not addressed
+    // to it, although it has forwarded frames from that address.
     const foreign = Uint8Array.from(hello)
     foreign[5] = 0x77
     const [between, betweenInside] = [traffic('mdpv', []), traffic('mdpw', inside)]

@@ -1,4 +1,4 @@
-/** The embedded datapath's table of connections with `ct`, on the kernel that runs. */
+/** The `ct` connection table of the eBPF datapath, on the running kernel. */
 
 import test from 'ava'
 import { type EbpfDatapath, openEbpfDatapath } from '../../../datapath/ebpf/ebpf-datapath.ts'
@@ -60,7 +60,7 @@ testCt(test, restore)
 testOwnTable(test, restore)
 testTcp(test, restore)
 
-test.serial(`ct does to random packets what the plain table does (SEED=${seed})`, (t) => {
+test.serial(`ct treats random packets like the reference table (SEED=${seed})`, (t) => {
   t.timeout(600_000)
   const states = new Set<string | undefined>()
   fc.assert(
@@ -81,7 +81,7 @@ test.serial(`ct does to random packets what the plain table does (SEED=${seed})`
     t.true(states.has(state), `no packet was ${state}`)
 })
 
-test.serial('a connection from an end to itself gets its port again, in both tables', (t) => {
+test.serial('a connection from an endpoint to itself keeps its port, in both tables', (t) => {
   const self = { src: '10.0.0.1', dst: '10.0.0.1', srcPort: 2, dstPort: 2 }
   for (const ct of [new CtNet(restore()), new CtNet(memoryWorld(new MemoryDatapath()))]) {
     ct.through('commit', tcp(self, tcpSyn))
@@ -136,7 +136,7 @@ test.serial('a silent connection outlasts any number of short ones, without the 
   t.is(ct.through('nat', answer)?.state, 'established reply dstNat')
 })
 
-test.serial('a connection that ends is not removed in the turn of one that had its ports', (t) => {
+test.serial('a closing connection is not evicted by the ring slot of its predecessor', (t) => {
   t.timeout(120_000)
   const ct = withTable(2 * closedMax)
   const { net, zone } = ct

@@ -34,8 +34,7 @@ const runs = scaled(2_000)
 const tunOffloads = 0x0f // linux/if_tun.h: TUN_F_CSUM, TUN_F_TSO4, TUN_F_TSO6, TUN_F_TSO_ECN
 
 enterFreshNetwork()
-// The first has the name of an interface of ours: where the kernel has tcx, that runs its program
-// from the first wait on.
+// The first has a MidoNet interface name, so it is promoted to tcx at the first wait if the kernel has tcx.
 const own = 'mn0000000000a'
 const names = [own, 'mdb', 'mdc']
 const tapA = new TapPort(own)
@@ -161,7 +160,7 @@ test.serial(`the program changes packets as applyActions does (SEED=${seed})`, (
   )
 })
 
-test.serial('of a packet that is too large to be handed over whole, its start comes', (t) => {
+test.serial('an oversized upcall is truncated', (t) => {
   const { a } = connect()
   const { lost } = current.counters()
   for (const size of [9_000, 20_000, 60_000]) {
@@ -187,7 +186,7 @@ function unfinished(frame: Uint8Array, gsoType = 0, gsoSize = 0): TapFrame {
   const changed = Uint8Array.from(frame)
   const view = new DataView(changed.buffer)
   const pseudo = sumPseudo(addressesOf(view, isIpv6), isTcp ? 6 : 17, frame.length - l4)
-  // What stands in the field is the pseudo-header's sum, not inverted.
+  // The field holds the pseudo-header sum, not inverted.
   view.setUint16(l4 + sumOffset, ~finishSum(pseudo) & 0xffff)
   const header = new Uint8Array(10)
   const fields = new DataView(header.buffer)
@@ -213,7 +212,7 @@ for (const [name, change] of [
   ['tcpSyn', nat],
   ['udpHelloV6', nat6],
 ] as const)
-  test.serial(`a checksum left to be completed comes out right: ${name}`, (t) => {
+  test.serial(`an offloaded checksum stays correct: ${name}`, (t) => {
     const { a, b } = connect()
     const whole = fromHex(captures[name])
     const actions = parseActions(`${change},push_vlan(vid=5,pcp=0),${b}`)
@@ -257,7 +256,7 @@ for (const [name, change] of [
     )
   })
 
-test.serial('segments left to be cut stay one packet all the way', (t) => {
+test.serial('a GSO packet is never segmented', (t) => {
   const { a } = connect()
   const big = new TapPort('mdbig', tunOffloads)
   const port = current.addPort('mdbig').number
@@ -349,7 +348,7 @@ test.serial('waiting ends when the wake descriptor is written to, and not before
   t.true(performance.now() - start >= 25, 'woken once, not for ever')
 })
 
-test.serial('a full flow table refuses, and has room again', (t) => {
+test.serial('a full flow table rejects flows, and recovers', (t) => {
   const { a, b } = connect()
   t.timeout(120_000)
   const install = (index: number): FlowId => {
@@ -366,7 +365,7 @@ test.serial('a full flow table refuses, and has room again', (t) => {
   t.notThrows(() => install(flowsMax))
 })
 
-test.serial('a second agent in the same network is refused in plain words', (t) => {
+test.serial('a second agent in the same namespace gets a clear error', (t) => {
   const error = t.throws(() => openEbpfDatapath(), { instanceOf: DatapathError })
   t.is(error?.code, 'EBUSY')
   t.regex(error?.message ?? '', /another agent/)
@@ -404,7 +403,7 @@ test.serial('connections outlive the datapath’s owner, also in a table of anot
   t.is(current.connections.count(), [...current.connections.list()].length)
 })
 
-test.serial('an interface that goes takes its port with it', (t) => {
+test.serial('deleting an interface removes its port', (t) => {
   connect()
   const brief = new TapPort('mdbrief')
   const before = current.addPort('mdbrief')
@@ -431,7 +430,7 @@ function spoilFormat(port: number): void {
   if (maps !== undefined) closeMaps(maps)
 }
 
-test.serial('what a program of another make has left is not misread', (t) => {
+test.serial('maps of another format are not adopted', (t) => {
   const { a, b } = connect()
   current.install(everything(a), [{ kind: 'output', port: b }])
   current.close()

@@ -75,7 +75,7 @@ const far = new Sockets('/run/netns/fast-far')
 
 /** Packets that the host's stack has forwarded. */
 const forwarded = () => Number(/packets (\d+)/.exec(shell('nft list chain ip t through'))?.[1])
-/** Of a container's port: where the fast path puts it when nobody is there. */
+/** The SNAT port that the fast path chooses for a container's port if it is free. */
 const shifted = (port: number) => 4_096 + (port % 28_672)
 
 test.before(async () => {
@@ -107,7 +107,7 @@ test.after.always(() => {
 })
 
 for (const offload of ['on', 'off'])
-  test.serial(`TCP goes out and comes in past the host, with offloads ${offload}`, async (t) => {
+  test.serial(`TCP bypasses the host in both directions, with offloads ${offload}`, async (t) => {
     shell(`ethtool -K ${mn} tx ${offload}`)
     const [before, bytes] = [forwarded(), randomBytes(2_000_000)]
     const leaving = await inside.connect(outIp, 443)
@@ -122,15 +122,18 @@ for (const offload of ['on', 'off'])
     t.is(forwarded(), before)
   })
 
-test.serial('UDP has one port for all far ends, and fragments follow it both ways', async (t) => {
-  const [before, asker, bytes] = [forwarded(), await inside.datagrams(40_000), randomBytes(4_433)]
-  const seenAs = `${hostIp}:${shifted(40_000)}`
-  t.like(await askDatagram(asker, outIp, 53), { seenAs })
-  t.deepEqual(await askDatagram(asker, outIp, 54, bytes), { seenAs, bytes, port: 54 })
-  t.is(forwarded(), before)
-})
+test.serial(
+  'UDP uses one port for all remote endpoints, and fragments follow in both directions',
+  async (t) => {
+    const [before, asker, bytes] = [forwarded(), await inside.datagrams(40_000), randomBytes(4_433)]
+    const seenAs = `${hostIp}:${shifted(40_000)}`
+    t.like(await askDatagram(asker, outIp, 53), { seenAs })
+    t.deepEqual(await askDatagram(asker, outIp, 54, bytes), { seenAs, bytes, port: 54 })
+    t.is(forwarded(), before)
+  },
+)
 
-test.serial('errors of ICMP find who is meant, outside and inside', async (t) => {
+test.serial('ICMP errors reach their target, outside and inside', async (t) => {
   const [before, asker] = [forwarded(), await inside.datagrams()]
   await new Promise<void>((resolve) => asker.connect(9, outIp, resolve))
   asker.send('?')
@@ -171,25 +174,28 @@ test.serial('the host and a container never share a port, whoever comes first', 
   t.like(await askDatagram(guest, outIp, 53), { seenAs })
 })
 
-test.serial('when it is shut the host takes new connections, and each keeps its way', async (t) => {
-  const [fast, fastAsker] = [await inside.connect(outIp, 443), await inside.datagrams(44_000)]
-  const { seenAs } = await askDatagram(fastAsker, outIp, 53)
-  setOpen(false)
-  const [slow, slowAsker] = [
-    await inside.connect(outIp, 443, 45_000),
-    await inside.datagrams(45_000),
-  ]
-  t.is(slow.seenAs, `${hostIp}:45000`)
-  await t.throwsAsync(out.connect(hostIp, 8080), { code: 'ECONNREFUSED' })
-  for (const wanted of [false, true]) {
-    setOpen(wanted)
-    t.deepEqual([await fast.echoes(), await slow.echoes()], [true, true])
-    t.like(await askDatagram(fastAsker, outIp, 53), { seenAs })
-    t.like(await askDatagram(slowAsker, outIp, 53), { seenAs: `${hostIp}:45000` })
-  }
-})
+test.serial(
+  'when the fast path is closed the host takes new connections, and each keeps its path',
+  async (t) => {
+    const [fast, fastAsker] = [await inside.connect(outIp, 443), await inside.datagrams(44_000)]
+    const { seenAs } = await askDatagram(fastAsker, outIp, 53)
+    setOpen(false)
+    const [slow, slowAsker] = [
+      await inside.connect(outIp, 443, 45_000),
+      await inside.datagrams(45_000),
+    ]
+    t.is(slow.seenAs, `${hostIp}:45000`)
+    await t.throwsAsync(out.connect(hostIp, 8080), { code: 'ECONNREFUSED' })
+    for (const wanted of [false, true]) {
+      setOpen(wanted)
+      t.deepEqual([await fast.echoes(), await slow.echoes()], [true, true])
+      t.like(await askDatagram(fastAsker, outIp, 53), { seenAs })
+      t.like(await askDatagram(slowAsker, outIp, 53), { seenAs: `${hostIp}:45000` })
+    }
+  },
+)
 
-test.serial('what answers a published UDP port is left to the host', async (t) => {
+test.serial('replies from a published UDP port are left to the host', async (t) => {
   t.like(await askDatagram(await inside.datagrams(53), outIp, 53), { seenAs: `${hostIp}:53` })
 })
 
@@ -233,7 +239,7 @@ test.serial('another agent takes over the connections', async (t) => {
 })
 
 test.serial(
-  'any number of short ones push out none that stands: the host takes the rest',
+  'short connections never evict an established one, and the host takes the excess',
   async (t) => {
     const standing = await inside.connect(outIp, 443)
     shell(`ip netns exec fast-out ip route add blackhole 203.0.113.0/24`)
@@ -250,7 +256,7 @@ test.serial(
   },
 )
 
-test.serial('it sees who else has the packets, and leaves nothing behind', (t) => {
+test.serial('foreign filters are detected, and removal leaves nothing behind', (t) => {
   const eth0 = interfaceIndex('eth0')
   t.teardown(() => {
     shell('ip rule del fwmark 7 table 7; ip xfrm policy flush; tc qdisc del dev eth0 clsact')

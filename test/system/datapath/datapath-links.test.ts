@@ -50,7 +50,7 @@ test.serial('a veth pair is made, found, listed and removed', (t) => {
   t.notThrows(() => links.remove('mdv0'))
 })
 
-test.serial('what exists is not made twice', (t) => {
+test.serial('an existing link is not created twice', (t) => {
   const request = { name: 'mdt0', peerName: 'mdt1', mtu: 1500 }
   links.createVeth(request)
   const error = t.throws(() => links.createVeth(request), { instanceOf: LinkError })
@@ -58,14 +58,14 @@ test.serial('what exists is not made twice', (t) => {
   links.remove('mdt0')
 })
 
-test.serial('what does not exist is not found, whatever its name', (t) => {
+test.serial('a missing link is not found, whatever its name', (t) => {
   for (const name of ['mdnone', 'a-name-longer-than-any-interface', 'with/slash', '']) {
     t.is(links.find(name), undefined, name)
     t.throws(() => links.setUp(name), { instanceOf: LinkError }, name)
   }
 })
 
-test.serial('a wrong value is refused in the words of the kernel', (t) => {
+test.serial('an invalid value is rejected with the message of the kernel', (t) => {
   links.createVeth({ name: 'mdm0', peerName: 'mdm1', mtu: 1500 })
   const error = t.throws(() => links.setMtu('mdm0', 1), { instanceOf: LinkError })
   t.is(error?.code, 'EINVAL')
@@ -98,7 +98,7 @@ test.serial('a path over IPv6 carries what a router there advertises, if that is
   const socket = new NetlinkSocket(routeProtocol)
   const far = parseIpv6('fd99::2') ?? 0n
   t.is(pathMtu6(socket, far), 1500)
-  // What the kernel does when it hears the option (RFC 4861 section 6.3.4).
+  // This is what the kernel does when it receives the option (RFC 4861, section 6.3.4).
   writeFileSync(settingFile('net/ipv6/conf/mdp0/mtu'), '1400')
   t.is(pathMtu6(socket, far), 1400)
   t.is(pathMtu6(socket, parseIpv6('2001:db8::1') ?? 0n), 0)
@@ -130,7 +130,7 @@ test.serial('routes are set, replaced, listed and removed', (t) => {
   links.remove('mdr0')
 })
 
-test.serial('routes of IPv6 are, too', (t) => {
+test.serial('IPv6 routes are set, replaced, listed and removed', (t) => {
   links.createVeth({ name: 'mdx0', peerName: 'mdx1', mtu: 1500 })
   links.setUp('mdx1')
   writeFileSync(settingFile('net/ipv6/conf/mdx0/disable_ipv6'), '0')
@@ -180,7 +180,7 @@ test.serial('a program is attached to an interface, replaced, found and removed'
   socket.close()
 })
 
-test.serial('an interface of ours runs its program by tcx where the kernel has it', (t) => {
+test.serial('a MidoNet interface uses tcx if the kernel has it', (t) => {
   const socket = new NetlinkSocket(routeProtocol)
   const own = 'mn00000000000'
   links.createVeth({ name: own, peerName: 'mdg1', mtu: 1500 })
@@ -219,7 +219,7 @@ test.serial('an interface of ours runs its program by tcx where the kernel has i
 })
 
 test.serial(
-  'an interface of ours that runs a filter keeps to it until it is promoted, and then has no other',
+  'a MidoNet interface keeps its filter until it is promoted, and then has only tcx',
   (t) => {
     const socket = new NetlinkSocket(routeProtocol)
     const interfaceName = 'mn00000000000'

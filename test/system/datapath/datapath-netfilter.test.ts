@@ -1,6 +1,6 @@
 /**
- * Our connection trackers against the kernel's nf_conntrack: the same packets must give the same verdict,
- * state and timeout. The intended differences are those of the table in docs/connections.md.
+ * Compares MidoNet's connection trackers with the kernel's nf_conntrack. The same packets must give the same
+ * verdict, state and timeout. The manual's page on connection tracking lists the intended differences.
  */
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
@@ -120,7 +120,7 @@ const anyWay = fc.constantFrom<Way>('there', 'back')
 const other = (way: Way): Way => (way === 'there' ? 'back' : 'there')
 const step = (way: Way, kind: SegmentKind, size = 0): Step => ({ way, kind, size })
 
-/** A conversation as real ends have it, which may stop at any point with a reset. */
+/** A realistic TCP exchange, which may end with a reset at any point. */
 const anyConversation = fc
   .record({
     data: fc.array(fc.tuple(anyWay, fc.integer({ min: 1, max: 1_400 })), { maxLength: 4 }),

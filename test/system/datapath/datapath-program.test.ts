@@ -44,7 +44,7 @@ test('the mask that matched a packet is tried first for the next one', (t) => {
   t.is(testRun(program, hello).result, dropped, 'without hints the first mask wins')
 })
 
-test('a program that the kernel refuses is reported in the words of the verifier', (t) => {
+test('a rejected program is reported with the verifier log', (t) => {
   const assembler = new Assembler()
   // Reads a register that nothing was written to.
   assembler.mov(r0, r3).exit()
@@ -57,7 +57,7 @@ test('a program that the kernel refuses is reported in the words of the verifier
   )
 })
 
-test('all programs load and forward, also where the kernel takes no types of functions', (t) => {
+test('all programs load and forward, also without BTF', (t) => {
   t.timeout(600_000)
   const maps = createMaps(1024)
   const [typed, untyped] = [new Programs('test', maps), new Programs('test', maps, [], false)]

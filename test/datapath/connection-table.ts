@@ -1,15 +1,33 @@
 /**
- * A datapath's own table of connections, in plain code: what the memory datapath forwards by, and
- * what the programs of the embedded one are compared with.
+ * The reference model of a datapath's connection table. The in-memory datapath uses it, and the kernel
+ * datapaths are tested against it.
  *
- * A connection belongs to one zone. Its first packet there creates it; tcp-state.ts has the states of TCP.
- *
- * One of `track` has one key for both directions. One of `ct` has two, since its answers may have other
- * ends than it has, and so takes two places in the table.
+ * A connection belongs to one zone and is created by its first packet there. datapath/tcp-state.ts has the
+ * TCP states. A `track` connection has one key for both directions. A `ct` connection has two keys, because
+ * NAT may change the reply tuple, so it takes two entries.
  */
+
+import {
+  directedKeysOf,
+  hasReplied,
+  isLive,
+  isReplyTo,
+  judgeReply,
+  type KnownConnection,
+  keyOfFrame,
+} from '../../datapath/connection-lookup.ts'
+import type {
+  Connections,
+  ReplyVerdict,
+  TrackedConnection,
+  ZoneUse,
+} from '../../datapath/datapath.ts'
+import { candidates, probes } from '../../datapath/nat-choice.ts'
+import { applySegment, firstNumbers, type TcpState } from '../../datapath/tcp-state.ts'
 import {
   connectionOf,
-  datagramOf,
+  connectionProtocol,
+  datagramIdOf,
   directedKeyOf,
   type Ends,
   endsOf,
@@ -18,10 +36,8 @@ import {
   type PacketConnection,
   segmentOf,
   turnEnds,
-} from '../packet/connection.ts'
+} from '../../packet/connection.ts'
 import {
-  areOppositeSides,
-  bothFins,
   connectionFlags,
   directionFlags,
   fragmentMs,
@@ -32,54 +48,14 @@ import {
   provisionalMax,
   replyShift,
   streamAfterMs,
-} from '../packet/connection-life.ts'
-import { type CtAction, ctStates } from '../packet/ct.ts'
-import { etherTypeIpv6, extractKey, protoTcp } from '../packet/extract.ts'
-import { createKey, type FlowKey, fragFirst, fragLater, word } from '../packet/flow-key.ts'
-import { isSameAddress, translateFrame } from '../packet/translate.ts'
-import type { Connections, ReplyVerdict, TrackedConnection, ZoneUse } from './datapath.ts'
-import { candidates, probes } from './nat-choice.ts'
-import { firstNumbers, noteSegment, type TcpState } from './tcp-state.ts'
+} from '../../packet/connection-life.ts'
+import { type CtAction, ctStates } from '../../packet/ct.ts'
+import { etherTypeIpv6, protoTcp } from '../../packet/extract.ts'
+import { type FlowKey, fragFirst, fragLater } from '../../packet/flow-key.ts'
+import { etherType, ipDstWord, ipFrag, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
+import { isSameAddress, translateFrame } from '../../packet/translate.ts'
 
-/** What is known of one connection, as each datapath keeps it. */
-export interface KnownConnection {
-  expiresMs: number
-  mark: number
-  flags: number
-}
-
-/** What `checkReply` says of a packet whose connection is `known`. */
-export function judgeReply(
-  known: KnownConnection | undefined,
-  packet: PacketConnection,
-  mark: number,
-  nowMs: number,
-): ReplyVerdict {
-  if (known === undefined || !isLive(known, packet, nowMs) || !isAnswer(known, packet))
-    return 'other'
-  if (isOpening(packet) && hasReplied(known)) return 'other'
-  if (areOppositeSides(known.mark, mark)) return 'other'
-  return known.mark === mark ? 'reply' : 'stale'
-}
-
-/** A SYN replaces a connection that either side has ended. */
-function isLive(known: KnownConnection, packet: PacketConnection, nowMs: number): boolean {
-  const isEnding = (known.flags & (bothFins | connectionFlags.reset)) !== 0
-  return known.expiresMs >= nowMs && !(isOpening(packet) && isEnding)
-}
-
-/** The keys of a connection of `ct`, there and back; undefined for one of `track`. */
-export function directedKeysOf({
-  key,
-  flags,
-  translated,
-}: Omit<TrackedConnection, 'leftMs'>): readonly [Uint32Array, Uint32Array] | undefined {
-  if (translated === undefined) return undefined
-  const isLow = (flags & connectionFlags.lowBegan) !== 0
-  return [directedKeyOf(key, isLow), directedKeyOf(key, !isLow, turnEnds(translated))]
-}
-
-/** What `ct` has made of a packet. */
+/** The result of the `ct` action. */
 export interface CtResult {
   readonly frame: Uint8Array
   /** `ctStates`. */
@@ -91,19 +67,20 @@ type Entry = KnownConnection &
   TcpState &
   Omit<Identity, keyof KnownConnection> & { readonly bornMs: number }
 
-/** What became of a first fragment. */
+/** The result of a first fragment. */
 interface Datagram {
   readonly sinceMs: number
   readonly state: number
   readonly to?: Ends
 }
 
+/** A connection table with LRU eviction and per-zone limits. */
 export class ConnectionTable implements Connections {
   /** New connections that found no free port. */
   portless = 0
   readonly #now: () => number
   readonly #limit: number
-  /** By the names of their keys; the least recently used first. */
+  /** The connections by key, least recently used first. */
   readonly #connections = new Map<string, Entry>()
   /** The oldest first. */
   readonly #provisional = new Set<Entry>()
@@ -116,14 +93,14 @@ export class ConnectionTable implements Connections {
     this.#limit = limit
   }
 
-  /** Remembers the packet's connection, or that it goes on. False when its owner has no room. */
+  /** Creates or updates the packet's connection. Returns false if the owner's limit is reached. */
   track(frame: Uint8Array, zone: number, mark: number, owner?: number): boolean {
     const flowKey = keyOfFrame(frame)
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined || packet.kind === 'error') return true
     const known = this.#find(nameOf(zone, packet.key), packet)
     if (known !== undefined) {
-      const isReply = isAnswer(known, packet)
+      const isReply = isReplyTo(known, packet)
       if (!isReply) known.mark = mark
       if (!this.#note(known, frame, packet, isReply)) return false
     } else if (mayBegin(packet, 'track')) {
@@ -135,10 +112,10 @@ export class ConnectionTable implements Connections {
     return true
   }
 
-  /** Undefined when the packet is dropped. */
+  /** Runs the `ct` action. Returns undefined if the packet is dropped. */
   ct(frame: Uint8Array, action: CtAction): CtResult | undefined {
     const flowKey = keyOfFrame(frame)
-    if (word(flowKey, 9) >>> 24 === fragLater) return this.#followFirst(frame, flowKey, action)
+    if (ipFrag(flowKey) === fragLater) return this.#followFirst(frame, flowKey, action)
     const untouched = (state: number) => ({ frame, state: state | ctStates.tracked })
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined) return untouched(ctStates.invalid)
@@ -170,7 +147,7 @@ export class ConnectionTable implements Connections {
       const answers = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
       const holder = this.#connections.get(answers)
       if (holder === undefined || holder.expiresMs < this.#now()) return true
-      // Of a connection from an end to itself both names are the same.
+      // A connection from an endpoint to itself has the same key in both directions.
       const [there, back] = namesOf(holder)
       const isOwn = (there === answers ? back : there) === name
       return isOwn || (tried >= probes.fresh && isOver(holder.flags))
@@ -201,12 +178,16 @@ export class ConnectionTable implements Connections {
     return this.#add({ ...identity, flags, leftMs: lifetimeOf(protocol, flags) }, numbers)
   }
 
-  /** A later fragment must not leave as it is where its first one may have been translated. */
+  /** A later fragment must not leave untranslated if its first fragment may have been translated. */
   #followFirst(frame: Uint8Array, flowKey: FlowKey, action: CtAction): CtResult {
     const first = this.#firstOf(frame, flowKey, action.zone)
     if (first?.to === undefined)
       return { frame, state: ctStates.tracked | (action.commit ? ctStates.invalid : ctStates.new) }
-    const from = { src: flowKey.slice(10, 14), dst: flowKey.slice(14, 18), ports: first.to.ports }
+    const from = {
+      src: flowKey.slice(ipSrcWord, ipDstWord),
+      dst: flowKey.slice(ipDstWord, portsWord),
+      ports: first.to.ports,
+    }
     return translate({ frame, state: first.state }, flowKey, action, from, first.to)
   }
 
@@ -234,10 +215,10 @@ export class ConnectionTable implements Connections {
     return limited && { live: this.#countOf(zone), refused: limited.refused }
   }
 
-  /** It counts when it is asked. */
+  /** Does nothing, because this table counts on demand. */
   countOn(): void {}
 
-  /** Whether the packet is on its way back to who began a connection of the zone; notes it then. */
+  /** Runs the `checkReply` action, and updates the connection if the packet is a reply. */
   checkReply(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const verdict = this.verdict(frame, zone, mark)
     if (verdict !== 'reply') return verdict
@@ -252,7 +233,7 @@ export class ConnectionTable implements Connections {
 
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
     const flowKey = keyOfFrame(frame)
-    if (word(flowKey, 9) >>> 24 === fragLater)
+    if (ipFrag(flowKey) === fragLater)
       return this.#firstOf(frame, flowKey, zone) === undefined ? 'other' : 'reply'
     const packet = connectionOf(frame, flowKey)
     if (packet === undefined) return 'other'
@@ -269,7 +250,7 @@ export class ConnectionTable implements Connections {
   find(frame: Uint8Array, zone: number): TrackedConnection | undefined {
     const packet = connectionOf(frame, keyOfFrame(frame))
     const name = packet && nameOf(zone, directedKeyOf(packet.key, packet.isLow))
-    return this.#tell(this.#connections.get(name ?? ''))
+    return this.#snapshot(this.#connections.get(name ?? ''))
   }
 
   remove(connection: TrackedConnection): void {
@@ -289,12 +270,12 @@ export class ConnectionTable implements Connections {
 
   *list(): Iterable<TrackedConnection> {
     for (const entry of new Set(this.#connections.values())) {
-      const one = this.#tell(entry)
+      const one = this.#snapshot(entry)
       if (one !== undefined) yield one
     }
   }
 
-  #tell(entry: Entry | undefined): TrackedConnection | undefined {
+  #snapshot(entry: Entry | undefined): TrackedConnection | undefined {
     if (entry === undefined || entry.expiresMs < this.#now()) return undefined
     const { expiresMs, bornMs: _born, origin: _origin, reply: _reply, flags, ...rest } = entry
     return { ...rest, flags: flags & ~connectionFlags.synced, leftMs: expiresMs - this.#now() }
@@ -324,7 +305,7 @@ export class ConnectionTable implements Connections {
     if (this.#connections.get(name) === oldest) this.#remove(name)
   }
 
-  /** The connection that has this name, under all that it has. */
+  /** Removes a connection under all of its keys. */
   #remove(name: string): void {
     const entry = this.#connections.get(name)
     for (const one of entry === undefined ? [] : namesOf(entry)) this.#connections.delete(one)
@@ -348,7 +329,7 @@ export class ConnectionTable implements Connections {
       if ((known.flags & replied) !== 0 && nowMs - known.bornMs > streamAfterMs)
         known.flags |= directionFlags.assured << (isReply ? replyShift : 0)
       if (isReply) known.flags |= replied
-    } else if (!noteSegment(known, packet.tcpFlags, segmentOf(frame, packet), isReply)) return true
+    } else if (!applySegment(known, packet.tcpFlags, segmentOf(frame, packet), isReply)) return true
     if (
       (known.flags & provisional) !== 0 &&
       (known.flags & assured) !== 0 &&
@@ -368,7 +349,7 @@ export class ConnectionTable implements Connections {
     zone: number,
     fate: Omit<Datagram, 'sinceMs'> = { state: 0 },
   ): void {
-    if (word(flowKey, 9) >>> 24 !== fragFirst) return
+    if (ipFrag(flowKey) !== fragFirst) return
     const datagram = datagramIn(zone, frame, flowKey)
     if (datagram !== undefined) this.#datagrams.set(datagram, { ...fate, sinceMs: this.#now() })
   }
@@ -379,7 +360,7 @@ export class ConnectionTable implements Connections {
   }
 }
 
-/** Rewrites the packet where the action says so, and tells what has changed. */
+/** Applies NAT if the action requests it, and adds the NAT bits to the state. */
 function translate(
   { frame, state }: CtResult,
   flowKey: FlowKey,
@@ -391,16 +372,16 @@ function translate(
   const ports = from.ports ^ to.ports
   const src = (ports & 0xffff) === 0 && isSameAddress(from.src, to.src) ? 0 : ctStates.srcNat
   const dst = ports >>> 16 === 0 && isSameAddress(from.dst, to.dst) ? 0 : ctStates.dstNat
-  const translated = translateFrame(frame, flowKey[8] === etherTypeIpv6, from, to)
+  const translated = translateFrame(frame, etherType(flowKey) === etherTypeIpv6, from, to)
   return { frame: translated, state: state | ctStates.tracked | src | dst }
 }
 
 function fitsFamily({ nat }: CtAction, flowKey: FlowKey): boolean {
   if (typeof nat !== 'object') return true
-  return (typeof nat.firstAddress === 'bigint') === (flowKey[8] === etherTypeIpv6)
+  return (typeof nat.firstAddress === 'bigint') === (etherType(flowKey) === etherTypeIpv6)
 }
 
-/** That of the way there first. */
+/** Returns the map keys of a connection, original direction first. */
 function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string[] {
   const keys = directedKeysOf(connection) ?? [connection.key]
   return keys.map((key) => nameOf(connection.zone, key))
@@ -408,20 +389,9 @@ function namesOf(connection: Omit<TrackedConnection, 'leftMs'>): readonly string
 
 const noSegment = { sequence: 0, acknowledgment: 0, end: 0 } as const
 
-/** An entry names its owner only if that is not its own zone. */
+/** An entry has an owner only if the owner differs from its zone. */
 function ownership(zone: number, owner: number | undefined): Pick<Identity, 'owner'> {
   return owner === undefined || owner === zone ? {} : { owner }
-}
-
-function hasReplied({ flags }: KnownConnection): boolean {
-  return (flags & connectionFlags.replied) !== 0
-}
-
-/** The flow key of a frame, wherever it comes from. */
-export function keyOfFrame(frame: Uint8Array): FlowKey {
-  const flowKey = createKey()
-  extractKey(frame, 0, flowKey)
-  return flowKey
 }
 
 function nameOf(zone: number, key: Uint32Array): string {
@@ -429,14 +399,10 @@ function nameOf(zone: number, key: Uint32Array): string {
 }
 
 function datagramIn(zone: number, frame: Uint8Array, key: FlowKey): string | undefined {
-  const id = datagramOf(frame, key[8] === etherTypeIpv6)
-  return id === undefined ? undefined : `${zone} ${id} ${key.slice(10, 18).join()}`
-}
-
-function isAnswer({ flags }: KnownConnection, { isLow }: PacketConnection): boolean {
-  return isLow !== ((flags & connectionFlags.lowBegan) !== 0)
+  const id = datagramIdOf(frame, etherType(key) === etherTypeIpv6)
+  return id === undefined ? undefined : `${zone} ${id} ${key.slice(ipSrcWord, portsWord).join()}`
 }
 
 function protocolOf({ key }: PacketConnection): number {
-  return word(key, 0) & 0xff
+  return connectionProtocol(key)
 }
