@@ -21,7 +21,7 @@ export interface Icmpv6Quote {
   readonly ports: number
 }
 
-const nobody: Words6 = [0, 0, 0, 0]
+const unspecified: Words6 = [0, 0, 0, 0]
 
 /** Returns undefined if the frame is truncated or is neither an ICMPv6 echo nor an ICMPv6 error. */
 export function readIcmpv6Quote(frame: Uint8Array): Icmpv6Quote | undefined {
@@ -31,7 +31,14 @@ export function readIcmpv6Quote(frame: Uint8Array): Icmpv6Quote | undefined {
   if (type === echoRequest || type === echoReply) {
     const ports = twice(readU16(frame, start + 4))
     const isRequest = type === echoRequest
-    return { kind: 'echo', protocol: protoIcmpv6, isRequest, src: nobody, dst: nobody, ports }
+    return {
+      kind: 'echo',
+      protocol: protoIcmpv6,
+      isRequest,
+      src: unspecified,
+      dst: unspecified,
+      ports,
+    }
   }
   return type < 128 ? readQuoted(frame, start + 8) : undefined
 }

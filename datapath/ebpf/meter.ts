@@ -26,7 +26,7 @@ export function emitMeter(a: Assembler): void {
   a.when(r0, 'eq', 0, 'advance').store(u64, fp, stack.block, r0)
   a.helper(helper.ktime).mov(r1, r0).load(u64, r5, fp, stack.block)
   a.load(u64, r2, r5, meter.emptyAt)
-  // An idle meter accumulates no more credit than its depth.
+  // An idle meter accumulates at most its depth in credit.
   a.when(r2, 'ge', r1, 'meterRuns').store(u64, r5, meter.emptyAt, r1).mov(r2, r1)
   a.label('meterRuns').load(u64, r3, r5, meter.depth).op('add', r3, r1).when(r2, 'gt', r3, 'drop')
   a.load(u32, r1, skb, context.len).load(u64, r2, r5, meter.byteCost).op('mul', r1, r2)

@@ -187,14 +187,14 @@ function readConnection(view: DataView, at: number, leftMs: number): FastConnect
   const byte = (offset: number) => view.getUint8(at + offset)
   const protocol = byte(connection.inside + tuple.protocol)
   const both = byte(connection.flagsSent.inside) & byte(connection.flagsSent.outside)
-  const isAnswered = (both & tcp.ack) !== 0
+  const isAcknowledged = (both & tcp.ack) !== 0
   return {
     kind: kinds[byte(connection.kind)] ?? 'out',
     protocol,
     inside: end('inside', tuple.local, tuple.localPort),
     outside: end('outside', tuple.local, tuple.localPort),
     far: end('inside', tuple.remote, tuple.remotePort),
-    state: byte(connection.isClosed) !== 0 ? 'closing' : isAnswered ? 'established' : 'new',
+    state: byte(connection.isClosed) !== 0 ? 'closing' : isAcknowledged ? 'established' : 'new',
     leftMs,
   }
 }

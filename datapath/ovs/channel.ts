@@ -50,7 +50,7 @@ export const limits = {
   ready: 64,
   /** Responses read per call, and the buffer size for each. Longer responses are truncated. */
   responses: 64,
-  answerSizeMax: 256,
+  responseSizeMax: 256,
 } as const
 
 /**
@@ -85,7 +85,7 @@ export function openUpcallSocket(portId: number): number {
 export class Sender {
   readonly #fd: number
   readonly #memory: Arena = arena(1 << 16)
-  readonly #slots = new MessageSlots(limits.responses, limits.answerSizeMax)
+  readonly #slots = new MessageSlots(limits.responses, limits.responseSizeMax)
 
   constructor() {
     this.#fd = check('socket(AF_NETLINK)', socket(afNetlink, sockRawCloexec, genericProtocol))

@@ -368,11 +368,14 @@ export class FlowStore {
   handleErrors(): void {
     this.#parts.sender.drain((bytes) => {
       for (const message of decodeMessages(bytes))
-        if (message.type === typeError) this.#hear(message.sequence, decodeAck(message))
+        if (message.type === typeError) this.#handleError(message.sequence, decodeAck(message))
     })
   }
 
-  #hear(sequence: number, { errno, reason }: { errno: number; reason: string | undefined }): void {
+  #handleError(
+    sequence: number,
+    { errno, reason }: { errno: number; reason: string | undefined },
+  ): void {
     const [kind, id] = [sequence & kindBits, sequence & ~kindBits]
     if (errno === 0 || kind === numbered.remove) return
     debug('request %s rejected: %s %s', sequence.toString(16), errnoName(errno), reason ?? '')

@@ -144,12 +144,12 @@ export class ConnectionTable implements Connections {
     const name = nameOf(zone, directedKeyOf(key, isLow))
     const range = nat === 'known' ? undefined : nat
     const translated = [...candidates(key, endsOf(key, isLow), range)].find((ends, tried) => {
-      const answers = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
-      const holder = this.#connections.get(answers)
+      const replyName = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
+      const holder = this.#connections.get(replyName)
       if (holder === undefined || holder.expiresMs < this.#now()) return true
       // A connection from an endpoint to itself has the same key in both directions.
       const [there, back] = namesOf(holder)
-      const isOwn = (there === answers ? back : there) === name
+      const isOwn = (there === replyName ? back : there) === name
       return isOwn || (tried >= probes.fresh && isOver(holder.flags))
     })
     if (translated === undefined) {

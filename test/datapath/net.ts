@@ -9,7 +9,7 @@ import { hexOf } from '../packet/captures.ts'
 
 const patienceMs = 30_000
 /** A wait timed out. */
-const nobody = new Int32Array(new SharedArrayBuffer(4))
+const sleepCell = new Int32Array(new SharedArrayBuffer(4))
 
 /** A frame that came out of an interface. */
 export interface Delivered {
@@ -71,7 +71,7 @@ export class Net {
     const end = performance.now() + patienceMs
     let stats = datapath.stats(id)
     while ((stats?.packets ?? 0) < packets && performance.now() < end) {
-      Atomics.wait(nobody, 0, 0, 50)
+      Atomics.wait(sleepCell, 0, 0, 50)
       stats = datapath.stats(id)
     }
     return [stats?.packets ?? -1, stats?.bytes ?? -1]

@@ -69,7 +69,7 @@ test('a kernel key with extra fields is reported as incomplete', (t) => {
   t.false(isComplete(hex('0800140005000000080018000700')), 'a mark')
   t.false(isComplete(hex('0800030001000000080016002a000000')), 'known to connection tracking')
   t.false(isComplete(hex('0800030001000000080015000000012f')), 'MPLS')
-  t.false(isComplete(hex('080003000100000008007f0000000000')), 'an attribute nobody knows')
+  t.false(isComplete(hex('080003000100000008007f0000000000')), 'an unknown attribute')
   t.false(isComplete(hex('08000300010000000c00')), 'cut off')
   t.is(key[0], 1, 'what is known is read all the same')
 })

@@ -144,13 +144,13 @@ export function testTracking(test: TestFn, open: () => World): void {
   test.serial('only replies pass', (t) => {
     const tracked = new TrackedNet(open())
     const back = turned(there)
-    t.false(tracked.passes('back', udp(back)), 'nobody has asked')
+    t.false(tracked.passes('back', udp(back)), 'no request was sent')
     t.true(tracked.passes('there', udp(there)))
     t.true(tracked.passes('back', udp(back)))
     t.false(tracked.passes('back', udp({ ...back, srcPort: 444 })))
     t.false(tracked.passes('back', udp({ ...back, dst: '10.0.0.3' })))
     t.false(tracked.passes('back', tcp(back, tcpAck)), 'another protocol')
-    t.false(tracked.passes('back', udp(there)), 'who has asked does not answer')
+    t.false(tracked.passes('back', udp(there)), 'a packet from the origin is not a reply')
     t.is(tracked.refused(), 0)
     tracked.allow(7, 'userspace')
     t.false(tracked.passes('back', udp(there)))
@@ -202,7 +202,7 @@ export function testTracking(test: TestFn, open: () => World): void {
       const back = { ...turned(ends), srcPort: there.srcPort }
       t.true(tracked.passes('there', echo(ends, true)))
       t.true(tracked.passes('back', echo(back, false)))
-      t.false(tracked.passes('back', echo(back, true)), 'a question is no answer')
+      t.false(tracked.passes('back', echo(back, true)), 'a request is not a reply')
       t.false(tracked.passes('back', echo({ ...back, srcPort: 1 }, false)))
     }
   })

@@ -149,7 +149,7 @@ test.serial('an upcall with extra kernel fields is marked as incomplete', (t) =>
   t.false(keyComplete(twice?.frame ?? hello))
   const tcp = fromHex(captures.tcpSyn)
   t.true(keyComplete(tcp))
-  t.false(keyComplete(tcp.subarray(0, tcp.length - 1)), 'of cut options the kernel says nothing')
+  t.false(keyComplete(tcp.subarray(0, tcp.length - 1)), 'the kernel omits truncated options')
 })
 
 test.serial('flows and ports outlive the agent, and foreign flows are removed', (t) => {
@@ -234,8 +234,8 @@ test.serial('externally removed flows are detected among many', (t) => {
   const [first] = module.flows()
   if (first !== undefined) module.removeFlow(first)
   module.close()
-  const told = current.statsOf(ids)
-  t.is(told.filter((stats) => stats === undefined).length, 1)
+  const reported = current.statsOf(ids)
+  t.is(reported.filter((stats) => stats === undefined).length, 1)
   t.is(current.counters().flows, 3)
   for (const id of ids) current.remove(id)
 })

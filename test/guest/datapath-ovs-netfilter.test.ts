@@ -74,7 +74,7 @@ test.serial(
       ),
     )
     t.deepEqual([[...datapath.flows()].length, datapath.counters().flows], [3, 3])
-    t.is(module.flows().length, 3 + 2 + 1, 'with one fork, and one that tells of the zone')
+    t.is(module.flows().length, 3 + 2 + 1, 'with one fork, and one zone note')
     for (const id of ids) datapath.remove(id)
     await countUntil(t, net.world, () => module.flows().length, 0)
   },
@@ -158,7 +158,7 @@ test.serial('later fragments follow the first fragment, whichever flows they mat
     }
     return net.take().length
   }
-  t.is(passed(b, back, check, check), 0, 'nobody has asked')
+  t.is(passed(b, back, check, check), 0, 'no request was sent')
   t.is(passed(b, back, check, track), 2, 'without the first they are of no use')
   t.is(passed(a, there, track, check), 3)
   t.is(passed(b, back, check, check), 3)
@@ -205,7 +205,7 @@ test.serial('later packets from the origin are translated too', (t) => {
   const led = { ...there, dst: '10.0.9.9' }
   ct.through('commit,nat(dst=10.0.9.9)', udp(there))
   const unanswered = { state: 'new', packet: hexOf(udp(there)) }
-  t.deepEqual(ct.through('nat', udp(there)), unanswered, 'before an answer only with commit')
+  t.deepEqual(ct.through('nat', udp(there)), unanswered, 'before a reply only with commit')
   t.is(ct.through('commit,nat(dst=10.0.9.8)', udp(there))?.packet, hexOf(udp(led)))
   ct.through('nat', udp(turned(led)))
   const error = ct.through('nat', errorAbout(udp(back)) ?? udp(back))
@@ -345,7 +345,7 @@ test.serial('foreign entries are preserved, also in a MidoNet zone and during cl
   const payload = writeEntry({ zone, original, translated: ends, ...life })
   // The label is the last attribute.
   payload.finish().fill(0, -16)
-  table.request('make a connection', tableMessage.create, flag.create, payload, [])
+  table.request('create a connection', tableMessage.create, flag.create, payload, [])
   tableOf(world).forget(tracked.zone)
   tableOf(world).limit(tracked.zone, undefined)
   world.datapath.close()

@@ -77,9 +77,9 @@ async function listen(port: number): Promise<() => number> {
 }
 
 /** Waits for lines that were sent after this call; one may have been under way. */
-async function continues(t: ExecutionContext, heard: () => number, count = 2): Promise<void> {
-  const before = heard()
-  await eventually(t, heard, (lines) => lines >= before + count)
+async function continues(t: ExecutionContext, received: () => number, count = 2): Promise<void> {
+  const before = received()
+  await eventually(t, received, (lines) => lines >= before + count)
 }
 
 test.before(async (t) => {
@@ -105,7 +105,7 @@ test.serial('fragments of requests and replies pass, and denied fragments do not
 })
 
 test.serial('new connections need no upcall and work while no agent runs', async (t) => {
-  const heard = await listen(99)
+  const received = await listen(99)
   /** Connects in both directions until each has made 100 connections, however long that takes. */
   const both = async () => {
     let made = 0
@@ -126,7 +126,7 @@ test.serial('new connections need no upcall and work while no agent runs', async
   await stage.stopAgent('KILL')
   await both()
   await stage.startAgent()
-  await continues(t, heard)
+  await continues(t, received)
   t.is(await ask(stage, 'a', { over: 'tcp', to: `${atB}:81`, isBlocked: true }), 'silence\n')
 })
 

@@ -39,7 +39,7 @@ interface Joined {
 }
 
 /** What Docker gets. */
-interface JoinAnswer {
+interface JoinResponse {
   readonly InterfaceName: { readonly SrcName: string }
   readonly Gateway: string
   readonly Err: string
@@ -127,7 +127,7 @@ export class GuestHost {
   async #join(network: string, id: string): Promise<Joined> {
     for (let tries = 1; ; tries++) {
       const { body } = await post(this.#plugin, '/NetworkDriver.Join', joinBody(network, id))
-      const { InterfaceName, Gateway, Err } = body as Partial<JoinAnswer>
+      const { InterfaceName, Gateway, Err } = body as Partial<JoinResponse>
       if (InterfaceName !== undefined && Gateway !== undefined)
         return { link: InterfaceName.SrcName, gateway: Gateway }
       if (tries === limits.joinTries) throw new GuestHostError(`Join: ${Err}`)

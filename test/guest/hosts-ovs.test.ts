@@ -49,7 +49,7 @@ test.serial('one host keeps working while the agent of the other is down', async
   await hosts[0].stop('SIGKILL')
   await hosts[1].container('b3', red, 0x13, '10.1.0.4/24')
   t.regex(ping('b3', '10.1.0.3'), /3 packets received/)
-  t.regex(ping('a1', '10.1.0.3'), /3 packets received/, 'its kernel goes on')
+  t.regex(ping('a1', '10.1.0.3'), /3 packets received/, 'its kernel keeps forwarding')
   await hosts[0].start()
   t.regex(ping('a2', '10.1.0.2'), /3 packets received/)
   const { flows } = (await hosts[0].status()).forwarding.forwarder

@@ -34,12 +34,12 @@ class Host {
   }
 
   /** Sends a command. */
-  tell(line: string): void {
+  send(line: string): void {
     this.#child.stdin?.write(`${line}\n`)
   }
 
   /** Returns the next line of output. */
-  async hear(): Promise<string> {
+  async readLine(): Promise<string> {
     return (await this.#lines.next()).value ?? 'it ended'
   }
 
@@ -70,7 +70,7 @@ ip -n hostB addr add 192.168.7.2/24 dev underlay; ip -n hostB link set underlay 
   )
   hostA = new Host('hostA', '192.168.7.1', '192.168.7.2')
   hostB = new Host('hostB', '192.168.7.2', '192.168.7.1')
-  t.deepEqual([await hostA.hear(), await hostB.hear()], ['ready', 'ready'])
+  t.deepEqual([await hostA.readLine(), await hostB.readLine()], ['ready', 'ready'])
 })
 
 test.after.always(() => {
@@ -82,16 +82,16 @@ for (const kind of ['vxlan', 'geneve', 'gre'])
   test.serial(`${kind}: upcalls carry the tunnel metadata, and ping and TCP work`, async (t) => {
     t.timeout(300_000)
     if (hostA === undefined || hostB === undefined) return t.fail()
-    hostB.tell(`${kind} listen`)
-    hostA.tell(`${kind} run`)
-    t.deepEqual([await hostB.hear(), await hostA.hear()], ['listening', 'forwarding'])
+    hostB.send(`${kind} listen`)
+    hostA.send(`${kind} run`)
+    t.deepEqual([await hostB.readLine(), await hostA.readLine()], ['listening', 'forwarding'])
     sh('ip netns exec cA busybox ping -c 1 -W 1 10.7.0.2 || true')
     t.regex(
-      await hostB.hear(),
+      await hostB.readLine(),
       /tunnel\(tun_id=0xabcd,src=192\.168\.7\.1\),.*eth_type\(0x080[06]\).* whole, then recirc.*tun_id=0xabcd,src=192.* whole/,
     )
-    hostB.tell(`${kind} run`)
-    t.is(await hostB.hear(), 'forwarding')
+    hostB.send(`${kind} run`)
+    t.is(await hostB.readLine(), 'forwarding')
     t.regex(sh('ip netns exec cA busybox ping -c 3 -W 30 10.7.0.2'), /3 packets received/)
     t.regex(sh('ip netns exec cB busybox ping -c 2 -s 1372 -W 30 10.7.0.1'), /2 packets received/)
     const sent = 200_000

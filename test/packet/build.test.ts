@@ -118,7 +118,7 @@ const silent: readonly (readonly [string, Uint8Array])[] = [
   ['a frame to all', udpFrame(new Uint8Array(8), {}, 0xffff_ffff_ffff)],
   ['a multicast packet', udpFrame(new Uint8Array(8), { dst: 0xe000_0001 })],
   ['a broadcast packet', udpFrame(new Uint8Array(8), { dst: 0xffff_ffff })],
-  ['a packet from nobody', udpFrame(new Uint8Array(8), { src: 0 })],
+  ['a packet from the unspecified address', udpFrame(new Uint8Array(8), { src: 0 })],
   ['a packet from loopback', udpFrame(new Uint8Array(8), { src: 0x7f00_0001 })],
   ['a packet from a group', udpFrame(new Uint8Array(8), { src: 0xe000_0001 })],
   ['an ICMP packet without a type', udpFrame(new Uint8Array(0), { proto: 1 })],

@@ -125,7 +125,7 @@ test('actions within actions print as they were read, and so does connection tra
   t.is(formatActions(parseActions('ct(mark=3)')), 'ct(mark=0x3/0xffffffff)')
   t.throws(() => parseActions(`${'clone('.repeat(4000)}1${')'.repeat(4000)}`), {
     instanceOf: TextError,
-    message: /4 deep/,
+    message: /at most 4 levels/,
   })
 })
 

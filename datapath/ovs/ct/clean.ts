@@ -18,9 +18,9 @@ export function removeConnections(): void {
         const entry = readEntry(bytes, at)
         if (entry !== undefined) table.remove(entry)
       })
-    const nobody = new Int32Array(new SharedArrayBuffer(4))
+    const sleepCell = new Int32Array(new SharedArrayBuffer(4))
     for (let left = retry.tries; left > 0 && !removePolicies(table); left--)
-      Atomics.wait(nobody, 0, 0, retry.tryMs)
+      Atomics.wait(sleepCell, 0, 0, retry.tryMs)
   } finally {
     scan.close()
     table.close()

@@ -191,10 +191,10 @@ export class KernelConnections implements Connections {
 
   #refresh(zone: number, entry: Entry, packet: PacketConnection, mark: number | undefined): void {
     const isLow = (describe(zone, entry).flags & connectionFlags.lowBegan) !== 0
-    const isAnswer = packet.isLow !== isLow
-    const flags = entry.flags | (isAnswer ? connectionFlags.replied : 0)
+    const isReply = packet.isLow !== isLow
+    const flags = entry.flags | (isReply ? connectionFlags.replied : 0)
     const leftMs = lifetimeOf(entry.original.protocol, flags)
-    const marked = isAnswer ? entry.mark : (mark ?? entry.mark)
+    const marked = isReply ? entry.mark : (mark ?? entry.mark)
     this.#parts.table.change(writeLife({ ...entry, flags, leftMs, mark: marked }))
   }
 

@@ -62,7 +62,7 @@ const infoTcp = 1
 const tcpAttr = { state: 1, original: 4, reply: 5 } as const
 const natPorts = { all: 3, first: 1, last: 2 } as const
 /** The constants that differ between the families: address family, attribute types and echo types. */
-const ipv4 = { family: 2, src: 1, dst: 2, first: 1, last: 2, id: 4, asks: 8, answers: 0 } as const
+const ipv4 = { family: 2, src: 1, dst: 2, first: 1, last: 2, id: 4, request: 8, reply: 0 } as const
 const ipv6 = {
   family: 10,
   src: 3,
@@ -70,8 +70,8 @@ const ipv6 = {
   first: 4,
   last: 5,
   id: 7,
-  asks: 128,
-  answers: 129,
+  request: 128,
+  reply: 129,
 } as const
 // linux/netfilter/nf_conntrack_common.h, linux/netfilter/nf_conntrack_tcp.h
 const status = { seenReply: 2, assured: 4, confirmed: 8 } as const
@@ -176,7 +176,7 @@ function readTuple(bytes: Uint8Array, tuple: number, isIpv6: boolean): Tuple {
   const isPing = isEcho(protocol, isIpv6)
   let ports = isPing ? port(of.id) * 0x1_0001 : 0
   if (hasPorts(protocol)) ports = port(protocolAttr.srcPort) + port(protocolAttr.dstPort) * 0x1_0000
-  const isAsking = isPing ? bytes[inside(bytes, above, of.id + 1)] === of.asks : undefined
+  const isAsking = isPing ? bytes[inside(bytes, above, of.id + 1)] === of.request : undefined
   return { protocol, isIpv6, ends: { src: address(of.src), dst: address(of.dst), ports }, isAsking }
 }
 
@@ -247,7 +247,7 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
       }
       // The attributes for id, type and code have consecutive numbers.
       payload.attribute(of.id, be16(ends.ports))
-      payload.attribute(of.id + 1, Uint8Array.of(isAsking ? of.asks : of.answers))
+      payload.attribute(of.id + 1, Uint8Array.of(isAsking ? of.request : of.reply))
       payload.attribute(of.id + 2, Uint8Array.of(0))
     })
   })

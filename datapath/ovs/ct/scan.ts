@@ -23,7 +23,7 @@ const request = 1
 const headerSize = 16
 /** NLMSG_MIN_TYPE: messages of lower types end a dump. */
 const typeMin = 16
-/** The kernel puts no more than 32 KiB into one part. */
+/** The kernel puts at most 32 KiB into one part. */
 const partSize = 1 << 16
 
 let memory: Arena | undefined

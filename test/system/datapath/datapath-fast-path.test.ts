@@ -140,9 +140,9 @@ test.serial('ICMP errors reach their target, outside and inside', async (t) => {
   t.like((await once(asker, 'error'))[0], { code: 'ECONNREFUSED' })
 
   const server = await out.datagrams(55)
-  const told = once(server, 'message')
+  const reported = once(server, 'message')
   shell(`ip netns exec fast-in bash --norc -c 'echo bye >/dev/udp/${outIp}/55'`)
-  const [, { port }] = await told
+  const [, { port }] = await reported
   await new Promise<void>((resolve) => server.connect(port, hostIp, resolve))
   server.send('too late')
   t.like((await once(server, 'error'))[0], { code: 'ECONNREFUSED' })

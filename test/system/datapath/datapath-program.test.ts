@@ -51,10 +51,7 @@ test('a rejected program is reported with the verifier log', (t) => {
   const error = t.throws(() => loadProgram('broken', assembler.finish(), {}), {
     instanceOf: DatapathError,
   })
-  t.regex(
-    error?.message ?? '',
-    /loading program broken: EACCES.*verifier says:\s(.|\n)*R3 !read_ok/,
-  )
+  t.regex(error?.message ?? '', /loading program broken: EACCES.*verifier log:\s(.|\n)*R3 !read_ok/)
 })
 
 test('all programs load and forward, also without BTF', (t) => {

@@ -24,7 +24,11 @@ export const jobs: readonly Job[] = [
       shards: ['kernels'],
       guest: { kernel },
       // Millions of packets would take an emulated machine an hour.
-      match: ['!*filled to its limit*', '!*any number of short ones*'],
+      match: [
+        '!*filled to its limit*',
+        '!*any number of short ones*',
+        '!*short connections never evict*',
+      ],
     }),
   ),
 ]
