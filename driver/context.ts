@@ -1,4 +1,4 @@
-/** What the calls of both drivers work with, and the small tools they share. */
+/** The state and helpers that the network and IPAM drivers share. */
 
 import type { Links } from '../datapath/link.ts'
 import type { Network } from '../topology/model.ts'
@@ -13,7 +13,7 @@ export interface DriverContext {
   readonly host: string
   readonly settled: (revision: Revision) => Promise<void>
   readonly recent: Recent
-  /** What is gone as far as can be told; new use goes before it. */
+  /** The objects that are pending deletion. A new use takes precedence over them. */
   readonly aside: Aside
   /** One call at a time for one network or endpoint. */
   readonly turns: Turns
@@ -23,7 +23,7 @@ export interface DriverContext {
   readonly greet?: (network: Network) => void
   /** Whether the container of a new endpoint may carry the label of security groups. Never rejects. */
   readonly expectsLabel?: () => Promise<boolean>
-  /** Tells of a repair. */
+  /** Records a repair. */
   readonly report: (what: string) => void
 }
 
@@ -88,6 +88,6 @@ export function settle(
   revision: Revision,
   ms: number = limits.settleMs,
 ): Promise<void> {
-  const late = 'midonet: forwarding did not take the change in time; see midonet status'
+  const late = 'midonet: the forwarder did not apply the change in time; see midonet status'
   return within(ms, late, settled(revision))
 }

@@ -1,6 +1,6 @@
 /**
- * Docker's side of the agent: both sockets, the network and IPAM drivers, and the reconciler.
- * What `agent/run.ts` starts; everything else in this folder hangs below it.
+ * The entry point of the Docker integration, started by `agent/run.ts`. It opens both plugin sockets and
+ * starts the network driver, the IPAM driver and the reconciler.
  */
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
@@ -44,7 +44,7 @@ export interface DriverSettings {
   readonly socketPath: string
   /** The managed plugin's own socket and the scope of its networks; absent outside of one. */
   readonly managed?: ManagedSettings | undefined
-  /** Calls that come before wait for it, up to 5 s; its rejection is told to Docker. */
+  /** Early calls wait up to 5 s for the store. If it fails to open, Docker receives the error. */
   readonly store: Promise<Store>
   readonly links: Links
   readonly hostId: string | Promise<string>
@@ -55,7 +55,7 @@ export interface DriverSettings {
   readonly openContainer?: OpenContainer | undefined
   /** By which address and port this host reaches a TCP port that it publishes. */
   readonly wayTo?: WayTo | undefined
-  /** Of the whole agent: large removals that wait for somebody's word. */
+  /** The agent's guard against mass deletion. */
   readonly held?: HeldRemovals | undefined
   /** Where the number of the Docker Engine is kept that made what is here. */
   readonly engineFile?: string | undefined
@@ -101,7 +101,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
       expectsLabel: () => containers.expectsLabel(context),
     }),
   )
-  // Each call tells the failure to Docker; here it must only not end the process.
+  // Each call reports the failure to Docker. This handler only prevents an unhandled rejection.
   ready.then(
     ({ store }) => {
       openStore = store
@@ -122,7 +122,12 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     engine,
     timers,
   })
-  const containers = new Containers({ ready, docker, passMs, hear: (all) => otherHosts.hear(all) })
+  const containers = new Containers({
+    ready,
+    docker,
+    passMs,
+    onList: (all) => otherHosts.hear(all),
+  })
   const services = docker && new ServiceWatch(ready, docker, engine)
   const cni = openContainer && ((body: unknown) => answerCni({ ready, openContainer, names }, body))
   const opened: { close(): Promise<void> }[] = []

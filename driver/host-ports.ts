@@ -1,10 +1,10 @@
 /**
- * Ports of this host that containers publish, held by sockets of the agent. Packets for them are led
- * away before they reach a socket; but Docker's own drivers, and any program, take a port by binding
- * it, and would take one that nobody holds and never hear a word.
+ * Reservation of published host ports with sockets.
  *
- * One kind of connection does come here: to [::1], where the kernel lets nothing be led elsewhere. It is
- * handed on.
+ * Packets for a published port are redirected before they reach a socket. Without the reservation, Docker's
+ * built-in drivers or another program could bind the port and would then receive no traffic.
+ *
+ * The kernel cannot redirect connections to [::1], so these sockets accept and proxy them.
  */
 import { createSocket } from 'node:dgram'
 import { readFileSync } from 'node:fs'
@@ -52,9 +52,7 @@ export class HostPorts {
     return this.#held.size
   }
 
-  /**
-   * Holds what a publication needs. Tells why it cannot, as Docker does, and holds nothing more then.
-   */
+  /** Reserves the ports of a mapping. On failure, reserves nothing and returns the reason in Docker's wording. */
   async take(publication: Publication): Promise<string | undefined> {
     const taken: string[] = []
     for (const place of placesOf(publication)) {
@@ -64,7 +62,7 @@ export class HostPorts {
       if (typeof held === 'string') {
         // A host without IPv6 has none of its ports to hold.
         if (place.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
-        for (const one of taken) this.#letGo(one)
+        for (const one of taken) this.#release(one)
         const { protocol, address, port } = place
         const where = address.includes(':') ? `6 [${address}]` : `4 ${address}`
         return `listen ${protocol}${where}:${port}: bind: ${held}`
@@ -81,14 +79,14 @@ export class HostPorts {
   /** Lets go of all that these do not need. */
   keep(published: readonly Publication[]): void {
     const needed = new Set(published.flatMap((one) => placesOf(one).map(keyOf)))
-    for (const key of this.#held.keys()) if (!needed.has(key)) this.#letGo(key)
+    for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
   }
 
   close(): void {
-    for (const key of this.#held.keys()) this.#letGo(key)
+    for (const key of this.#held.keys()) this.#release(key)
   }
 
-  #letGo(key: string): void {
+  #release(key: string): void {
     this.#held.get(key)?.close()
     this.#held.delete(key)
   }
@@ -104,7 +102,7 @@ function placesOf(publication: Publication): readonly Place[] {
   if (protocol === 'sctp') return []
   const { ipv4, ipv6, address } = reachOf(hostAddress)
   if (address !== undefined) return [{ protocol, address, port }]
-  // Nobody would read what comes to [::1] by UDP; without a socket its sender is told so at once.
+  // UDP to [::1] is not proxied. Without a socket, its sender gets an immediate error.
   const isSix = ipv6 && (hostAddress === everyIpv6 || protocol === 'tcp')
   return [
     ...(ipv4 ? [{ protocol, address: everyAddress, port }] : []),
@@ -138,7 +136,7 @@ function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | 
       return
     }
     const server = createServer({ allowHalfOpen: true }, (client) => {
-      handOn(client, () => wayTo(port)).catch((error) => log('port %d: %s', port, error))
+      proxy(client, () => wayTo(port)).catch((error) => log('port %d: %s', port, error))
     })
     server.maxConnections = limits.connectionsMax
     server.once('error', refuse)
@@ -149,8 +147,8 @@ function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | 
   })
 }
 
-/** All but connections to [::1] would have been led away: the port is not published yet, or no more. */
-async function handOn(client: Socket, find: () => ReturnType<WayTo>): Promise<void> {
+/** Proxies a connection to [::1]. Any other connection arrives only while its port is not published. */
+async function proxy(client: Socket, find: () => ReturnType<WayTo>): Promise<void> {
   client.on('error', () => undefined)
   const way = client.remoteAddress === loopback6 ? await find() : undefined
   if (way === undefined || client.destroyed) {

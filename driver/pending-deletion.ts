@@ -1,15 +1,15 @@
 /**
- * What is gone as far as can be told, while traffic may rest on it still. It goes on as it is for some
- * minutes, and comes back at once when Docker shows it again. New use of its subnet, address or port goes
- * before it (new-use.ts).
+ * Objects that appear to be deleted but may still carry traffic. They keep working for a grace period of some
+ * minutes, and are restored if Docker lists them again. A new use of their subnet, address or port takes
+ * precedence (model/reclaim.ts).
  */
 import type { Problem } from '../text/problem/index.ts'
 
-export type AsideKind = 'endpoint' | 'network' | 'address' | 'pool' | 'link'
+export type PendingKind = 'endpoint' | 'network' | 'address' | 'pool' | 'link'
 
 /** One thing that was put aside. */
-export interface AsideThing {
-  readonly kind: AsideKind
+export interface PendingDeletion {
+  readonly kind: PendingKind
   readonly id: string
   /** Why, for people. */
   readonly what: string
@@ -18,25 +18,25 @@ export interface AsideThing {
 }
 
 export class Aside {
-  #things: ReadonlyMap<string, AsideThing> = new Map()
+  #entries: ReadonlyMap<string, PendingDeletion> = new Map()
 
   /** What is aside from now on, and nothing else. */
-  replace(things: readonly AsideThing[]): void {
-    this.#things = new Map(things.map((thing) => [keyOf(thing.kind, thing.id), thing]))
+  replace(entries: readonly PendingDeletion[]): void {
+    this.#entries = new Map(entries.map((entry) => [keyOf(entry.kind, entry.id), entry]))
   }
 
-  has(kind: AsideKind, id: string): boolean {
-    return this.#things.has(keyOf(kind, id))
+  has(kind: PendingKind, id: string): boolean {
+    return this.#entries.has(keyOf(kind, id))
   }
 
   get size(): number {
-    return this.#things.size
+    return this.#entries.size
   }
 
   /** In sentences, the first of them. */
   get problems(): readonly Problem[] {
-    const all = [...this.#things.values()]
-    const listed = all.slice(0, toldMax).map(({ what, leftMs }): Problem => {
+    const all = [...this.#entries.values()]
+    const listed = all.slice(0, listedMax).map(({ what, leftMs }): Problem => {
       const minutes = Math.max(1, Math.ceil(leftMs / 60_000))
       return { code: 'deletion-pending', reason: what, minutes }
     })
@@ -45,8 +45,8 @@ export class Aside {
   }
 }
 
-const toldMax = 10
+const listedMax = 10
 
-function keyOf(kind: AsideKind, id: string): string {
+function keyOf(kind: PendingKind, id: string): string {
   return `${kind} ${id}`
 }

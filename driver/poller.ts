@@ -1,4 +1,4 @@
-/** Work that is done again and again, such as a question that Docker is asked after its events. */
+/** A periodic task that can be rescheduled early, for example to query Docker after an event. */
 
 export const limits = {
   /** After a pass on its own: so many times as long as it took, no longer than … */
@@ -11,7 +11,7 @@ export const limits = {
  * something happens. However much happens, one pass follows it, and passes take a tenth of the time at
  * most: they ask Docker, which has the more to do the more happens.
  */
-export class Passes {
+export class Poller {
   /** One pass; answers after how many milliseconds the next is due. Never rejects. */
   readonly #work: () => Promise<number>
   readonly #now: () => number

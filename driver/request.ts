@@ -1,4 +1,4 @@
-/** Docker's requests: one schema a call. Unknown fields are ignored: newer engines send more. */
+/** Schemas of Docker's plugin requests. Unknown fields are ignored, because newer engines send more. */
 import { z } from 'zod'
 import { formatIpv6, parseIp, parseIpv6 } from '../packet/address.ts'
 import { describeInvalidField } from '../text/error.ts'
@@ -87,7 +87,7 @@ export const requests = {
 /** CreateNetwork's body. */
 export type NetworkRequest = z.infer<typeof requests.createNetwork>
 
-/** Of one container; the store takes no more. */
+/** The store's limit on the port mappings of one container. */
 const publicationsMax = 4096
 
 const portMapSchema = z.array(
@@ -123,8 +123,8 @@ export function readPortMap(
   if (Array.isArray(list) && list.length > publicationsMax)
     throw new DriverError(
       'INVALID_OPTION',
-      `midonet: ${list.length} ports of one container are to be published, and ${publicationsMax} ` +
-        'can be; publish fewer, or use --network host',
+      `midonet: ${list.length} published ports are requested for one container, but the limit is ` +
+        `${publicationsMax}; publish fewer ports, or use --network host`,
     )
   return readRequest('com.docker.network.portmap', portMapSchema, list).map((entry) => ({
     protocol: protocols[entry.Proto],
@@ -141,12 +141,15 @@ export function readHostAddress(text: string): string {
   const ipv6 = parseIpv6(text)
   if (ipv6 !== undefined) return formatIpv6(ipv6)
   const what = `midonet: a port cannot be published on ${text}`
-  throw new DriverError('INVALID_OPTION', `${what}; give an address of this host, or none`)
+  throw new DriverError(
+    'INVALID_OPTION',
+    `${what}; use an address of this host, or omit the address`,
+  )
 }
 
 /**
- * Whether Docker (28 and later) has the container's way out by IPv6 on another network. It says so by
- * this option alone, which it sends to bridge drivers and to ours alike.
+ * Returns whether Docker 28 or later has put the container's IPv6 egress on another network. This option,
+ * which Docker sends to all drivers, is the only indication.
  */
 export function readHasOtherGateway6(values: Readonly<Record<string, unknown>>): boolean {
   return values['com.docker.network.driver.private.no_proxy_6to4'] === true

@@ -1,7 +1,8 @@
+/** The errors of the gateway. */
 import { LinkError } from '../datapath/link.ts'
 import { errorMessage } from '../text/error.ts'
 
-/** The way out and in cannot be made or kept; the message says what to do. */
+/** A failure to set up or maintain egress or published ports. The message includes the remedy. */
 export class GatewayError extends Error {
   override readonly name = 'GatewayError'
   readonly code:
@@ -18,7 +19,7 @@ export class GatewayError extends Error {
   }
 }
 
-/** What whoever waits for a gateway that stops is told. */
+/** Returns the error for callers that are still waiting when the gateway stops. */
 export function stopped(): GatewayError {
   return new GatewayError('STOPPED', 'the agent is stopping')
 }
@@ -27,6 +28,6 @@ export function stopped(): GatewayError {
 export function asGatewayError(error: unknown): GatewayError {
   if (error instanceof GatewayError) return error
   const message = errorMessage(error)
-  const what = error instanceof LinkError ? 'an uplink cannot be made' : 'the gateway failed'
+  const what = error instanceof LinkError ? 'cannot create an uplink' : 'the gateway failed'
   return new GatewayError('FAILED', `${what}: ${message}`, { cause: error })
 }

@@ -1,10 +1,10 @@
 /**
- * The way out of virtual routers and the way in to published ports, on this host.
+ * The gateway, which provides egress and published ports for virtual routers on this host.
  *
- *    router ─ port, its chains: NAT ═ mn… ════ mu… ═ host: one address a router, nftables
+ *   router ─ port with NAT chains ═ mn… ════ mu… ═ host: one address per router, nftables
  *
- * What should be there follows from the store; what is there is compared with it at every change
- * and every few seconds, and repaired.
+ * The desired state comes from the store. The host is compared with it and repaired after each change and
+ * every few seconds.
  */
 
 import createDebug from 'debug'
@@ -22,13 +22,13 @@ import {
   changedUdpPorts,
   type DesiredState,
   desiredState,
-  wayTo,
+  loopbackTarget,
   withKept,
 } from './host/desired.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
 import { Firewalls } from './host/firewall.ts'
 import { closeFirewalld } from './host/firewalld.ts'
-import { Departures } from './host/gc.ts'
+import { UplinkCollector } from './host/gc.ts'
 import {
   contestedSubnets,
   ensureInterfaces,
@@ -43,7 +43,7 @@ import { missingUplinks, needsPlan, planUplinks, subnetsReached } from './uplink
 const log = createDebug('midonet:gateway')
 
 export const limits = {
-  /** How long a change may take until whoever waits for it is told that it failed. */
+  /** The time after which a caller that waits for a change gets an error. */
   settledMs: 15_000,
   /** Between two looks at links, routes and rules without a change. */
   checkMs: 3_000,
@@ -92,11 +92,11 @@ export interface Gateway {
   status(): GatewayStatus
   /** Undefined where it is off. Counts its connections, which takes milliseconds. */
   readonly fastPath: FastPathStatus | undefined
-  /** Stops watching and repairing; links and rules stay and go on working. */
+  /** Stops watching and repairing. Links and rules stay in place and keep working. */
   close(): Promise<void>
 }
 
-/** Makes and keeps the uplinks of this host's routers. Returns at once; `settled` tells when they stand. */
+/** Starts maintaining the uplinks of this host's routers. Returns immediately; `settled` waits for the result. */
 export function startGateway(settings: GatewaySettings): Gateway {
   return new HostGateway(settings)
 }
@@ -126,7 +126,7 @@ class HostGateway implements Gateway {
   readonly #run: Run
   readonly #settings: Settings
   readonly #connections: Connections | undefined
-  readonly #departures: Departures
+  readonly #departures: UplinkCollector
   /** UDP ports whose connections must be forgotten once the new rules are in force. */
   readonly #moved = new Set<number>()
   readonly #nftables: Nftables
@@ -161,9 +161,9 @@ class HostGateway implements Gateway {
     this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
     this.#fastPath =
       settings.fastPath && new FastPathKeeper(settings.fastPath, this.#links, this.#store)
-    this.#departures = new Departures(this.#host, settings.held ?? new HeldRemovals())
+    this.#departures = new UplinkCollector(this.#host, settings.held ?? new HeldRemovals())
     this.#relevant = this.#store.revision
-    this.#stopWatch = this.#store.watch((batch) => this.#hear(batch))
+    this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
     this.#wake()
   }
 
@@ -180,18 +180,20 @@ class HostGateway implements Gateway {
   }
 
   settled(revision: Revision): Promise<void> {
-    // Nobody listens any more after close.
+    // The store is no longer watched after close.
     const needed = this.#closed ? revision : Math.min(revision, this.#relevant)
     if (this.#applied >= needed) return Promise.resolve()
     if (this.#closed) return Promise.reject(stopped())
     if (this.#waiting.size >= limits.waiting)
-      return Promise.reject(new GatewayError('TIMEOUT', 'too many changes wait for the gateway'))
+      return Promise.reject(
+        new GatewayError('TIMEOUT', 'too many changes are waiting for the gateway; try again'),
+      )
     return new Promise((resolve, reject) => {
       const timer = setTimeout(() => {
         this.#waiting.delete(waiting)
         const reason = this.#problem ?? 'it is busy'
         reject(
-          new GatewayError('TIMEOUT', `the gateway did not take the change in time: ${reason}`),
+          new GatewayError('TIMEOUT', `the gateway did not apply the change in time: ${reason}`),
         )
       }, limits.settledMs)
       const waiting = { revision: needed, resolve, reject, timer }
@@ -201,7 +203,7 @@ class HostGateway implements Gateway {
   }
 
   wayTo(hostPort: number) {
-    return wayTo(this.#state, hostPort)
+    return loopbackTarget(this.#state, hostPort)
   }
 
   status(): GatewayStatus {
@@ -233,8 +235,8 @@ class HostGateway implements Gateway {
     this.#endWaiting(Number.POSITIVE_INFINITY, stopped())
   }
 
-  #hear(batch: ChangeBatch): void {
-    this.#departures.hear(batch)
+  #onChange(batch: ChangeBatch): void {
+    this.#departures.onChange(batch)
     if (!batch.changes.some((change) => this.#matters(change))) return
     this.#relevant = batch.revision
     this.#wake()
@@ -362,7 +364,7 @@ class HostGateway implements Gateway {
     this.#contested = contestedSubnets(this.#links, subnetsReached(this.#store, this.#host))
     const around = { kept, foreign: new Set(this.#contested.keys()) }
     if (!needsPlan(this.#store, this.#host, around)) return false
-    // The links come first: the datapath takes them as soon as it hears of their bindings.
+    // The links are created first, because the datapath attaches them as soon as it sees their bindings.
     for (const pair of missingUplinks(this.#store, this.#host)) ensurePair(this.#links, pair)
     const held = this.#links.addresses().map(({ cidr }) => cidr)
     const routed = this.#links.routes().map(({ dst }) => dst)
@@ -374,7 +376,7 @@ class HostGateway implements Gateway {
 
   async #apply(repairing: boolean, checking: boolean, kept: ReadonlySet<string>): Promise<void> {
     const state = withKept(desiredState(this.#store, this.#host), this.#state, kept)
-    // After a start nobody can tell what was published before.
+    // After a restart, the previous port mappings are unknown.
     if (this.#applied >= 0)
       for (const port of changedUdpPorts(this.#state, state)) this.#moved.add(port)
     this.#state = state
@@ -402,7 +404,7 @@ class HostGateway implements Gateway {
     if (this.#moved.size > 0) this.#connections?.forget(protoUdp, this.#moved)
     this.#moved.clear()
     if (checking && (await this.#nftables.repair()))
-      this.#repaired('nftables: table inet midonet written again')
+      this.#repaired('nftables: table inet midonet restored')
     // What our table closes is closed before others let all through to it.
     noted(await this.#firewalls.open(families))
   }

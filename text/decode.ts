@@ -1,6 +1,6 @@
 /**
- * Text as people save it: UTF-8 or UTF-16, with or without a byte-order mark. Bytes that are neither
- * become U+FFFD, so that they do no harm in a comment; who needs them asks for `damagedLine`.
+ * Decoding of text files in UTF-8 or UTF-16, with or without a byte-order mark. Invalid bytes become U+FFFD,
+ * so they are harmless in a comment. `damagedLine` finds them.
  */
 
 import { TextDecoder } from 'node:util'
@@ -34,7 +34,7 @@ export async function* decodePieces(
       continue
     }
     head = Buffer.concat([head, bytes])
-    // One byte does not tell yet.
+    // One byte is not enough to detect the encoding.
     if (head.length < 2) continue
     decoder = new TextDecoder(encodingOf(head))
     yield decoder.decode(head, { stream: true })
@@ -42,7 +42,7 @@ export async function* decodePieces(
   yield decoder === undefined ? decodeText(head) : decoder.decode()
 }
 
-/** The first line with what is no text in the encoding; undefined when there is none. */
+/** Returns the first line that has invalid bytes, or undefined if all lines are valid. */
 export function damagedLine(text: string): number | undefined {
   const at = text.indexOf('\uFFFD')
   return at < 0 ? undefined : lineAt(text, at)

@@ -1,6 +1,6 @@
 /**
- * JSON that says what is wrong with it, and where. For files that people write it takes comments and a
- * comma after the last of a list, too.
+ * A JSON parser whose errors give the line and a remedy. For handwritten files, it also accepts comments and
+ * trailing commas.
  */
 import { lineAt, TextError } from './decode.ts'
 import { quotes } from './typing.ts'
@@ -34,10 +34,11 @@ class JsonReader {
 
   read(): unknown {
     this.#skip()
-    if (this.#at === this.#text.length) throw this.#wrong('there is nothing in it')
+    if (this.#at === this.#text.length) throw this.#wrong('the input is empty')
     const value = this.#value(0)
     this.#skip()
-    if (this.#at < this.#text.length) throw this.#wrong(`${this.#word()} stands after the end`)
+    if (this.#at < this.#text.length)
+      throw this.#wrong(`unexpected ${this.#word()} after the end of the value`)
     return value
   }
 
@@ -45,7 +46,7 @@ class JsonReader {
     this.#skip()
     const letter = this.#text.charAt(this.#at)
     if (letter === '{' || letter === '[') {
-      if (depth >= depthMax) throw this.#wrong(`more than ${depthMax} levels`)
+      if (depth >= depthMax) throw this.#wrong(`nesting is deeper than ${depthMax} levels`)
       this.#at++
       return letter === '{' ? this.#object(depth) : this.#list(depth)
     }
@@ -87,13 +88,13 @@ class JsonReader {
       this.#at++
       return true
     }
-    if (letter === '') throw this.#wrong(`it ends before ${end}`)
+    if (letter === '') throw this.#wrong(`the input ends before ${end}`)
     if (count === 0) return false
     if (letter !== ',') throw this.#wrong(`a comma is missing before ${this.#word()}`)
     const comma = this.#at++
     this.#skip()
     if (this.#text.charAt(this.#at) !== end) return false
-    if (!this.#lenient) throw this.#wrong(`a comma stands before ${end}; take it away`, comma)
+    if (!this.#lenient) throw this.#wrong(`trailing comma before ${end}; remove it`, comma)
     this.#at++
     return true
   }
@@ -102,15 +103,15 @@ class JsonReader {
     const found = /"(?:[^"\\\n]|\\.)*"/y
     found.lastIndex = this.#at
     const [literal] = found.exec(this.#text) ?? []
-    if (literal === undefined) throw this.#wrong('a text has no " at its end')
+    if (literal === undefined) throw this.#wrong('a string has no closing "')
     try {
       const value: string = JSON.parse(literal)
       this.#at += literal.length
       return value
     } catch {
       const problem = literal.includes('\\')
-        ? 'a backslash is written twice: \\\\'
-        : 'a text has a control character, such as a tabulator; write \\t'
+        ? 'a backslash must be escaped: \\\\'
+        : 'a string contains a control character, such as Tab; write \\t'
       throw this.#wrong(`${literal.slice(0, 40)}: ${problem}`)
     }
   }
@@ -126,14 +127,14 @@ class JsonReader {
 
   #unexpected(wanted: string): TextError {
     const letter = this.#text.charAt(this.#at)
-    if (letter === '') return this.#wrong(`it ends where ${wanted} should be`)
+    if (letter === '') return this.#wrong(`the input ends where ${wanted} is expected`)
     if (/^(?:\/\/|\/\*|#)/.test(this.#text.slice(this.#at, this.#at + 2)))
-      return this.#wrong('JSON has no comments; take it away')
+      return this.#wrong('JSON does not allow comments; remove the comment')
     if (quotes.double.includes(letter) || quotes.single.includes(letter))
-      return this.#wrong(`${letter} is another sign than "; write " on both sides`)
+      return this.#wrong(`${letter} is not a valid quotation mark; use " on both sides`)
     const word = this.#word()
     if (/^(?:true|false|null)$/i.test(word)) return this.#wrong(`write ${word.toLowerCase()}`)
-    return this.#wrong(`${word} is no ${wanted.slice(2)}; texts and names stand in "quotes"`)
+    return this.#wrong(`invalid ${wanted.slice(2)} ${word}; strings and names need "quotes"`)
   }
 
   #word(): string {

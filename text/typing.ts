@@ -1,4 +1,4 @@
-/** What programs that help with writing make of plain signs, and what nobody sees. */
+/** Handling of typographic and invisible characters that editors put into pasted text. */
 
 /** Signs of no width, which come along when text is copied from a page, and control characters. */
 const invisible = /(?![\t\n\r])[\p{Cf}\p{Cc}]/gu
@@ -21,7 +21,7 @@ export function unquote(word: string): string {
   return isQuoted ? word.slice(1, -1) : word
 }
 
-/** The word that somebody has most likely meant; undefined when none is near. */
+/** Returns the word that the user most likely meant, or undefined if none is similar. */
 export function closest(typed: string, words: readonly string[]): string | undefined {
   const most = Math.min(2, Math.floor(typed.length / 3))
   const near = words

@@ -1,13 +1,13 @@
 /**
- * Address groups whose members come and go one by one. What changes is written beside a group's list,
- * so that it takes a few bytes however long the list is:
+ * Incremental updates of address groups. Each change is stored as a small object beside the group's list, so
+ * its cost does not depend on the list's length:
  *
  *   addressGroup { addresses: [A, B, C] }
  *     groupedAddress { group, address: C, isMember: false }      the group has A, B and D
  *     groupedAddress { group, address: D, isMember: true }
  *
- * The list is written anew when there are as many of them as addresses. Short ones are written at
- * once, and so are all while an agent runs that reads lists only (host-format.ts).
+ * The list is rewritten when there are as many such objects as addresses. Short lists are always rewritten,
+ * and so are all lists while an agent is running that reads only lists (host-format.ts).
  */
 import { createHash } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -49,7 +49,7 @@ export function listWhole(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[]
   return reader.list(kind).map((group) => wholeGroup(reader, group))
 }
 
-/** Lets addresses join a group that stands in the draft, and others leave it. */
+/** Adds addresses to an existing group and removes others. */
 export function moveAddresses(draft: Draft, group: AddressGroup, { come, gone }: Moves): void {
   for (const address of gone) move(draft, group, canonicalAddress(address), false)
   for (const address of come) move(draft, group, canonicalAddress(address), true)
@@ -64,27 +64,27 @@ export function moveAddresses(draft: Draft, group: AddressGroup, { come, gone }:
   if (isShort || isFull || !isReadByAll(draft, baseFormat)) writeList(draft, group, beside)
 }
 
-/** Puts a group with all its addresses; of one that stands only what changes is written. */
+/** Writes a group with all its addresses. For an existing group, only the differences are written. */
 export function putGroup(draft: Draft, wanted: AddressGroup): void {
-  const standing = draft.get('addressGroup', wanted.id)
+  const existing = draft.get('addressGroup', wanted.id)
   const beside = besideList(draft, wanted.id)
-  const before = new Set(standing && correct(standing.addresses, beside))
+  const before = new Set(existing && correct(existing.addresses, beside))
   const after = new Set(wanted.addresses)
   const come = wanted.addresses.filter((one) => !before.has(one))
   const gone = [...before].filter((one) => !after.has(one))
-  if (standing === undefined || come.length + gone.length > limits.short) {
+  if (existing === undefined || come.length + gone.length > limits.short) {
     for (const { id } of beside) draft.delete('groupedAddress', id)
     draft.put('addressGroup', wanted)
     return
   }
-  const group = { ...wanted, addresses: standing.addresses }
+  const group = { ...wanted, addresses: existing.addresses }
   draft.put('addressGroup', group)
   moveAddresses(draft, group, { come, gone })
 }
 
 /**
- * Writes the lists anew as long as an agent runs that reads nothing else: the first of the hosts that
- * can does it. Returns what ends it.
+ * Keeps the lists complete while an agent is running that reads only lists. The first capable host does the
+ * work. Returns a function that stops it.
  */
 export function serveEarlierAgents(store: Store, hostId: () => string): () => void {
   let isWriting = false
@@ -93,14 +93,14 @@ export function serveEarlierAgents(store: Store, hostId: () => string): () => vo
     !isOver &&
     !isReadByAll(store, baseFormat) &&
     readersOf(store, baseFormat)[0] === hostId() &&
-    // Last: the list is made anew after each change of a member.
+    // This is checked last, because `list` is rebuilt after each change of a member.
     store.list('groupedAddress').length > 0
   const write = async () => {
     if (isWriting) return
     isWriting = true
     while (isNeeded())
       await store.transact(writeFirstList).catch((error) => {
-        log('lists of groups are not written for earlier agents: %s', error)
+        log('cannot write address group lists for older agents: %s', error)
         return sleep(limits.retryMs, undefined, { ref: false })
       })
     isWriting = false
@@ -141,9 +141,9 @@ function besideList(draft: Draft, group: string): readonly GroupedAddress[] {
 /** Writes that an address is in the group, or is not, unless that is so. */
 function move(draft: Draft, group: AddressGroup, address: string, isMember: boolean): void {
   const id = idOf(group.id, address)
-  const standing = draft.get('groupedAddress', id)
-  if ((standing?.isMember ?? isListed(group, address)) === isMember) return
-  if (standing !== undefined) draft.delete('groupedAddress', id)
+  const existing = draft.get('groupedAddress', id)
+  if ((existing?.isMember ?? isListed(group, address)) === isMember) return
+  if (existing !== undefined) draft.delete('groupedAddress', id)
   else draft.put('groupedAddress', { id, group: group.id, address, isMember })
 }
 

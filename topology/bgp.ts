@@ -1,8 +1,8 @@
 /**
- * Who speaks BGP where: which ports of a host lead to which peers.
+ * Matching of a host's router ports to BGP peers.
  *
- * A port that is bound to an interface speaks from the interface's host. One that is linked to another
- * device speaks from the host that it is bound to without one: its binding has the link to the daemon.
+ * A port that is bound to an interface runs BGP on that interface's host. A linked port runs BGP on the host
+ * to which it is bound without an interface; that binding names the link to the daemon.
  */
 import { createHash } from 'node:crypto'
 import { contains, parseCidr, parseIp } from '../packet/address.ts'

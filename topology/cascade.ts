@@ -1,4 +1,4 @@
-/** Deleting an object with what exists only as part of it. */
+/** Cascading deletion of an object and the objects that it owns. */
 import { TopologyError } from './error.ts'
 import type { Kind, ObjectOf } from './model.ts'
 import type { Draft, Reader } from './store/store.ts'
@@ -46,7 +46,7 @@ export function deleteWhole(draft: Draft, kind: Kind, id: string): void {
     if (gone.has(name)) continue
     gone.add(name)
     if (gone.size > deletedMax) {
-      const message = `${kind} ${id} has more than ${deletedMax} parts; delete some of them first`
+      const message = `${kind} ${id} has more than ${deletedMax} dependent objects; delete some of them first`
       throw new TopologyError('INVALID', message)
     }
     if (next.kind === 'port') unlink(draft, next.id)

@@ -1,4 +1,4 @@
-/** Address blocks of either family as ranges of numbers. */
+/** IPv4 and IPv6 address blocks, as numeric ranges and as CIDR text. */
 import { formatIp, formatIpv6, parseCidr, parseIp, parseIpv6 } from '../packet/address.ts'
 import { parseCidr6 } from '../packet/address6.ts'
 import { TopologyError } from './error.ts'
@@ -53,7 +53,7 @@ export function formatAddress({ bits, value }: BlockAddress): string {
   return bits === 32 ? formatIp(Number(value)) : formatIpv6(value)
 }
 
-/** The one text that stands for an address however it is written; other text stays as it is. */
+/** Returns the canonical text of an address. Other text is returned unchanged. */
 export function canonicalAddress(text: string): string {
   // IPv4 has one form only.
   if (!text.includes(':')) return text

@@ -1,8 +1,9 @@
 /**
- * Absence is no proof. Whoever compares what there is with somebody's list removes what the list
- * lacks; when that would be an unusual share of all, the list is the likelier mistake: an engine that
- * has not read its own files yet, another engine, an empty store. Then nothing is removed until
- * somebody who has looked says so: `midonet repair --confirm`.
+ * A guard against mass deletion.
+ *
+ * Reconcilers delete objects that are missing from a list. If an unusual share is missing, the list is
+ * probably wrong: the engine has not loaded its state yet, it is a different engine, or the store is empty.
+ * The deletion is then paused until an operator runs `midonet repair --confirm`.
  */
 import type { PausedDeletion, PausedDeletionProblem } from '../text/problem/deletion.ts'
 
@@ -21,7 +22,7 @@ type WithoutSize<P> = P extends unknown ? Omit<P, keyof PausedDeletion> : never
 export type DeletionCause = WithoutSize<PausedDeletionProblem>
 
 /** What one look would remove. */
-export interface Removal {
+export interface Deletion {
   /** How many would go, and of how many. */
   readonly gone: number
   readonly all: number
@@ -30,11 +31,11 @@ export interface Removal {
   readonly doubtful?: boolean
 }
 
-interface Held extends Removal {
+interface Held extends Deletion {
   readonly confirmed?: { readonly untilMs: number; readonly gone: number }
 }
 
-/** Removals of one agent that wait for somebody's word. */
+/** The deletions of one agent that are paused until an operator confirms them. */
 export class HeldRemovals {
   readonly #held = new Map<string, Held>()
   readonly #now: () => number
@@ -48,8 +49,8 @@ export class HeldRemovals {
    * Whether `source` may remove what its look says. Ask at each look, also when nothing is gone: that
    * ends what was held.
    */
-  allows(source: string, removal: Removal): boolean {
-    const { gone, all, doubtful = false } = removal
+  allows(source: string, deletion: Deletion): boolean {
+    const { gone, all, doubtful = false } = deletion
     const confirmed = this.#held.get(source)?.confirmed
     if (!doubtful && (gone <= limits.fewMax || gone * 2 <= all)) {
       this.#held.delete(source)
@@ -59,27 +60,27 @@ export class HeldRemovals {
     if (confirmed !== undefined && this.#now() < confirmed.untilMs && gone <= confirmed.gone)
       return true
     if (this.#held.size < limits.sourcesMax || this.#held.has(source))
-      this.#held.set(source, removal)
+      this.#held.set(source, deletion)
     return false
   }
 
-  /** Whether somebody has said lately that what is missing at `source` is gone for good. */
+  /** Returns whether an operator has recently confirmed the deletions of `source`. */
   isConfirmed(source: string): boolean {
     const confirmed = this.#held.get(source)?.confirmed
     return confirmed !== undefined && this.#now() < confirmed.untilMs
   }
 
-  /** What is held, in sentences with the command to go on. */
+  /** The paused deletions. */
   get problems(): readonly PausedDeletionProblem[] {
-    return this.#waiting().map(([source, removal]) => pausedProblem(source, removal))
+    return this.#waiting().map(([source, deletion]) => pausedProblem(source, deletion))
   }
 
-  /** Lets a source go on, or all of them. Returns those that were held. */
+  /** Confirms the deletions of one source, or of all sources. Returns the sources that were paused. */
   confirm(source?: string): readonly string[] {
     const waiting = this.#waiting().filter(([name]) => source === undefined || name === source)
     const untilMs = this.#now() + limits.confirmedMs
-    for (const [name, removal] of waiting)
-      this.#held.set(name, { ...removal, confirmed: { untilMs, gone: removal.gone } })
+    for (const [name, deletion] of waiting)
+      this.#held.set(name, { ...deletion, confirmed: { untilMs, gone: deletion.gone } })
     return waiting.map(([name]) => name)
   }
 
@@ -93,7 +94,7 @@ export class HeldRemovals {
 /** Returns the problem that reports a paused deletion. */
 export function pausedProblem(
   source: string,
-  { cause, gone, all }: Removal,
+  { cause, gone, all }: Deletion,
 ): PausedDeletionProblem {
   return { ...cause, source, gone, all }
 }

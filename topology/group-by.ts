@@ -1,4 +1,4 @@
-/** Things by their keys, in their order: `Map.groupBy`, which Node.js 20 lacks. */
+/** A replacement for `Map.groupBy`, which Node.js 20 lacks. */
 export function groupBy<T>(
   all: readonly T[],
   keyOf: (one: T) => string,

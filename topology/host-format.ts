@@ -33,9 +33,11 @@ export function readersOf(reader: Reader, format: number): readonly string[] {
   return reader
     .list('hostAlive')
     .filter((alive) => {
-      const said = reader.get('hostFormat', alive.id)
+      const announced = reader.get('hostFormat', alive.id)
       // What a later version said stands for a while when an earlier one is started after it.
-      return said !== undefined && said.since === alive.since && said.format >= format
+      return (
+        announced !== undefined && announced.since === alive.since && announced.format >= format
+      )
     })
     .map(({ id }) => id)
 }
@@ -48,6 +50,6 @@ export function isReadByAll(reader: Reader, format: number): boolean {
 /** The names of the hosts whose agents run and do not read a format. */
 export function hostsBefore(reader: Reader, format: number): readonly string[] {
   const readers = new Set(readersOf(reader, format))
-  const late = reader.list('hostAlive').filter(({ id }) => !readers.has(id))
-  return late.map(({ id }) => reader.get('host', id)?.name ?? id)
+  const older = reader.list('hostAlive').filter(({ id }) => !readers.has(id))
+  return older.map(({ id }) => reader.get('host', id)?.name ?? id)
 }

@@ -1,9 +1,9 @@
 /**
- * Pools of addresses, and addresses out of them, on a draft: what Docker's IPAM asks for.
+ * IP address management: pools and address allocation on a draft.
  *
- * Every address taken is an object, and transactions come one after the other, so no address is
- * given twice. The search goes on where the last one ended (next fit): an address just released
- * rests until the pool has been gone through.
+ * Each allocated address is an object and transactions are serialized, so no address is allocated twice. The
+ * search continues after the last allocation (next fit), so a released address is not reused until the pool
+ * wraps around.
  */
 import {
   type Block,
@@ -51,15 +51,14 @@ const defaults = [
 ] as const
 
 /**
- * Takes a pool: the one that stands for this subnet, with one reference more, or a new one.
- * @throws TopologyError CONFLICT when another pool of the space overlaps, INVALID when what is
- * asked for makes no sense or no subnet is free.
+ * Adds a reference to the pool of a subnet, or creates the pool. @throws TopologyError CONFLICT if another
+ * pool of the address space overlaps, INVALID if the request is invalid or no subnet is free
  */
 export function requestPool(draft: Draft, request: PoolRequest): Pool {
   const wish = request.subnet === undefined ? undefined : parseSubnet(request.subnet, request)
   const subnet = isAnySubnet(request.subnet) ? undefined : wish
   if (subnet === undefined && request.range !== undefined) {
-    throw invalid(`range ${request.range}: a range needs a subnet; name the subnet as well`)
+    throw invalid(`range ${request.range}: a range needs a subnet; specify the subnet too`)
   }
   const others = draft.list('pool').filter(({ space }) => space === request.space)
   const block = subnet ?? chooseSubnet(request, others, wish?.prefixLength || undefined)
@@ -67,16 +66,16 @@ export function requestPool(draft: Draft, request: PoolRequest): Pool {
   const range = request.range === undefined ? undefined : parseRange(request.range, block)
   const id = `${request.space}_${text.replace('/', '-')}`
 
-  const standing = draft.get('pool', id)
+  const existing = draft.get('pool', id)
   checkFree(block, id, others)
-  if (standing !== undefined && standing.range !== range) {
+  if (existing !== undefined && existing.range !== range) {
     throw new TopologyError(
       'CONFLICT',
-      `subnet ${text} is given out from ${standing.range ?? text} already; ask for the same range`,
+      `subnet ${text} already allocates from ${existing.range ?? text}; request the same range`,
     )
   }
-  const pool: Pool = standing
-    ? { ...standing, references: standing.references + 1 }
+  const pool: Pool = existing
+    ? { ...existing, references: existing.references + 1 }
     : { id, space: request.space, subnet: text, references: 1, ...(range && { range }) }
   draft.put('pool', pool)
   return pool
@@ -112,7 +111,7 @@ export function releasePool(draft: Draft, id: string): void {
 export function requestAddress(draft: Draft, poolId: string, request: AddressRequest = {}): string {
   const pool = draft.get('pool', poolId)
   if (pool === undefined) {
-    const message = `there is no pool ${poolId}; request the pool first`
+    const message = `pool ${poolId} does not exist; request the pool first`
     throw new TopologyError('MISSING_REFERENCE', message)
   }
   // Each host's Docker asks for the gateway of the network that all of them share.
@@ -125,7 +124,7 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
   const given =
     request.address === undefined
       ? takeNext(draft, pool)
-      : formatAddress(checkAsked(draft, pool, request.address))
+      : formatAddress(checkRequested(draft, pool, request.address))
   const gateway = request.gateway ?? false
   const { host } = request
   const id = addressId(poolId, given)
@@ -137,26 +136,26 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
 function sharedGateway(draft: Draft, pool: Pool, request: AddressRequest): Address | undefined {
   if (request.gateway !== true || request.host === undefined) return undefined
   // Without --gateway Docker leaves the choice to us: the one that is there.
-  const standing =
+  const existing =
     request.address === undefined
       ? draft
           .list('address')
           .find((one) => one.pool === pool.id && one.gateway && one.host !== request.host)
       : draft.get('address', addressId(pool.id, request.address))
-  const isShared = standing?.gateway === true && standing.host !== request.host
-  return isShared ? standing : undefined
+  const isShared = existing?.gateway === true && existing.host !== request.host
+  return isShared ? existing : undefined
 }
 
 /**
- * Gives an address back; one that is not taken is no error. A host gives back what it asked for, and no
- * more: a gateway that a network still has stays, and is of that network's host from then on.
+ * Releases an address, and succeeds if it is not allocated. A host releases only the addresses that it
+ * requested. A gateway address that a network still uses passes to that network's host.
  */
 export function releaseAddress(draft: Draft, poolId: string, address: string, host?: string): void {
-  const standing = draft.get('address', addressId(poolId, address))
-  if (standing === undefined || (standing.host ?? host) !== (host ?? standing.host)) return
-  const heir = standing.gateway && host !== undefined ? heirOf(draft, standing) : undefined
-  if (heir === undefined) draft.delete('address', standing.id)
-  else draft.put('address', { ...standing, host: heir })
+  const existing = draft.get('address', addressId(poolId, address))
+  if (existing === undefined || (existing.host ?? host) !== (host ?? existing.host)) return
+  const heir = existing.gateway && host !== undefined ? heirOf(draft, existing) : undefined
+  if (heir === undefined) draft.delete('address', existing.id)
+  else draft.put('address', { ...existing, host: heir })
 }
 
 function heirOf(draft: Draft, { pool, address }: Address): string | undefined {
@@ -172,9 +171,10 @@ function heirOf(draft: Draft, { pool, address }: Address): string | undefined {
 
 function parseSubnet(text: string, { v6 }: PoolRequest): Block {
   const block = parseBlock(text)
-  if (block === undefined) throw invalid(`subnet ${text} is no network; write it as 10.1.0.0/24`)
+  if (block === undefined)
+    throw invalid(`subnet ${text} is not a valid subnet; use a form such as 10.1.0.0/24`)
   if (v6 !== undefined && v6 !== (block.bits === 128)) {
-    throw invalid(`subnet ${text} is not ${v6 ? 'IPv6' : 'IPv4'}; name one that is`)
+    throw invalid(`subnet ${text} is not ${v6 ? 'IPv6' : 'IPv4'}; use a subnet of that family`)
   }
   if (block.value === block.first) return block
   throw invalid(`subnet ${text} has host bits; use ${formatBlock(block)}`)
@@ -183,7 +183,9 @@ function parseSubnet(text: string, { v6 }: PoolRequest): Block {
 function parseRange(text: string, subnet: Block): string {
   const range = parseBlock(text)
   if (range !== undefined && blockCovers(subnet, range)) return formatBlock(range)
-  throw invalid(`range ${text} is not within ${formatBlock(subnet)}; choose a range that is`)
+  throw invalid(
+    `range ${text} is not within ${formatBlock(subnet)}; choose a range inside the subnet`,
+  )
 }
 
 function checkFree(block: Block, id: string, others: readonly Pool[]): void {
@@ -207,7 +209,7 @@ function chooseSubnet(
     if (free !== undefined) return free
   }
   const what = size === undefined ? 'no default subnet' : `no default subnet of size /${size}`
-  throw invalid(`${what} is free; name a subnet with --subnet`)
+  throw invalid(`${what} is free; specify one with --subnet`)
 }
 
 /** The first block of `prefixLength` in `within` that overlaps with none of `taken`, in order. */
@@ -229,14 +231,14 @@ function takeNext(draft: Draft, pool: Pool): string {
   const { bits } = subnetOf(pool)
   for (const { value, after } of freeOrder(pool)) {
     const text = formatAddress({ bits, value })
-    // Each step but the last meets a taken address, so there are no more steps than those.
+    // Every step but the last finds an allocated address, so their number bounds the loop.
     if (draft.get('address', addressId(pool.id, text)) !== undefined) continue
     draft.put('pool', { ...pool, next: formatAddress({ bits, value: after }) })
     return text
   }
   const where = pool.range ?? pool.subnet
   throw invalid(
-    `pool ${pool.id}: all addresses of ${where} are taken; free some or use a larger subnet`,
+    `pool ${pool.id}: all addresses of ${where} are in use; release some, or use a larger subnet`,
   )
 }
 
@@ -263,18 +265,20 @@ function hostsOf({ bits, first, last, prefixLength }: Block): { first: bigint; l
   return { first: first + 1n, last: bits === 32 ? last - 1n : last }
 }
 
-function checkAsked(draft: Draft, pool: Pool, text: string): BlockAddress {
+function checkRequested(draft: Draft, pool: Pool, text: string): BlockAddress {
   const subnet = subnetOf(pool)
   const address = parseAddress(text)
   if (address === undefined || !blockHas(subnet, address)) {
-    throw invalid(`address ${text} is not in ${pool.subnet}; choose one that is`)
+    throw invalid(`address ${text} is not in ${pool.subnet}; choose an address in that subnet`)
   }
   const { first, last } = hostsOf(subnet)
   if (address.value < first || address.value > last) {
-    throw invalid(`address ${text} is no host's address in ${pool.subnet}; choose another one`)
+    throw invalid(
+      `address ${text} is not a valid host address in ${pool.subnet}; choose another address`,
+    )
   }
   if (draft.get('address', addressId(pool.id, text)) === undefined) return address
-  throw new TopologyError('CONFLICT', `address ${text} is taken; choose another one`)
+  throw new TopologyError('CONFLICT', `address ${text} is already in use; choose another address`)
 }
 
 function invalid(message: string): TopologyError {

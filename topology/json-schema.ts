@@ -1,4 +1,4 @@
-/** The model's schemas as JSON Schema (draft 2020-12), for the API's description of itself. */
+/** The model's schemas as JSON Schema (draft 2020-12), for the OpenAPI document. */
 import { z } from 'zod'
 import { type Kind, schemas } from './model.ts'
 

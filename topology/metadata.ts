@@ -1,8 +1,8 @@
 /**
- * How machines reach the metadata proxy of their host. Tenants may have the same addresses, so the
- * proxy sees each under an alias, which says whose it is:
+ * Source aliases for the metadata proxy. Tenants may have overlapping addresses, so the proxy sees each VM
+ * address under an alias that identifies it:
  *
- *   0001 | which of the machine's addresses, 5 bits | its port's tunnel key, 23 bits
+ *   0001 | index of the VM's address, 5 bits | tunnel key of its port, 23 bits
  */
 
 /** Where machines ask; as a number, too. */

@@ -1,17 +1,17 @@
 /**
- * The model: every kind of object the store holds, one schema each.
+ * The topology model, with one schema for each kind of object in the store.
  *
  *   host ── binding ── port ──── bridge
  *                       │peer
  *                      port ──── router ── route
  *
- * A port belongs to one bridge or router. It is interior (linked to a peer), exterior (bound to an
- * interface of a host by a binding with the port's own id) or unplugged.
- * `pool`, `address`, `network` and `endpoint` are what Docker's side must remember.
+ * A port belongs to one bridge or router. It is interior (linked to a peer), exterior (bound to a host
+ * interface by a binding with the port's id) or unplugged. `pool`, `address`, `network` and `endpoint` are
+ * the state of the Docker driver.
  *
  *   port, bridge, router ── inboundChain, outboundChain ── chain ── rule ── addressGroup, portGroup
  *
- * A chain's rules are objects of their own, in the order of their positions.
+ * Rules are separate objects, ordered within their chain by position.
  */
 import { z } from 'zod'
 import { advertisementSchema } from './schema/advertisement.ts'
@@ -79,7 +79,7 @@ export const bridgeSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   adminUp: z.boolean(),
-  /** What packets must pass on their way in and out. */
+  /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
   /** Of ports that name no other. */
@@ -92,7 +92,7 @@ export const routerSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   adminUp: z.boolean(),
-  /** What packets must pass on their way in and out. */
+  /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
   /** Its autonomous system: with one it speaks BGP to its `bgpPeer`s. */
@@ -111,7 +111,7 @@ export const bridgePortSchema = z.strictObject({
   vlan: vlanSchema.optional(),
   /** The other port of the link; both name each other. */
   peer: idSchema.optional(),
-  /** What packets must pass on their way in and out. */
+  /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
   portGroups: z.array(idSchema).max(64).optional(),
@@ -136,7 +136,7 @@ export const routerPortSchema = z.strictObject({
   router: idSchema,
   adminUp: z.boolean(),
   peer: idSchema.optional(),
-  /** What packets must pass on their way in and out. */
+  /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
   portGroups: z.array(idSchema).max(64).optional(),
@@ -146,7 +146,7 @@ export const routerPortSchema = z.strictObject({
   mac: macSchema,
   /** The router's own on this link. Each gives a LOCAL /32 route and a connected route. */
   addresses: z.array(cidrSchema).max(1024),
-  /** Neighbours are told of addresses that it gets. */
+  /** Announces new addresses of the port with gratuitous ARP. */
   gratuitousArp: z.boolean().optional(),
   /**
    * Likewise. With such, be it an empty list, the port speaks IPv6 and has besides a link-local

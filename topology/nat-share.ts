@@ -1,15 +1,15 @@
 /**
- * Source ports of addresses that several hosts translate to: who has which, and how that changes.
- * Hosts ask (forwarder/snat/blocks.ts), and a transaction decides, so no port is two hosts'.
+ * Allocation of source ports for addresses that several hosts use for SNAT. Hosts request blocks
+ * (forwarder/snat/blocks.ts) and a transaction grants them, so no port belongs to two hosts.
  *
  *   free ──take──▶ in a host's blocks ──close──▶ kept ──no connection has it──▶ free
  *
- * A host gives out ports of its blocks until it sees that they are closed. That is why they are
- * kept in between: a request may reach the store long after it was made.
+ * A host allocates from a block until it sees that the block is closed. A request can reach the store long
+ * after it was made, so closed blocks are kept before they are freed.
  *
- * Each host also has a reserve, a few ports that are its own in every zone. They serve first
- * connections, and go on serving while the store is away. Only wide ranges use reserves: a narrow
- * one could lie in the reserves of hosts that have no use for it.
+ * Each host also has a small reserve that is valid in every zone. It serves the first connections, and keeps
+ * working while the store is unreachable. Only wide port ranges use reserves, because a narrow range could
+ * fall entirely within the reserves of hosts that do not need it.
  */
 import { createHash } from 'node:crypto'
 import type { NatShare } from './model.ts'
@@ -33,7 +33,7 @@ export const limits = {
   sparePart: 8,
 } as const
 
-/** A host wants to have `count` ports of a range in its blocks. Asking twice gives no more. */
+/** A host's request to have `count` ports of a range in its blocks. Requests are idempotent. */
 export interface PortWish {
   readonly range: Span
   readonly count: number
@@ -83,7 +83,7 @@ export function blockSizeOf(range: Span, hostCount: number): number {
   return Math.max(1, Math.min(size, limits.blockSize))
 }
 
-/** The blocks that a host gets for a wish; none when it has enough, or no more are to be had. */
+/** Returns the blocks to grant for a request. The list is empty if the host has enough or none are free. */
 export function chooseBlocks(zone: ZoneShares, wish: PortWish): readonly Span[] {
   const { range, count, avoided } = wish
   const blocks = zone.shares.find(({ host }) => host === zone.host)?.blocks ?? []
@@ -100,9 +100,9 @@ export function chooseBlocks(zone: ZoneShares, wish: PortWish): readonly Span[] 
 }
 
 /**
- * The ports that may be taken. `best` are those that nobody else has any interest in. `all` has also
- * those that this host keeps as others do, since it knows their connections, and in a narrow range
- * the reserves of others, who then leave these ports alone.
+ * Returns the ports that can be granted. `best` has the ports that no other host has a claim on. `all` adds
+ * the ports that this host keeps along with others, because it knows their connections. In a narrow range it
+ * also adds the reserves of other hosts, which then stop using these ports.
  */
 function freePorts({ host, shares, reserves }: ZoneShares, { range, avoided }: PortWish) {
   const reserved = reserves.flatMap(({ blocks }) => blocks)

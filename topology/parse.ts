@@ -1,4 +1,4 @@
-/** From any value to an object of the model: checked by its schema, copied and frozen. */
+/** Parsing of an arbitrary value into a validated, frozen copy of a model object. */
 import { z } from 'zod'
 import { InvalidObjectError } from './error.ts'
 import { type Kind, type ObjectOf, schemas } from './model.ts'
@@ -70,7 +70,7 @@ function parser<T>(kind: Kind, schema: z.ZodType<T>): (value: unknown) => T {
     if (result.success) return freezeDeep(result.data)
     const [issue] = result.error.issues
     const field = issue?.path.join('.') || 'object'
-    throw new InvalidObjectError(kind, field, issue?.message ?? 'does not fit', {
+    throw new InvalidObjectError(kind, field, issue?.message ?? 'invalid value', {
       cause: result.error,
     })
   }

@@ -1,10 +1,9 @@
 /**
- * Which addresses of its host a port is published on, as `publication.hostAddress` says it: one
- * address, or one of these.
+ * The host addresses on which a port is published. `publication.hostAddress` is one address or a wildcard:
  *
- *   0.0.0.0      every address that the container has the like of: IPv4, and IPv6 where it has one
- *   0.0.0.0/0    every IPv4 address, ::  every IPv6 address: the container's way out by the other
- *                family is on another network
+ *   0.0.0.0     all IPv4 addresses, and all IPv6 addresses if the container has IPv6
+ *   0.0.0.0/0   all IPv4 addresses; the container's IPv6 egress is on another network
+ *   ::          all IPv6 addresses; the container's IPv4 egress is on another network
  */
 import { parseIp, parseIpv6 } from '../packet/address.ts'
 

@@ -1,4 +1,4 @@
-/** The marks of an object: what it refers to and what it claims for itself. */
+/** The index keys (marks) of an object: the objects that it references and the values that it claims exclusively. */
 
 import { canonicalAddress } from './cidr.ts'
 import type {
@@ -196,7 +196,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
     case 'vip':
       return [...nameClaims(kind, value.name), listenClaim(value)]
     case 'bgpPeer': {
-      const problem = `router ${value.router} has peer ${value.address}; change that one`
+      const problem = `router ${value.router} already has peer ${value.address}; change the existing peer`
       return [{ mark: `bgp peer ${value.router} ${value.address}`, problem }]
     }
     case 'bgpNetwork': {
@@ -231,19 +231,19 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
       return [
         {
           mark: `zone address ${value.zone} ${canonicalAddress(value.address)}`,
-          problem: `address ${value.address} is another host's in zone ${value.zone}; use its own`,
+          problem: `address ${value.address} belongs to another host in zone ${value.zone}; use a unique address`,
         },
       ]
     case 'port':
       return value.kind === 'bridge' ? stationClaims(value) : []
     case 'rule': {
-      const problem = `position ${value.position} of chain ${value.chain} is taken; choose another`
+      const problem = `position ${value.position} of chain ${value.chain} is already in use; choose another position`
       return [{ mark: `rule ${value.chain} ${value.position}`, problem }]
     }
     case 'dhcpHost':
       return [value.mac, value.address].map((one) => ({
         mark: `dhcp ${value.subnet} ${one}`,
-        problem: `${one} is taken in dhcpSubnet ${value.subnet}; choose another one`,
+        problem: `${one} is already in use in dhcpSubnet ${value.subnet}; choose another value`,
       }))
     case 'host':
     case 'hostAlive':
@@ -271,29 +271,29 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
 
 function nameClaims(kind: Kind, name: string | undefined): readonly Claim[] {
   if (name === undefined) return []
-  const problem = `the name ${name} is taken; choose another name`
+  const problem = `the name ${name} is already in use; choose another name`
   return [{ mark: `name ${kind} ${name}`, problem }]
 }
 
 function interfaceClaims(bound: { host: string; interface: string }): readonly Claim[] {
   const mark = `interface ${bound.host} ${bound.interface}`
-  const problem = `interface ${bound.interface} of host ${bound.host} is taken; remove that first`
+  const problem = `interface ${bound.interface} of host ${bound.host} is in use; remove its binding first`
   return [{ mark, problem }]
 }
 
 function managementClaim({ managementIp }: Vtep): Claim {
-  const problem = `the switch at ${managementIp} is there already; use that one`
+  const problem = `the switch at ${managementIp} already exists; use the existing switch`
   return { mark: `vtep ${managementIp}`, problem }
 }
 
 function vlanClaim({ vtep, physicalPort, vlan }: VtepBinding): Claim {
-  const problem = `VLAN ${vlan} of port ${physicalPort} is bound already; delete that binding first`
+  const problem = `VLAN ${vlan} of port ${physicalPort} is already bound; delete that binding first`
   return { mark: `vtep vlan ${vtep} ${vlan} ${physicalPort}`, problem }
 }
 
 function keyClaims({ tunnelKey }: { tunnelKey?: number | undefined }): readonly Claim[] {
   if (tunnelKey === undefined) return []
-  const problem = `tunnel key ${tunnelKey} is another port's; leave it out to get a free one`
+  const problem = `tunnel key ${tunnelKey} belongs to another port; omit it to allocate a free key`
   return [{ mark: tunnelKeyMark(tunnelKey), problem }]
 }
 
@@ -317,7 +317,7 @@ export function ownAddressesOf({ addresses, addresses6 }: RouterPort): readonly 
 function plainMarksOf({ kind, value }: Entry): readonly string[] {
   if (kind === 'pool') return [spaceMark(value.space)]
   if (kind === 'natShare') return [natZoneMark(value.zone)]
-  // It can be without them, after a mishap; but nobody takes them away from it.
+  // An endpoint may lack these objects after a failure, but they must not be deleted while it exists.
   if (kind === 'endpoint')
     return [
       referenceMark('port', value.id),
@@ -330,7 +330,7 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
 function stationClaims(port: BridgePort): readonly Claim[] {
   return stationNamesOf(port).map((name) => ({
     mark: stationMark(port.bridge, name),
-    problem: `${name} is taken on bridge ${port.bridge}; choose another one`,
+    problem: `${name} is already in use on bridge ${port.bridge}; choose another value`,
   }))
 }
 
@@ -388,19 +388,22 @@ function conditionReferences(condition: Condition = {}): readonly Reference[] {
 /** A router has one load balancer. */
 export function routerClaims({ router }: LoadBalancer): readonly Claim[] {
   if (router === undefined) return []
-  const problem = `router ${router} has a load balancer; use that one`
+  const problem = `router ${router} already has a load balancer; use the existing load balancer`
   return [{ mark: `load balancer ${router}`, problem }]
 }
 
 /** One VIP listens on an address, protocol and port. */
 export function listenClaim({ loadBalancer, address, protocol, port }: Vip): Claim {
   const where = `${protocol} ${canonicalAddress(address)}:${port}`
-  const problem = `${where} is taken on loadBalancer ${loadBalancer}; choose another port`
+  const problem = `${where} is already in use on loadBalancer ${loadBalancer}; choose another port`
   return { mark: `vip ${loadBalancer} ${where}`, problem }
 }
 
 /** A server is once in a pool. */
 export function serverClaim({ pool, address, port }: PoolMember): Claim {
   const where = `${canonicalAddress(address)}:${port}`
-  return { mark: `member ${pool} ${where}`, problem: `${where} is in pool ${pool}; use that one` }
+  return {
+    mark: `member ${pool} ${where}`,
+    problem: `${where} is already in pool ${pool}; use the existing member`,
+  }
 }

@@ -1,4 +1,4 @@
-/** Tunnel keys of ports, and what tunnels leave of the underlay's MTU. */
+/** Allocation of tunnel keys, and the MTU that remains after encapsulation. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
 import type { Binding, Host, TunnelZone } from './model.ts'
@@ -44,7 +44,7 @@ export function freeTunnelKey(draft: Draft, port: string): number {
     if (!isTunnelKey(key) || draft.isClaimed(tunnelKeyMark(key))) continue
     if (!tunnelKeysLike(key).some((like) => draft.isClaimed(tunnelKeyMark(like)))) return key
   }
-  const message = `port ${port}: no tunnel key is free; delete ports that are not used any more`
+  const message = `port ${port}: no tunnel key is free; delete unused ports`
   throw new TopologyError('CONFLICT', message)
 }
 

@@ -1,6 +1,6 @@
 /**
- * What uplinks consist of in the topology besides their router ports: names, and their removal. A
- * tenant's link to its provider's router is like an uplink, whose other end is that router's.
+ * The ids of an uplink's chains and routes, and the removal of uplinks. A tenant link has the same parts as
+ * an uplink, but its other end is on the provider router.
  */
 
 import { createHash } from 'node:crypto'

@@ -1,4 +1,4 @@
-/** What follows from a VTEP's bindings: a port on each of their bridges, and the bridges' VNIs. */
+/** The objects derived from a VTEP's bindings: a port and a VNI for each bridge. */
 import { createHash } from 'node:crypto'
 import { TopologyError } from './error.ts'
 import { baseFormat, hostsBefore } from './host-format.ts'
@@ -19,7 +19,7 @@ export function vtepPortId(vtep: string, bridge: string): string {
   return `vtep-${createHash('sha256').update(`${vtep}/${bridge}`).digest('hex').slice(0, 16)}`
 }
 
-/** Tells such ids from others, also when the port is gone. */
+/** Returns whether an id belongs to a VTEP port, even after the port was deleted. */
 export function isVtepPortId(id: string): boolean {
   return /^vtep-[0-9a-f]{16}$/.test(id)
 }
@@ -38,7 +38,7 @@ export function plugVtep(draft: Draft, { vtep, bridge }: VtepBinding): void {
   const problem =
     late === ''
       ? findMtuProblem(draft, vtep, bridge)
-      : `${late} would not forward to a switch: run this version there first`
+      : `${late} cannot forward to a switch; upgrade these hosts first`
   if (problem !== undefined) throw new TopologyError('INVALID', problem)
   const id = vtepPortId(vtep, bridge)
   if (draft.get('vtepPort', id) !== undefined) return
@@ -74,8 +74,8 @@ export function findMtuProblem(reader: Reader, vtep: string, bridge: string): st
     const carried = underlayMtu(host, member.address)
     if (carried === undefined || carried >= mtu + overhead) continue
     return (
-      `bridge ${name} has an MTU of ${mtu}, which takes ${mtu + overhead} in a tunnel to a switch, ` +
-      `but the underlay of host ${host?.name} carries ${carried}; raise that, ` +
+      `bridge ${name} has an MTU of ${mtu}, which needs ${mtu + overhead} in a tunnel to a switch, ` +
+      `but the underlay of host ${host?.name} has an MTU of ${carried}; raise that MTU, ` +
       `or give the bridge and its servers an MTU of ${carried - overhead}`
     )
   }

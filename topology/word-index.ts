@@ -1,4 +1,4 @@
-/** Neutron's records by the words of their lists. */
+/** An index of Neutron records by the keys in their lists. */
 import type { NeutronRecord } from './model.ts'
 
 /** A list of words that each record has. */

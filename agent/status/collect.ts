@@ -1,4 +1,4 @@
-/** Gathers what `status.ts` shows; every part may still be missing while the agent starts. */
+/** Collection of the status from the agent's components. Any component may be missing during startup. */
 
 import { existsSync } from 'node:fs'
 import { hostname, release } from 'node:os'
@@ -54,10 +54,14 @@ const dockerMs = 1_500
 
 export async function collectStatus(parts: Parts): Promise<Status> {
   const { store, settings } = parts
-  const [forwarding, asked] = await Promise.all([parts.forwarding?.status(), askDocker(parts)])
-  const seen = asked ?? parts.driver?.reconciler.known
+  const [forwarding, current] = await Promise.all([parts.forwarding?.status(), queryDocker(parts)])
+  const seen = current ?? parts.driver?.reconciler.known
   const problems = problemsOf(parts, forwarding, seen)
-  if (expectsDocker(parts) && asked === undefined && parts.driver?.reconciler.problem === undefined)
+  if (
+    expectsDocker(parts) &&
+    current === undefined &&
+    parts.driver?.reconciler.problem === undefined
+  )
     problems.push({ code: 'docker-not-responding' })
   const problemDetails = describeProblems(problems)
   return {
@@ -71,7 +75,7 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     problemDetails,
     datapath: forwarding?.datapath ?? {
       kind: 'none',
-      why: 'forwarding does not run yet',
+      why: 'forwarding is not running yet',
       features: [],
     },
     store: {
@@ -146,17 +150,17 @@ export function problemsOf(
     ...(parts.vteps?.problems ?? []),
     ...(parts.openStack?.problems ?? []),
     expectsDocker(parts) ? driver?.reconciler.problem : undefined,
-    ...(driver?.reconciler.aside ?? []),
+    ...(driver?.reconciler.pendingProblems ?? []),
     ...(driver?.containers.problems ?? []),
     driver?.otherHosts.problem,
-    ...cutOff(parts, seen, taken),
+    ...localProblems(parts, seen, taken),
     driver?.services?.problem,
   ]
   return problems.filter((problem) => problem !== undefined)
 }
 
 /** What keeps networks and containers of this host from working, in names that `midonet cli` takes, too. */
-function cutOff(
+function localProblems(
   { store, hostId, driver, settings }: Parts,
   seen: readonly DockerNetwork[] | undefined,
   taken: readonly TakenSpace[],
@@ -174,11 +178,11 @@ function cutOff(
 export async function listDockerNetworks(
   parts: Pick<Parts, 'docker' | 'settings' | 'driver'>,
 ): Promise<readonly DockerNetwork[] | undefined> {
-  return (await askDocker(parts)) ?? parts.driver?.reconciler.known
+  return (await queryDocker(parts)) ?? parts.driver?.reconciler.known
 }
 
 /** Undefined when Docker does not answer in time. */
-async function askDocker({
+async function queryDocker({
   docker,
   settings,
 }: Pick<Parts, 'docker' | 'settings'>): Promise<readonly DockerNetwork[] | undefined> {

@@ -1,6 +1,6 @@
 /**
- * What happens to the agent, in its log: that it is ready, each problem when it comes and when it is over,
- * each repair. A problem that is gone at the next look was none.
+ * The agent's event log: readiness, the start and end of each problem, and each repair. A problem is logged
+ * only if two consecutive checks find it.
  */
 
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
@@ -30,8 +30,8 @@ export interface Events {
 export class EventLog {
   readonly #events: Events
   readonly #print: (line: string) => void
-  /** Problems that were told, and those that the look before has seen; by what does not change of them. */
-  readonly #told = new Map<string, string>()
+  /** The problems that were logged, by their stable key. `#seen` has the keys of the previous check. */
+  readonly #logged = new Map<string, string>()
   #seen: ReadonlySet<string> = new Set()
   #lastRepair = ''
   #timer: NodeJS.Timeout | undefined
@@ -59,18 +59,18 @@ export class EventLog {
   }
 
   /** Looks once. */
-  async look(): Promise<void> {
+  async check(): Promise<void> {
     const messages = (await this.#events.problems()).map(formatProblem)
-    const problems = new Map(messages.map((message) => [nameOf(message), message]))
+    const problems = new Map(messages.map((message) => [keyOf(message), message]))
     const lines: string[] = []
     for (const [name, problem] of problems) {
-      if (this.#told.has(name) || !this.#seen.has(name)) continue
-      this.#told.set(name, problem)
+      if (this.#logged.has(name) || !this.#seen.has(name)) continue
+      this.#logged.set(name, problem)
       lines.push(`problem: ${problem}`)
     }
-    for (const [name, problem] of this.#told) {
+    for (const [name, problem] of this.#logged) {
       if (problems.has(name)) continue
-      this.#told.delete(name)
+      this.#logged.delete(name)
       lines.push(`resolved: ${problem}`)
     }
     this.#seen = new Set(problems.keys())
@@ -79,7 +79,7 @@ export class EventLog {
     this.#lastRepair = repairs.at(-1)?.time ?? this.#lastRepair
     for (const line of lines.slice(0, limits.lines)) this.#print(line)
     const more = lines.length - limits.lines
-    if (more > 0) this.#print(`and ${more} more: midonet status --verbose`)
+    if (more > 0) this.#print(`and ${more} more; see midonet status --verbose`)
   }
 
   #again(pauseMs = 0): void {
@@ -88,15 +88,15 @@ export class EventLog {
       () => {
         const begun = performance.now()
         const next = () => this.#again((performance.now() - begun) * limits.pause)
-        this.look().then(next, next)
+        this.check().then(next, next)
       },
       Math.max(this.#events.lookMs ?? limits.lookMs, pauseMs),
     )
   }
 }
 
-/** Counts in a problem change while it goes on. */
-function nameOf(problem: string): string {
+/** Returns a key for a problem that stays the same while the counts in its message change. */
+function keyOf(problem: string): string {
   return problem.replaceAll(/\d+/g, '#')
 }
 

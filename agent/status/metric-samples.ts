@@ -1,4 +1,4 @@
-/** The metrics that say how things stand now. */
+/** The metrics that are sampled from the current state at each scrape. */
 
 import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
@@ -10,7 +10,10 @@ import { type Parts, problemsOf } from './collect.ts'
 
 export type Sample = readonly [labels: Readonly<Record<string, string>>, value: number]
 
-/** A name that ends in `_total` is a counter's. Samples with equal labels add up; undefined is not told. */
+/**
+ * A metric with its samples. A name ending in `_total` is a counter. Samples with equal labels are summed,
+ * and undefined values are omitted.
+ */
 export type Measured = readonly [
   name: string,
   help: string,
@@ -38,7 +41,11 @@ export async function measure(
       'Version and datapath.',
       [[{ version, datapath: forwarder?.datapath ?? 'none' }, 1]],
     ],
-    ['ready', 'Whether the agent forwards and serves Docker.', Number(status?.running === true)],
+    [
+      'ready',
+      'Whether the agent is forwarding packets and serving Docker.',
+      Number(status?.running === true),
+    ],
     [
       'problems',
       'Problems that midonet status lists.',
@@ -46,22 +53,26 @@ export async function measure(
     ],
     ['tunnel_up', 'Whether probes reach another host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],
-    ['flows_limit', 'Flows that it may hold.', forwarder?.flowLimit],
-    ['connections', 'Connections that this host remembers.', forwarder?.connections],
-    ['connections_limit', 'Connections that the datapath may hold.', settings.connectionLimit],
+    ['flows_limit', 'Maximum number of flows in the datapath.', forwarder?.flowLimit],
+    ['connections', 'Connections tracked on this host.', forwarder?.connections],
+    [
+      'connections_limit',
+      'Maximum number of connections in the datapath.',
+      settings.connectionLimit,
+    ],
     [
       'container_limited_connections_total',
-      'New connections that found the limit of their container’s port reached.',
+      'New connections rejected by the per-port connection limit.',
       measureLimited(forwarder?.portConnections ?? [], driver?.names()),
     ],
-    ['upcalls_total', 'Packets that came up to the agent.', forwarder?.upcalls],
-    ['upcalls_lost_total', 'Packets lost on their way to the agent.', forwarder?.lost],
+    ['upcalls_total', 'Packets sent from the datapath to the agent.', forwarder?.upcalls],
+    ['upcalls_lost_total', 'Upcalls lost before they reached the agent.', forwarder?.lost],
     [
       'store_up',
-      'Whether the store is well.',
+      'Whether the store is healthy.',
       Number(store !== undefined && store.problem === undefined),
     ],
-    ['store_revision', 'The revision of the store that this host has.', store?.revision],
+    ['store_revision', 'Store revision on this host.', store?.revision],
     ...measureGateways(parts),
     ...(store === undefined ? [] : measureTopology(store, driver?.names() ?? new Map(), hostId)),
   ]
@@ -89,7 +100,7 @@ function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {
       'Whether a session is established.',
       bySession(({ state }) => Number(/^established$/i.test(state))),
     ],
-    ['bgp_received_routes', 'Routes that a peer has told.', bySession(({ received }) => received)],
+    ['bgp_received_routes', 'Routes received from a peer.', bySession(({ received }) => received)],
     ['switch_connected', 'Whether a host controls a hardware switch.', switches],
   ]
 }
@@ -117,13 +128,9 @@ function measureTopology(reader: Reader, names: Names, host: string): readonly M
     ([id, count]): Sample => [{ network: networkNameOf(reader, names, id) }, count],
   )
   return [
-    ['pool_members', 'Members of a load balancer’s pool, by their health.', health],
+    ['pool_members', 'Load balancer pool members, by health.', health],
     ['containers', 'Containers of this host on a network.', containers],
-    [
-      'free_addresses',
-      'IPv4 addresses of a subnet that no container or gateway has.',
-      freeAddresses(reader, names, host),
-    ],
+    ['free_addresses', 'Free IPv4 addresses in a subnet.', freeAddresses(reader, names, host)],
   ]
 }
 

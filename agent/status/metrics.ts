@@ -1,4 +1,4 @@
-/** Metrics for Prometheus. Events are counted as they come; all else is read when it is asked for. */
+/** Prometheus metrics. Events are counted as they occur, and all other values are read at scrape time. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
@@ -12,7 +12,7 @@ const seriesMax = 2_000
 /** How long the host's addresses and routes are taken to be as they were; they only add to `problems`. */
 const spacesMs = 60_000
 
-/** Refused packets of one series; ids become names when they are told. */
+/** The denied packets of one series. Ids are resolved to names at scrape time. */
 interface Tally {
   readonly network: string
   readonly endpoint: string
@@ -25,7 +25,7 @@ export class Metrics {
   readonly #byGroup = new Map<string, Tally>()
   readonly #byContainer = new Map<string, Tally>()
   readonly #registry = new Registry()
-  /** Those that are set anew for each scrape, by name. */
+  /** The metrics that are reset for each scrape, by name. */
   readonly #measured = new Map<string, Counter | Gauge>()
   #spaces: { readonly taken: readonly TakenSpace[]; readonly untilMs: number } | undefined
   #lastRepair = ''
@@ -36,13 +36,13 @@ export class Metrics {
   })
   readonly #upcalls = new Histogram({
     name: 'midonet_upcall_duration_seconds',
-    help: 'Time that the agent takes for the packets that came up together; 100 samples a second at most.',
+    help: 'Time to process one batch of upcalls; at most 100 samples per second.',
     buckets: exponentialBuckets(0.000_025, 4, 8),
     registers: [this.#registry],
   })
   readonly #calls = new Histogram({
     name: 'midonet_docker_call_duration_seconds',
-    help: "Time to answer Docker's calls of the driver.",
+    help: 'Duration of driver requests from Docker.',
     labelNames: ['call', 'outcome'],
     buckets: exponentialBuckets(0.001, 5, 7),
     registers: [this.#registry],
@@ -86,12 +86,12 @@ export class Metrics {
       ...(await measure(parts, this.#spacesOf(parts))),
       [
         'refused_packets_total',
-        'Packets refused on this host, by group and network.',
+        'Packets denied on this host, by security group and network.',
         this.#samplesOf(this.#byGroup),
       ],
       [
         'container_refused_packets_total',
-        'The same by the container whose port refused them.',
+        'Packets denied on this host, by the container whose port denied them.',
         this.#samplesOf(this.#byContainer),
       ],
     ]
@@ -99,7 +99,7 @@ export class Metrics {
     return this.#registry.metrics()
   }
 
-  /** A metric without samples is not told at all. */
+  /** Sets a metric. A metric without samples is omitted. */
   #set([name, help, value]: Measured): void {
     const samples: readonly Sample[] = typeof value === 'number' ? [[{}, value]] : (value ?? [])
     let metric = this.#measured.get(name)

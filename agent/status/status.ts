@@ -1,4 +1,4 @@
-/** What `midonet status` tells: put together from store, worker, gateway and driver; `--verbose` prints it all. */
+/** The status document and its full text form, which `midonet status --verbose` prints. */
 
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { FastPathStatus } from '../../gateway/fast-path/controller.ts'
@@ -70,7 +70,7 @@ export interface Status {
   readonly fastPath?: FastPathStatus | undefined
   /** Of BGP. */
   readonly sessions: readonly SessionStatus[]
-  /** Hardware switches; an agent of an earlier version tells none. */
+  /** Hardware switches. Agents of earlier versions omit this field. */
   readonly vteps?: readonly VtepStatus[]
   readonly forwarding: ForwardingStatus | undefined
   readonly repairs: readonly Repair[]
@@ -129,7 +129,7 @@ export function formatStatus(status: Status): string {
             .map(([name, value]) => `${words(name)}: ${figure(value)}`),
         ]),
     '',
-    status.repairs.length === 0 ? 'no repairs' : 'repairs, the last ones:',
+    status.repairs.length === 0 ? 'no repairs' : 'recent repairs:',
     ...status.repairs.slice(-10).map(({ time, what }) => `  ${time} ${what}`),
   ].join('\n')
 }
@@ -138,23 +138,23 @@ export function formatStatus(status: Status): string {
 export function networkRows(networks: readonly NetworkStatus[]): readonly (readonly string[])[] {
   const rows = new Map<
     string,
-    { names: Set<string>; facts: readonly string[]; endpoints: number }
+    { names: Set<string>; cells: readonly string[]; endpoints: number }
   >()
   for (const network of networks) {
-    const facts = [
+    const cells = [
       network.subnets.join(' '),
       network.router ?? '-',
       String(network.mtu),
       egressText(network),
     ]
-    const key = [network.bridge, ...facts].join('\n')
-    const row = rows.get(key) ?? { names: new Set(), facts, endpoints: 0 }
+    const key = [network.bridge, ...cells].join('\n')
+    const row = rows.get(key) ?? { names: new Set(), cells, endpoints: 0 }
     row.names.add(network.name ?? short(network.id))
     rows.set(key, { ...row, endpoints: row.endpoints + network.endpoints })
   }
-  return [...rows.values()].map(({ names, facts, endpoints }) => [
+  return [...rows.values()].map(({ names, cells, endpoints }) => [
     [...names].join(', '),
-    ...facts,
+    ...cells,
     String(endpoints),
   ])
 }
@@ -219,7 +219,7 @@ export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[
     one.name,
     one.controller === undefined ? 'disconnected' : `connected to ${one.controller}`,
     String(one.bindings),
-    `${one.localMacs} learned, ${one.remoteMacs} told`,
+    `${one.localMacs} learned, ${one.remoteMacs} advertised`,
   ])
   return ['', ...table(['SWITCH', 'STATE', 'BINDINGS', 'MACS'], rows)]
 }

@@ -1,4 +1,4 @@
-/** CNI's CHECK: what ADD has answered, compared with what there is. */
+/** CNI CHECK, which compares the result of ADD with the current state. */
 import type { ContainerLinks } from '../../datapath/link.ts'
 import { formatMac, parseCidr, parseMac } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
@@ -21,11 +21,11 @@ export function checkAttachment(checked: Checked): void {
   const { ifname = '', previous } = request
   if (endpoint?.interface === undefined)
     throw new CniError('unknownContainer', `container ${request.container}: nothing is attached`)
-  if (previous === undefined) throw new CniError('invalidConfig', 'prevResult: is missing')
+  if (previous === undefined) throw new CniError('invalidConfig', 'prevResult is missing')
   if (context.store.get('binding', endpoint.id) === undefined)
     throw differs(`port ${endpoint.id.slice(0, 12)} is not bound to ${endpoint.interface}`)
   if (context.links.find(endpoint.interface)?.up !== true)
-    throw differs(`interface ${endpoint.interface} of the host is gone, or down`)
+    throw differs(`interface ${endpoint.interface} on the host is missing or down`)
   const link = container.find(ifname)
   if (link === undefined) throw differs(`the container has no interface ${ifname}`)
   if (!link.up) throw differs(`interface ${ifname} is down`)
@@ -43,10 +43,11 @@ function checkAddresses({ request, container }: Checked, at: number): void {
   const own = previous?.ips.filter((ip) => ip.interface === undefined || ip.interface === at) ?? []
   for (const { address } of own)
     if (!addresses.includes(canonical(address)))
-      throw differs(`interface ${ifname} has not the address ${address}`)
+      throw differs(`interface ${ifname} does not have the address ${address}`)
   const routes = container.routes(ifname).map(canonical)
   for (const { dst } of previous?.routes ?? [])
-    if (!routes.includes(canonical(dst))) throw differs(`there is no route to ${dst} by ${ifname}`)
+    if (!routes.includes(canonical(dst)))
+      throw differs(`there is no route to ${dst} through ${ifname}`)
 }
 
 function checkPorts({ config, request }: Checked, { publications }: Endpoint): void {

@@ -1,7 +1,9 @@
 /**
- * CNI's calls, as `midonet-cni` hands them on. What an attachment is: an endpoint of ours, a veth
- * pair whose one end is in the container's network namespace with addresses and routes, and the
- * ports it publishes. DEL and GC succeed for what is unknown; ADD leaves nothing when it fails.
+ * The CNI operations that `midonet-cni` forwards to the agent.
+ *
+ * An attachment consists of an endpoint, its published ports, and a veth pair with one end configured in the
+ * container's network namespace. DEL and GC succeed for unknown attachments. A failed ADD leaves nothing
+ * behind.
  */
 
 import {
@@ -67,7 +69,7 @@ export type CniAnswer =
   | { readonly error: CniErrorAnswer }
   | { readonly result?: CniResult; readonly removed?: readonly Attachment[] }
 
-/** Whose IPAM plugin has to hear that it is gone. */
+/** An attachment whose IPAM plugin must be notified of its removal. */
 export interface Attachment {
   readonly container: string
   readonly ifname: string
@@ -77,7 +79,7 @@ export interface Attachment {
 /** Answers one call, in bounded time. Never rejects. */
 export async function answerCni(settings: CniSettings, body: unknown): Promise<CniAnswer> {
   try {
-    const late = 'the agent took too long; delete the attachment and add it again'
+    const late = 'the agent timed out; delete the attachment and add it again'
     return await within(limits.answerMs, late, call(settings, body))
   } catch (error) {
     const { code, msg } = describeCniError(error)
@@ -155,7 +157,7 @@ async function attach(context: DriverContext, work: Work): Promise<CniResult> {
   const { request, config, wishes, id, container } = work
   const ifname = need('ifname', request.ifname)
   if (container.find(ifname) !== undefined)
-    throw new CniError('exists', `CNI_IFNAME: the container has an interface ${ifname} already`)
+    throw new CniError('exists', `CNI_IFNAME: the container already has an interface ${ifname}`)
   // What an ADD before left whose runtime, or whose container, is gone.
   if (context.store.get('endpoint', id) !== undefined) await detach(context, id)
   const plan = {
@@ -258,7 +260,10 @@ function portRequest(mapping: Wishes['portMappings'][number]): PortRequest {
   const { hostPort, containerPort: port, protocol, hostIP } = mapping
   const hostAddress = hostIP || '0.0.0.0'
   if (parseIp(hostAddress) === undefined)
-    throw new CniError('invalidConfig', `portMappings: hostIP: ${hostAddress} is no IPv4 address`)
+    throw new CniError(
+      'invalidConfig',
+      `portMappings: hostIP: ${hostAddress} is not a valid IPv4 address`,
+    )
   return { protocol, hostAddress, hostPort, hostPortEnd: hostPort, port }
 }
 
@@ -286,7 +291,7 @@ function check(context: DriverContext, request: CniRequest, open: Opened): void 
   }
 }
 
-/** Removes what the runtime does not name any more; goes on after one that fails. */
+/** Removes the attachments that the runtime no longer lists, and continues after a failure. */
 async function collect(context: DriverContext, request: CniRequest): Promise<Attachment[]> {
   const { host, store } = context
   const key = ({ container, ifname }: Omit<Attachment, 'netns'>) => `${container} ${ifname}`
@@ -312,11 +317,11 @@ async function collect(context: DriverContext, request: CniRequest): Promise<Att
   return removed
 }
 
-/** Whether an ADD would succeed now. Traffic goes on without an agent: 50, never 51. */
+/** Checks whether an ADD would succeed. Traffic continues without an agent, so the error code is 50, never 51. */
 async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniAnswer> {
   readCniConfig(request.config)
   try {
-    const late = 'forwarding does not follow; see midonet status'
+    const late = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
       const { store, settled } = await ready
       if (store.problem !== undefined)

@@ -1,4 +1,4 @@
-/** What CNI's calls are refused with: the specification's codes, and ours from 100 on. */
+/** CNI errors. Codes below 100 come from the specification, and the others are specific to MidoNet. */
 
 import { LinkError } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
@@ -19,7 +19,7 @@ export const cniCodes = {
   failed: 199,
 } as const
 
-/** A call of CNI is refused; `number` is what the runtime is told. */
+/** A failed CNI call. `number` is the error code that the runtime receives. */
 export class CniError extends Error {
   override readonly name = 'CniError'
   readonly code: keyof typeof cniCodes

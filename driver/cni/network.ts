@@ -1,7 +1,8 @@
 /**
- * CNI's networks and attachments in the topology, written on a draft: a network configuration is a
- * network as Docker's are, made with its first attachment on a host and gone with the last; an
- * attachment is an endpoint. All hosts' networks of one name share a bridge, a gateway and pools.
+ * CNI networks and attachments in the topology.
+ *
+ * A network configuration becomes a network, which exists on a host from its first attachment to its last. An
+ * attachment becomes an endpoint. Networks of the same name share a bridge, a gateway and pools across hosts.
  */
 import { createHash } from 'node:crypto'
 import { formatIp, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
@@ -168,7 +169,7 @@ function spaceOf({ config, request }: AttachmentPlan): string {
   return config.space ?? `cni.${nameOfDevice(request.network)}`
 }
 
-/** As configured; else as the other IPAM plugin's first address tells. */
+/** Returns the configured IPv4 subnet, or else the subnet of the other IPAM plugin's first address. */
 function subnetFour({ config, request }: AttachmentPlan): readonly Subnet[] {
   const given = request.ipam?.ips.find(({ address }) => !address.includes(':'))
   const subnet = parseCidr(config.subnet ?? given?.address ?? '')
@@ -179,7 +180,7 @@ function subnetFour({ config, request }: AttachmentPlan): readonly Subnet[] {
   const first = isWide ? formatIp(network + 1) : undefined
   const gateway = config.gateway?.split('/')[0] ?? given?.gateway ?? (given ? undefined : first)
   if (gateway !== undefined && parseIp(gateway) === undefined)
-    throw new CniError('invalidConfig', `gateway: ${gateway} is no IPv4 address`)
+    throw new CniError('invalidConfig', `gateway: ${gateway} is not a valid IPv4 address`)
   return [
     {
       subnet: `${formatIp(network)}/${length}`,

@@ -1,4 +1,4 @@
-/** What `midonet-cni` asks the agent for, and the keys of a network configuration of CNI. */
+/** Schemas of the requests from `midonet-cni` and of the CNI network configuration. */
 
 import { z } from 'zod'
 import { parseMac } from '../../packet/address.ts'
@@ -106,7 +106,7 @@ const addressKeys = {
     .optional(),
   routes: routes.default([]),
 }
-/** What runtimes tell of one container, by the capabilities that we have. */
+/** The per-container values that runtimes pass, by supported capability. */
 const capabilityKeys = {
   portMappings: z.array(portMapping).max(4096).nullish(),
   mac: mac.optional(),
@@ -137,21 +137,21 @@ const commonKeys = new Set([
 ])
 
 /**
- * Reads the configuration of a network. @throws CniError code `unsupportedField` for a key nobody
- * knows, `invalidConfig` for a value that is wrong
+ * Parses a network configuration.
+ * @throws CniError code `unsupportedField` for an unknown key, `invalidConfig` for an invalid value
  */
 export function readCniConfig(config: Readonly<Record<string, unknown>>): CniConfig {
   refuseUnknown(config, (key) => key in configSchema.shape || commonKeys.has(key) || isOthers(key))
-  // A runtime sends only what the configuration declares, so somebody counts on it.
+  // A runtime sends only the capabilities that the configuration declares, so the user relies on each.
   if (isRecord(config.runtimeConfig))
     refuseUnknown(
       config.runtimeConfig,
       (key) => key in capabilityKeys || isOthers(key),
       'runtimeConfig.',
-      (key) => `; take "${key}" out of capabilities`,
+      (key) => `; remove "${key}" from capabilities`,
     )
   if (config.ipMasq === false)
-    throw new CniError('unsupportedField', 'unsupported field ipMasq: false; give "internal": true')
+    throw new CniError('unsupportedField', 'unsupported field ipMasq: false; use "internal": true')
   const { ipam } = config
   const isOurs = isRecord(ipam) && (ipam.type ?? 'midonet') === 'midonet'
   if (!isOurs) return read(configSchema, config, '')
@@ -176,7 +176,7 @@ function refuseUnknown(
   throw new CniError('unsupportedField', `unsupported field ${what}${remedy(key.slice(0, 80))}`)
 }
 
-/** What Mesos tells of a task's network, and what others pass in `args.cni` and CNI_ARGS. */
+/** The network information of a Mesos task, and the values that other runtimes pass in `args.cni` and CNI_ARGS. */
 const mesosSchema = z.object({
   network_info: z.object({
     ip_addresses: z.array(z.object({ ip_address: z.string().optional() })).default([]),
@@ -251,8 +251,8 @@ function readVariables(args: string): ReadonlyMap<string, string> {
   const known = ['', 'IP', 'MAC', 'IgnoreUnknown']
   const unknown = [...variables.keys()].find((key) => !known.includes(key))
   if (unknown === undefined || isLenient) return variables
-  const what = `CNI_ARGS: ${unknown.slice(0, 80)} is unknown; known are IP and MAC`
-  throw new CniError('invalidEnvironment', `${what}, and IgnoreUnknown=1 lets others pass`)
+  const what = `CNI_ARGS: ${unknown.slice(0, 80)} is unknown; the supported keys are IP and MAC`
+  throw new CniError('invalidEnvironment', `${what}; set IgnoreUnknown=1 to ignore other keys`)
 }
 
 /** Names with commas between them, or `+`. */

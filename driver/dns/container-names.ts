@@ -1,12 +1,12 @@
 /**
- * By what names Docker's name server knows a container, read from how Docker describes it: over its API, and
- * in the folder where it keeps its containers, which can be read while Docker waits for us.
+ * The names that Docker's DNS server resolves for a container. They are read from Docker's API, or from its
+ * container directory, which is readable while Docker waits for a driver call.
  */
 import { readdirSync, readFileSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { readRequest, requests } from '../request.ts'
 
-/** A hosts file is made anew just before its container's networks are asked to take it. */
+/** Docker recreates a hosts file just before the container joins its networks. */
 const freshMs = 30_000
 
 export interface NamedContainer {
@@ -24,7 +24,7 @@ export interface NamedContainer {
   }[]
 }
 
-/** @throws DriverError code `INVALID_REQUEST` for what is no description of a container */
+/** Parses Docker's description of a container. @throws DriverError code `INVALID_REQUEST` if it is invalid */
 export function readContainer(id: string, description: unknown): NamedContainer {
   const { Name, HostsPath, NetworkSettings } = readRequest(
     'container',
@@ -36,7 +36,7 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     id: one?.NetworkID ?? '',
     name,
     endpoint: one?.EndpointID ?? '',
-    // Docker up to 24 tells of aliases only.
+    // Docker 24 and earlier list only aliases.
     names: [
       ...new Set([own, ...(one?.DNSNames ?? []), ...(one?.Aliases ?? []), id.slice(0, 12)]),
     ].filter((text) => text !== ''),

@@ -1,11 +1,12 @@
 /**
- * A container's /etc/hosts, where programs look for a name before they ask a name server. Docker writes
- * it, and so may users; lines of ours stand among theirs:
+ * Editing of a container's /etc/hosts, which programs consult before DNS. Docker and users also write the
+ * file, so the agent marks its lines:
  *
  *   10.3.0.2	4f5e6a7b8c9d
  *   10.3.0.3 web1 db 0a1b2c3d4e5f # kept by midonet
  *
- * Docker removes lines, and changes addresses, by what stands after a tab: ours have none.
+ * Docker finds the lines that it changes or removes by the text after a tab. The agent's lines therefore
+ * contain no tab.
  */
 import {
   appendFileSync,
@@ -29,13 +30,13 @@ const mark = ' # kept by midonet'
 /** Whom names lead to. */
 export interface HostEntry {
   readonly address: string
-  /** None while nobody says them: then what the file has for the address stays. */
+  /** Empty while the names are unknown. The file then keeps its existing names for the address. */
   readonly names: readonly string[]
 }
 
 export interface Wanted {
   readonly entries: readonly HostEntry[]
-  /** Whether somebody else answers for a name, in lower case. */
+  /** Returns whether another resolver is responsible for a lower-case name. */
   readonly isTaken: (name: string) => boolean
   /** Lines for addresses that no entry has stay. */
   readonly keepsOthers: boolean
@@ -92,8 +93,8 @@ function linesOf(address: string, names: readonly string[]): readonly string[] {
 export type HoldFile = (fd: number) => boolean
 
 /**
- * Changes a file where it stands, since containers have it by its inode. False when somebody else was
- * writing: then it is as it was.
+ * Updates a file in place, because containers have its inode mounted. Returns false, with the file unchanged,
+ * if another process was writing it.
  */
 export function renewFile(path: string, hold: HoldFile, renew: (text: string) => string): boolean {
   const fd = openSync(path, 'r+')

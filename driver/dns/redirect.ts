@@ -1,7 +1,7 @@
 /**
- * The nftables table in a container that leads questions for certain names to another port. It compares
- * the name in each question, and rewrites ports without connection tracking: one socket may ask for
- * names of both servers.
+ * The nftables table in a container that redirects DNS queries for certain names to another port. It matches
+ * the name in each query and rewrites ports without connection tracking, because one socket may query both
+ * servers.
  */
 import { groupBy } from '../../topology/group-by.ts'
 
@@ -12,7 +12,7 @@ export const dockerResolver = '127.0.0.11'
 const nameOffset = 8 + 12
 /** The most bytes that nftables compares at once, and the last offset that it reads at. */
 const [chunkSize, offsetMax] = [16, 255]
-/** Without the bit that tells a letter's cases apart. */
+/** A mask that clears the case bit of an ASCII letter. */
 const caseless = 0xdf
 
 /** A script for `nft -f` that replaces the table; without names it removes it. */

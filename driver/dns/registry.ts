@@ -1,6 +1,6 @@
 /**
- * What hosts tell each other of their containers' names. A network that stands on one virtual bridge at several
- * hosts, whose engines share no Swarm, is a network of each engine, which knows its own containers only.
+ * The registry through which hosts share container names. Without a Swarm, each engine has a separate network
+ * on the shared virtual bridge and resolves only its local containers.
  */
 import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../../topology/model.ts'
@@ -74,7 +74,7 @@ export async function writeNames(
     for (const one of networks)
       if (shared.has(one.id) && store.get('endpoint', one.endpoint) !== undefined)
         want(one.endpoint, one.names)
-  // Those of a Swarm, and of networks that only a router joins: traces and flows tell them by name, too.
+  // Swarm containers and networks joined only by a router are included, because traces and flows show names.
   for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of endpoints)
       if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])

@@ -1,10 +1,10 @@
 /**
- * A name server inside one container's network, for the names of containers on other hosts.
+ * A DNS server in a container's network namespace that resolves containers on other hosts.
  *
- *   question to 127.0.0.11:53 ─┬─ for one of these names ──▶ our socket
- *                              └─ all others ──────────────▶ Docker's name server
+ *   query to 127.0.0.11:53 ─┬─ for a remote container ──▶ the agent's socket
+ *                           └─ all others ──────────────▶ Docker's DNS server
  *
- * The kernel tells them apart (name-filter.ts), so no other name ever depends on the agent.
+ * The kernel separates the queries (redirect.ts), so no other name depends on the agent.
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
@@ -47,7 +47,7 @@ export class NameServer {
   readonly #sandboxes: Sandboxes
   #socket: Socket | undefined
   #names: NameTable = new Map()
-  /** The names that the kernel leads here; undefined until it was told. */
+  /** The names that the kernel redirects to this server, or undefined before the table is installed. */
   #filtered: string | undefined
   #asked = { second: 0, count: 0 }
 
@@ -85,7 +85,7 @@ export class NameServer {
     socket.on('error', (error) => log('name server in %s: %s', this.sandbox, error))
     socket.on('message', (question, { address, port }) => {
       const answer =
-        port !== 0 && this.#mayAsk() ? answerQuestion(question, this.#names) : undefined
+        port !== 0 && this.#mayAsk() ? respondToQuery(question, this.#names) : undefined
       if (answer !== undefined) socket.send(answer, port, address)
     })
     try {
@@ -106,8 +106,8 @@ export class NameServer {
   }
 }
 
-/** The answer to a DNS message; undefined for what is no question. */
-export function answerQuestion(message: Buffer, names: NameTable): Buffer | undefined {
+/** Returns the response to a DNS message, or undefined if the message is not a query. */
+export function respondToQuery(message: Buffer, names: NameTable): Buffer | undefined {
   const { id = 0, type: kind, flags: asked = 0, questions = [] } = decode(message) ?? {}
   const [question] = questions
   if (kind !== 'query' || question === undefined || questions.length > 1) return undefined

@@ -1,8 +1,10 @@
 /**
- * Names of containers on other hosts, in the hosts files of this host's: there they are found without an agent.
- * Programs that read no such file get them from a name server in their container (name-server.ts).
- * They follow Docker's containers and the store; a file that somebody has written anew is put right in the next
- * pass. What this engine answers for itself is left to it.
+ * Cross-host name resolution for the containers of this host.
+ *
+ * Names of remote containers are written to each container's hosts file, which works without a running agent.
+ * Programs that ignore that file use a DNS server in the container (server.ts). Both follow Docker and the
+ * store, and an overwritten file is restored in the next pass. Names that the local engine resolves are left
+ * to it.
  */
 
 import { existsSync } from 'node:fs'
@@ -16,7 +18,7 @@ import type { Change } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerContainer, DockerView } from '../engine/docker.ts'
 import { linkNames } from '../model/endpoint.ts'
-import { Passes } from '../poller.ts'
+import { Poller } from '../poller.ts'
 import { findStarting, type NamedContainer, readContainer, type Seen } from './container-names.ts'
 import { type HoldFile, type HostEntry, hasEntries, renewFile, withEntries } from './hosts-file.ts'
 import { farContainers, sharedNetworks, writeNames } from './registry.ts'
@@ -49,7 +51,7 @@ export interface OtherHostsSettings {
   readonly docker: DockerView | undefined
   /** Our name among Docker's drivers. */
   readonly driver: string
-  /** Without it other hosts are told of ours, and nothing is written here. */
+  /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
   /** Without it the names are in hosts files only. */
   readonly sandboxes?: Sandboxes | undefined
@@ -83,7 +85,7 @@ export class OtherHosts {
   #problem: Problem | undefined
   #failures = 0
   readonly #passMs: number
-  readonly #passes = new Passes(() => this.#pass())
+  readonly #passes = new Poller(() => this.#pass())
 
   constructor(settings: OtherHostsSettings) {
     this.#settings = settings
@@ -147,7 +149,7 @@ export class OtherHosts {
           this.#renew(files, context, { ...found, networks }, far, true)
       }
     } catch (error) {
-      log('names come after the start: %s', error)
+      log('name sync is postponed until after startup: %s', error)
     }
   }
 
@@ -164,7 +166,7 @@ export class OtherHosts {
         return this.#passMs
       }
     } catch (error) {
-      log('names of other hosts: %s', error)
+      log('cannot sync names of other hosts: %s', error)
     }
     return Math.min(this.#passMs, limits.retryMs * 2 ** this.#failures++)
   }
@@ -194,7 +196,7 @@ export class OtherHosts {
         endpoints.map((one) => one.id),
       )
       const before = this.#known.get(id)
-      // A list that lacks an endpoint is no proof that it is gone.
+      // An endpoint that is missing from a listing may still exist.
       const isLacking = before?.container.networks.some(
         ({ endpoint }) => !key.includes(endpoint) && store.get('endpoint', endpoint) !== undefined,
       )
@@ -216,7 +218,7 @@ export class OtherHosts {
     return shared.every(isNamed)
   }
 
-  /** Docker tells where the file is; those of others are beside it. */
+  /** Finds the container directory from the path of one hosts file. */
   #findFolder({ id, hostsPath }: NamedContainer): void {
     if (hostsPath?.endsWith(`/${id}/hosts`)) this.#folder = dirname(dirname(hostsPath))
   }
@@ -284,7 +286,7 @@ export class OtherHosts {
     const { sandboxes } = this.#settings
     if (sandboxes === undefined) return true
     const far = farContainers(context)
-    // A list that lacks a container is no proof that it is gone.
+    // A container that is missing from a listing may still exist.
     const attached = new Set(context.store.list('endpoint').map(({ sandbox }) => sandbox))
     const unused = new Set(
       [...this.#servers].flatMap(([id, { sandbox }]) => (attached.has(sandbox) ? [] : id)),

@@ -1,7 +1,6 @@
 /**
- * Docker's containers as its events tell them, watched outside of driver calls: their names, for
- * people, and the policy that their labels ask for. Events only say that something changed: however
- * many come, one question is asked after them, and the next when that is answered.
+ * A watcher for the names and policy labels of Docker's containers. It runs outside of driver calls. Events
+ * only signal a change, so they are coalesced into one listing request at a time.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -15,7 +14,7 @@ import { bypassesGroups } from '../model/endpoint.ts'
 import { isHeld, liftHold } from '../model/label-hold.ts'
 import { groupsKey, readGroupsLabel, unknownLabels } from '../model/options.ts'
 import { type GroupsLabel, labelGroups, missingGroups } from '../model/security-group.ts'
-import { Passes } from '../poller.ts'
+import { Poller } from '../poller.ts'
 import type { DockerContainer, DockerView } from './docker.ts'
 
 const log = createDebug('midonet:driver')
@@ -37,8 +36,8 @@ export const limits = {
 export interface ContainersSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
-  /** Is told of all containers that run, as often as Docker is asked. */
-  readonly hear?: (containers: readonly DockerContainer[]) => void
+  /** Receives all running containers after each listing. */
+  readonly onList?: (containers: readonly DockerContainer[]) => void
   /** Replaces `limits.passMs`. */
   readonly passMs?: number | undefined
 }
@@ -54,7 +53,7 @@ export class Containers {
   #overdue: Promise<boolean> | undefined
   /** Why the last such question failed. */
   #labelProblem: Problem | undefined
-  readonly #passes = new Passes(async () => {
+  readonly #poller = new Poller(async () => {
     await this.#pass()
     return this.#held.size > 0 ? limits.heldMs : (this.#settings.passMs ?? limits.passMs)
   })
@@ -86,19 +85,20 @@ export class Containers {
     const { docker } = this.#settings
     if (docker?.hasLabel === undefined) return false
     if (!store.list('chain').some(({ name }) => name !== undefined)) return false
-    const isExpected = this.#overdue !== undefined || (await this.#ask(docker.hasLabel(groupsKey)))
-    if (isExpected) this.#passes.within(limits.heldMs)
+    const isExpected =
+      this.#overdue !== undefined || (await this.#checkLabel(docker.hasLabel(groupsKey)))
+    if (isExpected) this.#poller.within(limits.heldMs)
     return isExpected
   }
 
-  async #ask(question: Promise<boolean>): Promise<boolean> {
-    const answer = question.then(
+  async #checkLabel(request: Promise<boolean>): Promise<boolean> {
+    const response = request.then(
       (hasLabel) => ({ hasLabel, reason: undefined }),
       (error: unknown) => ({ hasLabel: false, reason: errorMessage(error) }),
     )
-    const timely = await Promise.race([answer, sleep(limits.labelMs, undefined, { ref: false })])
+    const timely = await Promise.race([response, sleep(limits.labelMs, undefined, { ref: false })])
     if (timely === undefined) {
-      this.#overdue = answer.then(({ hasLabel }) => {
+      this.#overdue = response.then(({ hasLabel }) => {
         this.#overdue = undefined
         return hasLabel
       })
@@ -112,9 +112,9 @@ export class Containers {
 
   start(): void {
     const { docker, ready } = this.#settings
-    if (this.#passes.isStarted || docker?.containers === undefined) return
-    this.#passes.start(limits.eventMs)
-    const soon = () => this.#passes.within(limits.eventMs)
+    if (this.#poller.isStarted || docker?.containers === undefined) return
+    this.#poller.start(limits.eventMs)
+    const soon = () => this.#poller.within(limits.eventMs)
     this.#stops.push(docker.watch(soon, ['network', 'container']))
     // A group that was missing is made.
     const watching = ready.then(({ store }) =>
@@ -123,19 +123,19 @@ export class Containers {
       }),
     )
     watching.then(
-      (stop) => (this.#passes.isStarted ? this.#stops.push(stop) : stop()),
+      (stop) => (this.#poller.isStarted ? this.#stops.push(stop) : stop()),
       () => undefined,
     )
   }
 
   stop(): void {
-    this.#passes.stop()
+    this.#poller.stop()
     for (const stop of this.#stops.splice(0)) stop()
   }
 
   /** Asks once and acts on the answer; with Docker silent all stays as it was. Never rejects. */
   pass(): Promise<void> {
-    return this.#passes.run()
+    return this.#poller.run()
   }
 
   async #pass(): Promise<void> {
@@ -143,11 +143,11 @@ export class Containers {
       const context = await this.#settings.ready
       const containers = (await this.#settings.docker?.containers?.()) ?? []
       this.#names = namesOf(containers)
-      this.#settings.hear?.(containers)
+      this.#settings.onList?.(containers)
       this.#labelProblem = undefined
       this.#problems = await followLabels(context, containers)
     } catch (error) {
-      log('containers are not followed: %s', error)
+      log('cannot sync containers: %s', error)
     }
     await this.#settings.ready.then(
       (context) => this.#findHeld(context),
@@ -233,14 +233,14 @@ function problemsOf({ store }: DriverContext, name: string, label: LabelRead): r
 }
 
 async function follow({ store }: DriverContext, id: string, label: GroupsLabel): Promise<void> {
-  const isAsSaid = (endpoint: Endpoint) => {
+  const isCurrent = (endpoint: Endpoint) => {
     const missing = missingGroups(store, label.names)
     const wanted = label.names.filter((name) => !missing.includes(name))
     const given = endpoint.securityGroups ?? []
     return endpoint.groupsLabel === label.text && wanted.join() === given.join()
   }
   const current = store.get('endpoint', id)
-  if (current === undefined || isAsSaid(current)) return
+  if (current === undefined || isCurrent(current)) return
   await store.transact((draft) => {
     const endpoint = draft.get('endpoint', id)
     liftHold(draft, id)

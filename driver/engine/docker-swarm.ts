@@ -1,4 +1,4 @@
-/** What Docker's API tells of a Swarm: services, their tasks, and whether this node leads. */
+/** The Swarm part of the Docker API client: services, tasks, and whether this node is the leader. */
 import type Dockerode from 'dockerode'
 import { within } from '../error.ts'
 
@@ -61,7 +61,7 @@ export async function readEngine(docker: Dockerode, nodesMs: number): Promise<Do
   const { ID: id = '', Swarm }: { ID?: string; Swarm?: SwarmInfo } = await docker.info()
   if (!Swarm?.LocalNodeState || Swarm.LocalNodeState === 'inactive') return { id, swarm: 'none' }
   if (Swarm.ControlAvailable !== true || Swarm.Error) return { id, swarm: 'own' }
-  const isLed = within(nodesMs, 'the Swarm does not answer', docker.listNodes()).then(
+  const isLed = within(nodesMs, 'the Swarm is not responding', docker.listNodes()).then(
     () => true,
     () => false,
   )
@@ -75,7 +75,7 @@ interface SwarmInfo {
   readonly Error?: string
 }
 
-/** An answer, or undefined when Docker says that there is no such thing. */
+/** Returns Docker's response, or undefined if the object does not exist. */
 export async function unlessGone<T>(answer: Promise<T>): Promise<T | undefined> {
   try {
     return await answer

@@ -1,6 +1,6 @@
 /**
- * The little of Docker's API that reconciling needs. Docker holds locks during a driver call, so only
- * `hasLabel`, which takes none, may be called from inside one.
+ * The Docker API client for reconciliation. Docker holds locks during a driver call, so only `hasLabel`,
+ * which takes no lock, may be called from inside such a call.
  */
 
 import createDebug from 'debug'
@@ -88,7 +88,7 @@ export interface DockerView {
   describe?(id: string): Promise<unknown>
   /** The Swarm's services; undefined where it is not led. @throws DockerError */
   services?(): Promise<readonly DockerService[] | undefined>
-  /** Whether the Swarm has one service or task no more; it is asked for that one. @throws DockerError */
+  /** Returns whether a service or task no longer exists, by requesting it directly. @throws DockerError */
   isGone?(kind: 'service' | 'task', id: string): Promise<boolean>
   /**
    * Calls `changed` whenever Docker may have changed a network, or something else of `types`.
@@ -130,10 +130,10 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
   const containers = containersReader(docker)
   const ask = async <T>(what: string, answer: Promise<T>): Promise<T> => {
     try {
-      return await within(answerMs, 'no answer in time', answer)
+      return await within(answerMs, 'request timed out', answer)
     } catch (error) {
       const reason = errorMessage(error)
-      const problem = `Docker at ${socketPath} cannot be asked for ${what}: ${reason}`
+      const problem = `cannot query Docker at ${socketPath} for ${what}: ${reason}`
       throw new DockerError(problem, { cause: error })
     }
   }
@@ -224,7 +224,7 @@ function nameOf(names: readonly string[]): string | undefined {
  * driver of a plain name by itself, but not beside a managed plugin called the same with `:latest`.
  */
 function activate(docker: Dockerode): void {
-  docker.listVolumes().catch((error) => log('drivers are not looked for: %s', error))
+  docker.listVolumes().catch((error) => log('cannot trigger driver discovery: %s', error))
 }
 
 async function readNetworks(

@@ -1,6 +1,6 @@
 /**
- * Which Docker Engine made what is on this host. Another one that answers in its place (a socket that was
- * configured anew, an engine that was installed anew) has none of it, which proves nothing.
+ * The identity of the Docker Engine that created this host's networks. A different engine, for example after
+ * a reinstallation or a change of socket, lists none of them, which does not prove that they were deleted.
  */
 
 import { readFileSync, renameSync, writeFileSync } from 'node:fs'
@@ -21,7 +21,7 @@ export class KnownEngine {
     try {
       this.#id = path === undefined ? undefined : readFileSync(path, 'utf8').trim() || undefined
     } catch (error) {
-      log('no engine is known yet: %s', error)
+      log('no engine id is recorded yet: %s', error)
     }
   }
 
@@ -44,7 +44,7 @@ export class KnownEngine {
       writeFileSync(`${this.#path}.new`, `${id}\n`, { mode: 0o644 })
       renameSync(`${this.#path}.new`, this.#path)
     } catch (error) {
-      log('the engine is not written down: %s', error)
+      log('cannot save the engine id: %s', error)
     }
   }
 }

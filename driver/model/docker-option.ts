@@ -1,6 +1,7 @@
 /**
- * Options of Docker's own drivers. People keep them when they change one word, `driver: midonet`. Each is
- * obeyed, or refused with what to use instead: taken in silence, one that protects would leave a network open.
+ * Options of Docker's built-in drivers, which users keep when they switch to `driver: midonet`. Each option
+ * is applied, or rejected with an alternative. Ignoring a security option silently would leave a network
+ * open.
  */
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
@@ -42,34 +43,41 @@ const checks: Readonly<Record<string, Check>> = {
   [`${docker}advertise_addr_nmsgs`]: () => undefined,
   [`${docker}advertise_addr_ms`]: () => undefined,
   [`${bridge}name`]: never(
-    'there is no Linux bridge to name; -o org.midonet.bridge=NAME names the virtual one',
+    'MidoNet creates no Linux bridge; name the virtual bridge with -o org.midonet.bridge=NAME',
   ),
   [`${bridge}enable_ip_masquerade`]: only(
     true,
-    'containers reach the outside under an address of the host; use --internal for no way out',
+    'egress traffic is always masqueraded; use --internal to disable egress',
   ),
   [`${bridge}inhibit_ipv4`]: only(
     false,
-    'the gateway is the virtual router, which has its address; use --internal for no way out',
+    'the virtual router always has the gateway address; use --internal to disable egress',
   ),
-  [`${bridge}default_bridge`]: only(false, "only a network of Docker's own can be the default"),
+  [`${bridge}default_bridge`]: only(
+    false,
+    "only a network of Docker's bridge driver can be the default",
+  ),
   [`${bridge}gateway_mode_ipv4`]: checkGatewayMode,
   [`${bridge}gateway_mode_ipv6`]: checkGatewayMode,
   [`${bridge}trusted_host_interfaces`]: never(
-    'others reach published ports only; publish what they may reach, with -p',
+    'external clients can reach only published ports; publish ports with -p',
   ),
-  [`${bridge}firewalld_zone`]: never('there is no Linux bridge to put into a zone'),
-  [`${docker}host_ipv4`]: never("containers leave under the address of the host's own route"),
-  [`${docker}host_ipv6`]: never("containers leave under the address of the host's own route"),
-  [`${docker}enable_ipv4`]: never('say so with --ipv4'),
-  [`${docker}enable_ipv6`]: never('say so with --ipv6'),
-  [`${docker}internal`]: never('say so with --internal'),
-  [`${docker}driver.overlay.vxlanid_list`]: never('tunnels between hosts number themselves'),
+  [`${bridge}firewalld_zone`]: never('MidoNet creates no Linux bridge to assign to a zone'),
+  [`${docker}host_ipv4`]: never(
+    "the host's routing table selects the source address of egress traffic",
+  ),
+  [`${docker}host_ipv6`]: never(
+    "the host's routing table selects the source address of egress traffic",
+  ),
+  [`${docker}enable_ipv4`]: never('use --ipv4'),
+  [`${docker}enable_ipv6`]: never('use --ipv6'),
+  [`${docker}internal`]: never('use --internal'),
+  [`${docker}driver.overlay.vxlanid_list`]: never('tunnel keys are assigned automatically'),
   encrypted: never(
-    'packets between hosts are not encrypted; have MIDONET_UNDERLAY on a network that is, such as WireGuard',
+    'traffic between hosts is not encrypted; set MIDONET_UNDERLAY to an encrypted network such as WireGuard',
   ),
   parent: never(
-    'an interface of the host joins the virtual bridge by midonet ctl --bind-port PORT INTERFACE',
+    'attach a host interface to the virtual bridge with midonet ctl --bind-port PORT INTERFACE',
   ),
 }
 
@@ -106,13 +114,13 @@ export function checkEndpointOthers(
     if (key === `${docker}endpoint.ifname`)
       throw new DriverError(
         'INVALID_OPTION',
-        `midonet: option ${key}: Docker lets only its own drivers name an interface; the network's ` +
-          `option ${dockerKeys.prefix} gives the name before its number`,
+        `midonet: option ${key}: only Docker's built-in drivers can name an interface; the network ` +
+          `option ${dockerKeys.prefix} sets the prefix of the name`,
       )
     if (Object.hasOwn(checks, key))
       throw new DriverError(
         'INVALID_OPTION',
-        `midonet: option ${key} is for networks; give it to docker network create, with -o`,
+        `midonet: option ${key} applies to networks; pass it to docker network create with -o`,
       )
     if (!key.startsWith(docker)) throw unknownOption(key, own)
   }
@@ -121,7 +129,10 @@ export function checkEndpointOthers(
 /** Names the option that was meant, when only the first part of its name is missing. */
 export function unknownOption(key: string, known: readonly string[]): DriverError {
   const meant = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
-  const list = known.length === 0 ? 'there are none here' : `known are ${known.join(', ')}`
+  const list =
+    known.length === 0
+      ? 'no options are supported here'
+      : `the supported options are ${known.join(', ')}`
   const hint = meant === undefined ? list : `did you mean ${meant}?`
   return new DriverError('UNKNOWN_OPTION', `midonet: unknown option ${key.slice(0, 80)}; ${hint}`)
 }
@@ -154,7 +165,7 @@ function notBoolean(value: string): string | undefined {
 }
 
 function never(remedy: string): Check {
-  return () => `${remedy}; leave this option out`
+  return () => `${remedy}; remove this option`
 }
 
 function only(wanted: boolean, remedy: string): Check {
@@ -167,7 +178,7 @@ function checkBinding(value: string, { gatewayMode }: Around): string | undefine
   if (parseIp(value) === undefined && parseIpv6(value) === undefined)
     return 'must be an address of this host, such as 127.0.0.1'
   if (gatewayMode === 'virtual') return undefined
-  return "with org.midonet.gateway=docker Docker's gateway bridge publishes ports; give each its address, with -p"
+  return "with org.midonet.gateway=docker, Docker's gateway bridge publishes ports; set each address with -p"
 }
 
 /** Docker adds a number, and a name has 15 characters. */
@@ -178,5 +189,5 @@ function checkPrefix(value: string): string | undefined {
 function checkGatewayMode(value: string, { internal }: Around): string | undefined {
   if (value === 'nat') return undefined
   if (value === 'isolated') return internal ? undefined : 'needs --internal'
-  return 'containers are reached by published ports only; leave this option out, and publish them with -p'
+  return 'containers are reachable only through published ports; remove this option and publish ports with -p'
 }

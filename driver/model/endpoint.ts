@@ -1,6 +1,6 @@
 /**
- * What a Docker endpoint is in the topology, written on a draft: a port with the endpoint's id that
- * knows its one station, and, while a container has it, a binding to the host end of a veth pair.
+ * Docker endpoints in the topology. An endpoint is a bridge port with the same id and a static MAC entry.
+ * While a container uses it, the port is bound to the host end of a veth pair.
  */
 
 import { createHash } from 'node:crypto'
@@ -44,7 +44,7 @@ export function requireEndpoint(reader: Reader, network: string, id: string): En
   const endpoint = reader.get('endpoint', id)
   if (endpoint !== undefined && endpoint.network === network) return endpoint
   const what = `midonet: endpoint ${id.slice(0, 12)} of network ${network.slice(0, 12)} is unknown`
-  throw new DriverError('NOT_FOUND', `${what}; start the container again`)
+  throw new DriverError('NOT_FOUND', `${what}; restart the container`)
 }
 
 /** A network that must be there. @throws DriverError code `NOT_FOUND` */
@@ -73,11 +73,11 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const existing = draft.get('endpoint', plan.id)
   if (existing !== undefined) {
     if (isSame(existing, endpoint)) return existing
-    const what = `midonet: endpoint ${plan.id.slice(0, 12)} exists with other settings`
-    throw new DriverError('CONFLICT', `${what}; start the container again`)
+    const what = `midonet: endpoint ${plan.id.slice(0, 12)} already exists with different settings`
+    throw new DriverError('CONFLICT', `${what}; restart the container`)
   }
   refuseAddress(network, plan.address)
-  refuseOptions(draft, network, plan)
+  checkOptions(draft, network, plan)
   for (const cidr of [plan.address, plan.address6])
     refuseNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
@@ -112,13 +112,13 @@ export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
 
-function refuseOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
+function checkOptions(reader: Reader, network: Network, plan: EndpointPlan): void {
   if (plan.securityGroups.length > 0 && bypassesGroups(network))
     throw new DriverError('INVALID_OPTION', `midonet: ${groupsBypassed}`)
   if (plan.allowedAddresses === undefined) return
   const hosts = hostsBefore(reader, allowedAddressesFormat).join(', ')
   if (hosts === '') return
-  const what = `midonet: ${allowedAddressesKey} needs this version on all hosts`
+  const what = `midonet: ${allowedAddressesKey} requires this version of MidoNet on all hosts`
   throw new DriverError('INVALID_OPTION', `${what}; upgrade ${hosts} first`)
 }
 
@@ -149,8 +149,8 @@ export function holderOf(draft: Draft, network: Network, address: string): Endpo
 }
 
 /**
- * Writes that a container's interface has got another MAC address. Of ports that somebody else declares the
- * word stands, and members of security groups speak under their first one only.
+ * Records a new MAC address of a container's interface. Ports that are declared elsewhere are left unchanged,
+ * and members of security groups may use only their original address.
  */
 export function changeMac(draft: Draft, id: string, from: string, to: string): void {
   const [endpoint, port] = [draft.get('endpoint', id), draft.get('port', id)]

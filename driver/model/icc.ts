@@ -1,8 +1,8 @@
 /**
- * Networks whose containers are kept apart (`enable_icc=false`), written on a draft. Their bridge has an
- * outbound chain by which its ports reach the gateway, and the gateway them, and nobody anybody else:
+ * Networks with inter-container communication disabled (`enable_icc=false`). An outbound chain on the bridge
+ * allows only traffic to and from the gateway:
  *
- *   container ──▶ gateway ──▶ container     but not what one container sends the other by way of it
+ *   container ──▶ gateway ──▶ container     except traffic between two containers of the network
  */
 
 import { apartChain } from '../../topology/icc.ts'
@@ -37,10 +37,11 @@ export function keepApart(draft: Draft, bridge: string): void {
 function refuseOthers(networks: readonly Network[], isFree: boolean): void {
   const one = networks.find((network) => !isApart(network))
   const why = isFree
-    ? one && `network ${one.id} on the same bridge has not; give both the same`
-    : 'the bridge has an outbound chain of its own; let that chain keep containers apart'
+    ? one &&
+      `network ${one.id} on the same bridge does not set it; use the same value for both networks`
+    : 'the bridge already has an outbound chain; isolate the containers in that chain'
   if (why === undefined) return
-  throw new DriverError('CONFLICT', `midonet: enable_icc=false keeps containers apart: ${why}`)
+  throw new DriverError('CONFLICT', `midonet: cannot apply enable_icc=false: ${why}`)
 }
 
 function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): readonly Rule[] {

@@ -1,7 +1,9 @@
 /**
- * Docker does not tell a driver which container an endpoint is for, so a label is known only after the
- * container has started. An endpoint that may carry one is held until then: it accepts no new inbound
- * connection. Its egress stays open, because most held containers have no label.
+ * The hold on endpoints whose container may have a security group label.
+ *
+ * Docker does not identify the container of an endpoint to the driver, so labels are known only after the
+ * container has started. Until then, the endpoint accepts no new inbound connections. Egress stays open,
+ * because most held containers have no label.
  */
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { memberRules, numbered } from './security-group.ts'

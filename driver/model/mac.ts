@@ -1,8 +1,8 @@
-/** MAC addresses made from IP addresses: an endpoint keeps its MAC over restarts. */
+/** MAC addresses derived from IP addresses, so that an endpoint keeps its MAC across restarts. */
 import { createHash } from 'node:crypto'
 import { formatMac, parseCidr } from '../../packet/address.ts'
 
-/** Locally administered; the second octet is "m", "n" or "6", the last four tell the address. */
+/** Locally administered prefixes. The second octet is "m", "n" or "6", and the last four encode the address. */
 const prefixes = { endpoint: 0x026d, gateway: 0x026e, other: 0x0236 } as const
 
 /** The MAC of an endpoint for which Docker gave none; from `seed` when it has no IPv4 address. */

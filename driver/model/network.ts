@@ -1,12 +1,12 @@
 /**
- * What a Docker network is in the topology, written on a draft.
+ * Docker networks in the topology.
  *
  *   bridge ── port `<network>:bridge` ── port `<network>:router` ── router
  *
- * With a provider, the router gets a link to the provider's (gateway/uplink/tenant.ts) and no uplink of its
- * own. Bridge and router have the network's id unless an option names them. Made ones are deleted with
- * the last network that uses them; ones that were there before stay. On a network of Neutron's there
- * is no router of ours.
+ * The bridge and the router have the network's id unless an option names them. Devices that the driver
+ * created are deleted with their last network, and devices that already existed stay. With a provider, the
+ * router is linked to the provider router (gateway/uplink/tenant.ts). The driver creates no router for a
+ * Neutron network.
  */
 
 import { parseCidr } from '../../packet/address.ts'
@@ -47,7 +47,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   const existing = draft.get('network', plan.id)
   if (existing !== undefined) {
     if (isSame(existing, plan)) return regainNetwork(draft, plan.id) ?? existing
-    const what = `midonet: network ${plan.id.slice(0, 12)} exists with other settings`
+    const what = `midonet: network ${plan.id.slice(0, 12)} already exists with different settings`
     throw new DriverError('CONFLICT', `${what}; remove it first`)
   }
   const bridge = findBridge(draft, plan)
@@ -75,7 +75,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
   refuseOverlap(network, draft.list('network'), plan.host)
-  // Routers tell senders of larger networks the MTU of this one.
+  // Routers report this MTU to senders on networks with a larger MTU.
   if (draft.get('bridge', bridge.device.id) === undefined)
     draft.put('bridge', { ...bridge.device, mtu: network.mtu })
   if (router !== undefined) {
@@ -122,7 +122,7 @@ function findTwin(draft: Draft, plan: NetworkPlan, bridge: string): Twin | undef
 /** Whether a network was made from the same request. */
 function isSame(network: Network, plan: NetworkPlan): boolean {
   const { options } = plan
-  // One that was made when an option meant nothing goes on without it.
+  // A network that was created before an option had any effect keeps working without it.
   const meant = Object.entries(options.given).filter(
     ([key]) => key in network.options || !key.startsWith('com.docker.'),
   )
@@ -148,7 +148,10 @@ function findBridge(draft: Draft, plan: NetworkPlan): Found<Bridge> {
   const device = draft.get('bridge', name) ?? draft.list('bridge').find((b) => b.name === name)
   if (device === undefined) {
     if (name.length > 63)
-      throw new DriverError('NOT_FOUND', `midonet: no bridge has the id ${name}; give its name`)
+      throw new DriverError(
+        'NOT_FOUND',
+        `midonet: no bridge has the id ${name}; specify the bridge by name`,
+      )
     return { device: { id: plan.newId(), name, adminUp: true }, owned: true }
   }
   const users = draft.list('network').filter((network) => network.bridge === device.id)
@@ -167,7 +170,7 @@ function findRouter(draft: Draft, plan: NetworkPlan): Found<Router> | undefined 
   if (!hasGateway)
     throw new DriverError(
       'INVALID_OPTION',
-      `midonet: router ${name} needs a gateway on this network; give --subnet or name no router`,
+      `midonet: router ${name} needs a gateway on this network; specify --subnet, or omit the router`,
     )
   const device = draft.list('router').find((router) => router.name === name)
   if (device === undefined)
@@ -202,11 +205,11 @@ function putGateway(draft: Draft, network: Network, router: string): void {
     // start when its kernel has learned the same default route just before.
     ...(gateways6.length > 0 && { addresses6: gateways6 }),
   })
-  if (network.internal) refuseWayOut(draft, network, router)
+  if (network.internal) blockEgress(draft, network, router)
 }
 
-/** An internal network may share a router that has a way out; its own packets must not take it. */
-function refuseWayOut(draft: Draft, network: Network, router: string): void {
+/** Blocks egress from an internal network, which may share a router that has an uplink. */
+function blockEgress(draft: Draft, network: Network, router: string): void {
   const own = [...network.subnets, ...network.subnets6]
   own.forEach(({ subnet }, index) => {
     draft.put('route', {
@@ -264,8 +267,8 @@ export function releaseEndpoint(draft: Draft, id: string): readonly string[] {
 }
 
 /**
- * Swarm has a network no more. It does so seconds before its last tasks end, so the network stays
- * until they have left. Returns the links that are left without a use.
+ * Marks a network as freed by Swarm. Swarm frees it some seconds before its last tasks end, so it stays until
+ * they have left. Returns the links that are no longer used.
  */
 export function freeNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
@@ -298,11 +301,11 @@ function deleteGateway(draft: Draft, network: Network): void {
 
 function deleteBridge(draft: Draft, id: string): void {
   const ports = draft.list('port').filter((port) => port.kind === 'bridge' && port.bridge === id)
-  // Somebody else has built on it since.
+  // A bridge that still has ports is in use by something else.
   if (ports.length === 0) draft.delete('bridge', id)
 }
 
-/** A router's uplinks go with it; a router with other ports belongs to somebody by now. */
+/** Deletes a router and its uplinks, unless it has other ports and is therefore in use by something else. */
 function deleteRouter(draft: Draft, id: string): void {
   removeServices(draft, id)
   const uplinks = draft.list('uplink').filter((uplink) => uplink.router === id)

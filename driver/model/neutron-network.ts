@@ -1,6 +1,7 @@
 /**
- * Containers on a network of Neutron's. Both give out addresses, so containers stay outside of the
- * allocation pools; the plugin then reserves theirs (news.ts), against a user who asks for one by number.
+ * Containers on a Neutron network. Both Docker and Neutron allocate addresses, so containers must stay
+ * outside Neutron's allocation pools. The plugin then reserves their addresses (neutron/status-report.ts), so
+ * that a user cannot request them explicitly.
  */
 
 import {
@@ -24,23 +25,26 @@ export function isNeutronBridge(reader: Reader, bridge: string): boolean {
 
 /** A Docker network there must be of Neutron's subnets. @throws DriverError code `INVALID_OPTION` */
 export function checkNeutronNetwork(draft: Draft, network: Network): void {
-  const refuse = (problem: string) =>
-    new DriverError('INVALID_OPTION', `midonet: network ${network.bridge} is Neutron's: ${problem}`)
+  const invalid = (problem: string) =>
+    new DriverError(
+      'INVALID_OPTION',
+      `midonet: network ${network.bridge} is managed by Neutron: ${problem}`,
+    )
   const option = Object.keys(network.options).find((key) =>
     /\.(router|provider|enable_icc)$/.test(key),
   )
   if (option !== undefined)
-    throw refuse(`its routers and filters are made there; leave out ${option}`)
+    throw invalid(`configure its routers and filters in Neutron, and remove ${option}`)
   const theirs = new Cloud(new Records(draft)).find('subnets', keys.network(network.bridge))
   for (const { subnet, gateway = '' } of [...network.subnets, ...network.subnets6]) {
     const block = parseBlock(subnet)
     const same = theirs.find(({ cidr }) => block !== undefined && cidr === formatBlock(block))
     if (same === undefined)
-      throw refuse(
-        `it has no subnet ${subnet}; give --subnet ${theirs.map(({ cidr }) => cidr).join(' or ') || 'once it has one'}`,
+      throw invalid(
+        `it has no subnet ${subnet}; use --subnet ${theirs.map(({ cidr }) => cidr).join(' or ') || 'CIDR'}`,
       )
     if (same.gateway_ip !== undefined && same.gateway_ip !== addressOf(gateway))
-      throw refuse(`give --gateway ${same.gateway_ip}, which is that of ${subnet}`)
+      throw invalid(`use --gateway ${same.gateway_ip}, the gateway of ${subnet}`)
   }
 }
 
@@ -54,7 +58,7 @@ export function refuseNeutronAddress(draft: Draft, bridge: string, cidr: string 
   if (holder !== undefined)
     throw new DriverError(
       'CONFLICT',
-      `midonet: Neutron has given ${text} to ${holder}; choose another with --ip`,
+      `midonet: Neutron has assigned ${text} to ${holder}; choose another address with --ip`,
     )
   const numberOf = (ip: string) => parseAddress(ip)?.value ?? 0n
   for (const subnet of cloud.find('subnets', keys.network(bridge))) {

@@ -15,7 +15,7 @@ export interface NetworkOptions {
   readonly bridge: string | undefined
   readonly mtu: number
   readonly gatewayMode: 'virtual' | 'docker'
-  /** `--internal`: no way out. */
+  /** `--internal`: the network has no egress. */
   readonly internal: boolean
   /** Those that we obey as given, to be kept with the network. */
   readonly given: Readonly<Record<string, string>>
@@ -42,7 +42,7 @@ export const limits = {
 export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
   const generic = options[genericKey]
   const values = { ...(isRecord(generic) ? generic : {}), ...options }
-  refuseUnknown(values, networkKeys)
+  rejectUnknown(values, networkKeys)
   const given: Record<string, string> = {}
   for (const key of [...networkKeys, ...Object.values(dockerKeys)]) {
     const value = values[key]
@@ -80,7 +80,7 @@ export interface EndpointOptions {
 
 /** Reads CreateEndpoint's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
-  refuseUnknown(options, endpointKeys)
+  rejectUnknown(options, endpointKeys)
   checkEndpointOthers(options, endpointKeys)
   const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
   return {
@@ -94,7 +94,7 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
 
 /** Reads the value of option `key`, in canonical form. @throws DriverError code `INVALID_OPTION` */
 export function readAllowedAddresses(key: string, text: string): readonly string[] {
-  const refuse = (problem: string): never => {
+  const reject = (problem: string): never => {
     const example = 'example: 10.1.0.50+10.8.0.0/24+00:00:5e:00:01:33, or any'
     throw new DriverError('INVALID_OPTION', `midonet: ${key}: ${problem}; ${example}`)
   }
@@ -106,12 +106,12 @@ export function readAllowedAddresses(key: string, text: string): readonly string
     const shown = JSON.stringify(typed.slice(0, 60))
     return block
       ? formatBlock(block)
-      : refuse(`${shown} is not an address, network or unicast MAC address`)
+      : reject(`${shown} is not an address, network or unicast MAC address`)
   })
   const max = limits.allowedAddressesMax
   return entries.length <= max
     ? [...new Set(entries)]
-    : refuse(`at most ${max} entries are allowed`)
+    : reject(`at most ${max} entries are allowed`)
 }
 
 /** The label of a container that says the same. @throws DriverError code `INVALID_OPTION` */
@@ -122,7 +122,7 @@ export function readGroupsLabel(
   return text === undefined ? undefined : { text, names: readGroups(text) }
 }
 
-/** What labels of a container say in our name that nobody reads. */
+/** Returns the container labels that have MidoNet's prefix but are not supported. */
 export function unknownLabels(labels: Readonly<Record<string, string>>): readonly string[] {
   return Object.keys(labels)
     .filter((key) => key.startsWith(prefix) && key !== groupsKey)
@@ -136,7 +136,10 @@ function readGroups(text: string): readonly string[] {
   const isName = (name: string) => nameSchema.safeParse(name).success && name.length <= 59
   if (names.size <= limits.groupsMax && [...names].every(isName)) return [...names]
   const want = `1 to ${limits.groupsMax} names of 1 to 59 letters, digits, spaces or _ . -`
-  throw new DriverError('INVALID_OPTION', `midonet: ${groupsKey} must be ${want}: web,db or web+db`)
+  throw new DriverError(
+    'INVALID_OPTION',
+    `midonet: invalid group names in ${groupsKey}; use ${want}, such as web,db or web+db`,
+  )
 }
 
 /**
@@ -144,7 +147,7 @@ function readGroups(text: string): readonly string[] {
  * whose subnets may be others' too. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
 export function readSpace(space: string, options: Readonly<Record<string, unknown>>): string {
-  refuseUnknown(options, poolKeys)
+  rejectUnknown(options, poolKeys)
   const key = `${prefix}space`
   const value = options[key]
   if (value === undefined) return space
@@ -156,15 +159,15 @@ export function readSpace(space: string, options: Readonly<Record<string, unknow
   )
 }
 
-/** A key of ours that nobody knows is a mistake. */
-function refuseUnknown(options: object, known: readonly string[]): void {
+/** Rejects unknown options that have MidoNet's prefix. */
+function rejectUnknown(options: object, known: readonly string[]): void {
   for (const key of Object.keys(options))
     if (key.startsWith(prefix) && !known.includes(key)) throw unknownOption(key, known)
 }
 
 function readText(key: string, value: unknown): string {
   if (typeof value === 'string' && value.length <= 4096) return value
-  throw new DriverError('INVALID_OPTION', `midonet: option ${key} must be a text`)
+  throw new DriverError('INVALID_OPTION', `midonet: option ${key} must be a string`)
 }
 
 function readName(given: Readonly<Record<string, string>>, key: string): string | undefined {
@@ -179,7 +182,7 @@ function readProvider(given: Readonly<Record<string, string>>): string | undefin
   const name = readName(given, `${prefix}provider`)
   if (name === undefined || name !== given[`${prefix}router`]) return name
   const what = `midonet: ${prefix}provider and ${prefix}router are both ${name}`
-  throw new DriverError('INVALID_OPTION', `${what}; a provider is another router`)
+  throw new DriverError('INVALID_OPTION', `${what}; the provider must be a different router`)
 }
 
 /** A bridge may also be named by its id, which is longer than a name may be. */

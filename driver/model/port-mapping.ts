@@ -1,4 +1,4 @@
-/** Host ports for published container ports: where they can be published, and which they are. */
+/** Selection of the host addresses and host ports on which container ports are published. */
 
 import type { Endpoint, Publication } from '../../topology/model.ts'
 import { everyAddress, everyIpv4, everyIpv6, loopback6, reachOf } from '../../topology/published.ts'
@@ -15,7 +15,7 @@ export const limits = {
   triesMax: 256,
 } as const
 
-/** Takes a port of the host; tells what keeps us from it, undefined when it is ours. */
+/** Reserves a host port. Returns the reason for a failure, or undefined on success. */
 export type TakePort = (publication: Publication) => Promise<string | undefined>
 
 /** Port requests as an endpoint can serve them. */
@@ -26,9 +26,9 @@ export interface Placed {
 }
 
 /**
- * Says on which addresses of the host an endpoint publishes what is asked for. Docker 28 and later may
- * have a container's way out by IPv4 on one network and that by IPv6 on another, and asks the endpoints
- * of both for all ports: each serves its family.
+ * Returns the host addresses on which an endpoint publishes the requested ports. Docker 28 and later may put
+ * a container's IPv4 and IPv6 egress on different networks, and requests all ports from both endpoints. Each
+ * endpoint then serves its address family.
  */
 export function placeRequests(
   reader: Reader,
@@ -62,7 +62,7 @@ interface Families {
 
 function familiesOf(reader: Reader, endpoint: Endpoint, { protocol }: PortRequest): Families {
   const { address, address6 } = endpoint
-  // Behind a provider, and for SCTP, there is no NAT of IPv6.
+  // IPv6 NAT is not available behind a provider or for SCTP.
   const isPlain = reader.get('network', endpoint.network)?.provider === undefined
   return {
     ipv4: address !== undefined || address6 === undefined,

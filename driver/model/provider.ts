@@ -1,4 +1,4 @@
-/** The router by which a network's own router reaches the outside, found or made on a draft. */
+/** Lookup and creation of the provider router, through which a network's router reaches external networks. */
 
 import type { Network, Router } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
@@ -51,6 +51,6 @@ function otherProvider(router: Router, known: Router | undefined, name: string):
   const what = `midonet: router ${router.name ?? router.id.slice(0, 12)} ${has} already`
   return new DriverError(
     'CONFLICT',
-    `${what} and cannot get ${name}; leave org.midonet.provider out, or name another router`,
+    `${what} and cannot use ${name}; remove org.midonet.provider, or choose another router`,
   )
 }

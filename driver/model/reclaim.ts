@@ -1,4 +1,7 @@
-/** New use goes before what is aside: Docker gives a subnet or a port again when it has it free. */
+/**
+ * Early reclamation of objects that are pending deletion. Docker reuses a subnet, address or port as soon as
+ * it considers it free, and the new use takes precedence.
+ */
 
 import { canonicalAddress, cidrsOverlap } from '../../topology/cidr.ts'
 import { type AddressRequest, requestAddress } from '../../topology/ipam.ts'
@@ -6,7 +9,7 @@ import type { Address, Endpoint, Network } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { DriverContext } from '../context.ts'
-import type { Aside, AsideKind } from '../pending-deletion.ts'
+import type { Aside, PendingKind } from '../pending-deletion.ts'
 import type { PortRequest } from '../request.ts'
 import { publish } from './endpoint.ts'
 import { deleteNetwork } from './network.ts'
@@ -14,34 +17,34 @@ import { deleteNetwork } from './network.ts'
 /** Removes networks that are aside and in the way of these subnets. Returns links left without a use. */
 export function clearSubnets(
   draft: Draft,
-  aside: Aside,
+  pending: Aside,
   plan: Pick<Network, 'id' | 'subnets' | 'subnets6'>,
 ): readonly string[] {
-  if (aside.size === 0) return []
+  if (pending.size === 0) return []
   const blocks = ({ subnets, subnets6 }: typeof plan) =>
     [...subnets, ...subnets6].map(({ subnet }) => subnet)
   return draft
     .list('network')
-    .filter(({ id }) => aside.has('network', id) && id !== plan.id)
+    .filter(({ id }) => pending.has('network', id) && id !== plan.id)
     .filter((old) => blocks(old).some((one) => blocks(plan).some((own) => cidrsOverlap(one, own))))
     .flatMap(({ id }) => deleteNetwork(draft, id))
 }
 
 /** Removes pools that are aside and in the way of a subnet, with the addresses given out of them. */
-export function clearPools(draft: Draft, context: Sides, subnet: string): void {
+export function clearPools(draft: Draft, context: ReclaimContext, subnet: string): void {
   if (context.aside.size === 0) return
   for (const pool of draft.list('pool')) {
-    if (!isAside(context, 'pool', pool.id) || !cidrsOverlap(pool.subnet, subnet)) continue
+    if (!isPending(context, 'pool', pool.id) || !cidrsOverlap(pool.subnet, subnet)) continue
     for (const { id } of draft.list('address').filter((one) => one.pool === pool.id))
       draft.delete('address', id)
     draft.delete('pool', pool.id)
   }
 }
 
-/** Gives an address; those that are aside only when somebody asks for that one, or no other is free. */
+/** Allocates an address. An address pending deletion is used only if it is requested or no other is free. */
 export function takeAddress(
   draft: Draft,
-  context: Sides,
+  context: ReclaimContext,
   pool: string,
   request: AddressRequest,
 ): string {
@@ -50,7 +53,7 @@ export function takeAddress(
       ? []
       : draft
           .list('address')
-          .filter((one) => one.pool === pool && isAside(context, 'address', one.id))
+          .filter((one) => one.pool === pool && isPending(context, 'address', one.id))
   const wanted = request.address && addressId(pool, canonicalAddress(request.address))
   if (held.some(({ id }) => id === wanted)) draft.delete('address', wanted ?? '')
   try {
@@ -68,32 +71,36 @@ function takeHeld(
   request: AddressRequest,
   held: readonly Address[],
 ): string {
-  let refusal: unknown
+  let failure: unknown
   for (const one of held) {
     draft.delete('address', one.id)
     try {
       return requestAddress(draft, pool, request)
     } catch (error) {
       draft.put('address', one)
-      refusal = error
+      failure = error
     }
   }
-  throw refusal
+  throw failure
 }
 
 /** Whether it is aside still: what was given again a moment ago has the same id. */
-function isAside({ aside, recent }: Sides, kind: AsideKind, id: string): boolean {
-  return aside.has(kind, id) && !recent.has(id)
+function isPending(
+  { aside: pending, recent }: ReclaimContext,
+  kind: PendingKind,
+  id: string,
+): boolean {
+  return pending.has(kind, id) && !recent.has(id)
 }
 
-type Sides = Pick<DriverContext, 'aside' | 'recent'>
+type ReclaimContext = Pick<DriverContext, 'aside' | 'recent'>
 
 /** Withdraws published ports of this host from endpoints that are aside, if they are wanted. */
 export async function clearPorts(
-  { store, aside, host }: DriverContext,
+  { store, aside: pending, host }: DriverContext,
   wanted: readonly PortRequest[],
 ): Promise<void> {
-  if (aside.size === 0) return
+  if (pending.size === 0) return
   const isWanted = ({ publications }: Endpoint) =>
     publications.some(({ protocol, hostPort }) =>
       wanted.some(
@@ -101,11 +108,11 @@ export async function clearPorts(
           one.protocol === protocol && one.hostPort <= hostPort && hostPort <= one.hostPortEnd,
       ),
     )
-  const inTheWay = store
+  const conflicting = store
     .list('endpoint')
-    .filter((one) => one.host === host && aside.has('endpoint', one.id) && isWanted(one))
-  if (inTheWay.length === 0) return
+    .filter((one) => one.host === host && pending.has('endpoint', one.id) && isWanted(one))
+  if (conflicting.length === 0) return
   await store.transact((draft) => {
-    for (const { id } of inTheWay) publish(draft, id, [])
+    for (const { id } of conflicting) publish(draft, id, [])
   })
 }

@@ -1,14 +1,13 @@
 /**
- * Security groups of endpoints, written on a draft. A group NAME is
+ * Security groups of endpoints. A group NAME consists of:
  *
- *   chain NAME          what may reach its members; to be made, by who knows that
- *   chain NAME-out      what its members may send; made here when it is not there, and lets all pass
- *   port group NAME     its members' ports
- *   address group NAME  its members' addresses, for the rules of others
+ *   chain NAME          ingress rules; the user creates it
+ *   chain NAME-out      egress rules; created if missing, and then allows everything
+ *   port group NAME     the ports of the members
+ *   address group NAME  the addresses of the members, for use in other groups' rules
  *
- * A member's port has two chains of its own. They accept ARP, neighbour discovery and replies, and
- * jump to the chains of its groups; what none of those accepts is dropped. The member's source
- * addresses are validated before them, in simulator/port-security.ts.
+ * Each member's port has two chains. They accept ARP, neighbour discovery and replies, jump to the chains of
+ * the groups, and drop the rest. Source addresses are validated earlier, in simulator/port-security.ts.
  */
 
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
@@ -83,7 +82,7 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   }
 }
 
-/** Writes a member's groups anew, whose addresses have changed. */
+/** Updates a member's groups after its addresses have changed. */
 export function renewGroups(draft: Draft, before: Endpoint, now: Endpoint): void {
   const port = draft.get('port', now.id)
   const isMember = now.securityGroups !== undefined || now.groupsLabel !== undefined
@@ -143,8 +142,8 @@ function outName(name: string): string {
 function requireChain(draft: Draft, name: string): string {
   const chain = findChain(draft, name)
   if (chain !== undefined) return chain.id
-  const remedy = `make its chain: midonet cli -e 'chain create name ${name}'`
-  throw new DriverError('NOT_FOUND', `midonet: there is no security group ${name}; ${remedy}`)
+  const remedy = `create it with: midonet cli -e 'chain create name ${name}'`
+  throw new DriverError('NOT_FOUND', `midonet: security group ${name} does not exist; ${remedy}`)
 }
 
 function findChain(draft: Draft, name: string): Chain | undefined {
@@ -180,7 +179,7 @@ function changeAddresses(
   moveAddresses(draft, group, { come, gone })
 }
 
-/** With its last member goes what was made here, unless somebody else uses or changed it since. */
+/** Deletes the generated objects of a group without members, unless they are in use or were modified. */
 function removeUnused(draft: Draft, name: string): void {
   const id = ownId(name)
   const isFree = (kind: 'portGroup' | 'addressGroup' | 'chain') =>

@@ -1,14 +1,14 @@
 /**
- * What the services of a Swarm are in the topology, written on a draft. Docker gives a service an
- * address of its own on each of its networks (`--endpoint-mode vip`) and tells it to whoever asks by
- * name, but serves it for its own overlay driver only. On our networks the network's router does:
+ * Swarm services in the topology. Docker assigns a service a VIP on each of its networks (`--endpoint-mode
+ * vip`) and resolves the service name to it, but balances it only for its overlay driver. On MidoNet
+ * networks, the router does:
  *
  *   router ── loadBalancer `swarm:<router>` ── vip, TCP and UDP, all ports
  *                                └── balancerPool `swarm:<service>:<network>` ── a member a task
  *
- * A task that Docker says is running takes connections: of one with a health check that means that
- * it is healthy. One that is to end keeps those it has. What a service publishes in mode ingress is
- * published by its VIP, on all hosts: on the network by which its tasks answer.
+ * A task receives connections while Docker reports it as running, which implies healthy if it has a health
+ * check. A task that is shutting down keeps its connections. Ports in ingress mode are published through the
+ * VIP on all hosts, on the network through which the tasks reply.
  */
 import { deleteWhole, partsOf } from '../../topology/cascade.ts'
 import type { Kind, Network, ObjectOf } from '../../topology/model.ts'

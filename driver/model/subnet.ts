@@ -1,4 +1,4 @@
-/** Which subnets a new network may have on this host. */
+/** Validation of a new network's subnets against the address ranges that are in use on this host. */
 
 import type { Links } from '../../datapath/link.ts'
 import { type Cidr, contains, formatCidr, overlaps, parseCidr } from '../../packet/address.ts'
@@ -47,7 +47,12 @@ export function refuseOverlap(
   const subnets = network.subnets.flatMap(({ subnet }) => parseCidr(subnet) ?? [])
   subnets.forEach((subnet, index) => {
     if (subnets.slice(index + 1).some((other) => overlaps(subnet, other)))
-      throw overlap(subnet, formatCidr(subnet), 'the same network', 'give each --subnet its own')
+      throw overlap(
+        subnet,
+        formatCidr(subnet),
+        'the same network',
+        'use subnets that do not overlap',
+      )
     for (const other of others) if (other.id !== network.id) refuseNetwork(network, subnet, other)
     if (!hasWayOut(network)) return
     for (const { cidr, owner } of host) {

@@ -1,6 +1,7 @@
 /**
- * Hands machines' requests for 169.254.169.254 to nova's metadata service, and tells it whose they are.
- * That is known from the alias that a request comes from (topology/metadata.ts), never from what it says.
+ * A proxy for VM requests to 169.254.169.254, which adds the instance's identity and forwards them to nova's
+ * metadata service. The identity comes from the source alias (topology/metadata.ts), never from the request's
+ * content.
  */
 import { createHmac } from 'node:crypto'
 import http, { type IncomingMessage, type Server, type ServerResponse } from 'node:http'
@@ -38,7 +39,8 @@ export function createMetadataProxy(reader: Reader, nova: Nova): Server {
   const server = http.createServer(bounds, (request, response) => {
     const { method = '', url = '', headers, socket } = request
     const identity = identify(reader, socket, nova.secret)
-    if (identity === undefined) response.writeHead(404).end('the port belongs to no instance\n')
+    if (identity === undefined)
+      response.writeHead(404).end('the port does not belong to an instance\n')
     else if (!/^(GET|HEAD|POST)$/.test(method)) response.writeHead(405).end()
     else if (!/^\/[!-~]*$/.test(url) || 'transfer-encoding' in headers)
       response.writeHead(400).end()
@@ -112,7 +114,7 @@ function forward(
   asked.on('error', (error) => {
     log('metadata: %s', error.message)
     if (response.headersSent) response.destroy()
-    else response.writeHead(502).end("nova's metadata service does not answer\n")
+    else response.writeHead(502).end("nova's metadata service is not responding\n")
   })
   response.once('close', () => asked.destroy())
   request.pipe(asked)

@@ -1,6 +1,7 @@
 /**
- * The cables of physical networks. Several hosts may have one to the same network, and two at a time
- * would be a loop: the first binds it, and another takes it when that one's agent or link is gone.
+ * Binding of physical networks to host interfaces. Several hosts may be connected to one physical network,
+ * but two bindings would form a loop. The first host binds it, and another host takes over when that host's
+ * agent or link fails.
  */
 
 import type { Links } from '../../datapath/link.ts'
@@ -19,7 +20,7 @@ export interface Cabling {
   readonly interfaces: ReadonlyMap<string, string>
 }
 
-/** Takes the cables that nobody serves, and gives up those without a link. @throws StoreError */
+/** Binds the unserved physical networks, and releases those whose link is down. @throws StoreError */
 export async function tendCables({ store, hostId, links, interfaces }: Cabling): Promise<void> {
   for (const [network, name] of interfaces) {
     const id = cableId(network)

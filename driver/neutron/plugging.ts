@@ -1,12 +1,12 @@
 /**
- * What `mm-ctl` asks for: a machine's interface on this host becomes its port, and stops being it.
+ * The `mm-ctl` operations, which bind a VM's interface on this host to its port and unbind it.
  *
- * Nova makes a TAP device, and then has libvirt make the same one, which libvirt 9 refuses. So nova's is removed
- * while nobody has it open, and the binding waits for libvirt's.
+ * Nova creates a TAP device and then has libvirt create the same device, which libvirt 9 rejects. Nova's
+ * device is therefore removed while no process has it open, and the binding waits for libvirt's device.
  *
- * For a live migration nova plugs the target minutes before the machine runs there. While Neutron names
- * the host that has the port, the target therefore stands by. It takes the port with the first frame that
- * the machine sends (QEMU announces it at once), or when Neutron or the other host lets go.
+ * For a live migration, nova plugs the target minutes before the VM runs there. The target stays on standby
+ * while Neutron assigns the port to the source host. It takes the port at the VM's first frame (QEMU
+ * announces the VM immediately), or when Neutron or the source host releases the port.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
@@ -63,14 +63,14 @@ export class Plugging {
   async plug(port: string, name: string): Promise<void> {
     const { store, links } = this.#host
     if (name !== tapOf(port) && links.find(name) === undefined)
-      throw new ApiError('NOT_FOUND', `this host has no interface ${name}; make it first`)
+      throw new ApiError('NOT_FOUND', `this host has no interface ${name}; create it first`)
     const deadline = performance.now() + limits.portMs
     while (store.get('port', port) === undefined && performance.now() < deadline)
       await sleep(limits.lookMs)
     if (store.get('port', port) === undefined)
       throw new ApiError(
         'NOT_FOUND',
-        `there is no port ${port}; see in Neutron's log whether it reaches an agent`,
+        `port ${port} does not exist; check in Neutron's log that it can reach an agent`,
       )
     const link = links.find(name)
     if (name === tapOf(port) && (link === undefined || isUnopened(link))) {
@@ -83,7 +83,7 @@ export class Plugging {
     void this.#watch()
   }
 
-  /** A port that is gone, or is another host's by now, is no error. @throws StoreError */
+  /** Unbinds a port. Succeeds if the port was deleted or has moved to another host. @throws StoreError */
   async unplug(port: string): Promise<void> {
     const { store, hostId, forwarding } = this.#host
     this.#standby.delete(port)
@@ -142,7 +142,7 @@ export class Plugging {
       }
       this.#seen = new Set(taps.map(({ index }) => index))
     } catch (error) {
-      log('TAP devices are looked at again later: %s', error)
+      log('cannot check TAP devices, retrying later: %s', error)
     }
     void this.#watch()
   }
@@ -174,7 +174,7 @@ export class Plugging {
       this.#standby.delete(port)
     else if (frames !== standby.frames || !this.#runsElsewhere(port))
       await this.#bind(port, standby.name).catch((error) =>
-        log('port %s is not taken yet: %s', port, error),
+        log('cannot bind port %s yet: %s', port, error),
       )
   }
 }

@@ -1,6 +1,7 @@
 /**
- * What Neutron does not know yet. Its objects are here as given, status and all, so this is the
- * difference between them and the facts; once the plugin has written and sent it, it is gone.
+ * Status updates for Neutron. The store has Neutron's objects including their status, so a report is the
+ * difference between them and the observed state. An entry disappears once the plugin has written and sent
+ * the update.
  */
 import { canonicalAddress } from '../../topology/cidr.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
@@ -17,7 +18,7 @@ export interface News {
     readonly id: string
     readonly status: 'ACTIVE' | 'DOWN'
   }[]
-  /** Containers' addresses that no port reserves, and the ids of ports that reserve one for nobody. */
+  /** Container addresses without a reserving port, and the ids of ports whose reservation is unused. */
   readonly reserve: readonly Reservation[]
   readonly release: readonly string[]
 }
@@ -48,7 +49,7 @@ export function collectNews(reader: Reader): News {
   return { hosts, statuses, reserve: [...wanted.values()], release }
 }
 
-/** Tells whether an object forwards; undefined where that is not ours to say. */
+/** Returns a function that reports whether an object is active, or undefined if MidoNet does not decide that. */
 function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefined {
   const trunks = reader.list('neutron').flatMap((record) => objectOf('trunks', record) ?? [])
   const parents = new Map(

@@ -1,6 +1,6 @@
 /**
- * Keeps the topology as Neutron has it. Its plugin sends each object that has changed; twice a minute it
- * tells all ids and revisions, and sends what differs.
+ * Synchronization of the topology with Neutron. The plugin sends each changed object. Every 30 seconds it
+ * also sends all ids and revisions, followed by the objects that differ.
  */
 
 import { setImmediate } from 'node:timers/promises'
@@ -22,8 +22,8 @@ const limits = {
   /** How long a deleted id is remembered. */
   deletedMs: 10 * 60_000,
   /** A refusal that is not repeated within this time has been mended by way of another agent. */
-  refusedMs: 2 * 60_000,
-  refusals: 1_000,
+  rejectedMs: 2 * 60_000,
+  rejections: 1_000,
   repairs: 100,
 } as const
 
@@ -42,7 +42,7 @@ export class NeutronSync {
   readonly #held: HeldRemovals
   readonly #now: () => number
   /** By record. */
-  readonly #refusals = new Map<string, { readonly why: string; readonly atMs: number }>()
+  readonly #rejections = new Map<string, { readonly why: string; readonly atMs: number }>()
   /** Nothing has changed since all objects were last found to be what they translate to. */
   #isVerified = false
 
@@ -58,9 +58,9 @@ export class NeutronSync {
 
   /** What of Neutron's is not in the topology, in sentences. */
   get problems(): readonly Problem[] {
-    for (const [id, { atMs }] of this.#refusals)
-      if (this.#now() - atMs > limits.refusedMs) this.#refusals.delete(id)
-    const rejected = [...this.#refusals].map(([object, { why }]) => ({ object, reason: why }))
+    for (const [id, { atMs }] of this.#rejections)
+      if (this.#now() - atMs > limits.rejectedMs) this.#rejections.delete(id)
+    const rejected = [...this.#rejections].map(([object, { why }]) => ({ object, reason: why }))
     const incomplete = this.#store
       .list('neutron')
       .flatMap(({ id, leftOut = [] }) => leftOut.map((reason) => ({ object: id, reason })))
@@ -90,22 +90,22 @@ export class NeutronSync {
       )
     return Object.fromEntries(
       changes.flatMap((change) => {
-        const why = this.#refusals.get(idOf(change))?.why
+        const why = this.#rejections.get(idOf(change))?.why
         return why === undefined ? [] : [[change.id, why]]
       }),
     )
   }
 
   /**
-   * What differs from Neutron's list, in an order in which each finds what it rests on. What the list
-   * lacks is not removed for that: the plugin asks for the object itself.
+   * Returns the objects that differ from Neutron's list, in dependency order. An object that is missing from
+   * the list is not deleted here; the plugin requests it from Neutron first.
    */
   compare(revisions: Revisions): readonly Difference[] {
-    const ours = this.#store.list('neutron').filter((one) => one.given && revisions[one.resource])
-    const gone = ours.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
+    const stored = this.#store.list('neutron').filter((one) => one.given && revisions[one.resource])
+    const gone = stored.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
     const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
     const cause = { code: 'openstack-objects-missing' } as const
-    const mayGo = this.#held.allows(source, { gone: gone.length, all: ours.length, cause })
+    const mayGo = this.#held.allows(source, { gone: gone.length, all: stored.length, cause })
     const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
     const removed = (mayGo ? gone : [])
       .sort((a, b) => rank(b) - rank(a))
@@ -158,7 +158,7 @@ export class NeutronSync {
         const { writer, left } = await this.#commit(batch)
         for (const id of writer.changed) changed.add(id)
         for (const id of typeof batch[0] === 'string' ? writer.changed : ids)
-          this.#refusals.delete(id)
+          this.#rejections.delete(id)
         batches.unshift(...batchesOf(left, limits.batch))
       } catch (error) {
         this.#isVerified = false
@@ -168,7 +168,7 @@ export class NeutronSync {
         )
           throw error
         if (batch.length > 1) batches.unshift(...batchesOf(batch, Math.ceil(batch.length / 2)))
-        else this.#noteRefusal(ids[0] ?? '', error.message)
+        else this.#recordRejection(ids[0] ?? '', error.message)
       }
       // A transaction that changes nothing waits for nothing, and others must have their turn.
       await setImmediate()
@@ -189,16 +189,16 @@ export class NeutronSync {
     return value
   }
 
-  #noteRefusal(id: string, why: string): void {
-    this.#refusals.delete(id)
-    this.#refusals.set(id, { why, atMs: this.#now() })
-    const [oldest = ''] = this.#refusals.keys()
-    if (this.#refusals.size > limits.refusals) this.#refusals.delete(oldest)
+  #recordRejection(id: string, why: string): void {
+    this.#rejections.delete(id)
+    this.#rejections.set(id, { why, atMs: this.#now() })
+    const [oldest = ''] = this.#rejections.keys()
+    if (this.#rejections.size > limits.rejections) this.#rejections.delete(oldest)
   }
 
   #noteRepair(how: string, ids: readonly string[]): void {
     if (ids.length === 0) return
-    const what = `OpenStack's ${firstOf(ids)} differed here: ${how}`
+    const what = `OpenStack object ${firstOf(ids)} was out of sync: ${how}`
     recordRepair(this.repairs, limits.repairs, what, this.#now())
   }
 }

@@ -1,4 +1,4 @@
-/** Writes Neutron's objects, and what they and those that have read them come to, on one draft. */
+/** The writer that stores Neutron objects in a draft, and translates them and the objects that depend on them. */
 import { isDeepStrictEqual } from 'node:util'
 import { type Kind, kinds, type NeutronRecord, type ObjectOf } from '../../topology/model.ts'
 import { nameOf } from '../../topology/store/draft.ts'
@@ -23,7 +23,7 @@ export class Writer {
   readonly #due: Set<string>
   /** What has changed of all that translations read. */
   readonly #touched = new Set<string>()
-  /** `<kind>/<id>` of what is written, and of what a record makes no more. */
+  /** The `<kind>/<id>` of the objects that were written, and of those that a record no longer produces. */
   readonly #written = new Set<string>()
   readonly #dropped = new Set<string>()
   #writes = 0

@@ -1,6 +1,6 @@
 /**
- * Docker's IpamDriver calls: pools and addresses as transactions in the store, so that one address
- * is never given twice. Releases succeed always.
+ * Docker's IpamDriver calls. Each call is a store transaction, so an address is never allocated twice.
+ * Releases always succeed.
  */
 
 import { isAnySubnet, releaseAddress, releasePool, requestPool } from '../../topology/ipam.ts'

@@ -1,4 +1,4 @@
-/** Join and Leave: a container takes an endpoint by one end of a veth pair, and lets go of it. */
+/** The Join and Leave calls, which attach a container to an endpoint through a veth pair and detach it. */
 
 import { setImmediate } from 'node:timers/promises'
 import { LinkError, type Links, type VethRequest } from '../../datapath/link.ts'
@@ -16,7 +16,7 @@ import {
 import { gatewaysFor, siblingRoutes } from '../model/network.ts'
 import { readRequest, requests } from '../request.ts'
 
-/** Answers Join: makes the link, binds it, waits for the datapath, tells Docker its end. */
+/** Handles Join: creates and binds the veth pair, waits for the datapath, and returns the container's end. */
 export async function joinCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('Join', requests.join, body)
   const id = request.EndpointID
@@ -43,7 +43,7 @@ async function attach(
   const bound = endpoint.interface !== undefined && links.find(endpoint.interface) !== undefined
   if (bound && store.get('binding', endpoint.id) !== undefined)
     return settle(context, store.revision)
-  // It is written while the kernel makes the link; the datapath hears of it only after both.
+  // The binding is written while the kernel creates the link. The datapath sees it only after both are done.
   const binding = store.transact((draft) => {
     const current = requireEndpoint(draft, network.id, endpoint.id)
     bindEndpoint(draft, current, names.host, sandbox)
@@ -74,7 +74,7 @@ function createPair(links: Links, request: VethRequest): void {
     links.createVeth(request)
   } catch (error) {
     if (!(error instanceof LinkError && error.code === 'EEXIST')) throw error
-    // A pair of that name is left from a Join whose end nobody saw.
+    // A pair with this name is left over from an interrupted Join.
     links.remove(request.name)
     links.remove(request.peerName)
     links.createVeth(request)
@@ -90,7 +90,7 @@ function joinAnswer({ store }: DriverContext, endpoint: Endpoint, network: Netwo
   }
   const gateways = gatewaysFor(network, endpoint)
   if (network.gatewayMode === 'virtual' && !network.internal)
-    // Without a gateway Docker would add its own gateway bridge, which nobody asked for.
+    // Without a gateway, Docker would attach the container to its gateway bridge.
     return {
       ...answer,
       ...(gateways.ipv4 === undefined
@@ -120,7 +120,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
   leaving.catch((error) => {
     const reason = errorMessage(error)
     context.report(
-      `endpoint ${EndpointID.slice(0, 12)} was left, but is bound still, until Docker deletes it: ${reason}`,
+      `endpoint ${EndpointID.slice(0, 12)} stays bound after Leave until Docker deletes it: ${reason}`,
     )
   })
   return {}

@@ -1,7 +1,6 @@
 /**
- * Docker's NetworkDriver calls. Each may come again, in any order, for unknown ids; those that undo
- * (Leave, Delete…, Revoke…) succeed always: Docker shows their errors to nobody and never tries
- * again.
+ * Docker's NetworkDriver calls. A call may be repeated, arrive in any order, or name an unknown id. Cleanup
+ * calls (Leave, Delete…, Revoke…) always succeed, because Docker neither shows their errors nor retries them.
  */
 
 import { formatCidr, formatIpv6, networkOf, parseCidr, parseMac } from '../../packet/address.ts'
@@ -44,13 +43,13 @@ export const networkCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.AllocateNetwork': () => {
     throw new DriverError(
       'INVALID_REQUEST',
-      'midonet: networks of this name are local to one host; in Swarm name the managed plugin, with its tag',
+      "midonet: this driver name supports only local networks; in Swarm, use the managed plugin's name with its tag",
     )
   },
   'NetworkDriver.FreeNetwork': () => ({}),
 }
 
-/** An error of these would stop a container's start (EndpointOperInfo), or be of use to nobody. */
+/** Calls that never fail, because an error would stop a container's start (EndpointOperInfo) or be ignored. */
 export const lenientNetworkCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.EndpointOperInfo': operInfoCall,
   'NetworkDriver.DiscoverNew': () => ({}),
@@ -109,7 +108,10 @@ function readSubnet({ Pool, Gateway }: { Pool: string; Gateway?: string | null |
   if (!Gateway) return [{ subnet: formatCidr(pool) }]
   const gateway = parseCidr(Gateway)
   if (gateway === undefined || gateway.prefixLength !== pool.prefixLength)
-    throw new DriverError('INVALID_REQUEST', `CreateNetwork: ${Gateway} is no gateway of ${Pool}`)
+    throw new DriverError(
+      'INVALID_REQUEST',
+      `CreateNetwork: ${Gateway} is not a valid gateway for ${Pool}`,
+    )
   return [{ subnet: formatCidr(pool), gateway: formatCidr(gateway) }]
 }
 
@@ -148,7 +150,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
       return { endpoint: created, ...stale }
     })
     removeLinks(context, value.links)
-    for (const what of value.repairs) context.report(`${what}: Docker gave the address again`)
+    for (const what of value.repairs) context.report(`${what}: Docker reassigned the address`)
     return value.endpoint
   })
   // A value that Docker gave must not be repeated to it.
@@ -170,7 +172,7 @@ function clearHolders(draft: Draft, host: string, plan: EndpointPlan) {
     const what = `endpoint ${holder.id.slice(0, 12)}`
     if (address === holder.address6 && holder.address !== undefined) {
       dropAddress6(draft, holder)
-      repairs.push(`${what} does not hold ${address} any more`)
+      repairs.push(`${what} no longer has ${address}`)
     } else {
       links.push(...deleteEndpoint(draft, holder.id))
       repairs.push(`${what}, which held ${address}, was removed`)

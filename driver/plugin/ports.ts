@@ -1,4 +1,4 @@
-/** ProgramExternalConnectivity and its revocation: published ports, kept with the endpoint. */
+/** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
 import { errorMessage } from '../../text/error.ts'
 import type { Endpoint, Publication } from '../../topology/model.ts'
@@ -50,7 +50,7 @@ export async function publishPorts(
   if (isNeutronBridge(store, store.get('network', endpoint.network)?.bridge ?? ''))
     throw new DriverError(
       'INVALID_OPTION',
-      "midonet: a network of Neutron's has no published ports; give the container's port a floating IP",
+      "midonet: Neutron networks do not support published ports; assign a floating IP to the container's port",
     )
   // One at a time chooses, so that two do not choose the same port.
   const { revision } = await context.turns.take(publishing, async () => {
@@ -74,8 +74,8 @@ export async function publishPorts(
 }
 
 /**
- * Of an address of IPv6 the user is told at once. For one of IPv4 a network of another driver may be
- * there: the container must start, and status says what leads nowhere.
+ * Handles a mapping that the endpoint cannot serve. An IPv6 address is an error. An IPv4 address may be
+ * served by a network of another driver, so the container starts and the status reports the mapping.
  */
 function leaveOut({ report }: DriverContext, endpoint: Endpoint, request: PortRequest): void {
   const { hostAddress, hostPort, protocol } = request
@@ -83,10 +83,10 @@ function leaveOut({ report }: DriverContext, endpoint: Endpoint, request: PortRe
     throw new DriverError(
       'INVALID_OPTION',
       `midonet: a port cannot be published on ${hostAddress}: the container has no IPv6 address ` +
-        'that ports are led to; give an IPv4 address',
+        'to forward it to; use an IPv4 address',
     )
   const port = `${hostAddress}:${hostPort}/${protocol} of endpoint ${endpoint.id.slice(0, 12)}`
-  report(`port ${port} leads nowhere here: its network gives the container no IPv4 address`)
+  report(`port ${port} is not forwarded: the container has no IPv4 address on its network`)
 }
 
 /**
@@ -100,7 +100,9 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   if (revision !== undefined)
     await settle(context, revision, revokeMs).catch((error) => {
       const reason = errorMessage(error)
-      context.report(`ports may still lead to endpoint ${EndpointID.slice(0, 12)}: ${reason}`)
+      context.report(
+        `ports may still be forwarded to endpoint ${EndpointID.slice(0, 12)}: ${reason}`,
+      )
     })
   return {}
 }
@@ -155,7 +157,9 @@ export function followPorts(context: DriverContext): () => void {
     for (const one of publishedHere(context)) {
       const reason = await ports.take(one)
       if (reason !== undefined)
-        report(`${reason}; a container publishes this port, so that process hears nothing by it`)
+        report(
+          `${reason}; a container publishes this port, so that process receives no traffic on it`,
+        )
     }
   })
   return () => {

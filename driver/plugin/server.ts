@@ -1,10 +1,9 @@
 /**
- * Docker's plugin protocol: POST /<call> with a JSON body, answered with JSON.
+ * Docker's plugin protocol: POST /<call> with a JSON request and a JSON response.
  *
- * An error is `{"Err": …}` for network calls and `{"Error": …}` for IPAM calls; both keys are sent
- * always. Refusals answer 200 (Docker then shows our sentence alone), bad bodies 400. After a lost
- * connection Docker sends a call again, but with an empty body: that is a 400 as well, never a call
- * with nothing in it.
+ * Network calls report errors in `Err` and IPAM calls in `Error`, so both keys are always sent. A rejected
+ * call returns status 200, which makes Docker show the message alone. An invalid body returns 400. After a
+ * lost connection, Docker retries a call with an empty body, which also returns 400.
  */
 
 import createDebug from 'debug'
@@ -18,7 +17,7 @@ import { DriverError, within } from '../error.ts'
 const log = createDebug('midonet:driver')
 
 export const limits = {
-  /** Docker tells of every port that an image exposes, in each call: 26 bytes a port, 2 MB for all. */
+  /** Each call lists every port that the image exposes: 26 bytes per port, or 2 MB for all ports. */
   bodySizeMax: 16 * 1024 * 1024,
   /** A call is answered by then, whatever happens. */
   answerMs: 20_000,
@@ -28,7 +27,7 @@ export const limits = {
 } as const
 
 export interface PluginCalls {
-  /** Answered at once, without a store. `body` reads what was sent, and throws when it is no JSON. */
+  /** Calls that need no store. `body` parses the request, and throws if it is not valid JSON. */
   readonly plain: Readonly<Record<string, (body: () => unknown) => object>>
   /** By name, such as `NetworkDriver.Join`. */
   readonly calls: Readonly<Record<string, Call>>
@@ -36,7 +35,7 @@ export interface PluginCalls {
   readonly lenient: Readonly<Record<string, Call>>
   /** Of networks and containers, by network's and endpoint's id, for refusals. */
   readonly names?: () => ReadonlyMap<string, string>
-  /** Hears how long each call took that needed the store. */
+  /** Receives the duration of each call that needed the store. */
   readonly timed?: ((call: string, outcome: 'ok' | 'error', seconds: number) => void) | undefined
 }
 
@@ -70,13 +69,14 @@ export function createPluginApp(
     const isLenient = Object.hasOwn(lenient, name)
     const table = isLenient ? lenient : calls
     const work = Object.hasOwn(table, name) ? table[name] : undefined
-    if (work === undefined) return refuse(response, 404, `midonet: no method ${name.slice(0, 80)}`)
+    if (work === undefined)
+      return refuse(response, 404, `midonet: unknown method ${name.slice(0, 80)}`)
     running++
     const startMs = performance.now()
     let outcome: 'ok' | 'error' = 'ok'
     try {
       if (running > callsMax)
-        throw new DriverError('BUSY', 'midonet: too many calls at once; try again')
+        throw new DriverError('BUSY', 'midonet: too many concurrent requests; try again')
       const body = isLenient ? tryBody(request.body) : parseBody(name, request.body)
       const started = withContext(ready, readyMs, (context) => work(context, body))
       const late = `midonet: ${name} took longer than ${answerMs / 1000} s; try again`
@@ -92,7 +92,7 @@ export function createPluginApp(
     }
   })
   app.use((request, response) => {
-    refuse(response, 404, `midonet: no method ${request.method} ${request.path.slice(0, 80)}`)
+    refuse(response, 404, `midonet: unknown method ${request.method} ${request.path.slice(0, 80)}`)
   })
   app.use((error: unknown, _: Request, response: Response, next: NextFunction) => {
     if (response.headersSent) next(error)
@@ -123,12 +123,12 @@ function parseBody(call: string, body: unknown): unknown {
   if (!Buffer.isBuffer(body) || body.length === 0)
     throw new DriverError(
       'INVALID_REQUEST',
-      `midonet: ${call} came without a body (the connection to the agent was lost); try again`,
+      `midonet: ${call} arrived without a body (the connection to the agent was lost); try again`,
     )
   try {
     return JSON.parse(body.toString())
   } catch (error) {
-    throw new DriverError('INVALID_REQUEST', `midonet: ${call}: the body is not JSON`, {
+    throw new DriverError('INVALID_REQUEST', `midonet: ${call}: the body is not valid JSON`, {
       cause: error,
     })
   }

@@ -1,13 +1,13 @@
 /**
- * Attachments of CNI whose link is not among the host's. With a network namespace the kernel removes
- * the container's end of a link, and ours with it: that proves that the container is gone. A link that
- * somebody has taken to another namespace still has that end, and may come back.
+ * Detection of CNI attachments whose link is missing from the host. Deleting a network namespace deletes both
+ * ends of the veth pair, which proves that the container no longer exists. A link that was moved to another
+ * namespace still has its container end and may come back.
  */
 import { LinkError, type OpenContainer } from '../../datapath/link.ts'
-import type { Finding, HasEnd, Picture } from './finding.ts'
+import type { Finding, HasEnd, Snapshot } from './finding.ts'
 
 /** What CNI has left. Docker has no part in it. */
-export function findAttachments(picture: Picture): readonly Finding[] {
+export function findAttachments(picture: Snapshot): readonly Finding[] {
   const links = new Set(picture.links.map((link) => link.name))
   const own = picture.store.list('endpoint').filter(({ host }) => host === picture.host)
   const lost = own.flatMap((endpoint): Finding[] => {
@@ -16,16 +16,16 @@ export function findAttachments(picture: Picture): readonly Finding[] {
     const name = `${cni.container.slice(0, 12)}/${cni.interface}`
     const who = `attachment ${name} (${address ?? address6 ?? mac})`
     if (link === undefined || picture.hasEnd?.(endpoint) !== true)
-      return [{ kind: 'endpoint', id, what: `${who}: its network namespace is gone` }]
-    const what = `${who}: link ${link} was taken out of the host's network namespace`
-    return [{ kind: 'report', id, what: `${what}; put it back, or start the container again` }]
+      return [{ kind: 'endpoint', id, what: `${who}: its network namespace no longer exists` }]
+    const what = `${who}: link ${link} was moved out of the host's network namespace`
+    return [{ kind: 'report', id, what: `${what}; move it back, or restart the container` }]
   })
   const used = new Set(own.map(({ network }) => network))
   const unused = picture.store
     .list('network')
     .filter(({ id, host, cni }) => cni !== undefined && host === picture.host && !used.has(id))
     .map(({ id, cni }): Finding => {
-      return { kind: 'network', id, what: `network ${cni?.name} of CNI: nothing is attached to it` }
+      return { kind: 'network', id, what: `CNI network ${cni?.name}: nothing is attached to it` }
     })
   return [...lost, ...unused]
 }
@@ -43,7 +43,7 @@ export function endFinder(open: OpenContainer): HasEnd {
         container.close()
       }
     } catch (error) {
-      // Only these two say that there is no such namespace.
+      // Only these two errors prove that the namespace does not exist.
       return !(error instanceof LinkError && ['ENOENT', 'EINVAL'].includes(error.code))
     }
   }

@@ -1,10 +1,10 @@
-/** How much of what there is one look would remove, for `HeldRemovals`. */
-import type { Removal } from '../../topology/deletion-guard.ts'
+/** The share of all objects that one reconciliation pass would delete, as input to the deletion guard. */
+import type { Deletion } from '../../topology/deletion-guard.ts'
 import { isAttached, isJudgedHere } from './diff.ts'
-import type { Finding, Picture } from './finding.ts'
+import type { Finding, Snapshot } from './finding.ts'
 
 /** Of what Docker lacks: networks, containers that are attached, and pools with addresses given out. */
-export function shareOfDocker(picture: Picture, findings: readonly Finding[]): Removal {
+export function shareOfDocker(picture: Snapshot, findings: readonly Finding[]): Deletion {
   const { store, host, links } = picture
   const attached = new Set(links.filter(isAttached).map(({ name }) => name))
   const counts = {
@@ -32,7 +32,7 @@ export function shareOfDocker(picture: Picture, findings: readonly Finding[]): R
 }
 
 /** Of links that containers have and the store lacks. */
-export function shareOfLinks({ links }: Picture, findings: readonly Finding[]): Removal {
+export function shareOfLinks({ links }: Snapshot, findings: readonly Finding[]): Deletion {
   const gone = findings.filter(({ kind, inUse }) => kind === 'link' && inUse === true).length
   const ours = links.filter((link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link))
   return { gone, all: ours.length, cause: { code: 'store-endpoints-missing' } }

@@ -1,14 +1,14 @@
-/** What the store, the kernel's links and Docker disagree about. Pure: it finds, others act. */
+/** Detection of differences between the store, the kernel's links and Docker. These functions are pure. */
 import type { Link } from '../../datapath/link.ts'
 import type { Address, Endpoint, Network, Pool } from '../../topology/model.ts'
 import { type DockerNetwork, isDriver } from '../engine/docker.ts'
 import { linkNames } from '../model/endpoint.ts'
 import { globalSpace } from '../plugin/ipam-driver.ts'
 import { findAttachments } from './cni.ts'
-import type { Finding, Picture } from './finding.ts'
+import type { Finding, Snapshot } from './finding.ts'
 
 /** Every disagreement, in an order in which they can be put right. */
-export function findDifferences(picture: Picture): readonly Finding[] {
+export function findDifferences(picture: Snapshot): readonly Finding[] {
   const docker =
     picture.docker === undefined
       ? []
@@ -20,7 +20,7 @@ export function findDifferences(picture: Picture): readonly Finding[] {
   return [...docker, ...findAttachments(picture), ...findLinks(picture)]
 }
 
-function findEndpoints(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+function findEndpoints(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
   const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
   const links = new Map(picture.links.map((link) => [link.name, link]))
   const known = new Set(ours.flatMap((network) => network.endpoints.map(({ id }) => id)))
@@ -30,7 +30,7 @@ function findEndpoints(picture: Picture, docker: readonly DockerNetwork[]): Find
       (endpoint): Finding => ({
         kind: 'endpoint',
         id: endpoint.id,
-        what: `endpoint ${short(endpoint.id)} (${addressOf(endpoint)}): Docker has it no more`,
+        what: `endpoint ${short(endpoint.id)} (${addressOf(endpoint)}): it no longer exists in Docker`,
         ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
       }),
     )
@@ -39,7 +39,12 @@ function findEndpoints(picture: Picture, docker: readonly DockerNetwork[]): Find
       const where = `container ${container} on network ${network.name}`
       const endpoint = picture.store.get('endpoint', id)
       if (endpoint === undefined)
-        return [report(id, `${where} has an endpoint unknown here; restart the container`)]
+        return [
+          report(
+            id,
+            `${where} has an endpoint that is missing from the store; restart the container`,
+          ),
+        ]
       const link = endpoint.interface
       if (link === undefined || links.has(link)) return []
       return [report(id, `${where} has lost its link ${link}; restart the container`)]
@@ -53,7 +58,7 @@ export function isAttached(link: Link | undefined): boolean {
   return link?.peerElsewhere === true
 }
 
-function findNetworks(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+function findNetworks(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
   const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
   const known = new Set(ours.map((network) => network.id))
   const links = new Map(picture.links.map((link) => [link.name, link]))
@@ -66,7 +71,7 @@ function findNetworks(picture: Picture, docker: readonly DockerNetwork[]): Findi
     .list('network')
     .filter((network) => isJudgedHere(picture, network) && !known.has(network.id))
     .map((network): Finding => {
-      const what = `network ${short(network.id)}${subnetsOf(network)}: Docker has it no more`
+      const what = `network ${short(network.id)}${subnetsOf(network)}: it no longer exists in Docker`
       // Of Swarm's, removing takes no endpoint away.
       const inUse = network.swarm !== true && used.has(network.id)
       return { kind: 'network', id: network.id, what, ...(inUse && { inUse }) }
@@ -78,11 +83,11 @@ function findNetworks(picture: Picture, docker: readonly DockerNetwork[]): Findi
       return picture.store.get('network', id) === undefined
     })
     .map(({ id, name }) =>
-      report(id, `network ${name} is unknown here; remove it and create it again`),
+      report(id, `network ${name} is missing from the store; remove it and create it again`),
     )
   const labelled = ours.flatMap(({ id, name, labels = [] }) =>
     labels.map((label) => {
-      const what = `network ${name}: label ${label} has no effect; make it with this option, by -o`
+      const what = `network ${name}: label ${label} has no effect; create the network again and set it with -o`
       return report(`${id} ${label}`, `${what} or driver_opts`)
     }),
   )
@@ -90,10 +95,10 @@ function findNetworks(picture: Picture, docker: readonly DockerNetwork[]): Findi
 }
 
 /**
- * Networks that are marked as freed and that the Swarm has. An engine shows a freed one as well while
- * tasks of its own are on it, so only one without any can tell.
+ * Finds networks that are marked as freed but still exist in the Swarm. An engine also lists a freed network
+ * while it has tasks on it, so only the listing of an engine without tasks is conclusive.
  */
-function findRegained(picture: Picture, ours: readonly DockerNetwork[]): Finding[] {
+function findRegained(picture: Snapshot, ours: readonly DockerNetwork[]): Finding[] {
   if (picture.swarm !== 'all') return []
   const used = new Set(endpointsHere(picture).map(({ network }) => network))
   return ours
@@ -101,12 +106,16 @@ function findRegained(picture: Picture, ours: readonly DockerNetwork[]): Finding
       const isFreed = picture.store.get('network', id)?.freed === true
       return isFreed && endpoints.length === 0 && !used.has(id)
     })
-    .map(({ id, name }) => ({ kind: 'freed', id, what: `network ${name}: the Swarm has it` }))
+    .map(({ id, name }) => ({
+      kind: 'freed',
+      id,
+      what: `network ${name}: it still exists in the Swarm`,
+    }))
 }
 
 /** Whether this host's Docker would know the network, if it is there. */
 export function isJudgedHere(
-  { host, swarm, store }: Pick<Picture, 'host' | 'swarm' | 'store'>,
+  { host, swarm, store }: Pick<Snapshot, 'host' | 'swarm' | 'store'>,
   network: Network,
 ): boolean {
   if (network.cni !== undefined) return false
@@ -121,7 +130,7 @@ function subnetsOf({ subnets }: Network): string {
 }
 
 /** Any driver's networks may have their addresses from us. */
-function findPools(picture: Picture, docker: readonly DockerNetwork[]): Finding[] {
+function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
   const ours = docker.filter((network) => isDriver(network.ipamDriver, picture.driver))
   const addresses = new Map<string, Address[]>()
   for (const address of picture.store.list('address')) {
@@ -142,7 +151,7 @@ function findPools(picture: Picture, docker: readonly DockerNetwork[]): Finding[
     if (users.length === 0 && isOfOthers(picture, pool.subnet, held)) return []
     if (users.length === 0) {
       const inUse = held.some(({ gateway }) => !gateway)
-      const what = `pool ${pool.subnet}: no network of Docker uses it`
+      const what = `pool ${pool.subnet}: no Docker network uses it`
       return [{ kind: 'pool', id: pool.id, what, ...(inUse && { inUse }) }]
     }
     // Each engine shows the endpoints of its own host.
@@ -159,7 +168,7 @@ function findPools(picture: Picture, docker: readonly DockerNetwork[]): Finding[
       .map(({ id, address }) => ({
         kind: 'address',
         id,
-        what: `address ${address} of pool ${pool.subnet}: no endpoint of Docker has it`,
+        what: `address ${address} of pool ${pool.subnet}: no Docker endpoint uses it`,
         ...(mayBeUsed(users, address) && { inUse: true }),
       }))
   })
@@ -171,10 +180,10 @@ function isOfSwarm({ space }: Pool): boolean {
 }
 
 /**
- * Whether a container may still have an address that Docker lists no endpoint for: on networks of ours its
- * link tells, of those of other drivers nothing is known here.
+ * Returns a test for whether a container may still use an address for which Docker lists no endpoint. On
+ * MidoNet networks the link shows that. On networks of other drivers it is unknown.
  */
-function attachedAddresses(picture: Picture) {
+function attachedAddresses(picture: Snapshot) {
   const links = new Map(picture.links.map((link) => [link.name, link]))
   const held = new Set(
     endpointsHere(picture)
@@ -190,7 +199,7 @@ function attachedAddresses(picture: Picture) {
 }
 
 /** Whether another host's Docker has a network with the subnet, or addresses of its pool. */
-function isOfOthers({ store, host }: Picture, subnet: string, held: readonly Address[]): boolean {
+function isOfOthers({ store, host }: Snapshot, subnet: string, held: readonly Address[]): boolean {
   const others = [...held, ...store.list('network').filter((network) => has(network, subnet))]
   return others.some((one) => one.host !== undefined && one.host !== host)
 }
@@ -203,7 +212,7 @@ function has({ subnets, subnets6 }: Network, subnet: string): boolean {
  * Links with our names that nothing in the store stands for. One whose endpoint Docker has belongs to a
  * container that runs: then it is the store that lacks something, and may have it again.
  */
-function findLinks(picture: Picture): Finding[] {
+function findLinks(picture: Snapshot): Finding[] {
   const used = new Set(
     picture.store
       .list('binding')
@@ -222,12 +231,12 @@ function findLinks(picture: Picture): Finding[] {
     .map((link) => ({
       kind: 'link',
       id: link.name,
-      what: `link ${link.name}: no endpoint has it`,
+      what: `link ${link.name}: no endpoint uses it`,
       ...(isAttached(link) && { lackedBy: 'store', inUse: true }),
     }))
 }
 
-function endpointsHere({ store, host }: Picture): readonly Endpoint[] {
+function endpointsHere({ store, host }: Snapshot): readonly Endpoint[] {
   return store.list('endpoint').filter((endpoint) => endpoint.host === host)
 }
 

@@ -1,4 +1,4 @@
-/** What store, links and Docker are compared as, and what is found to differ. */
+/** The input of a reconciliation pass, and the differences that it finds. */
 
 import type { Link } from '../../datapath/link.ts'
 import type { Endpoint } from '../../topology/model.ts'
@@ -7,7 +7,7 @@ import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
 
 /** What is compared. */
-export interface Picture {
+export interface Snapshot {
   readonly store: Reader
   readonly links: readonly Link[]
   /** Undefined when Docker is not compared with. */
@@ -17,7 +17,7 @@ export interface Picture {
   readonly swarm?: DockerEngine['swarm'] | undefined
   /** Our name among Docker's drivers. */
   readonly driver: string
-  /** Of a link that is not there; without it the link alone tells. */
+  /** Checks the container end of a missing link. If undefined, only the host's links are considered. */
   readonly hasEnd?: HasEnd | undefined
 }
 
@@ -32,7 +32,7 @@ export interface Finding {
   readonly what: string
   /** Whose list lacks it; undefined when the kernel itself shows that it is gone. */
   readonly lackedBy?: 'docker' | 'store'
-  /** Traffic may rest on it: whoever lacks it may be wrong. */
+  /** The object may carry traffic, so the listing that omits it may be wrong. */
   readonly inUse?: boolean
 }
 

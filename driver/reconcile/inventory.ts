@@ -1,11 +1,11 @@
 /**
- * What Docker has of networks, by two of its lists: a network's own may lack containers that run, as
- * after a restart of Docker under them. The list of containers is asked for only then.
+ * Docker's networks and their endpoints. A network's listing can omit running containers, for example after a
+ * Docker restart with live restore. Only then is the container list requested too.
  */
 import type { DriverContext } from '../context.ts'
 import type { DockerNetwork, DockerView } from '../engine/docker.ts'
 
-/** Networks with the endpoints that only Docker's containers tell of. @throws DockerError */
+/** Adds the endpoints that appear only in Docker's container list to the networks. @throws DockerError */
 export async function withContainers(
   docker: DockerView,
   networks: readonly DockerNetwork[],

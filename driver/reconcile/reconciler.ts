@@ -1,7 +1,7 @@
 /**
- * Compares Docker, the store and the kernel's links at the start, when Docker says that something
- * changed, and every half minute; repairs what has been wrong twice, some seconds apart, unless a
- * call touched it a moment ago. While Docker cannot be asked nothing is judged.
+ * The reconciler, which compares Docker, the store and the kernel's links at startup, after Docker events,
+ * and every 30 seconds. It repairs a difference that two passes some seconds apart have found, unless a
+ * driver call has just touched the object. Docker's objects are not checked while Docker is unreachable.
  */
 
 import createDebug from 'debug'
@@ -17,11 +17,11 @@ import type { DockerEngine } from '../engine/docker-swarm.ts'
 import { isRecognized, KnownEngine, madeHere } from '../engine/known-engine.ts'
 import { freeNetwork, regainNetwork } from '../model/network.ts'
 import type { Aside } from '../pending-deletion.ts'
-import { Passes } from '../poller.ts'
+import { Poller } from '../poller.ts'
 import { findAttachments } from './cni.ts'
 import { shareOfDocker, shareOfLinks } from './deletion-ratio.ts'
 import { findDifferences } from './diff.ts'
-import type { Finding, HasEnd, Picture } from './finding.ts'
+import type { Finding, HasEnd, Snapshot } from './finding.ts'
 import { withContainers } from './inventory.ts'
 
 const log = createDebug('midonet:driver')
@@ -32,8 +32,8 @@ export const limits = {
   eventMs: 2_000,
   /** A disagreement must last this long, seen at its beginning and its end. */
   confirmMs: 3_000,
-  /** What traffic may rest on stays so long after everybody else has it no more. */
-  asideMs: 180_000,
+  /** The grace period for an orphaned object that may still carry traffic. */
+  gracePeriodMs: 180_000,
   /** Repairs in one pass; the rest waits for the next. */
   repairsPerPass: 1_000,
   /** Repairs remembered. */
@@ -41,21 +41,21 @@ export const limits = {
 } as const
 
 /** What Docker says; nothing of it where there is none. */
-type Asked = { -readonly [K in 'docker' | 'swarm']?: Picture[K] }
+type DockerState = { -readonly [K in 'docker' | 'swarm']?: Snapshot[K] }
 
 /** A disagreement since it was first seen. */
 interface Seen {
   readonly since: number
-  /** People have been told. */
+  /** The finding has been reported. */
   isReported: boolean
-  /** It has lasted; only its time, or somebody's word, is missing. */
+  /** The finding has persisted, and awaits only the end of its grace period or a confirmation. */
   isWaiting: boolean
 }
 
 /** What people call those who lack something, in `midonet repair --confirm`. */
 const sources = { docker: 'docker', store: 'links' } as const
 
-/** Periods in milliseconds that replace `passMs`, `confirmMs` and `asideMs` of `limits`. */
+/** Periods in milliseconds that replace `passMs`, `confirmMs` and `gracePeriodMs` of `limits`. */
 export interface ReconcilerTimers {
   readonly reconcile?: number
   readonly confirm?: number
@@ -87,11 +87,11 @@ export class Reconciler {
   #problem: Problem | undefined
   #known: readonly DockerNetwork[] | undefined
   #managesSwarm = true
-  #aside: Aside | undefined
+  #pending: Aside | undefined
   readonly #engine: KnownEngine
   readonly #held: HeldRemovals
   #stopWatch: (() => void) | undefined
-  readonly #passes: Passes
+  readonly #poller: Poller
   readonly #timers: Required<ReconcilerTimers>
   #completed = 0
 
@@ -103,10 +103,10 @@ export class Reconciler {
     this.#timers = {
       reconcile: limits.passMs,
       confirm: limits.confirmMs,
-      pendingDeletion: limits.asideMs,
+      pendingDeletion: limits.gracePeriodMs,
       ...settings.timers,
     }
-    this.#passes = new Passes(async () => {
+    this.#poller = new Poller(async () => {
       await this.#pass()
       this.#completed++
       const isNew = [...this.#seen.values()].some(({ isWaiting }) => !isWaiting)
@@ -130,8 +130,8 @@ export class Reconciler {
   }
 
   /** What is put aside and will be removed, in sentences. */
-  get aside(): readonly Problem[] {
-    return this.#aside?.problems ?? []
+  get pendingProblems(): readonly Problem[] {
+    return this.#pending?.problems ?? []
   }
 
   /** What Docker said last; undefined until it has said something. */
@@ -146,32 +146,32 @@ export class Reconciler {
   }
 
   start(): void {
-    if (this.#passes.isStarted) return
-    this.#stopWatch = this.#settings.docker?.watch(() => this.#passes.within(limits.eventMs))
-    this.#passes.start()
+    if (this.#poller.isStarted) return
+    this.#stopWatch = this.#settings.docker?.watch(() => this.#poller.within(limits.eventMs))
+    this.#poller.start()
   }
 
   stop(): void {
-    this.#passes.stop()
+    this.#poller.stop()
     this.#stopWatch?.()
   }
 
   /** Compares again in a moment. */
   soon(): void {
-    this.#passes.within(0)
+    this.#poller.within(0)
   }
 
   /** Compares once; resolves when the repairs are done. Never rejects. */
   pass(): Promise<void> {
-    return this.#passes.run()
+    return this.#poller.run()
   }
 
   async #pass(): Promise<void> {
     try {
       const context = await this.#settings.ready
       const isCompared = this.#settings.docker !== undefined
-      const asked: Asked | undefined = isCompared ? await this.#askDocker(context) : {}
-      const picture: Picture = {
+      const asked: DockerState | undefined = isCompared ? await this.#queryDocker(context) : {}
+      const picture: Snapshot = {
         store: context.store,
         links: context.links.list(),
         docker: asked?.docker,
@@ -183,21 +183,21 @@ export class Reconciler {
       // While Docker cannot be asked nothing is judged but what is none of its business. What was
       // wrong before the gap must be seen twice again.
       const findings = asked === undefined ? findAttachments(picture) : findDifferences(picture)
-      const lasting = this.#lasting(context, findings)
+      const lasting = this.#persistent(context, findings)
       const allowed = asked === undefined ? lasting : this.#allowed(picture, lasting)
       const due = this.#due(context, allowed)
       for (const finding of due.slice(0, limits.repairsPerPass))
         await this.#repair(context, finding)
     } catch (error) {
       this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
-      log('no pass: %s', errorMessage(error))
+      log('reconciliation failed: %s', errorMessage(error))
       // What was wrong before the gap must be seen twice again.
       this.#seen.clear()
     }
   }
 
   /** Undefined when Docker does not answer, or another engine does. */
-  async #askDocker(context: DriverContext): Promise<Asked | undefined> {
+  async #queryDocker(context: DriverContext): Promise<DockerState | undefined> {
     try {
       const { docker: view, driver } = this.#settings
       const made = madeHere(context)
@@ -210,19 +210,19 @@ export class Reconciler {
       const docker = view && listed && (await withContainers(view, listed, context))
       const engine = await view?.engine?.()
       this.#problem = undefined
-      if (engine !== undefined && !this.#isOurs(made, engine, docker ?? [])) return undefined
+      if (engine !== undefined && !this.#isKnownEngine(made, engine, docker ?? [])) return undefined
       this.#managesSwarm = engine === undefined || engine.swarm === 'all'
       this.#known = docker ?? this.#known
       return { docker, swarm: engine?.swarm }
     } catch (error) {
       this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
-      log('Docker is not compared with: %s', errorMessage(error))
+      log('cannot reconcile with Docker: %s', errorMessage(error))
       return undefined
     }
   }
 
-  /** Whether the engine is the one that made what is here, or somebody says that it takes its place. */
-  #isOurs(
+  /** Returns whether the engine created this host's networks, or an operator has confirmed it as a replacement. */
+  #isKnownEngine(
     made: ReturnType<typeof madeHere>,
     engine: DockerEngine,
     networks: readonly DockerNetwork[],
@@ -244,7 +244,7 @@ export class Reconciler {
   }
 
   /** Those that have lasted; remembers the others. */
-  #lasting(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
+  #persistent(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const seen = new Map<string, Seen>()
     const lasting: Finding[] = []
@@ -263,7 +263,7 @@ export class Reconciler {
   }
 
   /** Without those of a list that lacks so much that it is the likelier mistake. */
-  #allowed(picture: Picture, findings: readonly Finding[]): readonly Finding[] {
+  #allowed(picture: Snapshot, findings: readonly Finding[]): readonly Finding[] {
     const shares = { docker: shareOfDocker, store: shareOfLinks } as const
     const isHeld = (by: keyof typeof shares) => {
       if (by === 'docker' && picture.docker === undefined) return false
@@ -276,7 +276,7 @@ export class Reconciler {
     )
   }
 
-  /** Those whose time has come. What traffic may rest on is put aside first. */
+  /** Returns the findings that are due for repair. Objects that may carry traffic get a grace period first. */
   #due(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const leftMs = ({ inUse, lackedBy, ...finding }: Finding) => {
@@ -290,7 +290,7 @@ export class Reconciler {
       return [{ kind, id, what, leftMs: left }]
     })
     context.aside.replace(waiting)
-    this.#aside = context.aside
+    this.#pending = context.aside
     const due = findings.filter((finding) => leftMs(finding) <= 0)
     for (const finding of due) {
       const seen = this.#seen.get(keyOf(finding))
@@ -303,7 +303,7 @@ export class Reconciler {
   async #repair(context: DriverContext, finding: Finding): Promise<void> {
     try {
       await context.turns.take(finding.id, () => remove(context, finding))
-      // People are told once, for as long as it lasts.
+      // A finding is reported once for as long as it lasts.
       if (finding.kind !== 'report') this.#seen.delete(keyOf(finding))
       this.report(`${finding.what}${outcomes[finding.kind] ?? '; removed'}`)
     } catch (error) {
@@ -315,7 +315,7 @@ export class Reconciler {
 /** Where something else is done than removing. */
 const outcomes: Partial<Record<Finding['kind'], string>> = {
   report: '',
-  freed: '; marked as freed no more',
+  freed: '; no longer marked as freed',
 }
 
 function keyOf({ kind, id }: Pick<Finding, 'kind' | 'id'>): string {

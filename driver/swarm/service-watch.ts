@@ -1,7 +1,6 @@
 /**
- * Follows the services of a Swarm from where it is led: asks Docker for services and tasks as long as
- * there are networks of ours that could have them, and writes what they are into the topology. One
- * host of all does it, the leader of the moment.
+ * A watcher that writes Swarm services and tasks into the topology. It runs only on the current Swarm leader,
+ * and only while MidoNet networks exist that could have services.
  */
 
 import createDebug from 'debug'
@@ -17,7 +16,7 @@ import {
   networksServed,
   planServices,
 } from '../model/service.ts'
-import { Passes } from '../poller.ts'
+import { Poller } from '../poller.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -39,7 +38,7 @@ export class ServiceWatch {
   readonly #ready: Promise<DriverContext>
   readonly #docker: DockerView
   readonly #engine: KnownEngine | undefined
-  readonly #passes = new Passes(async () => {
+  readonly #poller = new Poller(async () => {
     if (!(await this.pass())) return limits.idleMs
     return performance.now() < this.#changingUntil ? limits.changeMs : limits.passMs
   })
@@ -47,7 +46,7 @@ export class ServiceWatch {
   #stopWatch: (() => void) | undefined
   #problem: Problem | undefined
 
-  /** `engine`: which one made what is here; no other can tell that a service is gone. */
+  /** `engine` identifies the engine that created the networks. Only that engine can prove that a service is gone. */
   constructor(ready: Promise<DriverContext>, docker: DockerView, engine?: KnownEngine) {
     this.#ready = ready
     this.#docker = docker
@@ -60,17 +59,17 @@ export class ServiceWatch {
   }
 
   start(): void {
-    if (this.#passes.isStarted) return
-    this.#passes.start()
+    if (this.#poller.isStarted) return
+    this.#poller.start()
     if (this.#docker.services === undefined) return
     this.#stopWatch = this.#docker.watch(() => {
       this.#changingUntil = performance.now() + limits.changingMs
-      this.#passes.within(limits.eventMs)
+      this.#poller.within(limits.eventMs)
     }, ['service', 'node'])
   }
 
   stop(): void {
-    this.#passes.stop()
+    this.#poller.stop()
     this.#stopWatch?.()
   }
 

@@ -1,13 +1,12 @@
 /**
- * Swarm's side of the NetworkDriver calls, on the managed plugin's socket. A network of Swarm is one
- * for all hosts:
+ * The NetworkDriver calls for Swarm, on the managed plugin's socket. All hosts share one network object:
  *
  *   leader    AllocateNetwork …………………………………………………… FreeNetwork
  *   each host   CreateNetwork   CreateEndpoint, Join … Leave   DeleteNetwork     (first, last task)
  *
- * The first host that has a task on it writes the network, with the id that all hosts know; those
- * after it find it written. It goes when Swarm frees it, with the last endpoint. AllocateNetwork
- * comes again with each new leader, FreeNetwork some seconds before the last tasks end.
+ * The first host with a task on the network writes it, under the id that all hosts know. The network is
+ * deleted once Swarm has freed it and its last endpoint is deleted. Each new leader repeats AllocateNetwork,
+ * and FreeNetwork arrives some seconds before the last tasks end.
  */
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
@@ -36,9 +35,9 @@ export const lenientSwarmCalls: Readonly<Record<string, Call>> = {
 }
 
 /**
- * Answers AllocateNetwork: checks what is asked for. It needs no store, since Docker asks again only after
- * minutes. Nothing is written: whether the network is internal is told to the hosts only. Answers the
- * options, which Docker then gives to the hosts.
+ * Handles AllocateNetwork: validates the request and returns the options, which Docker passes to the hosts.
+ * It must work without the store, because Docker retries only after minutes. It writes nothing, because only
+ * the hosts learn whether the network is internal.
  */
 export function allocateNetwork(
   links: Links,
@@ -71,8 +70,8 @@ function families(request: NetworkRequest): NetworkRequest {
 }
 
 /**
- * Outside of a Swarm Docker 25 and later makes a network of one host with a driver for all of them. Its id
- * tells: Swarm's are shorter.
+ * Returns whether a network is local. Outside of a Swarm, Docker 25 and later creates local networks even
+ * with a global driver. Swarm's ids are shorter.
  */
 function isOfHost(id: string): boolean {
   return /^[0-9a-f]{64}$/.test(id)
@@ -82,7 +81,7 @@ async function createCall(context: DriverContext, body: unknown): Promise<object
   const request = readRequest('CreateNetwork', requests.createNetwork, body)
   if (isOfHost(request.NetworkID)) return createNetworkCall(context, body)
   const plan = { ...planOf(context, request), swarm: true }
-  // Not when a leader allocates it: of that refusal only its log knows, of this one each task tells.
+  // This is checked here because each task shows the error. An error in AllocateNetwork is only logged.
   checkNew(context, request, plan)
   context.recent.touch(plan.id)
   await context.turns.take(plan.id, () =>

@@ -1,4 +1,4 @@
-/** The one interface to whatever speaks BGP for a router on this host. */
+/** The interface to the routing daemon that runs BGP for a router on this host. */
 
 export interface PeerConfig {
   readonly address: string
@@ -14,7 +14,7 @@ export interface SpeakerConfig {
   readonly asn: number
   readonly routerId: string
   readonly peers: readonly PeerConfig[]
-  /** What is told to every peer; nothing learned from one is told to another. */
+  /** The networks advertised to every peer. Learned routes are never re-advertised. */
   readonly networks: readonly string[]
   /** Routes of one peer beyond which its session is ended. */
   readonly prefixesMax: number
@@ -29,7 +29,7 @@ export interface Session {
   readonly forMs: number
   readonly received: number
   readonly advertised: number
-  /** Whether BFD hears the peer; undefined without BFD. */
+  /** The BFD state of the peer, or undefined without BFD. */
   readonly bfd: string | undefined
 }
 

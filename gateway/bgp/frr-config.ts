@@ -1,6 +1,6 @@
 /**
- * The configuration of FRR's bgpd: as a file for its start, and as the commands that lead from one
- * configuration to another without disturbing the sessions that stay as they are. Pure.
+ * The configuration of FRR's bgpd, as a startup file and as incremental commands that leave unchanged
+ * sessions undisturbed.
  */
 import type { PeerConfig, SpeakerConfig } from './daemon.ts'
 
@@ -97,7 +97,7 @@ function statementsOf(config: SpeakerConfig): readonly Statement[] {
     plain('router', 'router-id', `bgp router-id ${config.routerId}`, 'no bgp router-id'),
     always('router', 'no bgp ebgp-requires-policy'),
     always('router', 'no bgp default ipv4-unicast'),
-    // Networks are told whether or not the daemon's namespace has a route to them.
+    // Networks are advertised even if the daemon's namespace has no route to them.
     always('router', 'no bgp network import-check'),
     always('router', 'bgp bestpath as-path multipath-relax'),
     always('family', 'maximum-paths 16'),

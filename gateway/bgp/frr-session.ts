@@ -1,4 +1,4 @@
-/** What FRR says of its sessions: `show bgp … summary json` and `show bfd peers json`. Pure. */
+/** Parsers for FRR's `show bgp … summary json` and `show bfd peers json`. */
 import type { Session } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>

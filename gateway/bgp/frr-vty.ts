@@ -1,6 +1,6 @@
 /**
- * A conversation with an FRR daemon over its vty socket, as vtysh has it (lib/vty.c, vtysh.c): a
- * command ends with a zero byte; the answer is text, three zero bytes and the status.
+ * A client for the vty socket of an FRR daemon, using the protocol of vtysh (lib/vty.c, vtysh.c). A command
+ * ends with a zero byte. The response is text, three zero bytes and a status byte.
  */
 import { connect, type Socket } from 'node:net'
 import { RoutingDaemonError } from './daemon.ts'
@@ -23,7 +23,7 @@ export class VtyReader {
     this.#parts.push(bytes)
     this.#size += bytes.length
     if (this.#size > limits.answerSizeMax)
-      throw new RoutingDaemonError('NO_ANSWER', 'an answer of the routing daemon has no end')
+      throw new RoutingDaemonError('NO_ANSWER', "the routing daemon's response is too long")
     // Zeros come at the end only: text holds none.
     if (bytes.lastIndexOf(0) < 0 && this.#parts.length > 1 && !this.#mayEnd()) return []
     let all = this.#parts.length === 1 ? bytes : Buffer.concat(this.#parts)
@@ -66,7 +66,7 @@ export class Vty {
     socket.on('close', () => this.#fail(undefined))
   }
 
-  /** @throws RoutingDaemonError code `NO_ANSWER` when nobody listens at `path` */
+  /** Connects to a daemon. @throws RoutingDaemonError code `NO_ANSWER` if nothing listens at `path` */
   static open(path: string): Promise<Vty> {
     return new Promise((resolve, reject) => {
       const socket = connect(path)
@@ -89,7 +89,7 @@ export class Vty {
     if (status <= 1) return text
     // A password must not get into a log by way of an error.
     const said = /password/.test(command) ? 'neighbor … password …' : command
-    throw new RoutingDaemonError('REFUSED', `the routing daemon refuses "${said}"`)
+    throw new RoutingDaemonError('REFUSED', `the routing daemon rejected "${said}"`)
   }
 
   async askAll(commands: readonly string[]): Promise<void> {
@@ -131,7 +131,7 @@ export class Vty {
 }
 
 function noAnswer(what: string, cause?: Error): RoutingDaemonError {
-  return new RoutingDaemonError('NO_ANSWER', `the routing daemon does not answer: ${what}`, {
+  return new RoutingDaemonError('NO_ANSWER', `the routing daemon is not responding: ${what}`, {
     cause,
   })
 }

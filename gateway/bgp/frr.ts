@@ -1,10 +1,10 @@
 /**
- * FRR (zebra, bgpd, bfdd) in a network namespace: three daemons that go on without the agent and
- * are taken over by the next one. Their folder holds pid files, sockets and configuration:
+ * FRR (zebra, bgpd and bfdd) in a network namespace. The daemons survive the agent, and the next agent adopts
+ * them. Their directory contains pid files, sockets and configuration:
  *
- *   zebra.pid zebra.vty … zserv.api   bgpd.conf (frr's)   applied.json (ours: what bgpd was told)
+ *   zebra.pid zebra.vty … zserv.api   bgpd.conf (for FRR)   applied.json (what the agent last applied)
  *
- * zebra writes the best routes into the namespace's kernel, from where the agent reads them.
+ * zebra installs the best routes in the namespace's routing table, where the agent reads them.
  */
 import {
   chmodSync,
@@ -33,11 +33,11 @@ import { Vty } from './frr-vty.ts'
 /** Where distributions put the daemons. */
 const folders = ['/usr/lib/frr', '/usr/libexec/frr']
 const names = ['zebra', 'bgpd', 'bfdd'] as const
-/** Room for what the kernel tells zebra of routes, as Debian has it: a flood overruns less. */
+/** The size of zebra's netlink buffer, as in Debian. A large buffer overruns less often in a flood of routes. */
 const netlinkBytes = 90_000_000
 type Name = (typeof names)[number]
 
-/** Of `applied.json`: another form is not compared with, bgpd starts anew. */
+/** The format of `applied.json`. If the file has another format, bgpd is restarted. */
 const version = 1
 
 export const limits = {
@@ -65,7 +65,7 @@ export function findFrr(folder?: string): string {
   const message =
     folder === undefined
       ? 'BGP needs FRR, which is not installed; install it: apt-get install frr'
-      : `BGP needs FRR, whose ${names.join(', ')} are not in ${folder}; set MIDONET_FRR_DIR to where they are`
+      : `BGP needs FRR, but ${names.join(', ')} are not in ${folder}; set MIDONET_FRR_DIR to their directory`
   throw new RoutingDaemonError('NOT_INSTALLED', message)
 }
 
@@ -104,8 +104,8 @@ class Frr implements RoutingDaemon {
   async supervise(): Promise<readonly string[]> {
     const dead = names.filter((name) => this.#pid(name) === undefined)
     if (dead.length > 0 && this.#applied !== undefined) {
-      this.#notes.push(`${dead.join(', ')} had ended and was started again`)
-      // bgpd tells a new zebra nothing of what the old one knew.
+      this.#notes.push(`${dead.join(', ')} exited and was restarted`)
+      // bgpd does not resend its routes to a restarted zebra.
       await this.#restart(!dead.includes('zebra'))
     }
     return this.#notes.splice(0)
@@ -129,8 +129,8 @@ class Frr implements RoutingDaemon {
   async #change(have: SpeakerConfig, want: SpeakerConfig): Promise<boolean> {
     const commands = changesBetween(have, want)
     if (commands === undefined) return false
-    // Before the daemon hears of it: an agent that ends here leaves a file that says too much, and
-    // the next one starts the daemon from it.
+    // The file is written first. If the agent exits here, the file is ahead of the daemon, and the next agent
+    // starts the daemon from it.
     this.#applied = undefined
     this.#write(want, have)
     try {
@@ -142,7 +142,7 @@ class Frr implements RoutingDaemon {
       }
     } catch (error) {
       if (!(error instanceof RoutingDaemonError)) throw error
-      this.#notes.push(`bgpd is started anew: ${error.message}`)
+      this.#notes.push(`bgpd was restarted: ${error.message}`)
       return false
     }
     this.#writeApplied(want)
@@ -188,14 +188,14 @@ class Frr implements RoutingDaemon {
     const isRefused = first.code !== 0 && own.length > 0 && /option.*bfdctl/.test(first.stderr)
     const { code, stderr } = isRefused ? await launch() : first
     if (code === 0) return
-    throw new RoutingDaemonError('NOT_STARTED', `${name} does not start: ${reasonOf(stderr)}`)
+    throw new RoutingDaemonError('NOT_STARTED', `${name} failed to start: ${reasonOf(stderr)}`)
   }
 
   /** FRR's daemons drop their privileges, and then still open files here. @throws RoutingDaemonError */
   #checkWay(): void {
     const closed = closedFolder(dirname(this.#settings.folder), frrUser())
     if (closed === undefined) return
-    const help = `let others in (chmod o+x ${closed}), or set MIDONET_RUN_DIR to another folder`
+    const help = `make it accessible (chmod o+x ${closed}), or set MIDONET_RUN_DIR to another folder`
     throw new RoutingDaemonError('NOT_STARTED', `FRR's user frr cannot enter ${closed}; ${help}`)
   }
 
@@ -278,7 +278,7 @@ function frrUser(): { readonly uid: number; readonly gid: number } {
     .find((one) => one.startsWith('frr:'))
   const [, , uid, gid] = line?.split(':').map(Number) ?? []
   if (uid !== undefined && gid !== undefined) return { uid, gid }
-  const message = 'there is no user frr; install FRR anew: apt-get install --reinstall frr'
+  const message = 'the user frr does not exist; reinstall FRR: apt-get install --reinstall frr'
   throw new RoutingDaemonError('NOT_INSTALLED', message)
 }
 

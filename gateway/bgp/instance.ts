@@ -1,4 +1,4 @@
-/** One router's daemon on this host: namespace, links, configuration, what it has learned. */
+/** The BGP speaker of one router on this host: namespace, links, configuration and learned routes. */
 
 import type { KernelRoute, Links, RouteMonitor } from '../../datapath/link.ts'
 import type { Problem } from '../../text/problem/index.ts'
@@ -91,7 +91,7 @@ export class Instance {
     if (!(await this.#reach())) {
       this.#close()
       await makeNamespace(run, this.#path)
-      notes.push('namespace made')
+      notes.push('namespace created')
     }
     const { links: inner } = this.#open()
     notes.push(...(await ensureLinks({ run, outer, inner, path: this.#path }, router.ports)))
@@ -121,7 +121,7 @@ export class Instance {
     if (followCarrier(this.#settings.outer, this.#router.ports)) this.readAll()
   }
 
-  /** Does not trust what was heard. */
+  /** Rereads all routes instead of relying on notifications. */
   readAll(): void {
     this.#view?.monitor.readAll()
     this.#isDirty = true
@@ -150,7 +150,7 @@ export class Instance {
     await writeLearned(store, this.#router.id, host, new Map<string, LearnedRoute>())
   }
 
-  /** Lets go: the daemon goes on. */
+  /** Releases the daemon, which keeps running. */
   close(): void {
     this.#close()
   }

@@ -1,7 +1,4 @@
-/**
- * Routes that a daemon has learned, as the topology tells them to all hosts: the kernel's routes in
- * the daemon's namespace, each next hop an object of its own.
- */
+/** Publication of learned routes in the store. Each next hop in the daemon's namespace becomes one object. */
 import type { KernelRoute } from '../../datapath/link.ts'
 import { learnedWeights, shortHash } from '../../topology/bgp.ts'
 import type { LearnedRoute } from '../../topology/model.ts'

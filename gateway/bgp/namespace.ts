@@ -3,7 +3,7 @@
  *
  *   datapath: mb… ════ p… : the port's MAC and IP addresses
  *
- * A link is down while the port's interface is: the daemon learns at once that its peer is away.
+ * A link is down while the port's interface is down, so the daemon detects the loss of its peer immediately.
  */
 import { existsSync, readdirSync, rmSync, statfsSync } from 'node:fs'
 import type { Link, Links } from '../../datapath/link.ts'

@@ -1,4 +1,4 @@
-/** Which routers speak BGP on this host, through which ports and to whom. Pure. */
+/** Selection of the routers that run BGP on this host, with their ports and peers. */
 
 import { parseCidr, parseIp } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
@@ -40,7 +40,7 @@ export function planRouters(reader: Reader, host: string): readonly SpeakingRout
 }
 
 /** Peers that no host speaks to: a sentence for each that says why. */
-export function unspokenPeers(reader: Reader): readonly Problem[] {
+export function findPeerProblems(reader: Reader): readonly Problem[] {
   const ports = reader.list('port').filter((port) => port.kind === 'router')
   return reader.list('bgpPeer').flatMap((peer): readonly Problem[] => {
     const router = reader.get('router', peer.router)
@@ -49,14 +49,14 @@ export function unspokenPeers(reader: Reader): readonly Problem[] {
     const adjacent = ports.filter((port) => peersAt(port, [peer]).length > 0)
     const [first] = adjacent
     if (first === undefined) return [{ code: 'bgp-peer-unreachable', ...subject }]
-    if (adjacent.some((port) => speechOf(reader, port) !== undefined)) return []
+    if (adjacent.some((port) => speakerOf(reader, port) !== undefined)) return []
     const code = first.peer === undefined ? 'bgp-port-unbound' : 'bgp-speaker-missing'
     return [{ code, ...subject, port: first.id }]
   })
 }
 
 /** By which host a port speaks, and by which interface if it is bound to one. */
-function speechOf(
+function speakerOf(
   reader: Reader,
   { id, peer }: RouterPort,
 ): { readonly host: string; readonly interface: string | undefined } | undefined {
@@ -75,7 +75,7 @@ function describe(
   if (asn === undefined || !adminUp || !all.some((peer) => peer.router === id)) return []
   const ports = reader.list('port').flatMap((port) => {
     if (port.kind !== 'router' || port.router !== id || !port.adminUp) return []
-    const speech = speechOf(reader, port)
+    const speech = speakerOf(reader, port)
     const peers = speech?.host === host && leadsOn(reader, port) ? peersAt(port, all) : []
     return peers.length === 0 ? [] : [describePort(port, speech?.interface, peers)]
   })

@@ -1,6 +1,6 @@
 /**
- * BGP on this host: a routing daemon for each router that has an AS number and a peer on the network
- * of a port bound here. What should be there follows from the store; what is learned goes there.
+ * The BGP speakers of this host. A router gets a routing daemon if it has an AS number and a peer in the
+ * subnet of a locally bound port. The store determines the daemons and receives their learned routes.
  */
 
 import createDebug from 'debug'
@@ -15,7 +15,7 @@ import { type Run, runCommand } from '../host/exec.ts'
 import { findFrr, openFrr } from './frr.ts'
 import { Instance, type InstanceSettings } from './instance.ts'
 import { isSpeakerLink, namesLeft, namespaceOf, removeNamespace, speakerName } from './namespace.ts'
-import { planRouters, type SpeakingRouter, unspokenPeers } from './plan.ts'
+import { findPeerProblems, planRouters, type SpeakingRouter } from './plan.ts'
 
 const log = createDebug('midonet:bgp')
 
@@ -100,7 +100,7 @@ export class Speakers {
     this.#settings = settings
     this.#store = settings.store
     this.#held = settings.held ?? new HeldRemovals()
-    this.#stopWatch = this.#store.watch((batch) => this.#hear(batch))
+    this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
     this.adopted = this.#adopt()
     this.#working = this.adopted.then(() => this.#work(true))
   }
@@ -128,11 +128,11 @@ export class Speakers {
       ...(reason === undefined ? [] : [{ code: 'bgp-failed', reason } as const]),
       ...(this.#withdrawn ? [{ code: 'bgp-isolated' } as const] : []),
       ...[...this.#instances.values()].flatMap(({ problems }) => problems),
-      ...unspokenPeers(this.#store),
+      ...findPeerProblems(this.#store),
     ]
   }
 
-  /** Stops watching; daemons go on. */
+  /** Stops watching the store. The daemons keep running. */
   async close(): Promise<void> {
     this.#closed = true
     this.#stopWatch()
@@ -141,7 +141,7 @@ export class Speakers {
     for (const instance of this.#instances.values()) instance.close()
   }
 
-  #hear({ changes }: ChangeBatch): void {
+  #onChange({ changes }: ChangeBatch): void {
     if (!changes.some(({ kind }) => kindsUsed.has(kind))) return
     this.#again = true
     this.#schedule(0)
@@ -231,7 +231,7 @@ export class Speakers {
 
   async #reconcile(): Promise<void> {
     const planned = planRouters(this.#store, this.#settings.hostId)
-    await this.#removeLeavers(planned)
+    await this.#removeObsolete(planned)
     if (planned.length > 0) findFrr(this.#settings.frrDir)
     for (const router of planned) {
       const known = this.#instances.get(router.id)
@@ -246,23 +246,23 @@ export class Speakers {
     this.#retryMs = limits.retryMs
   }
 
-  /** Ends daemons of routers that speak BGP no more, and those left while no agent ran. */
-  async #removeLeavers(planned: readonly SpeakingRouter[]): Promise<void> {
+  /** Stops the daemons of routers that no longer run BGP, including those orphaned while no agent was running. */
+  async #removeObsolete(planned: readonly SpeakingRouter[]): Promise<void> {
     const { run = runCommand, runDir, hostId, links } = this.#settings
     const wanted = new Set(planned.map(({ id }) => speakerName(hostId, id)))
     const own = new Map([...this.#instances].map(([id, one]) => [speakerName(hostId, id), one]))
     const left = this.#isTidy ? [] : namesLeft(hostId, runDir)
     const all = new Set([...own.keys(), ...left])
-    const leavers = [...all].filter((name) => !wanted.has(name))
-    // Changes since the start were heard; what no agent heard may be missing by mistake.
+    const obsolete = [...all].filter((name) => !wanted.has(name))
+    // Deletions since startup were observed. A router that was already missing may indicate the wrong store.
     const known = new Set(this.#store.list('router').map(({ id }) => speakerName(hostId, id)))
-    const unproven = leavers.filter((name) => !own.has(name) && !known.has(name))
+    const unproven = obsolete.filter((name) => !own.has(name) && !known.has(name))
     const cause = { code: 'store-routers-missing' } as const
     if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, cause })) {
       this.#due.retry = performance.now() + limits.retryMs
       return
     }
-    for (const name of leavers) {
+    for (const name of obsolete) {
       const instance = own.get(name)
       if (instance === undefined) await removeDaemon(name, runDir, run)
       else {
@@ -271,9 +271,9 @@ export class Speakers {
       }
     }
     if (this.#isTidy) return
-    const standing = new Set(planned.flatMap(({ ports }) => ports.map(({ link }) => link)))
+    const plannedLinks = new Set(planned.flatMap(({ ports }) => ports.map(({ link }) => link)))
     for (const link of links.list())
-      if (isSpeakerLink(link) && !standing.has(link.name)) links.remove(link.name)
+      if (isSpeakerLink(link) && !plannedLinks.has(link.name)) links.remove(link.name)
     this.#isTidy = true
   }
 
@@ -285,7 +285,7 @@ export class Speakers {
     }
   }
 
-  /** A gateway that nobody tells anything any more must not draw traffic. */
+  /** Withdraws all networks while this host is isolated, because a stale gateway must not attract traffic. */
   async #followIsolation(now: number): Promise<void> {
     const { reachesOthers } = this.#settings
     if (this.#store.problem === undefined) this.#lostAt = undefined

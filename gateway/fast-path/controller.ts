@@ -1,6 +1,7 @@
 /**
- * Keeps the fast path open while nothing on this host needs to see the packets. When something does, or it is
- * turned off, new connections go the host's way, and the programs stay until the last of theirs has ended.
+ * The controller of the experimental fast path. The fast path is enabled only while nothing on this host
+ * needs to see the packets. When it is disabled, new connections use the host's stack, and the programs stay
+ * attached until their last connection ends.
  */
 
 import { type FastPath, type FastPlan, fastLimits } from '../../datapath/fast-path.ts'
@@ -15,7 +16,7 @@ import { devicesOf, planFastPath } from './plan.ts'
 /** Changes of the store may come faster than firewalls should be listed. */
 const lookAgainMs = 2_000
 
-/** What `midonet status` tells; `connections` are those that are not over. */
+/** The fast path's entry in `midonet status`. `connections` counts the open connections. */
 export interface FastPathStatus {
   /** Interfaces by which new connections take it; none when they go the host's way. */
   readonly devices: readonly string[]
@@ -38,7 +39,7 @@ export class FastPathKeeper {
   readonly #links: Links
   readonly #store: Reader
   #devices: readonly string[] = []
-  #obstacle: string | undefined = 'no network has a way out yet'
+  #obstacle: string | undefined = 'no network has an uplink yet'
   #watcher: string | undefined
   #lookedAtMs = Number.NEGATIVE_INFINITY
 
@@ -87,16 +88,19 @@ export class FastPathKeeper {
       (
         [
           [!this.#isWanted, 'it is turned off'],
-          [state.uplinks.length === 0, 'no network has a way out'],
-          [devices.length === 0, 'no default route leads by a plain Ethernet device'],
-          [hasRules, 'the host routes by policy (ip rule)'],
+          [state.uplinks.length === 0, 'no network has an uplink'],
+          [devices.length === 0, 'no default route uses a plain Ethernet device'],
+          [hasRules, 'the host uses policy routing (ip rule)'],
           [hasIpsec, 'the host has IPsec policies'],
-          [filtered !== undefined, `${filtered?.name} has tc filters or eBPF programs of others`],
+          [
+            filtered !== undefined,
+            `${filtered?.name} has tc filters or eBPF programs of other software`,
+          ],
           [
             isTooLarge(plan),
             `the host has over ${fastLimits.ways} routes or ${fastLimits.publications} published ports`,
           ],
-          [this.#mixesSizes(state), 'networks of one router differ in their MTU'],
+          [this.#mixesSizes(state), 'networks of one router have different MTUs'],
           [this.#watcher !== undefined, this.#watcher],
         ] as const
       ).find(([holds]) => holds) ?? []
@@ -110,7 +114,7 @@ export class FastPathKeeper {
     return obstacle
   }
 
-  /** Then it is the host that tells senders outside how much fits. */
+  /** Returns whether a router's networks differ in MTU. The host must then send ICMP errors to external senders. */
   #mixesSizes({ uplinks }: DesiredState): boolean {
     return uplinks.some(({ id, mtu }) => {
       const router = this.#store.get('uplink', id)?.router ?? ''

@@ -1,6 +1,6 @@
 /**
- * Who besides Docker and us has rules for what this host forwards. The fast path would hide packets from them,
- * so whatever is not known to leave ours alone counts, and what cannot be read.
+ * Detection of third-party forwarding rules, which the experimental fast path would bypass. A rule counts
+ * unless it is known not to affect container traffic. Rules that cannot be read count too.
  */
 import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'
 import type { Run, Settings } from '../host/exec.ts'

@@ -1,4 +1,4 @@
-/** What the fast path may take, so that it does as the host would have. Pure. */
+/** Selection of the traffic that the experimental fast path can forward exactly as the host would. */
 
 import type { FastPlan, RouteInUse, Way } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
@@ -62,7 +62,7 @@ export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
 /** Clients whom a router takes for its own need the gateway's address, which only the host gives them. */
 function withAstray(ways: readonly Way[], { uplinks, publications }: DesiredState): readonly Way[] {
   const publishing = new Set(publications.map((one) => one.interface))
-  const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.astray : []))
+  const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.hairpin : []))
   const astray = [...new Set(texts)].filter((one) => !isIpv6(one)).map(toCidr)
   const covers = (wide: Cidr, narrow: Cidr) =>
     wide.prefixLength <= narrow.prefixLength && contains(wide, narrow.address)

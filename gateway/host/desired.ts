@@ -1,4 +1,4 @@
-/** What this host should look like, read from the store alone. */
+/** The desired state of this host's uplinks and port mappings, computed from the store alone. */
 
 import { tunnelPorts } from '../../packet/vxlan.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
@@ -12,15 +12,15 @@ import {
 import type { Reader } from '../../topology/store/store.ts'
 import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
-import { strayClients } from '../uplink/hairpin.ts'
+import { hairpinClients } from '../uplink/hairpin.ts'
 import { hostIp, routerAddressOf, servedNetworks } from '../uplink/link.ts'
 import { type LinkPublication, publicationsOf } from '../uplink/port-mapping.ts'
 import {
   addressesOf,
   endpointsOf,
   isRouted,
-  ownSubnets,
   type RoutedSubnet,
+  routedRanges,
 } from '../uplink/routed-subnet.ts'
 import { datapathInterface } from '../uplink/uplink.ts'
 import type { LinkAddresses } from '../uplink/uplink-rule.ts'
@@ -48,7 +48,7 @@ export interface DesiredUplink {
   /** Whether other hosts have the router, too: they would take the gateway's address for theirs. */
   readonly isShared: boolean
   /** Clients whose answers the router would send another way than by the host. */
-  readonly astray: readonly string[]
+  readonly hairpin: readonly string[]
 }
 
 /** One published port: traffic to the host that goes to an uplink's address instead. */
@@ -129,7 +129,7 @@ function describeUplink(
   own: RoutedAddresses,
   routed: readonly RoutedAddresses[],
 ): DesiredUplink {
-  const subnets = ownSubnets(store, uplink.router, own)
+  const subnets = routedRanges(store, uplink.router, own)
   const isShared = store
     .list('uplink')
     .some(({ router, host }) => router === uplink.router && host !== uplink.host)
@@ -146,7 +146,7 @@ function describeUplink(
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
-    astray: strayClients(store, uplink, routed),
+    hairpin: hairpinClients(store, uplink, routed),
   }
 }
 
@@ -163,7 +163,7 @@ function sharedRoutes(
   uplink: Uplink,
   subnets: readonly RoutedSubnet[],
 ): DesiredUplink['routes'] {
-  const near = endpointsOf(store, uplink)
+  const local = endpointsOf(store, uplink)
     .flatMap(addressesOf)
     .flatMap((own) => {
       const found = subnets.find(({ subnet }) => isWithin(own, subnet))
@@ -171,8 +171,11 @@ function sharedRoutes(
     })
   // IPv6 would choose the gateway's address, which is nearest to the container's.
   const source = link6Of(store, uplink)?.outside
-  const far = subnets.map(({ subnet: dst }) => ({ dst, source: isIpv6(dst) ? source : undefined }))
-  const all = new Map([...far, ...near].map((route) => [route.dst, route]))
+  const remote = subnets.map(({ subnet: dst }) => ({
+    dst,
+    source: isIpv6(dst) ? source : undefined,
+  }))
+  const all = new Map([...remote, ...local].map((route) => [route.dst, route]))
   return [...all.values()]
 }
 
@@ -262,7 +265,7 @@ export function changedUdpPorts(before: DesiredState, after: DesiredState): read
 }
 
 /** Where a TCP port leads that is published on the host's [::1]. */
-export function wayTo(
+export function loopbackTarget(
   { publications }: DesiredState,
   hostPort: number,
 ): { readonly host: string; readonly port: number } | undefined {

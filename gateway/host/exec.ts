@@ -1,4 +1,4 @@
-/** What the gateway does to the host besides links: commands and kernel settings. */
+/** The gateway's access to host commands and kernel settings. */
 import { execFile, spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { settingFile } from '../../datapath/linux/sysctl.ts'

@@ -1,4 +1,7 @@
-/** Others' firewalls on this host: uplinks get through, and what is closed to all stays closed. */
+/**
+ * Coexistence with other firewalls on this host. Uplink traffic is allowed through, and isolated networks
+ * stay isolated.
+ */
 
 import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
@@ -66,7 +69,7 @@ export class Firewalls {
     const found = new Map<Family, readonly FilterTable[]>()
     for (const family of families) {
       if (await enableForwarding(this.#run, this.#settings, family, names))
-        notes.push(`forwarding of IPv${family} turned on`)
+        notes.push(`IPv${family} forwarding enabled`)
       found.set(family, await listFilters(this.#run, this.#settings, family))
     }
     this.#tables = found
@@ -84,10 +87,10 @@ export class Firewalls {
     const notes: string[] = []
     for (const [family, tables] of this.#tables)
       if (await openForward(this.#run, family, tables))
-        notes.push(`iptables: rules for uplinks of IPv${family} written`)
+        notes.push(`iptables: IPv${family} rules for uplinks restored`)
     if (this.#tables.size > 0) {
       const { changed, problem } = await openFirewalld(this.#run)
-      if (changed) notes.push('firewalld: uplinks put into a zone')
+      if (changed) notes.push('firewalld: uplinks added to a zone')
       this.#problem = problem
     }
     this.#opened = families

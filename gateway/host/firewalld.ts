@@ -1,8 +1,7 @@
 /**
- * firewalld drops what is forwarded between its zones, and within one to interfaces that are in it
- * only because they are in no other. So uplinks are put into a zone, where Docker has its bridges:
- * an administrator's policies stand before it, and hold for both. What is published firewalld lets
- * in by itself; what is not, our own table keeps out.
+ * Integration with firewalld, which drops traffic that is forwarded between zones or to interfaces without an
+ * explicit zone. Uplinks are added to the zone of Docker's bridges, so that an administrator's policies apply
+ * to both. firewalld allows traffic to published ports, and MidoNet's table blocks the rest.
  */
 import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
@@ -18,7 +17,7 @@ export interface Opened {
   readonly problem?: Problem
 }
 
-/** Puts uplinks into a zone unless they are in one. Does nothing where there is no firewalld. */
+/** Adds uplinks to a zone unless they are already in one. Does nothing without firewalld. */
 export async function openFirewalld(run: Run): Promise<Opened> {
   const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
   if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
@@ -33,7 +32,7 @@ export async function openFirewalld(run: Run): Promise<Opened> {
   const added = await run('firewall-cmd', [`--zone=${zone}`, `--add-interface=${uplinks.named}`])
   if (added.code === 0) return { changed: true }
   const reason = added.stderr.trim().slice(0, 200)
-  throw new GatewayError('COMMAND_FAILED', `firewalld takes no uplinks into a zone: ${reason}`)
+  throw new GatewayError('COMMAND_FAILED', `cannot add uplinks to a firewalld zone: ${reason}`)
 }
 
 /** Takes uplinks out of their zone, unless an administrator has put them there for good. */

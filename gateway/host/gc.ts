@@ -1,7 +1,7 @@
 /**
- * Uplinks that nothing needs any more. One whose last network was removed goes at once. Where the
- * store merely knows nothing of many of them, it is the likelier mistake: another store, or one that
- * was emptied; then they stay until somebody says that they may go.
+ * Garbage collection of uplinks. An uplink is removed as soon as its last network is deleted. If the store
+ * merely lacks many uplinks, it is probably a different or emptied store, so they stay until an operator
+ * confirms.
  */
 import type { Links } from '../../datapath/link.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
@@ -10,7 +10,7 @@ import { isServed } from '../uplink/link.ts'
 import { interfaceFor, routersServed } from '../uplink/uplink.ts'
 import { isUplinkEnd } from './interface.ts'
 
-export class Departures {
+export class UplinkCollector {
   readonly #host: string
   readonly #held: HeldRemovals
   /** Host ends of those whose networks were seen to go. */
@@ -22,8 +22,8 @@ export class Departures {
   }
 
   /** Notes what a commit takes the reason for an uplink from. */
-  hear({ changes }: ChangeBatch): void {
-    // A store that forgets this very host was not told to remove its networks.
+  onChange({ changes }: ChangeBatch): void {
+    // If this host's record disappears too, the store was lost and the networks were not deleted on purpose.
     const isLost = ({ kind, id, value }: ChangeBatch['changes'][number]) =>
       kind === 'host' && id === this.#host && value === undefined
     if (changes.some(isLost)) return
@@ -45,13 +45,13 @@ export class Departures {
     )
     for (const name of needed) this.#removed.delete(name)
     const own = reader.list('uplink').filter(({ host }) => host === this.#host)
-    const standing = new Set([
+    const existing = new Set([
       ...own.map((uplink) => uplink.interface),
       ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
     ])
-    const unproven = [...standing].filter((name) => !needed.has(name) && !this.#removed.has(name))
+    const unproven = [...existing].filter((name) => !needed.has(name) && !this.#removed.has(name))
     const cause = { code: 'store-networks-missing', examples: unproven.slice(0, 3) } as const
-    const removal = { gone: unproven.length, all: standing.size, cause }
+    const removal = { gone: unproven.length, all: existing.size, cause }
     return new Set(this.#held.allows('uplinks', removal) ? [] : unproven)
   }
 }

@@ -1,4 +1,4 @@
-/** The kernel's side of an uplink: veth pair, address, routes and settings of its host end. */
+/** The host end of an uplink: veth pair, address, routes and kernel settings. */
 
 import type { Link, Links } from '../../datapath/link.ts'
 import { cidrsOverlap, hostCidr, isIpv6 } from '../../topology/cidr.ts'
@@ -6,7 +6,7 @@ import { cidr6Of } from '../uplink/uplink6.ts'
 import type { DesiredState, DesiredUplink } from './desired.ts'
 import type { Settings } from './exec.ts'
 
-/** Whether a link is the host's end of an uplink, and not somebody else's of such a name. */
+/** Returns whether a link is the host end of an uplink, and not an unrelated link with a similar name. */
 export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
   return kind === 'veth' && /^mu[0-9a-f]{11}$/.test(name)
 }
@@ -64,7 +64,7 @@ export function removeInterfaces(links: Links): void {
   for (const link of links.list()) if (isUplinkEnd(link)) links.remove(link.name)
 }
 
-/** The part of an uplink that the datapath needs before it hears of the uplink. */
+/** The part of an uplink that must exist before the datapath sees the uplink. */
 type Pair = Pick<DesiredUplink, 'interface' | 'datapathInterface' | 'hostMac' | 'mtu'>
 
 /** Makes the veth pair when it is not there, or not whole; says whether it had to. */
@@ -72,7 +72,7 @@ export function ensurePair(links: Links, pair: Pair): boolean {
   const found = links.find(pair.interface)
   const other = links.find(pair.datapathInterface)
   if (found !== undefined && other !== undefined && found.mac === pair.hostMac) return false
-  // Half a pair, or somebody else's: neither end is of use.
+  // The pair is incomplete or unrelated, so both ends are replaced.
   links.remove(pair.interface)
   links.remove(pair.datapathInterface)
   links.createVeth({
@@ -169,13 +169,13 @@ function interfaceSettings(
     [filterOf(name), isFiltered ? '2' : '0'],
     // For 127.0.0.1 on a published port; the table's guard keeps containers from the host's loopback.
     [`net/ipv4/conf/${name}/route_localnet`, '1'],
-    // The router answers nobody who asks for it from an address that is not the link's.
+    // The router replies only to ARP requests whose sender address is on the link.
     [`net/ipv4/conf/${name}/arp_announce`, '2'],
     // A container that asks for its own published port gets no advice to go another way.
     [`net/ipv4/conf/${name}/send_redirects`, '0'],
     // No neighbour or router solicitations into a link that has no IPv6.
     [`net/ipv6/conf/${name}/disable_ipv6`, link6 === undefined ? '1' : '0'],
-    // Nobody there tells the host anything.
+    // The host must not accept configuration from an uplink.
     [`net/ipv6/conf/${name}/accept_ra`, '0'],
   ]
 }

@@ -1,11 +1,12 @@
 /**
- * Tables of iptables, in which others drop what is forwarded: Docker sets the policy of FORWARD to
- * DROP, others end it with a rule that refuses the rest. There, and only there, rules of ours let
- * uplinks through: behind all that an administrator has written, in DOCKER-USER or elsewhere, whenever
- * that was. What else may pass uplinks is decided by our own table.
+ * iptables rules that allow uplink traffic through the FORWARD chain.
  *
- * The kernel has two kinds of these tables, and a packet must get through both: `iptables` writes one
- * of them, and Docker may have written the other, above all when the agent is in a container.
+ * Docker sets the chain's policy to DROP, and other software ends it with a rule that rejects the rest. Only
+ * in these cases are rules added. They follow all of the administrator's rules, in DOCKER-USER or elsewhere,
+ * whenever those were added. MidoNet's nftables table does the actual filtering.
+ *
+ * The kernel has legacy and nftables variants of these tables, and a packet must pass both. Docker may use a
+ * different variant than `iptables` does, especially when the agent runs in a container.
  */
 import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
@@ -77,7 +78,7 @@ export function closedInterfaces(tables: readonly FilterTable[]): readonly strin
  */
 export function closedLinks(links: Links, named: readonly string[]): readonly string[] {
   const bridges = links.list().flatMap(({ kind, name }) => (kind === 'bridge' ? [name] : []))
-  // One with a network card in it may be this host's way out, too.
+  // A bridge that contains a physical interface may also carry the host's external traffic.
   const out = new Set(
     links.routes().flatMap((route) => (route.gateway === undefined ? [] : [route.interface])),
   )
@@ -119,14 +120,14 @@ export async function enableForwarding(
   const { code } = await run(command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
   const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]
   if (code === 0) await run(command, ['-w', '5', ...mark])
-  log('forwarding of IPv%d turned on, policy %s', family, code === 0 ? 'DROP' : 'unchanged')
+  log('IPv%d forwarding enabled, policy %s', family, code === 0 ? 'DROP' : 'unchanged')
   settings.write(forwarding, '1')
   return true
 }
 
 /**
- * A host that forwards takes no routes from router advertisements unless it is told to (accept_ra
- * 2), so it is, wherever it took them before.
+ * Sets accept_ra to 2 on the interfaces that accepted router advertisements. Otherwise the host would ignore
+ * them once forwarding is enabled.
  */
 function keepAdvertised(settings: Settings, interfaces: readonly string[]): void {
   for (const name of ['default', ...interfaces]) {
@@ -206,6 +207,6 @@ async function change(
   const reason = stderr.trim().slice(0, 200)
   throw new GatewayError(
     'COMMAND_FAILED',
-    `${command} ${words.join(' ')} failed: ${reason}; way out and published ports may be cut off`,
+    `${command} ${words.join(' ')} failed: ${reason}; egress and published ports may not work`,
   )
 }

@@ -1,6 +1,6 @@
 /**
- * The nftables table `inet midonet`: this host's side of the uplinks. It is ours alone and is
- * replaced as a whole in one transaction, so there is never a moment without rules.
+ * The nftables table `inet midonet`, which implements the host side of the uplinks. Only the agent writes it.
+ * It is replaced in one transaction, so the rules are never absent.
  */
 
 import { createHash } from 'node:crypto'
@@ -89,8 +89,8 @@ function byUplink(
 }
 
 /**
- * What may come from a router: its own packets, which are all that its NAT translates, what else
- * comes of networks that the host can tell apart, and never anything to the host's loopback.
+ * Returns the rules for traffic from a router. Allowed sources are the router's link address, which covers
+ * all NAT traffic, and its routed subnets. Traffic to the host's loopback addresses is always dropped.
  */
 function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): readonly string[] {
   const [ipv4, ipv6] = byFamily(subnets.map(({ subnet }) => subnet))
@@ -226,7 +226,7 @@ function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
     ...(link6 === undefined ? [] : [hostCidr(link6.inside)]),
   ])
   const [ip, ip6] = byFamily(all)
-  const out = `counter masquerade ${comment('way out')}`
+  const out = `counter masquerade ${comment('egress')}`
   return Object.entries({ ip, ip6 }).flatMap(([word, own]) =>
     own.length === 0 ? [] : [`oifname != ${anyUplink} ${word} saddr { ${own.join(', ')} } ${out}`],
   )
@@ -237,18 +237,18 @@ function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
  * the gateway, or of the link for what the link translates.
  */
 function hostRules(uplink: DesiredUplink): readonly string[] {
-  const { link6, isShared, astray } = uplink
-  const [astray4, astray6] = byFamily(astray)
+  const { link6, isShared, hairpin } = uplink
+  const [hairpin4, hairpin6] = byFamily(hairpin)
   return [
     ...underGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
     ...(isShared ? directly(uplink) : []),
     // Answers would go past the host, which led the question in.
-    ...(astray4.length === 0
+    ...(hairpin4.length === 0
       ? []
-      : underGateway(uplink, 4, `ct status dnat ip saddr { ${astray4.join(', ')} }`)),
-    ...(astray6.length === 0 || link6 === undefined
+      : underGateway(uplink, 4, `ct status dnat ip saddr { ${hairpin4.join(', ')} }`)),
+    ...(hairpin6.length === 0 || link6 === undefined
       ? []
-      : underGateway(uplink, 6, `ct status dnat ip6 saddr { ${astray6.join(', ')} }`)),
+      : underGateway(uplink, 6, `ct status dnat ip6 saddr { ${hairpin6.join(', ')} }`)),
   ]
 }
 
@@ -374,7 +374,7 @@ export class Nftables {
 
   async #list(): Promise<string> {
     const result = await this.#run('nft', ['-s', 'list', 'table', 'inet', 'midonet'])
-    // Without the command there is no table; who needs one is told so when it is written.
+    // Without nft, no table exists. The error is reported when a table has to be written.
     if (result.code === undefined) return ''
     if (/No such file or directory/.test(result.stderr)) return ''
     return this.#nft(result, 'list')

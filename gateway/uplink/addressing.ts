@@ -1,4 +1,4 @@
-/** Addresses, routes and sizes that uplinks and tenants' links choose alike. Pure. */
+/** Address, route and MTU selection that uplinks and tenant links share. */
 import { createHash } from 'node:crypto'
 import { type Cidr, networkOf, overlaps } from '../../packet/address.ts'
 import type { Network } from '../../topology/model.ts'
@@ -27,7 +27,7 @@ export function chooseNetwork(id: string, taken: readonly Cidr[]): number {
   }
   throw new GatewayError(
     'NO_ADDRESS',
-    'no free network of 4 addresses is left in 169.254.0.0/16 for an uplink; remove routers or addresses of that range',
+    '169.254.0.0/16 has no free /30 for an uplink; remove routers, or host addresses in that range',
   )
 }
 

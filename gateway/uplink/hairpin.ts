@@ -1,7 +1,7 @@
 /**
- * Clients of published ports to whom their router answers at once, past the host that led them in: those
- * of its own networks. The host asks for them under its own address. Who is behind another way out is
- * answered by the way of the question (simulator/return-path.ts). Pure.
+ * Hairpin NAT: the client subnets that the host must masquerade, because the router would otherwise send
+ * replies directly and bypass the host. Replies to clients behind another uplink follow the path of the
+ * request (simulator/return-path.ts).
  */
 
 import { cidrsOverlap, hostCidr, subnetOf } from '../../topology/cidr.ts'
@@ -11,7 +11,7 @@ import type { RoutedAddresses } from './egress.ts'
 import { servedNetworks } from './link.ts'
 
 /** The networks of such clients, in order. `routed` is what the host's uplinks pass without NAT. */
-export function strayClients(
+export function hairpinClients(
   reader: Reader,
   { router }: Uplink,
   routed: readonly RoutedAddresses[],

@@ -1,4 +1,4 @@
-/** An uplink's link as its object tells it, and the networks that leave by it. Pure. */
+/** The addresses of an uplink, and the networks that use it. */
 import { type Cidr, formatIp, networkOf, parseCidr } from '../../packet/address.ts'
 import type { Network, Uplink } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'

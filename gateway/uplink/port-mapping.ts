@@ -1,5 +1,5 @@
 /**
- * Published ports as the host and as the NAT of uplinks and of tenants' links see them. Pure.
+ * Port mappings at each NAT stage: the host, the uplink and the tenant link.
  *
  *   host 192.0.2.1:8080 ─▶ uplink 169.254.1.2:8080 ─▶ container 10.1.0.5:80
  *                          uplink 169.254.1.2:8080 ─▶ tenant 169.254.7.2:4711 ─▶ container

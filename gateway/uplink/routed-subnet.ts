@@ -50,14 +50,14 @@ export function unsharedSubnets(reader: Reader, router: string): readonly string
   const others = all.filter((one) => one.router !== router)
   const routed = routedSubnets(reader, all)
   const othersRouted = routed.filter((one) => one.router !== router)
-  const meetsOne = (list: readonly RoutersSubnet[], subnet: string) =>
+  const overlapsAny = (list: readonly RoutersSubnet[], subnet: string) =>
     list.some((other) => cidrsOverlap(subnet, other.subnet))
   const unshared = [
-    ...own.filter(({ subnet }) => !meetsOne(others, subnet)),
+    ...own.filter(({ subnet }) => !overlapsAny(others, subnet)),
     // A network stands before a route to what contains it.
     ...routed.filter(
       ({ router: whose, subnet }) =>
-        whose === router && !meetsOne(all, subnet) && !meetsOne(othersRouted, subnet),
+        whose === router && !overlapsAny(all, subnet) && !overlapsAny(othersRouted, subnet),
     ),
   ]
   return [...new Set(unshared.map(({ subnet }) => subnetOf(subnet)))].sort()
@@ -96,7 +96,7 @@ export function planRouted(
 ): RoutedAddresses {
   const subnets = unsharedSubnets(reader, uplink.router).filter((subnet) => !foreign.has(subnet))
   const before = currentModes(reader, uplink)
-  // A new uplink has nobody behind it yet.
+  // A new uplink has no running endpoints whose mode must be preserved.
   if (before === undefined) return { subnets, kept: [] }
   const modeIn = (routed: readonly string[], address: string) =>
     routed.some((subnet) => isWithin(address, subnet)) ? 'routed' : 'nat'
@@ -128,8 +128,8 @@ export function isRouted(
   return own.subnets.some((subnet) => isWithin(address, subnet))
 }
 
-/** Addresses that pass as they are, in order: subnets, and single ones that go on so. */
-export function ownSubnets(
+/** Returns the routed subnets and the individually routed addresses, sorted, each with its gateway. */
+export function routedRanges(
   reader: Reader,
   router: string,
   own: RoutedAddresses,

@@ -1,7 +1,7 @@
 /**
- * By whose uplink networks leave. A tenant's router whose subnets mean one thing to the host has uplinks of
- * its own, like any other: the host and its containers see each other as they are. The provider's router
- * leads out what is left: tenants that share subnets, and all when it has ways of its own. Pure.
+ * Selection of the router whose uplink a network uses. A tenant router with unique subnets has uplinks like
+ * any other router, so the host and its containers communicate without NAT. The provider router serves
+ * tenants with overlapping subnets, and all tenants if it has routes, filters or services.
  */
 import { cidrsOverlap } from '../../topology/cidr.ts'
 import type { Network, Port } from '../../topology/model.ts'
@@ -14,7 +14,7 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
   const known = new Map<string, boolean>()
   return ({ router, provider }) => {
     if (provider === undefined || router === undefined) return router
-    const hasUplinks = known.get(router) ?? deservesUplinks(reader, router)
+    const hasUplinks = known.get(router) ?? needsOwnUplinks(reader, router)
     known.set(router, hasUplinks)
     return hasUplinks ? router : provider
   }
@@ -24,7 +24,7 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
  * Once it has one it keeps to it. None comes while containers are there that have begun behind their
  * provider's: their connections would break.
  */
-function deservesUplinks(reader: Reader, tenant: string): boolean {
+function needsOwnUplinks(reader: Reader, tenant: string): boolean {
   if (reader.list('uplink').some(({ router }) => router === tenant)) return true
   const networks = reader.list('network').filter(isServed)
   const own = networks.filter(({ router }) => router === tenant)
@@ -40,14 +40,14 @@ function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
   return [...subnets, ...subnets6].map(({ subnet }) => subnet)
 }
 
-/** Whether a router's way out is its provider's, although it has uplinks. */
+/** Returns whether a router's egress goes through its provider, even if it has uplinks. */
 export function leavesByProvider(reader: Reader, router: string): boolean {
   const network = reader.list('network').find((one) => one.router === router && isServed(one))
-  return network?.provider !== undefined && !handsOnOnly(reader, network.provider)
+  return network?.provider !== undefined && !isPassThrough(reader, network.provider)
 }
 
 /** Whether a provider's router does nothing but lead to the host: no ways, filters or services of its own. */
-function handsOnOnly(reader: Reader, provider: string): boolean {
+function isPassThrough(reader: Reader, provider: string): boolean {
   const router = reader.get('router', provider)
   // One that is down keeps its tenants in.
   if (router?.adminUp !== true) return false
@@ -57,7 +57,7 @@ function handsOnOnly(reader: Reader, provider: string): boolean {
   const tenants = new Set(
     networks.flatMap((one) => (one.provider === provider ? [one.router] : [])),
   )
-  const isOurs = ({ id, peer = '' }: Port) => {
+  const isManaged = ({ id, peer = '' }: Port) => {
     const other = reader.get('port', peer)
     const isTenants = other?.kind === 'router' && tenants.has(other.router)
     return isTenants || gateways.has(id) || reader.get('uplink', id) !== undefined
@@ -65,7 +65,7 @@ function handsOnOnly(reader: Reader, provider: string): boolean {
   return (
     !reader
       .list('port')
-      .some((port) => port.kind === 'router' && port.router === provider && !isOurs(port)) &&
+      .some((port) => port.kind === 'router' && port.router === provider && !isManaged(port)) &&
     !reader.list('route').some((route) => route.router === provider && !isUplinkRoute(route)) &&
     !reader.list('loadBalancer').some((balancer) => balancer.router === provider)
   )

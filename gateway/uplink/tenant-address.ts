@@ -1,4 +1,4 @@
-/** Addresses of the links between tenants' routers and providers'. Pure. */
+/** Addresses of the links between tenant routers and provider routers. */
 
 import { formatIp, networkOf } from '../../packet/address.ts'
 import { addressOf } from '../../topology/cidr.ts'

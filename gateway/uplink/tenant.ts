@@ -1,6 +1,6 @@
 /**
- * Tenants' routers that reach the outside by a provider's (leaving.ts says which do): each is linked to
- * it, and translates on its end of the link as an uplink does.
+ * Links from tenant routers to their provider router; select.ts decides which tenants use them. The tenant's
+ * end of the link applies NAT as an uplink does.
  *
  *   network ── tenant's router ── .2 link .1 ── provider's router ── uplink ══ host
  */

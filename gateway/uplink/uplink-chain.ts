@@ -1,4 +1,4 @@
-/** An uplink's chains in the store: compared with what they should be, and put right. */
+/** Reconciliation of an uplink's chains in the store. */
 
 import { isDeepStrictEqual } from 'node:util'
 import type { Rule } from '../../topology/model.ts'
@@ -25,7 +25,7 @@ export function hasItsRules(reader: Reader, link: TranslatingLink): boolean {
   const wanted = wantedRules(link)
   return (
     wanted.every((rule) => isDeepStrictEqual(reader.get('rule', rule.id), rule)) &&
-    standingRules(reader, link.id).length === wanted.length
+    existingRules(reader, link.id).length === wanted.length
   )
 }
 
@@ -39,7 +39,7 @@ export function completeRules(draft: Draft, link: TranslatingLink): void {
     if (draft.get('chain', id) === undefined) draft.put('chain', { id })
   const wanted = wantedRules(link)
   const ids = new Set(wanted.map(({ id }) => id))
-  for (const { id } of standingRules(draft, link.id)) if (!ids.has(id)) draft.delete('rule', id)
+  for (const { id } of existingRules(draft, link.id)) if (!ids.has(id)) draft.delete('rule', id)
   for (const rule of wanted)
     if (!isDeepStrictEqual(draft.get('rule', rule.id), rule)) draft.put('rule', rule)
   draft.put('port', {
@@ -61,7 +61,7 @@ function wantedRules(link: TranslatingLink): readonly Rule[] {
   ]
 }
 
-function standingRules(reader: Reader, id: string): readonly Rule[] {
+function existingRules(reader: Reader, id: string): readonly Rule[] {
   const chains: readonly string[] = Object.values(uplinkChains(id))
   return reader.list('rule').filter(({ chain }) => chains.includes(chain))
 }

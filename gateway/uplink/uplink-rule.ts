@@ -1,12 +1,9 @@
 /**
- * An uplink, as the two chains of its port. Own addresses (own-address.ts) pass as they are. All else
- * behind the router is one address outside of it, the router's on the link; so it does not matter who
- * else uses the same subnets.
+ * The rules in the two chains of an uplink's port. Routed addresses (routed-subnet.ts) pass unchanged. All
+ * other addresses are translated to the router's address on the link, so subnets may overlap.
  *
- *   in:  to own addresses ▸ answers ▸ the link's own address comes from itself (hairpin) ▸
- *        published ports ▸ the host
- *   out: from own addresses ▸ answers of published ports ▸ answers to the host ▸
- *        all else gets the link's address
+ *   in:  routed addresses ▸ replies ▸ hairpin ▸ published ports ▸ the host
+ *   out: routed addresses ▸ replies from published ports ▸ replies to the host ▸ SNAT for the rest
  */
 
 import { protoIcmp, protoIcmpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
@@ -67,7 +64,7 @@ export function ownRules(
   publications: readonly LinkPublication[],
 ): readonly Rule[] {
   const chains = uplinkChains(ends.id)
-  const [inbound, outbound] = [ruler(chains.inbound), ruler(chains.outbound)]
+  const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
   const pass = (name: string, position: number, address: string): readonly Rule[] => [
     inbound(name, position, { dst: { is: address } }, { kind: 'accept' }),
     outbound(name, position, { src: { is: address } }, { kind: 'accept' }),
@@ -94,7 +91,7 @@ export function ownRules(
     ),
     ...kept.flatMap((one, at) => {
       if (one.mode === 'nat')
-        return linkedRules(ends, one, places.kept + at * places.ofOneKept, gateways)
+        return natEndpointRules(ends, one, places.kept + at * places.ofOneKept, gateways)
       const name = isIpv6(one.address) ? egressRuleNames.routed6 : egressRuleNames.routed
       return pass(`${name}-${one.endpoint}`, places.single + at, hostCidr(one.address))
     }),
@@ -102,16 +99,16 @@ export function ownRules(
 }
 
 /**
- * An endpoint among own addresses that goes on under the link's. What it says to the host as its
- * gateway began under its own, as do pings, which flows cannot tell apart.
+ * Returns the rules for an endpoint that keeps using NAT in a routed subnet. Traffic to its gateway address
+ * on the host was never translated and stays so. The same holds for pings, which flows cannot distinguish.
  */
-function linkedRules(
+function natEndpointRules(
   { id, link6, ...link4 }: LinkEnds,
   { endpoint, address }: EndpointEgress,
   position: number,
   gateways: readonly RoutedSubnet[],
 ): readonly Rule[] {
-  const rule = ruler(uplinkChains(id).outbound)
+  const rule = ruleFactory(uplinkChains(id).outbound)
   const isSix = isIpv6(address)
   const link = isSix ? link6 : link4
   if (link === undefined) return []
@@ -146,7 +143,7 @@ function linkedRules(
 
 function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
   const chains = uplinkChains(id)
-  const rule = ruler(chains.inbound)
+  const rule = ruleFactory(chains.inbound)
   const toLink = { dst: { is: `${inside}/32` } }
   return [
     rule('answers', translated + 1, undefined, { kind: 'reverseSnat', verdict: 'accept' }),
@@ -159,7 +156,7 @@ function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
       { ...toLink, fragments: 'nonHeader' },
       dnatTo(inside, undefined),
     ),
-    // A chain of its own, so that flows of the way out do not rest on what is published.
+    // A separate chain keeps egress flows from depending on the port mappings.
     rule('published', translated + 4, toLink, { kind: 'jump', chain: chains.published }),
     // Remembered, so that the answers are known for what they are.
     rule(
@@ -175,7 +172,7 @@ function publishedRules(
   { id, inside }: LinkEnds,
   publications: readonly LinkPublication[],
 ): readonly Rule[] {
-  const rule = ruler(uplinkChains(id).published)
+  const rule = ruleFactory(uplinkChains(id).published)
   return publications.flatMap(({ protocol, linkPort, address, port }) => {
     if (protocol === 'sctp' || address === undefined) return []
     const condition = { dst: { is: `${inside}/32` }, ...portCondition(protocol, linkPort) }
@@ -185,7 +182,7 @@ function publishedRules(
 }
 
 function outboundRules({ id, inside, outside }: LinkEnds, sourcePorts: PortRange): readonly Rule[] {
-  const rule = ruler(uplinkChains(id).outbound)
+  const rule = ruleFactory(uplinkChains(id).outbound)
   const fromLink = { src: { is: `${inside}/32` } }
   const toHost = { dst: { is: `${outside}/32` } }
   return [
@@ -231,7 +228,7 @@ export function dnatTo(address: string, port: number | undefined): RuleAction {
 }
 
 /** Makes rules of a chain. */
-export function ruler(chain: string) {
+export function ruleFactory(chain: string) {
   return (
     name: string,
     position: number,

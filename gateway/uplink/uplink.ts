@@ -1,6 +1,6 @@
 /**
- * Uplinks as objects of the store: which routers need one on this host, and the transaction that
- * makes or removes router port, chains, binding and default route. Pure.
+ * Planning of this host's uplinks in the store: which routers need an uplink, and the transaction that
+ * creates or removes its router port, chains, binding and default route.
  */
 
 import { createHash } from 'node:crypto'
@@ -15,7 +15,7 @@ import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './ad
 import { unreadableUplinks, withEgress } from './egress.ts'
 import { hostIp, isServed, routerAddressOf, servedNetworks, toCidr } from './link.ts'
 import { publicationsOf } from './port-mapping.ts'
-import { isRouted, ownSubnets, planRouted, unsharedSubnets } from './routed-subnet.ts'
+import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
 import { leavesByProvider, uplinkRouters } from './select.ts'
 import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
 import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
@@ -41,14 +41,14 @@ export function routersServed(reader: Reader): ReadonlySet<string> {
 }
 
 /** What the host has that the store does not say. */
-export interface Around {
+export interface HostState {
   /** Host ends of uplinks that stay although nothing needs them. */
   readonly kept: ReadonlySet<string>
   /** Subnets of routers that it has a way of its own to. */
   readonly foreign: ReadonlySet<string>
 }
 
-const nothing: Around = { kept: new Set(), foreign: new Set() }
+const nothing: HostState = { kept: new Set(), foreign: new Set() }
 
 /** Whether `planUplinks` would write anything: most changes need no transaction. */
 export function needsPlan(reader: Reader, host: string, around = nothing): boolean {
@@ -56,7 +56,7 @@ export function needsPlan(reader: Reader, host: string, around = nothing): boole
   if (needsTenants(reader) || unreadableUplinks(reader).length > 0) return true
   const served = routersServed(reader)
   const uplinks = uplinksOf(reader, host).filter((uplink) => !kept.has(uplink.interface))
-  if (uplinks.some((uplink) => !served.has(uplink.router) || !isWhole(reader, uplink, foreign)))
+  if (uplinks.some((uplink) => !served.has(uplink.router) || !isComplete(reader, uplink, foreign)))
     return true
   return routersWithout(reader, host).length > 0
 }
@@ -92,15 +92,15 @@ function routersWithout(reader: Reader, host: string): readonly string[] {
   return [...routersServed(reader)].filter((router) => !present.has(router))
 }
 
-function isWhole(reader: Reader, uplink: Uplink, foreign: Around['foreign']): boolean {
+function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign']): boolean {
   if (reader.get('binding', uplink.id) === undefined) return false
   const ours = reader.get('route', uplinkRoute(uplink.id)) !== undefined
   if (ours === hasOtherDefault(reader, uplink)) return false
   const link = describe(reader, uplink, foreign)
   const port = reader.get('port', uplink.id)
   if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.own.addresses))) return false
-  const speaks = port?.kind === 'router' && port.addresses6 !== undefined
-  if (speaks !== (link.link6 !== undefined)) return false
+  const hasIpv6 = port?.kind === 'router' && port.addresses6 !== undefined
+  if (hasIpv6 !== (link.link6 !== undefined)) return false
   if (!hasItsRoute6(reader, uplink, link.link6) || !hasItsRules(reader, link)) return false
   return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
 }
@@ -149,7 +149,7 @@ function namesFor(host: string, router: string): Names {
   }
 }
 
-function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']): void {
+function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreign']): void {
   const { id, router, host } = uplink
   const known = draft.get('port', id)
   if (known === undefined)
@@ -166,11 +166,11 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']
   if (draft.get('binding', id) === undefined)
     bindPort(draft, { id, host, interface: datapathInterface(uplink) })
   const link = describe(draft, uplink, foreign)
-  // Before the address that they rest on.
+  // Routes are deleted before the address that they depend on.
   for (const route of staleRoutes(draft, uplink, link)) draft.delete('route', route)
   const port = draft.get('port', id)
   if (port?.kind === 'router' && (port.addresses6 === undefined) !== (link.link6 === undefined)) {
-    // The route rests on the address.
+    // The route depends on the address.
     if (link.link6 === undefined) completeRoute6(draft, uplink, undefined)
     draft.put('port', withLink6(port, uplink, link.link6))
   }
@@ -188,12 +188,12 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: Around['foreign']
 function describe(
   reader: Reader,
   uplink: Uplink,
-  foreign: Around['foreign'],
+  foreign: HostState['foreign'],
 ): TranslatingLink & Required<Pick<TranslatingLink, 'own'>> {
   const ends = { id: uplink.id, inside: routerAddressOf(uplink), outside: hostIp(uplink) }
   const addresses = planRouted(reader, uplink, foreign)
-  const subnets = ownSubnets(reader, uplink.router, addresses)
-  // What the host leads to own addresses itself is no matter of the link.
+  const subnets = routedRanges(reader, uplink.router, addresses)
+  // The host forwards to routed addresses directly, so they need no DNAT on the link.
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
   const publications = publicationsOf(reader, uplink).map((one) => ({
@@ -225,7 +225,7 @@ function missingRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): r
   )
 }
 
-/** Ids of those that nobody needs any more. */
+/** Returns the ids of the gateway routes that are no longer needed. */
 function staleRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): readonly string[] {
   const wanted = new Set(gatewayRoutes(uplink, link).map(({ id }) => id))
   const start = `${uplinkRoute(uplink.id)}-`

@@ -1,7 +1,7 @@
 /**
- * IPv6 on an uplink's link: addresses that follow from those of IPv4, and NAT66 for what does not pass
- * as it is (own-address.ts). It is there when a network of the router has IPv6 (of a tenant behind a
- * provider: not yet).
+ * IPv6 on an uplink: link addresses derived from the IPv4 addresses, and NAT66 for addresses that are not
+ * routed (routed-subnet.ts). It is enabled when a network of the router has IPv6. Tenants behind a provider
+ * are not supported.
  */
 
 import { formatIpv6, parseIp } from '../../packet/address.ts'
@@ -17,7 +17,7 @@ import {
   type LinkAddresses,
   portCondition,
   portPosition,
-  ruler,
+  ruleFactory,
   snatTo,
   translated,
 } from './uplink-rule.ts'
@@ -73,8 +73,8 @@ export function uplinkRules6(
   const chains = uplinkChains(id)
   const toLink = { dst: { is: `${link.inside}/128` } }
   const fromLink = { src: { is: `${link.inside}/128` } }
-  const inbound = ruler(chains.inbound)
-  const outbound = ruler(chains.outbound)
+  const inbound = ruleFactory(chains.inbound)
+  const outbound = ruleFactory(chains.outbound)
   return [
     inbound('hairpin6', translated + 11, fromLink, snatTo(link.outside, 'continue')),
     inbound(
@@ -100,7 +100,7 @@ function publishedRule6(
   if (protocol === 'sctp' || address6 === undefined) return []
   const condition = { ...toLink, ...portCondition(protocol, linkPort) }
   const position = behindIpv4 + portPosition(protocol, linkPort)
-  const rule = ruler(chain)
+  const rule = ruleFactory(chain)
   return [rule(`${protocol}-${linkPort}-6`, position, condition, dnatTo(address6, port))]
 }
 
@@ -137,7 +137,7 @@ function routeId({ id }: { readonly id: string }): string {
   return `${uplinkRoute(id)}6`
 }
 
-/** Other hosts' uplinks are not somebody else. */
+/** Returns whether the router has an IPv6 default route other than those of uplinks on any host. */
 function hasOtherDefault6(reader: Reader, { router }: Uplink): boolean {
   return reader
     .list('route')

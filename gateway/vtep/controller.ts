@@ -1,4 +1,4 @@
-/** This host's part in one switch: connects, does a round after each change, and connects again. */
+/** This host's controller for one switch. It connects, synchronizes after each change, and reconnects. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'

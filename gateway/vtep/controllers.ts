@@ -1,4 +1,4 @@
-/** Runs a controller for each switch in this host's tunnel zones, and tells how all switches are. */
+/** The controllers for the switches in this host's tunnel zones, and the status of all switches. */
 
 import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
@@ -25,7 +25,7 @@ const kindsRead: ReadonlySet<Kind> = new Set([
   ...(['learnedMac', 'host', 'hostAlive', 'zoneMember'] as const),
 ])
 
-/** A switch as `midonet status` tells it. */
+/** A switch's entry in `midonet status`. */
 export interface VtepStatus {
   readonly name: string
   /** The name of the host that controls it; undefined while none is connected. */
@@ -55,7 +55,7 @@ export class VtepControllers {
     })
     this.#timer = setInterval(() => {
       this.#sweeping ??= this.#sweep()
-        .catch((error) => log('facts are not taken back yet: %s', errorMessage(error)))
+        .catch((error) => log('cannot withdraw learned state yet: %s', errorMessage(error)))
         .finally(() => {
           this.#sweeping = undefined
         })
@@ -93,7 +93,7 @@ export class VtepControllers {
     return [this.#controllers.get(vtep.id)?.problem ?? { code: 'vtep-no-controller', vtep: name }]
   }
 
-  /** Switches keep their tables, and go on forwarding. */
+  /** Stops all controllers. The switches keep their tables and continue to forward. */
   async close(): Promise<void> {
     this.#stopWatching()
     clearInterval(this.#timer)

@@ -1,4 +1,4 @@
-/** What a switch's tables are to hold: a pure function of the topology. */
+/** The desired content of a switch's tables, as a pure function of the topology. */
 import { createHash } from 'node:crypto'
 import { groupBy } from '../../topology/group-by.ts'
 import type { BridgePort, Vtep, VtepBinding, VtepPort } from '../../topology/model.ts'
@@ -17,7 +17,7 @@ export interface LogicalSwitch {
   readonly floodTo: readonly string[]
 }
 
-/** What only the switch can tell. */
+/** The properties that are read from the switch. */
 export interface SwitchTraits {
   readonly tunnelIp: string
   readonly hasReplicationMode: boolean
@@ -40,7 +40,7 @@ export function wantedSwitches(
   const bindings = byBridge(reader.list('vtepBinding').filter((one) => one.vtep === vtep.id))
   return own.map((port) => {
     const onBridge = ports.get(port.bridge) ?? []
-    // Also hosts whose agents are dead: their kernels go on forwarding.
+    // Hosts without a running agent are included, because their kernels continue to forward.
     const hosts = new Set(onBridge.flatMap(({ id }) => reader.get('binding', id)?.host ?? []))
     const proxy = chooseProxy(reader, port, [...members.keys()], hosts)
     const mayReplicate = traits.hasReplicationMode && [...hosts].every((host) => members.has(host))
@@ -93,8 +93,9 @@ function placesOf(
 }
 
 /**
- * The proxy stays while its agent runs, since connections through its routers and its way out rest on it.
- * A new one is a host of the bridge if there is one; a hash spreads bridges over those that are equal.
+ * Chooses the proxy host. It stays the same while its agent runs, because connections through its routers and
+ * uplinks depend on it. A new proxy is preferably a host of the bridge, and a hash spreads bridges over equal
+ * candidates.
  */
 function chooseProxy(
   reader: Reader,

@@ -1,6 +1,6 @@
 /**
- * The next transactions that bring a switch's tables closer to what they are to hold. Ours are the
- * logical switches with our description, their remote MAC addresses, and VLANs bound to them.
+ * The next OVSDB transactions that move a switch's tables towards the desired state. MidoNet manages the
+ * logical switches that have its description, their remote MAC addresses, and their VLAN bindings.
  */
 import type { Vtep } from '../../topology/model.ts'
 import type { LogicalSwitch } from './desired.ts'
@@ -25,7 +25,7 @@ export interface Difference {
   /** What cannot be as it is wanted, with what to do; complete when there are no transactions. */
   readonly problems: readonly string[]
   /** Those that the switch has, by their UUIDs. */
-  readonly standing: ReadonlyMap<string, LogicalSwitch>
+  readonly existing: ReadonlyMap<string, LogicalSwitch>
 }
 
 /** To be asked again after its transactions, until there is nothing to do. `hasMacs` skips remote MACs. */
@@ -36,7 +36,7 @@ export function differenceOf(
   hasMacs = false,
 ): Difference {
   const plan = new Plan(tables, vtep)
-  // Each step rests on the rows of those before. Servers are joined last, when all else is ready.
+  // Each step depends on the rows of the earlier steps. VLANs are bound last, when everything else is ready.
   const steps = [
     () => plan.removeSwitches(wanted),
     () => plan.putSwitches(wanted),
@@ -51,7 +51,7 @@ export function differenceOf(
 class Plan implements Difference {
   isBulk = false
   readonly problems: string[] = []
-  readonly standing = new Map<string, LogicalSwitch>()
+  readonly existing = new Map<string, LogicalSwitch>()
   /** Transactions that are full, and the one that is being made. */
   readonly #closed: Operation[][] = []
   #operations: Operation[] = []
@@ -97,14 +97,14 @@ class Plan implements Difference {
       const { vni, tunnel } = one.port
       const holder = others.find(({ tunnel_key }) => tunnel_key === String(vni))
       if (holder !== undefined) {
-        const what = `VNI ${vni} is taken by its logical switch ${holder.name}, which is not ours`
-        this.problems.push(`${what}; remove that, or give it a VNI below 10000`)
+        const what = `VNI ${vni} is used by logical switch ${holder.name}, which MidoNet does not manage`
+        this.problems.push(`${what}; remove that switch, or give it a VNI below 10000`)
         continue
       }
       const mode = this.#tables.hasReplicationMode ? tunnel.replication : undefined
       const [found, description] = [byName.get(one.name), this.#description]
       const isSame = found?.tunnel_key === String(vni) && found.replication_mode === mode
-      if (isSame && found.description === description) this.standing.set(found.uuid, one)
+      if (isSame && found.description === description) this.existing.set(found.uuid, one)
       else if (this.#makeRoom()) {
         const row = { name: one.name, description, tunnel_key: vni, replication_mode: mode }
         this.#put('Logical_Switch', found?.uuid, row)
@@ -116,7 +116,7 @@ class Plan implements Difference {
     const found = new Map<string, { uuid: string; locator_set: string }>()
     for (const [uuid, row] of this.#tables.rows('Mcast_Macs_Remote'))
       if (row.MAC === unknownDst) found.set(row.logical_switch, { uuid, ...row })
-    for (const [uuid, { floodTo }] of this.standing) {
+    for (const [uuid, { floodTo }] of this.existing) {
       const row = found.get(uuid)
       const set = this.#tables.rows('Physical_Locator_Set').get(row?.locator_set ?? '')
       const flooded = set?.locators.map((locator) => this.#addressOf(locator)).sort()
@@ -132,18 +132,18 @@ class Plan implements Difference {
 
   putMacs(): void {
     const table = 'Ucast_Macs_Remote'
-    const told = new Map([...this.standing.keys()].map((uuid) => [uuid, new Set<string>()]))
+    const told = new Map([...this.existing.keys()].map((uuid) => [uuid, new Set<string>()]))
     for (const [uuid, { MAC, logical_switch, locator }] of this.#tables.rows(table)) {
       if (!this.#makeRoom()) return
       const macs = told.get(logical_switch)
       if (macs === undefined) continue
-      const address = this.standing.get(logical_switch)?.macs.get(MAC)
+      const address = this.existing.get(logical_switch)?.macs.get(MAC)
       if (address === undefined || macs.has(MAC)) this.#delete(table, uuid)
       else if (address !== this.#addressOf(locator))
         this.#put(table, uuid, { locator: this.#locator(address) })
       macs.add(MAC)
     }
-    for (const [uuid, { macs }] of this.standing)
+    for (const [uuid, { macs }] of this.existing)
       for (const [MAC, address] of macs) {
         if (!this.#makeRoom()) return
         if (told.get(uuid)?.has(MAC)) continue
@@ -155,7 +155,7 @@ class Plan implements Difference {
 
   bindVlans(): void {
     const wanted = new Map<string, Map<number, string>>()
-    for (const [uuid, { bindings }] of this.standing)
+    for (const [uuid, { bindings }] of this.existing)
       for (const { physicalPort, vlan } of bindings)
         wanted.set(physicalPort, (wanted.get(physicalPort) ?? new Map()).set(vlan, uuid))
     for (const [port, { name, vlan_bindings }] of this.#tables.physicalPorts(this.#managementIp)) {
@@ -163,19 +163,23 @@ class Plan implements Difference {
       const vlans = wanted.get(name)
       wanted.delete(name)
       for (const [vlan, bound] of vlan_bindings)
-        if (this.standing.has(bound) && vlans?.get(vlan) !== bound)
+        if (this.existing.has(bound) && vlans?.get(vlan) !== bound)
           this.#mutateVlan(port, 'delete', vlan, bound)
       for (const [vlan, uuid] of vlans ?? []) {
         const bound = vlan_bindings.get(vlan)
-        if (bound !== undefined && !this.standing.has(bound)) {
+        if (bound !== undefined && !this.existing.has(bound)) {
           const other = this.#tables.rows('Logical_Switch').get(bound)?.name
           const what = `VLAN ${vlan} of port ${name} is bound to logical switch ${other}`
-          this.problems.push(`${what}, which is not ours; unbind it there, or take another VLAN`)
+          this.problems.push(
+            `${what}, which MidoNet does not manage; unbind it, or use another VLAN`,
+          )
         } else if (bound !== uuid) this.#mutateVlan(port, 'insert', vlan, uuid)
       }
     }
     for (const name of wanted.keys())
-      this.problems.push(`it has no port ${name}; put that under OVSDB's control, or bind another`)
+      this.problems.push(
+        `it has no port ${name}; put the port under OVSDB control, or bind another port`,
+      )
   }
 
   /** Begins the next transaction when one is full. False if that must wait for the UUIDs of new rows. */
@@ -215,7 +219,7 @@ class Plan implements Difference {
     this.#operations.push({ op: 'delete', table, where: whereIs(uuid) })
   }
 
-  /** Neither mutation touches a VLAN that somebody has bound elsewhere meanwhile (RFC 7047, 5.1). */
+  /** Neither mutation affects a VLAN that has been bound elsewhere in the meantime (RFC 7047, section 5.1). */
   #mutateVlan(port: string, mutator: 'insert' | 'delete', vlan: number, uuid: string): void {
     const mutations = [['vlan_bindings', mutator, ['map', [[vlan, ['uuid', uuid]]]]]]
     this.#operations.push({ op: 'mutate', table: 'Physical_Port', where: whereIs(port), mutations })

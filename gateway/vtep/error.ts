@@ -1,4 +1,4 @@
-/** A switch cannot be reached or did not do what it was asked; the message says what it said. */
+/** A switch is unreachable or rejected a request. The message includes the switch's error text. */
 export class VtepError extends Error {
   override readonly name = 'VtepError'
   readonly code: 'CONNECTION' | 'PROTOCOL' | 'REFUSED'

@@ -1,4 +1,4 @@
-/** JSON objects that stand back to back in a stream, with nothing to say where one ends (RFC 7047, 4). */
+/** A parser for a stream of JSON objects without delimiters (RFC 7047, section 4). */
 import { VtepError } from './error.ts'
 
 const [quote, backslash, open, close, space] = [0x22, 0x5c, 0x7b, 0x7d, 0x20]
@@ -46,7 +46,10 @@ export class JsonStream {
       this.#isInString = byte !== quote
     } else if (byte === open) this.#depth++
     else if (this.#depth === 0 && byte > space)
-      throw new VtepError('PROTOCOL', 'what it sends is not OVSDB; does it speak TLS?')
+      throw new VtepError(
+        'PROTOCOL',
+        'the switch sent data that is not OVSDB; check whether it uses TLS',
+      )
     else if (byte === quote) this.#isInString = true
     else if (byte === close) return --this.#depth === 0
     return false
@@ -56,7 +59,10 @@ export class JsonStream {
     this.#parts.push(part)
     this.#size += part.length
     if (this.#size > this.#sizeMax)
-      throw new VtepError('PROTOCOL', `it sends a message of more than ${this.#sizeMax} bytes`)
+      throw new VtepError(
+        'PROTOCOL',
+        `the switch sent a message of more than ${this.#sizeMax} bytes`,
+      )
   }
 
   #parse(): JsonObject {
@@ -66,7 +72,7 @@ export class JsonStream {
     try {
       return JSON.parse(text)
     } catch (cause) {
-      throw new VtepError('PROTOCOL', 'it sends a message that is not JSON', { cause })
+      throw new VtepError('PROTOCOL', 'the switch sent a message that is not JSON', { cause })
     }
   }
 }

@@ -1,4 +1,4 @@
-/** What a switch has learned becomes facts of the store: this MAC address is behind the switch's port. */
+/** Publication of the MAC addresses that a switch has learned, as entries on the switch's port in the store. */
 import type { ObjectOf } from '../../topology/model.ts'
 import { macSchema } from '../../topology/schema/field.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'

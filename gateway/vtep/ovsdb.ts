@@ -21,7 +21,7 @@ export interface Operation extends JsonObject {
   readonly op: 'insert' | 'update' | 'mutate' | 'delete' | 'assert'
 }
 
-/** Hears what the server says unasked: `update`, `locked`, `stolen`. */
+/** Receives the server's notifications: `update`, `locked` and `stolen`. */
 export type Notify = (method: string, params: readonly unknown[]) => void
 
 interface Call {
@@ -49,7 +49,7 @@ export class Ovsdb {
     this.ended = new Promise((resolve) => {
       this.#tellEnd = resolve
     })
-    // Its failure is the end of the connection, which `ended` tells.
+    // A failed echo closes the connection, which `ended` reports.
     this.#idle = setTimeout(() => this.call('echo', []).catch(() => {}), limits.idleMs)
     const stream = new JsonStream(limits.sizeMax)
     socket.on('data', (chunk: Buffer) => {
@@ -61,7 +61,7 @@ export class Ovsdb {
       }
     })
     socket.on('error', (error) => this.close(error.message))
-    socket.on('close', () => this.close('it has closed the connection'))
+    socket.on('close', () => this.close('the switch closed the connection'))
     socket.resume()
   }
 
@@ -70,28 +70,28 @@ export class Ovsdb {
   }
 
   /**
-   * Asks the server. `hear` gets the result before any later message is read, which a promise does not.
-   * @throws VtepError code `REFUSED` with the server's words, or `CONNECTION`
+   * Sends a request. Unlike the promise, `onResult` runs before any later message is read. @throws VtepError
+   * code `REFUSED` with the server's error text, or `CONNECTION`
    */
   call(
     method: string,
     params: readonly unknown[],
-    hear?: (result: unknown) => void,
+    onResult?: (result: unknown) => void,
   ): Promise<unknown> {
     if (this.#reason !== undefined) return Promise.reject(this.#reason)
     return new Promise((resolve, reject) => {
       const [id, { answerMs }] = [this.#nextId++, this.#limits]
-      const timer = setTimeout(() => this.close(`no answer in ${answerMs / 1000} s`), answerMs)
+      const timer = setTimeout(() => this.close(`no response in ${answerMs / 1000} s`), answerMs)
       const take = (result: unknown) => {
         resolve(result)
-        hear?.(result)
+        onResult?.(result)
       }
       this.#calls.set(id, { take, reject, timer })
       this.#send({ method, params, id })
     })
   }
 
-  /** All operations or none. @throws VtepError; after `CONNECTION` nobody knows which */
+  /** Runs operations atomically. @throws VtepError; after `CONNECTION`, the outcome is unknown */
   async transact(database: string, operations: readonly Operation[]): Promise<void> {
     const results = await this.call('transact', [database, ...operations])
     if (!Array.isArray(results)) throw new VtepError('PROTOCOL', 'a transaction has no results')
@@ -116,7 +116,7 @@ export class Ovsdb {
 
   #send(message: JsonObject): void {
     this.#socket.write(JSON.stringify(message))
-    if (this.#socket.writableLength > this.#limits.sizeMax) this.close('it reads nothing')
+    if (this.#socket.writableLength > this.#limits.sizeMax) this.close('the switch is not reading')
   }
 
   #receive({ id, method, params, result, error }: JsonObject): void {
@@ -135,5 +135,5 @@ export class Ovsdb {
 function refusalOf(failure: unknown): VtepError {
   const { error = failure, details } = objectOf(failure)
   const words = [error, details].filter((part) => typeof part === 'string')
-  return new VtepError('REFUSED', words.join(': ') || 'an error without a name')
+  return new VtepError('REFUSED', words.join(': ') || 'unspecified error')
 }

@@ -1,6 +1,6 @@
 /**
- * One connection to a switch. All hosts of its zone have one; the host that holds the database's lock
- * is the owner, which alone reads and writes the tables, and tells the store what the switch says.
+ * One OVSDB connection to a switch. Every host in the zone connects, but only the holder of the database lock
+ * reads and writes the tables and publishes the switch's state.
  */
 import type { Duplex } from 'node:stream'
 import { isDeepStrictEqual } from 'node:util'
@@ -139,30 +139,30 @@ export class Session {
       await this.#stopReplicating(vtep.id)
     const { hasReplicationMode } = tables
     const wanted = wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode })
-    const { standing, problems } = await this.#converge(vtep, tables, wanted)
-    // Only now: a VNI that is somebody else's at the switch must not lead onto our bridge.
-    for (const { port } of standing.values()) await this.#writeTunnel(port)
-    const localMacs = await this.#localMacs.share(tables, standing)
-    const remoteMacs = [...standing.values()].reduce((sum, { macs }) => sum + macs.size, 0)
+    const { existing, problems } = await this.#converge(vtep, tables, wanted)
+    // This must come last, so that a VNI with another use on the switch is never connected to the bridge.
+    for (const { port } of existing.values()) await this.#writeTunnel(port)
+    const localMacs = await this.#localMacs.share(tables, existing)
+    const remoteMacs = [...existing.values()].reduce((sum, { macs }) => sum + macs.size, 0)
     return { tunnelIp, problems: [...problems], localMacs, remoteMacs }
   }
 
-  /** A server tells of a transaction's changes before it answers, so `tables` is current each time. */
+  /** Applies differences until none is left. A server sends updates before its response, so `tables` is current. */
   async #converge(
     vtep: Vtep,
     tables: SwitchTables,
     wanted: readonly LogicalSwitch[],
-  ): Promise<Pick<Difference, 'standing' | 'problems'>> {
+  ): Promise<Pick<Difference, 'existing' | 'problems'>> {
     let hasMacs = false
     for (let [count, refusals] = [0, 0]; count < limits.differences; count++) {
       if (!hasMacs) await this.#monitorMacs(tables)
-      const { transactions, isBulk, standing, problems } = differenceOf(
+      const { transactions, isBulk, existing, problems } = differenceOf(
         tables,
         vtep,
         wanted,
         hasMacs,
       )
-      if (transactions.length === 0) return { standing, problems }
+      if (transactions.length === 0) return { existing, problems }
       try {
         if (isBulk) await this.#stopMonitoringMacs()
         await this.#commit(transactions)
@@ -170,10 +170,10 @@ export class Session {
       } catch (error) {
         if (!isRefusal(error)) throw error
         if (++refusals === limits.refusals)
-          return { standing, problems: [`it refuses a change: ${error.message}`] }
+          return { existing, problems: [`it rejected a change: ${error.message}`] }
       }
     }
-    throw new VtepError('PROTOCOL', 'it does not keep what it is told')
+    throw new VtepError('PROTOCOL', 'the switch does not retain its configuration')
   }
 
   /** Two are under way at a time, so that the switch works while its answer is read. */
@@ -188,7 +188,7 @@ export class Session {
       if (outcome.status === 'rejected') throw outcome.reason
   }
 
-  /** Written down, since the fault goes away as soon as the switch is no longer asked to. */
+  /** Persists the setting, because the fault clears as soon as replication is no longer requested. */
   async #stopReplicating(id: string): Promise<void> {
     await this.#settings.store.transact((draft) => {
       const vtep = draft.get('vtep', id)

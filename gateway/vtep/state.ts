@@ -1,4 +1,4 @@
-/** What a switch says of itself, and what is wrong with it, as the store keeps that. */
+/** A switch's self-description and faults, in the form that the store records. */
 import { parseIp } from '../../packet/address.ts'
 import type { Vtep, VtepState } from '../../topology/model.ts'
 import { vtepLimits } from '../../topology/schema/vtep.ts'
@@ -14,7 +14,9 @@ export function findTunnelIp(
 ): { readonly tunnelIp: string } | { readonly problem: string } {
   const physical = tables.physicalSwitch(managementIp)
   if (physical === undefined)
-    return { problem: `its database has no physical switch at ${managementIp}; set one up there` }
+    return {
+      problem: `its database has no physical switch at ${managementIp}; configure a physical switch`,
+    }
   const tunnelIp = physical.tunnel_ips.find((address) => parseIp(address) !== undefined)
   if (tunnelIp === undefined)
     return { problem: 'it has no IPv4 address for tunnels; set tunnel_ips at the switch' }
@@ -22,7 +24,9 @@ export function findTunnelIp(
     reader.list('zoneMember').some(({ address }) => address === tunnelIp) ||
     reader.list('vtepPort').some(({ vtep, tunnel }) => vtep !== id && tunnel?.address === tunnelIp)
   if (!isTaken) return { tunnelIp }
-  return { problem: `a host or another switch has its tunnel address ${tunnelIp}; change one` }
+  return {
+    problem: `its tunnel address ${tunnelIp} is used by a host or another switch; change it`,
+  }
 }
 
 /** Adds the switch's own words and faults to what its controller has found. */

@@ -80,7 +80,7 @@ export class SwitchTables {
     this.#schema = objectOf(objectOf(schema).tables)
   }
 
-  /** Whether logical switches can be told who copies their floods. */
+  /** Whether logical switches have a configurable replication mode. */
   get hasReplicationMode(): boolean {
     return this.#has('Logical_Switch', 'replication_mode')
   }
@@ -97,7 +97,7 @@ export class SwitchTables {
     )
   }
 
-  /** Before they are monitored anew. */
+  /** Clears the remote MAC addresses before they are monitored again. */
   forgetRemoteMacs(): void {
     this.#rows.get('Ucast_Macs_Remote')?.clear()
   }

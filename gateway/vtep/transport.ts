@@ -1,4 +1,4 @@
-/** The connection to a switch: TCP or TLS, opened by us or by the switch. */
+/** The TCP or TLS connection to a switch, which either side may open. */
 import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { connect, createServer, type Server, type Socket } from 'node:net'
@@ -44,7 +44,7 @@ export class Transport {
     const socket = keys
       ? connectTls({ host, port, ...keys, checkServerIdentity: () => undefined })
       : connect({ host, port })
-    const late = new VtepError('CONNECTION', `no answer in ${patienceMs / 1000} s`)
+    const late = new VtepError('CONNECTION', `no response in ${patienceMs / 1000} s`)
     const timer = setTimeout(() => socket.destroy(late), patienceMs)
     try {
       await once(socket, keys ? 'secureConnect' : 'connect', { signal })
@@ -61,7 +61,8 @@ export class Transport {
     signal.throwIfAborted()
     const { server, waiting } = this.#listeners.get(port) ?? this.#listen(port)
     return new Promise((resolve, reject) => {
-      const abort = () => settle(new VtepError('CONNECTION', 'it is no longer waited for'))
+      const abort = () =>
+        settle(new VtepError('CONNECTION', 'the connection attempt was cancelled'))
       const settle = (outcome: Socket | Error) => {
         signal.removeEventListener('abort', abort)
         waiting.delete(address)

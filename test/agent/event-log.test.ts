@@ -13,13 +13,13 @@ function world() {
   })
   const look = async (now: readonly string[]) => {
     problems = now
-    await log.look()
+    await log.check()
     return lines.splice(0)
   }
   return { look, repairs }
 }
 
-test('a problem is told when it lasts, once, and again when it is over', async (t) => {
+test('a lasting problem is logged once, and again when it is resolved', async (t) => {
   const { look } = world()
   t.deepEqual(await look(['etcd is away']), [])
   t.deepEqual(await look([]), [], 'it was none')
@@ -29,7 +29,7 @@ test('a problem is told when it lasts, once, and again when it is over', async (
   t.deepEqual(await look([]), ['resolved: etcd is away (4 lost)'])
 })
 
-test('repairs are told once, and many at once are counted', async (t) => {
+test('repairs are logged once, and a burst is summarized', async (t) => {
   const { look, repairs } = world()
   repairs.push({ time: '2026-01-01T00:00:00.000Z', what: 'link mn1 made again' })
   t.deepEqual(await look([]), ['repaired: link mn1 made again'])
@@ -38,5 +38,5 @@ test('repairs are told once, and many at once are counted', async (t) => {
     repairs.push({ time: `2026-01-01T00:01:${n + 10}.000Z`, what: `link mn${n}` })
   const lines = await look([])
   t.is(lines.length, limits.lines + 1)
-  t.is(lines.at(-1), 'and 30 more: midonet status --verbose')
+  t.is(lines.at(-1), 'and 30 more; see midonet status --verbose')
 })

@@ -4,7 +4,7 @@ import { Metrics } from '../../agent/status/metrics.ts'
 import { openDocker } from '../../driver/engine/docker.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
-test('a scrape tells how things stand, and nothing of the scrape before', async (t) => {
+test('a scrape shows the current state and nothing of the previous scrape', async (t) => {
   const store = await openMemoryStore()
   const settings = readSettings({ MIDONET_DOCKER_SOCKET: '/nonexistent/docker.sock' })
   const parts = { settings, docker: openDocker(settings.dockerSocket), store }

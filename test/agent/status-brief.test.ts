@@ -46,7 +46,7 @@ test('whatever there is, it fits a terminal, and problems come first', (t) => {
   const endpoints = Array.from({ length: 200 }, (_, n) => endpoint(n))
   const networks = Array.from({ length: 30 }, (_, n) => network(n === 0 ? 'red' : `net${n}`))
   const many = [...endpoints, ...networks.map(({ id }, n) => endpoint(n, { network: id }))]
-  const repairs = [{ time: '2026-01-01T00:00:00.000Z', what: 'link mn1: no endpoint has it' }]
+  const repairs = [{ time: '2026-01-01T00:00:00.000Z', what: 'link mn1: no endpoint uses it' }]
   const busy = { ...status, networks, repairs, endpoints: many, problems: ['etcd is away'] }
   const lines = formatBrief(busy).split('\n')
   t.true(lines.length <= 23, `${lines.length} lines`)
@@ -56,7 +56,7 @@ test('whatever there is, it fits a terminal, and problems come first', (t) => {
   t.is(formatBrief(busy, true).match(/^web/gm)?.length, many.length)
 })
 
-test('containers of other hosts are told by --all, with their host', (t) => {
+test('--all lists containers of other hosts with their host', (t) => {
   const far = { ...status, endpoints: [endpoint(2), endpoint(9, { host: 'm2' })] }
   t.notRegex(formatBrief(far), /web9/)
   t.regex(formatBrief(far, true), /^web9 +m2 +red +10\.1\.0\.9$/m)

@@ -5,7 +5,7 @@ import { formatStatus } from '../../agent/status/status.ts'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
-test('what waits for somebody’s word is a problem, with the command to go on', async (t) => {
+test('a paused deletion is a problem that names the confirming command', async (t) => {
   const held = new HeldRemovals()
   held.allows('docker', {
     gone: 4,
@@ -31,7 +31,7 @@ test('what waits for somebody’s word is a problem, with the command to go on',
   t.notRegex(formatStatus(await collectStatus({ settings, docker, held })), /--confirm/)
 })
 
-test('a network that several engines have is told as one, by all its names', async (t) => {
+test('a network on several engines is one row with all its names', async (t) => {
   const store = await openMemoryStore()
   await store.transact((draft) => {
     draft.put('bridge', { id: 'b', adminUp: true })

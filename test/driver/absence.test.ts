@@ -1,4 +1,4 @@
-/** Absence from a list is no proof: what others have no more, though traffic may rest on it. */
+/** Objects that are missing from a listing but may still carry traffic. */
 
 import test from 'ava'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
@@ -31,32 +31,32 @@ test('what a container is attached to is put aside, and removed when its time is
   const before = contents(store)
   await twice()
   t.deepEqual(contents(store), before)
-  t.deepEqual(reconciler.aside.map(formatProblem), [
-    'endpoint 000000020000 (10.1.0.2/24): Docker has it no more, but it may still be in use; ' +
+  t.deepEqual(reconciler.pendingProblems.map(formatProblem), [
+    'endpoint 000000020000 (10.1.0.2/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
-    'network 000000010000 (10.1.0.0/24): Docker has it no more, but it may still be in use; ' +
+    'network 000000010000 (10.1.0.0/24): it no longer exists in Docker, but it may still be in use; ' +
       'it will be deleted in 3 min unless it reappears',
   ])
   await later()
-  t.deepEqual([contents(store), links.list(), reconciler.aside], [[], [], []])
+  t.deepEqual([contents(store), links.list(), reconciler.pendingProblems], [[], [], []])
   t.is(reports().length, 2)
 })
 
-test('what Docker shows again comes back at once, and its time begins anew', async (t) => {
+test('an object that reappears in Docker is restored, and its grace period restarts', async (t) => {
   const { store, fake, clock, reconciler, twice } = await startReconciler(t, [])
   await twice()
-  clock.ms += limits.asideMs - 1_000
+  clock.ms += limits.gracePeriodMs - 1_000
   fake.networks = [alive]
   await reconciler.pass()
-  t.deepEqual(reconciler.aside, [])
+  t.deepEqual(reconciler.pendingProblems, [])
   fake.networks = []
   clock.ms += limits.confirmMs
   await twice()
   t.is(store.list('endpoint').length, 1)
-  t.is(reconciler.aside.length, 2)
+  t.is(reconciler.pendingProblems.length, 2)
 })
 
-test('another engine is not asked about what is here, until somebody says so', async (t) => {
+test('a different engine is not reconciled with until an operator confirms it', async (t) => {
   const world = await startReconciler(t, [alive])
   const { store, fake, held, twice, later } = world
   const before = contents(store)
@@ -82,7 +82,7 @@ test('an engine with a new number that has our networks is the one of before', a
   t.is(store.list('endpoint').length, 1)
 })
 
-test('a Docker that lacks most of what is here removes nothing until somebody says so', async (t) => {
+test('nothing is deleted without confirmation if Docker lacks most objects', async (t) => {
   const { store, fake, held, twice, later } = await startReconciler(t, [])
   await addNetworks(store, [5, 6, 7])
   const before = contents(store)
@@ -113,8 +113,8 @@ test('a pool with addresses given out is put aside', async (t) => {
   await twice()
   t.is(store.list('address').length, 1)
   t.regex(
-    reconciler.aside.map(formatProblem).join(),
-    /^pool 10.6.0.0\/24: no network of Docker uses it, but/,
+    reconciler.pendingProblems.map(formatProblem).join(),
+    /^pool 10.6.0.0\/24: no Docker network uses it, but/,
   )
   await later()
   t.deepEqual([store.list('pool'), store.list('address')], [[], []])
@@ -156,7 +156,7 @@ test('an address that a container has is given to another when no other is free,
     ['10.1.0.2'],
     'the one that no container has is free again',
   )
-  t.is(reconciler.aside.length, 2)
+  t.is(reconciler.pendingProblems.length, 2)
   const ask = async (Address?: string) =>
     ipamCalls['IpamDriver.RequestAddress']?.(context, { PoolID: 'p', Address, Options: {} })
   const given = async () => [await ask(), await ask(), await ask()]
@@ -164,7 +164,7 @@ test('an address that a container has is given to another when no other is free,
     (await given()).map((answer) => answer && 'Address' in answer && answer.Address).toSorted(),
     ['10.1.0.1/24', '10.1.0.2/24', '10.1.0.3/24'],
   )
-  await t.throwsAsync(ask(), { message: /taken/ })
+  await t.throwsAsync(ask(), { message: /in use/ })
 })
 
 test('a container that only Docker’s list of containers has keeps its endpoint', async (t) => {
@@ -173,10 +173,10 @@ test('a container that only Docker’s list of containers has keeps its endpoint
   const endpoints = [{ id: first, network: red, networkName: 'red', addresses: ['10.1.0.2'] }]
   fake.containers = [{ id: 'c', name: 'web', labels: {}, endpoints }]
   await later()
-  t.deepEqual([store.list('endpoint').length, reconciler.aside], [1, []])
+  t.deepEqual([store.list('endpoint').length, reconciler.pendingProblems], [1, []])
   fake.containers = []
   await twice()
-  t.is(reconciler.aside.length, 1)
+  t.is(reconciler.pendingProblems.length, 1)
 })
 
 test('of the addresses that are aside a full pool gives one, and the others stay', async (t) => {
@@ -284,7 +284,7 @@ test('new use of a subnet or a port goes before what is aside', async (t) => {
   await call('NetworkDriver.CreateEndpoint', endpointBody(id, container, '10.2.0.2/24'))
   await call('NetworkDriver.ProgramExternalConnectivity', portsBody(id, container, [[8080, 80]]))
   t.deepEqual(store.get('endpoint', first)?.publications, [])
-  t.truthy(store.get('network', red), 'nobody wants its subnet')
+  t.truthy(store.get('network', red), 'its subnet is not needed')
   await call('NetworkDriver.DeleteNetwork', { NetworkID: id })
   await create('10.1.0.0/25')
   t.is(store.get('network', red), undefined)

@@ -215,7 +215,7 @@ export function portsBody(
   }
 }
 
-/** A network as `DockerView` tells it. */
+/** A network as `DockerView` returns it. */
 export function dockerNetwork(id: string, subnet: string, endpoints: readonly string[] = []) {
   return {
     id,

@@ -73,7 +73,7 @@ test('networks of one name cannot have different settings at once', async (t) =>
   t.like(await call('ADD', 'b', other), { result: { ips: [{ address: '10.8.0.2/24' }] } })
 })
 
-test('what a key must be, and keys that nobody knows', async (t) => {
+test('invalid values and unknown keys are rejected', async (t) => {
   const { call } = await start(t)
   const code = async (values: object) =>
     await call('ADD', 'a', { config: { ...config, ...values } })
@@ -90,21 +90,21 @@ test('what a key must be, and keys that nobody knows', async (t) => {
   t.like(await code({ runtimeConfig: { ips: ['10.1.2.3/24'] } }), { code: 7 })
   t.like(await code({ runtimeConfig: { bandwidth: { ingressRate: 8_000_000 } } }), {
     code: 2,
-    msg: 'unsupported field runtimeConfig.bandwidth: {"ingressRate":8000000}; take "bandwidth" out of capabilities',
+    msg: 'unsupported field runtimeConfig.bandwidth: {"ingressRate":8000000}; remove "bandwidth" from capabilities',
   })
   t.like(await code({ 'cni.dev/attachments': [], _comment: 'mine' }), { code: 0 })
 })
 
-test('CNI_ARGS that nobody knows are refused, unless they may be', async (t) => {
+test('unknown CNI_ARGS are rejected unless IgnoreUnknown is set', async (t) => {
   const { call } = await start(t)
   t.like(await call('ADD', 'a', { args: 'IP=10.9.0.9;SECURITY_GROUPS=web' }), {
     code: 4,
-    msg: 'CNI_ARGS: SECURITY_GROUPS is unknown; known are IP and MAC, and IgnoreUnknown=1 lets others pass',
+    msg: 'CNI_ARGS: SECURITY_GROUPS is unknown; the supported keys are IP and MAC; set IgnoreUnknown=1 to ignore other keys',
   })
   t.like(await call('ADD', 'a', { args: 'IgnoreUnknown=1;K8S_POD_NAME=web' }), { code: 0 })
 })
 
-test('Mesos tells labels, addresses and ports in its own way', async (t) => {
+test('labels, addresses and ports are read from the Mesos format', async (t) => {
   const { call, store } = await start(t)
   await store.transact((draft) => draft.put('chain', { id: 'web', name: 'web' }))
   const network_info = {
@@ -144,7 +144,7 @@ test('CHECK finds what has changed', async (t) => {
   inside?.routes.pop()
   t.like(await call('CHECK', 'a', { previous }), {
     code: 102,
-    msg: 'there is no route to 0.0.0.0/0 by eth0',
+    msg: 'there is no route to 0.0.0.0/0 through eth0',
   })
   inside?.routes.push('0.0.0.0/0')
   if (inside !== undefined) inside.link.mac = '02:00:00:00:00:ff'
@@ -189,7 +189,7 @@ test('Docker knows nothing of attachments, and they stay; without a link they go
   t.deepEqual(findDifferences({ ...picture, docker: [] }), [])
   for (const { name } of links.list()) links.remove(name)
   const [finding] = findAttachments({ ...picture, links: [], docker: undefined })
-  t.is(finding?.what, 'attachment a/eth0 (10.9.0.2/24): its network namespace is gone')
+  t.is(finding?.what, 'attachment a/eth0 (10.9.0.2/24): its network namespace no longer exists')
 
   // Also while Docker cannot be asked.
   const docker = { networks: () => Promise.reject(new RangeError('gone')), watch: () => () => {} }
@@ -223,8 +223,8 @@ test('a link that is taken out of the host for a while does not end its attachme
     return reconciler.repairs.at(-1)?.what
   }
   links.take(link?.name ?? '')
-  const said = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was taken out of the host's network namespace`
-  t.is(await pass(), `${said}; put it back, or start the container again`)
+  const said = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
+  t.is(await pass(), `${said}; move it back, or restart the container`)
   t.is(reconciler.repairs.length, 1, 'said once')
   t.deepEqual(contents(store), before)
   t.is(containers.opened, 0, 'no namespace stays open')
@@ -232,7 +232,10 @@ test('a link that is taken out of the host for a while does not end its attachme
   // Another container has a namespace of that name now.
   const inside = containers.inside.get('/run/netns/a')?.get('eth0')
   if (inside !== undefined) inside.link.mac = '02:00:00:00:00:ff'
-  t.is(await pass(), 'attachment a/eth0 (10.9.0.2/24): its network namespace is gone; removed')
+  t.is(
+    await pass(),
+    'attachment a/eth0 (10.9.0.2/24): its network namespace no longer exists; removed',
+  )
   t.deepEqual(contents(store), [])
 })
 
@@ -253,7 +256,7 @@ test('the agent answers at /cni, and beside Docker’s networks', async (t) => {
   const second = { container: 'b', netns: { ...netns, path: '/run/netns/b' }, config: other }
   const refused = await post(agent.apiSocketPath, '/cni', { ...add, ...second })
   t.like(refused.body, {
-    error: { msg: 'midonet: network blue exists with other settings; remove it first' },
+    error: { msg: 'midonet: network blue already exists with different settings; remove it first' },
   })
 })
 

@@ -96,7 +96,7 @@ test('nothing is left of a label when the endpoint goes', async (t) => {
   }
 })
 
-test('a group that is not there lets nothing pass, and is told, until it is made', async (t) => {
+test('a missing group blocks traffic and is reported until it is created', async (t) => {
   const { store, says, containers } = await start(t)
   const alone = await says('nobody')
   t.is(alone?.securityGroups, undefined)
@@ -112,7 +112,7 @@ test('a group that is not there lets nothing pass, and is told, until it is made
   t.deepEqual(containers.problems, [])
 })
 
-test('what cannot be a group’s name is told, and lets nothing pass', async (t) => {
+test('an invalid group name is reported and blocks traffic', async (t) => {
   const { says, containers } = await start(t)
   t.is((await says('***'))?.securityGroups, undefined)
   t.like(containers.problems, [{ code: 'label-invalid', container: 'shop' }])
@@ -146,7 +146,7 @@ test('a swarm of events is one question', async (t) => {
   t.is(asked, 2)
 })
 
-test('a label in our name that nobody reads is told', async (t) => {
+test('an unknown label with the MidoNet prefix is reported', async (t) => {
   const { containers, fake, says } = await start(t)
   await says()
   const [shop] = fake.containers ?? []

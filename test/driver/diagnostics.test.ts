@@ -29,7 +29,7 @@ const cases: readonly (readonly [string, (draft: Draft) => void, Problem])[] = [
 ]
 
 for (const [what, turnOff, problem] of cases)
-  test(`${what} is told where a container needs it`, async (t) => {
+  test(`${what} is reported if a container depends on it`, async (t) => {
     const store = await openMemoryStore()
     await store.transact(putNetwork)
     t.deepEqual(findDisconnected(store, 'h1', new Map()), [])

@@ -224,7 +224,7 @@ test('a container has the names before it runs, but those that its own engine an
   t.is(h1.engine.hosts(dockerId(11)), own)
 })
 
-test('names that are no words are told to nobody, and what an earlier version left goes', async (t) => {
+test('invalid names are not published, and leftovers of an earlier version are removed', async (t) => {
   const { store, h2 } = await start(t)
   await h2.run(20, 'web1', 'a b', 'x\n10.0.0.1 evil', '#', 'fine_too')
   await store.transact((draft) =>
@@ -239,7 +239,7 @@ test('names that are no words are told to nobody, and what an earlier version le
   t.is(store.get('dockerName', dockerId(9)), undefined)
 })
 
-test('files out of reach are a problem that says what to do', async (t) => {
+test('inaccessible hosts files are reported as a problem', async (t) => {
   const { h1, h2 } = await start(t)
   await h1.run(10, 'here')
   await h2.run(20, 'web1')

@@ -50,7 +50,7 @@ test('enable_icc=false: containers reach their gateway, and it them, but not eac
     const result = forwarder.trace(port, `eth(src=${src},dst=${dst}),eth_type(0x0800),${ip}`)
     return `${result.outcome} ${result.reason}`
   }
-  const dropped = /a rule drops it|enable_icc=false denies/
+  const dropped = /denied by a drop rule|enable_icc=false denies/
   t.regex(outcome(a, mac(a), mac(b), '10.1.0.2', '10.1.0.3'), dropped)
   t.regex(
     outcome(a, mac(a), 'ff:ff:ff:ff:ff:ff', '10.1.0.2', '10.1.0.3'),
@@ -70,7 +70,9 @@ test('networks of one bridge keep containers apart, or none of them does', async
   const [bridge] = agent.store.list('bridge')
   t.is(bridge?.outboundChain, `${bridge?.id}:apart`)
   const other = networkBody({ id: dockerId(2), subnet: '10.2.0.0/24', options: lan })
-  await t.throwsAsync(must(agent, 'CreateNetwork', other), { message: /give both the same/ })
+  await t.throwsAsync(must(agent, 'CreateNetwork', other), {
+    message: /use the same value for both/,
+  })
   await must(agent, 'DeleteNetwork', { NetworkID: red })
   t.deepEqual(contents(agent.store), [])
 })
@@ -88,7 +90,7 @@ test('a bridge that was there gets its chain back to nothing, and keeps one of i
     draft.put('chain', { id: 'own' })
     draft.put('bridge', { id: 'b1', name: 'lan', adminUp: true, outboundChain: 'own' })
   })
-  await t.throwsAsync(create(agent, options), { message: /an outbound chain of its own/ })
+  await t.throwsAsync(create(agent, options), { message: /already has an outbound chain/ })
 })
 
 test('host_binding_ipv4 is where ports are published that name no address', async (t) => {
@@ -113,7 +115,7 @@ test('a prefix of interfaces is handed to Docker', async (t) => {
 const refused = [
   ['com.docker.network.bridge.name', 'br0', /org\.midonet\.bridge=NAME/],
   ['com.docker.network.bridge.enable_ip_masquerade', 'false', /use --internal/],
-  ['com.docker.network.bridge.gateway_mode_ipv4', 'routed', /publish them with -p/],
+  ['com.docker.network.bridge.gateway_mode_ipv4', 'routed', /publish ports with -p/],
   ['com.docker.network.bridge.gateway_mode_ipv6', 'isolated', /needs --internal/],
   ['com.docker.network.bridge.enable_icc', 'no', /must be true or false/],
   ['com.docker.network.bridge.host_binding_ipv4', 'localhost', /must be an address/],
@@ -121,9 +123,9 @@ const refused = [
   [
     'com.docker.network.bridge.unheard_of',
     'x',
-    /unknown option .*; known are org\.midonet\.router/,
+    /unknown option .*; the supported options are org\.midonet\.router/,
   ],
-  ['encrypted', '', /are not encrypted/],
+  ['encrypted', '', /is not encrypted/],
   ['router', 'shop', /did you mean org\.midonet\.router\?/],
   ['enable_icc', 'false', /did you mean com\.docker\.network\.bridge\.enable_icc\?/],
   ['foo', 'bar', /unknown option foo/],
@@ -149,7 +151,7 @@ test('options that say what is so anyhow are taken', async (t) => {
   t.is(agent.store.get('bridge', red)?.outboundChain, undefined)
 })
 
-test('a network that is there goes on with whatever it was made with', async (t) => {
+test('an existing network keeps working with its original options', async (t) => {
   const agent = await startAgent(t)
   await create(agent, {})
   const given = { ...apart, 'com.docker.network.bridge.name': 'br0', foo: 'bar' }

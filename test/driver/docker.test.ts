@@ -49,7 +49,7 @@ const others = [
   { Name: 'x', Id: 'x', Driver: 'midonetwork', IPAM: { Driver: 'default', Config: [] } },
 ]
 
-test('our networks are told with what uses their addresses', async (t) => {
+test('MidoNet networks are listed with the users of their addresses', async (t) => {
   const asked: string[] = []
   const path = await startDocker(t, (request, response) => {
     const [target = ''] = (request.url ?? '').split('?')
@@ -99,7 +99,7 @@ test('a network that goes while it is asked for is gone, another fault is a faul
 })
 
 test('a Docker that is absent, hangs or answers nonsense is unreachable', async (t) => {
-  const refused = { code: 'DOCKER_UNREACHABLE', message: /cannot be asked for its networks/ }
+  const refused = { code: 'DOCKER_UNREACHABLE', message: /cannot query Docker .* for its networks/ }
   await t.throwsAsync(openDocker('/nonexistent/docker.sock').networks('midonet'), refused)
   const hanging = await startDocker(t, () => {})
   await t.throwsAsync(openDocker(hanging, { answerMs: 200 }).networks('midonet'), refused)
@@ -148,7 +148,7 @@ test('events are followed, also after Docker ended them', async (t) => {
   )
 })
 
-test('subnets and addresses are told in one text, however they were typed', async (t) => {
+test('subnets and addresses are returned in canonical form', async (t) => {
   const Config = [
     { Subnet: 'FD00:0009::/64', Gateway: 'FD00:9:0::1', AuxiliaryAddresses: { a: 'fd00:9::00A' } },
   ]

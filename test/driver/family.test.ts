@@ -1,4 +1,4 @@
-/** Published ports of containers that have IPv6, or a way out by each family of its own. */
+/** Published ports of containers with IPv6, or with a separate egress network for each address family. */
 import { once } from 'node:events'
 import { connect, createServer } from 'node:net'
 import { text } from 'node:stream/consumers'
@@ -75,7 +75,7 @@ test('a network of both families keeps the one that no other network has (Docker
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
   t.deepEqual(published(c), [`0.0.0.0 ${port}`])
 
-  // docker network connect --gw-priority 1 four: told of the old gateway first, then of the new one.
+  // docker network connect --gw-priority 1 four: Docker calls for the old gateway first, then the new.
   await must(agent, 'Join', joinBody(ipv4, a))
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port, noProxy))
@@ -131,24 +131,27 @@ test('an IPv6 address that Docker gives again is the new endpoint’s', async (t
   t.deepEqual(
     agent.driver.reconciler.repairs.map(({ what }) => what),
     [
-      'endpoint 0000000b0000, which held fd00:6::2/64, was removed: Docker gave the address again',
-      'endpoint 0000000d0000 does not hold fd00:3::2/64 any more: Docker gave the address again',
+      'endpoint 0000000b0000, which held fd00:6::2/64, was removed: Docker reassigned the address',
+      'endpoint 0000000d0000 no longer has fd00:3::2/64: Docker reassigned the address',
     ],
   )
 })
 
-test('what an endpoint has no address for is refused, or told', async (t) => {
+test('a mapping for which the endpoint has no address is rejected or reported', async (t) => {
   const agent = await start(t)
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   const port = await freePort()
   const body = portsBody(ipv6, b, [[port, 80]], '127.0.0.1')
   await must(agent, 'ProgramExternalConnectivity', body)
   t.deepEqual(agent.published(b), [])
-  t.regex(agent.driver.reconciler.repairs.at(-1)?.what ?? '', /127\.0\.0\.1:\d+\/tcp .* nowhere/)
+  t.regex(
+    agent.driver.reconciler.repairs.at(-1)?.what ?? '',
+    /127\.0\.0\.1:\d+\/tcp .* is not forwarded/,
+  )
   await agent.attach(ipv4, a, '10.1.0.2/24', '')
   const on6 = portsBody(ipv4, a, [[port, 80]], '2001:db8::1')
   await t.throwsAsync(must(agent, 'ProgramExternalConnectivity', on6), {
-    message: /cannot be published on 2001:db8::1: .* give an IPv4 address/,
+    message: /cannot be published on 2001:db8::1: .* use an IPv4 address/,
   })
 })
 

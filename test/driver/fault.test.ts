@@ -83,7 +83,10 @@ test('ports are revoked when the host leads nothing there, or cannot be made to'
   })
   t.true(isTaken)
   await revokeWith(() => Promise.reject(new DriverError('TIMEOUT', 'install nftables')))
-  t.regex(driver.reconciler.repairs[0]?.what ?? '', /may still lead to .*: install nftables/)
+  t.regex(
+    driver.reconciler.repairs[0]?.what ?? '',
+    /may still be forwarded to .*: install nftables/,
+  )
 })
 
 test('a link left from before does not stop a Join', async (t) => {
@@ -103,7 +106,7 @@ test('a link left from before does not stop a Join', async (t) => {
   )
 })
 
-test('a link that cannot be removed is told, and the call succeeds', async (t) => {
+test('a link that cannot be removed is reported, and the call succeeds', async (t) => {
   const { call, links, driver, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))

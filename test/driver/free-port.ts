@@ -1,4 +1,4 @@
-/** A port of this machine that nobody has: tests publish ports, and the agent holds them. */
+/** Selection of a free local port, which tests publish and the agent reserves. */
 import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:net'

@@ -105,7 +105,7 @@ test(`random JSON is refused or done, never half (seed ${seed})`, async (t) => {
   t.deepEqual(links.list(), [])
 })
 
-/** What a call should leave, told by a model that knows only sets. */
+/** The expected state after a call, computed by a simple model. */
 interface Model {
   readonly networks: Set<number>
   /** Endpoint to its network. */

@@ -1,4 +1,4 @@
-/** Lines of ours in a container's hosts file: they come and go, and nobody else's is ever touched. */
+/** The agent's lines in a hosts file are added and removed without changing other lines. */
 
 import { spawn } from 'node:child_process'
 import {
@@ -42,7 +42,7 @@ test('a container of another host is found by its names until it is gone', (t) =
   const moved = withEntries(text, wanted([{ ...web, address: '10.3.0.9' }]))
   t.is(moved, `${docker}10.3.0.9 web1 db # kept by midonet\n`)
   t.is(withEntries(moved, wanted([])), docker)
-  t.is(withEntries(text, wanted([], { keepsOthers: true })), text, 'nobody says that it is gone')
+  t.is(withEntries(text, wanted([], { keepsOthers: true })), text, 'it is not known to be gone')
   t.is(withEntries(text, wanted([{ ...web, names: [] }])), text, 'nor another name of it')
 })
 
@@ -131,7 +131,7 @@ test('the file that a container has mounted stays the same', (t) => {
   t.is(statSync(path).ino, ino)
 })
 
-test('without a lock nothing that somebody writes meanwhile is lost', (t) => {
+test('concurrent writes are not lost without a lock', (t) => {
   const path = fileOf(t, docker + line)
   let writes = 2
   const renew = (text: string) => {

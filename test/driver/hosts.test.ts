@@ -124,7 +124,7 @@ test('a gateway that two networks of one host have is taken until both are gone'
   const store = await shared()
   const gateway = () => store.get('address', 'local_10.7.0.0-24_10.7.0.1')
   await store.transact((draft) => {
-    // The other host had asked for it last, so this one was told to share it.
+    // The other host requested it last, so this host shares it.
     requestAddress(draft, 'local_10.7.0.0-24', { gateway: true, host: 'h1' })
     createNetwork(draft, {
       id: 'second',

@@ -22,7 +22,7 @@ test('the engine is known to the next agent, and to this one when nothing can be
   t.true(unwritten.is('a'))
 })
 
-test('an engine with another number is told by what only this host’s can have', async (t) => {
+test('an engine with a new id is recognized by objects that only this host has', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   const engine = { id: 'new', swarm: 'none' } as const

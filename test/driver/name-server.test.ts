@@ -1,7 +1,7 @@
 import test from 'ava'
 import dns from 'dns-packet'
 import { nameFilter } from '../../driver/dns/redirect.ts'
-import { answerQuestion } from '../../driver/dns/server.ts'
+import { respondToQuery } from '../../driver/dns/server.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 
@@ -12,7 +12,7 @@ const names = new Map([
 
 function ask(name: string, type: dns.RecordType, id = 7) {
   const question = dns.encode({ id, type: 'query', questions: [{ name, type }] })
-  const bytes = answerQuestion(question, names) ?? Buffer.alloc(0)
+  const bytes = respondToQuery(question, names) ?? Buffer.alloc(0)
   const { answers = [], flags = 0, flag_tc } = dns.decode(bytes)
   const addresses = answers.map((one) => ('data' in one ? one.data : ''))
   return { addresses, code: flags & 0xf, isCut: flag_tc, size: bytes.length }
@@ -23,13 +23,13 @@ test('a name has addresses of both families, in whatever case it is asked for', 
   t.deepEqual(ask('db', 'AAAA').addresses, ['fd00:3::2'])
 })
 
-test('a name without such records is no error, and one that has gone is not said to be nobody’s', (t) => {
+test('a name without matching records or a removed name does not yield NXDOMAIN', (t) => {
   const { addresses, code } = ask('web', 'AAAA')
   t.deepEqual([addresses, code], [[], 0])
   t.is(ask('gone', 'A').code, 2)
 })
 
-test('of many addresses those that fit are told, each time from another one on', (t) => {
+test('a response has as many addresses as fit, in rotating order', (t) => {
   const [one, other] = [ask('web', 'A', 1), ask('web', 'A', 150)]
   t.deepEqual([one.addresses[0], other.addresses[0]], ['10.3.1.1', '10.3.1.150'])
   t.true(one.size <= 512 && one.addresses.length > 20 && !one.isCut)
@@ -37,13 +37,13 @@ test('of many addresses those that fit are told, each time from another one on',
 
 test('answers are not answered, and no damaged question throws', (t) => {
   const questions = [{ name: 'db', type: 'A' as const }]
-  t.is(answerQuestion(dns.encode({ type: 'response', questions }), names), undefined)
+  t.is(respondToQuery(dns.encode({ type: 'response', questions }), names), undefined)
   const damage = fc.array(fc.tuple(fc.nat(19), fc.nat(255)), { maxLength: 4 })
   fc.assert(
     fc.property(damage, fc.nat(24), (changes, size) => {
       const message = dns.encode({ type: 'query', questions })
       for (const [at, byte] of changes) message[at] = byte
-      return (answerQuestion(message.subarray(0, size), names)?.length ?? 0) <= 512
+      return (respondToQuery(message.subarray(0, size), names)?.length ?? 0) <= 512
     }),
     { numRuns: scaled(2_000) },
   )

@@ -1,4 +1,4 @@
-/** What people are told names things as they do. */
+/** Messages use the names that users know. */
 import test from 'ava'
 import { replaceIds } from '../../text/names.ts'
 import {
@@ -34,13 +34,13 @@ test('refusals name networks and containers, to Docker and to people', async (t)
     send(agent.apiSocketPath, 'DELETE', `/v1/${kind}/${encodeURIComponent(id)}?cascade=true`)
   t.is(
     (await remove('port', web)).body?.message,
-    'port web1 is in use by endpoint web1; stop its container, or take it off the network',
+    'port web1 is in use by endpoint web1; stop its container, or disconnect it from the network',
   )
   t.regex(String((await remove('port', `${red}:bridge`)).body?.message), /in use by network red,/)
   t.truthy(agent.store.get('binding', web))
 })
 
-test('what has no name is told by its first digits', (t) => {
+test('an object without a name is shown by its abbreviated id', (t) => {
   const names = new Map([[red, 'red']])
   t.is(replaceIds(`${red} ${red.slice(0, 12)} ${blue}`, names), `red red ${blue.slice(0, 12)}`)
 })

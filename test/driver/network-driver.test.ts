@@ -176,11 +176,11 @@ test('a repeated call with other data is refused', async (t) => {
     'NetworkDriver.CreateNetwork',
     networkBody({ id: red, subnet: '10.9.0.0/24' }),
   )
-  t.regex(String(network.body?.Err), /exists with other settings/)
+  t.regex(String(network.body?.Err), /already exists with different settings/)
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   const body = endpointBody(red, first, '10.1.0.3/24')
   const endpoint = await call('NetworkDriver.CreateEndpoint', body)
-  t.regex(String(endpoint.body?.Err), /exists with other settings/)
+  t.regex(String(endpoint.body?.Err), /already exists with different settings/)
 })
 
 test('a MAC address or the gateway is not given twice', async (t) => {
@@ -194,12 +194,12 @@ test('a MAC address or the gateway is not given twice', async (t) => {
     'NetworkDriver.CreateEndpoint',
     endpointBody(red, second, '10.1.0.3/24', { mac }),
   )
-  t.regex(String(same.body?.Err), /02:aa:00:00:00:01 is taken/)
+  t.regex(String(same.body?.Err), /02:aa:00:00:00:01 is already in use/)
   const gateway = await call(
     'NetworkDriver.CreateEndpoint',
     endpointBody(red, second, '10.1.0.1/24'),
   )
-  t.regex(String(gateway.body?.Err), /10\.1\.0\.1 is router port .* choose another one/)
+  t.regex(String(gateway.body?.Err), /10\.1\.0\.1 belongs to router port .* choose another value/)
   const outside = await call(
     'NetworkDriver.CreateEndpoint',
     endpointBody(red, second, '10.9.0.1/24'),
@@ -210,7 +210,7 @@ test('a MAC address or the gateway is not given twice', async (t) => {
 test('Join for what is unknown says what to do', async (t) => {
   const { call } = await startAgent(t)
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
-  t.regex(String(body?.Err), /endpoint 69dc0c0ccf5d .* is unknown; start the container again/)
+  t.regex(String(body?.Err), /endpoint 69dc0c0ccf5d .* is unknown; restart the container/)
   const made = await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   t.regex(String(made.body?.Err), /network 000000010000 is unknown; remove it/)
 })
@@ -237,5 +237,5 @@ test('AllocateNetwork is refused where networks are local', async (t) => {
   const { call } = await startAgent(t)
   const body = { NetworkID: 'p7ldgz1at1oycs1qk0sx22gy7', Options: {}, IPv4Data: [] }
   const answer = await call('NetworkDriver.AllocateNetwork', body)
-  t.regex(String(answer.body?.Err), /local to one host/)
+  t.regex(String(answer.body?.Err), /only local networks/)
 })

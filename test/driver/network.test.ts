@@ -114,7 +114,7 @@ test('an existing bridge is used by name and by id, and stays', async (t) => {
   t.deepEqual(contents(store), ['bridge/b1'])
 })
 
-test('an internal network gets no gateway at Join and no way out of a shared router', async (t) => {
+test('an internal network gets no gateway at Join and no egress through a shared router', async (t) => {
   const { call, store } = await startAgent(t)
   const options = { 'org.midonet.router': 'shop' }
   await call(
@@ -252,7 +252,7 @@ test('options are checked', async (t) => {
   }
   t.is(
     await create({ 'org.midonet.mut': '1400' }),
-    'midonet: unknown option org.midonet.mut; known are org.midonet.router, ' +
+    'midonet: unknown option org.midonet.mut; the supported options are org.midonet.router, ' +
       'org.midonet.bridge, org.midonet.mtu, org.midonet.gateway, org.midonet.provider',
   )
   t.regex(await create({ 'org.midonet.mtu': '12' }), /org\.midonet\.mtu must be a number of bytes/)
@@ -280,9 +280,12 @@ test('a provider is one for all networks of a router, and goes with the last of 
   t.is(store.get('network', blue)?.provider, edge?.id)
   const refused = (options: Record<string, string>) => create(dockerId(9), '10.9.0.0/24', options)
   t.regex(await refused({ [router]: 'shop', [provider]: 'other' }), /has provider edge already/)
-  t.regex(await refused({ [router]: 'edge', [provider]: 'shop' }), /cannot get shop/)
-  t.regex(await refused({ [router]: 'x', [provider]: 'shop' }), /cannot get shop/)
-  t.regex(await refused({ [router]: 'x', [provider]: 'x' }), /a provider is another router/)
+  t.regex(await refused({ [router]: 'edge', [provider]: 'shop' }), /cannot use shop/)
+  t.regex(await refused({ [router]: 'x', [provider]: 'shop' }), /cannot use shop/)
+  t.regex(
+    await refused({ [router]: 'x', [provider]: 'x' }),
+    /the provider must be a different router/,
+  )
   await call('NetworkDriver.DeleteNetwork', { NetworkID: red })
   t.true(store.list('router').some(({ name }) => name === 'edge'))
   await call('NetworkDriver.DeleteNetwork', { NetworkID: blue })

@@ -1,10 +1,10 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { Passes } from '../../driver/poller.ts'
+import { Poller } from '../../driver/poller.ts'
 import { eventually, waitFor } from '../wait.ts'
 
 /** Asks for a pass again and again until there were `count`. */
-async function urge(passes: Passes, begun: readonly unknown[], count: number): Promise<void> {
+async function urge(passes: Poller, begun: readonly unknown[], count: number): Promise<void> {
   const request = () => {
     passes.within(0)
     return begun.length
@@ -14,7 +14,7 @@ async function urge(passes: Passes, begun: readonly unknown[], count: number): P
 
 test('however much happens, a pass rests nine times as long as it took', async (t) => {
   const all: { begin: number; end: number }[] = []
-  const passes = new Passes(async () => {
+  const passes = new Poller(async () => {
     const pass = { begin: performance.now(), end: 0 }
     await sleep(5)
     pass.end = performance.now()
@@ -36,7 +36,7 @@ test('after a pass that took an hour, one begins soon again', async (t) => {
   const begun: number[] = []
   let jumpedMs = 0
   const now = () => performance.now() + jumpedMs
-  const passes = new Passes(async () => {
+  const passes = new Poller(async () => {
     begun.push(now())
     jumpedMs += 3_600_000
     return 86_400_000
@@ -49,7 +49,7 @@ test('after a pass that took an hour, one begins soon again', async (t) => {
 
 test('what happens during a pass is followed by another', async (t) => {
   const begun: number[] = []
-  const passes: Passes = new Passes(async () => {
+  const passes: Poller = new Poller(async () => {
     if (begun.push(performance.now()) === 1) passes.within(0)
     return 86_400_000
   })

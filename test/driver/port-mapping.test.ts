@@ -128,7 +128,10 @@ test('an image may expose every port; of a container 4096 can be published', asy
     'NetworkDriver.ProgramExternalConnectivity',
     portsBody(red, first, many),
   )
-  t.regex(String(refused.body?.Err), /^midonet: 5000 ports .* 4096 can be; publish fewer/)
+  t.regex(
+    String(refused.body?.Err),
+    /^midonet: 5000 published ports .* limit is 4096; publish fewer/,
+  )
 })
 
 test('a port that another container or a process has is refused as Docker does it', async (t) => {

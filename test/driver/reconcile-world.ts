@@ -1,4 +1,4 @@
-/** One host with network `red` and endpoint `first` on it, a Docker that says what it is told, a clock. */
+/** A fixture with one host, network `red`, endpoint `first`, a scripted Docker and a clock. */
 
 import type { ExecutionContext } from 'ava'
 import {
@@ -100,7 +100,7 @@ export async function startReconciler(
   }
   /** Passes, half a minute apart, until what was put aside has had its time. */
   const later = async () => {
-    for (let ms = 0; ms <= limits.asideMs; ms += limits.passMs) {
+    for (let ms = 0; ms <= limits.gracePeriodMs; ms += limits.passMs) {
       clock.ms += limits.passMs
       await reconciler.pass()
     }

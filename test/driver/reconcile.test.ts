@@ -18,7 +18,7 @@ test('where all agree nothing is done', async (t) => {
   t.deepEqual(reports(), [])
 })
 
-test('an endpoint that Docker has forgotten goes on the second look, with its link', async (t) => {
+test('an orphaned endpoint and its link are removed in the second pass', async (t) => {
   const gone = [dockerNetwork(red, '10.1.0.0/24')]
   const { store, links, clock, reconciler, reports } = await startReconciler(t, gone, ended)
   await reconciler.pass()
@@ -29,7 +29,9 @@ test('an endpoint that Docker has forgotten goes on the second look, with its li
   await reconciler.pass()
   t.deepEqual(contents(store), [`bridge/${red}`, `network/${red}`])
   t.deepEqual(links.list(), [])
-  t.deepEqual(reports(), ['endpoint 000000020000 (10.1.0.2/24): Docker has it no more; removed'])
+  t.deepEqual(reports(), [
+    'endpoint 000000020000 (10.1.0.2/24): it no longer exists in Docker; removed',
+  ])
 })
 
 test('an endpoint that a call touched a moment ago is not judged', async (t) => {
@@ -57,12 +59,16 @@ test('an endpoint that Docker shows again in between stays', async (t) => {
   t.is(store.list('endpoint').length, 1)
 })
 
-test('a network that Docker has no more goes with all that is on it', async (t) => {
+test('an orphaned network is removed with everything on it', async (t) => {
   const { store, links, twice, reports } = await startReconciler(t, [], ended)
   await twice()
   t.deepEqual(contents(store), [])
   t.deepEqual(links.list(), [])
-  t.true(reports().includes('network 000000010000 (10.1.0.0/24): Docker has it no more; removed'))
+  t.true(
+    reports().includes(
+      'network 000000010000 (10.1.0.0/24): it no longer exists in Docker; removed',
+    ),
+  )
 })
 
 test('while Docker cannot be asked nothing is removed', async (t) => {
@@ -77,7 +83,7 @@ test('while Docker cannot be asked nothing is removed', async (t) => {
   t.is(store.list('endpoint').length, 1)
   t.is(links.list().length, 3)
   t.deepEqual(reconciler.problem, { code: 'docker-sync-failed', reason: 'Docker does not answer' })
-  // What was wrong before the gap must last anew.
+  // A difference from before the outage must persist again.
   fake.unreachable = false
   await reconciler.pass()
   t.is(store.list('endpoint').length, 1)
@@ -108,7 +114,7 @@ test('links with our names that nothing stands for are removed, and no others', 
   t.is(reports().length, 2)
 })
 
-test('a link that vanished under a living container is told once', async (t) => {
+test('the lost link of a running container is reported once', async (t) => {
   const { links, clock, reconciler, twice, reports } = await startReconciler(t, [alive])
   links.remove(link)
   await twice()
@@ -121,21 +127,21 @@ test('a link that vanished under a living container is told once', async (t) => 
   ])
 })
 
-test('what Docker has and we do not is told', async (t) => {
+test('Docker objects that are missing from the store are reported', async (t) => {
   const other = dockerNetwork(dockerId(9), '10.9.0.0/24', [dockerId(8)])
   const { twice, reports } = await startReconciler(t, [alive, other])
   await twice()
   t.deepEqual(reports(), [
-    'container c1 on network net-0000 has an endpoint unknown here; restart the container',
-    'network net-0000 is unknown here; remove it and create it again',
+    'container c1 on network net-0000 has an endpoint that is missing from the store; restart the container',
+    'network net-0000 is missing from the store; remove it and create it again',
   ])
 })
 
-test('an option that was written as a label is told', async (t) => {
+test('an option that was given as a label is reported', async (t) => {
   const labels = ['org.midonet.router']
   const { twice, reports } = await startReconciler(t, [{ ...alive, labels }])
   await twice()
-  t.regex(reports().join(), /label org\.midonet\.router has no effect; .* by -o or driver_opts/)
+  t.regex(reports().join(), /label org\.midonet\.router has no effect; .* with -o or driver_opts/)
 })
 
 test('addresses and pools that no network of Docker uses are given back', async (t) => {
@@ -171,8 +177,8 @@ test('addresses and pools that no network of Docker uses are given back', async 
     ['p5'],
   )
   t.deepEqual(reports(), [
-    'pool 10.6.0.0/24: no network of Docker uses it; removed',
-    'address 10.5.0.3 of pool 10.5.0.0/24: no endpoint of Docker has it; removed',
+    'pool 10.6.0.0/24: no Docker network uses it; removed',
+    'address 10.5.0.3 of pool 10.5.0.0/24: no Docker endpoint uses it; removed',
   ])
 })
 

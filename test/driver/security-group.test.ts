@@ -103,11 +103,11 @@ test('groups that are not there, or have no names, are refused with what to do',
   const before = contents(store)
   t.is(
     await create(first, '10.1.0.2/24', 'web,wbe'),
-    'midonet: there is no security group wbe; ' +
-      "make its chain: midonet cli -e 'chain create name wbe'",
+    'midonet: security group wbe does not exist; ' +
+      "create it with: midonet cli -e 'chain create name wbe'",
   )
-  t.regex(await create(first, '10.1.0.2/24', ''), /must be 1 to 16 names/)
-  t.regex(await create(first, '10.1.0.2/24', 'web,../x'), /must be 1 to 16 names/)
+  t.regex(await create(first, '10.1.0.2/24', ''), /use 1 to 16 names/)
+  t.regex(await create(first, '10.1.0.2/24', 'web,../x'), /use 1 to 16 names/)
   t.deepEqual(contents(store), before)
 })
 
@@ -148,7 +148,7 @@ test('allowed addresses are stored in canonical form, or refused with an example
   await store.transact((draft) =>
     draft.put('hostAlive', { id: hostId, since: new Date().toISOString() }),
   )
-  t.regex(await create('any'), /needs this version on all hosts; upgrade \S+ first/)
+  t.regex(await create('any'), /requires this version of MidoNet on all hosts; upgrade \S+ first/)
   await store.transact((draft) => draft.delete('hostAlive', hostId))
   await create('10.1.0.50, 10.8.0.0/24+FD00:0::5,00:00:5E:00:01:33')
   t.deepEqual(store.get('endpoint', first)?.allowedAddresses, [

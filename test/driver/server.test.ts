@@ -46,13 +46,13 @@ test('a call without a body is a 400 and does nothing', async (t) => {
   for (const name of ['CreateNetwork', 'CreateEndpoint', 'Join', 'Leave', 'DeleteNetwork']) {
     const { status, body } = await call(`NetworkDriver.${name}`)
     t.is(status, 400, name)
-    t.regex(String(body?.Err), /came without a body .* try again/)
+    t.regex(String(body?.Err), /arrived without a body .* try again/)
     t.is(body?.Error, body?.Err)
   }
   t.is(store.list('network').length, 0)
 })
 
-test('a body that is no JSON, or the wrong JSON, is a 400 that names the field', async (t) => {
+test('invalid JSON or an invalid field yields a 400 that names the field', async (t) => {
   const { call } = await startAgent(t)
   const create = (body: string) => call('NetworkDriver.CreateNetwork', body)
   for (const body of ['{', 'null', '[]', '"x"', '7', '{}', '\u0000', '{"NetworkID":"../x"}']) {
@@ -118,7 +118,7 @@ test('calls wait for the store', async (t) => {
   t.deepEqual((await waiting).body, {})
 })
 
-test('a store that does not open is told in bounded time', async (t) => {
+test('a store that does not open yields an error in bounded time', async (t) => {
   const store = new Promise<Store>(() => {})
   const { call } = await startAgent(t, { store, limits: { readyMs: 50 } })
   const { status, body } = await call('NetworkDriver.CreateNetwork', network)
@@ -126,7 +126,7 @@ test('a store that does not open is told in bounded time', async (t) => {
   t.regex(String(body?.Err), /midonet is starting/)
 })
 
-test('a store that cannot be opened tells why', async (t) => {
+test('the error of a store that cannot be opened reaches Docker', async (t) => {
   const store = Promise.reject(new SocketError('FAILED', 'the store is locked by pid 7'))
   const { call } = await startAgent(t, { store })
   const { body } = await call('NetworkDriver.CreateNetwork', network)
@@ -166,7 +166,7 @@ test('more calls at once than the bound are refused, not queued', async (t) => {
   })
   const done = (await Promise.all(answers)).filter((body) => body?.Err === undefined)
   t.is(done.length, 4)
-  t.regex(String(refused[0]), /too many calls at once; try again/)
+  t.regex(String(refused[0]), /too many concurrent requests; try again/)
 })
 
 test('who calls before the agent is loaded waits, and is answered', async (t) => {

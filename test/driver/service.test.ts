@@ -139,7 +139,7 @@ test('a network goes with what served its services', async (t) => {
     t.deepEqual(store.list(kind), [], kind)
 })
 
-test('only the leader of a Swarm writes; without networks of it nobody is asked', async (t) => {
+test('only the Swarm leader writes, and Docker is not queried without Swarm networks', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   let asked = 0

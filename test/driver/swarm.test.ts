@@ -68,7 +68,7 @@ test('each socket says whose networks it makes', async (t) => {
   t.is((await call(capabilities)).body?.Scope, 'local')
   t.is((await post(socketPath, `/${capabilities}`)).body?.Scope, 'global')
   const refused = await call('NetworkDriver.AllocateNetwork', allocation)
-  t.regex(String(refused.body?.Err), /local to one host/)
+  t.regex(String(refused.body?.Err), /only local networks/)
   const answer = await post(
     socketPath,
     '/NetworkDriver.AllocateNetwork',
@@ -131,13 +131,13 @@ test('what a leader may not allocate is refused in a sentence; both families com
   await t.notThrowsAsync(call(one, 'AllocateNetwork', both))
 })
 
-test('an option that nobody knows is told by each task, where its user sees it', async (t) => {
+test('an unknown option fails each task, where the user sees it', async (t) => {
   const [one] = await twoHosts(t)
   const Options = { ...allocation.Options, encrypted: '' }
   await t.notThrowsAsync(call(one, 'AllocateNetwork', { ...allocation, Options }))
   const body = { ...creation(), Options: { 'com.docker.network.generic': Options } }
   await t.throwsAsync(call(one, 'CreateNetwork', body), { message: /encrypted/ })
-  // One that an agent before has made goes on, also on hosts that are new to it.
+  // A network from an earlier agent keeps working, also on hosts that join it later.
   await call(one, 'CreateNetwork', creation())
   await t.notThrowsAsync(call(one, 'CreateNetwork', body))
 })

@@ -37,7 +37,7 @@ test('a token that was sent with its quotes is still taken', (t) => {
   t.is(rightOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')
 })
 
-test('a body is read in its encoding; one that is no JSON is refused with line and cause', async (t) => {
+test('a body is decoded, and invalid JSON is rejected with line and cause', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   const body = '\uFEFF{ "name": "shop", "adminUp": true }'
   t.is((await rest(path, 'POST', '/v1/router', { body })).status, 201)
@@ -48,7 +48,7 @@ test('a body is read in its encoding; one that is no JSON is refused with line a
   t.is(broken.status, 400)
   t.deepEqual(broken.body, {
     code: 'INVALID_REQUEST',
-    message: 'the body is not JSON: line 2: a comma stands before }; take it away',
+    message: 'the body is not JSON: line 2: trailing comma before }; remove it',
   })
   const commented = await rest(path, 'POST', '/v1/router', { body: '{} // all' })
   t.is(commented.status, 400)

@@ -6,7 +6,7 @@ import { changesBetween, renderFile } from '../../gateway/bgp/frr-config.ts'
 import { readSessions } from '../../gateway/bgp/frr-session.ts'
 import { VtyReader } from '../../gateway/bgp/frr-vty.ts'
 import { learnedRoutes, writeLearned } from '../../gateway/bgp/learned.ts'
-import { planRouters, unspokenPeers } from '../../gateway/bgp/plan.ts'
+import { findPeerProblems, planRouters } from '../../gateway/bgp/plan.ts'
 import { speakerInterface } from '../../topology/bgp.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import fc from '../fast-check.ts'
@@ -59,20 +59,20 @@ test('each host speaks to the peers on the networks of the ports that it has', a
     [['p2', 'eth2', ['10.0.2.2']]],
   )
   t.deepEqual(planRouters(store, 'h3'), [])
-  t.deepEqual(unspokenPeers(store), [])
+  t.deepEqual(findPeerProblems(store), [])
 })
 
-test('a peer that nobody speaks to is told, and why', async (t) => {
+test('a peer without a speaker is reported with the reason', async (t) => {
   const store = await edge()
   await store.transact((draft) => draft.delete('binding', 'p1'))
-  t.deepEqual(unspokenPeers(store), [
+  t.deepEqual(findPeerProblems(store), [
     { code: 'bgp-port-unbound', router: 'edge', peer: '10.0.1.2', port: 'p1' },
   ])
   await store.transact((draft) => draft.delete('port', 'p1'))
-  t.like(unspokenPeers(store), [{ code: 'bgp-peer-unreachable' }])
+  t.like(findPeerProblems(store), [{ code: 'bgp-peer-unreachable' }])
   await store.transact((draft) => draft.put('router', { id: 'r', adminUp: true }))
-  t.is(unspokenPeers(store).length, 2)
-  t.like(unspokenPeers(store), [{ code: 'bgp-asn-missing' }])
+  t.is(findPeerProblems(store).length, 2)
+  t.like(findPeerProblems(store), [{ code: 'bgp-asn-missing' }])
   t.deepEqual(planRouters(store, 'h2'), [])
 })
 
@@ -86,11 +86,11 @@ test('a linked port speaks from the host that it is bound to, while the link is 
     const port = draft.get('port', 'p1')
     if (port !== undefined) draft.put('port', { ...port, peer: 'b1' })
   })
-  t.like(unspokenPeers(store), [{ code: 'bgp-speaker-missing', port: 'p1' }])
+  t.like(findPeerProblems(store), [{ code: 'bgp-speaker-missing', port: 'p1' }])
   await store.transact((draft) =>
     draft.put('binding', { id: 'p1', host: 'h3', interface: link('p1') }),
   )
-  t.deepEqual(unspokenPeers(store), [])
+  t.deepEqual(findPeerProblems(store), [])
   const spoken = () =>
     planRouters(store, 'h3').map(({ ports }) => ports.map(({ id, interface: name }) => [id, name]))
   t.deepEqual(spoken(), [[['p1', undefined]]])
@@ -144,7 +144,7 @@ test('a network more or less is a word to the daemon, and nothing is none', (t) 
   t.is(changesBetween(config, { ...config, asn: 101 }), undefined)
 })
 
-/** bgpd as far as it keeps what it is told: statements by place and what they are about. */
+/** A model of bgpd's configuration: statements by section and subject. */
 class ModelDaemon {
   readonly said = new Map<string, string>()
   #place = 'top'
@@ -265,7 +265,7 @@ const [index1, index2] = [7, 8]
 const portOf = (index: number) => ({ [index1]: 'p1', [index2]: 'p2' })[index]
 const hop = (gateway: string, index: number, isDown = false) => ({ gateway, index, isDown })
 
-test('each next hop of a learned route is told, but none whose link is down', async (t) => {
+test('each next hop of a learned route is published unless its link is down', async (t) => {
   const store = await edge()
   await store.transact((draft) => {
     draft.put('binding', { id: 'p1', host: 'h2', interface: 'eth1' })

@@ -123,7 +123,7 @@ export class FakeHost {
   }
 }
 
-/** Does to rules what iptables is told to. */
+/** Applies an iptables command to the rules. */
 function change(rules: string[], [, , verb, chain, ...rest]: readonly string[]): readonly string[] {
   const words = rest.map((word) => (word.includes(' ') ? `"${word}"` : word)).join(' ')
   const rule = `-A ${chain} ${words}`

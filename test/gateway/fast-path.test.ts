@@ -13,7 +13,7 @@ const uplink: DesiredUplink = {
   ...{ hostAddress: '169.254.1.1', hostCidr: '169.254.1.1/30', routerAddress: '169.254.1.2' },
   ...{ hostMac: '02:00:00:00:00:01', mtu: 1500, own: { subnets: ['10.1.0.0/24'], kept: [] } },
   ...{ subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }], routes: [], isShared: false },
-  astray: ['10.1.0.0/24', '10.4.0.0/24'],
+  hairpin: ['10.1.0.0/24', '10.4.0.0/24'],
 }
 
 function link(index: number, name: string, kind?: string): Link {
@@ -46,7 +46,7 @@ const host: HostNow = {
 function waysOf(now: HostNow, publications: readonly DesiredPublication[] = []): string[] {
   return planFastPath({ uplinks: [uplink], publications }, now).ways.map((way) => {
     const more =
-      way.kind === 'device' ? ` as ${formatIp(way.source)}${way.isAstray ? ' astray' : ''}` : ''
+      way.kind === 'device' ? ` as ${formatIp(way.source)}${way.isAstray ? ' hairpin' : ''}` : ''
     return `${formatCidr(way.dst)} ${way.kind}${more}`
   })
 }
@@ -89,8 +89,8 @@ test('the fast path takes published TCP ports on the addresses of the device', (
   )
   t.deepEqual(answering, [{ address: toCidr('10.1.0.6/32').address, port: 80 }])
   t.deepEqual(
-    waysOf(host, publications).filter((way) => way.endsWith('astray')),
-    ['10.4.0.128/25 device as 192.0.2.1 astray', '10.4.0.0/24 device as 192.0.2.1 astray'],
+    waysOf(host, publications).filter((way) => way.endsWith('hairpin')),
+    ['10.4.0.128/25 device as 192.0.2.1 hairpin', '10.4.0.0/24 device as 192.0.2.1 hairpin'],
   )
 })
 

@@ -25,14 +25,14 @@ test('uplinks get where Docker has its bridges', async (t) => {
   t.deepEqual(commands, ['--zone=docker --add-interface=mu+'])
 })
 
-test('uplinks stay in the zone that somebody has put them into', async (t) => {
+test('uplinks stay in the zone that an administrator chose', async (t) => {
   const { run, commands } = firewalld('public trusted', { zone: 'dmz', lasting: true })
   t.deepEqual(await openFirewalld(run), { changed: false })
   await closeFirewalld(run)
   t.deepEqual(commands, [])
 })
 
-test('where only firewalld itself could let containers out, the command is told', async (t) => {
+test('a problem is reported if firewall-cmd is needed but unavailable', async (t) => {
   const { problem } = await openFirewalld(firewalld(undefined).run)
   t.deepEqual(problem, { code: 'firewalld-blocks-egress', interfaces: 'mu+' })
 })

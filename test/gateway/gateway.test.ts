@@ -48,7 +48,7 @@ test('a network that leads out gets link, address, route and rules before it is 
   t.true(host.links.find(name)?.up)
   t.like(host.links.addresses()[0], { interface: name, cidr: `${uplink?.hostAddress}/30` })
   t.like(host.links.routes()[0], { dst: '10.1.0.0/24', interface: name })
-  t.regex(host.table, /ip saddr \{ 10\.1\.0\.0\/24, \S+ \} counter masquerade comment "way out"/)
+  t.regex(host.table, /ip saddr \{ 10\.1\.0\.0\/24, \S+ \} counter masquerade comment "egress"/)
   t.is(host.kernel.get('net/ipv4/ip_forward'), '1')
   t.deepEqual(gateway.repairs, [])
   t.deepEqual(gateway.status().problems, [])
@@ -162,7 +162,7 @@ test('a second agent keeps what the first one made', async (t) => {
   t.deepEqual(second.repairs, [])
 })
 
-test('links and routes that others took away come back, and the repair is told', async (t) => {
+test('deleted links and routes are restored, and the repair is recorded', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const first = start(t, store, host)
@@ -199,7 +199,7 @@ test("Docker's own bridges are closed to our containers", async (t) => {
   t.true(host.table.includes('oifname "br-*" oifname != { "br-lan" } counter drop'))
 })
 
-test('a missing nft is told to whoever waits, and works as soon as it is there', async (t) => {
+test('a missing nft fails waiting callers, and the gateway recovers once it is installed', async (t) => {
   const host = new FakeHost()
   host.missing.add('nft')
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
@@ -215,7 +215,7 @@ test('a missing nft is told to whoever waits, and works as soon as it is there',
   t.deepEqual(gateway.status().problems, [])
 })
 
-test('after close whoever waits is told', async (t) => {
+test('waiting callers get an error after close', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = start(t, store, host)

@@ -16,7 +16,7 @@ test('a daemon has started when its command ends, though it keeps the output ope
 test('what a daemon says that does not start is known', async (t) => {
   const refused = await startDaemon('sh', ['-c', 'echo "no such option" >&2; exit 3'])
   t.deepEqual(refused, { code: 3, stdout: '', stderr: 'no such option\n' })
-  // Also when somebody it has started keeps the output open.
+  // This also holds if a child process keeps the output open.
   const held = await startDaemon('sh', ['-c', 'echo no >&2; sleep 3 & exit 3'])
   t.deepEqual(held, { code: 3, stdout: '', stderr: 'no\n' })
 })

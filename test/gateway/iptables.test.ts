@@ -96,7 +96,7 @@ for (const [release, rules] of Object.entries(dockerRules))
     t.true(host.table.includes('oifname { "br-app" } counter drop'))
   })
 
-test('a bridge that is the way out of the host stays open', async (t) => {
+test('a bridge that carries the external traffic of the host stays open', async (t) => {
   const host = new FakeHost()
   host.filter = ['-P FORWARD DROP', '-N DOCKER-USER', ...dockerRules['28']]
   host.addLink('br-app', 'bridge')
@@ -132,7 +132,7 @@ test("a policy of ours does not stop Docker's bridges that nftables guards", asy
   t.false(host.rules.includes(accept('FORWARD', '-i', 'br-app')))
 })
 
-test("a policy that is somebody else's stands for all but uplinks", async (t) => {
+test('a foreign policy applies to everything but uplinks', async (t) => {
   const host = new FakeHost()
   host.kernel.set('net/ipv4/ip_forward', '1')
   host.filter = ['-P FORWARD DROP']

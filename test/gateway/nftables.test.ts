@@ -20,7 +20,7 @@ const uplink: DesiredUplink = {
   ],
   routes: [],
   isShared: false,
-  astray: ['10.1.0.0/24', '10.2.0.0/24'],
+  hairpin: ['10.1.0.0/24', '10.2.0.0/24'],
 }
 const alone = { closed: [], lan: [] }
 const state: DesiredState = {
@@ -64,7 +64,7 @@ test('many subnets are guarded by a set', (t) => {
   t.true(text.includes(`ip saddr != { ${all} } counter drop`))
 })
 
-test('a new connection of the host meets no more rules for a hundred routers than for one', (t) => {
+test('the rules for a new host connection do not grow with the number of routers', (t) => {
   const rulesInHooks = (count: number) => {
     const uplinks = Array.from({ length: count }, (_, n) => ({
       ...uplink,
@@ -127,7 +127,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	chain postrouting {
 		type nat hook postrouting priority srcnat; policy accept;
 		oifname vmap { "mu00000000001" : jump to_mu00000000001 }
-		oifname != "mu*" ip saddr { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2/32 } counter masquerade comment "way out"
+		oifname != "mu*" ip saddr { 10.1.0.0/24, 10.2.0.0/24, 169.254.1.2/32 } counter masquerade comment "egress"
 	}
 	chain to_mu00000000001 {
 		ip saddr 127.0.0.0/8 ip daddr 10.1.0.0/24 counter snat ip to 10.1.0.1 comment "host to quickstart"
@@ -155,7 +155,7 @@ test('a broadcast to a published UDP port is for the host’s address there', (t
   t.is(broadcasts(renderRuleset(state, { ...alone, lan })), undefined, 'published on one address')
 })
 
-test('the digest tells rulesets apart', (t) => {
+test('the digest distinguishes rulesets', (t) => {
   const digest = (text: string) => /"([0-9a-f]{32})"/.exec(text)?.[1]
   t.is(digest(renderRuleset(state, alone)), digest(renderRuleset(state, alone)))
   t.not(
@@ -171,7 +171,7 @@ test('a name cannot break out of its comment', (t) => {
   t.true(text.includes('comment "host to a  flush ruleset  "'))
 })
 
-test('a table that stands is adopted, a changed one is written again', async (t) => {
+test('an unchanged table is adopted, and a changed table is rewritten', async (t) => {
   const host = new FakeHost()
   const text = renderRuleset(state, alone)
   await new Nftables(host.run).apply(text)

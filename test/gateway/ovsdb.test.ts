@@ -16,7 +16,7 @@ test('messages are found wherever the stream is cut, whatever their strings hold
   }
 })
 
-test('what is no JSON, or has no end, is refused', (t) => {
+test('invalid or oversized JSON is rejected', (t) => {
   for (const text of ['SSH-2.0', '{nothing}', `{"a":"${'a'.repeat(100)}`])
     t.throws(() => new JsonStream(100).take(Buffer.from(text)), { code: 'PROTOCOL' })
 })
@@ -48,7 +48,7 @@ test('an echo is answered', async (t) => {
   t.deepEqual(sent, [{ id: 'echo', result: [1], error: null }])
 })
 
-test('a result is heard before the update behind it', async (t) => {
+test('a result is delivered before the update that follows it', async (t) => {
   const { client, heard, say } = open(t)
   const asking = client.call('monitor', [], (result) => heard.push(result))
   say({ id: 0, result: 'rows', error: null }, { id: null, method: 'update', params: [] })
@@ -56,7 +56,7 @@ test('a result is heard before the update behind it', async (t) => {
   t.deepEqual(heard, ['rows', 'update'])
 })
 
-test('errors of a call, of an operation and of the commit are told in the server’s words', async (t) => {
+test('errors of a call, an operation and the commit include the error text of the server', async (t) => {
   const { client, say } = open(t)
   const answers = Object.entries({
     'unknown method': { result: null, error: 'unknown method' },
@@ -82,6 +82,6 @@ test('a connection that is lost ends its transaction, and takes no other', async
 
 test('a silent server is asked, and then given up', async (t) => {
   const { client, sent } = open(t, 10)
-  t.regex((await client.ended).message, /no answer/)
+  t.regex((await client.ended).message, /no response/)
   t.deepEqual(sent, [{ id: 0, method: 'echo', params: [] }])
 })

@@ -81,7 +81,7 @@ test('the link goes with the last network that leads out by it', async (t) => {
   t.false(needsPlan(store, host))
 })
 
-/** A tenant with a subnet that nobody else has. */
+/** A tenant with a unique subnet. */
 async function openLoneTenant(): Promise<Store> {
   const store = await openTopology((draft) => {
     draft.put('router', { id: 'edge', adminUp: true })
@@ -112,7 +112,7 @@ test('a tenant whose subnet means one thing to the host is seen as it is', async
   t.deepEqual(waysOut(store, 'r1'), [own?.id])
   t.like(publications, [{ interface: own?.interface, address: '10.1.0.5', port: 80 }])
 
-  // It goes on so when another tenant comes with the same subnet; that one is behind the provider.
+  // It keeps its uplink when a tenant with the same subnet appears, which then uses the provider.
   await store.transact((draft) => {
     putNetwork(draft, 'blue', 'r2', '10.1.0.0/24', { provider: 'edge' })
     putEndpoint(draft, 'b', 'blue', '10.1.0.5/24', [publish('tcp 8081 80')])
@@ -146,7 +146,7 @@ test('a provider that is down keeps its tenants in', async (t) => {
   t.deepEqual(waysOut(store, 'r1'), [tenantLink('r1').id])
 })
 
-test('a tenant that runs behind its provider goes on there until it is empty', async (t) => {
+test('a tenant behind its provider stays there until it has no containers', async (t) => {
   const store = await openTenants()
   await store.transact((draft) => {
     draft.delete('endpoint', 'b')
@@ -167,7 +167,7 @@ test('a routed container is masqueraded toward a tenant that has the same subnet
   const store = await openTenants()
   const masqueraded = () => {
     const edge = desiredState(store, host).uplinks.find(({ router }) => router === 'edge')
-    return edge?.astray.filter((subnet) => subnet.startsWith('10.'))
+    return edge?.hairpin.filter((subnet) => subnet.startsWith('10.'))
   }
   t.deepEqual(masqueraded(), [], 'clients outside keep their addresses')
   await store.transact((draft) => {

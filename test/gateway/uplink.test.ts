@@ -114,7 +114,7 @@ function seen(store: Store) {
   }
 }
 
-test('what runs behind an uplink goes on as it began when its subnet becomes another’s, too', async (t) => {
+test('running containers keep their egress mode when their subnet starts to overlap', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const begin = async (id: string, network: string, port: number) => {
     const publication = publish(`tcp ${port} 80`)
@@ -144,7 +144,7 @@ test('what runs behind an uplink goes on as it began when its subnet becomes ano
   t.deepEqual(seen(store).published, ['83 10.1.0.83'])
 })
 
-test('containers that ran under an agent before go on behind the link, new ones do not', async (t) => {
+test('containers of an earlier version keep NAT, and new containers are routed', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')])
@@ -185,7 +185,7 @@ test('what is behind a container is reached by the router’s route to it', asyn
   ])
   t.false(needsPlan(store, host))
 
-  // Two ways to one subnet: the host cannot tell which is meant.
+  // Two routes to one subnet are ambiguous for the host.
   await store.transact((draft) =>
     draft.put('route', {
       ...{ ...vpn, id: 'other', gateway: '10.2.0.5', router: 'r2', port: 'blue:router' },

@@ -1,6 +1,6 @@
 import test from 'ava'
 import { startGateway } from '../../gateway/gateway.ts'
-import { desiredState, wayTo } from '../../gateway/host/desired.ts'
+import { desiredState, loopbackTarget } from '../../gateway/host/desired.ts'
 import { renderRuleset } from '../../gateway/host/nftables.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
 import type { Network } from '../../topology/model.ts'
@@ -53,8 +53,8 @@ test('a network without IPv4 leaves by an uplink, too, and publishes ports', asy
   t.regex(text, /meta nfproto ipv6 tcp dport 8080 counter dnat ip6 to \[fd00:1::5\]:80 /)
   t.notRegex(text, /ipv4 tcp dport/)
   t.regex(text, /ct status dnat ip6 saddr \{ fd00:1::\/64 \} ip6 daddr \S+ .* to fd00:1::1 /)
-  t.deepEqual(wayTo({ uplinks, publications }, 8080), { host: 'fd00:1::5', port: 80 })
-  t.is(wayTo({ uplinks, publications }, 8081), undefined)
+  t.deepEqual(loopbackTarget({ uplinks, publications }, 8080), { host: 'fd00:1::5', port: 80 })
+  t.is(loopbackTarget({ uplinks, publications }, 8081), undefined)
   t.false(needsPlan(store, host))
 })
 
@@ -74,11 +74,11 @@ test('a subnet of IPv6 that two routers have is behind the link', async (t) => {
   t.notRegex(text, /ipv4 tcp dport/)
   const rules = store.list('rule').filter(({ chain }) => chain.endsWith('published'))
   t.like(rules, [{ action: { kind: 'dnat', targets: [{ first: 'fd00:1::5' }] } }])
-  t.deepEqual(wayTo({ uplinks, publications }, 8080), { host: inside, port })
-  t.is(wayTo({ uplinks, publications }, 8081), undefined)
+  t.deepEqual(loopbackTarget({ uplinks, publications }, 8080), { host: inside, port })
+  t.is(loopbackTarget({ uplinks, publications }, 8081), undefined)
 })
 
-test('a container of before goes on behind the link by IPv6, a new one does not', async (t) => {
+test('a container of an earlier version keeps NAT66, and a new container is routed', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24', ipv6)
     putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')], 'fd00:1::5/64')
@@ -153,10 +153,10 @@ test('one port of a container on two networks: each family has its own rule firs
     'meta nfproto ipv6 tcp dport 8080',
   ])
   t.is(state.publications.find(({ hostPort }) => hostPort === 8080)?.address, '10.2.0.5')
-  t.is(wayTo(state, 82)?.host, '10.2.0.5', 'what comes to [::1] is handed on by IPv4')
+  t.is(loopbackTarget(state, 82)?.host, '10.2.0.5', 'what comes to [::1] is handed on by IPv4')
 })
 
-test('the host forwards IPv6 only for such an uplink, and goes on hearing its routers', async (t) => {
+test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router advertisements', async (t) => {
   const fake = new FakeHost()
   fake.addLink('eth0', undefined)
   fake.kernel.set('net/ipv6/conf/all/forwarding', '0')

@@ -12,7 +12,7 @@ function wanted(store: Store, hasReplicationMode = true) {
   return red
 }
 
-test('a switch is told where stations are, and floods to their hosts', async (t) => {
+test('a switch receives the locations of endpoints, and floods to their hosts', async (t) => {
   const store = await vtepWorld()
   await addStations(store, 'h1', 1)
   await addStations(store, 'h2', 2)
@@ -74,21 +74,21 @@ test('what cannot work is refused with what to do', async (t) => {
   const refuses = (message: RegExp, work: Promise<void>) => t.throwsAsync(work, { message })
   const port = vtepPortId('sw', 'red')
   const again = { vtep: 'sw', physicalPort: 'swp1', vlan: 0, bridge: 'blue' }
-  await refuses(/VLAN 0 of port swp1 is bound already/, change(store, 'vtepBinding', 'b', again))
-  await refuses(/there is no bridge green/, bind(store, 'swp2', 0, 'green'))
+  await refuses(/VLAN 0 of port swp1 is already bound/, change(store, 'vtepBinding', 'b', again))
+  await refuses(/bridge green does not exist/, bind(store, 'swp2', 0, 'green'))
   await refuses(
-    /is there already/,
+    /already exists/,
     change(store, 'vtep', 'two', { managementIp: '127.0.0.1', zone: 'z' }),
   )
   await refuses(/VXLAN over IPv4/, change(store, 'tunnelZone', 'z', { encapsulation: 'gre' }))
   await refuses(/delete the bindings of the switch first/, change(store, 'port', port))
   await refuses(
-    /leads to a switch/,
+    /connects to a switch/,
     change(store, 'binding', port, { host: 'h1', interface: 'eth1' }),
   )
   await change(store, 'bridge', 'blue', { adminUp: true })
   await refuses(/takes 1550 .* h1 carries 1500; .* MTU of 1450/, bind(store, 'swp2', 0, 'blue'))
   await store.transact((draft) => draft.delete('hostFormat', 'h2'))
-  await refuses(/^h2 would not forward/, bind(store, 'swp2', 0, 'red'))
+  await refuses(/^h2 cannot forward/, bind(store, 'swp2', 0, 'red'))
   t.is(store.list('port').length, 1)
 })

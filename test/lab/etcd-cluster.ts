@@ -66,7 +66,7 @@ export class EtcdCluster {
     return cluster
   }
 
-  /** What an agent must be told of it. */
+  /** The settings that an agent needs for this cluster. */
   get settings(): Readonly<Record<string, string>> {
     return { MIDONET_STORE: this.url, ...this.#secrets?.settings }
   }
@@ -193,7 +193,7 @@ export class EtcdCluster {
     return file
   }
 
-  /** Loses all members with their data, and begins anew with a snapshot, as etcd's manual says. */
+  /** Destroys all members and their data, and restores a snapshot as etcd's manual describes. */
   async restore(file: string): Promise<void> {
     for (let at = 0; at < this.size; at++) await this.kill(at)
     // From 3.6 on only etcdutl restores.

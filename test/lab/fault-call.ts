@@ -2,7 +2,7 @@
 import { request } from 'node:http'
 
 export interface Called {
-  /** Undefined when nobody knows what became of the call; `none` when it was not even begun. */
+  /** Undefined if the call's outcome is unknown; `none` if it never started. */
   readonly outcome: 'answered' | 'none' | undefined
   readonly status: number
   readonly text: string

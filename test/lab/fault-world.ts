@@ -160,7 +160,7 @@ function twice(store: ReadonlyMap<string, string>): readonly string[] {
   })
 }
 
-/** Flows that name a port which the datapath has no more. */
+/** Flows that reference a port that is no longer in the datapath. */
 async function staleFlows(stage: Stage, at: number): Promise<readonly string[]> {
   const ask = async (command: string): Promise<string> => {
     const body = { command, words: [] }

@@ -20,10 +20,10 @@ const registers = ['r0', 'r1', 'r2'] as const
 const limits = { workersPerHost: 2, pauseMs: 60, bound: 3, held: 3, addresses: 8 } as const
 /** A port whose station talks, which comes and goes. */
 const comesAndGoes = { port: 'f', host: 2 } as const
-/** An agent says within this time what became of a change, or that nobody knows. */
+/** Within this time, an agent reports a change's outcome or that it is unknown. */
 const outcomeMs = 15_000
 
-/** A call that was certainly not done, and tells nothing of the store. */
+/** A call that certainly had no effect and reveals nothing about the store. */
 class NotDone extends Error {
   override readonly name = 'NotDone'
 }
@@ -47,7 +47,7 @@ export class Writers {
   #running: readonly Promise<void>[] = []
   #isRunning = false
   #next = 0
-  /** Whether the port that comes and goes may still go: nobody knows what became of a call. */
+  /** Whether the transient port may still be deleted by a call with an unknown outcome. */
   #mayGo = false
   /** Calls that were answered as they should be. */
   done = 0
@@ -154,7 +154,7 @@ export class Writers {
       const called = await call(`${dir}/plugin.sock`, 'POST', path, { body })
       const { Err } = JSON.parse(called.text || '{}')
       if (typeof Err !== 'string') return this.#isDone(called)
-      if (/ is taken/.test(Err)) return false
+      if (/ is already in use/.test(Err)) return false
       if (/cannot be reached|not open yet/.test(Err)) throw new NotDone(Err)
       throw new HostsError(Err)
     }
@@ -197,7 +197,7 @@ export class Writers {
     }
   }
 
-  /** Whether a call succeeded. @throws NotDone, HostsError when nobody knows */
+  /** Returns whether a call succeeded. @throws NotDone, or HostsError if the outcome is unknown */
   #isDone({ outcome, status, text }: Called, refused?: number): boolean {
     if (outcome === 'none') throw new NotDone('the agent is not there')
     if (status === 200 || status === 201) {

@@ -26,7 +26,7 @@ for (const [name, bytes] of Object.entries(encodings))
     t.is(all, text)
   })
 
-test('what is in no such encoding has its line told', (t) => {
+test('the line with invalid bytes is reported', (t) => {
   t.is(damagedLine(decodeText(Buffer.from(text, 'latin1'))), 1)
   t.is(damagedLine(text), undefined)
 })
@@ -36,7 +36,7 @@ test('every start of a text is read without a fault of ours', (t) => {
   t.deepEqual(parseJson(whole), JSON.parse(whole))
   for (let end = 0; end < whole.length; end++)
     t.throws(() => parseJson(whole.slice(0, end)), { code: 'INVALID_TEXT' }, whole.slice(0, end))
-  t.throws(() => parseJson('['.repeat(100_000)), { message: /more than 200 levels/ })
+  t.throws(() => parseJson('['.repeat(100_000)), { message: /deeper than 200 levels/ })
 })
 
 test('files of settings may have comments, and commas at the end', (t) => {
@@ -48,28 +48,28 @@ test('files of settings may have comments, and commas at the end', (t) => {
 }
 `
   t.deepEqual(parseJson(file, { lenient: true }), { a: [1, 2], b: '// no comment, http://x#y' })
-  t.throws(() => parseJson(file), { message: /^line 1: JSON has no comments/ })
+  t.throws(() => parseJson(file), { message: /^line 1: JSON does not allow comments/ })
 })
 
 const mistakes: readonly (readonly [text: string, expected: string])[] = [
-  ['', 'line 1: there is nothing in it'],
-  ['{\n "a": 1,\n}', 'line 2: a comma stands before }; take it away'],
+  ['', 'line 1: the input is empty'],
+  ['{\n "a": 1,\n}', 'line 2: trailing comma before }; remove it'],
   ['{\n "a": 1\n "b": 2}', 'line 3: a comma is missing before "b"'],
-  ['{ \u201Ca\u201D: 1 }', 'line 1: \u201C is another sign than "; write " on both sides'],
-  ["{ 'a': 1 }", 'line 1: \' is another sign than "; write " on both sides'],
+  ['{ \u201Ca\u201D: 1 }', 'line 1: \u201C is not a valid quotation mark; use " on both sides'],
+  ["{ 'a': 1 }", 'line 1: \' is not a valid quotation mark; use " on both sides'],
   ['{ "a" 1 }', 'line 1: a colon is missing after "a"'],
-  ['{ a: 1 }', 'line 1: a is no name; texts and names stand in "quotes"'],
+  ['{ a: 1 }', 'line 1: invalid name a; strings and names need "quotes"'],
   ['{ "a": True }', 'line 1: write true'],
-  ['{ "a": yes }', 'line 1: yes is no value; texts and names stand in "quotes"'],
+  ['{ "a": yes }', 'line 1: invalid value yes; strings and names need "quotes"'],
   ['{ "a": 20 000 }', 'line 1: a comma is missing before 000'],
-  ['{ "a": "C:\\dir" }', 'line 1: "C:\\dir": a backslash is written twice: \\\\'],
-  ['{ "a": "b\n}', 'line 1: a text has no " at its end'],
-  ['{ "a": 1 ', 'line 1: it ends before }'],
-  ['{}\n{}', 'line 2: { stands after the end'],
-  ['a: 1', 'line 1: a is no value; texts and names stand in "quotes"'],
+  ['{ "a": "C:\\dir" }', 'line 1: "C:\\dir": a backslash must be escaped: \\\\'],
+  ['{ "a": "b\n}', 'line 1: a string has no closing "'],
+  ['{ "a": 1 ', 'line 1: the input ends before }'],
+  ['{}\n{}', 'line 2: unexpected { after the end of the value'],
+  ['a: 1', 'line 1: invalid value a; strings and names need "quotes"'],
 ]
 
 for (const [wrong, expected] of mistakes)
-  test(`a mistake is told with its line: ${expected}`, (t) => {
+  test(`an error is reported with its line: ${expected}`, (t) => {
     t.throws(() => parseJson(wrong), { code: 'INVALID_TEXT', message: expected })
   })

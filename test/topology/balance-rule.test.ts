@@ -52,31 +52,31 @@ async function refuses(
 
 test('what no packet could reach is refused with what to write instead', async (t) => {
   const other = { ...balancer, id: 'lb2', router: 'r2' }
-  await refuses(t, 'INVALID', /vip v: 224\.0\.0\.1 is no address of a host/, (d) =>
+  await refuses(t, 'INVALID', /vip v: 224\.0\.0\.1 is not a valid host address/, (d) =>
     d.put('vip', { ...vip, address: '224.0.0.1' }),
   )
-  await refuses(t, 'INVALID', /poolMember m: 127\.0\.0\.1 is no address/, (d) =>
+  await refuses(t, 'INVALID', /poolMember m: 127\.0\.0\.1 is not a valid host address/, (d) =>
     d.put('poolMember', { ...member, address: '127.0.0.1' }),
   )
-  await refuses(t, 'INVALID', /pool web is of loadBalancer lb; name a pool of lb2/, (d) => {
+  await refuses(t, 'INVALID', /pool web belongs to loadBalancer lb; use a pool of lb2/, (d) => {
     d.put('loadBalancer', other)
     d.put('vip', { ...vip, loadBalancer: 'lb2' })
   })
   // A pool that moves must not leave its VIPs behind.
-  await refuses(t, 'INVALID', /vip v: pool web is of loadBalancer lb2/, (d) => {
+  await refuses(t, 'INVALID', /vip v: pool web belongs to loadBalancer lb2/, (d) => {
     d.put('loadBalancer', other)
     d.put('balancerPool', { ...pool, loadBalancer: 'lb2' })
   })
 })
 
 test('one balancer a router, one VIP a port, a server once in a pool', async (t) => {
-  await refuses(t, 'CONFLICT', /router r has a load balancer/, (d) =>
+  await refuses(t, 'CONFLICT', /router r already has a load balancer/, (d) =>
     d.put('loadBalancer', { ...balancer, id: 'lb2' }),
   )
-  await refuses(t, 'CONFLICT', /tcp 20\.0\.0\.9:80 is taken/, (d) =>
+  await refuses(t, 'CONFLICT', /tcp 20\.0\.0\.9:80 is already in use/, (d) =>
     d.put('vip', { ...vip, id: 'v2' }),
   )
-  await refuses(t, 'CONFLICT', /10\.1\.0\.2:80 is in pool web/, (d) =>
+  await refuses(t, 'CONFLICT', /10\.1\.0\.2:80 is already in pool web/, (d) =>
     d.put('poolMember', { ...member, id: 'm2' }),
   )
   const store = await open()

@@ -32,7 +32,7 @@ testRefusals([
     'a BGP peer needs its router',
     (d) => putPeer(d, { router: 'none' }),
     'MISSING_REFERENCE',
-    /bgpPeer peer: router: there is no router none/,
+    /bgpPeer peer: router: router none does not exist/,
   ],
   [
     'a router has a peer once',
@@ -41,19 +41,19 @@ testRefusals([
       d.put('bgpPeer', { ...peer, id: 'again' })
     },
     'CONFLICT',
-    /router edge has peer 10\.0\.1\.2/,
+    /router edge already has peer 10\.0\.1\.2/,
   ],
   [
-    'the router itself is no peer of it',
+    'a router cannot be its own peer',
     (d) => putPeer(d, { address: '10.0.1.1' }),
     'INVALID',
-    /bgpPeer peer: address: 10\.0\.1\.1 is the router's own/,
+    /bgpPeer peer: address: 10\.0\.1\.1 belongs to the router/,
   ],
   [
-    'a group is no peer',
+    'a multicast address cannot be a peer',
     (d) => putPeer(d, { address: '224.0.0.5' }),
     'INVALID',
-    /bgpPeer peer: address: 224\.0\.0\.5 is no station's/,
+    /bgpPeer peer: address: 224\.0\.0\.5 is not a valid unicast address/,
   ],
   [
     'words come three times in a hold time',

@@ -26,7 +26,7 @@ test('a block is known by either family’s text', (t) => {
   }
 })
 
-test('text that is no address stays as it is', (t) => {
+test('text that is not an address is unchanged', (t) => {
   t.is(canonicalAddress('FD00:0:0:0::1'), 'fd00::1')
   t.is(canonicalAddress('10.1.0.1'), '10.1.0.1')
   t.is(canonicalAddress('02:00:00:00:00:0a'), '02:00:00:00:00:0a')

@@ -20,7 +20,7 @@ test('what shows up again ends the wait', (t) => {
   t.deepEqual(held.problems, [])
 })
 
-test('a word serves what was told, for a while', (t) => {
+test('a confirmation covers the reported size, for a limited time', (t) => {
   let now = 0
   const held = new HeldRemovals(() => now)
   held.allows('docker', { gone: 5, all: 6, cause })
@@ -30,7 +30,7 @@ test('a word serves what was told, for a while', (t) => {
   t.is(held.problems.length, 1)
   t.true(held.allows('docker', { gone: 5, all: 6, cause }))
   t.false(held.allows('store', { gone: 9, all: 9, cause }))
-  t.false(held.allows('docker', { gone: 6, all: 6, cause }), 'more than was told')
+  t.false(held.allows('docker', { gone: 6, all: 6, cause }), 'more than was confirmed')
   t.deepEqual(held.confirm(), ['docker', 'store'])
   now = limits.confirmedMs
   t.false(held.allows('docker', { gone: 6, all: 6, cause }))

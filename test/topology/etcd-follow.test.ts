@@ -1,4 +1,4 @@
-/** Following etcd after a pause: what a host knows may be far behind, or of a history that is no more. */
+/** Resuming after a pause, when the host's copy is far behind or from a replaced history. */
 import test from 'ava'
 import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
 import { Follow, type Follower } from '../../topology/store/etcd/follow.ts'
@@ -58,7 +58,7 @@ class SlowEtcd {
   }
 }
 
-/** Follows from `origin` until it is told that all is well, for a minute at most. */
+/** Follows from `origin` until the follower is online, for at most a minute. */
 async function follow(etcd: SlowEtcd, origin: Origin) {
   let isOnline = false
   const seen = { origin, replaced: 0 }

@@ -16,7 +16,7 @@ const line = (id: string) => JSON.stringify({ kind: 'bridge', value: { id, admin
 const lines = Array.from({ length: count }, (_, at) => line(`b${at}`))
 const text = [header, ...lines, ''].join('\n')
 
-/** A world with a host that follows, and what it is told. */
+/** A fixture with a host that follows etcd, and the changes that it receives. */
 async function begin() {
   const world = new ScaleWorld(size)
   const { store } = await world.openWhole(0)
@@ -128,7 +128,7 @@ test('an object that etcd does not take is named before agents have to wait', as
     world.settle(() => importToEtcd(client, large)),
     {
       code: 'TOO_LARGE',
-      message: /^addressGroup\/huge is more than etcd takes.*--max-request-bytes/,
+      message: /^addressGroup\/huge is more than etcd accepts.*--max-request-bytes/,
     },
   )
   t.is(world.etcd.revision, 1, 'nothing was written')

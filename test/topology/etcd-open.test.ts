@@ -1,4 +1,4 @@
-/** Opening a store when what listens there is no etcd that answers: bounded, and said why. */
+/** Opening a store whose endpoint is not a working etcd fails in bounded time, with a reason. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -43,7 +43,7 @@ test('with a replica it opens nevertheless, and closes', async (t) => {
   const store = await openEtcdStore(url, { replicaDir: dir })
   t.truthy(store.get('bridge', 'br'))
   t.truthy(store.problem)
-  // Nobody is refused for what another one wanted that is not done either.
+  // A transaction is not rejected because of another transaction that also failed.
   const put = (id: string) =>
     store.transact((draft) => draft.put('bridge', { id, name: 'one', adminUp: true }))
   const done = await Promise.allSettled([put('a'), put('b')])

@@ -45,7 +45,7 @@ test('what is written until it is closed is there afterwards, the last of each',
   await again.close()
 })
 
-/** A disk that notes what it is to write, and does it when it is told to. */
+/** A disk that queues writes and completes them on demand. */
 class Disk implements LevelReplica {
   readonly snapshot = { revision: 0, objects: new Objects() }
   readonly origin = undefined
@@ -84,7 +84,7 @@ test('changes of one moment go to the disk in one write', async (t) => {
 })
 
 /** Waits until it holds, for ten seconds at most. */
-test('a disk that fails is told, and gets all when it takes that again', async (t) => {
+test('a failing disk is reported, and rewritten when it recovers', async (t) => {
   const disk = new Disk()
   disk.failure = new RangeError('no room')
   const objects = new Objects()

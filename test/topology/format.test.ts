@@ -52,7 +52,7 @@ test('a store is migrated when it is opened, once, and refused by the version be
   const again = await openLevelDbStore(dir, steps)
   t.deepEqual(again.list('router'), [], 'what is deleted later does not come back')
   await again.close()
-  const message = /has format 3, this version reads up to 1; install a newer one/
+  const message = /has format 3, but this version supports up to 1; upgrade MidoNet/
   await t.throwsAsync(openLevelDbStore(dir), { code: 'FORMAT', message })
 })
 

@@ -79,11 +79,11 @@ test('overlapping subnets are refused in one space and stand in two', async (t) 
 test('a pool is given out from one range', async (t) => {
   const { store } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.64/26' })
   const all = run(store, (draft) => requestPool(draft, { space, subnet: '10.1.0.0/24' }))
-  await t.throwsAsync(all, { code: 'CONFLICT', message: /10\.1\.0\.64\/26 already/ })
+  await t.throwsAsync(all, { code: 'CONFLICT', message: /already allocates from 10\.1\.0\.64\/26/ })
 })
 
 const senseless: readonly (readonly [Omit<PoolRequest, 'space'>, RegExp])[] = [
-  [{ subnet: 'none' }, /subnet none is no network/],
+  [{ subnet: 'none' }, /subnet none is not a valid subnet/],
   [{ subnet: '10.1.0.7/24' }, /has host bits; use 10\.1\.0\.0\/24/],
   [{ subnet: '10.1.0.0/24', v6: true }, /is not IPv6/],
   [{ subnet: 'fd00::/64', v6: false }, /is not IPv4/],
@@ -110,7 +110,7 @@ test('a subnet is chosen where nothing is, neither a pool nor what is to be avoi
   t.is(await choose({ v6: true }), 'fd6d:6964:6f00::/64')
   t.is(await choose({ v6: true }), 'fd6d:6964:6f00:1::/64')
   const none = choose({ avoid: ['0.0.0.0/0'] })
-  await t.throwsAsync(none, { code: 'INVALID', message: /name a subnet/ })
+  await t.throwsAsync(none, { code: 'INVALID', message: /specify one with --subnet/ })
 })
 
 test('neither the network address nor the broadcast address is given out', async (t) => {
@@ -119,9 +119,15 @@ test('neither the network address nor the broadcast address is given out', async
     await takeMany(store, pool, 6),
     [1, 2, 3, 4, 5, 6].map((last) => `10.1.0.${last}`),
   )
-  await t.throwsAsync(take(store, pool), { code: 'INVALID', message: /all addresses .* are taken/ })
+  await t.throwsAsync(take(store, pool), {
+    code: 'INVALID',
+    message: /all addresses .* are in use/,
+  })
   for (const address of ['10.1.0.0', '10.1.0.7']) {
-    await t.throwsAsync(take(store, pool, address), { code: 'INVALID', message: /no host's/ })
+    await t.throwsAsync(take(store, pool, address), {
+      code: 'INVALID',
+      message: /not a valid host address/,
+    })
   }
 })
 
@@ -145,7 +151,7 @@ test('an address that is taken, or not of the pool, is refused', async (t) => {
   t.is(await take(store, pool, '10.1.0.9'), '10.1.0.9')
   await t.throwsAsync(take(store, pool, '10.1.0.9'), {
     code: 'CONFLICT',
-    message: /10\.1\.0\.9 is taken/,
+    message: /10\.1\.0\.9 is already in use/,
   })
   for (const address of ['10.2.0.9', 'fd00::9', 'x']) {
     await t.throwsAsync(take(store, pool, address), { code: 'INVALID', message: /is not in/ })
@@ -259,7 +265,7 @@ test('0.0.0.0/26 and ::/80 wish for a free subnet of this size', async (t) => {
   t.is((await ask({ subnet: '0.0.0.0/12' })).subnet, '10.64.0.0/12')
   t.is((await ask({ subnet: '::/80', v6: true })).subnet, 'fd6d:6964:6f00::/80')
   await t.throwsAsync(ask({ subnet: '0.0.0.0/8' }), {
-    message: /of size \/8 is free; name a subnet/,
+    message: /of size \/8 is free; specify one with --subnet/,
   })
   await t.throwsAsync(ask({ subnet: '0.0.0.0/24', range: '10.1.0.0/26' }), {
     message: /a range needs a subnet/,

@@ -79,15 +79,20 @@ const damages: readonly (readonly [
   value: string | undefined,
   message: RegExp,
 ])[] = [
-  ['is no JSON', '/midonet/v1/bridge/br', '{"id":', /bridge\/br: .*restore the folder/],
+  ['is not JSON', '/midonet/v1/bridge/br', '{"id":', /bridge\/br: .*restore the folder/],
   ['does not fit its schema', '/midonet/v1/bridge/br', '{"id":"br"}', /adminUp/],
   ['has the wrong id', '/midonet/v1/bridge/x', '{"id":"br","adminUp":true}', /has the id br/],
-  ['is of an unknown kind', '/midonet/v1/tenant/x', '{"id":"x"}', /no kind this version knows/],
-  ['is lost', '/midonet/v1/binding/web', undefined, /not those of revision 1/],
-  ['is another one', '/midonet/v1/bridge/br', '{"id":"br","adminUp":false}', /not those/],
-  ['is no revision', '/midonet/meta/revision', 'one', /meta\/revision/],
-  ['is no format', '/midonet/meta/format', 'one', /meta\/format/],
-  ['is unknown metadata', '/midonet/meta/lease', '7', /meta\/lease does not belong/],
+  ['is of an unknown kind', '/midonet/v1/tenant/x', '{"id":"x"}', /has an unknown object type/],
+  ['is lost', '/midonet/v1/binding/web', undefined, /do not match revision 1/],
+  [
+    'is another one',
+    '/midonet/v1/bridge/br',
+    '{"id":"br","adminUp":false}',
+    /do not match revision/,
+  ],
+  ['is not a valid revision', '/midonet/meta/revision', 'one', /meta\/revision/],
+  ['is not a valid format', '/midonet/meta/format', 'one', /meta\/format/],
+  ['is unknown metadata', '/midonet/meta/lease', '7', /meta\/lease is not a known metadata key/],
 ]
 
 for (const [title, key, value, message] of damages) {
@@ -99,20 +104,20 @@ for (const [title, key, value, message] of damages) {
   })
 }
 
-test('a store whose files are damaged whole does not begin anew', async (t) => {
+test('a store whose files are all damaged does not start empty', async (t) => {
   const dir = await folder(t)
   const store = await openLevelDbStore(dir)
   await store.transact(putNetwork)
   await store.close()
   for (const name of (await readdir(dir)).filter((one) => one.endsWith('.log')))
     await writeFile(join(dir, name), 'damaged on purpose')
-  const message = /nothing of what it held can be read/
+  const message = /none of its contents can be read/
   // LevelDB has thrown the log away by the second time.
   await t.throwsAsync(openLevelDbStore(dir), { code: 'CORRUPT', message })
   await t.throwsAsync(openLevelDbStore(dir), { code: 'CORRUPT', message })
 })
 
-/** LevelDB itself goes on without the records it cannot read. */
+/** LevelDB itself skips the records that it cannot read. */
 test('a bit turned over in the log is found, or leaves an earlier whole state', async (t) => {
   const dir = await folder(t)
   const store = await openLevelDbStore(dir)

@@ -11,7 +11,7 @@ import {
 
 type Swap = Operation<string, string>
 
-/** `client input -> output` at a time span; no output when nobody knows. */
+/** `client input -> output` in a time span. An unknown outcome has no output. */
 function swap(
   client: string,
   input: string,
@@ -43,7 +43,7 @@ test('calls at the same time may come in either order, but in one', (t) => {
   t.is(checkHistory(swapRegister, lost).kind, 'not')
 })
 
-test('what nobody knows the end of may have been done, late, or not at all', (t) => {
+test('a call with an unknown outcome may take effect late or never', (t) => {
   const unknown = swap('a', '1', undefined, [0, Number.POSITIVE_INFINITY])
   const after = (output: string) => [unknown, swap('b', '2', output, [5, 6])]
   t.is(checkHistory(swapRegister, after('')).kind, 'linearizable')
@@ -126,7 +126,7 @@ test('every history of a register that keeps its promise passes; one stale read 
     fc.property(calls, fc.nat(), (given, which) => {
       const history = play(given)
       t.is(checkHistory(swapRegister, history).kind, 'linearizable')
-      // The same with one call that was told what its client's call before had replaced.
+      // The same, but one call returns a value that its client's previous call had replaced.
       const known = history.filter(({ output }) => output !== undefined)
       const meant = known[which % Math.max(1, known.length)]
       const stale = known.find(({ output }) => output !== undefined && output !== meant?.output)

@@ -10,7 +10,7 @@
 export interface Operation<I, O> {
   readonly client: string
   readonly input: I
-  /** Undefined when nobody knows whether it was done: it may have been, at any time after its call. */
+  /** Undefined if the outcome is unknown. The operation may then take effect at any time after its call. */
   readonly output: O | undefined
   readonly calledMs: number
   /** Infinity without an output. */

@@ -20,7 +20,7 @@ const invalid: readonly Refusal[] = [
     'a peer must name the port back',
     (draft) => draft.put('port', bridgePort('p', { peer: 'web' })),
     'INVALID',
-    /port web does not name it; link both at once/,
+    /port web does not link back; link both at once/,
   ],
   [
     'a peer is not taken over from another port',
@@ -29,7 +29,7 @@ const invalid: readonly Refusal[] = [
       draft.put('port', routerPort('gw', { peer: 'p' }))
     },
     'INVALID',
-    /port up: peer: port gw does not name it/,
+    /port up: peer: port gw does not link back/,
   ],
   [
     'a bridge is not linked to itself',
@@ -38,7 +38,7 @@ const invalid: readonly Refusal[] = [
       draft.put('port', bridgePort('b', { peer: 'a' }))
     },
     'INVALID',
-    /of the same bridge/,
+    /on the same bridge/,
   ],
   [
     'a linked port is not bound',
@@ -60,13 +60,13 @@ const invalid: readonly Refusal[] = [
     'the stations of a port differ',
     (draft) => draft.put('port', bridgePort('p', { stations: [station(11), station(11)] })),
     'INVALID',
-    /stands twice/,
+    /is listed twice/,
   ],
   [
-    'a router’s address is not the network itself',
+    'a router’s address is not the network address',
     (draft) => draft.put('port', routerPort('p', { addresses: ['10.2.0.0/24'] })),
     'INVALID',
-    /addresses\.0: that is the network itself; .* such as 10\.2\.0\.1\/24/,
+    /addresses\.0: that is the network address; .* such as 10\.2\.0\.1\/24/,
   ],
   [
     'a router’s address is not the broadcast address',
@@ -99,7 +99,7 @@ const invalid: readonly Refusal[] = [
     'a route leaves by a port of its router',
     (draft) => draft.put('route', route('r', { port: 'web' })),
     'INVALID',
-    /port web is not of router ro/,
+    /port web does not belong to router ro/,
   ],
   [
     'a route that drops has no port',
@@ -117,7 +117,7 @@ const invalid: readonly Refusal[] = [
     'a gateway is not the router itself',
     (draft) => draft.put('route', route('r', { gateway: '10.1.0.1' })),
     'INVALID',
-    /name a neighbour/,
+    /use an address in those subnets/,
   ],
   [
     'a port keeps the network that the gateway of a route is in',
@@ -136,7 +136,7 @@ const invalid: readonly Refusal[] = [
       draft.put('port', routerPort('gw', { peer: 'up', router: 'r2' }))
     },
     'INVALID',
-    /is not of (router ro|its router)/,
+    /does not belong to (router ro|its router)/,
   ],
   [
     'a network’s port is of the network’s router',
@@ -145,7 +145,7 @@ const invalid: readonly Refusal[] = [
       draft.put('network', network('net', { router: 'r2' }))
     },
     'INVALID',
-    /network net: routerPort gw is not of its router/,
+    /network net: routerPort gw does not belong to its router/,
   ],
   [
     'an uplink’s port is of the uplink’s router',
@@ -154,7 +154,7 @@ const invalid: readonly Refusal[] = [
       draft.put('uplink', { ...uplink, router: 'r2' })
     },
     'INVALID',
-    /uplink gw: port gw is not of router r2/,
+    /uplink gw: port gw does not belong to router r2/,
   ],
 ]
 

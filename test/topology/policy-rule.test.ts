@@ -21,49 +21,49 @@ const refusals: readonly Refusal[] = [
     'a rule is of a chain that exists',
     (draft) => draft.put('rule', { id: 'r', chain: 'none', position: 1, action: accept }),
     'MISSING_REFERENCE',
-    /rule r: chain: there is no chain none/,
+    /rule r: chain: chain none does not exist/,
   ],
   [
     'a jump is to a chain that exists',
     putRule({}, { kind: 'jump', chain: 'none' }),
     'MISSING_REFERENCE',
-    /action\.chain: there is no chain none/,
+    /action\.chain: chain none does not exist/,
   ],
   [
     'a redirection is to a port that exists',
     putRule({}, { kind: 'redirect', port: 'none', direction: 'out' }),
     'MISSING_REFERENCE',
-    /action\.port: there is no port none/,
+    /action\.port: port none does not exist/,
   ],
   [
     'a priority is of a tag',
     putRule({}, { kind: 'redirect', port: 'up', direction: 'out', pushPriority: 3 }),
     'INVALID',
-    /action\.pushPriority: there is no tag to have it/,
+    /action\.pushPriority: a priority needs a VLAN tag/,
   ],
   [
     'a filter is a chain that exists',
     (draft) => draft.put('bridge', { id: 'x', adminUp: true, inboundChain: 'none' }),
     'MISSING_REFERENCE',
-    /inboundChain: there is no chain none/,
+    /inboundChain: chain none does not exist/,
   ],
   [
     'a port is in groups that exist',
     (draft) => draft.put('port', bridgePort('p', { portGroups: ['none'] })),
     'MISSING_REFERENCE',
-    /portGroups\.0: there is no portGroup none/,
+    /portGroups\.0: portGroup none does not exist/,
   ],
   [
     'a condition names what exists',
     putRule({ dstGroup: { is: 'none' } }),
     'MISSING_REFERENCE',
-    /condition\.dstGroup: there is no addressGroup none/,
+    /condition\.dstGroup: addressGroup none does not exist/,
   ],
   [
     'a condition names a device that exists',
     putRule({ traversed: { is: { kind: 'router', id: 'none' } } }),
     'MISSING_REFERENCE',
-    /condition\.traversed: there is no router none/,
+    /condition\.traversed: router none does not exist/,
   ],
   [
     'a chain in use is not deleted',
@@ -73,7 +73,7 @@ const refusals: readonly Refusal[] = [
       draft.delete('chain', 'c')
     },
     'MISSING_REFERENCE',
-    /there is no chain c/,
+    /chain c does not exist/,
   ],
   [
     'two rules do not share a position',
@@ -82,7 +82,7 @@ const refusals: readonly Refusal[] = [
       draft.put('rule', { id: 'r2', chain: 'c', position: 1, action: accept })
     },
     'CONFLICT',
-    /position 1 of chain c is taken/,
+    /position 1 of chain c is already in use/,
   ],
   [
     'a dynamic SNAT has ports',
@@ -100,7 +100,7 @@ const refusals: readonly Refusal[] = [
     /last is before first/,
   ],
   [
-    'port 0 is given to nobody',
+    'port 0 is never allocated',
     putRule({}, { kind: 'masquerade', ports: { first: 0, last: 9 }, verdict: 'accept' }),
     'INVALID',
     /port 0 cannot be used/,

@@ -6,74 +6,74 @@ const missing: readonly Refusal[] = [
     'a port needs its bridge',
     (draft) => draft.put('port', bridgePort('p', { bridge: 'none' })),
     'MISSING_REFERENCE',
-    /^port p: bridge: there is no bridge none; create it first/,
+    /^port p: bridge: bridge none does not exist; create it first/,
   ],
   [
     'a port needs its router',
     (draft) => draft.put('port', routerPort('p', { router: 'none' })),
     'MISSING_REFERENCE',
-    /there is no router none/,
+    /router none does not exist/,
   ],
   [
     'a port needs its peer',
     (draft) => draft.put('port', bridgePort('p', { peer: 'none' })),
     'MISSING_REFERENCE',
-    /peer: there is no port none/,
+    /peer: port none does not exist/,
   ],
   [
     'a route needs its router',
     (draft) => draft.put('route', route('r', { router: 'none' })),
     'MISSING_REFERENCE',
-    /there is no router none/,
+    /router none does not exist/,
   ],
   [
     'a route needs its port',
     (draft) => draft.put('route', route('r', { port: 'none' })),
     'MISSING_REFERENCE',
-    /there is no port none/,
+    /port none does not exist/,
   ],
   [
     'a binding needs its port',
     (draft) => draft.put('binding', { id: 'none', host: 'h1', interface: 'eth9' }),
     'MISSING_REFERENCE',
-    /there is no port none/,
+    /port none does not exist/,
   ],
   [
     'a binding needs its host',
     (draft) => draft.put('binding', { id: 'web', host: 'none', interface: 'eth9' }),
     'MISSING_REFERENCE',
-    /there is no host none/,
+    /host none does not exist/,
   ],
   [
     'an address needs its pool',
     (draft) =>
       draft.put('address', { id: 'p_10.1.0.5', pool: 'p', address: '10.1.0.5', gateway: false }),
     'MISSING_REFERENCE',
-    /there is no pool p/,
+    /pool p does not exist/,
   ],
   [
     'a network needs its bridge',
     (draft) => draft.put('network', network('n', { bridge: 'none' })),
     'MISSING_REFERENCE',
-    /there is no bridge none/,
+    /bridge none does not exist/,
   ],
   [
     'a network needs its port of the router',
     (draft) => draft.put('network', network('n', { routerPort: 'none' })),
     'MISSING_REFERENCE',
-    /routerPort: there is no port none/,
+    /routerPort: port none does not exist/,
   ],
   [
     'an endpoint needs its network',
     (draft) => draft.put('endpoint', endpoint('e', { network: 'none' })),
     'MISSING_REFERENCE',
-    /there is no network none/,
+    /network none does not exist/,
   ],
   [
     'an uplink needs its port',
     (draft) => draft.put('uplink', { ...uplink, id: 'none' }),
     'MISSING_REFERENCE',
-    /there is no port none/,
+    /port none does not exist/,
   ],
 ]
 
@@ -82,7 +82,7 @@ const inUse: readonly Refusal[] = [
     'a bridge with ports stays',
     (draft) => draft.delete('bridge', 'br'),
     'IN_USE',
-    /^bridge br is in use by (port|network) \w+; delete or change that first/,
+    /^bridge br is in use by (port|network) \w+; delete or change that object first/,
   ],
   [
     'a router with ports stays',
@@ -131,7 +131,7 @@ const inUse: readonly Refusal[] = [
       draft.put('port', routerPort('gw'))
     },
     'IN_USE',
-    /port up is in use by network net, which reaches its router by it/,
+    /port up is in use by network net, which connects to its router through it/,
   ],
   [
     'a host with bindings stays',
@@ -152,13 +152,13 @@ const taken: readonly Refusal[] = [
     'a name is one router’s',
     (draft) => draft.put('router', { id: 'r2', name: 'main', adminUp: true }),
     'CONFLICT',
-    /name main is taken; choose another name \(router ro has it\)/,
+    /name main is already in use; choose another name \(used by router ro\)/,
   ],
   [
     'a name is one bridge’s',
     (draft) => draft.put('bridge', { id: 'b2', name: 'red', adminUp: true }),
     'CONFLICT',
-    /name red is taken/,
+    /name red is already in use/,
   ],
   [
     'an interface of a host is bound once',
@@ -167,14 +167,14 @@ const taken: readonly Refusal[] = [
       draft.put('binding', { id: 'p', host: 'h1', interface: 'mn00000000001' })
     },
     'CONFLICT',
-    /interface mn00000000001 of host h1 is taken; .* \(binding web has it\)/,
+    /interface mn00000000001 of host h1 is in use; .* \(used by binding web\)/,
   ],
   [
     'a MAC address is on one port of a bridge',
     (draft) =>
       draft.put('port', bridgePort('p', { stations: [{ ...station(11), mac: station(10).mac }] })),
     'CONFLICT',
-    /02:00:00:00:00:0a is taken on bridge br; .* \(port web has it\)/,
+    /02:00:00:00:00:0a is already in use on bridge br; .* \(used by port web\)/,
   ],
   [
     'an address is one station’s on a bridge',
@@ -184,7 +184,7 @@ const taken: readonly Refusal[] = [
         bridgePort('p', { stations: [{ ...station(11), addresses: ['10.1.0.10'] }] }),
       ),
     'CONFLICT',
-    /10\.1\.0\.10 is taken on bridge br/,
+    /10\.1\.0\.10 is already in use on bridge br/,
   ],
   [
     'an IPv6 address is the same however it is written',
@@ -196,7 +196,7 @@ const taken: readonly Refusal[] = [
       draft.put('port', bridgePort('p2', { stations: [two] }))
     },
     'CONFLICT',
-    /fd00::5 is taken on bridge br/,
+    /fd00::5 is already in use on bridge br/,
   ],
   [
     'a station does not take the address of the router on its bridge',
@@ -206,13 +206,13 @@ const taken: readonly Refusal[] = [
         bridgePort('p', { stations: [{ ...station(11), addresses: ['10.1.0.1'] }] }),
       ),
     'CONFLICT',
-    /10\.1\.0\.1 is router port gw's/,
+    /10\.1\.0\.1 belongs to router port gw/,
   ],
   [
     'a router does not take the MAC address of a station on its bridge',
     (draft) => draft.put('port', routerPort('gw', { peer: 'up', mac: station(10).mac })),
     'CONFLICT',
-    /port web of bridge br has 02:00:00:00:00:0a/,
+    /port web of bridge br already has 02:00:00:00:00:0a/,
   ],
   [
     'two ports of a router are on networks of their own',

@@ -95,7 +95,7 @@ export class ScaleWorld {
     return whole
   }
 
-  /** Compiles what the store has, and goes on with it. */
+  /** Compiles the store's content and follows its changes. */
   compile({ store, topology }: Whole): void {
     // Kind and value come from the same list; the type system cannot see it.
     const changes = kinds.flatMap((kind) =>

@@ -34,17 +34,19 @@ test('what no client could use is refused with what to write instead', async (t)
   await no(/host bits; use 10\.1\.0\.0\/24/, (d) =>
     d.put('dhcpSubnet', { ...net, subnet: '10.1.0.7/24' }),
   )
-  await no(/give a gateway or a server/, (d) => d.put('dhcpSubnet', bare))
-  await no(/gateway: 10\.2\.0\.1 is no host/, (d) =>
+  await no(/set a gateway or a server/, (d) => d.put('dhcpSubnet', bare))
+  await no(/gateway: 10\.2\.0\.1 is not a host address/, (d) =>
     d.put('dhcpSubnet', { ...net, gateway: '10.2.0.1' }),
   )
   await no(/routes\.0: .* use 10\.9\.0\.0\/16/, (d) =>
     d.put('dhcpSubnet', { ...net, routes: [{ dst: '10.9.1.0/16', gateway: '10.1.0.9' }] }),
   )
-  await no(/address: 10\.1\.0\.255 is no host/, (d) =>
+  await no(/address: 10\.1\.0\.255 is not a host address/, (d) =>
     d.put('dhcpHost', { ...host, address: '10.1.0.255' }),
   )
-  await no(/is the gateway's/, (d) => d.put('dhcpHost', { ...host, address: '10.1.0.1' }))
+  await no(/is the address of the gateway/, (d) =>
+    d.put('dhcpHost', { ...host, address: '10.1.0.1' }),
+  )
   // A subnet that moves must not leave its hosts behind.
   await no(/dhcpHost h: address/, (d) =>
     d.put('dhcpSubnet', { ...net, subnet: '10.2.0.0/24', gateway: '10.2.0.1' }),
@@ -52,7 +54,7 @@ test('what no client could use is refused with what to write instead', async (t)
   await no(/no option nonsense/, (d) =>
     d.put('dhcpHost', { ...host, options: [{ option: 'nonsense', value: '1' }] }),
   )
-  await no(/stands twice/, (d) =>
+  await no(/is listed twice/, (d) =>
     d.put('dhcpHost', {
       ...host,
       options: [
@@ -61,7 +63,7 @@ test('what no client could use is refused with what to write instead', async (t)
       ],
     }),
   )
-  await no(/flow: is not known where a packet enters/, (d) =>
+  await no(/flow: is not available at ingress/, (d) =>
     d.put('traceRequest', {
       id: 't',
       device: { kind: 'bridge', id: 'red' },
@@ -73,20 +75,20 @@ test('what no client could use is refused with what to write instead', async (t)
 })
 
 test('a MAC or address is given once in a subnet', async (t) => {
-  await refuses(t, 'CONFLICT', /02:00:00:00:00:0a is taken in dhcpSubnet net/, (d) =>
+  await refuses(t, 'CONFLICT', /02:00:00:00:00:0a is already in use in dhcpSubnet net/, (d) =>
     d.put('dhcpHost', { ...host, id: 'h2', address: '10.1.0.11' }),
   )
-  await refuses(t, 'CONFLICT', /10\.1\.0\.10 is taken in dhcpSubnet net/, (d) =>
+  await refuses(t, 'CONFLICT', /10\.1\.0\.10 is already in use in dhcpSubnet net/, (d) =>
     d.put('dhcpHost', { ...host, id: 'h2', mac: '02:00:00:00:00:0b' }),
   )
 })
 
 test('what is in use stays, and names what is missing', async (t) => {
   await refuses(t, 'IN_USE', /dhcpHost h/, (d) => d.delete('dhcpSubnet', 'net'))
-  await refuses(t, 'MISSING_REFERENCE', /no qosPolicy gold/, (d) =>
+  await refuses(t, 'MISSING_REFERENCE', /qosPolicy gold does not exist/, (d) =>
     d.put('bridge', { id: 'red', adminUp: true, qosPolicy: 'gold' }),
   )
-  await refuses(t, 'MISSING_REFERENCE', /no router r/, (d) =>
+  await refuses(t, 'MISSING_REFERENCE', /router r does not exist/, (d) =>
     d.put('traceRequest', {
       id: 't',
       device: { kind: 'router', id: 'r' },

@@ -67,7 +67,7 @@ const readsAndWrites: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a transaction that changes nothing is no commit',
+    title: 'a transaction that changes nothing does not commit',
     async run(t, store) {
       await store.transact((draft) => draft.put('bridge', bridge('a')))
       const batches = watched(store)
@@ -130,7 +130,7 @@ const refusals: readonly StoreCase[] = [
       )
       const error = await t.throwsAsync(refused, { instanceOf: InvalidObjectError })
       t.is(error?.field, 'stations.0.mac')
-      t.regex(error?.message ?? '', /^port: stations\.0\.mac: must be the MAC address/)
+      t.regex(error?.message ?? '', /^port: stations\.0\.mac: must be a unicast MAC address/)
     },
   },
   {
@@ -140,11 +140,13 @@ const refusals: readonly StoreCase[] = [
       await store.transact((draft) => {
         kept = draft
       })
-      t.throws(() => kept?.put('bridge', bridge('late')), { message: /only while the work/ })
+      t.throws(() => kept?.put('bridge', bridge('late')), {
+        message: /only while its transaction runs/,
+      })
     },
   },
   {
-    title: 'a closed store refuses, and closing twice is no error',
+    title: 'a closed store rejects transactions, and can be closed twice',
     async run(t, store) {
       await store.close()
       await store.close()
@@ -158,7 +160,7 @@ const refusals: readonly StoreCase[] = [
 
 const watching: readonly StoreCase[] = [
   {
-    title: 'a watcher is told each commit once, in order, with what was before',
+    title: 'a watcher receives each commit once, in order, with the previous values',
     async run(t, store) {
       await store.transact((draft) => draft.put('bridge', bridge('a')))
       const batches = watched(store)
@@ -177,7 +179,7 @@ const watching: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a watcher reads the store as it was after the commit it is told',
+    title: 'a watcher reads the store as it was after the commit that it receives',
     async run(t, store) {
       const seen: (readonly [number, number])[] = []
       store.watch(() => seen.push([store.revision, store.list('bridge').length]))
@@ -207,7 +209,7 @@ const watching: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a watcher that stopped is told no more, also when another one stops it',
+    title: 'a stopped watcher receives nothing, even if another watcher stopped it',
     async run(t, store) {
       const heard: string[] = []
       let stopSecond = () => {}
@@ -223,7 +225,7 @@ const watching: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a watcher may start a transaction, which is told after the one it was told',
+    title: 'a transaction that a watcher starts is delivered after the current commit',
     async run(t, store) {
       const heard: number[] = []
       let follow: Promise<unknown> = Promise.resolve()

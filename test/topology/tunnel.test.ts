@@ -55,7 +55,10 @@ test('a tunnel key that another port has is refused', async (t) => {
       draft.put('binding', { id, host: 'h1', interface: id, tunnelKey: 7 })
     }
   })
-  await t.throwsAsync(refused, { instanceOf: TopologyError, message: /tunnel key 7 is another/ })
+  await t.throwsAsync(refused, {
+    instanceOf: TopologyError,
+    message: /tunnel key 7 belongs to another port/,
+  })
 })
 
 test('what makes no sense in a zone is refused with what to do', async (t) => {
@@ -64,11 +67,11 @@ test('what makes no sense in a zone is refused with what to do', async (t) => {
     t.throwsAsync(store.transact(work), { instanceOf: TopologyError, message })
   const member = (over: object) => (draft: Draft) =>
     draft.put('zoneMember', { id: 'z_h2', zone: 'z', host: 'h2', address: '192.0.2.2', ...over })
-  await refuse(member({ address: '192.0.2.1' }), /another host's in zone z/)
-  await refuse(member({ address: '127.0.0.1' }), /is no host's/)
-  await refuse(member({ address: 'fd00::2' }), /another family/)
-  await refuse(member({ id: 'x' }), /write its id as z_h2/)
-  await refuse(member({ zone: 'none', id: 'none_h2' }), /there is no tunnelZone none/)
+  await refuse(member({ address: '192.0.2.1' }), /belongs to another host in zone z/)
+  await refuse(member({ address: '127.0.0.1' }), /is not a valid host address/)
+  await refuse(member({ address: 'fd00::2' }), /different address family/)
+  await refuse(member({ id: 'x' }), /the id must be z_h2/)
+  await refuse(member({ zone: 'none', id: 'none_h2' }), /tunnelZone none does not exist/)
   await refuse(
     (draft) => draft.put('tunnelZone', { id: 'g', encapsulation: 'gre', udpPort: 1 }),
     /GRE has no UDP port/,
@@ -81,7 +84,7 @@ test('GRE is refused where hosts are reached by IPv6, which its tunnels do not g
   const refuse = async (work: (draft: Draft) => void) =>
     t.throwsAsync(store.transact(work), {
       instanceOf: TopologyError,
-      message: /GRE goes over IPv4 only, take vxlan or geneve/,
+      message: /GRE supports only IPv4, so use vxlan or geneve/,
     })
   const member = { id: 'g_h1', zone: 'g', host: 'h1', address: 'fd00::1' }
   await store.transact((draft) => draft.put('tunnelZone', { id: 'g', encapsulation: 'gre' }))

@@ -1,4 +1,4 @@
-/** A clock that goes on only when told to: what is due happens in the order of its time. */
+/** A clock that advances only on demand, and runs due timers in order. */
 import { setImmediate } from 'node:timers/promises'
 import type { Clock } from '../../topology/store/etcd/clock.ts'
 
@@ -51,7 +51,7 @@ export class VirtualClock implements Clock {
     })
   }
 
-  /** Lets time pass until `holds`, but for no more than `ms`. Says whether it held. */
+  /** Advances time until `holds` is true, for at most `ms`. Returns whether it became true. */
   async until(holds: () => boolean, ms = 60_000): Promise<boolean> {
     const end = this.#now + ms
     await setImmediate()
@@ -62,7 +62,7 @@ export class VirtualClock implements Clock {
       if (due.stopped) continue
       this.#now = due.at
       due.run()
-      // What waits for a promise goes on before the next thing is due.
+      // Pending promises settle before the next timer fires.
       if (this.#heap[0]?.at !== this.#now) await setImmediate()
     }
     return true

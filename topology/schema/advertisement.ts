@@ -1,4 +1,4 @@
-/** What a router port tells the stations of its link: IPv6 router advertisements, RFC 4861. */
+/** The schema of a router port's IPv6 router advertisements (RFC 4861). */
 import { z } from 'zod'
 
 export const advertisementSchema = z.strictObject({

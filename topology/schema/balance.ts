@@ -21,7 +21,7 @@ export const loadBalancerSchema = z.strictObject({
   adminUp: z.boolean(),
 })
 
-/** Servers that stand for each other. (`pool` is Docker's word for a pool of addresses.) */
+/** A pool of interchangeable servers. The kind `pool` is Docker's address pool. */
 export const balancerPoolSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
@@ -39,7 +39,7 @@ export const poolMemberSchema = z.strictObject({
   port: tpPortSchema,
   /** Its part of new connections among the weights of all; none with 0. */
   weight: z.int().min(0).max(65_535),
-  /** Down: no new connections; those that stand go on unless their VIP is sticky. */
+  /** A member that is down gets no new connections. Established ones continue unless their VIP is sticky. */
   adminUp: z.boolean(),
   /** What is known of its health, by whoever looks; without it it is taken to be well. */
   status: z.enum(['active', 'inactive']).optional(),

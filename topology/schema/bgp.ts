@@ -1,9 +1,9 @@
 /**
- * BGP of a router: whom it speaks to, and what it tells them.
+ * Schemas of a router's BGP peers and advertised networks.
  *
  *   bgpPeer, bgpNetwork ── router (asn)
  *
- * Each host that has a port of the router bound, on whose network a peer is, speaks to that peer.
+ * A host runs a session with a peer if it binds a port of the router in the peer's subnet.
  */
 import { z } from 'zod'
 import { cidrSchema, idSchema, ipSchema } from './field.ts'
@@ -25,15 +25,15 @@ export const bgpPeerSchema = z.strictObject({
   holdTime: z
     .int()
     .max(65_535)
-    .refine((seconds) => seconds === 0 || seconds >= 3, { message: 'must be 0, or 3 and more' })
+    .refine((seconds) => seconds === 0 || seconds >= 3, { message: 'must be 0, or at least 3' })
     .optional(),
   /** Seconds between words to the peer; 60 without. */
   keepAlive: z.int().min(0).max(65_535).optional(),
   /** Seconds between tries to connect; 10 without. */
   connectRetry: z.int().min(1).max(65_535).optional(),
   /**
-   * Of TCP's MD5 signatures (RFC 2385). A secret: the API takes it and never tells it. No spaces
-   * and nothing that ends a line of the daemon's configuration.
+   * The TCP MD5 key (RFC 2385). The API accepts it but never returns it. It must not contain spaces or
+   * anything that would end a line of the daemon's configuration.
    */
   password: z
     .string()

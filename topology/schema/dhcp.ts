@@ -1,4 +1,4 @@
-/** Addresses that a bridge gives to its stations by DHCP. */
+/** Schemas of the DHCP server on a bridge. */
 import { z } from 'zod'
 import { cidrSchema, idSchema, ipSchema, macSchema } from './field.ts'
 
@@ -12,18 +12,18 @@ const hostNameSchema = z
   .string()
   .regex(/^[0-9A-Za-z][0-9A-Za-z-]{0,62}$/, 'must be a host name such as web-1')
 
-/** What stations of one subnet of a bridge are told. */
+/** The DHCP settings of one subnet of a bridge. */
 export const dhcpSubnetSchema = z.strictObject({
   id: idSchema,
   bridge: idSchema,
-  /** A disabled subnet answers nobody. */
+  /** A disabled subnet does not reply to clients. */
   enabled: z.boolean(),
   subnet: cidrSchema,
   gateway: ipSchema.optional(),
   /** Whom clients know as the server; the gateway by default. A host of the subnet, or 169.254.169.254. */
   server: ipSchema.optional(),
   dnsServers: z.array(ipSchema).max(16).optional(),
-  /** The lesser of this and the bridge's is told. */
+  /** Clients receive the smaller of this value and the bridge's MTU. */
   mtu: z.int().min(576).max(65_535).optional(),
   /** Option 121; the way by the gateway is added to it. A gateway of 0.0.0.0 is the link itself. */
   routes: z
@@ -42,7 +42,7 @@ export const dhcpHostSchema = z.strictObject({
   mac: macSchema,
   address: ipSchema,
   name: hostNameSchema.optional(),
-  /** Told besides, and instead of what the subnet says: by number, or by name. */
+  /** Options, by number or name, that add to or override those of the subnet. */
   options: z
     .array(
       z.strictObject({

@@ -1,4 +1,4 @@
-/** What Docker's side must remember: pools and addresses, networks, endpoints, uplinks. */
+/** Schemas of the Docker driver's state: pools, addresses, networks, endpoints and uplinks. */
 import { z } from 'zod'
 import {
   cidr6Schema,
@@ -24,7 +24,7 @@ export const poolSchema = z.strictObject({
   range: z.union([cidrSchema, cidr6Schema]).optional(),
   /** Docker asks for a pool once per network; it is gone when as many releases came. */
   references: z.int().min(1),
-  /** Where the search for a free address goes on: a released one is not given again at once. */
+  /** Where the search for a free address resumes, so that a released address is not reused immediately. */
   next: z.string().optional(),
 })
 
@@ -53,7 +53,7 @@ export const networkSchema = z.strictObject({
   host: idSchema.optional(),
   /** Made by Swarm: one for all hosts, which no host has alone. */
   swarm: z.boolean().optional(),
-  /** Swarm has it no more; it goes with its last endpoint. */
+  /** Swarm has freed the network. It is deleted with its last endpoint. */
   freed: z.boolean().optional(),
   bridge: idSchema,
   /** Whether the bridge was made for Docker's networks and goes with the last of them. */
@@ -73,7 +73,7 @@ export const networkSchema = z.strictObject({
     .array(z.strictObject({ subnet: cidr6Schema, gateway: cidr6Schema.optional() }))
     .max(16),
   internal: z.boolean(),
-  /** Who provides way out and published ports: our router, or Docker's gateway bridge. */
+  /** The provider of egress and published ports: the virtual router, or Docker's gateway bridge. */
   gatewayMode: z.enum(['virtual', 'docker']),
   mtu: z.int().min(576).max(65535),
   options: z.record(z.string().max(256), z.string().max(4096)),
@@ -142,7 +142,7 @@ const egressModeSchema = z.enum(['routed', 'nat'])
 /** How addresses cross an uplink: unchanged (`routed`), or translated to the uplink's address (`nat`). */
 export type EgressMode = z.infer<typeof egressModeSchema>
 
-/** The way out of a router on one host: a router port on a veth, whose other end is the host's. */
+/** A router's connection to one host: a router port on a veth pair, whose other end belongs to the host. */
 export const uplinkSchema = z.strictObject({
   /** The router port's id. */
   id: idSchema,

@@ -19,7 +19,7 @@ export const hostNameSchema = z
   .regex(/^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/, 'must be 1 to 253 letters, digits or _ . -')
 /** Lower case, colons; of one station, not of a group. */
 export const macSchema = z.string().refine(isStationMac, {
-  message: 'must be the MAC address of one station, in lower case, such as 02:00:00:00:00:0a',
+  message: 'must be a unicast MAC address in lower case, such as 02:00:00:00:00:0a',
 })
 export const ipSchema = z.string().refine((text) => parseIp(text) !== undefined, {
   message: 'must be an IPv4 address such as 10.1.0.5',

@@ -1,12 +1,11 @@
 /**
- * Hosts, tunnel zones, and the facts that live only while a host does.
+ * Schemas of hosts, tunnel zones and ephemeral objects.
  *
  *   host ── zoneMember ── tunnelZone         binding.tunnelKey: the key that names the egress port
  *   hostAlive, hostFormat, portActive, learnedMac, learnedNeighbor, learnedRoute: ephemeral
  *
- * Ephemeral facts are tied to the lease of the host that wrote them: they are gone when the host
- * is, without anybody deleting them. They may name an object that is gone already; no object is
- * kept from being deleted by them.
+ * An ephemeral object is attached to the lease of the host that wrote it, and expires with that lease. It may
+ * reference a deleted object, and never prevents a deletion.
  */
 import { z } from 'zod'
 import {

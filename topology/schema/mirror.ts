@@ -1,4 +1,4 @@
-/** Copies of what passes a device, for somebody who listens. */
+/** The schema of mirrors, which copy a device's traffic to a port. */
 import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'

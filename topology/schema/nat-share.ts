@@ -1,4 +1,4 @@
-/** Which ports a host may give to connections where several hosts translate (topology/nat-share.ts). */
+/** The schema of a host's share of SNAT source ports (topology/nat-share.ts). */
 import { z } from 'zod'
 import { idSchema } from './field.ts'
 
@@ -9,8 +9,8 @@ const portSchema = z.int().min(1).max(65_535)
 const spanSchema = z.strictObject({ first: portSchema, last: portSchema })
 
 /**
- * What one host has of the source ports of one zone, for all addresses that the zone translates to.
- * It is not tied to the host's lease: a host that has lost the store goes on giving out its ports.
+ * One host's share of the source ports of a zone, for all of the zone's SNAT addresses. It is not attached to
+ * the host's lease, because a host keeps allocating its ports while the store is unreachable.
  */
 export const natShareSchema = z.strictObject({
   /** See `natShareId`. */
@@ -20,7 +20,7 @@ export const natShareSchema = z.strictObject({
   zone: z.string().min(1).max(256).optional(),
   /** The ports that the host gives out, in the order in which it took them. */
   blocks: z.array(spanSchema).max(natShareLimits.blocks),
-  /** Ports in nobody's blocks that connections still have, as far as this host knows. */
+  /** Ports outside of all blocks that connections known to this host still use. */
   kept: z.array(spanSchema).max(natShareLimits.kept),
   /** Of a reserve: grows while the host reaches the store, and so keeps all its blocks. */
   renewals: z.int().min(0).optional(),

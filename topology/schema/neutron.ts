@@ -1,8 +1,8 @@
-/** What OpenStack's side must remember (driver/neutron), and what ports of its machines have. */
+/** Schemas of the OpenStack integration's state (driver/neutron) and of VM ports. */
 import { z } from 'zod'
 import { eitherCidrSchema, idSchema, macSchema } from './field.ts'
 
-/** Collections of Neutron's API, and Octavia's one; each rests on those before it. */
+/** The collections of the Neutron and Octavia APIs, in dependency order. */
 export const neutronResources = [
   'qos_policies',
   'address_groups',
@@ -21,7 +21,7 @@ const wordsSchema = z
   .array(z.string())
   .refine(
     (words) => words.every(({ length }) => length <= 512),
-    'a word has 512 characters at most',
+    'each entry must have at most 512 characters',
   )
 
 /** Any object, itself: `z.record` would copy its thirty fields one by one, into a form that is slow to write. */

@@ -8,7 +8,7 @@ import { redirectSchema } from './redirect.ts'
 export const chainSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
-  /** What it would refuse passes and is told; of a security group, what its rules do not accept, too. */
+  /** Observe mode: packets that the chain or its security group would deny are allowed and reported. */
   observes: z.boolean().optional(),
 })
 
@@ -109,7 +109,7 @@ const natVerdictSchema = z.enum(['accept', 'continue', 'return'])
 export const ruleActionSchema = z.discriminatedUnion('kind', [
   z.strictObject({ kind: z.literal('accept') }),
   z.strictObject({ kind: z.literal('drop') }),
-  /** Drops and tells the sender. */
+  /** Drops the packet and notifies the sender. */
   z.strictObject({ kind: z.literal('reject') }),
   z.strictObject({ kind: z.literal('return') }),
   z.strictObject({ kind: z.literal('continue') }),

@@ -1,4 +1,4 @@
-/** How traffic that enters by a port is marked and limited, and which is told step by step. */
+/** Schemas of QoS policies, which mark and limit a port's inbound traffic, and of trace requests. */
 import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'
@@ -25,7 +25,7 @@ export const traceRequestSchema = z.strictObject({
   name: nameSchema.optional(),
   device: z.strictObject({ kind: z.enum(['bridge', 'router', 'port']), id: idSchema }),
   condition: conditionSchema.optional(),
-  /** Packets; it counts anew when the request is enabled again. */
+  /** The number of packets to trace. The count restarts when the request is enabled again. */
   limit: z.int().min(1).max(1000),
   enabled: z.boolean(),
 })

@@ -1,11 +1,11 @@
-/** What a rule says that sends packets by way of a service. */
+/** The schema of the rule action that redirects packets through a service. */
 import { z } from 'zod'
 import { idSchema, vlanSchema } from './field.ts'
 
 /**
- * The packet goes on by another port, past the chains of that one: out of it, or in by it as if it
- * had come from there. A service on the way is two such rules: out of the service's port, and from
- * there in by the port where the packet was, or out of it.
+ * Redirects a packet to another port and bypasses that port's chains. The packet either leaves through the
+ * port or enters as if it had come from there. Service insertion takes two such rules: one to the service's
+ * port, and one from there back to the original port.
  */
 export const redirectSchema = z.strictObject({
   kind: z.literal('redirect'),
@@ -13,7 +13,7 @@ export const redirectSchema = z.strictObject({
   direction: z.enum(['out', 'in']),
   /** While the port leads nowhere: passes this rule over; else the packet is dropped. */
   failOpen: z.boolean().optional(),
-  /** Takes a tag off first, then puts one on: by it a service tells what its packets are. */
+  /** A tag is popped before a new tag is pushed. The service uses the tag to classify its packets. */
   popVlan: z.boolean().optional(),
   pushVlan: vlanSchema.optional(),
   /** Of the tag put on. */

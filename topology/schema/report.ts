@@ -1,6 +1,6 @@
 /**
- * What only a host itself knows, for the consoles of others. Both kinds are ephemeral, and there are
- * reports only while some host has a `reportRequest`.
+ * Schemas of host reports, which carry host-local data to the consoles on other hosts. Both kinds are
+ * ephemeral, and reports exist only while a `reportRequest` exists.
  */
 import { z } from 'zod'
 import { idSchema } from './field.ts'
@@ -16,7 +16,7 @@ export const reportLimits = {
 
 const [text, count] = [z.string(), z.number()]
 
-/** Somebody looks at this host's console. */
+/** Exists while a user is viewing this host's console. */
 export const reportRequestSchema = z.strictObject({ id: idSchema, host: idSchema })
 
 export const hostReportSchema = z.strictObject({
@@ -33,7 +33,7 @@ export const hostReportSchema = z.strictObject({
   sessions: z
     .array(z.object({ router: text, peer: text, state: text, received: count, advertised: count }))
     .max(reportLimits.sessions),
-  /** As `midonet flows --dropped` tells it, the latest first. */
+  /** Denied traffic as in `midonet flows --dropped`, latest first. */
   refused: z
     .array(
       z.object({

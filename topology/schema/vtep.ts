@@ -1,9 +1,9 @@
 /**
- * Hardware switches that end VXLAN tunnels (VTEPs), and the VLANs of theirs that are part of bridges.
+ * Schemas of hardware VXLAN tunnel endpoints (VTEPs) and the bindings of their VLANs to bridges.
  *
- *   vtep ── vtepBinding ── bridge        what an operator asks for
- *   vtep ── vtepPort ── port ── bridge   what follows from it: one port for each switch of a bridge
- *   vtepState                            ephemeral, by the host that controls the switch
+ *   vtep ── vtepBinding ── bridge        configured by the operator
+ *   vtep ── vtepPort ── port ── bridge   derived: one port for each switch on a bridge
+ *   vtepState                            ephemeral; written by the controlling host
  */
 import { z } from 'zod'
 import { idSchema, ipSchema, nameSchema } from './field.ts'
@@ -41,7 +41,7 @@ export const vtepBindingSchema = z.strictObject({
   bridge: idSchema,
 })
 
-/** A port that stands for all that is behind one switch on its bridge. */
+/** A bridge port that represents everything behind one switch. */
 export const vtepPortSchema = z.strictObject({
   /** The port's id. */
   id: idSchema,
@@ -51,7 +51,7 @@ export const vtepPortSchema = z.strictObject({
   vni: z.int().min(1).max(0xff_fffe),
   /** Names the port in tunnels between hosts. */
   tunnelKey: tunnelKeySchema,
-  /** Written once the switch has been reached. Durable: traffic does not rest on its controller. */
+  /** Written once the switch has been reached. It is durable, so traffic does not depend on the controller. */
   tunnel: z
     .strictObject({
       zone: idSchema,
@@ -76,7 +76,7 @@ export const vtepStateSchema = z.strictObject({
   description: said,
   tunnelIp: ipSchema.optional(),
   ports: z.array(said).max(vtepLimits.ports),
-  /** MAC addresses that the switch has learned, and that it was told. */
+  /** The numbers of MAC addresses that the switch has learned and that were advertised to it. */
   localMacs: z.int().min(0),
   remoteMacs: z.int().min(0),
   problems: z.array(said).max(vtepLimits.problems),

@@ -1,10 +1,7 @@
-/**
- * One number over a set of keys and values, kept up to date change by change: the exclusive or of
- * a hash of each pair, in whatever order they came.
- */
+/** An incremental, order-independent digest of a key-value set: the XOR of a hash of each pair. */
 import { hash } from 'node:crypto'
 
-/** Tells whether a set of keys and values is the one it was. */
+/** Detects changes to a set of keys and values. */
 export class Digest {
   readonly #hashes = new Map<string, bigint>()
   #sum = 0n

@@ -1,4 +1,4 @@
-/** Writes over objects that stand: one transaction, or several that wait for the disk. */
+/** Uncommitted writes on top of the stored objects, for one transaction or a group that waits for the disk. */
 import assert from 'node:assert/strict'
 import { isDeepStrictEqual } from 'node:util'
 import type { Kind, ObjectOf } from '../model.ts'
@@ -85,7 +85,7 @@ export class Overlay implements Draft, Indexed {
     this.#own.apply(changes)
   }
 
-  /** What the writes come to; writing what stood there already is no change. */
+  /** Returns the net changes. Writing an identical value is not a change. */
   changes(): readonly Change[] {
     const changes: Change[] = []
     for (const { kind, id } of this.#places) {
@@ -115,7 +115,7 @@ export class Overlay implements Draft, Indexed {
   }
 
   #write<K extends Kind>(kind: K, id: string, value: ObjectOf<K> | undefined): void {
-    assert(!this.#sealed, 'a draft is written only while the work of its transaction runs')
+    assert(!this.#sealed, 'a draft can be written only while its transaction runs')
     this.#touch(kind, id)
     if (value === undefined) this.#own.delete(kind, id)
     else this.#own.set(kind, value)

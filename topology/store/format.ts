@@ -1,9 +1,8 @@
 /**
- * The format of stored topologies, and how those of earlier versions become today's.
+ * The storage format version and its migrations.
  *
- * A store, and an exported text, says which format it has. Whoever changes what is stored so that
- * earlier objects do not fit any more adds a migration here, and files of the version before to
- * test/compat/.
+ * A store and an export each record their format. A change that invalidates existing objects needs a
+ * migration here, and fixtures of the previous version in test/compat/.
  */
 import { StoreError } from '../error.ts'
 
@@ -34,9 +33,9 @@ export function migrate(
 }
 
 /** @throws StoreError code `FORMAT` for a topology of a later version than this one */
-export function refuseNewer(what: string, found: number, steps?: readonly Migration[]): void {
+export function rejectNewer(what: string, found: number, steps?: readonly Migration[]): void {
   const known = formatOf(steps)
   if (found <= known) return
-  const message = `${what} has format ${found}, this version reads up to ${known}; install a newer one`
+  const message = `${what} has format ${found}, but this version supports up to ${known}; upgrade MidoNet`
   throw new StoreError('FORMAT', message)
 }

@@ -1,17 +1,15 @@
 /**
- * The embedded engine: LevelDB in a folder of one host.
+ * The embedded store engine: LevelDB in a directory on one host.
  *
  *   /midonet/v1/<kind>/<id>   one object as JSON
- *   /midonet/meta/format      of the objects (format.ts)
+ *   /midonet/meta/format      the format of the objects (format.ts)
  *   /midonet/meta/revision    the last commit
- *   /midonet/meta/digest      over all objects: LevelDB skips damaged records of its log in silence
+ *   /midonet/meta/digest      a digest of all objects, because LevelDB silently skips damaged log records
+ *   file midonet.data         marks a used store, because LevelDB treats a damaged log as empty
  *
- *   file midonet.data         there once something was written: LevelDB takes a damaged log for an
- *                             empty one, and would begin anew
- *
- * Each write is one synchronous batch with the metadata in it, so a crash leaves whole
- * transactions only. After a write that failed nobody knows what the disk has: it is made what memory
- * is as soon as it takes that.
+ * Each write is one synchronous batch that includes the metadata, so a crash leaves only complete
+ * transactions. After a failed write the disk's content is unknown, so it is rewritten from memory as soon as
+ * possible.
  */
 
 import { existsSync } from 'node:fs'
@@ -24,7 +22,7 @@ import { type Kind, kinds } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
 import { Digest } from './digest.ts'
-import { formatOf, type Migration, migrate, refuseNewer, type Stored } from './format.ts'
+import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './format.ts'
 import { Objects } from './objects.ts'
 import { type Journal, ReplicaStore, type Snapshot } from './replica.ts'
 import type { Change, Entry, Revision, Store } from './store.ts'
@@ -63,7 +61,7 @@ export interface LevelReplica {
   /** What was written with the last batch; undefined when it is new. */
   readonly origin: string | undefined
   write(revision: Revision, changes: readonly Written[], origin: string): Promise<void>
-  /** Makes the disk what memory is, which `now` tells once the disk can be written. */
+  /** Rewrites the disk from memory. `now` is called once the disk is writable. */
   mend(now: () => State): Promise<void>
   close(): Promise<void>
 }
@@ -154,7 +152,7 @@ class LevelJournal implements Journal {
     await this.overwrite(now)
   }
 
-  /** Writes what `now` tells over whatever is there, in one batch. */
+  /** Replaces the content with the state that `now` returns, in one batch. */
   async overwrite(now: () => State): Promise<void> {
     const { level } = this.#whole()
     const held = new Map<string, string>()
@@ -231,7 +229,7 @@ function openError(dir: string, error: unknown): StoreError {
     default:
       return new StoreError(
         'OPEN_FAILED',
-        `the store ${dir} cannot be opened: ${reason}; let its disk be written, or name another ` +
+        `the store ${dir} cannot be opened: ${reason}; make its disk writable, or choose another ` +
           'folder (MIDONET_STATE_DIR)',
         { cause: error },
       )
@@ -267,16 +265,16 @@ async function load(
     digest.set(key, value)
   }
   if (meta.size === 0 && objects.count === 0) {
-    if (existsSync(join(dir, markName))) throw corrupt(dir, 'nothing of what it held can be read')
+    if (existsSync(join(dir, markName))) throw corrupt(dir, 'none of its contents can be read')
     return { revision: 0, objects, isEarlier: false }
   }
 
   const revision = Number(meta.get(revisionKey))
   if (!Number.isSafeInteger(revision) || revision < 1) {
-    throw corrupt(dir, `${revisionKey} is no revision`)
+    throw corrupt(dir, `${revisionKey} is not a valid revision`)
   }
   if (meta.get(digestKey) !== digest.text) {
-    throw corrupt(dir, `its objects are not those of revision ${revision}`)
+    throw corrupt(dir, `its objects do not match revision ${revision}`)
   }
   return { revision, objects, isEarlier: format < formatOf(steps) }
 }
@@ -289,10 +287,11 @@ function readFormat(
 ): number {
   if (meta.size === 0) return formatOf(steps)
   const format = Number(meta.get(formatKey))
-  if (!Number.isSafeInteger(format) || format < 1) throw corrupt(dir, `${formatKey} is no format`)
-  refuseNewer(`the store ${dir}`, format, steps)
+  if (!Number.isSafeInteger(format) || format < 1)
+    throw corrupt(dir, `${formatKey} is not a valid format`)
+  rejectNewer(`the store ${dir}`, format, steps)
   for (const key of meta.keys()) {
-    if (!metaKeys.includes(key)) throw corrupt(dir, `${key} does not belong here`)
+    if (!metaKeys.includes(key)) throw corrupt(dir, `${key} is not a known metadata key`)
   }
   return format
 }
@@ -319,7 +318,7 @@ function readObjects(
 
 function entryOf(dir: string, key: string, { kind: name, value }: Stored): Entry {
   const kind = kinds.find((one) => one === name)
-  if (kind === undefined) throw corrupt(dir, `${key} is of no kind this version knows`)
+  if (kind === undefined) throw corrupt(dir, `${key} has an unknown object type`)
   const object = parseObject(kind, value)
   // Kind and value belong together; the type system cannot see it.
   return { kind, id: object.id, value: object } as Entry

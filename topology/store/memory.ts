@@ -1,4 +1,4 @@
-/** The engine without a disk, for tests and trials: what it holds ends with the process. */
+/** The in-memory store engine, for tests and trials. Its content is lost when the process exits. */
 import { Objects } from './objects.ts'
 import { ReplicaStore } from './replica.ts'
 import type { Store } from './store.ts'

@@ -1,8 +1,8 @@
 /**
- * Objects in memory: by kind and id, listed in order, found by their marks.
+ * The in-memory object index: by kind and id, in order, and by mark.
  *
- * A mark is a text under which an object is indexed: what it refers to and what it claims for
- * itself (mark.ts). Rules look at the holders of a mark instead of at every object.
+ * A mark is an index key for something that an object references or claims (references.ts). Validation looks
+ * up the holders of a mark instead of scanning all objects.
  */
 
 import type { Kind, ObjectOf } from '../model.ts'
@@ -10,14 +10,14 @@ import { marksOf } from '../references.ts'
 import { WordIndex, type WordList } from '../word-index.ts'
 import type { Change, Entry, Reader } from './store.ts'
 
-/** A reader that also finds objects by mark: those that stand, or would after a transaction. */
+/** A reader that also finds objects by mark, in the store or in a transaction's result. */
 export interface Indexed extends Reader {
   holders(mark: string): Iterable<Entry>
   /** Ids of Neutron's records that have a word in a list. */
   recordsWith(list: WordList, word: string): Iterable<string>
 }
 
-/** The objects of one kind; `list` is made anew only after a change. */
+/** The objects of one kind. `list` is rebuilt only after a change. */
 class Table<K extends Kind> {
   readonly #entries = new Map<string, Entry<K>>()
   /** In order, and those that have come since anybody needed the order. */
@@ -40,7 +40,7 @@ class Table<K extends Kind> {
     this.#list = undefined
   }
 
-  /** Another value in place of the one that stands; the entry stays the same. */
+  /** Replaces the value of an existing entry. */
   replace(entry: Entry<K>, value: ObjectOf<K>): void {
     Object.assign(entry, { value })
     this.#list = undefined
@@ -87,7 +87,7 @@ class Table<K extends Kind> {
 
 const none: readonly never[] = Object.freeze([])
 
-/** All objects that stand. */
+/** All committed objects. */
 export class Objects implements Indexed {
   /** By kind, made when the first object comes: drafts touch few kinds. */
   readonly #tables = new Map<Kind, Table<Kind>>()

@@ -1,4 +1,4 @@
-/** From the setting `store` to an open store. */
+/** Selection of the store engine from the `store` setting. */
 import { StoreError } from '../error.ts'
 import { type EtcdOptions, openEtcdStore } from './etcd/open.ts'
 import { openLevelDbStore } from './leveldb.ts'
@@ -12,7 +12,7 @@ export async function openStore(url: string, options: EtcdOptions = {}): Promise
     case 'leveldb:': {
       const dir = url.slice(scheme.length)
       if (dir !== '') return openLevelDbStore(dir)
-      throw new StoreError('UNSUPPORTED', `${url}: name the folder, as in leveldb:<folder>`)
+      throw new StoreError('UNSUPPORTED', `${url}: specify the folder, as in leveldb:<folder>`)
     }
     case 'memory:':
       return openMemoryStore()
@@ -21,7 +21,7 @@ export async function openStore(url: string, options: EtcdOptions = {}): Promise
     default:
       throw new StoreError(
         'UNSUPPORTED',
-        `${url}: a store is leveldb:<folder>, etcd://<host>:<port>,… or memory:`,
+        `${url}: the store must be leveldb:<folder>, etcd://<host>:<port>,… or memory:`,
       )
   }
 }

@@ -1,4 +1,4 @@
-/** Transactions that wait in line; as many as wait are committed as one group. */
+/** The transaction queue. All waiting transactions are committed as one group. */
 import assert from 'node:assert/strict'
 import { StoreError } from '../error.ts'
 import type { Draft, Revision } from './store.ts'
@@ -50,7 +50,7 @@ export class TransactionQueue {
     })
   }
 
-  /** Takes no more, and resolves when those that wait are done. */
+  /** Stops accepting transactions, and resolves when the queued ones are done. */
   async close(): Promise<void> {
     this.#isClosed = true
     await this.#pump
@@ -70,7 +70,10 @@ export class TransactionQueue {
     if (this.#isClosed) return new StoreError('CLOSED', 'the store is closed')
     if (this.#committer.failure !== undefined) return this.#committer.failure
     if (this.#jobs.length < limits.waiting) return undefined
-    return new StoreError('BUSY', `${limits.waiting} transactions wait already; try again later`)
+    return new StoreError(
+      'BUSY',
+      `${limits.waiting} transactions are already waiting; try again later`,
+    )
   }
 
   async #work(): Promise<void> {

@@ -1,11 +1,11 @@
 /**
- * The core of every engine: all objects in memory, and transactions one after the other.
+ * The core of the local store engines: all objects in memory, and serialized transactions.
  *
- *   transact ──> queue ──> run on a draft ──> rules ──> journal ──> objects ──> watchers
- *                          └──── as many as wait, in one write ────┘
+ *   transact ──> queue ──> run on a draft ──> validate ──> journal ──> objects ──> watchers
+ *                          └────── all waiting jobs in one write ─────┘
  *
- * A transaction sees those before it in its group although they are not durable yet; readers and
- * watchers see a transaction only when it is.
+ * A transaction sees the earlier transactions of its group before they are durable. Readers and watchers see
+ * only durable transactions.
  */
 
 import { errorMessage } from '../../text/error.ts'
@@ -24,7 +24,7 @@ const mendMs = 1_000
 export interface Journal {
   /** All or nothing, and durable when the promise resolves. */
   write(revision: Revision, changes: readonly Change[]): Promise<void>
-  /** After a write that failed: makes what is kept the same as what `now` tells. */
+  /** Rewrites the journal from the snapshot that `now` returns, after a failed write. */
   mend(now: () => Snapshot): Promise<void>
   close(): Promise<void>
 }
@@ -115,7 +115,7 @@ export class ReplicaStore implements Store {
     for (const one of staged) this.#publish(one)
   }
 
-  /** After a failed write nobody knows what the disk has, so none follows before that is mended. */
+  /** Writes a commit. After a failure the disk's content is unknown, so writes fail until it is rewritten. */
   async #write(revision: Revision, changes: readonly Change[]): Promise<void> {
     if (this.#failure !== undefined) throw this.#failure
     try {
@@ -149,7 +149,7 @@ export class ReplicaStore implements Store {
     if (changes.length > 0) {
       this.#revision += 1
       this.#objects.apply(changes)
-      this.#watchers.tell(Object.freeze({ revision: this.#revision, changes }))
+      this.#watchers.notify(Object.freeze({ revision: this.#revision, changes }))
     }
     job.resolve()
   }

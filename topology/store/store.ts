@@ -22,7 +22,7 @@ export type Change<K extends Kind = Kind> = {
   }
 }[K]
 
-/** An object with its kind, so that `switch` can tell objects apart. */
+/** An object with its kind, as a discriminated union. */
 export type Entry<K extends Kind = Kind> = {
   [P in K]: { readonly kind: P; readonly id: string; readonly value: ObjectOf<P> }
 }[K]
@@ -44,7 +44,7 @@ export interface Reader {
 export interface Draft extends Reader {
   /** @throws InvalidObjectError that names the field, when the value does not fit its schema. */
   put<K extends Kind>(kind: K, value: ObjectOf<K>): void
-  /** Deleting what is not there is no error. */
+  /** Deletes an object, and succeeds if it does not exist. */
   delete(kind: Kind, id: string): void
   /** Whether an object has a claim or reference of this mark (mark.ts). */
   isClaimed(mark: string): boolean
@@ -60,16 +60,16 @@ export interface Store extends Reader {
   readonly problem?: Problem | undefined
 
   /**
-   * Runs `work` on a draft and commits what it wrote, all or nothing. `work` is synchronous and may
-   * run again when another transaction came between. Nothing is committed when it throws, or when
-   * the result breaks a rule of the topology (TopologyError). Resolves when the commit is durable
-   * and every watcher has been told, with what `work` returned and the store's revision.
+   * Runs `work` on a draft and commits its writes atomically. `work` is synchronous, and may run again after
+   * a conflict. Nothing is committed if it throws or if the result is invalid (TopologyError). Resolves with
+   * the result of `work` and the store's revision once the commit is durable and all watchers have been
+   * notified.
    */
   transact<T>(
     work: (draft: Draft) => T,
   ): Promise<{ readonly value: T; readonly revision: Revision }>
 
-  /** Tells every commit after this call, in order, each once. Returns the way to stop. */
+  /** Delivers each later commit once, in order. Returns a function that stops the watch. */
   watch(listener: (batch: ChangeBatch) => void): () => void
 
   close(): Promise<void>

@@ -1,4 +1,4 @@
-/** What all engines share: transactions run on drafts, and watchers told in order. */
+/** The parts that all engines share: running transactions on drafts, and notifying watchers in order. */
 import debug from 'debug'
 import { checkRules } from '../validate/validate.ts'
 import { Overlay } from './draft.ts'
@@ -53,23 +53,23 @@ export function stageJobs(base: Indexed, jobs: readonly Job[]): Group {
   return { staged, changes: alone?.changes ?? group?.changes() ?? [] }
 }
 
-/** Those who are told each commit. */
+/** The listeners that are notified of each commit. */
 export class Watchers {
-  readonly #listeners = new Set<{ readonly tell: (batch: ChangeBatch) => void }>()
+  readonly #listeners = new Set<{ readonly notify: (batch: ChangeBatch) => void }>()
 
   add(listener: (batch: ChangeBatch) => void): () => void {
     // An object of its own for each call: the same function may watch twice.
-    const entry = { tell: listener }
+    const entry = { notify: listener }
     this.#listeners.add(entry)
     return () => this.#listeners.delete(entry)
   }
 
   /** One that throws harms neither the commit nor the others. */
-  tell(batch: ChangeBatch): void {
+  notify(batch: ChangeBatch): void {
     for (const listener of [...this.#listeners]) {
       if (!this.#listeners.has(listener)) continue
       try {
-        listener.tell(batch)
+        listener.notify(batch)
       } catch (error) {
         log('a watcher failed on revision %d: %O', batch.revision, error)
       }

@@ -1,7 +1,7 @@
 /**
- * A topology as text, and from one store to another: a line of JSON for each object,
- * `{"kind":"bridge","value":{…}}`, after a first line that names the format. Facts that live only
- * while a host does are left out. Address groups have all their addresses in their lists.
+ * Export and import of a topology. The first line names the format, and each further line is one object as
+ * JSON: `{"kind":"bridge","value":{…}}`. Ephemeral objects are omitted, and address groups are exported with
+ * complete lists.
  */
 
 import { listWhole } from '../address-group.ts'
@@ -10,18 +10,18 @@ import { type Kind, kinds, type ObjectOf } from '../model.ts'
 import { parseObject } from '../parse.ts'
 import { isEphemeral } from '../schema/host.ts'
 import { withoutEgress } from '../uplink.ts'
-import { formatOf, type Migration, migrate, refuseNewer, type Stored } from './format.ts'
+import { formatOf, type Migration, migrate, rejectNewer, type Stored } from './format.ts'
 import type { Draft, Reader, Store } from './store.ts'
 
 const headerPattern = /^\{"midonet":"topology","format":(\d+)\}$/
 
-/** Kinds that earlier versions would refuse: written within others here, or told again by agents. */
-const leftOut: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
+/** Kinds that earlier versions would reject. They are exported within other objects, or recreated by agents. */
+const omitted: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
 
 /** All that is durable, as text. */
 export function exportText(reader: Reader): string {
   const lines = kinds
-    .filter((kind) => !isEphemeral(kind) && !leftOut.includes(kind))
+    .filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))
     .flatMap((kind) => exported(reader, kind).map((value) => JSON.stringify({ kind, value })))
   const header = `{"midonet":"topology","format":${formatOf()}}`
   return `${[header, ...lines].join('\n')}\n`
@@ -44,12 +44,15 @@ export async function importText(
   const [first = '', ...lines] = text.split(/\r?\n/)
   const format = Number(headerPattern.exec(first)?.[1])
   if (!(format >= 1))
-    throw new StoreError('FORMAT', 'this is no topology; make one with: midonet store export FILE')
-  refuseNewer('the topology', format, steps)
+    throw new StoreError(
+      'FORMAT',
+      'the file is not a topology export; create one with: midonet store export FILE',
+    )
+  rejectNewer('the topology', format, steps)
   let count = 0
   await store.transact((draft) => {
     count = 0
-    refuseFull(draft)
+    requireEmpty(draft)
     for (const [at, line] of lines.entries()) {
       if (line === '') continue
       for (const object of migrate(parseLine(line, at + 2), format, steps)) {
@@ -61,10 +64,10 @@ export async function importText(
   return count
 }
 
-function refuseFull(draft: Draft): void {
+function requireEmpty(draft: Draft): void {
   const held = kinds.find((kind) => !isEphemeral(kind) && draft.list(kind).length > 0)
   if (held === undefined) return
-  const message = `the target has objects already (${held}); import into an empty store`
+  const message = `the target already has objects (${held}); import into an empty store`
   throw new StoreError('NOT_EMPTY', message)
 }
 
@@ -78,7 +81,10 @@ function parseLine(line: string, number: number): Stored {
 function putStored(draft: Draft, { kind: name, value }: Stored, number: number): void {
   const kind = kinds.find((one) => one === name)
   if (kind === undefined)
-    throw new TopologyError('INVALID', `line ${number}: ${name} is no kind of this version`)
+    throw new TopologyError(
+      'INVALID',
+      `line ${number}: unknown object type ${JSON.stringify(name)}`,
+    )
   put(draft, kind, value)
 }
 
@@ -91,7 +97,7 @@ function parseJson(line: string, number: number): unknown {
   try {
     return JSON.parse(line)
   } catch (cause) {
-    const message = `line ${number} is no JSON; the file was cut or changed`
+    const message = `line ${number} is not valid JSON; the file was truncated or modified`
     throw new StoreError('FORMAT', message, { cause })
   }
 }

@@ -1,4 +1,4 @@
-/** Rules about load balancers: what a packet could never reach is refused when it is written. */
+/** Validation of load balancers, which rejects configurations that no packet could reach. */
 import { parseIp } from '../../packet/address.ts'
 import { TopologyError } from '../error.ts'
 import type { PoolMember, Vip } from '../model.ts'
@@ -9,7 +9,7 @@ export function checkVip({ id, address, pool, loadBalancer }: Vip, outcome: Read
   checkUnicast(`vip ${id}`, address)
   const owner = outcome.get('balancerPool', pool)?.loadBalancer
   if (owner === loadBalancer) return
-  const problem = `pool ${pool} is of loadBalancer ${owner}; name a pool of ${loadBalancer}`
+  const problem = `pool ${pool} belongs to loadBalancer ${owner}; use a pool of ${loadBalancer}`
   throw new TopologyError('INVALID', `vip ${id}: ${problem}`)
 }
 
@@ -21,5 +21,8 @@ export function checkPoolMember({ id, address }: PoolMember): void {
 function checkUnicast(owner: string, text: string): void {
   const octet = (parseIp(text) ?? 0) >>> 24
   if (octet !== 0 && octet !== 127 && octet < 224) return
-  throw new TopologyError('INVALID', `${owner}: ${text} is no address of a host; give one that is`)
+  throw new TopologyError(
+    'INVALID',
+    `${owner}: ${text} is not a valid host address; use a unicast address`,
+  )
 }

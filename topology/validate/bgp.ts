@@ -1,4 +1,4 @@
-/** Rules about BGP. */
+/** Validation of BGP peers and networks. */
 import { formatCidr, networkOf, parseCidr, parseIp } from '../../packet/address.ts'
 import { TopologyError } from '../error.ts'
 import type { BgpNetwork, BgpPeer } from '../model.ts'
@@ -10,7 +10,9 @@ export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
   const { id, router, address, holdTime = 180, keepAlive } = peer
   const first = (parseIp(address) ?? 0) >>> 24
   if (first === 0 || first === 127 || first >= 224)
-    throw invalid(`bgpPeer ${id}: address: ${address} is no station's; use the peer's own`)
+    throw invalid(
+      `bgpPeer ${id}: address: ${address} is not a valid unicast address; use the peer's address`,
+    )
   if (keepAlive !== undefined && holdTime !== 0 && keepAlive * 3 > holdTime) {
     const most = Math.floor(holdTime / 3)
     throw invalid(
@@ -19,7 +21,9 @@ export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
   }
   for (const { kind, value } of outcome.holders(routerPortMark(address)))
     if (kind === 'port' && value.kind === 'router' && value.router === router)
-      throw invalid(`bgpPeer ${id}: address: ${address} is the router's own; name the other end's`)
+      throw invalid(
+        `bgpPeer ${id}: address: ${address} belongs to the router; use the peer's address`,
+      )
 }
 
 /** @throws TopologyError when the prefix has host bits */

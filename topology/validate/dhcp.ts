@@ -1,4 +1,4 @@
-/** Rules about what DHCP gives out: what a client could not use is refused when it is written. */
+/** Validation of DHCP settings, which rejects values that a client could not use. */
 import {
   broadcastOf,
   type Cidr,
@@ -28,14 +28,16 @@ export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSub
   if (cidr.address !== networkOf(cidr))
     throw invalid(`${name}: subnet: ${subnet} has host bits; use ${networkText(cidr)}`)
   if (gateway === undefined && server === undefined)
-    throw invalid(`${name}: clients need a server's address; give a gateway or a server`)
+    throw invalid(`${name}: clients need a server's address; set a gateway or a server`)
   for (const [field, text] of [
     ['gateway', gateway],
     // That one takes no address of the subnet.
     ['server', server === metadataAddress ? undefined : server],
   ] as const)
     if (text !== undefined && !isHostOf(cidr, text))
-      throw invalid(`${name}: ${field}: ${text} is no host of ${subnet}; choose one that is`)
+      throw invalid(
+        `${name}: ${field}: ${text} is not a host address in ${subnet}; choose an address in that subnet`,
+      )
   for (const [at, { dst }] of (routes ?? []).entries()) {
     const network = parseCidr(dst)
     if (network === undefined || network.address === networkOf(network)) continue
@@ -50,12 +52,14 @@ export function checkDhcpHost(host: DhcpHost, outcome: Indexed): void {
   const cidr = subnet === undefined ? undefined : parseCidr(subnet.subnet)
   if (subnet !== undefined && cidr !== undefined) {
     if (!isHostOf(cidr, address)) {
-      const problem = `${address} is no host of ${subnet.subnet}; choose one that is`
+      const problem = `${address} is not a host address in ${subnet.subnet}; choose an address in that subnet`
       throw invalid(`dhcpHost ${id}: address: ${problem}`)
     }
     for (const field of ['gateway', 'server'] as const)
       if (subnet[field] === address)
-        throw invalid(`dhcpHost ${id}: address: ${address} is the ${field}'s; choose another one`)
+        throw invalid(
+          `dhcpHost ${id}: address: ${address} is the address of the ${field}; choose another address`,
+        )
   }
   checkOptions(host)
 }
@@ -68,7 +72,7 @@ function checkOptions({ id, options = [] }: DhcpHost): void {
     try {
       const encoded = encodeNamedOption(option, value)
       size += encoded.value.length + 2
-      if (codes.has(encoded.code)) throw invalid(`${field}: option ${option} stands twice`)
+      if (codes.has(encoded.code)) throw invalid(`${field}: option ${option} is listed twice`)
       codes.add(encoded.code)
     } catch (error) {
       if (!(error instanceof MalformedError)) throw error

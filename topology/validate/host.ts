@@ -1,4 +1,4 @@
-/** Rules about tunnel zones and the hosts in them. */
+/** Validation of tunnel zones and their members. */
 import { TopologyError } from '../error.ts'
 import type { TunnelZone, ZoneMember } from '../model.ts'
 import { referenceMark } from '../references.ts'
@@ -10,29 +10,31 @@ export function checkTunnelZone(zone: TunnelZone, outcome: Indexed): void {
   const { id, encapsulation, udpPort } = zone
   if (encapsulation !== 'gre') return
   if (udpPort !== undefined)
-    throw invalid(`tunnelZone ${id}: udpPort: GRE has no UDP port; leave it out`)
+    throw invalid(`tunnelZone ${id}: udpPort: GRE has no UDP port; omit it`)
   for (const { kind, value } of outcome.holders(referenceMark('tunnelZone', id)))
     if (kind === 'zoneMember' && value.address.includes(':'))
       throw invalid(`tunnelZone ${id}: host ${value.host} is at ${value.address}; ${greFamily}`)
 }
 
-const greFamily = 'GRE goes over IPv4 only, take vxlan or geneve'
+const greFamily = 'GRE supports only IPv4, so use vxlan or geneve'
 
 /** The id says zone and host, so a host is in a zone once; all hosts of a zone can reach it. */
 export function checkZoneMember(member: ZoneMember, outcome: Indexed): void {
   const { id, zone, host, address } = member
   if (id !== zoneMemberId(zone, host))
-    throw invalid(`zoneMember ${id}: write its id as ${zoneMemberId(zone, host)}`)
+    throw invalid(`zoneMember ${id}: the id must be ${zoneMemberId(zone, host)}`)
   if (isUnusable(address))
-    throw invalid(`zoneMember ${id}: address: ${address} is no host's; use one of the underlay`)
+    throw invalid(
+      `zoneMember ${id}: address: ${address} is not a valid host address; use an underlay address`,
+    )
   if (address.includes(':') && outcome.get('tunnelZone', zone)?.encapsulation === 'gre')
     throw invalid(`zoneMember ${id}: address: ${address}: ${greFamily}`)
   for (const { kind, id: otherId, value } of outcome.holders(referenceMark('tunnelZone', zone))) {
     if (kind !== 'zoneMember' || otherId === id) continue
     if (value.address.includes(':') === address.includes(':')) continue
     const message =
-      `zoneMember ${id}: address: ${address} is of another family than ${value.address} of host ` +
-      `${value.host}; use one family in a zone, or a zone for each`
+      `zoneMember ${id}: address: ${address} has a different address family than ${value.address} of host ` +
+      `${value.host}; use one family in a zone, or create a zone for each family`
     throw invalid(message)
   }
 }

@@ -1,4 +1,4 @@
-/** Rules about one object of the outcome and those it names. */
+/** Validation of one changed object against the objects that it references. */
 
 import { TopologyError } from '../error.ts'
 import type { Binding, Network, TraceRequest, Uplink } from '../model.ts'
@@ -129,7 +129,7 @@ function checkTraceRequest({ id, condition = {} }: TraceRequest): void {
   const late = ['flow', 'dstRewritten', 'outPorts', 'outPortGroup', 'icmpDataSrc', 'icmpDataDst']
   const field = late.find((name) => Object.hasOwn(condition, name))
   if (field === undefined) return
-  const problem = 'is not known where a packet enters; ask for other fields'
+  const problem = 'is not available at ingress; match on other fields'
   throw invalid(`traceRequest ${id}: condition.${field}: ${problem}`)
 }
 
@@ -139,20 +139,22 @@ function checkBinding(binding: Binding, outcome: Indexed): void {
   if (vtepPort !== undefined) checkVtepPort(vtepPort, outcome)
   const port = outcome.get('port', id)
   if (port?.peer === undefined || speaksFrom(port, binding)) return
-  const speech = port.kind === 'router' ? ', or leave the interface out to say who speaks BGP' : ''
+  const speech = port.kind === 'router' ? ', or omit the interface to select the BGP host' : ''
   throw invalid(`binding ${id}: the port is linked to port ${port.peer}; unlink it first${speech}`)
 }
 
 function checkNetwork({ id, router, routerPort }: Network, outcome: Indexed): void {
   if (routerPort === undefined) return
   if (router !== undefined && routerPortOf(routerPort, router, outcome) !== undefined) return
-  const message = `network ${id}: routerPort ${routerPort} is not of its router; name one that is`
+  const message = `network ${id}: routerPort ${routerPort} does not belong to its router; use a port of that router`
   throw invalid(message)
 }
 
 function checkUplink({ id, router }: Uplink, outcome: Indexed): void {
   if (routerPortOf(id, router, outcome) !== undefined) return
-  throw invalid(`uplink ${id}: port ${id} is not of router ${router}; name the router that has it`)
+  throw invalid(
+    `uplink ${id}: port ${id} does not belong to router ${router}; use the port's router`,
+  )
 }
 
 function invalid(message: string): TopologyError {

@@ -1,4 +1,4 @@
-/** Rules about the rules of chains: what makes no sense is refused when it is written. */
+/** Validation of chains and rules. */
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import { TopologyError } from '../error.ts'
@@ -10,9 +10,9 @@ import type { Reader } from '../store/store.ts'
 export function checkChain({ id, name, observes }: Chain, outcome: Reader): void {
   const hosts = observes === true ? hostsBefore(outcome, baseFormat).join(', ') : ''
   if (hosts === '') return
-  throw refusal(
+  throw invalidField(
     `chain ${name ?? id}`,
-    `${hosts} would refuse what it is to observe: run this version there first`,
+    `${hosts} would drop traffic instead of observing it; upgrade these hosts first`,
   )
 }
 
@@ -29,21 +29,21 @@ export function checkCondition(owner: string, condition: Condition = {}): void {
   for (const field of ['srcPorts', 'dstPorts'] as const) {
     const range = condition[field]?.is
     if (range === undefined || range.first <= range.last) continue
-    throw refusal(owner, `condition.${field}: last is before first; write ${range.last} first`)
+    throw invalidField(owner, `condition.${field}: last is before first; write ${range.last} first`)
   }
   // Later fragments have no ports, so who asks for ports must not ask for them.
   const { fragments } = condition
   const asksPorts = condition.srcPorts !== undefined || condition.dstPorts !== undefined
   if (!asksPorts || (fragments !== 'any' && fragments !== 'nonHeader')) return
-  const problem = `${fragments} have no ports; use header or leave it out`
-  throw refusal(owner, `condition.fragments: ${problem}`)
+  const problem = `${fragments} have no ports; use header, or omit it`
+  throw invalidField(owner, `condition.fragments: ${problem}`)
 }
 
 function checkFragments(id: string, { fragments }: Condition, action: RuleAction): void {
   if (fragments === undefined) return
   const isDynamic = action.kind === 'snat' || action.kind === 'dnat' || action.kind === 'masquerade'
   if (!isDynamic || fragments !== 'header') return
-  const problem = `${action.kind} of first fragments would lose the later ones; leave it out`
+  const problem = `${action.kind} of first fragments would lose the later ones; omit it`
   throw invalid(id, `condition.fragments: ${problem}`)
 }
 
@@ -53,21 +53,21 @@ function checkTargets(id: string, action: RuleAction): void {
   if (action.kind !== 'snat' && action.kind !== 'dnat') return
   const families = new Set(action.targets.map(({ first }) => parseIp(first) === undefined))
   if (families.size > 1)
-    throw invalid(id, 'action.targets: they are of two families; write a rule for each')
+    throw invalid(id, 'action.targets: the targets mix IPv4 and IPv6; write a rule for each')
   for (const [at, { first, last, ports }] of action.targets.entries()) {
     const field = `action.targets.${at}`
     const [low, high] = [numberOf(first), numberOf(last)]
     if ((parseIp(first) === undefined) !== (parseIp(last) === undefined))
-      throw invalid(id, `${field}: ${first} and ${last} are of two families; give both of one`)
+      throw invalid(id, `${field}: ${first} and ${last} mix IPv4 and IPv6; use one address family`)
     if (low > high) throw invalid(id, `${field}: last is before first; write ${last} first`)
     if (parseIp(first) === undefined && high - low >= rangeMax6)
-      throw invalid(id, `${field}: more than ${rangeMax6} addresses; give a shorter range`)
+      throw invalid(id, `${field}: more than ${rangeMax6} addresses; use a smaller range`)
     if (ports !== undefined) checkRange(id, `${field}.ports`, ports)
     else if (action.kind === 'snat')
       throw invalid(
         id,
-        `${field}: snat needs ports to tell connections apart, such as 1024 to 65535; ` +
-          'for one address instead of another use staticSnat',
+        `${field}: snat needs ports to distinguish connections, such as 1024 to 65535; ` +
+          'for one-to-one NAT, use staticSnat',
       )
   }
 }
@@ -75,7 +75,7 @@ function checkTargets(id: string, action: RuleAction): void {
 function checkRedirection(id: string, action: RuleAction): void {
   if (action.kind !== 'redirect' || action.pushPriority === undefined) return
   if (action.pushVlan !== undefined) return
-  throw invalid(id, 'action.pushPriority: there is no tag to have it; give pushVlan as well')
+  throw invalid(id, 'action.pushPriority: a priority needs a VLAN tag; set pushVlan too')
 }
 
 /** Addresses of an IPv6 target; more would only be searched longer. */
@@ -91,9 +91,12 @@ type PrefixAction = Extract<RuleAction, { kind: 'prefixSnat' | 'prefixDnat' }>
 function checkPrefixes(id: string, action: PrefixAction): void {
   const [from, to] = [parseCidr6(action.from), parseCidr6(action.to)]
   if (from?.prefixLength !== to?.prefixLength)
-    throw invalid(id, `action: ${action.from} and ${action.to} differ in length; give equal ones`)
+    throw invalid(
+      id,
+      `action: ${action.from} and ${action.to} differ in length; use equal prefix lengths`,
+    )
   if ((from?.prefixLength ?? 0) > 64)
-    throw invalid(id, `action.from: ${action.from} is longer than 64 bits; give 64 at most`)
+    throw invalid(id, `action.from: ${action.from} is longer than 64 bits; use at most 64`)
   for (const [field, cidr] of [
     ['from', from],
     ['to', to],
@@ -107,13 +110,13 @@ function checkPrefixes(id: string, action: PrefixAction): void {
 function checkRange(id: string, field: string, ports: { first: number; last: number }): void {
   if (ports.first > ports.last)
     throw invalid(id, `${field}: last is before first; write ${ports.last} first`)
-  if (ports.first === 0) throw invalid(id, `${field}: port 0 cannot be used; begin with 1`)
+  if (ports.first === 0) throw invalid(id, `${field}: port 0 cannot be used; start at 1`)
 }
 
 function invalid(rule: string, problem: string): TopologyError {
-  return refusal(`rule ${rule}`, problem)
+  return invalidField(`rule ${rule}`, problem)
 }
 
-function refusal(owner: string, problem: string): TopologyError {
+function invalidField(owner: string, problem: string): TopologyError {
   return new TopologyError('INVALID', `${owner}: ${problem}`)
 }

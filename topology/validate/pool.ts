@@ -1,4 +1,4 @@
-/** Rules about pools and their addresses. */
+/** Validation of pools and their addresses. */
 import {
   type Block,
   blockCovers,
@@ -23,7 +23,7 @@ export function addressId(pool: string, address: string): string {
 export function subnetOf({ id, subnet }: Pool): Block {
   const block = parseBlock(subnet)
   if (block !== undefined) return block
-  throw new TopologyError('INVALID', `pool ${id}: subnet: ${subnet} is no network`)
+  throw new TopologyError('INVALID', `pool ${id}: subnet: ${subnet} is not a valid subnet`)
 }
 
 /** A pool's subnet is a network, and its range lies within it. */
@@ -38,7 +38,7 @@ export function checkPool(pool: Pool): void {
   if (range !== undefined && blockCovers(subnet, range)) return
   throw new TopologyError(
     'INVALID',
-    `pool ${pool.id}: range: ${pool.range} is not within ${pool.subnet}; choose a range that is`,
+    `pool ${pool.id}: range: ${pool.range} is not within ${pool.subnet}; choose a range inside the subnet`,
   )
 }
 
@@ -60,7 +60,7 @@ export function checkAddress({ id, pool: poolId, address }: Address, outcome: In
   const number = parseAddress(address)
   if (pool === undefined || number === undefined) return
   if (!blockHas(subnetOf(pool), number)) {
-    const message = `address ${id}: ${address} is not in ${pool.subnet}; choose one that is`
+    const message = `address ${id}: ${address} is not in ${pool.subnet}; choose an address in that subnet`
     throw new TopologyError('INVALID', message)
   }
   if (address === canonicalAddress(address) && id === addressId(poolId, address)) return

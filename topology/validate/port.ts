@@ -1,4 +1,4 @@
-/** Rules about ports: their links, stations and addresses. */
+/** Validation of ports: links, static MAC entries and addresses. */
 import {
   broadcastOf,
   type Cidr,
@@ -49,18 +49,18 @@ function checkReaders(port: Port, outcome: Indexed): void {
       : port.gratuitousArp !== undefined || port.addresses.length > 64
   const hosts = isLater ? hostsBefore(outcome, baseFormat).join(', ') : ''
   if (hosts !== '')
-    throw invalid(`port ${port.id}: ${hosts} cannot read it: run this version there first`)
+    throw invalid(`port ${port.id}: ${hosts} cannot read it; upgrade these hosts first`)
 }
 
 function checkPeer(port: Port, outcome: Indexed): void {
   if (port.peer === undefined) return
   if (port.peer === port.id) {
-    throw invalid(`port ${port.id}: peer: a port cannot be linked to itself; name another port`)
+    throw invalid(`port ${port.id}: peer: a port cannot be linked to itself; choose another port`)
   }
   const peer = outcome.get('port', port.peer)
   if (peer === undefined) return
   if (peer.peer !== port.id) {
-    const message = `port ${port.id}: peer: port ${peer.id} does not name it; link both at once`
+    const message = `port ${port.id}: peer: port ${peer.id} does not link back; link both at once`
     throw invalid(message)
   }
   const binding = outcome.get('binding', port.id)
@@ -69,7 +69,9 @@ function checkPeer(port: Port, outcome: Indexed): void {
     throw invalid(message)
   }
   if (port.kind !== 'bridge' || peer.kind !== 'bridge' || port.bridge !== peer.bridge) return
-  throw invalid(`port ${port.id}: peer: port ${peer.id} is of the same bridge; link another device`)
+  throw invalid(
+    `port ${port.id}: peer: port ${peer.id} is on the same bridge; link to another device`,
+  )
 }
 
 /** Whether a binding only says which host speaks BGP by a router's port: that may be a linked one. */
@@ -81,7 +83,7 @@ function checkStations(port: BridgePort): void {
   const names = new Set<string>()
   for (const name of stationNamesOf(port)) {
     if (names.has(name))
-      throw invalid(`port ${port.id}: stations: ${name} stands twice; once will do`)
+      throw invalid(`port ${port.id}: stations: ${name} is listed twice; remove the duplicate`)
     names.add(name)
   }
 }
@@ -91,7 +93,7 @@ function checkStationsAreNoRouter(port: BridgePort, outcome: Indexed): void {
   for (const name of stationNamesOf(port)) {
     for (const { kind, id, value } of outcome.holders(routerPortMark(name))) {
       if (kind !== 'port' || bridgeBehind(value, outcome) !== port.bridge) continue
-      const message = `port ${port.id}: ${name} is router port ${id}'s; choose another one`
+      const message = `port ${port.id}: ${name} belongs to router port ${id}; choose another value`
       throw new TopologyError('CONFLICT', message)
     }
   }
@@ -102,7 +104,7 @@ function checkRouterIsNoStation(port: RouterPort, outcome: Indexed): void {
   if (bridge === undefined) return
   for (const name of [port.mac, ...ownAddressesOf(port)]) {
     for (const { id } of outcome.holders(stationMark(bridge, name))) {
-      const message = `port ${port.id}: port ${id} of bridge ${bridge} has ${name}; choose another`
+      const message = `port ${port.id}: port ${id} of bridge ${bridge} already has ${name}; choose another value`
       throw new TopologyError('CONFLICT', message)
     }
   }
@@ -119,15 +121,15 @@ function checkAddresses(port: RouterPort): void {
     if (cidr.prefixLength >= 31) continue
     const isNetwork = cidr.address === networkOf(cidr)
     if (!isNetwork && cidr.address !== broadcastOf(cidr)) continue
-    const what = isNetwork ? 'the network itself' : 'its broadcast address'
+    const what = isNetwork ? 'the network address' : 'its broadcast address'
     const example = `${formatIp(networkOf(cidr) + 1)}/${cidr.prefixLength}`
     throw invalid(
-      `port ${port.id}: addresses.${index}: that is ${what}; choose a host's such as ${example}`,
+      `port ${port.id}: addresses.${index}: that is ${what}; choose a host address such as ${example}`,
     )
   }
 }
 
-/** Two links of one router share no address, or it could not tell which link a host is on. */
+/** Rejects overlapping subnets on one router, which would make the link to a host ambiguous. */
 function checkNoOverlap(port: RouterPort, outcome: Indexed): void {
   const cidrs = cidrsOf(port)
   if (cidrs.length === 0) return

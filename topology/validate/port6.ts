@@ -1,4 +1,4 @@
-/** Rules about the IPv6 addresses of router ports. */
+/** Validation of the IPv6 addresses of router ports. */
 import { parseIpv6 } from '../../packet/address.ts'
 import {
   type Cidr6,
@@ -18,7 +18,7 @@ export function checkAddresses6(port: RouterPort): void {
   for (const [index, cidr] of cidrsOf(port).entries()) {
     const what = oddness(cidr)
     if (what !== undefined)
-      throw invalid(`port ${port.id}: addresses6.${index}: that is ${what}; choose a host's`)
+      throw invalid(`port ${port.id}: addresses6.${index}: that is ${what}; choose a host address`)
   }
   for (const [index, { address }] of (port.neighbors6 ?? []).entries())
     if (isGroup(parseIpv6(address) ?? 0n))
@@ -26,20 +26,20 @@ export function checkAddresses6(port: RouterPort): void {
   if (port.addresses6 !== undefined) return
   for (const field of ['neighbors6', 'advertisement'] as const)
     if (port[field] !== undefined)
-      throw invalid(`port ${port.id}: ${field}: the port has no IPv6; give it addresses6`)
+      throw invalid(`port ${port.id}: ${field}: IPv6 is not enabled on the port; set addresses6`)
 }
 
 /** A subnet's first address is not odd: it is any of its routers' (RFC 4291 section 2.6.1). */
 function oddness({ address }: Cidr6): string | undefined {
   if (isGroup(address)) return 'a group'
-  return address <= 1n ? 'the loopback address or none' : undefined
+  return address <= 1n ? 'the loopback or unspecified address' : undefined
 }
 
 function isGroup(address: bigint): boolean {
   return address >> 120n === 0xffn
 }
 
-/** Two links of one router share no address, or it could not tell which link a host is on. */
+/** Rejects overlapping subnets on one router, which would make the link to a host ambiguous. */
 export function checkNoOverlap6(port: RouterPort, outcome: Indexed): void {
   const cidrs = cidrsOf(port).filter(isRouted)
   if (cidrs.length === 0) return

@@ -1,4 +1,4 @@
-/** Rules about routes. */
+/** Validation of routes. */
 import {
   contains,
   formatCidr,
@@ -26,7 +26,7 @@ export function checkRoute(route: Route, outcome: Indexed): void {
   for (const field of ['src', 'dst'] as const) checkHostBits(route, field)
   if (route.action === 'port') checkNextHop(route, outcome)
   else if (route.port !== undefined || route.gateway !== undefined) {
-    const message = `route ${route.id}: ${route.action} takes no port or gateway; leave them out`
+    const message = `route ${route.id}: ${route.action} takes no port or gateway; omit them`
     throw invalid(message)
   }
 }
@@ -35,11 +35,15 @@ function checkFamily({ id, src, dst, gateway }: Route): void {
   const isIpv6 = parseCidr(dst) === undefined
   if ((parseCidr(src) === undefined) !== isIpv6) {
     const example = isIpv6 ? '::/0' : '0.0.0.0/0'
-    throw invalid(`route ${id}: src: ${src} is of another family than dst ${dst}; use ${example}`)
+    throw invalid(
+      `route ${id}: src: ${src} has a different address family than dst ${dst}; use ${example}`,
+    )
   }
   if (gateway === undefined || (parseIp(gateway) === undefined) === isIpv6) return
   const family = isIpv6 ? 'IPv6' : 'IPv4'
-  throw invalid(`route ${id}: gateway: ${gateway} is no ${family} address as dst ${dst}; name one`)
+  throw invalid(
+    `route ${id}: gateway: ${gateway} is not an ${family} address like dst ${dst}; use the same family`,
+  )
 }
 
 function checkHostBits(route: Route, field: 'src' | 'dst'): void {
@@ -57,16 +61,18 @@ function checkHostBits(route: Route, field: 'src' | 'dst'): void {
 
 function checkNextHop({ id, router, port: portId, gateway }: Route, outcome: Indexed): void {
   if (portId === undefined) {
-    throw invalid(`route ${id}: action port needs a port; name one of router ${router}`)
+    throw invalid(`route ${id}: action port needs a port; use a port of router ${router}`)
   }
   const port = routerPortOf(portId, router, outcome)
   if (port === undefined) {
-    throw invalid(`route ${id}: port ${portId} is not of router ${router}; name one that is`)
+    throw invalid(
+      `route ${id}: port ${portId} does not belong to router ${router}; use a port of that router`,
+    )
   }
   if (gateway === undefined || isOnLink(port, gateway)) return
   const networks = [...port.addresses, ...(port.addresses6 ?? [])].join(', ') || 'none'
   throw invalid(
-    `route ${id}: gateway ${gateway} is not on port ${portId} (${networks}); name a neighbour`,
+    `route ${id}: gateway ${gateway} is not on port ${portId} (${networks}); use an address in those subnets`,
   )
 }
 

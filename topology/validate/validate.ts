@@ -1,8 +1,8 @@
 /**
- * What makes a topology valid, checked on the outcome of each transaction.
+ * Validation of each transaction's result.
  *
- * Only what changed is looked at, and what rests on it: a commit costs the same however many
- * objects there are.
+ * Only the changed objects and their dependents are checked, so the cost of a commit does not grow with the
+ * topology.
  */
 import { TopologyError } from '../error.ts'
 import type { Kind } from '../model.ts'
@@ -33,12 +33,12 @@ function checkPut(entry: Entry, change: Change, outcome: Indexed): void {
   for (const dependent of dependentsOf(change, outcome)) checkObject(dependent, outcome)
 }
 
-/** Without the link of its gateway a network would have no way out any more. */
+/** Rejects unlinking a network's gateway port, which would cut off the network's egress. */
 function checkLink({ id, before, value }: Change<'port'>, outcome: Indexed): void {
   if (before?.peer === undefined || before.peer === value?.peer) return
   for (const { kind, id: user } of outcome.holders(referenceMark('port', id))) {
     if (kind !== 'network') continue
-    const message = `port ${before.peer} is in use by network ${user}, which reaches its router by it`
+    const message = `port ${before.peer} is in use by network ${user}, which connects to its router through it`
     throw new TopologyError('IN_USE', `${message}; remove the network first`)
   }
 }
@@ -48,7 +48,7 @@ function checkReferences(entry: Entry, outcome: Indexed): void {
     if (outcome.get(kind, id) !== undefined) continue
     throw new TopologyError(
       'MISSING_REFERENCE',
-      `${entry.kind} ${entry.id}: ${field}: there is no ${kind} ${id}; create it first`,
+      `${entry.kind} ${entry.id}: ${field}: ${kind} ${id} does not exist; create it first`,
     )
   }
 }
@@ -58,7 +58,7 @@ function checkClaims(entry: Entry, outcome: Indexed): void {
   for (const { mark, problem } of claimsOf(entry)) {
     for (const holder of outcome.holders(mark)) {
       if (holder.kind === kind && holder.id === id) continue
-      const message = `${kind} ${id}: ${problem} (${holder.kind} ${holder.id} has it)`
+      const message = `${kind} ${id}: ${problem} (used by ${holder.kind} ${holder.id})`
       throw new TopologyError('CONFLICT', message)
     }
   }
@@ -66,7 +66,7 @@ function checkClaims(entry: Entry, outcome: Indexed): void {
 
 /** For what is in use by an object that the agents keep. */
 const remedies: Partial<Record<Kind, string>> = {
-  endpoint: 'stop its container, or take it off the network',
+  endpoint: 'stop its container, or disconnect it from the network',
   vtepPort: 'delete the bindings of the switch first',
 }
 
@@ -74,7 +74,7 @@ function checkUnused(kind: Kind, id: string, outcome: Indexed): void {
   for (const { kind: user, id: userId } of outcome.holders(referenceMark(kind, id))) {
     // They go with their host, or when it sees that what they name is gone.
     if (isEphemeral(user)) continue
-    const remedy = remedies[user] ?? 'delete or change that first'
+    const remedy = remedies[user] ?? 'delete or change that object first'
     const message = `${kind} ${id} is in use by ${user} ${userId}; ${remedy}`
     throw new TopologyError('IN_USE', message)
   }

@@ -1,4 +1,4 @@
-/** Rules about hardware switches and their ports. */
+/** Validation of hardware switches and their ports. */
 import { TopologyError } from '../error.ts'
 import type { Vtep, VtepPort } from '../model.ts'
 import type { Reader } from '../store/store.ts'
@@ -15,8 +15,8 @@ export function checkVtep(vtep: Vtep, outcome: Reader): void {
   if (encapsulation === 'vxlan' && udpPort === vxlanPort && !isOverIpv6) return
   throw new TopologyError(
     'INVALID',
-    `vtep ${vtepName(vtep)}: switches speak VXLAN over IPv4 on UDP port ${vxlanPort} only, and ` +
-      `tunnel zone ${name ?? vtep.zone} does not; give the switch a zone that does`,
+    `vtep ${vtepName(vtep)}: switches support VXLAN over IPv4 on UDP port ${vxlanPort} only, and ` +
+      `tunnel zone ${name ?? vtep.zone} does not; move the switch to a matching zone`,
   )
 }
 
@@ -25,6 +25,6 @@ export function checkVtepPort({ id, bridge }: VtepPort, outcome: Reader): void {
   const port = outcome.get('port', id)
   const isFree = port?.peer === undefined && outcome.get('binding', id) === undefined
   if (isFree && port?.kind === 'bridge' && port.bridge === bridge) return
-  const message = `port ${id} leads to a switch, so it cannot be linked, bound or moved; add another port`
+  const message = `port ${id} connects to a switch, so it cannot be linked, bound or moved; add another port`
   throw new TopologyError('INVALID', message)
 }

@@ -1,6 +1,6 @@
 /**
- * Neutron's objects as a translation sees them. It notes what was looked for, as the simulator does for
- * a flow: a translation is done again when, and only when, one of these changes.
+ * A translation's view of Neutron's objects. It records each lookup, as the simulator does for a flow, so
+ * that a translation is repeated exactly when one of its inputs changes.
  */
 
 import type { NeutronRecord } from '../../../topology/model.ts'

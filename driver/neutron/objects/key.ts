@@ -1,4 +1,4 @@
-/** The keys by which a translation finds objects that name, or share something with, its own. */
+/** The index keys by which a translation finds related objects. */
 import { hostCidr, type Neutron, type Resource } from './resource.ts'
 
 export const keys = {

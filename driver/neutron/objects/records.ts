@@ -1,6 +1,6 @@
 /**
- * The records of one transaction. Those that were just taken wait here for their translation, so that
- * each is checked and indexed by the store once.
+ * The Neutron records of one transaction. New records are buffered until they are translated, so that the
+ * store validates and indexes each record once.
  */
 import type { NeutronRecord } from '../../../topology/model.ts'
 import type { Draft } from '../../../topology/store/store.ts'

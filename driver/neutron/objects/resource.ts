@@ -1,4 +1,4 @@
-/** What the translation reads of Neutron's objects. Names are those of the Networking API v2.0. */
+/** Schemas of the Neutron fields that the translation reads. Names follow the Networking API v2.0. */
 import { z } from 'zod'
 import { readRequest } from '../../../api/request.ts'
 import { canonicalAddress, formatBlock, parseBlock } from '../../../topology/cidr.ts'
@@ -206,7 +206,7 @@ const change = z.object({
   id,
   /** Null when Neutron says that it has no such object. */
   object: givenSchema.nullable(),
-  /** What `compare` has told as ours: the object was read after that, so it wins over that revision. */
+  /** The stored revision that `compare` returned. The object was read later, so it replaces that revision. */
   replaces: revision.nullish(),
 })
 

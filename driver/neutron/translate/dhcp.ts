@@ -1,6 +1,6 @@
 /**
- * What machines are told by DHCP. The server has the address of the metadata service: the gateway's may
- * be a physical router's, and any other of the subnet is Neutron's to give.
+ * DHCP settings for VMs. The server uses the metadata address, because the gateway address may belong to a
+ * physical router and Neutron allocates all other addresses of the subnet.
  */
 import { parseCidr, parseIp } from '../../../packet/address.ts'
 import { MalformedError } from '../../../packet/bytes.ts'
@@ -44,7 +44,7 @@ export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): voi
     if (subnet?.network_id !== port.network_id || !isUsable(subnet, address)) continue
     if (address === subnet.gateway_ip || address === metadataAddress) {
       if (subnet.enable_dhcp)
-        plan.leftOut.push(`DHCP does not give out ${address}; set it in the machine`)
+        plan.leftOut.push(`DHCP cannot assign ${address}; configure it in the VM`)
       continue
     }
     served.add(id)

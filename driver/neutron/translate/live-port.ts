@@ -1,4 +1,4 @@
-/** Which ports, and which of their addresses, are in the topology. */
+/** Selection of the Neutron ports and addresses that appear in the topology. */
 import type { Cloud } from '../objects/cloud.ts'
 import { keys, roleOf } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'

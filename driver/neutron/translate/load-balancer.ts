@@ -1,6 +1,6 @@
 /**
- * A load balancer of Octavia's lives on the router of its subnet; where that has none, on a router of
- * its own with the VIP's port as its only one. A listener is a VIP, and one more for a floating IP.
+ * Translation of Octavia load balancers. A load balancer runs on the router of its subnet, or else on a
+ * dedicated router whose only port is the VIP's. A listener becomes one VIP, plus one for a floating IP.
  */
 import type { Cloud } from '../objects/cloud.ts'
 import { keys, roleOf } from '../objects/key.ts'

@@ -1,7 +1,7 @@
 /**
- * A router's NAT: its gateway's address, floating IPs, and their forwarded ports. What a machine sends
- * to a public address of its own router is translated as if it had gone out and come back, so the answer
- * needs no rules of its own:
+ * Translation of a router's NAT: gateway address, floating IPs and port forwarding. Hairpin traffic to a
+ * public address of the same router is translated as if it left and came back, so replies need no extra
+ * rules:
  *
  *   out by the gateway   leave
  *   in by the gateway              enter
@@ -17,7 +17,7 @@ import { protocolOf } from './security-group.ts'
 
 type FloatingIp = Neutron['floatingips']
 
-/** A router's way out. */
+/** A router's external gateway. */
 export interface Gateway {
   readonly router: string
   /** The router's side of the link, and its IPv4 address there. */

@@ -1,6 +1,6 @@
 /**
- * A network is a bridge of the same id. Those of type flat and vlan are linked to a bridge that stands
- * for their physical network, whose cable one gateway host at a time binds:
+ * Translation of networks. A network becomes a bridge with the same id. Flat and VLAN networks are linked to
+ * a bridge that represents their physical network, whose cable port one gateway host at a time binds:
  *
  *   flat network ── untagged ──┐
  *   vlan network ── VLAN 7 ────┴─ physical network ── cable

@@ -1,4 +1,4 @@
-/** What the translation of one of Neutron's objects comes to. */
+/** The result of translating one Neutron object. */
 import type { Kind, ObjectOf, Port } from '../../../topology/model.ts'
 import type { Entry } from '../../../topology/store/store.ts'
 import type { Line } from '../../model/security-group.ts'
@@ -32,7 +32,7 @@ export class Plan {
     this.add('port', { ...b, peer: a.id })
   }
 
-  /** As many as the topology holds; the rest is told as left out. */
+  /** Truncates a list to the topology's limit, and records that the rest was omitted. */
   atMost<T>(count: number, what: string, all: readonly T[]): T[] {
     if (all.length > count) this.leftOut.push(`only ${count} of its ${all.length} ${what} are used`)
     return all.slice(0, count)

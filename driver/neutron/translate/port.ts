@@ -1,4 +1,4 @@
-/** A machine's port is a bridge port of the same id: nova binds it by that. */
+/** Translation of VM ports. A port becomes a bridge port with the same id, by which nova binds it. */
 import { formatIpv6, parseMac } from '../../../packet/address.ts'
 import { linkLocalOf } from '../../../packet/address6.ts'
 import type { BridgePort } from '../../../topology/model.ts'

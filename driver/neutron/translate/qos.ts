@@ -1,4 +1,4 @@
-/** A QoS policy. What enters by a port is what Neutron calls the machine's egress. */
+/** Translation of QoS policies. Neutron's egress direction is the traffic that enters the bridge port. */
 import type { Neutron } from '../objects/resource.ts'
 import { nameOf, type Plan } from './plan.ts'
 

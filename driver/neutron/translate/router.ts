@@ -1,4 +1,7 @@
-/** A router is one of the same id. Each of its ports is a link: `<port>` on the bridge, `<port>:router`. */
+/**
+ * Translation of routers. A router keeps its id. Each of its ports becomes a link between `<port>` on the
+ * bridge and `<port>:router`.
+ */
 import { blockHas, blocksOverlap, parseAddress, parseBlock } from '../../../topology/cidr.ts'
 import type { RouterPort } from '../../../topology/model.ts'
 import type { Cloud } from '../objects/cloud.ts'
@@ -140,7 +143,7 @@ export function isNeighbor({ addresses }: Link, address: string): boolean {
   )
 }
 
-/** Whether the router itself has an address on a link as a floating IP, so that it is no next hop. */
+/** Returns whether an address is a floating IP of the router itself, and so cannot be a next hop. */
 function isFloating(cloud: Cloud, router: string, { port }: Link, address: string): boolean {
   return floatingIpsOf(cloud, router, port.network_id).some(
     (one) => one.floating_ip_address === address,

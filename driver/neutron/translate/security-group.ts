@@ -1,6 +1,7 @@
 /**
- * A security group is two chains that accept, and an address group of its members. Ports with the same
- * groups share two more chains, which jump to those and drop the rest.
+ * Translation of security groups. A group becomes two chains of accept rules and an address group of its
+ * members. Ports with the same groups share two more chains, which jump to the group chains and drop the
+ * rest.
  */
 import { createHash } from 'node:crypto'
 import { protoIcmp, protoIcmpv6 } from '../../../packet/extract.ts'
@@ -104,7 +105,7 @@ function conditionsOf(plan: Plan, cloud: Cloud, rule: GroupRule): Condition[] {
   const isIpv6 = rule.ethertype === 'IPv6'
   const named = protocolOf(rule.protocol ?? '0')
   if (named === undefined) {
-    plan.leftOut.push(`rule ${rule.id} names an unknown protocol; give its number`)
+    plan.leftOut.push(`rule ${rule.id} has an unknown protocol; specify the protocol number`)
     return []
   }
   const protocol = isIpv6 && named === protoIcmp ? protoIcmpv6 : named

@@ -1,7 +1,9 @@
 /**
- * What Neutron's objects are in the topology: pure functions of an object and of the others that they
- * read. They take any mix of old and new, since changes come in any order and some never: what lacks
- * its network, router or group waits for it, and of two that have one address the newer does.
+ * Translation of Neutron objects into the topology, as pure functions of an object and the objects that it
+ * reads.
+ *
+ * Changes arrive in any order and can be lost, so any mix of old and new objects is accepted. An object waits
+ * for a missing network, router or group. If two objects have the same address, the newer object gets it.
  */
 import type { Cloud } from '../objects/cloud.ts'
 import type { Neutron, Resource } from '../objects/resource.ts'

@@ -1,6 +1,6 @@
 /**
- * Trunks. The parent stays the port that it was, and a subport is a port of its own network with all
- * that ports have. Two redirections join them:
+ * Translation of trunks. The parent port is unchanged, and each subport is an ordinary port of its network.
+ * Two redirect rules connect them:
  *
  *   machine ── parent ▷ VLAN 7: without its tag out of ── end ══ subport ── its network
  *   machine ◀─ parent ◀ with tag 7 ────────────────────── end ◁
@@ -19,7 +19,7 @@ export interface Parent {
   readonly vlan: number
 }
 
-/** Undefined for a port that is no subport, and while one of both ports is not there. */
+/** Returns the parent of a subport, or undefined if the port is not a subport or either port is missing. */
 export function parentOf(cloud: Cloud, port: string): Parent | undefined {
   const trunk = trunkOf(cloud, port)
   const vlan = trunk?.sub_ports.find((one) => one.port_id === port)?.segmentation_id

@@ -50,7 +50,7 @@ async function open(...more: readonly NeutronChange[]) {
   return { cluster, send }
 }
 
-test("a machine speaks under nobody else's address, and configures nobody", async (t) => {
+test('a VM cannot spoof addresses or configure other VMs', async (t) => {
   const { send } = await open(
     port(1, 'red', '10.1.0.11', {
       allowed_address_pairs: [

@@ -10,7 +10,7 @@ import { given, gone, network, openGroup, openSync, port } from './world.ts'
 const red = (revision_number: number, mtu: number) =>
   given('networks', 'red', { revision_number, mtu })
 
-test('an earlier revision is passed over, unless it was read after ours was told', async (t) => {
+test('an earlier revision is ignored unless it was read after the comparison', async (t) => {
   const { store, sync, tell } = await openSync()
   await tell(red(5, 1400), red(5, 1410), red(4, 1300))
   t.is(store.get('bridge', 'red')?.mtu, 1410)
@@ -91,7 +91,7 @@ test("what is changed by hand is undone and said, but for a router's AS number",
   await sync.verify()
   t.deepEqual(store.list('rule'), rules)
   t.like(store.get('router', 'edge'), { adminUp: true, asn: 64512 })
-  t.regex(sync.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) differed/)
+  t.regex(sync.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) was out of sync/)
 })
 
 test('a network that comes after its ports is written in transactions that etcd takes', async (t) => {
@@ -112,7 +112,7 @@ test('ports wait while an agent runs that could not read them', async (t) => {
     draft.put('hostAlive', { id: 'old', since: '2026-01-01T00:00:00Z' })
   })
   const { p1 } = await sync.apply([red(1, 1400), port(1, 'red', '10.1.0.11')])
-  t.regex(p1 ?? '', /old cannot read it: run this version there first/)
+  t.regex(p1 ?? '', /old cannot read it; upgrade these hosts first/)
 })
 
 test("a status is news while Neutron has another, and not of another driver's port", async (t) => {

@@ -56,46 +56,43 @@ const group = (n: number) => ({
 
 const dump = (reader: Reader) => JSON.stringify(reader.list('addressGroup'))
 
-test.serial(
-  'a store on a disk that is full for a while says so, and goes on by itself',
-  async (t) => {
-    const disk = new Disk(t)
-    const dir = join(disk.dir, 'store')
-    let store = await openLevelDbStore(dir)
-    t.teardown(() => store.close())
-    let made = 0
-    const write = () => store.transact((draft) => draft.put('addressGroup', group(made++)))
-    for (const left of [0, 4_096, 20_480, 69_632, 200_704]) {
-      await write()
-      disk.fill(left)
-      let before = dump(store)
-      let refusal: unknown
-      for (let n = 0; refusal === undefined && n < 1_000; n++)
-        await write().then(
-          () => {
-            before = dump(store)
-          },
-          (error) => {
-            refusal = error
-          },
-        )
-      t.is(Object(refusal).code, 'WRITE_FAILED')
-      t.regex(String(refusal), /make room/)
-      t.is(store.problem?.code, 'store-write-failed')
-      // The length of the outage: the store tries to repair itself once a second, and must fail.
-      await delay(1_500)
-      t.is(dump(store), before, 'nothing of what was refused is there')
-      disk.free()
-      await eventually(t, () => store.problem, undefined)
-      t.is(dump(store), before, 'the repair brings back nothing that was refused')
-      await write()
-      const after = dump(store)
-      await store.close()
-      store = await openLevelDbStore(dir)
-      t.is(dump(store), after, `with ${left} bytes left`)
-    }
-  },
-)
+test.serial('a store reports a full disk and recovers by itself', async (t) => {
+  const disk = new Disk(t)
+  const dir = join(disk.dir, 'store')
+  let store = await openLevelDbStore(dir)
+  t.teardown(() => store.close())
+  let made = 0
+  const write = () => store.transact((draft) => draft.put('addressGroup', group(made++)))
+  for (const left of [0, 4_096, 20_480, 69_632, 200_704]) {
+    await write()
+    disk.fill(left)
+    let before = dump(store)
+    let refusal: unknown
+    for (let n = 0; refusal === undefined && n < 1_000; n++)
+      await write().then(
+        () => {
+          before = dump(store)
+        },
+        (error) => {
+          refusal = error
+        },
+      )
+    t.is(Object(refusal).code, 'WRITE_FAILED')
+    t.regex(String(refusal), /make room/)
+    t.is(store.problem?.code, 'store-write-failed')
+    // The length of the outage: the store tries to repair itself once a second, and must fail.
+    await delay(1_500)
+    t.is(dump(store), before, 'nothing of what was refused is there')
+    disk.free()
+    await eventually(t, () => store.problem, undefined)
+    t.is(dump(store), before, 'the repair brings back nothing that was refused')
+    await write()
+    const after = dump(store)
+    await store.close()
+    store = await openLevelDbStore(dir)
+    t.is(dump(store), after, `with ${left} bytes left`)
+  }
+})
 
 test.serial('a replica on a disk that is full for a while has all again afterwards', async (t) => {
   const disk = new Disk(t)
@@ -134,7 +131,7 @@ test.serial('a replica on a disk that is full for a while has all again afterwar
   await again.file.close()
 })
 
-test.serial('a disk that cannot be written at the start is told in a sentence', async (t) => {
+test.serial('a disk that is read-only at startup is reported', async (t) => {
   const disk = new Disk(t)
   const [store, replica] = [join(disk.dir, 'store'), join(disk.dir, 'replica')]
   await (await openLevelDbStore(store)).close()

@@ -51,7 +51,7 @@ function follow(store: EtcdStore): ChangeBatch[] {
   return batches
 }
 
-/** What was told must lead from nothing to what stands, each change from what was before it. */
+/** The delivered changes must form an unbroken sequence from an empty store to the current state. */
 function checkTold(t: ExecutionContext, store: EtcdStore, batches: readonly ChangeBatch[]): void {
   const seen = new Map<string, string | undefined>()
   let last = 0
@@ -189,7 +189,7 @@ test.serial('an agent starts from its replica, refuses writes, and catches up', 
   const open = () => openEtcdStore(cluster.url, { host: 'h9', replicaDir: dir })
   await one?.transact((draft) => draft.put('bridge', { id: 'a', adminUp: true }))
   await (await open()).close()
-  // Behind the replica's back, and compacted away: only a snapshot can tell.
+  // The change bypasses the replica and is compacted, so only a snapshot reveals it.
   await one?.transact((draft) => draft.delete('bridge', 'a'))
   await one?.transact((draft) => draft.put('bridge', { id: 'b', adminUp: true }))
   cluster.ctl('compact', String(one?.etcdRevision))
@@ -231,7 +231,7 @@ test.serial('a topology moves from LevelDB into etcd, and back', async (t) => {
   const ask = async () => exportText(local)
   t.is(await importTopology(settings, from, cluster.url, ask), moved)
   await local.close()
-  const never = () => Promise.reject(new ClusterError('nobody is to be asked'))
+  const never = () => Promise.reject(new ClusterError('no request is expected'))
   t.is(await importTopology(settings, cluster.url, back, never), moved)
   const target = await openStore(back)
   t.is(exportText(target), text)

@@ -103,7 +103,7 @@ test.serial(
     for (const id of ['lost1', 'lost2', 'lost3']) await put(first, id)
     await hosts.leave(0)
     await cluster.restore(snapshot)
-    // Beyond the revision that the first host knows: by numbers alone it would go on from there.
+    // This passes the first host's revision, so revision numbers alone would let it resume.
     const other = await hosts.come(1)
     for (let n = 0; n < 6; n++) await put(other, `new${n}`)
     const again = await hosts.come(0)
@@ -145,38 +145,35 @@ test.serial('restored again and again, all hosts agree, whoever was away', async
   }
 })
 
-test.serial(
-  'an old snapshot, or an empty etcd, takes nothing away until somebody says so',
-  async (t) => {
-    const cluster = await EtcdCluster.start(1)
-    t.teardown(() => cluster.stop())
-    const hosts = new Hosts(t, cluster)
-    const store = await hosts.come(0)
-    await put(store, 'a')
-    const snapshot = cluster.save()
-    await put(store, ...Array.from({ length: 9 }, (_, n) => `later${n}`))
-    const before = namesOf(store)
-    await cluster.restore(snapshot)
-    await eventually(t, () => store.problem?.code, 'etcd-objects-missing')
-    const loss = { code: 'etcd-objects-missing', source: 'store', gone: 9, all: 10 }
-    t.deepEqual([store.problem, ...hosts.held.problems], [loss, loss])
-    t.is(namesOf(store), before)
-    await t.throwsAsync(put(store, 'now'), { code: 'HELD' })
-    // Nor after a restart.
-    await hosts.leave(0)
-    const again = await hosts.come(0)
-    t.is(namesOf(again), before)
-    await eventually(t, () => again.problem?.code, 'etcd-objects-missing')
-    t.deepEqual(hosts.held.confirm('store'), ['store'])
-    await eventually(t, () => again.problem, undefined)
-    t.is(namesOf(again), 'a')
+test.serial('an old snapshot or an empty etcd deletes nothing without confirmation', async (t) => {
+  const cluster = await EtcdCluster.start(1)
+  t.teardown(() => cluster.stop())
+  const hosts = new Hosts(t, cluster)
+  const store = await hosts.come(0)
+  await put(store, 'a')
+  const snapshot = cluster.save()
+  await put(store, ...Array.from({ length: 9 }, (_, n) => `later${n}`))
+  const before = namesOf(store)
+  await cluster.restore(snapshot)
+  await eventually(t, () => store.problem?.code, 'etcd-objects-missing')
+  const loss = { code: 'etcd-objects-missing', source: 'store', gone: 9, all: 10 }
+  t.deepEqual([store.problem, ...hosts.held.problems], [loss, loss])
+  t.is(namesOf(store), before)
+  await t.throwsAsync(put(store, 'now'), { code: 'HELD' })
+  // Nor after a restart.
+  await hosts.leave(0)
+  const again = await hosts.come(0)
+  t.is(namesOf(again), before)
+  await eventually(t, () => again.problem?.code, 'etcd-objects-missing')
+  t.deepEqual(hosts.held.confirm('store'), ['store'])
+  await eventually(t, () => again.problem, undefined)
+  t.is(namesOf(again), 'a')
 
-    await put(again, 'b')
-    cluster.wipe()
-    await eventually(t, () => again.problem?.code, 'etcd-empty')
-    t.is(namesOf(again), 'a b')
-  },
-)
+  await put(again, 'b')
+  cluster.wipe()
+  await eventually(t, () => again.problem?.code, 'etcd-empty')
+  t.is(namesOf(again), 'a b')
+})
 
 // Etcd reads all that a watch has missed for each thousand revisions of it, and is silent meanwhile.
 for (const revisions of [4_900, 20_000])

@@ -75,35 +75,32 @@ test.serial('an object that etcd does not take is refused alone, and by name', a
   t.is(store.problem, undefined)
 })
 
-test.serial(
-  'an import of large objects is done, and one of a larger one holds nobody up',
-  async (t) => {
-    const { cluster, store } = await begin(t)
-    const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
-    t.teardown(() => client.close())
-    const textOf = (groups: readonly object[]) =>
-      [
-        '{"midonet":"topology","format":1}',
-        ...groups.map((value) => JSON.stringify({ kind: 'addressGroup', value })),
-        '',
-      ].join('\n')
-    const huge = textOf([hugeGroup])
-    await t.throwsAsync(importToEtcd(client, huge), {
-      code: 'TOO_LARGE',
-      message: /^addressGroup\/huge is more than etcd takes/,
-    })
-    // Agents stop following etcd while the mark of an import exists.
-    t.deepEqual((await client.range({ key: importKey })).entries, [])
-    await store.transact(() => {})
-    t.is(store.problem, undefined)
-    const groups = Array.from({ length: 30 }, (_, n) => ({
-      id: `g${n}`,
-      addresses: addresses(5_000),
-    }))
-    t.is(await importToEtcd(client, textOf(groups)), 30)
-    await eventually(t, () => store.list('addressGroup').length, 30)
-  },
-)
+test.serial('large objects are imported, and an oversized object blocks no agent', async (t) => {
+  const { cluster, store } = await begin(t)
+  const client = new EtcdClient({ endpoints: cluster.endpoints.split(',') })
+  t.teardown(() => client.close())
+  const textOf = (groups: readonly object[]) =>
+    [
+      '{"midonet":"topology","format":1}',
+      ...groups.map((value) => JSON.stringify({ kind: 'addressGroup', value })),
+      '',
+    ].join('\n')
+  const huge = textOf([hugeGroup])
+  await t.throwsAsync(importToEtcd(client, huge), {
+    code: 'TOO_LARGE',
+    message: /^addressGroup\/huge is more than etcd accepts/,
+  })
+  // Agents stop following etcd while the mark of an import exists.
+  t.deepEqual((await client.range({ key: importKey })).entries, [])
+  await store.transact(() => {})
+  t.is(store.problem, undefined)
+  const groups = Array.from({ length: 30 }, (_, n) => ({
+    id: `g${n}`,
+    addresses: addresses(5_000),
+  }))
+  t.is(await importToEtcd(client, textOf(groups)), 30)
+  await eventually(t, () => store.list('addressGroup').length, 30)
+})
 
 test.serial('etcd without space says so, and takes changes again when it has some', async (t) => {
   const { cluster, store } = await begin(t, smallQuota)

@@ -15,7 +15,7 @@ import { eventually } from '../../wait.ts'
 const [world, outside, publicNet] = ['198.51.100.0/24', '198.51.100.9', '203.0.113.0/24']
 /** One gateway gets all of them with a probability of 2^-23. */
 const connections = 24
-/** What is no host's: namespaces that are made in a host's own are not seen by others. */
+/** Shared namespaces. A namespace that is created within a host is invisible to other hosts. */
 const ground = {
   async sh(script: string): Promise<string> {
     const { code, stdout, stderr } = await guest.run('sh', '-c', script)
@@ -140,7 +140,7 @@ function topology() {
   ] as const
 }
 
-/** The routes that the third host, which is no gateway, knows of. */
+/** The routes on the third host, which is not a gateway. */
 const learned = () => learnedBy(hosts.stage(2))
 
 /** Waits until a router outside has a route to the advertised network, or none. */
@@ -191,7 +191,7 @@ if (isLong)
       const talks = await connect(t)
       const gateway = hosts.stage(1)
       await gateway.stopAgent('KILL')
-      // The agent is dead, so nobody starts them again.
+      // The agent is dead, so they are not restarted.
       await gateway.sh(`kill -KILL $(cat ${gateway.dir}/run/bgp/*/*.pid)`)
       await advertised(t, 'r2', false)
       await eventually(t, learned, first, 60_000)

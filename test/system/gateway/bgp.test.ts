@@ -153,20 +153,23 @@ test.serial('the walk-through: a session comes up, and pings pass', async (t) =>
   t.regex(await ping(stage, 'a', '198.51.100.9'), / 3 packets received/)
 })
 
-test.serial('a second peer with a password; none is told to another, both are used', async (t) => {
-  await twoUplinks()
-  const answer = await stage.sh(
-    'for n in 1 2; do ip netns exec r$n vtysh --vty_socket /run/router-r$n -c "show ip bgp"; done',
-  )
-  t.regex(answer, /100 i/)
-  t.notRegex(answer, /100 [34]/, 'the virtual router is nobody’s way from one to the other')
-  const peers = await type(...known, 'router router0 list bgp-peer')
-  t.regex(peers, /10\.0\.2\.2/)
-  t.notRegex(peers, /hunter2/)
-  const text = await stage.cli('status')
-  t.regex(text, /10\.0\.1\.2 +3 +Establ.* up\n/)
-  t.notRegex(text, /hunter2|PROBLEM BGP/)
-})
+test.serial(
+  'a second peer with a password is used, and routes are not re-advertised',
+  async (t) => {
+    await twoUplinks()
+    const answer = await stage.sh(
+      'for n in 1 2; do ip netns exec r$n vtysh --vty_socket /run/router-r$n -c "show ip bgp"; done',
+    )
+    t.regex(answer, /100 i/)
+    t.notRegex(answer, /100 [34]/, 'the virtual router does not provide transit')
+    const peers = await type(...known, 'router router0 list bgp-peer')
+    t.regex(peers, /10\.0\.2\.2/)
+    t.notRegex(peers, /hunter2/)
+    const text = await stage.cli('status')
+    t.regex(text, /10\.0\.1\.2 +3 +Establ.* up\n/)
+    t.notRegex(text, /hunter2|PROBLEM BGP/)
+  },
+)
 
 test.serial('an advertised network follows the topology', async (t) => {
   await twoUplinks()
@@ -187,7 +190,7 @@ test.serial('from inside, the world sees the address of SNAT', async (t) => {
   t.regex(await ping(stage, 'o', '172.16.0.2'), / 3 packets received/)
 })
 
-test.serial('an uplink goes down, and a connection goes on by the other', async (t) => {
+test.serial('a connection survives on the other uplink when an uplink goes down', async (t) => {
   const talks = await connect(t)
   await stage.sh('ip -n r2 link set eth0 down')
   await eventually(t, learned, first)
@@ -217,7 +220,7 @@ test.serial('agents come and go: sessions and connections stay', async (t) => {
   t.is(await droppedSessions(stage, 'r1'), before)
 })
 
-test.serial('a daemon that dies is started again, and told', async (t) => {
+test.serial('a dead daemon is restarted, and the repair is recorded', async (t) => {
   await twoUplinks()
   await stage.sh(`kill -KILL $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
   await eventually(t, status, /bgpd had ended/)
@@ -250,7 +253,7 @@ test.serial('more routes than may be are left out; a flood of them ends sessions
   // The sessions stay down for a minute, unless their peers are added again.
   t.teardown(deletePeers)
   t.is(await routesOfR1('add', 250), '')
-  // The other router tells them, too.
+  // The other router advertises them too.
   await eventually(t, learned, '')
   await eventually(t, sessions, /10\.0\.1\.2 (Idle|Active|Connect)/)
   t.is(await routesOfR1('del', 250), '')

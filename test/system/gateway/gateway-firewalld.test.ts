@@ -23,7 +23,7 @@ for (const suite of suites)
     t.is(seen.stdout.trim(), 'web')
 
     const rules = async () => (await engine.run('nft', 'list', 'table', 'inet', 'firewalld')).stdout
-    // It forgets what it was not told for good; the next look at the host finds that.
+    // firewalld loses its runtime configuration, which the next periodic check detects.
     t.is((await engine.run('firewall-cmd', '--reload')).code, 0)
     await eventually(t, rules, /"mu\*"/, 90_000)
     await eventually(t, () => engine.reaches('web', outsideAddress), true)

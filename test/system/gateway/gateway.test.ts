@@ -112,7 +112,7 @@ async function reaches(from: string, address: string, ...options: string[]): Pro
   return (await machine.run('ip', 'netns', 'exec', from, ...ping)).code === 0
 }
 
-test.serial('the way out is translated', async (t) => {
+test.serial('egress traffic is translated', async (t) => {
   t.true(await reaches('r1', outsideAddress))
   t.true(await reaches('r2', outsideAddress))
 })
@@ -171,7 +171,7 @@ test.serial("containers do not reach the host's loopback", async (t) => {
   await eventually(t, unguarded, 'secret')
 })
 
-test.serial('what others change is put right and told', async (t) => {
+test.serial('external changes are repaired and recorded', async (t) => {
   const { uplinks } = await ask('settle')
   const name = uplinks.find(({ router }) => router === 'r1')?.interface ?? ''
   const before = (await ask('settle')).repairs.length
@@ -207,21 +207,24 @@ function dockerRules(iptables: string, bridge: string): string {
 }
 
 for (const iptables of ['iptables', 'iptables-legacy'])
-  test.serial(`Docker's rules by ${iptables}: a way out, and its networks closed`, async (t) => {
-    await sh(`ip netns add c; ip link add br-app type bridge; ip link set br-app up
+  test.serial(
+    `Docker's rules by ${iptables}: egress works, and its networks stay isolated`,
+    async (t) => {
+      await sh(`ip netns add c; ip link add br-app type bridge; ip link set br-app up
       ip link add vc master br-app type veth peer name eth0 netns c; ip link set vc up
       ip address add 172.30.0.1/24 dev br-app
       ip -n c address add 172.30.0.2/24 dev eth0; ip -n c link set eth0 up
       ip -n c route add default via 172.30.0.1`)
-    await machine.run('ip', 'netns', 'exec', 'c', 'sh', '-c', httpd('database'))
-    await sh(dockerRules(iptables, 'br-app'))
-    await waitForCheck()
-    t.true(await reaches('r1', outsideAddress))
-    t.is(await fetchFrom('machine', '172.30.0.2', 80), 'database')
-    t.is(await fetchFrom('r1', '172.30.0.2', 80), '')
-    await sh(`${iptables} -P FORWARD ACCEPT; ${iptables} -F; ${iptables} -X
+      await machine.run('ip', 'netns', 'exec', 'c', 'sh', '-c', httpd('database'))
+      await sh(dockerRules(iptables, 'br-app'))
+      await waitForCheck()
+      t.true(await reaches('r1', outsideAddress))
+      t.is(await fetchFrom('machine', '172.30.0.2', 80), 'database')
+      t.is(await fetchFrom('r1', '172.30.0.2', 80), '')
+      await sh(`${iptables} -P FORWARD ACCEPT; ${iptables} -F; ${iptables} -X
       ip netns pids c | xargs kill; ip netns del c; ip link del br-app`)
-  })
+    },
+  )
 
 test.serial('all is removed', async (t) => {
   t.regex(await sh('nft list ruleset'), /midonet/)

@@ -125,7 +125,7 @@ test.serial('a switch that comes back empty gets its 10 000 addresses again', as
   await says(t, controllers, /^$/)
   await server.stop()
   await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
-  t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts go on forwarding')
+  t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts continue to forward')
   await server.start()
   await says(t, controllers, /^$/)
   await agrees()
@@ -220,7 +220,7 @@ test.serial('each fault is a sentence, until it is over', async (t) => {
   )
   await after(
     `set Physical_Switch br0 tunnel_ips=${tunnelIp}`,
-    /VNI 10000 is taken by its logical switch theirs/,
+    /VNI 10000 is already in use by its logical switch theirs/,
   )
   t.is(store.list('vtepPort')[0]?.tunnel, undefined)
   await after(

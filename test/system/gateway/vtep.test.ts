@@ -124,7 +124,7 @@ async function heard(t: ExecutionContext, from: string): Promise<readonly number
   const count = () => Promise.all(others.map(async (name) => Number(await sh(name, script))))
   const before = await count()
   const since = async () => (await count()).map((now, at) => now - (before[at] ?? 0))
-  // Nobody replies, so this also gives a duplicate one second to arrive.
+  // There is no reply, so this also gives a duplicate one second to arrive.
   await sh(from, 'busybox ping -c 1 -W 1 10.7.0.255')
   return await eventually(t, since, (counts) => !counts.includes(0))
 }
@@ -190,7 +190,7 @@ test.serial(
   },
 )
 
-test.serial('a security group knows a server by its address, and a trace tells so', async (t) => {
+test.serial('a security group matches a server by its address, and a trace shows it', async (t) => {
   await bind(t)
   await cli(
     t,

@@ -1,7 +1,7 @@
 /**
- * etcd's v3 API over gRPC: endpoints tried in turn, TLS, user and password.
+ * A gRPC client for etcd's v3 API, with endpoint failover, TLS and password authentication.
  *
- * Passwords and tokens go into no message and no log.
+ * Passwords and tokens never appear in messages or logs.
  */
 import { readFileSync } from 'node:fs'
 import {
@@ -81,12 +81,12 @@ const channelOptions = {
 } as const
 
 /**
- * In place of a token while etcd asks nobody for a password: agents have theirs before it is told to
- * (`etcdctl auth enable`), and then take a token.
+ * The placeholder token while authentication is disabled. Agents get their credentials before `etcdctl auth
+ * enable`, and request a token afterwards.
  */
 const openToAll = ''
 
-/** What a watch tells; `ended` comes once, last. */
+/** The callbacks of a watch. `ended` is called once, last. */
 export interface WatchListener {
   answer(answer: WatchAnswer): void
   ended(error: StoreError): void
@@ -122,7 +122,7 @@ export class EtcdClient {
     this.#clients = access.endpoints.map((one) => this.#connect(one))
   }
 
-  /** Goes on with the next endpoint. */
+  /** Switches to the next endpoint. */
   rotate(): void {
     this.#at = (this.#at + 1) % this.#clients.length
   }
@@ -140,7 +140,7 @@ export class EtcdClient {
     await this.#call('/etcdserverpb.KV/Compact', encodeCompaction(revision))
   }
 
-  /** Takes the lease `id`; one that stands is no error. */
+  /** Grants the lease `id`, and succeeds if it already exists. */
   async grantLease(id: bigint, seconds: number): Promise<void> {
     try {
       await this.#call('/etcdserverpb.Lease/LeaseGrant', encodeGrant(seconds, id))
@@ -190,7 +190,7 @@ export class EtcdClient {
       if (!over) listener.answer(decodeWatch(message))
     })
     stream.on('error', (error: ServiceError) => finish(this.#storeError(error)))
-    stream.on('end', () => finish(unreachable('the watch was ended by etcd')))
+    stream.on('end', () => finish(unreachable('etcd ended the watch')))
     stream.write(encodeWatch(key, end, start))
     return {
       probe: () => {
@@ -233,7 +233,7 @@ export class EtcdClient {
         else throw error
       }
     }
-    throw last ?? unreachable('no endpoint answered')
+    throw last ?? unreachable('no endpoint responded')
   }
 
   #unary(path: string, request: Buffer, metadata: Metadata, ms: number): Promise<Buffer> {
@@ -307,7 +307,7 @@ export class EtcdClient {
       })
       if (!isLate) continue
       this.#renew(client)
-      throw unreachable(`${this.#access.endpoints[this.#at]}: it takes no connection`)
+      throw unreachable(`${this.#access.endpoints[this.#at]}: cannot connect`)
     }
   }
 
@@ -325,7 +325,7 @@ export class EtcdClient {
 
   get #client(): Client {
     const client = this.#clients[this.#at]
-    if (client === undefined) throw unreachable('no endpoint is named')
+    if (client === undefined) throw unreachable('no endpoint is configured')
     return client
   }
 
@@ -350,6 +350,6 @@ function readPem(file: string): Buffer {
   try {
     return readFileSync(file)
   } catch (cause) {
-    throw new StoreError('OPEN_FAILED', `${file} cannot be read; name a PEM file`, { cause })
+    throw new StoreError('OPEN_FAILED', `${file} cannot be read; specify a PEM file`, { cause })
   }
 }

@@ -1,4 +1,4 @@
-/** Time as the etcd engine needs it, so that tests can let it pass as they like. */
+/** The clock interface of the etcd engine, which tests replace with a virtual clock. */
 import { setTimeout as delay } from 'node:timers/promises'
 
 export interface Clock {

@@ -1,9 +1,9 @@
 /**
- * What a transaction asks of etcd: which keys must not have changed, and what is written.
+ * The etcd transaction for a commit: the keys to compare and the keys to write.
  *
- * With anything durable in it: the head, which every such transaction writes. With facts of hosts
- * only: their own keys, those they name, and a key of the host's own, so that a request that comes
- * late (it was sent again meanwhile) finds that changed and does nothing.
+ * A commit with durable objects compares and writes the head key. A commit with only ephemeral objects
+ * compares their keys, the keys that they reference, and a per-host key. The per-host key makes a delayed
+ * request fail if it has been retried in the meantime.
  */
 import { StoreError } from '../../error.ts'
 import type { Kind } from '../../model.ts'
@@ -36,10 +36,10 @@ interface Place {
   readonly lease: bigint
 }
 
-/** `id` tells the commit from all others when it is seen. @throws StoreError code `TOO_LARGE` */
+/** Builds a commit. `id` identifies it in the watch. @throws StoreError code `TOO_LARGE` */
 export function planCommit(id: string, changes: readonly Change[], place: Place): CommitPlan {
   if (changes.length > operationsMax) {
-    const message = `a transaction may change ${operationsMax} objects`
+    const message = `a transaction may change at most ${operationsMax} objects`
     throw new StoreError('TOO_LARGE', message)
   }
   const { writer, modifiedBy, lease } = place
@@ -94,7 +94,7 @@ export function describeLargest(changes: readonly Change[]): string {
   const { kind, id } = changes[at] ?? { kind: 'object', id: '' }
   const inMegabytes = (bytes: number) => `${(bytes / 1e6).toFixed(1)} MB`
   const whole = `the transaction has ${changes.length} objects of ${inMegabytes(sum)}`
-  return `${whole}, of which ${kind} ${id} has ${inMegabytes(sizes[at] ?? 0)}: more than etcd takes at once`
+  return `${whole}, of which ${kind} ${id} has ${inMegabytes(sizes[at] ?? 0)}: more than etcd accepts in one request`
 }
 
 /** Whether a change took one of the host's facts from it. */

@@ -1,4 +1,4 @@
-/** From etcd's keys to changes of objects. What does not fit this version's model is left out. */
+/** Decoding of etcd keys into object changes. Values that are invalid in this version's model are ignored. */
 import { isDeepStrictEqual } from 'node:util'
 import debug from 'debug'
 import { type Kind, kinds, type ObjectOf } from '../../model.ts'
@@ -11,7 +11,7 @@ const log = debug('midonet:etcd')
 const objectPrefix = '/midonet/v1/'
 const kindsByName: ReadonlyMap<string, Kind> = new Map(kinds.map((kind) => [kind, kind]))
 
-/** What a key's new value (undefined: deleted) changes; nothing when it is no object of ours. */
+/** Returns the changes for a key's new value (undefined if deleted). Keys of other data yield none. */
 export function decodeObject(
   reader: Reader,
   key: string,
@@ -30,11 +30,11 @@ export function decodeObject(
 
 /** What turns the objects of `reader` into those of a snapshot. */
 export function differences(reader: Reader, entries: readonly KeyValue[]): readonly Change[] {
-  const stands = new Set(entries.map(({ key }) => key))
+  const present = new Set(entries.map(({ key }) => key))
   const gone = kinds.flatMap((kind) =>
     reader
       .list(kind)
-      .filter(({ id }) => !stands.has(`${objectPrefix}${kind}/${id}`))
+      .filter(({ id }) => !present.has(`${objectPrefix}${kind}/${id}`))
       .map((before) => changeOf(kind, before.id, undefined, before)),
   )
   return [...gone, ...entries.flatMap(({ key, value }) => decodeObject(reader, key, value))]
@@ -44,9 +44,9 @@ function decode<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> 
   try {
     const value = parseObject(kind, JSON.parse(text))
     if (value.id === id) return value
-    log('%s %s has the id %s; left out', kind, id, value.id)
+    log('%s %s has the id %s; ignored', kind, id, value.id)
   } catch (error) {
-    log('%s %s is none of this version; left out: %s', kind, id, error)
+    log('%s %s is not valid in this version; ignored: %s', kind, id, error)
   }
   return undefined
 }

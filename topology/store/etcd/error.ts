@@ -1,7 +1,7 @@
-/** What etcd's refusals mean to the store, and what to do about each. */
+/** Mapping of etcd errors to store errors with remedies. */
 import { StoreError } from '../../error.ts'
 
-interface Refusal {
+interface KnownError {
   readonly words: RegExp
   readonly code: string
   /** What etcd does, and what to do about it. */
@@ -9,10 +9,10 @@ interface Refusal {
 }
 
 /**
- * Refusals that etcd tells by words, since several share each of gRPC's codes. The texts are those of
- * etcd's `api/v3rpc/rpctypes/error.go`, the same from 3.4 on.
+ * Errors that are identified by their text, because several share each gRPC code. The texts come from etcd's
+ * `api/v3rpc/rpctypes/error.go` and are unchanged since 3.4.
  */
-const refusals: readonly Refusal[] = [
+const knownErrors: readonly KnownError[] = [
   { words: /request is too large|larger than max|too many operations/, code: 'TOO_LARGE' },
   // A token carries the revision of users and roles that it was made at.
   { words: /revision of auth store is old/, code: 'UNAUTHENTICATED' },
@@ -21,17 +21,17 @@ const refusals: readonly Refusal[] = [
   {
     words: /user name is empty/,
     code: 'UNAUTHENTICATED',
-    means: ['wants user and password', 'set storeUser, storePassword'],
+    means: ['requires a user and password', 'set storeUser and storePassword'],
   },
   {
     words: /authentication failed|invalid user/,
     code: 'PERMISSION_DENIED',
-    means: ['wants user and password', 'set storeUser, storePassword'],
+    means: ['requires a user and password', 'set storeUser and storePassword'],
   },
 ]
 
 /** Answers that say nothing of what was asked: another member may do it, or a later moment. */
-const passing: ReadonlySet<string> = new Set([
+const transient: ReadonlySet<string> = new Set([
   'UNAVAILABLE',
   'DEADLINE_EXCEEDED',
   'CANCELLED',
@@ -48,21 +48,18 @@ export function etcdError(where: string, status: string, details: string): Store
       endpoint: where,
       reason: details,
     })
-  const refusal = refusals.find(({ words }) => words.test(details))
-  const [does, advice] = refusal?.means ?? []
+  const known = knownErrors.find(({ words }) => words.test(details))
+  const [does, advice] = known?.means ?? []
   if (does !== undefined)
-    return new StoreError(
-      refusal?.code ?? status,
-      `etcd at ${where} ${does}: ${details}; ${advice}`,
-    )
-  if (refusal === undefined && passing.has(status)) return unreachable(`${where}: ${details}`)
+    return new StoreError(known?.code ?? status, `etcd at ${where} ${does}: ${details}; ${advice}`)
+  if (known === undefined && transient.has(status)) return unreachable(`${where}: ${details}`)
   if (status === 'UNAUTHENTICATED' || status === 'PERMISSION_DENIED')
     return new StoreError(
       status,
-      `etcd at ${where} refuses the user: ${details}; look at storeUser and storePassword`,
+      `etcd at ${where} rejected the user: ${details}; check storeUser and storePassword`,
     )
   const code = status === 'OUT_OF_RANGE' ? 'COMPACTED' : status
-  return new StoreError(refusal?.code ?? code, `etcd at ${where}: ${details}`)
+  return new StoreError(known?.code ?? code, `etcd at ${where}: ${details}`)
 }
 
 /** The error of everything that fails because etcd does not answer. */

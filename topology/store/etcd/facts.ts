@@ -1,4 +1,4 @@
-/** A host's facts that went with its lease are written again, as often as it takes. */
+/** Restoration of a host's ephemeral objects after its lease was lost, retried until it succeeds. */
 import debug from 'debug'
 import { StoreError } from '../../error.ts'
 import { nameOf } from '../draft.ts'
@@ -38,7 +38,7 @@ export class LostFacts {
     for (const change of changes)
       if (isLostFact(change, this.#host)) this.#lost.set(nameOf(change), change)
     if (this.#lost.size === 0 || this.#isWriting || this.#isClosed) return
-    // Taking one that stands costs a call; writing with one that is gone costs one more.
+    // Granting an existing lease costs one call, whereas writing with an expired lease costs an extra call.
     this.#lease.lost()
     void this.#write()
   }
@@ -64,7 +64,7 @@ export class LostFacts {
             if (this.#lost.get(name) === change) restore(draft, change)
         })
       } catch (error) {
-        log('%d facts of this host could not be written again: %s', batch.length, error)
+        log('cannot restore %d ephemeral objects of this host: %s', batch.length, error)
         if (error instanceof StoreError) {
           await this.#clock.sleep(limits.retryMs)
           continue

@@ -1,6 +1,6 @@
 /**
- * Follows etcd: a snapshot and a difference, or the watch from the last revision; on any end of
- * the watch again with the next endpoint. Each change is told once, in the order of revisions.
+ * Replication from etcd, by snapshot or by a watch from the last revision. When the watch ends, it resumes on
+ * the next endpoint. Each change is delivered once, in revision order.
  */
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
@@ -57,7 +57,7 @@ export class Follow {
   readonly #follower: Follower
   readonly #stop = new AbortController()
   readonly #guards = new Guards()
-  /** The watch cannot go on from what is known: an import came between, or it does not catch up. */
+  /** A snapshot is needed, because an import has occurred or the watch cannot catch up. */
   #mustRead = false
   readonly #done: Promise<void>
 
@@ -81,7 +81,7 @@ export class Follow {
         await this.#watch(await this.#synchronize())
       } catch (error) {
         const why = error instanceof StoreError ? error : unreachable(String(error))
-        log('following broke off: %s', why.message)
+        log('watch failed: %s', why.message)
         this.#follower.online(false, why)
         if (why.code === 'HELD') pause = limits.heldMs
       }
@@ -93,8 +93,8 @@ export class Follow {
   }
 
   /**
-   * Reads everything when the watch cannot go on from what is known. Returns the revision up to which
-   * others may have changed what is durable.
+   * Reads a snapshot if the watch cannot resume. Returns the revision up to which other hosts may have
+   * changed durable objects.
    */
   async #synchronize(): Promise<number> {
     const { origin } = this.#follower
@@ -124,7 +124,7 @@ export class Follow {
   #importing(): StoreError {
     this.#mustRead = true
     const message =
-      'a topology is being imported; if no import runs any more, repeat it: midonet store import'
+      'a topology is being imported; if the import was interrupted, repeat it: midonet store import'
     return new StoreError('IMPORTING', message)
   }
 
@@ -183,7 +183,7 @@ export class Follow {
       await ended.promise
     } catch (error) {
       if (!(error instanceof StoreError) || error.code !== 'COMPACTED') throw error
-      log('revision %d is compacted away; reading all', start)
+      log('revision %d was compacted; reading a snapshot', start)
       await this.#readNow()
     } finally {
       stopProbes()
@@ -192,22 +192,22 @@ export class Follow {
     }
   }
 
-  /** Tells what came. @throws StoreError when the watch cannot go on */
+  /** Delivers a watch response. @throws StoreError if the watch cannot continue */
   #take({ canceled, compacted, reason, events }: WatchAnswer): void {
     if (canceled) {
       const code = compacted > 0 ? 'COMPACTED' : 'UNREACHABLE'
-      throw new StoreError(code, `the watch was ended by etcd: ${reason}`)
+      throw new StoreError(code, `etcd ended the watch: ${reason}`)
     }
     const begun = events.find(({ key, value }) => key === importKey && value !== undefined)
-    // No agent ever deletes the head: somebody has emptied etcd, which is no wish of users.
+    // Agents never delete the head key, so etcd was emptied from outside.
     const emptied = events.find(({ key, value }) => key === headKey && value === undefined)
     const last = Math.min(begun?.revision ?? Infinity, emptied?.revision ?? Infinity)
     this.#deliver(events.filter(({ revision }) => revision < last))
     if (begun !== undefined) throw this.#importing()
-    if (emptied !== undefined) throw unreachable('somebody has deleted the topology from etcd')
+    if (emptied !== undefined) throw unreachable('the topology was deleted from etcd')
   }
 
-  /** One call a revision; what is known already (a watch begun anew) is left out. */
+  /** Delivers events with one call per revision, and skips revisions that a restarted watch repeats. */
   #deliver(events: readonly WatchEvent[]): void {
     for (let at = 0; at < events.length; ) {
       const revision = events[at]?.revision ?? 0
@@ -257,7 +257,7 @@ interface Deferred {
   readonly reject: (reason: StoreError) => void
 }
 
-/** A promise settled from outside. One that is rejected before anybody waits is no crash. */
+/** Returns a promise that is settled externally. An early rejection does not count as unhandled. */
 function deferred(): Deferred {
   const out: { resolve: () => void; reject: (reason: StoreError) => void } = {
     resolve: () => {},

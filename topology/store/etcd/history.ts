@@ -1,9 +1,9 @@
 /**
- * Where a host is in etcd's history, and whether that is the history which etcd has now.
+ * A host's position in etcd's history, and detection of a changed history.
  *
- * Restored from a snapshot, etcd keeps its cluster's id and uses revisions a second time, for other
- * changes. But each transaction writes a random id to a guard: the head, or a key of its host. So what
- * the guards hold at a revision names all that led there.
+ * After a restore from a snapshot, etcd keeps its cluster id and reuses revisions for different changes. Each
+ * transaction writes a random id to a guard key (the head or a per-host key), so the guard values at a
+ * revision identify the history up to it.
  */
 
 import { StoreError } from '../../error.ts'
@@ -39,7 +39,7 @@ interface Pair {
 export class Guards {
   #digest = new Digest()
 
-  /** Begins anew with what is read at one revision. */
+  /** Resets the guards from a snapshot. */
   replace(entries: readonly Pair[]): string {
     this.#digest = new Digest()
     return this.follow(entries)
@@ -53,8 +53,8 @@ export class Guards {
   }
 
   /**
-   * Whether etcd's history still has `origin`; then it is gone on from there. What is compacted away
-   * nobody can tell.
+   * Returns whether etcd's history still contains `origin`, and resumes from it if so. A compacted revision
+   * cannot be verified.
    */
   async isOf(client: Pick<EtcdCalls, 'range'>, origin: Origin): Promise<boolean> {
     if (origin.guards === undefined) return false

@@ -1,13 +1,13 @@
 /**
- * A topology of any size into an etcd that has none, in bounded transactions, of which agents see
- * nothing before the last:
+ * Import of a topology of any size into an empty etcd, in bounded transactions that agents see only when all
+ * are complete:
  *
- *   check all in memory ─▶ mark the import ─▶ objects, a batch at a time ─▶ take the mark away
+ *   validate in memory ─▶ set the import marker ─▶ write objects in batches ─▶ remove the marker
  *
- * While the mark stands no agent reads or follows the store (follow.ts); afterwards each reads
- * all at once. An import that broke off leaves its mark; the next one begins by removing what it
- * left. Each batch is done only while the mark is this import's own. What etcd would refuse is found
- * out before the mark is set; what it refuses nevertheless is taken back.
+ * Agents do not read the store while the marker exists (follow.ts), and then read a snapshot. An interrupted
+ * import leaves its marker, and the next import first removes the leftovers. Each batch is conditional on
+ * this import's marker. Predictable rejections are detected before the marker is set, and other failures are
+ * rolled back.
  */
 import { randomUUID } from 'node:crypto'
 import { StoreError } from '../../error.ts'
@@ -23,7 +23,7 @@ import { headKey } from './history.ts'
 import type { Comparison, Operation } from './message.ts'
 
 const limits = {
-  /** Operations of a transaction, and bytes: etcd takes 1.5 MiB unless it is told otherwise. */
+  /** Operations and bytes per transaction. etcd accepts 1.5 MiB by default. */
   batch: 1_000,
   batchBytes: 1_000_000,
   /** Keys of a page. */
@@ -61,7 +61,7 @@ function lastOf(): readonly Operation[] {
   return [{ delete: importKey }, { put: headKey, value: randomUUID() }]
 }
 
-/** As many objects a batch as etcd takes at once; one that is larger than that stands alone. */
+/** Splits the writes into batches that etcd accepts. An oversized object gets a separate batch. */
 function batchesOf(puts: readonly Put[]): readonly (readonly Put[])[] {
   const batches: Put[][] = []
   let bytes = 0
@@ -92,7 +92,7 @@ async function offerLargest(client: EtcdCalls, batches: readonly (readonly Put[]
     if (!(error instanceof StoreError) || error.code !== 'TOO_LARGE') throw error
     const [name] = largest.toSorted((a, b) => sizeOf(b) - sizeOf(a))
     const message =
-      `${name?.put.slice(objectPrefix.length)} is more than etcd takes at once; split it up, or ` +
+      `${name?.put.slice(objectPrefix.length)} is more than etcd accepts in one request; split it up, or ` +
       'raise --max-request-bytes'
     throw new StoreError('TOO_LARGE', `${message} (${error.message})`, { cause: error })
   }
@@ -134,7 +134,7 @@ async function begin(client: EtcdCalls): Promise<readonly Comparison[]> {
   if (mark === undefined && standing.length > 0)
     throw new StoreError(
       'NOT_EMPTY',
-      `the target has objects already (${standing[0]}); import into an empty store`,
+      `the target already has objects (${standing[0]}); import into an empty store`,
     )
   const { succeeded, revision } = await client.txn(
     [
@@ -199,6 +199,6 @@ function isDurable(key: string): boolean {
 }
 
 function takenOver(): StoreError {
-  const message = 'another import, or an agent, has written meanwhile; look at the store and repeat'
+  const message = 'another import or an agent has changed the store; check the store and try again'
   return new StoreError('CONFLICT', message)
 }

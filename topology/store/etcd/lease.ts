@@ -1,4 +1,4 @@
-/** The host's lease: kept alive while the process lives, taken again when it was lost. */
+/** The host's etcd lease, which is renewed while the process runs and reacquired if it is lost. */
 
 import { createHash } from 'node:crypto'
 import debug from 'debug'
@@ -11,7 +11,7 @@ const log = debug('midonet:etcd')
 const defaultLeaseMs = 10_000
 
 export class Lease {
-  /** The same for each agent of a host, so that one started again goes on with it. */
+  /** The id depends only on the host, so a restarted agent keeps the lease. */
   readonly id: bigint
   readonly #client: EtcdCalls
   readonly #seconds: number
@@ -48,11 +48,11 @@ export class Lease {
     if (this.#granted === undefined) return
     try {
       if ((await this.#client.keepLease(this.id)) > 0) return
-      log('the lease was lost; taking it again')
+      log('the lease was lost; requesting a new lease')
       this.lost()
       await this.take()
     } catch (error) {
-      log('the lease could not be kept: %s', errorMessage(error))
+      log('cannot renew the lease: %s', errorMessage(error))
     }
   }
 }

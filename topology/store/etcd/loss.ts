@@ -1,9 +1,9 @@
 /**
- * What a host would lose by taking over what it reads from etcd. An etcd that suddenly has little is
- * likelier another one, an empty one or an old snapshot than everybody's wish.
+ * The deletion guard for snapshots from etcd. If most objects are suddenly missing, the cluster is probably a
+ * different one, empty, or restored from an old snapshot.
  */
 
-import { type HeldRemovals, pausedProblem, type Removal } from '../../deletion-guard.ts'
+import { type Deletion, type HeldRemovals, pausedProblem } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import { type Kind, kinds } from '../../model.ts'
 import { isEphemeral } from '../../schema/host.ts'
@@ -12,7 +12,7 @@ import type { Change, Reader } from '../store.ts'
 /** What `midonet repair --confirm` calls it. */
 const source = 'store'
 
-/** @throws StoreError code `HELD` when it is too much, until somebody confirms it */
+/** Checks a snapshot's deletions. @throws StoreError code `HELD` if they need an operator's confirmation */
 export function checkLoss(
   held: HeldRemovals,
   reader: Reader,
@@ -22,7 +22,7 @@ export function checkLoss(
   const durable = kinds.filter(isWanted)
   const all = durable.reduce((sum, kind) => sum + reader.list(kind).length, 0)
   const gone = changes.filter(({ kind, value }) => value === undefined && isWanted(kind)).length
-  const removal: Removal = {
+  const removal: Deletion = {
     gone,
     all,
     cause: { code: hasHead ? 'etcd-objects-missing' : 'etcd-empty' },
@@ -31,7 +31,7 @@ export function checkLoss(
   if (!held.allows(source, removal)) throw new StoreError('HELD', pausedProblem(source, removal))
 }
 
-/** Whether somebody would miss such objects: shares of ports come and go by themselves. */
+/** Returns whether the loss of such objects matters. Port shares are created and deleted automatically. */
 function isWanted(kind: Kind): boolean {
   return !isEphemeral(kind) && kind !== 'natShare'
 }

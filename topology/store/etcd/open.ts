@@ -11,9 +11,9 @@ import { EtcdStore } from './store.ts'
 export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
   /** Whose lease ephemeral facts are tied to; without it, this process's own. */
   readonly host?: string | undefined
-  /** Folder of the replica; without it the store cannot start while etcd is out of reach. */
+  /** The replica's directory. Without a replica, the store cannot start while etcd is unreachable. */
   readonly replicaDir?: string | undefined
-  /** Where what etcd would take away waits for somebody's word. */
+  /** The guard that pauses mass deletions from etcd. */
   readonly held?: HeldRemovals | undefined
   /** The lifetime of the host's lease, a multiple of 1000; for tests. */
   readonly leaseMs?: number | undefined
@@ -46,6 +46,6 @@ export function endpointsOf(url: string): readonly string[] {
   const endpoints = url.slice('etcd://'.length).split(',')
   const isEndpoint = (one: string) => /^(\[[0-9a-fA-F:]+\]|[0-9A-Za-z.-]+):\d{1,5}$/.test(one)
   if (url.startsWith('etcd://') && endpoints.every(isEndpoint)) return endpoints
-  const message = 'name host and port of each member, as in etcd://h1:2379,h2:2379,h3:2379'
+  const message = 'specify the host and port of each member, as in etcd://h1:2379,h2:2379,h3:2379'
   throw new StoreError('UNSUPPORTED', message)
 }

@@ -137,5 +137,8 @@ function wideVarint(value: bigint): Uint8Array {
 }
 
 function malformed(): StoreError {
-  return new StoreError('PROTOCOL', 'etcd answered what is no message of its API; is it etcd 3.4?')
+  return new StoreError(
+    'PROTOCOL',
+    'etcd sent an invalid response; check that the server is etcd 3.4 or later',
+  )
 }

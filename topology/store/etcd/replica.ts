@@ -1,7 +1,6 @@
 /**
- * What a host keeps of etcd on its own disk, to start when etcd is out of reach. It is only a copy: a
- * damaged one is thrown away, and a disk that fails holds up nobody. When it can be written again, it
- * gets all that memory has.
+ * The on-disk replica that lets a host start while etcd is unreachable. It is only a copy: a damaged replica
+ * is discarded, and a failing disk blocks nothing. It is rewritten from memory when the disk recovers.
  */
 
 import { rename, rm } from 'node:fs/promises'
@@ -29,7 +28,7 @@ export const limits = {
   /** Changes that may wait for the disk; beyond it they are dropped, and all is written later. */
   waiting: 1_000_000,
   /** Between attempts to write all, after a failure. */
-  mendMs: 2_000,
+  recoverMs: 2_000,
 } as const
 
 /** Where the objects are: whole revisions of etcd, of which `origin` is the last. */
@@ -59,17 +58,17 @@ export class ReplicaFile {
     this.#objects = objects
   }
 
-  /** In order, a moment later; nobody waits for it. */
+  /** Queues changes, which are written in order shortly afterwards. Callers do not wait. */
   write(revision: Revision, changes: readonly Written[], origin: Origin | undefined): void {
     if (this.#level === undefined) return
     this.#last = { revision: Math.max(revision, 1), origin }
     this.#isDue = true
     if (!this.#isBehind) for (const change of changes) this.#waiting.push(change)
-    if (this.#waiting.length > limits.waiting) this.fail('the disk does not keep up')
+    if (this.#waiting.length > limits.waiting) this.fail('the disk is too slow')
     this.#gather()
   }
 
-  /** Tells why, and writes all when the disk takes it. */
+  /** Reports a write failure, and schedules a full rewrite for when the disk recovers. */
   fail(why: string): void {
     const isNew = this.problem === undefined
     this.problem = { code: 'replica-write-failed', reason: why }
@@ -89,7 +88,7 @@ export class ReplicaFile {
 
   #gather(): void {
     if (this.#isClosed || this.#writing !== undefined || this.#timer !== undefined) return
-    const ms = this.#isBehind ? limits.mendMs : limits.gatherMs
+    const ms = this.#isBehind ? limits.recoverMs : limits.gatherMs
     this.#timer = setTimeout(() => {
       this.#writing = this.#flush().then(() => {
         this.#writing = undefined
@@ -109,7 +108,7 @@ export class ReplicaFile {
       else await level.write(last.revision, this.#take(), JSON.stringify(last.origin))
       if (this.problem !== undefined && !this.#isBehind) {
         this.problem = undefined
-        console.error('midonet: the replica on disk is written again')
+        console.error('midonet: the replica on disk is writable again')
       }
     } catch (error) {
       this.fail(errorMessage(error))
@@ -150,15 +149,17 @@ export async function openReplicaFile(dir: string | undefined): Promise<Found> {
     const origin = parseOrigin(level.origin)
     if (origin !== undefined || level.snapshot.objects.count === 0) return found(level, origin)
     await level.close()
-    throw new StoreError('CORRUPT', `${dir} is no replica of etcd`)
+    throw new StoreError('CORRUPT', `${dir} is not a valid etcd replica`)
   } catch (error) {
     if (error instanceof StoreError && error.code === 'LOCKED') throw error
     const reason = errorMessage(error)
     if (unwritable.test(reason)) return unopened(dir, reason)
-    const aside = `${dir}.damaged`
-    console.error(`midonet: ${reason}; moved to ${aside}, the replica is made again from etcd`)
-    await rm(aside, { recursive: true, force: true })
-    await rename(dir, aside)
+    const backup = `${dir}.damaged`
+    console.error(
+      `midonet: ${reason}; moved to ${backup}, and the replica will be rebuilt from etcd`,
+    )
+    await rm(backup, { recursive: true, force: true })
+    await rename(dir, backup)
     return found(await openLevelReplica(dir))
   }
 }

@@ -1,14 +1,14 @@
 /**
- * The engine for more than one host: etcd is the truth, and each host has all of it in memory and
- * in a LevelDB replica.
+ * The multi-host store engine. etcd is authoritative, and each host has a full copy in memory and in a
+ * LevelDB replica.
  *
- *   transact ──> draft ──> rules ──> etcd: "if nobody changed the head since" ──> watch ──> objects
- *                  ^                     └─ no: wait until seen, run again ─┘        ├──> watchers
- *                  └────────────────────────────────────────────────────────────────┘ └──> replica
+ *   transact ──> draft ──> validate ──> etcd: "if the head is unchanged" ──> watch ──> objects
+ *                  ^                        └─ no: catch up, then retry ─┐              ├──> watchers
+ *                  └─────────────────────────────────────────────────────┘              └──> replica
  *
- * Every transaction on durable objects compares and writes one key, the head, so no two can miss
- * each other's writes: what one read stands when it commits. Facts that are tied to a host's lease
- * compare only their own keys and those they name, so hosts do not hinder each other.
+ * Every transaction on durable objects compares and writes one key, the head, so these transactions are
+ * serializable. Transactions on ephemeral objects compare only their keys and the keys that they reference,
+ * so hosts do not contend.
  */
 
 import debug from 'debug'
@@ -52,7 +52,7 @@ export interface EtcdParts {
   readonly revision: Revision
   readonly origin: Origin | undefined
   readonly clock?: Clock | undefined
-  /** Where what etcd would take away waits for somebody's word. */
+  /** The guard that pauses mass deletions from etcd. */
   readonly held?: HeldRemovals | undefined
 }
 
@@ -71,7 +71,7 @@ export class EtcdStore implements Store {
   #revision: Revision
   #online = false
   #offlineSince: number
-  #why: StoreError = unreachable('it was not reached yet')
+  #why: StoreError = unreachable('not connected yet')
   #closed: Promise<void> | undefined
 
   constructor(parts: EtcdParts) {
@@ -185,7 +185,7 @@ export class EtcdStore implements Store {
 
   #setOnline(isOnline: boolean, why: StoreError | undefined): void {
     if (this.#online && !isOnline) this.#offlineSince = this.#clock.now()
-    if (this.#online !== isOnline) log(isOnline ? 'etcd is followed' : 'etcd is out of reach')
+    if (this.#online !== isOnline) log(isOnline ? 'watching etcd' : 'etcd is unreachable')
     this.#online = isOnline
     if (isOnline) endLoss(this.#held)
     if (why !== undefined) this.#why = why
@@ -235,7 +235,7 @@ export class EtcdStore implements Store {
     if (changes.length === 0) return
     this.#revision += 1
     this.#objects.apply(changes)
-    this.#watchers.tell(Object.freeze({ revision: this.#revision, changes }))
+    this.#watchers.notify(Object.freeze({ revision: this.#revision, changes }))
   }
 
   async #waitOnline(): Promise<boolean> {

@@ -1,6 +1,6 @@
 /**
- * Transactions at etcd: run on what this host knows, written if nobody changed that since, run again
- * otherwise. Those that wait share a commit, and never each other's refusal.
+ * Optimistic transactions on etcd. A transaction runs on the local copy, commits if that copy is still
+ * current, and is retried otherwise. Queued transactions share a commit but fail independently.
  */
 
 import { randomUUID } from 'node:crypto'
@@ -33,7 +33,7 @@ const limits = {
 /** Codes of refusals for what other objects are now. */
 const doubtful: ReadonlySet<string> = new Set(['CONFLICT', 'IN_USE', 'PRECONDITION_FAILED'])
 
-/** A commit under way, which the store looks for among what etcd tells. */
+/** A commit in progress, which the store expects in the watch. */
 export interface Commit {
   readonly id: string
   readonly group: Group
@@ -117,7 +117,10 @@ export class EtcdTransactions {
       )
       if (this.#clock.now() > deadline) break
     }
-    throw new StoreError('BUSY', 'other hosts change the topology all the time; try again later')
+    throw new StoreError(
+      'BUSY',
+      'the transaction keeps conflicting with changes from other hosts; try again later',
+    )
   }
 
   /** Each half for itself: together they are more than etcd takes at once. */
@@ -130,9 +133,9 @@ export class EtcdTransactions {
   }
 
   /**
-   * Without etcd what changes nothing is answered from what is known, each for itself, since none of
-   * the others is done. What another host may have changed is no reason to refuse anything, and none
-   * to say that what is to go is gone: it may have come after what is known.
+   * Settles jobs while etcd is unreachable. Each job runs separately on the local copy and succeeds only if
+   * it changes nothing. That copy may be stale, so it justifies neither a rejection nor the claim that an
+   * object is already deleted.
    */
   #refuse(jobs: readonly Job[]): void {
     for (const job of jobs) {
@@ -198,7 +201,7 @@ export class EtcdTransactions {
         return undefined
       }
       if (error.code !== 'UNREACHABLE') throw error
-      // It may have been done: whoever waits for it must not be told that it was not.
+      // The commit may have succeeded, so it must not be reported as failed.
       if (this.#clock.now() > deadline) throw outcomeUnknown()
       return undefined
     }
@@ -247,6 +250,6 @@ function tooLarge({ changes }: Group, cause: unknown): StoreError {
 function outcomeUnknown(): StoreError {
   return new StoreError(
     'OUTCOME_UNKNOWN',
-    'etcd broke off while the change was written; look whether it is there before trying again',
+    'the connection to etcd was lost during the write; check whether the change was applied before trying again',
   )
 }
