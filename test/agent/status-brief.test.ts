@@ -30,10 +30,10 @@ const status: Status = {
 test('all is well: one line says so, then what runs here', (t) => {
   t.is(
     formatBrief(status),
-    `m1: all well
+    `m1: no problems
 midonet 0.1.0, up 66 min, datapath ebpf, store leveldb
 
-NETWORK  SUBNET       WAY OUT  CONTAINERS
+NETWORK  SUBNET       EGRESS   CONTAINERS
 red      10.1.0.0/24  virtual  2
 
 CONTAINER  NETWORK  ADDRESS   PUBLISHED
@@ -52,7 +52,7 @@ test('whatever there is, it fits a terminal, and problems come first', (t) => {
   t.true(lines.length <= 23, `${lines.length} lines`)
   t.true(lines.every((line) => line.length <= 80))
   t.deepEqual(lines.slice(0, 2), ['m1: 1 problem', 'PROBLEM etcd is away'])
-  t.regex(lines.join('\n'), /^… and \d+ more containers: midonet status --all$/m)
+  t.regex(lines.join('\n'), /^… and \d+ more containers; see midonet status --all$/m)
   t.is(formatBrief(busy, true).match(/^web/gm)?.length, many.length)
 })
 

@@ -87,7 +87,10 @@ test('what cannot work is refused with what to do', async (t) => {
     change(store, 'binding', port, { host: 'h1', interface: 'eth1' }),
   )
   await change(store, 'bridge', 'blue', { adminUp: true })
-  await refuses(/takes 1550 .* h1 carries 1500; .* MTU of 1450/, bind(store, 'swp2', 0, 'blue'))
+  await refuses(
+    /needs 1550 .* h1 has an MTU of 1500; .* MTU of 1450/,
+    bind(store, 'swp2', 0, 'blue'),
+  )
   await store.transact((draft) => draft.delete('hostFormat', 'h2'))
   await refuses(/^h2 cannot forward/, bind(store, 'swp2', 0, 'red'))
   t.is(store.list('port').length, 1)

@@ -155,7 +155,7 @@ export class Writers {
       const { Err } = JSON.parse(called.text || '{}')
       if (typeof Err !== 'string') return this.#isDone(called)
       if (/ is already in use/.test(Err)) return false
-      if (/cannot be reached|not open yet/.test(Err)) throw new NotDone(Err)
+      if (/store is unreachable|not open yet/.test(Err)) throw new NotDone(Err)
       throw new HostsError(Err)
     }
     const done = await this.leases.run(name, address, isTaking ? 'take' : 'release', act, isNotDone)

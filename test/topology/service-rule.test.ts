@@ -51,7 +51,7 @@ test('what no client could use is refused with what to write instead', async (t)
   await no(/dhcpHost h: address/, (d) =>
     d.put('dhcpSubnet', { ...net, subnet: '10.2.0.0/24', gateway: '10.2.0.1' }),
   )
-  await no(/no option nonsense/, (d) =>
+  await no(/unknown option nonsense/, (d) =>
     d.put('dhcpHost', { ...host, options: [{ option: 'nonsense', value: '1' }] }),
   )
   await no(/is listed twice/, (d) =>

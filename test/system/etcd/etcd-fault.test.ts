@@ -198,7 +198,7 @@ test.serial('an agent starts from its replica, refuses writes, and catches up', 
   t.teardown(() => store.close())
   t.truthy(store.get('bridge', 'a'))
   const refused = store.transact((draft) => draft.put('bridge', { id: 'c', adminUp: true }))
-  await t.throwsAsync(refused, { code: 'UNREACHABLE', message: /forwarding goes on/ })
+  await t.throwsAsync(refused, { code: 'UNREACHABLE', message: /forwarding continues/ })
   const heard = follow(store)
   for (let at = 0; at < cluster.size; at++) cluster.run(at)
   await cluster.healthy()

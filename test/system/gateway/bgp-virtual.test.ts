@@ -84,7 +84,7 @@ async function speak(t: ExecutionContext): Promise<void> {
 }
 
 test.serial('status names the port that no host speaks by', async (t) => {
-  const said = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, and no host speaks/
+  const said = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, but no host runs/
   await eventually(t, () => statusOf(hosts.stage(0)), said)
   t.regex(await ping(2), / 0 packets received/)
 })

@@ -223,7 +223,7 @@ test.serial('agents come and go: sessions and connections stay', async (t) => {
 test.serial('a dead daemon is restarted, and the repair is recorded', async (t) => {
   await twoUplinks()
   await stage.sh(`kill -KILL $(cat ${stage.dir}/run/bgp/*/bgpd.pid)`)
-  await eventually(t, status, /bgpd had ended/)
+  await eventually(t, status, /bgpd exited and was restarted/)
   await eventually(t, learned, both)
 })
 
@@ -245,7 +245,7 @@ test.serial('more routes than may be are left out; a flood of them ends sessions
   await eventually(
     t,
     status,
-    /router edge: 31 learned routes are left out: .* 50 \(MIDONET_BGP_ROUTES\)/,
+    /router edge: 31 learned routes are ignored .* 50; raise MIDONET_BGP_ROUTES/,
   )
   t.is(await routesOfR1('del', 80), '')
   await eventually(t, learned, both)
@@ -287,7 +287,7 @@ test.serial('without FRR it is said what to install, and all else works', async 
   await eventually(
     t,
     status,
-    /BGP needs FRR, whose zebra, bgpd, bfdd are not in .*; set MIDONET_FRR_DIR/,
+    /BGP needs FRR, but zebra, bgpd, bfdd are not in .*; set MIDONET_FRR_DIR/,
   )
   t.regex(await stage.cli('status'), /PROBLEM BGP/)
   t.regex(await ping(stage, 'a', '10.0.1.1'), / 3 packets received/)

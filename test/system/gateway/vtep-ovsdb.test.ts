@@ -199,7 +199,7 @@ for (const direction of ['to', 'from'] as const)
 
 test.serial('a switch may connect by TCP, from its own address', async (t) => {
   const { store, control, agrees } = await open(t, { connect: 'from', managementIp: '127.0.0.2' })
-  await says(t, control(), /has not connected from 127.0.0.2; give it the manager tcp:HOST:/)
+  await says(t, control(), /has not connected from 127.0.0.2; set its manager to tcp:HOST:/)
   await change(store, 'vtep', 'sw', { ...store.get('vtep', 'sw'), managementIp: '127.0.0.1' })
   await agrees()
 })
@@ -216,11 +216,11 @@ test.serial('each fault is a sentence, until it is over', async (t) => {
   await says(t, controllers, /set tunnel_ips at the switch/)
   await after(
     'set Physical_Switch br0 tunnel_ips=192.0.2.2',
-    /a host or another switch has its tunnel address/,
+    /tunnel address .* is used by a host or another switch/,
   )
   await after(
     `set Physical_Switch br0 tunnel_ips=${tunnelIp}`,
-    /VNI 10000 is already in use by its logical switch theirs/,
+    /VNI 10000 is used by logical switch theirs/,
   )
   t.is(store.list('vtepPort')[0]?.tunnel, undefined)
   await after(

@@ -114,7 +114,10 @@ test.serial('switches are added and bound in the original’s words', async (t) 
   t.regex(lists, /name a .* connection-state connected switch-name br0/)
   t.regex(lists, /swp1\n.*swp2/)
   const status = async () => (await engines[1].midonet('status')).stdout
-  t.regex(await eventually(t, status, /all well/), /^a +connected to \S+ +2 +\d learned, \d told$/m)
+  t.regex(
+    await eventually(t, status, /no problems/),
+    /^a +connected to \S+ +2 +\d learned, \d advertised$/m,
+  )
 })
 
 /** How often each of the others on the bridge gets one broadcast. */
