@@ -3,11 +3,13 @@
  * committed here only. What one packet sets off (packets the agent makes, packets that waited for
  * a fact) is queued and done after it, so that no simulation interrupts another.
  */
+
 import type { Upcall } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { isHandshake } from '../packet/connection.ts'
-import { type FlowKey, isRecirculated, word } from '../packet/flow-key.ts'
+import { type FlowKey, isRecirculated } from '../packet/flow-key.ts'
 import { mayFragment } from '../packet/fragment.ts'
+import { inPort } from '../packet/key-fields.ts'
 import type { VirtualPort, VirtualRouterPort, VirtualTrace } from '../simulator/device/device.ts'
 import { simulate, simulateAgain, simulateRecirculated } from '../simulator/simulate.ts'
 import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.ts'
@@ -106,7 +108,7 @@ export class Delivery {
     // A packet sent up by an action has already been through the flow's actions.
     const ready = keyComplete && reason === 'miss' ? flows.recentActions(key) : undefined
     if (ready !== undefined) {
-      this.#executor.execute(packet, offload, word(key, 0), ready)
+      this.#executor.execute(packet, offload, inPort(key), ready)
       return
     }
     // A recirculated packet begins at its waypoint, whatever port it came by.
@@ -279,7 +281,7 @@ export class Delivery {
   #isAnswer({ packet, key }: PacketInHand): boolean {
     const { sim } = this.#world
     const rewritten = sim.context.quotes.rewrite(packet)
-    return this.#replies.passes(packet, rewritten, word(key, 0), actionsOf(sim))
+    return this.#replies.passes(packet, rewritten, inPort(key), actionsOf(sim))
   }
 
   /** The packet is no answer, where only such pass; others that look like it may be. */
@@ -421,7 +423,7 @@ export class Delivery {
       if (noted !== undefined) this.refusals.follow(noted, flow)
     }
     for (const list of branches(actions))
-      this.#executor.execute(hand.packet, hand.offload, word(hand.key, 0), list)
+      this.#executor.execute(hand.packet, hand.offload, inPort(hand.key), list)
     return isRefused
   }
 
@@ -473,7 +475,7 @@ export class Delivery {
     const from = { port, generated, unreachable, isPatient }
     const outcome = this.#simulate(parked.packet, key, from)
     // Its port may have lost the vport meanwhile: then the key says nothing about the port.
-    const isCurrent = isRecirculated(key) ? key[0] !== 0 : topology.ingressOf(key) === port
+    const isCurrent = isRecirculated(key) ? inPort(key) !== 0 : topology.ingressOf(key) === port
     const installable = !generated && unreachable === undefined && isCurrent
     this.#settle(outcome, { ...parked, installable })
   }

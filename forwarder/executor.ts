@@ -1,7 +1,9 @@
 /** Sends packets by the datapath; what it cannot do in one go, in pieces. */
+
 import { type Datapath, DatapathError, type Offload } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { word } from '../packet/flow-key.ts'
+import { inPortWord } from '../packet/key-fields.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 import { actionsOf, branches, cut, outputsPerPiece, pieces } from './flow/actions.ts'
 import type { PacketInHand } from './packet-context.ts'
@@ -28,7 +30,7 @@ export class Executor {
     if (packet !== hand.packet) {
       // Its connection is that of the packet as it came.
       const [first, rest] = splitTracking(actions)
-      this.execute(hand.packet, hand.offload, word(hand.key, 0), first)
+      this.execute(hand.packet, hand.offload, word(hand.key, inPortWord), first)
       actions = rest
     }
     if (!sim.context.unkeyed) this.#send(sim, hand, packet, actions)
@@ -53,10 +55,11 @@ export class Executor {
     packet: Uint8Array,
     actions: readonly Action[],
   ): void {
-    if (length <= lengthMax || lengthMax === 0) this.execute(packet, offload, word(key, 0), actions)
+    if (length <= lengthMax || lengthMax === 0)
+      this.execute(packet, offload, word(key, inPortWord), actions)
     else
       for (const fragment of cut(packet, offload, lengthMax))
-        this.execute(fragment, undefined, word(key, 0), actions)
+        this.execute(fragment, undefined, word(key, inPortWord), actions)
   }
 
   execute(

@@ -212,7 +212,10 @@ export class Forwarder {
 
   #makeStates(epoch: number): StateSync {
     return new StateSync({
-      ...{ epoch, topology: this.topology, link: this.#link, now: this.#now },
+      epoch,
+      topology: this.topology,
+      link: this.#link,
+      now: this.#now,
       taken: (entry) => this.#handover?.take(entry) ?? false,
       leaves: (port) => this.#handover?.leave(port),
       arrives: (port) => this.#handover?.expect(port),
@@ -228,7 +231,10 @@ export class Forwarder {
     const { connections, capabilities } = this.#datapath
     if (connections === undefined) return undefined
     return new Handover({
-      ...{ connections, portLimit, topology: this.topology, now: this.#now },
+      connections,
+      portLimit,
+      topology: this.topology,
+      now: this.#now,
       translates: capabilities.ct,
       isShared: (port) => this.#states.isSharedPort(port),
       share: (entry, ingress, egress) => this.#states.share(entry, ingress, egress),

@@ -133,7 +133,10 @@ export class PathProbes {
 
   status(): readonly PathStatus[] {
     return [...this.#paths].map(([host, { promised, mtu, isSilent }]) => ({
-      ...{ host, promised, mtu, isSilent },
+      host,
+      promised,
+      mtu,
+      isSilent,
     }))
   }
 

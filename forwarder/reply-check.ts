@@ -3,11 +3,13 @@
  * itself, but not say what it found: who is refused must be told, and answers to what earlier rules
  * had let pass are looked at by today's.
  */
+
 import type { Datapath } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { applyActions, type Surroundings } from '../packet/apply.ts'
 import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
+import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { allowsQuestion } from '../simulator/tracked.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
@@ -81,7 +83,7 @@ export function splitTracking(
 function copyMacs(frame: Uint8Array, to: FlowKey): void {
   const key = createKey()
   extractKey(frame, 0, key)
-  to.set(key.subarray(3, 7), 3)
+  to.set(key.subarray(ethDstHighWord, vlanWord), ethDstHighWord)
 }
 
 function isCheck({ kind }: Action): boolean {

@@ -4,9 +4,11 @@
  * tunnels, and the flows from and to them. They are left alone until the store knows them, or their
  * links are removed by whoever judges that (driver/reconcile/reconciler.ts).
  */
+
 import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
 import { type Action, innerActions } from '../packet/action.ts'
-import { type FlowKey, word } from '../packet/flow-key.ts'
+import type { FlowKey } from '../packet/flow-key.ts'
+import { inPort } from '../packet/key-fields.ts'
 import type { FlowTable } from './flow/table.ts'
 
 export class UnknownVports {
@@ -33,7 +35,7 @@ export class UnknownVports {
 
   /** Whether a packet comes from one of them: nobody knows where it may go. */
   sends(key: FlowKey): boolean {
-    return this.#vports.size > 0 && this.#vports.has(word(key, 0))
+    return this.#vports.size > 0 && this.#vports.has(inPort(key))
   }
 
   /** Whether a flow is from or to one of them. */
@@ -60,7 +62,7 @@ export class UnknownVports {
 }
 
 function touches({ key, actions }: InstalledFlow, vports: ReadonlySet<number>): boolean {
-  return vports.has(word(key, 0)) || (actions !== undefined && leadsTo(actions, vports))
+  return vports.has(inPort(key)) || (actions !== undefined && leadsTo(actions, vports))
 }
 
 function leadsTo(actions: readonly Action[], vports: ReadonlySet<number>): boolean {

@@ -1,10 +1,12 @@
 /** Packets in hand that the datapath has translated, where the agent needs them as they came. */
+
 import type { Connections, TrackedConnection } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { composeFrame } from '../packet/compose.ts'
 import { connectionOf, type Ends, endsOf, turnEnds } from '../packet/connection.ts'
 import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
 import { createKey, turnKey } from '../packet/flow-key.ts'
+import { etherType } from '../packet/key-fields.ts'
 import { actionsFor, translateFrame } from '../packet/translate.ts'
 import { originOf } from './offload/convert.ts'
 import { isSameEnds } from './offload/translation.ts'
@@ -56,5 +58,5 @@ function findTranslation(
   if (own === undefined || connection?.translated === undefined) return undefined
   const [now, origin] = [endsOf(own.key, own.isLow), originOf(connection)]
   const before = isSameEnds(now, connection.translated) ? origin : turnEnds(connection.translated)
-  return { connection, isIpv6: key[8] === etherTypeIpv6, now, before }
+  return { connection, isIpv6: etherType(key) === etherTypeIpv6, now, before }
 }

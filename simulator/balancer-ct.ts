@@ -10,7 +10,8 @@
 
 import { type CtAction, ctStates } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
-import { fields, fragNone, readField, word } from '../packet/flow-key.ts'
+import { fields, fragNone, readField } from '../packet/flow-key.ts'
+import { ipDst, ipFrag, ipProto, ipSrc, tpDst } from '../packet/key-fields.ts'
 import { type BalanceOutcome, chooseSticky, limits, mayKeep, rejectFor } from './balancer.ts'
 import { hasAddress, sourceFor } from './device/address.ts'
 import type { VirtualBalancer, VirtualMember, VirtualVip } from './device/balancer.ts'
@@ -38,7 +39,7 @@ export function isBalancedInDatapath(
 ): boolean {
   const { near } = router.zone
   if (near === undefined) return isInDatapath(sim, router.zone)
-  const [src, dst] = [word(sim.work, 10), word(sim.work, 14)]
+  const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
   sim.seeIpDst(balancer.listening.bitsFor(dst))
   const isQuestion = balancer.listens(dst)
   if (!isQuestion) sim.seeIpSrc(balancer.serving.bitsFor(src))
@@ -72,18 +73,18 @@ export function balanceInDatapath(
   balancer: VirtualBalancer,
   ingress: VirtualRouterPort,
 ): BalanceOutcome {
-  const [src, dst] = [word(sim.work, 10), word(sim.work, 14)]
+  const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
   if (isIcmpError(sim)) return lookForAnswer(sim, ingress)
-  const protocol = word(sim.work, 9) & 0xff
+  const protocol = ipProto(sim.work)
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
   sim.seeIpDst(balancer.listening.bitsFor(dst))
   if (balancer.listens(dst)) {
     sim.seeFragment()
-    if (word(sim.work, 9) >>> 24 !== fragNone) {
+    if (ipFrag(sim.work) !== fragNone) {
       sim.drop('balancer-fragment')
       return 'ended'
     }
-    const port = word(sim.work, 18) >>> 16
+    const port = tpDst(sim.work)
     sim.seeTpDstWithin(balancer.ports.bitsFor(port))
     const vip = balancer.vip(protocol, dst, port)
     if (vip !== undefined) return lookForMember(sim, ingress, vip)
@@ -125,7 +126,7 @@ export function leaveBalancedInDatapath(
   // A near client is behind another port, wherever its packet has come from.
   if (ingress !== egress || !ingress.router.zone.isInDatapath) return true
   sim.seeIpDst(32)
-  const address = sourceFor(egress, word(sim.work, 14))?.address
+  const address = sourceFor(egress, ipDst(sim.work))?.address
   if (address === undefined) return true
   const { firstPort, lastPort } = limits
   const nat = {
@@ -141,7 +142,7 @@ export function leaveBalancedInDatapath(
 
 function lookForAnswer(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   const { zone } = ingress.router
-  const dst = word(sim.work, 14)
+  const dst = ipDst(sim.work)
   // Far clients are many: of them no more is read than their network.
   for (const { address, prefixLength } of ingress.addresses)
     sim.seeIpDst(Math.clz32(address ^ dst) < prefixLength ? prefixLength : 32)
@@ -170,7 +171,7 @@ function admit(
     return hasState(sim, ctStates.invalid) ? endStray(sim) : open(sim, ingress, vip)
   sim.seeIpDst(32)
   if (vip.hasFixedPorts) sim.seeTpDst()
-  const member = vip.memberAt(word(sim.work, 14), word(sim.work, 18) >>> 16)
+  const member = vip.memberAt(ipDst(sim.work), tpDst(sim.work))
   if (member !== undefined) sim.tag(member.tag)
   if (member === undefined || !mayKeep(vip, member))
     return renew(sim, waypoint, () => lookForMember(sim, ingress, vip)) ?? 'ended'
@@ -199,7 +200,7 @@ function chooseByHash(sim: Simulation, vip: VirtualVip): VirtualMember | undefin
 
 function chooseForClient(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
   sim.seeIpSrc(32)
-  const client = word(sim.work, 10)
+  const client = ipSrc(sim.work)
   const member = chooseSticky(vip, client, (tag) => sim.tag(tag))
   if (member !== undefined && vip.stickOf(client)?.member !== member.id)
     sim.effects.push({ kind: 'stick', vip, client, member: member.id })
@@ -209,7 +210,7 @@ function chooseForClient(sim: Simulation, vip: VirtualVip): VirtualMember | unde
 /** A client's traffic keeps it remembered; a new agent learns from it where the client has gone. */
 function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): void {
   sim.seeIpSrc(32)
-  const client = word(sim.work, 10)
+  const client = ipSrc(sim.work)
   const stick = vip.stickOf(client)
   if (stick === undefined) sim.effects.push({ kind: 'stick', vip, client, member: member.id })
   else sim.sources.push(stick)

@@ -15,7 +15,8 @@
  */
 
 import { protoTcp, protoUdp } from '../packet/extract.ts'
-import { fragLater, fragNone, word } from '../packet/flow-key.ts'
+import { fragLater, fragNone } from '../packet/flow-key.ts'
+import { ipDst, ipFrag, ipProto, ipSrc, tpDst, tpSrc } from '../packet/key-fields.ts'
 import { changeDst, changeSrc } from './chain/nat.ts'
 import { sourceFor } from './device/address.ts'
 import {
@@ -50,7 +51,7 @@ export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'ended'
 
 /** Takes a packet that came to a router; rewrites its destination, on its way back both ends. */
 export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
-  const dst = word(sim.work, 14)
+  const dst = ipDst(sim.work)
   sim.seeIpDst(balancer.listening.bitsFor(dst))
   if (balancer.listens(dst)) {
     const outcome = balanceToMember(sim, balancer, zone)
@@ -71,12 +72,12 @@ function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone)
     return key && member ? goOn(sim, key, member, 'error') : 'none'
   }
   sim.seeProtocol()
-  const protocol = word(work, 9) & 0xff
+  const protocol = ipProto(work)
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
   sim.seeFragment()
-  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'balancer-fragment')
+  if (ipFrag(work) !== fragNone) return drop(sim, 'balancer-fragment')
   sim.seeTpDst()
-  const vip = balancer.vip(protocol, word(work, 14), word(work, 18) >>> 16)
+  const vip = balancer.vip(protocol, ipDst(work), tpDst(work))
   return vip === undefined ? 'none' : admit(sim, vip, zone)
 }
 
@@ -167,24 +168,24 @@ export function chooseSticky(
 
 function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const { work, context } = sim
-  const src = word(work, 10)
+  const src = ipSrc(work)
   if (!isIcmpError(sim)) {
     sim.seeIpSrc(balancer.serving.bitsFor(src))
     if (!balancer.serves(src)) return 'none'
     sim.seeProtocol()
-    const protocol = word(work, 9) & 0xff
+    const protocol = ipProto(work)
     if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
     sim.seeFragment()
-    if (word(work, 9) >>> 24 === fragLater) return 'none'
+    if (ipFrag(work) === fragLater) return 'none'
     sim.seeTpSrc()
-    if (!balancer.isServer(protocol, src, word(work, 18) & 0xffff)) return 'none'
+    if (!balancer.isServer(protocol, src, tpSrc(work))) return 'none'
   }
   context.comeTo(zone)
   const found = context.seeTuple(sim, work, true)
   if (found === 'none') return 'none'
   const key = context.find(sim, keyKinds.reverseBalance)
   if (key === undefined) return 'none'
-  if (word(work, 9) >>> 24 !== fragNone) return drop(sim, 'balancer-fragment')
+  if (ipFrag(work) !== fragNone) return drop(sim, 'balancer-fragment')
   context.use(sim, key, found)
   const { forward } = key.entry
   sim.steps?.push({ code: 'balance-reply' })

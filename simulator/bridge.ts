@@ -11,6 +11,21 @@ import { joinMac } from '../packet/address.ts'
 import { arpRequest } from '../packet/arp.ts'
 import { etherTypeArp } from '../packet/extract.ts'
 import { fields, word } from '../packet/flow-key.ts'
+import {
+  arpOp,
+  arpSha,
+  arpShaHighWord,
+  arpShaLowWord,
+  ethDst,
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  ethSrcHighWord,
+  ethSrcLow,
+  ipDst,
+  ipSrc,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import { noteNeighbor } from './arp.ts'
 import { simulateSolicitation } from './bridge6.ts'
 import { sharesLink } from './device/address.ts'
@@ -36,7 +51,7 @@ export function simulateBridge(
   const { bridge } = ingress
   const { work } = sim
   sim.seeEthSrc()
-  if (isGroup(word(work, 5))) return sim.drop('multicast-source')
+  if (isGroup(word(work, ethSrcHighWord))) return sim.drop('multicast-source')
   sim.seeEthDst()
   // Before the source is learned: a port that spanning trees block sends these, and nothing else.
   if (isLinkLocal(sim)) return simulateLinkLocal(sim, ingress)
@@ -44,21 +59,21 @@ export function simulateBridge(
   if (ingress.vtep === undefined) noteSource(sim, ingress, vlan)
   else if (isElsewhere(sim, ingress, vlan)) return sim.drop('vtep-wrong-source')
 
-  if (isGroup(word(work, 3))) {
+  if (isGroup(word(work, ethDstHighWord))) {
     if (isForStationsOnly(sim, ingress)) {
       noteFlood(sim, ingress)
       return flood
     }
     if (isBroadcast(sim)) return simulateBroadcast(sim, bridge, ingress)
-    if (work[3] === 0x3333 && word(work, 4) >>> 24 === 0xff)
+    if (work[ethDstHighWord] === 0x3333 && ethDstLow(work) >>> 24 === 0xff)
       return simulateSolicitation(sim, ingress)
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
     return flood
   }
-  let entry = bridge.macs.find(vlan * 0x1_0000 + word(work, 3), word(work, 4))
+  let entry = bridge.macs.find(vlan * 0x1_0000 + word(work, ethDstHighWord), ethDstLow(work))
   if (entry === undefined) {
     // The flood must end once the address is known.
-    const mac = joinMac(word(work, 3), word(work, 4))
+    const mac = ethDst(work)
     sim.tag(macTag(bridge.id, mac, vlan))
     if (vlan === 0 && bridge.formerMacs.has(mac)) entry = readdressStale(sim, bridge)
   }
@@ -122,8 +137,8 @@ function simulateLinkLocal(sim: Simulation, ingress: VirtualBridgePort): typeof 
  */
 function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): void {
   const { bridge } = ingress
-  const high = word(sim.work, 5)
-  const low = word(sim.work, 6)
+  const high = word(sim.work, ethSrcHighWord)
+  const low = ethSrcLow(sim.work)
   const entry = bridge.macs.find(vlan * 0x1_0000 + high, low)
   if (entry === undefined) {
     const mac = joinMac(high, low)
@@ -145,7 +160,7 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
  */
 function isElsewhere(sim: Simulation, ingress: VirtualBridgePort, vlan: number): boolean {
   const { bridge } = ingress
-  const [high, low] = [word(sim.work, 5), word(sim.work, 6)]
+  const [high, low] = [word(sim.work, ethSrcHighWord), ethSrcLow(sim.work)]
   const entry = bridge.macs.find(vlan * 0x1_0000 + high, low)
   sim.tag(entry === undefined ? macTag(bridge.id, joinMac(high, low), vlan) : placeTag(entry))
   return entry !== undefined && entry.port !== ingress
@@ -158,15 +173,15 @@ function simulateBroadcast(
 ): VirtualBridgePort | typeof flood | undefined {
   const { work } = sim
   sim.seeEthType()
-  if (work[7] !== 0 || work[8] !== etherTypeArp) {
+  if (vlanTci(work) !== 0 || etherType(work) !== etherTypeArp) {
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'broadcast' })
     return flood
   }
   sim.see(fields.arpOp)
   sim.see(fields.ipSrc)
   sim.see(fields.ipDst)
-  if (work[10] === work[14]) return simulateGratuitousArp(sim, bridge, ingress)
-  if (word(work, 19) >>> 16 !== arpRequest) return flood
+  if (ipSrc(work) === ipDst(work)) return simulateGratuitousArp(sim, bridge, ingress)
+  if (arpOp(work) !== arpRequest) return flood
   return answerArp(sim, bridge, ingress)
 }
 
@@ -192,10 +207,10 @@ export function noteFlood(sim: Simulation, port: VirtualBridgePort): void {
   if (!isBroadcast(sim)) return
   sim.seeEthType()
   const { work } = sim
-  if (work[7] !== 0 || work[8] !== etherTypeArp) return
+  if (vlanTci(work) !== 0 || etherType(work) !== etherTypeArp) return
   sim.see(fields.ipSrc)
   sim.see(fields.ipDst)
-  if (work[10] === work[14]) noteAddress(sim, port)
+  if (ipSrc(work) === ipDst(work)) noteAddress(sim, port)
 }
 
 /**
@@ -204,11 +219,11 @@ export function noteFlood(sim: Simulation, port: VirtualBridgePort): void {
 function noteAddress(sim: Simulation, ingress: VirtualBridgePort): void {
   const { work } = sim
   const { bridge } = ingress
-  const address = word(work, 10)
+  const address = ipSrc(work)
   const entry = bridge.addresses.get(address | 0)
   sim.tag(entry?.tag ?? addressTag(bridge.id, address))
   sim.see(fields.arpSha)
-  const mac = joinMac(word(work, 11) & 0xffff, word(work, 12))
+  const mac = arpSha(work)
   const honest = isHonest(sim)
   if (honest) noteOwnMac(sim, ingress, entry, mac)
   if (honest && address !== 0 && (entry === undefined || (entry.learned && entry.mac !== mac)))
@@ -221,7 +236,7 @@ function answerArp(
   ingress: VirtualBridgePort,
 ): VirtualBridgePort | typeof flood {
   const { work } = sim
-  const address = word(work, 14)
+  const address = ipDst(work)
   const entry = bridge.addresses.get(address | 0)
   sim.tag(entry?.tag ?? addressTag(bridge.id, address))
   if (entry === undefined && bridge.dhcp?.servers.includes(address) === true) {
@@ -235,12 +250,12 @@ function answerArp(
   }
   // A probe for its own address must get no answer, or the station would give it up.
   sim.see(fields.arpSha)
-  const asker = joinMac(word(work, 11) & 0xffff, word(work, 12))
+  const asker = arpSha(work)
   if (isHonest(sim)) noteAsker(sim, ingress, asker)
   if (entry.mac === asker) return flood
   // The router learns the sender of a request for its address.
   for (const port of bridge.routerPorts)
-    if (port.mac === entry.mac && sharesLink(port, word(work, 10))) noteNeighbor(sim, port, false)
+    if (port.mac === entry.mac && sharesLink(port, ipSrc(work))) noteNeighbor(sim, port, false)
   sim.steps?.push({ code: 'proxy-arp', bridge: ref(bridge) })
   sim.rewriteToArpReply(entry.mac)
   return ingress
@@ -249,7 +264,7 @@ function answerArp(
 /** Whose interface has got another MAC address asks with it. */
 function noteAsker(sim: Simulation, ingress: VirtualBridgePort, mac: number): void {
   const { bridge } = ingress
-  const address = word(sim.work, 10)
+  const address = ipSrc(sim.work)
   // The sender has no address yet and probes whether one is free (RFC 5227).
   if (address === 0) return
   const own = bridge.addresses.get(address | 0)
@@ -259,7 +274,7 @@ function noteAsker(sim: Simulation, ingress: VirtualBridgePort, mac: number): vo
 
 /** Whether the sender of ARP is that of the frame. */
 function isHonest({ work }: Simulation): boolean {
-  return work[11] === work[5] && work[12] === work[6]
+  return work[arpShaHighWord] === work[ethSrcHighWord] && work[arpShaLowWord] === ethSrcLow(work)
 }
 
 function isGroup(high: number): boolean {
@@ -267,5 +282,5 @@ function isGroup(high: number): boolean {
 }
 
 function isBroadcast(sim: Simulation): boolean {
-  return sim.work[3] === 0xffff && sim.work[4] === 0xffff_ffff
+  return sim.work[ethDstHighWord] === 0xffff && ethDstLow(sim.work) === 0xffff_ffff
 }

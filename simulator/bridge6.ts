@@ -7,10 +7,18 @@
  * packet and not in the flow key, so for the others the agent looks at each.
  */
 
-import { joinMac } from '../packet/address.ts'
-import { wordsOf6 } from '../packet/address6.ts'
+import { addressAt, wordsOf6 } from '../packet/address6.ts'
 import { etherTypeIpv6, protoIcmpv6 } from '../packet/extract.ts'
-import { word } from '../packet/flow-key.ts'
+import {
+  ethDstLow,
+  etherType,
+  ethSrc,
+  ipFrag,
+  ipProto,
+  ipSrcWord,
+  tpSrc,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import type { VirtualBridgePort } from './device/device.ts'
 import { noteSender } from './discovery6.ts'
 import { ref } from './explain/step.ts'
@@ -30,7 +38,7 @@ export function simulateSolicitation(
 ): typeof flood | undefined {
   const { bridge } = ingress
   const { work } = sim
-  const low = word(work, 4) & 0xff_ffff
+  const low = ethDstLow(work) & 0xff_ffff
   sim.tag(solicitedTag(bridge.id, low))
   if (!bridge.solicited.has(low)) {
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
@@ -39,15 +47,10 @@ export function simulateSolicitation(
   const asked = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
   const entry = asked && bridge.addresses6.get(wordsOf6(asked.target))
   // A probe for its own address must get no answer, or the station would give it up.
-  if (entry === undefined || entry.mac === joinMac(word(work, 5), word(work, 6))) return flood
+  if (entry === undefined || entry.mac === ethSrc(work)) return flood
   const { mac, isRouter } = entry
-  const own = bridge.addresses6.get([
-    word(work, 10),
-    word(work, 11),
-    word(work, 12),
-    word(work, 13),
-  ])
-  noteOwnMac(sim, ingress, own, joinMac(word(work, 5), word(work, 6)))
+  const own = bridge.addresses6.get(addressAt(work, ipSrcWord))
+  noteOwnMac(sim, ingress, own, ethSrc(work))
   if (isRouter && asked !== undefined)
     for (const port of bridge.routerPorts) if (port.mac === mac) noteSender(sim, port, asked)
   sim.effects.push({ kind: 'advertise', port: ingress, mac, isRouter })
@@ -57,10 +60,10 @@ export function simulateSolicitation(
 function isSolicitation(sim: Simulation): boolean {
   const { work } = sim
   sim.seeEthType()
-  if (work[7] !== 0 || work[8] !== etherTypeIpv6) return false
+  if (vlanTci(work) !== 0 || etherType(work) !== etherTypeIpv6) return false
   sim.seeProtocol()
   sim.seeFragment()
-  if ((word(work, 9) & 0xff) !== protoIcmpv6 || word(work, 9) >>> 24 !== 0) return false
+  if (ipProto(work) !== protoIcmpv6 || ipFrag(work) !== 0) return false
   sim.seeTpSrc()
-  return (word(work, 18) & 0xffff) === solicitation
+  return tpSrc(work) === solicitation
 }

@@ -4,7 +4,8 @@
  */
 
 import { etherTypeIpv6 } from '../packet/extract.ts'
-import { turnKey, word } from '../packet/flow-key.ts'
+import { turnKey } from '../packet/flow-key.ts'
+import { etherType, ipDst, ipSrc } from '../packet/key-fields.ts'
 import { apartChain } from '../topology/icc.ts'
 import type { VirtualRouterPort } from './device/device.ts'
 import type { DropReason } from './explain/reason.ts'
@@ -20,9 +21,9 @@ export function hasReturnRoute(sim: Simulation, ingress: VirtualRouterPort): boo
   const { work } = sim
   const { routes, routes6 } = ingress.router
   // The lookup takes the destination for the source, and would see the wrong one.
-  sim.seeIpDst(work[8] === etherTypeIpv6 ? 128 : 32)
-  if (work[8] === etherTypeIpv6) return routes6.lookup(turnKey(work), sim)?.port === ingress
-  return routes.lookupBy(ingress, word(work, 14), word(work, 10), sim) !== undefined
+  sim.seeIpDst(etherType(work) === etherTypeIpv6 ? 128 : 32)
+  if (etherType(work) === etherTypeIpv6) return routes6.lookup(turnKey(work), sim)?.port === ingress
+  return routes.lookupBy(ingress, ipDst(work), ipSrc(work), sim) !== undefined
 }
 
 /** Why a packet may not take a route to `egress`; undefined when it may. */

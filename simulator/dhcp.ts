@@ -7,9 +7,20 @@
  * far as the IP address goes that tells it from the server's.
  */
 
-import { joinMac, macHigh, macLow } from '../packet/address.ts'
+import { macHigh, macLow } from '../packet/address.ts'
 import { etherTypeIpv4, protoUdp } from '../packet/extract.ts'
-import { fragNone, word } from '../packet/flow-key.ts'
+import { fragNone } from '../packet/flow-key.ts'
+import {
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  ethSrc,
+  ipDst,
+  ipFrag,
+  ipProto,
+  tpPorts,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import type { DhcpService, VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import { ref } from './explain/step.ts'
 import { addressTag, dhcpTag } from './table/tag.ts'
@@ -28,12 +39,12 @@ export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: Dhc
   if (!isForServer(sim, bridge, service)) return false
   sim.seeProtocol()
   sim.seeFragment()
-  if ((word(work, 9) & 0xff) !== protoUdp || word(work, 9) >>> 24 !== fragNone) return false
+  if (ipProto(work) !== protoUdp || ipFrag(work) !== fragNone) return false
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (word(work, 18) !== portsOfClient) return false
+  if (tpPorts(work) !== portsOfClient) return false
   sim.seeEthSrc()
-  const mac = joinMac(word(work, 5), word(work, 6))
+  const mac = ethSrc(work)
   sim.tag(dhcpTag(bridge.id, mac))
   const lease = service.leases.get(mac)
   if (lease === undefined) {
@@ -50,20 +61,20 @@ export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: Dhc
 function isForServer(sim: Simulation, bridge: VirtualBridge, { servers }: DhcpService): boolean {
   const { work } = sim
   sim.seeEthDst()
-  const isBroadcast = work[3] === 0xffff && work[4] === 0xffff_ffff
+  const isBroadcast = work[ethDstHighWord] === 0xffff && ethDstLow(work) === 0xffff_ffff
   let found = isBroadcast
   for (const server of isBroadcast ? [] : servers) {
     const mac = serverMacOf(sim, bridge, server)
-    if (work[3] !== macHigh(mac) || work[4] !== macLow(mac)) continue
+    if (work[ethDstHighWord] !== macHigh(mac) || ethDstLow(work) !== macLow(mac)) continue
     sim.seeEthType()
-    if (work[7] !== 0 || work[8] !== etherTypeIpv4) return false
-    const difference = word(work, 14) ^ server
+    if (vlanTci(work) !== 0 || etherType(work) !== etherTypeIpv4) return false
+    const difference = ipDst(work) ^ server
     sim.seeIpDst(Math.min(32, Math.clz32(difference) + 1))
     found ||= difference === 0
   }
   if (!found) return false
   sim.seeEthType()
-  return work[7] === 0 && work[8] === etherTypeIpv4
+  return vlanTci(work) === 0 && etherType(work) === etherTypeIpv4
 }
 
 function serverMacOf(sim: Simulation, bridge: VirtualBridge, server: number): number {

@@ -4,10 +4,12 @@
  *
  * The target is in the packet but not in the flow key, so the agent handles each message.
  */
+
 import { type Words6, wordsOf6 } from '../packet/address6.ts'
 import type { NeighborMessage } from '../packet/build6.ts'
 import { protoIcmpv6 } from '../packet/extract.ts'
-import { fragNone, word } from '../packet/flow-key.ts'
+import { fragNone } from '../packet/flow-key.ts'
+import { icmpType, ipFrag, ipProto, ipTtl, tpDst, tpSrc } from '../packet/key-fields.ts'
 import { hasAddress6, sharesLink6 } from './device/address.ts'
 import type { VirtualRouterPort } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -19,9 +21,9 @@ const hopLimitMax = 255
 export function isDiscovery(sim: Simulation): boolean {
   const { work } = sim
   sim.seeProtocol()
-  if ((word(work, 9) & 0xff) !== protoIcmpv6) return false
+  if (ipProto(work) !== protoIcmpv6) return false
   sim.seeTpSrc()
-  const type = word(work, 18) & 0xffff
+  const type = icmpType(work)
   return type >= 133 && type <= 137
 }
 
@@ -32,10 +34,10 @@ export function simulateDiscovery(sim: Simulation, ingress: VirtualRouterPort): 
   sim.seeTtl()
   sim.seeFragment()
   sim.seeTpDst()
-  const isFromLink = ((word(work, 9) >>> 16) & 0xff) === hopLimitMax
-  if (!isFromLink || word(work, 9) >>> 24 !== fragNone || word(work, 18) >>> 16 !== 0)
+  const isFromLink = ipTtl(work) === hopLimitMax
+  if (!isFromLink || ipFrag(work) !== fragNone || tpDst(work) !== 0)
     return sim.drop('nd-invalid-header')
-  switch (word(work, 18) & 0xffff) {
+  switch (tpSrc(work)) {
     case types.routerSolicitation:
       if (ingress.ipv6?.advertisement === undefined) return sim.drop('nd-advertisements-disabled')
       sim.effects.push({ kind: 'advertiseRouter', port: ingress })

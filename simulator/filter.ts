@@ -7,7 +7,7 @@
  * what finds neighbours.
  */
 
-import { word } from '../packet/flow-key.ts'
+import { vlanId } from '../packet/key-fields.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import { rememberPassed } from './chain/nat-fragment.ts'
 import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from './device/device.ts'
@@ -65,7 +65,7 @@ function opensAsWorkload(sim: Simulation, port: VirtualPort): boolean {
 export function vlanZone(sim: Simulation, zone: Zone, bridge: VirtualBridge): Zone {
   if (!isVlanAware(bridge)) return zone
   sim.seeVlan()
-  return zone.zones.inVlan(zone, word(sim.work, 7) & 0xfff)
+  return zone.zones.inVlan(zone, vlanId(sim.work))
 }
 
 /** A device's inbound chain; `zone` is where it tells connections apart. */

@@ -13,6 +13,7 @@
  * ask nothing: a link's MTU is a promise of what comes in by it, too, and interfaces keep it.
  */
 
+import { vlanTci } from '../packet/key-fields.ts'
 import type { VirtualPort, VirtualRouterPort } from './device/device.ts'
 import type { Way } from './device/remote.ts'
 import { ref } from './explain/step.ts'
@@ -59,7 +60,7 @@ export function fitsWay(sim: Simulation, port: VirtualPort, { host, mtu }: Way):
   const promised = port.kind === 'bridge' ? port.bridge.mtu : port.mtu
   if (mtu === 0 || (promised !== 0 && promised <= mtu - tagSize)) return true
   sim.seeVlan()
-  const lengthMax = sim.work[7] === 0 ? mtu : mtu - tagSize
+  const lengthMax = vlanTci(sim.work) === 0 ? mtu : mtu - tagSize
   if (promised !== 0 && promised <= lengthMax) return true
   if (sim.length > lengthMax && !sim.mayCut) {
     const { inPort } = sim.context.frame

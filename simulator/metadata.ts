@@ -6,9 +6,11 @@
  *   machine ── port ── [ source: the alias ] ──▶ proxy
  *   machine ◀─ port ── [ destination back ] ──── proxy
  */
+
 import { macHigh, macLow } from '../packet/address.ts'
 import { etherTypeArp, etherTypeIpv4, protoTcp } from '../packet/extract.ts'
-import { fields, fragNone, word } from '../packet/flow-key.ts'
+import { fields, fragNone } from '../packet/flow-key.ts'
+import { etherType, ipDst, ipFrag, ipProto, ipSrc, tpDst, vlanTci } from '../packet/key-fields.ts'
 import {
   aliasOf,
   metadataIp,
@@ -41,7 +43,7 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
   }
   if (port.machine === undefined || !port.adminUp || !isRequest(sim)) return false
   sim.seeIpSrc(32)
-  const index = port.machine.addresses.indexOf(word(sim.work, 10))
+  const index = port.machine.addresses.indexOf(ipSrc(sim.work))
   const tunnelKey = finder.bindings.get(port.id)?.tunnelKey
   if (index < 0 || tunnelKey === undefined) return false
   sim.tag(port.tag)
@@ -55,31 +57,31 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
 function isRequest(sim: Simulation): boolean {
   const { work } = sim
   sim.seeEthType()
-  if (work[7] !== 0 || work[8] !== etherTypeIpv4) return false
+  if (vlanTci(work) !== 0 || etherType(work) !== etherTypeIpv4) return false
   sim.seeIpDst(8)
-  if (word(work, 14) >>> 24 !== metadataIp >>> 24) return false
+  if (ipDst(work) >>> 24 !== metadataIp >>> 24) return false
   sim.seeIpDst(32)
-  if (work[14] !== metadataIp) return false
+  if (ipDst(work) !== metadataIp) return false
   sim.seeProtocol()
   sim.seeFragment()
-  if ((word(work, 9) & 0xff) !== protoTcp || word(work, 9) >>> 24 !== fragNone) return false
+  if (ipProto(work) !== protoTcp || ipFrag(work) !== fragNone) return false
   sim.seeTpDst()
-  return word(work, 18) >>> 16 === metadataTcpPort
+  return tpDst(work) === metadataTcpPort
 }
 
 function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort): undefined {
   sim.tag(proxy.tag)
   sim.seeEthType()
-  if (sim.work[8] === etherTypeArp) {
+  if (etherType(sim.work) === etherTypeArp) {
     // It asks for its gateway, which stands for all machines.
     for (const field of [fields.arpOp, fields.arpSha, fields.ipSrc, fields.ipDst]) sim.see(field)
     sim.rewriteToArpReply(dhcpServerMac)
     exitPort(sim, proxy)
     return undefined
   }
-  if (sim.work[8] !== etherTypeIpv4) return sim.drop('metadata-not-ipv4')
+  if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('metadata-not-ipv4')
   sim.seeIpDst(32)
-  const { tunnelKey, index } = readAlias(word(sim.work, 14))
+  const { tunnelKey, index } = readAlias(ipDst(sim.work))
   sim.tag(tunnelKeyTag(tunnelKey))
   const port = finder.portOfKey(tunnelKey)
   if (port !== undefined) sim.tag(port.tag)

@@ -8,7 +8,7 @@
  * them, and they end at routers. So mirrors do not change what happens to the packet itself.
  */
 
-import { word } from '../packet/flow-key.ts'
+import { vlanTci } from '../packet/key-fields.ts'
 import { meets } from './chain/condition.ts'
 import type {
   Filtered,
@@ -52,7 +52,7 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   sim.tag(port.tag)
   if (!port.adminUp || sim.copies >= limits.copies) return
   sim.copies++
-  const tag = word(sim.work, 7)
+  const tag = vlanTci(sim.work)
   if (port.kind === 'bridge') leaveVlan(sim, port)
   if (port.output !== undefined) {
     sim.steps?.push({ code: 'mirror-output', port: port.id, vport: port.vport })
@@ -64,7 +64,7 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
     sim.outputCopy(port.vtep.tunnel)
     sim.outputCopy(port.vtep.output)
   } else if (port.peer?.kind === 'bridge') copyIn(sim, port.peer, depth + 1)
-  if (sim.work[7] !== tag) sim.setVlan(tag)
+  if (vlanTci(sim.work) !== tag) sim.setVlan(tag)
 }
 
 /**

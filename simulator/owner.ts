@@ -1,8 +1,9 @@
 /** Finds the port to which the topology has assigned an address. Learned addresses belong to nobody. */
+
 import { macHigh, macLow } from '../packet/address.ts'
 import { addressAt, commonBits, isLinkLocal6, type Words6 } from '../packet/address6.ts'
 import { etherTypeIpv6 } from '../packet/extract.ts'
-import { word } from '../packet/flow-key.ts'
+import { etherType, ipSrc, ipSrcWord } from '../packet/key-fields.ts'
 import {
   placeTag,
   type VirtualBridge,
@@ -47,7 +48,7 @@ function macInLinkLocal([first, second, high, low]: Words6): number | undefined 
 
 /** The source address of the IP packet in work; the caller sees it. */
 export function sourceOf({ work }: Simulation): AnyAddress {
-  return work[8] === etherTypeIpv6 ? addressAt(work, 10) : word(work, 10)
+  return etherType(work) === etherTypeIpv6 ? addressAt(work, ipSrcWord) : ipSrc(work)
 }
 
 /** The owner of the packet's source address on any bridge of a router. */
@@ -58,7 +59,7 @@ export function ownerOfSource(
   sim.tag(linksTag(router.id))
   for (const link of router.ports) {
     if (link.peer?.kind !== 'bridge' || !isFromLink(sim, link)) continue
-    sim.seeIpSrc(sim.work[8] === etherTypeIpv6 ? 128 : 32)
+    sim.seeIpSrc(etherType(sim.work) === etherTypeIpv6 ? 128 : 32)
     const port = ownerOfAddress(sim, link.peer.bridge, sourceOf(sim))
     if (port !== undefined) return port
   }
@@ -73,11 +74,11 @@ function isFromLink(sim: Simulation, link: VirtualRouterPort): boolean {
     sim.seeIpSrc(8 * Math.ceil(Math.min(common + 1, prefixLength) / 8))
     return common >= prefixLength
   }
-  if (work[8] === etherTypeIpv6)
+  if (etherType(work) === etherTypeIpv6)
     return (link.ipv6?.addresses ?? []).some(({ words, prefixLength }) =>
-      isWithin(commonBits(work, 10, words), prefixLength),
+      isWithin(commonBits(work, ipSrcWord, words), prefixLength),
     )
   return link.addresses.some(({ address, prefixLength }) =>
-    isWithin(Math.clz32(address ^ word(work, 10)), prefixLength),
+    isWithin(Math.clz32(address ^ ipSrc(work)), prefixLength),
   )
 }

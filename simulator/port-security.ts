@@ -19,7 +19,20 @@ import {
   protoIcmpv6,
   protoUdp,
 } from '../packet/extract.ts'
-import { fields, fragFirst, fragLater, word } from '../packet/flow-key.ts'
+import { fields, fragFirst, fragLater } from '../packet/flow-key.ts'
+import {
+  arpSha,
+  etherType,
+  etherTypeWord,
+  ethSrc,
+  icmpType,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  portsWord,
+  tpDst,
+} from '../packet/key-fields.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import type { Sources } from './device/workload.ts'
 import type { DropReason } from './explain/reason.ts'
@@ -56,10 +69,10 @@ export function findSpoofing(sim: Simulation, port: VirtualBridgePort): DropReas
 function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | undefined {
   const { work } = sim
   sim.seeEthSrc()
-  const sources = sourcesOf(sim, port, joinMac(word(work, 5), word(work, 6)))
+  const sources = sourcesOf(sim, port, ethSrc(work))
   if (sources === undefined) return 'mac'
   sim.seeEthType()
-  switch (work[8]) {
+  switch (work[etherTypeWord]) {
     case etherTypeArp:
       return checkArp(sim, port)
     case etherTypeIpv4:
@@ -68,7 +81,7 @@ function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | un
       return checkIpv6(sim, port, sources)
     default:
       // Linux strips any number of tags of VLAN 0, and takes the packet behind them.
-      return isVlanType(word(work, 8)) ? 'unreadable' : undefined
+      return isVlanType(etherType(work)) ? 'unreadable' : undefined
   }
 }
 
@@ -86,11 +99,11 @@ function checkArp(sim: Simulation, port: VirtualBridgePort): Violation | undefin
   const { work } = sim
   sim.see(fields.arpSha)
   sim.see(fields.ipSrc)
-  const mac = joinMac(word(work, 11) & 0xffff, word(work, 12))
+  const mac = arpSha(work)
   // The key has no sender for other hardware types, although Linux accepts one of them.
   const sources = mac === 0 ? undefined : sourcesOf(sim, port, mac)
   if (sources === undefined) return 'mac'
-  const sender = word(work, 10)
+  const sender = ipSrc(work)
   // Address 0.0.0.0 asks whether an address is free (RFC 5227).
   return sender === 0 || mayClaim(sim, port, sources, sender) ? undefined : 'address'
 }
@@ -102,7 +115,7 @@ function checkIpv4(
 ): Violation | undefined {
   if (isRogueDhcp(sim, port)) return 'server'
   if (maySend(sim, port, sources)) return undefined
-  return sim.work[10] === 0 && isToService(sim, dhcp.server) ? undefined : 'address'
+  return ipSrc(sim.work) === 0 && isToService(sim, dhcp.server) ? undefined : 'address'
 }
 
 function checkIpv6(
@@ -112,10 +125,10 @@ function checkIpv6(
 ): Violation | undefined {
   const protocol = protocolOf(sim)
   // RFC 7113 section 3: an advertisement may hide there.
-  const isCutOff = protocol === protoNone && word(sim.work, 9) >>> 24 === fragFirst
+  const isCutOff = protocol === protoNone && ipFrag(sim.work) === fragFirst
   if (protocol === protoUnreadable || isCutOff) return 'unreadable'
   if (protocol === protoIcmpv6) sim.seeTpSrc()
-  const type = protocol === protoIcmpv6 ? word(sim.work, 18) & 0xffff : 0
+  const type = protocol === protoIcmpv6 ? icmpType(sim.work) : 0
   const isMachine = port.container === undefined
   const isRouting = type === icmp6.routerAdvertisement || type === icmp6.redirect
   if (isRouting && (isMachine || hasRouter(sim, port.bridge))) return 'server'
@@ -126,7 +139,7 @@ function checkIpv6(
       return 'address'
   }
   if (maySend(sim, port, sources)) return undefined
-  const hasNoAddress = commonBits(sim.work, 10, [0, 0, 0, 0]) === 128
+  const hasNoAddress = commonBits(sim.work, ipSrcWord, [0, 0, 0, 0]) === 128
   return hasNoAddress && typesWithoutAddress.includes(type) ? undefined : 'address'
 }
 
@@ -198,7 +211,7 @@ function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort):
   if (bridge.dhcp === undefined || !isToService(sim, dhcp.client)) return false
   sim.context.unkeyed = true
   const { packet } = sim.context
-  if (packet === undefined || word(sim.work, 9) >>> 24 === fragFirst) return true
+  if (packet === undefined || ipFrag(sim.work) === fragFirst) return true
   const at = transportStart(packet, false) + dhcpClientMacAt
   if (packet.length < at + 6) return false
   return bridge.dhcp.leases.has(joinMac(readU16(packet, at), readU32(packet, at + 2)))
@@ -207,16 +220,16 @@ function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort):
 /** Whether it is UDP to a port below 1024. Answers to clients' ports share few flows. */
 function isToService(sim: Simulation, port: number): boolean {
   if (protocolOf(sim) !== protoUdp) return false
-  const destination = word(sim.work, 18) >>> 16
+  const destination = tpDst(sim.work)
   if (destination < 1024) sim.seeTpDst()
-  else sim.seeBits(18, 0xfc00_0000)
+  else sim.seeBits(portsWord, 0xfc00_0000)
   return destination === port
 }
 
 /** Undefined for a later fragment, which has no header of its protocol. */
 function protocolOf(sim: Simulation): number | undefined {
   sim.seeFragment()
-  if (word(sim.work, 9) >>> 24 === fragLater) return undefined
+  if (ipFrag(sim.work) === fragLater) return undefined
   sim.seeProtocol()
-  return word(sim.work, 9) & 0xff
+  return ipProto(sim.work)
 }

@@ -1,6 +1,8 @@
 /** Answers to health checks (forwarder/health.ts), as they come to a router. */
+
 import { protoTcp } from '../packet/extract.ts'
-import { fragLater, fragNone, word } from '../packet/flow-key.ts'
+import { fragLater, fragNone } from '../packet/flow-key.ts'
+import { flagsWord, ipFrag, ipProto, ipSrc, tcpFlags, tpDst, tpSrc } from '../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../packet/tcp.ts'
 import type { Probe, VirtualRouter } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -14,11 +16,11 @@ const synAck = tcpSyn | tcpAck
 export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): boolean {
   if (probes === undefined) return false
   sim.seeProtocol()
-  if ((word(sim.work, 9) & 0xff) !== protoTcp) return false
+  if (ipProto(sim.work) !== protoTcp) return false
   sim.seeFragment()
-  if (word(sim.work, 9) >>> 24 === fragLater) return false
+  if (ipFrag(sim.work) === fragLater) return false
   sim.seeTpDst()
-  const port = word(sim.work, 18) >>> 16
+  const port = tpDst(sim.work)
   return port >= probePorts.first && port <= probePorts.last
 }
 
@@ -26,14 +28,13 @@ export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): bool
 export function noteAnswer(sim: Simulation, probes: ReadonlyMap<number, Probe>): void {
   const { work } = sim
   sim.seeFragment()
-  if (word(work, 9) >>> 24 !== fragNone) return
+  if (ipFrag(work) !== fragNone) return
   sim.seeIpSrc(32)
   sim.seeTpSrc()
   sim.seeTpDst()
-  sim.seeBits(19, synAck)
-  if ((word(work, 19) & synAck) !== synAck) return
-  const probe = probes.get(word(work, 18) >>> 16)
-  if (probe === undefined || probe.monitored.address !== word(work, 10)) return
-  if (probe.monitored.member.port === (word(work, 18) & 0xffff))
-    sim.effects.push({ kind: 'probeAnswer', probe })
+  sim.seeBits(flagsWord, synAck)
+  if ((tcpFlags(work) & synAck) !== synAck) return
+  const probe = probes.get(tpDst(work))
+  if (probe === undefined || probe.monitored.address !== ipSrc(work)) return
+  if (probe.monitored.member.port === tpSrc(work)) sim.effects.push({ kind: 'probeAnswer', probe })
 }

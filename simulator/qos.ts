@@ -1,6 +1,8 @@
 /** Marks and limits on what enters by a port. A port's own policy counts, else its bridge's. */
+
 import type { Action } from '../packet/action.ts'
 import { etherTypeIpv4 } from '../packet/extract.ts'
+import { etherType } from '../packet/key-fields.ts'
 import type { QosPolicy } from '../topology/model.ts'
 import type { VirtualBridgePort, VirtualPort } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -15,7 +17,7 @@ export function markIn(sim: Simulation, port: VirtualBridgePort): void {
   const dscp = policyOf(port)?.dscp
   if (dscp === undefined) return
   sim.seeEthType()
-  if (sim.work[8] !== etherTypeIpv4) return
+  if (etherType(sim.work) !== etherTypeIpv4) return
   sim.steps?.push({ code: 'dscp', port: port.id, dscp })
   sim.rewriteDscp(dscp)
 }

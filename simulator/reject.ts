@@ -1,7 +1,17 @@
 /** Of which packets their senders are told that a rule rejects them. */
+
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
-import { fragLater, word } from '../packet/flow-key.ts'
+import { fragLater } from '../packet/flow-key.ts'
 import { isIcmpErrorType } from '../packet/icmp.ts'
+import {
+  etherType,
+  flagsWord,
+  icmpType,
+  ipFrag,
+  ipProto,
+  isEthDstMulticast,
+  tcpFlags,
+} from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIp } from './walk/walk.ts'
@@ -11,19 +21,19 @@ export function mayRefuse(sim: Simulation): boolean {
   const { work } = sim
   if (!isIp(sim)) return false
   sim.seeEthDst()
-  if ((word(work, 3) & 0x100) !== 0) return false
+  if (isEthDstMulticast(work)) return false
   sim.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return false
+  if (ipFrag(work) === fragLater) return false
   sim.seeProtocol()
-  const protocol = word(work, 9) & 0xff
+  const protocol = ipProto(work)
   if (protocol === protoTcp) {
-    sim.seeBits(19, tcpRst)
-    return (word(work, 19) & tcpRst) === 0
+    sim.seeBits(flagsWord, tcpRst)
+    return (tcpFlags(work) & tcpRst) === 0
   }
-  const isIpv6 = work[8] === etherTypeIpv6
+  const isIpv6 = etherType(work) === etherTypeIpv6
   if (protocol !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return true
   sim.seeTpSrc()
-  const type = word(work, 18) & 0xffff
+  const type = icmpType(work)
   // Nor about redirects and the rest of neighbour discovery, 133 to 137.
   return isIpv6 ? type >= 128 && (type < 133 || type > 137) : !isIcmpErrorType(type)
 }

@@ -10,7 +10,7 @@
  */
 
 import { protoTcp } from '../packet/extract.ts'
-import { word } from '../packet/flow-key.ts'
+import { flagsWord, ipDst, ipSrc, tcpFlags } from '../packet/key-fields.ts'
 import { tcpAck, tcpSyn } from '../packet/tcp.ts'
 import type { VirtualRoute, VirtualRouterPort } from './device/device.ts'
 import { ref } from './explain/step.ts'
@@ -37,8 +37,7 @@ export function wayOf(
     if (port === route.port || !isKeeper(port)) continue
     sim.tag(port.tag)
     if (!isAnswer(sim, port)) continue
-    const own =
-      routes.lookupBy(port, word(sim.work, 10), word(sim.work, 14), sim) ?? nextHopOf(sim, port)
+    const own = routes.lookupBy(port, ipSrc(sim.work), ipDst(sim.work), sim) ?? nextHopOf(sim, port)
     if (own === undefined) continue
     sim.steps?.push({ code: 'return-path', router: ref(ingress.router), port: port.id })
     return own
@@ -71,7 +70,7 @@ function isKeeper({ inbound, remote }: VirtualRouterPort): boolean {
 function remember(sim: Simulation, ingress: VirtualRouterPort): void {
   const { work, context } = sim
   const { routes } = ingress.router
-  const back = routes.lookup(word(work, 14), word(work, 10), reversed(sim), [ingress.id])
+  const back = routes.lookup(ipDst(work), ipSrc(work), reversed(sim), [ingress.id])
   if (back?.port === ingress) return
   within(sim, ingress, () => {
     const found = context.seeTuple(sim, work, false)
@@ -95,8 +94,8 @@ function isQuestion(sim: Simulation): boolean {
   const { protocol, src, dst, ports, preferred } = sim.context
   // A flow left by an earlier agent began long ago.
   if (protocol !== protoTcp || preferred !== undefined || sim.isLedIn) return true
-  sim.seeBits(19, tcpSyn | tcpAck)
-  if ((word(sim.work, 19) & (tcpSyn | tcpAck)) === tcpSyn) return true
+  sim.seeBits(flagsWord, tcpSyn | tcpAck)
+  if ((tcpFlags(sim.work) & (tcpSyn | tcpAck)) === tcpSyn) return true
   return sim.context.look(sim, keyKinds.reverseDnat, dst, src, swapPorts(ports)) !== undefined
 }
 

@@ -17,7 +17,24 @@ import {
   protoTcp,
   protoUdp,
 } from '../packet/extract.ts'
-import { fields, fragLater, fragNone, word } from '../packet/flow-key.ts'
+import { fields, fragLater, fragNone } from '../packet/flow-key.ts'
+import {
+  arpOp,
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  flagsWord,
+  icmpType,
+  ipDst,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipTtl,
+  isEthDstMulticast,
+  tcpFlags,
+  tpPorts,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { noteNeighbor } from './arp.ts'
 import { type BalanceOutcome, balance, leaveBalanced, wayBack } from './balancer.ts'
@@ -66,22 +83,24 @@ export function simulateRouter(
 ): VirtualRouterPort | undefined {
   const { work } = sim
   sim.seeEthType()
-  const vlan = word(work, 7)
+  const vlan = vlanTci(work)
   if (vlan !== 0) {
     // A tag with VLAN 0 carries a priority only (802.1Q).
     if ((vlan & 0xfff) !== 0) return sim.drop('router-tagged')
     sim.setVlan(0)
   }
   sim.seeEthDst()
-  if (work[8] === etherTypeIpv6) return simulateIpv6(sim, ingress)
-  const isArp = work[8] === etherTypeArp
-  if ((word(work, 3) & 0x100) !== 0) {
-    if (isArp && work[3] === 0xffff && work[4] === 0xffff_ffff) return simulateArp(sim, ingress)
+  if (etherType(work) === etherTypeIpv6) return simulateIpv6(sim, ingress)
+  const isArp = etherType(work) === etherTypeArp
+  if (isEthDstMulticast(work)) {
+    if (isArp && work[ethDstHighWord] === 0xffff && ethDstLow(work) === 0xffff_ffff)
+      return simulateArp(sim, ingress)
     return sim.drop('router-broadcast')
   }
-  if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow) return sim.drop('other-mac')
+  if (work[ethDstHighWord] !== ingress.macHigh || ethDstLow(work) !== ingress.macLow)
+    return sim.drop('other-mac')
   if (isArp) return simulateArp(sim, ingress)
-  if (work[8] === etherTypeIpv4) return simulateIpv4(sim, ingress)
+  if (etherType(work) === etherTypeIpv4) return simulateIpv4(sim, ingress)
   return sim.drop('router-not-ip')
 }
 
@@ -91,9 +110,9 @@ function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouter
   sim.see(fields.arpOp)
   sim.see(fields.ipSrc)
   sim.see(fields.ipDst)
-  const op = word(work, 19) >>> 16
-  const sender = word(work, 10)
-  const isOurs = answersFor(ingress, word(work, 14))
+  const op = arpOp(work)
+  const sender = ipSrc(work)
+  const isOurs = answersFor(ingress, ipDst(work))
   const isNear = sharesLink(ingress, sender)
   if (isNear) noteNeighbor(sim, ingress, isOurs)
   if (!isOurs) return sim.drop('arp-other-target')
@@ -109,9 +128,9 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   const { work } = sim
   const { router } = ingress
   sim.seeIpSrc(8)
-  if (isMartian(word(work, 10) >>> 24)) return sim.drop('martian-source')
+  if (isMartian(ipSrc(work) >>> 24)) return sim.drop('martian-source')
   sim.seeIpDst(8)
-  if (isMartian(word(work, 14) >>> 24)) return sim.drop('martian-destination')
+  if (isMartian(ipDst(work) >>> 24)) return sim.drop('martian-destination')
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
   if (!hasReturnRoute(sim, ingress)) return sim.drop('container-no-return-route')
@@ -133,7 +152,7 @@ export function resumeRouter(
   const isKept = zone.isInDatapath || zone.near !== undefined
   if (balancer === undefined || !isKept) return sim.drop('balancer-changed')
   sim.seeEthType()
-  if (sim.work[8] !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
+  if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
   // What refuses a packet reads this.
   sim.seeProtocol()
   sim.seeFragment()
@@ -156,7 +175,7 @@ function routeIpv4(
 
   const via = wayBack(sim.context.frame.balance)
   const entered = sim.work
-  const route = router.routes.lookup(word(entered, 10), word(entered, 14), sim, via)
+  const route = router.routes.lookup(ipSrc(entered), ipDst(entered), sim, via)
   if (route === undefined) return unreachable(sim, ingress, icmp.network, 'no-route')
   if (route.action === 'blackhole' || route.action === 'reject') sim.refusedBy = route
   switch (route.action) {
@@ -167,7 +186,7 @@ function routeIpv4(
     case 'local': {
       const host = isProbed(sim, router.probes)
         ? undefined
-        : router.routes.beyond(route, word(entered, 10), sim)
+        : router.routes.beyond(route, ipSrc(entered), sim)
       return host === undefined ? simulateLocal(sim, ingress) : forwardIpv4(sim, ingress, host)
     }
     case 'port':
@@ -187,13 +206,13 @@ function forwardIpv4(
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
-  const ttl = (word(work, 9) >>> 16) & 0xff
+  const ttl = ipTtl(work)
   if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
 
   if (egress === ingress && sim.context.frame.balance === undefined && isOrphan(sim, ingress))
     return refuse(sim, ingress, 'unknown-connection')
 
-  const address = route.gateway ?? word(work, 14)
+  const address = route.gateway ?? ipDst(work)
   if (route.gateway === undefined) {
     sim.seeIpDst(32)
     if (isDirectedBroadcast(egress, address)) return sim.drop('directed-broadcast')
@@ -244,14 +263,14 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   sim.seeIpDst(32)
   sim.seeProtocol()
   sim.seeFragment()
-  const protocol = word(work, 9) & 0xff
+  const protocol = ipProto(work)
   const { probes } = ingress.router
   if (probes !== undefined && protocol === protoTcp) noteAnswer(sim, probes)
   if (protocol !== protoIcmp) return refuse(sim, ingress, 'no-service')
-  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router-fragment')
+  if (ipFrag(work) !== fragNone) return sim.drop('router-fragment')
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (work[18] !== icmp.echoRequest) return sim.drop('icmp-ignored')
+  if (tpPorts(work) !== icmp.echoRequest) return sim.drop('icmp-ignored')
   sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
   return sim.consume('echo-request')
 }
@@ -259,10 +278,10 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
 /** Nobody serves the packet: a reset of TCP, else "unreachable" for port or protocol. */
 function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   const { work } = sim
-  const protocol = word(work, 9) & 0xff
-  if (protocol === protoTcp && word(work, 9) >>> 24 !== fragLater) {
-    sim.seeBits(19, tcpRst)
-    if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router-reset')
+  const protocol = ipProto(work)
+  if (protocol === protoTcp && ipFrag(work) !== fragLater) {
+    sim.seeBits(flagsWord, tcpRst)
+    if ((tcpFlags(work) & tcpRst) !== 0) return sim.drop('router-reset')
     return sim.refuse(ingress, reason)
   }
   const code = protocol === protoUdp ? icmp.port : icmp.protocol
@@ -271,8 +290,8 @@ function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason)
 
 /** Whether the packet is for an address that only the load balancer has. */
 function isListening(sim: Simulation, balancer: VirtualBalancer): boolean {
-  sim.seeIpDst(balancer.listening.bitsFor(word(sim.work, 14)))
-  return balancer.listens(word(sim.work, 14))
+  sim.seeIpDst(balancer.listening.bitsFor(ipDst(sim.work)))
+  return balancer.listens(ipDst(sim.work))
 }
 
 function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
@@ -303,7 +322,7 @@ function icmpError(
   reason: DropReason,
   parameter = 0,
 ): undefined {
-  const source = sourceFor(ingress, word(sim.work, 10))?.address
+  const source = sourceFor(ingress, ipSrc(sim.work))?.address
   sim.seeIpSrc(32)
   if (source === undefined || !maySendError(sim)) return sim.drop(reason)
   sim.consumed = true
@@ -324,11 +343,11 @@ function icmpError(
 function maySendError(sim: Simulation): boolean {
   const { work } = sim
   sim.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return false
+  if (ipFrag(work) === fragLater) return false
   sim.seeProtocol()
-  if ((word(work, 9) & 0xff) !== protoIcmp) return true
+  if (ipProto(work) !== protoIcmp) return true
   sim.seeTpSrc()
-  const type = word(work, 18) & 0xffff
+  const type = icmpType(work)
   return type === 0 || type === 8 || type >= 13
 }
 

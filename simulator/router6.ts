@@ -10,6 +10,22 @@ import { addressAt, addressOf6, isLinkLocal6, type Words6 } from '../packet/addr
 import { protoNone } from '../packet/extension.ts'
 import { protoIcmpv6, protoTcp, protoUdp } from '../packet/extract.ts'
 import { fragLater, fragNone, word } from '../packet/flow-key.ts'
+import {
+  ethDstHighWord,
+  ethDstLow,
+  flagsWord,
+  icmpType,
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  ipTtl,
+  isEthDstMulticast,
+  tcpFlags,
+  tpPorts,
+} from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { findConfinement, hasReturnRoute } from './confinement.ts'
 import { hasAddress6, sourceFor6 } from './device/address.ts'
@@ -47,21 +63,22 @@ export function simulateIpv6(
 ): VirtualRouterPort | undefined {
   const { work } = sim
   if (ingress.ipv6 === undefined) return sim.drop('ipv6-disabled')
-  if ((word(work, 3) & 0x100) !== 0) {
-    if (work[3] !== 0x3333) return sim.drop('ipv6-bad-multicast-mac')
-  } else if (work[3] !== ingress.macHigh || work[4] !== ingress.macLow) return sim.drop('other-mac')
+  if (isEthDstMulticast(work)) {
+    if (work[ethDstHighWord] !== 0x3333) return sim.drop('ipv6-bad-multicast-mac')
+  } else if (work[ethDstHighWord] !== ingress.macHigh || ethDstLow(work) !== ingress.macLow)
+    return sim.drop('other-mac')
   if (isDiscovery(sim)) return simulateDiscovery(sim, ingress)
-  if (work[3] === 0x3333) return sim.drop('router-multicast')
-  if (isMartian(sim, 10, seeSrc)) return sim.drop('martian-source')
-  if (isMartian(sim, 14, seeDst)) return sim.drop('martian-destination')
+  if (work[ethDstHighWord] === 0x3333) return sim.drop('router-multicast')
+  if (isMartian(sim, ipSrcWord, seeSrc)) return sim.drop('martian-source')
+  if (isMartian(sim, ipDstWord, seeDst)) return sim.drop('martian-destination')
   const { router } = ingress
   if (!router.adminUp) return prohibit(sim, ingress, 'router-down')
   if (!ingress.adminUp) return prohibit(sim, ingress, 'router-port-down')
   if (!enterDevice(sim, router)) return undefined
   sim.seeIpv6Dst(16)
-  if (isLinkLocal6(word(sim.work, 14))) {
+  if (isLinkLocal6(ipDst(sim.work))) {
     sim.seeIpv6Dst(128)
-    if (hasAddress6(ingress, addressAt(sim.work, 14))) return simulateLocal(sim, ingress)
+    if (hasAddress6(ingress, addressAt(sim.work, ipDstWord))) return simulateLocal(sim, ingress)
     return sim.drop('link-local-destination')
   }
   const route = router.routes6.lookup(sim.work, sim)
@@ -92,7 +109,7 @@ function forward(
   if (egress?.ipv6 === undefined)
     return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'route-without-ipv6-port')
   sim.seeIpv6Src(16)
-  if (isLinkLocal6(word(work, 10))) {
+  if (isLinkLocal6(ipSrc(work))) {
     const reason = 'link-local-source'
     return error(sim, ingress, icmp.unreachable, icmp.beyondScope, reason)
   }
@@ -100,10 +117,10 @@ function forward(
   const confinement = findConfinement(sim, ingress, egress, route.dstLength === 0)
   if (confinement !== undefined) return sim.drop(confinement)
   sim.seeTtl()
-  const hopLimit = (word(work, 9) >>> 16) & 0xff
+  const hopLimit = ipTtl(work)
   if (hopLimit <= 1) return error(sim, ingress, icmp.timeExceeded, 0, 'hop-limit-exceeded')
   if (route.gateway === undefined) sim.seeIpv6Dst(128)
-  const address = route.gateway ?? addressAt(sim.work, 14)
+  const address = route.gateway ?? addressAt(sim.work, ipDstWord)
   if (!fitsLink(sim, ingress, egress, false)) {
     const reason = 'link-mtu-exceeded'
     return error(sim, ingress, icmp.tooBig, 0, reason, linkMtu(egress))
@@ -144,28 +161,35 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   sim.seeIpv6Dst(128)
   sim.seeProtocol()
   sim.seeFragment()
-  if (word(work, 9) >>> 24 !== fragNone) return sim.drop('router-fragment')
-  const protocol = word(work, 9) & 0xff
+  if (ipFrag(work) !== fragNone) return sim.drop('router-fragment')
+  const protocol = ipProto(work)
   const reason = 'no-service'
   switch (protocol) {
     case protoTcp:
-      sim.seeBits(19, tcpRst)
-      if ((word(work, 19) & tcpRst) !== 0) return sim.drop('router-reset')
+      sim.seeBits(flagsWord, tcpRst)
+      if ((tcpFlags(work) & tcpRst) !== 0) return sim.drop('router-reset')
       return sim.refuse(ingress, reason)
     case protoUdp:
-      return errorFrom(sim, ingress, icmp.unreachable, icmp.port, reason, addressAt(sim.work, 14))
+      return errorFrom(
+        sim,
+        ingress,
+        icmp.unreachable,
+        icmp.port,
+        reason,
+        addressAt(sim.work, ipDstWord),
+      )
     case protoIcmpv6:
       break
     case protoNone:
       return sim.drop(reason)
     default: {
       const [type, code] = [icmp.parameterProblem, icmp.unknownHeader]
-      return errorFrom(sim, ingress, type, code, reason, addressAt(sim.work, 14))
+      return errorFrom(sim, ingress, type, code, reason, addressAt(sim.work, ipDstWord))
     }
   }
   sim.seeTpSrc()
   sim.seeTpDst()
-  if (work[18] !== echoRequest) return sim.drop('icmp-ignored')
+  if (tpPorts(work) !== echoRequest) return sim.drop('icmp-ignored')
   sim.effects.push({ kind: 'echo', port: ingress, changes: sim.changes(sim.entered) })
   return sim.consume('echo-request')
 }
@@ -184,7 +208,7 @@ function error(
   parameter = 0,
 ): undefined {
   sim.seeIpv6Src(128)
-  const source = sourceFor6(ingress, addressAt(sim.work, 10))
+  const source = sourceFor6(ingress, addressAt(sim.work, ipSrcWord))
   if (source === undefined) return sim.drop(reason)
   return errorFrom(sim, ingress, type, code, reason, source.words, parameter)
 }
@@ -217,10 +241,10 @@ function errorFrom(
 function maySendError(sim: Simulation): boolean {
   const { work } = sim
   sim.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return false
-  if ((word(work, 9) & 0xff) !== protoIcmpv6) return true
+  if (ipFrag(work) === fragLater) return false
+  if (ipProto(work) !== protoIcmpv6) return true
   sim.seeTpSrc()
-  const type = word(work, 18) & 0xffff
+  const type = icmpType(work)
   return type >= 128 && type !== 137
 }
 

@@ -6,8 +6,7 @@
  * source says who it is, the MAC address on the same bridge, or the IP address behind that bridge's router.
  */
 
-import { joinMac } from '../packet/address.ts'
-import { word } from '../packet/flow-key.ts'
+import { ethSrc } from '../packet/key-fields.ts'
 import type { VirtualBridge, VirtualBridgePort, VirtualPort } from './device/device.ts'
 import { ownerOfMac, ownerOfSource } from './owner.ts'
 import { sendersTag } from './table/tag.ts'
@@ -33,6 +32,6 @@ export function senderOf(sim: Simulation, port: VirtualPort): number | undefined
 
 function findSource(sim: Simulation, bridge: VirtualBridge): VirtualBridgePort | undefined {
   sim.seeEthSrc()
-  const port = ownerOfMac(sim, bridge, joinMac(word(sim.work, 5), word(sim.work, 6)))
+  const port = ownerOfMac(sim, bridge, ethSrc(sim.work))
   return port?.peer?.kind === 'router' ? ownerOfSource(sim, port.peer.router) : port
 }

@@ -3,7 +3,9 @@
  *
  *   vport ─ port → device → port ─ peer port → device → … → port ─ vport
  */
+
 import { type FlowKey, isRecirculated, readField, word } from '../packet/flow-key.ts'
+import { inPortWord, tunnelSrc, vlanTci } from '../packet/key-fields.ts'
 import { floodExterior, simulateBridge } from './bridge.ts'
 import type { VirtualBridgePort, VirtualPort, VirtualRouterPort } from './device/device.ts'
 import { takesDhcp } from './dhcp.ts'
@@ -44,7 +46,7 @@ export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): O
   if (port !== undefined) {
     if (!takesMetadata(sim, topology, port)) arrive(sim, port)
   } else if (!receiveFromTunnel(sim, topology, depart))
-    enterUnbound(sim, topology.portOfDaemon(word(key, 0)))
+    enterUnbound(sim, topology.portOfDaemon(word(key, inPortWord)))
   return finish(sim)
 }
 
@@ -89,7 +91,7 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
 
 /** The vport is no port's: it may be that of a routing daemon. */
 function enterUnbound(sim: Simulation, port: VirtualRouterPort | undefined): void {
-  sim.tag(vportTag(word(sim.key, 0)))
+  sim.tag(vportTag(word(sim.key, inPortWord)))
   if (port === undefined) sim.drop('vport-unbound')
   else {
     const next = fromDaemon(sim, port)
@@ -147,7 +149,7 @@ function finish(sim: Simulation): OutcomeKind {
 
 /** Walks from the port that received the packet. One that is only traced has come by no tunnel. */
 function arrive(sim: Simulation, port: VirtualPort): void {
-  if (port.vtep !== undefined && sim.key[2] !== 0) receiveFromVtep(sim, port, port.vtep)
+  if (port.vtep !== undefined && tunnelSrc(sim.key) !== 0) receiveFromVtep(sim, port, port.vtep)
   walk(sim, port)
 }
 
@@ -206,7 +208,7 @@ function filterIn(sim: Simulation, port: VirtualPort): boolean {
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preIn')
   if (port.kind === 'bridge' && (port.container ?? port.machine?.sources) !== undefined) {
     sim.seeVlan()
-    const isTagged = port.container === undefined && sim.work[7] !== 0
+    const isTagged = port.container === undefined && vlanTci(sim.work) !== 0
     // A trunk's chain hands tagged frames to other ports, which check them themselves.
     if (isTagged && port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
     const violation = isTagged ? 'vm-tagged' : findSpoofing(sim, port)

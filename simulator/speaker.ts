@@ -13,10 +13,24 @@
  * A port that is linked to another device speaks from one host. Others send it what they hear, by
  * the tunnel key of the port's binding.
  */
-import { joinMac } from '../packet/address.ts'
+
 import { arpReply } from '../packet/arp.ts'
 import { etherTypeArp, etherTypeIpv4, protoTcp, protoUdp } from '../packet/extract.ts'
-import { fields, fragLater, word } from '../packet/flow-key.ts'
+import { fields, fragLater } from '../packet/flow-key.ts'
+import {
+  arpOp,
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  ethSrc,
+  ipDst,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  tpDst,
+  tpSrc,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import type { Speaker, VirtualPort, VirtualRouterPort } from './device/device.ts'
 import { errands } from './device/tunnel-key.ts'
 import { exitPort, sendAway } from './port.ts'
@@ -32,18 +46,18 @@ export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: S
   const { output, remote } = speaker
   if ((output ?? remote) === undefined || !port.adminUp || !port.router.adminUp) return false
   sim.seeEthDst()
-  if (work[3] !== port.macHigh || work[4] !== port.macLow) return false
+  if (work[ethDstHighWord] !== port.macHigh || ethDstLow(work) !== port.macLow) return false
   sim.seeEthType()
-  if (work[7] !== 0) return false
-  if (work[8] === etherTypeArp) {
+  if (vlanTci(work) !== 0) return false
+  if (etherType(work) === etherTypeArp) {
     sim.see(fields.arpOp)
-    if (word(work, 19) >>> 16 !== arpReply) return false
+    if (arpOp(work) !== arpReply) return false
     sim.see(fields.ipSrc)
     // The router learns from it as well.
-    if (speaker.peers.has(word(work, 10) | 0)) sendToDaemon(sim, port, speaker)
+    if (speaker.peers.has(ipSrc(work) | 0)) sendToDaemon(sim, port, speaker)
     return false
   }
-  if (work[8] !== etherTypeIpv4 || !isFromPeer(sim, speaker)) return false
+  if (etherType(work) !== etherTypeIpv4 || !isFromPeer(sim, speaker)) return false
   sendToDaemon(sim, port, speaker)
   return true
 }
@@ -67,19 +81,19 @@ export function toDaemon(sim: Simulation, port: VirtualRouterPort): void {
 
 function isFromPeer(sim: Simulation, { own, peers }: Speaker): boolean {
   const { work } = sim
-  const bits = own.bitsFor(word(work, 14))
+  const bits = own.bitsFor(ipDst(work))
   sim.seeIpDst(bits)
-  if (bits < 32 || !own.has(word(work, 14))) return false
+  if (bits < 32 || !own.has(ipDst(work))) return false
   sim.seeIpSrc(32)
-  if (!peers.has(word(work, 10) | 0)) return false
+  if (!peers.has(ipSrc(work) | 0)) return false
   sim.seeProtocol()
   sim.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return false
-  const protocol = word(work, 9) & 0xff
+  if (ipFrag(work) === fragLater) return false
+  const protocol = ipProto(work)
   if (protocol !== protoTcp && protocol !== protoUdp) return false
   sim.seeTpSrc()
   sim.seeTpDst()
-  const [src, dst] = [word(work, 18) & 0xffff, word(work, 18) >>> 16]
+  const [src, dst] = [tpSrc(work), tpDst(work)]
   return protocol === protoTcp ? src === bgp || dst === bgp : bfdPorts.includes(dst)
 }
 
@@ -89,10 +103,10 @@ export function fromDaemon(sim: Simulation, port: VirtualRouterPort): VirtualPor
   sim.tag(port.tag)
   if (!port.adminUp || !port.router.adminUp) return sim.drop('router-or-port-down')
   sim.seeEthSrc()
-  if (joinMac(word(work, 5), word(work, 6)) !== port.mac) return sim.drop('daemon-wrong-mac')
+  if (ethSrc(work) !== port.mac) return sim.drop('daemon-wrong-mac')
   sim.seeEthType()
-  const isUntagged = word(work, 7) === 0
-  if (!isUntagged || (work[8] !== etherTypeIpv4 && work[8] !== etherTypeArp))
+  const isUntagged = vlanTci(work) === 0
+  if (!isUntagged || (etherType(work) !== etherTypeIpv4 && etherType(work) !== etherTypeArp))
     return sim.drop('daemon-not-ipv4')
   sim.steps?.push({ code: 'from-daemon', port: port.id })
   return exitPort(sim, port)

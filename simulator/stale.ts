@@ -4,9 +4,19 @@
  * station has. They get that one's MAC address; Linux would ask for it after half a minute at best.
  */
 
-import { joinMac, macHigh, macLow } from '../packet/address.ts'
+import { macHigh, macLow } from '../packet/address.ts'
+import { addressAt } from '../packet/address6.ts'
 import { etherTypeIpv4, etherTypeIpv6 } from '../packet/extract.ts'
 import { word } from '../packet/flow-key.ts'
+import {
+  etherType,
+  ethSrc,
+  ethSrcHighWord,
+  ethSrcLow,
+  ipDst,
+  ipDstWord,
+  vlanTci,
+} from '../packet/key-fields.ts'
 import type { MacEntry, VirtualBridge } from './device/device.ts'
 import { ref } from './explain/step.ts'
 import { addressTag } from './table/tag.ts'
@@ -22,8 +32,13 @@ export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry
   const station = bridge.macs.find(macHigh(mac), macLow(mac))
   if (station === undefined) return undefined
   sim.steps?.push({ code: 'stale-mac', bridge: ref(bridge) })
-  const src = joinMac(word(work, 5), word(work, 6))
-  const words = Uint32Array.of(macHigh(mac), macLow(mac), word(work, 5), word(work, 6))
+  const src = ethSrc(work)
+  const words = Uint32Array.of(
+    macHigh(mac),
+    macLow(mac),
+    word(work, ethSrcHighWord),
+    ethSrcLow(work),
+  )
   sim.rewriteEth(Object.freeze({ kind: 'setEth', dst: mac, src }), words)
   return station
 }
@@ -33,17 +48,17 @@ function ownerOf(sim: Simulation, bridge: VirtualBridge): number | undefined {
   const { work } = sim
   sim.seeEthType()
   // A bridge knows addresses of untagged frames only.
-  if (work[7] !== 0) return undefined
-  if (work[8] === etherTypeIpv4) {
+  if (vlanTci(work) !== 0) return undefined
+  if (etherType(work) === etherTypeIpv4) {
     sim.seeIpDst(32)
-    const address = word(work, 14)
+    const address = ipDst(work)
     const entry = bridge.addresses.get(address | 0)
     sim.tag(entry?.tag ?? addressTag(bridge.id, address))
     return entry?.learned === false ? entry.mac : undefined
   }
-  if (work[8] !== etherTypeIpv6) return undefined
+  if (etherType(work) !== etherTypeIpv6) return undefined
   sim.seeIpv6Dst(128)
-  const words = [word(work, 14), word(work, 15), word(work, 16), word(work, 17)] as const
+  const words = addressAt(work, ipDstWord)
   const entry = bridge.addresses6.get(words)
   sim.tag(entry?.tag ?? addressTag(bridge.id, words))
   return entry?.mac

@@ -7,9 +7,11 @@
  * on, and its connection is tracked; where only answers may pass, the datapath looks whether it is
  * one. Chains that translate or redirect keep their connections in flow state, as devices' do.
  */
+
 import { openedBy } from '../packet/connection-life.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
-import { type FlowKey, turnKey, word } from '../packet/flow-key.ts'
+import { type FlowKey, turnKey } from '../packet/flow-key.ts'
+import { etherType, flagsWord, ipProto, portsWord, tpSrc } from '../packet/key-fields.ts'
 import { tcpAck } from '../packet/tcp.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from './device/device.ts'
@@ -128,11 +130,11 @@ export function allowsQuestion(
 /** Undefined for an ICMP error: what it quotes is not in the key. */
 function questionOf(answer: FlowKey): FlowKey | undefined {
   const question = turnKey(answer)
-  const isIpv6 = answer[8] === etherTypeIpv6
-  if ((word(answer, 9) & 0xff) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return question
+  const isIpv6 = etherType(answer) === etherTypeIpv6
+  if (ipProto(answer) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return question
   const { request, reply } = isIpv6 ? echo6 : echo4
-  question[18] = request
-  return (word(answer, 18) & 0xffff) === reply ? question : undefined
+  question[portsWord] = request
+  return tpSrc(answer) === reply ? question : undefined
 }
 
 function judge(
@@ -161,5 +163,5 @@ export function markOf({ inbound, outbound }: VirtualPort, opener?: PortSide): n
 
 /** What opens a TCP connection has flows of its own: what is refused can be told then. */
 function seeOpening(sim: Simulation): void {
-  if ((word(sim.work, 9) & 0xff) === protoTcp) sim.seeBits(19, tcpAck)
+  if (ipProto(sim.work) === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }

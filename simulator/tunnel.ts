@@ -8,6 +8,7 @@
  */
 
 import { word } from '../packet/flow-key.ts'
+import { ethSrcHighWord, ethSrcLow, inPort, tunnelId, tunnelSrc } from '../packet/key-fields.ts'
 import { floodExterior, noteFlood } from './bridge.ts'
 import type { VirtualBridge, VirtualBridgePort, VirtualPort } from './device/device.ts'
 import type { TunnelEnd } from './device/remote.ts'
@@ -73,12 +74,12 @@ export function stayHere(sim: Simulation, send: () => unknown): void {
 
 /** Takes a packet out of a tunnel. False when the vport is no tunnel's. */
 export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart: Depart): boolean {
-  const vport = word(sim.key, 0)
+  const vport = inPort(sim.key)
   const tunnel = tunnels.tunnelOf(vport)
   if (tunnel === undefined) return false
   sim.tag(vportTag(vport))
   sim.seeTunnel()
-  const [id, source] = [word(sim.key, 1), word(sim.key, 2)]
+  const [id, source] = [tunnelId(sim.key), tunnelSrc(sim.key)]
   const host = tunnel.hosts.get(source)
   sim.tag(tunnelSourceTag(tunnel.name, source))
   if (host === undefined) {
@@ -142,7 +143,7 @@ function traceArrival(sim: Simulation, port: VirtualPort): void {
     const passed = before.router.traces
     if (passed === undefined) continue
     sim.seeEthSrc()
-    if (before.macHigh === word(sim.work, 5) && before.macLow === word(sim.work, 6))
+    if (before.macHigh === word(sim.work, ethSrcHighWord) && before.macLow === ethSrcLow(sim.work))
       noteTraces(sim, port, passed)
   }
 }

@@ -10,9 +10,11 @@
  * Answers pass, as they do by the rules of such chains. Questions meet today's rules every time, so a
  * change holds for connections that stand. What passes before any rule asks for state costs no look-up.
  */
+
 import { type CtAction, ctStates, type NatRange } from '../packet/ct.ts'
 import { readBits } from '../packet/field-bits.ts'
-import { fields, word } from '../packet/flow-key.ts'
+import { fields } from '../packet/flow-key.ts'
+import { ipDst, tpDst } from '../packet/key-fields.ts'
 import { runChain } from './chain/chain.ts'
 import { isLaterFragment } from './chain/nat-fragment.ts'
 import { NatPlan } from './chain/nat-plan.ts'
@@ -117,10 +119,10 @@ function isLedTo(sim: Simulation, range: NatRange): boolean {
   const isIpv6 = typeof firstAddress === 'bigint'
   sim.seeEthType()
   sim.seeIpDst(isIpv6 ? 128 : 32)
-  const address = isIpv6 ? readBits(sim.work, fields.ipv6Dst) : word(sim.work, 14)
+  const address = isIpv6 ? readBits(sim.work, fields.ipv6Dst) : ipDst(sim.work)
   if (address < firstAddress || address > lastAddress) return false
   if (lastPort === 0 || isIcmp(sim)) return true
   sim.seeTpDst()
-  const port = word(sim.work, 18) >>> 16
+  const port = tpDst(sim.work)
   return port >= firstPort && port <= lastPort
 }

@@ -13,7 +13,7 @@
  * A bridge that is not VLAN-aware reads no tag: tagged frames cross it as they are.
  */
 
-import { word } from '../packet/flow-key.ts'
+import { ethDstHighWord, ethDstLow, vlanId, vlanTci } from '../packet/key-fields.ts'
 import type { VirtualBridge, VirtualBridgePort } from './device/device.ts'
 import { ref } from './explain/step.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -31,7 +31,7 @@ export function enterVlan(sim: Simulation, { vlan, bridge }: VirtualBridgePort):
   if (!isVlanAware(bridge)) return true
   sim.seeVlan()
   if (vlan === 0) return true
-  const tag = word(sim.work, 7)
+  const tag = vlanTci(sim.work)
   if ((tag & 0xfff) !== 0) {
     sim.accessVlan = vlan
     sim.drop('tagged-on-access-port')
@@ -48,17 +48,17 @@ export function leaveVlan(sim: Simulation, { vlan }: VirtualBridgePort): void {
   if (vlan === 0) return
   // A mirror's copy comes here without a bridge having looked.
   sim.seeVlan()
-  if (sim.work[7] !== 0) sim.setVlan(0)
+  if (vlanTci(sim.work) !== 0) sim.setVlan(0)
 }
 
 /** The VLAN of a frame on a bridge: 0 for untagged ones, and where VLANs are not told apart. */
 export function vlanOf({ work }: Simulation, bridge: VirtualBridge): number {
-  return isVlanAware(bridge) ? word(work, 7) & 0xfff : 0
+  return isVlanAware(bridge) ? vlanId(work) : 0
 }
 
 /** Whether the frame is for the neighbour on the link alone (802.1Q, 8.6.3), not for bridges. */
 export function isLinkLocal({ work }: Simulation): boolean {
-  return work[3] === 0x0180 && (word(work, 4) & 0xffff_fff0) >>> 0 === 0xc200_0000
+  return work[ethDstHighWord] === 0x0180 && (ethDstLow(work) & 0xffff_fff0) >>> 0 === 0xc200_0000
 }
 
 /** Whether such a frame is one of spanning trees that goes from trunk to trunk. */
@@ -73,7 +73,7 @@ export function floodScope(sim: Simulation, bridge: VirtualBridge): number {
 
 /** The same for all ports that carry the frame's VLAN, whatever the frame is. */
 export function vlanScope({ work }: Simulation, bridge: VirtualBridge): number {
-  return isVlanAware(bridge) ? word(work, 7) & 0xfff : allPorts
+  return isVlanAware(bridge) ? vlanId(work) : allPorts
 }
 
 export function isReached({ vlan }: VirtualBridgePort, scope: number): boolean {
@@ -81,5 +81,5 @@ export function isReached({ vlan }: VirtualBridgePort, scope: number): boolean {
 }
 
 function isSpanningTree({ work }: Simulation): boolean {
-  return work[3] === 0x0180 && work[4] === 0xc200_0000
+  return work[ethDstHighWord] === 0x0180 && ethDstLow(work) === 0xc200_0000
 }

@@ -3,6 +3,7 @@
  * they are idle, when there are too many. Never throws what the datapath refuses: a packet without
  * a flow is only slower.
  */
+
 import {
   type Datapath,
   DatapathError,
@@ -21,6 +22,7 @@ import {
   recirculationBits,
   word,
 } from '../../packet/flow-key.ts'
+import { ethDstHighWord, etherType } from '../../packet/key-fields.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import type { FlowUse } from '../../simulator/state/flow-state.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
@@ -101,7 +103,11 @@ export class FlowInstaller implements FlowUse {
   /** What the flow installed last does to a packet: a burst came before the flow was there. */
   recentActions(key: FlowKey): readonly Action[] | undefined {
     if (this.#recentActions === undefined) return undefined
-    if (((word(key, 3) ^ word(this.#recentKey, 3)) & recirculationBits) !== 0) return undefined
+    if (
+      ((word(key, ethDstHighWord) ^ word(this.#recentKey, ethDstHighWord)) & recirculationBits) !==
+      0
+    )
+      return undefined
     return matches(key, this.#recentKey, this.#recentMask) ? this.#recentActions : undefined
   }
 
@@ -225,7 +231,7 @@ export class FlowInstaller implements FlowUse {
 }
 
 function idleLimit({ key, actions }: Pick<NewFlow, 'key' | 'actions'>, idleMs: number): number {
-  return key[8] === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : idleMs
+  return etherType(key) === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : idleMs
 }
 
 /** False when the datapath no longer has the flow. */

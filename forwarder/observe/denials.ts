@@ -20,6 +20,25 @@ import {
   protoUdp,
 } from '../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import {
+  etherType,
+  flagsWord,
+  inPort,
+  inPortWord,
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipHeaderWord,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  isEthDstMulticast,
+  portsWord,
+  tcpFlags,
+  tpDst,
+  tunnelId,
+  tunnelIdWord,
+} from '../../packet/key-fields.ts'
 import { tcpAck } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { readKey } from '../../simulator/device/tunnel-key.ts'
@@ -134,7 +153,7 @@ export class Refusals {
 
   /** Goes on counting by a flow that an agent before this one has made for one conversation. */
   inherit(flow: Flow | undefined, { key, mask, stats }: InstalledFlow, sim: Simulation): void {
-    const isOfOne = word(mask, 10) === 0xffff_ffff && word(mask, 14) === 0xffff_ffff
+    const isOfOne = ipSrc(mask) === 0xffff_ffff && ipDst(mask) === 0xffff_ffff
     // What answers may pass by, too, tells nothing.
     const isInPart = (sim.isObserved || sim.check !== undefined) && isTcpOpening(key, mask)
     const isRefused = sim.outcome === 'drop' || isInPart
@@ -195,16 +214,16 @@ export class Refusals {
     const standing = this.#known.get(name)
     if (standing !== undefined) return standing
     if (this.#known.size >= limits.known) this.#forgetOldest()
-    const isIpv6 = key[8] === etherTypeIpv6
+    const isIpv6 = etherType(key) === etherTypeIpv6
     const address = (at: 10 | 14) =>
       isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
     const known: Known = {
       place,
       from: this.#topology.ingressOf(key)?.id ?? '',
-      to: word(key, 1) === 0 ? '' : this.#receiverOf(word(key, 1)),
-      src: isAlone ? address(10) : '',
-      dst: isAlone ? address(14) : '',
-      protocol: isAlone ? word(key, 9) & 0xff : 0,
+      to: tunnelId(key) === 0 ? '' : this.#receiverOf(tunnelId(key)),
+      src: isAlone ? address(ipSrcWord) : '',
+      dst: isAlone ? address(ipDstWord) : '',
+      protocol: isAlone ? ipProto(key) : 0,
       port: isAlone ? portOf(key) : 0,
       reason,
       by,
@@ -226,7 +245,7 @@ export class Refusals {
   #forgetOldest(): void {
     let oldest: readonly [string, Known] | undefined
     for (const one of this.#known)
-      if (oldest === undefined || one[1].lastMs < oldest[1].lastMs) oldest = one
+      if (oldest === undefined || one[tunnelIdWord].lastMs < oldest[1].lastMs) oldest = one
     if (oldest !== undefined) this.#forget(...oldest)
   }
 
@@ -250,48 +269,48 @@ export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simula
 
 /** Whether a flow is for what opens TCP connections alone. */
 function isTcpOpening(key: FlowKey, mask: FlowKey): boolean {
-  const isTcp = (word(key, 9) & word(mask, 9) & 0xff) === protoTcp
-  return isTcp && (word(mask, 19) & tcpAck) !== 0 && (word(key, 19) & tcpAck) === 0
+  const isTcp = (word(key, ipHeaderWord) & ipProto(mask)) === protoTcp
+  return isTcp && (tcpFlags(mask) & tcpAck) !== 0 && (tcpFlags(key) & tcpAck) === 0
 }
 
 /** Whether a packet may open a conversation; of TCP only the first one does. */
 export function mayOpen(key: FlowKey): boolean {
-  return (word(key, 9) & 0xff) !== protoTcp || (word(key, 19) & tcpAck) === 0
+  return ipProto(key) !== protoTcp || (tcpFlags(key) & tcpAck) === 0
 }
 
 /** IP for one station; of ARP, floods and the like nobody asks who refused them. */
 function isRemembered(key: FlowKey): boolean {
-  const isIp = key[8] === etherTypeIpv4 || key[8] === etherTypeIpv6
-  return isIp && (word(key, 3) & 0x100) === 0
+  const isIp = etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
+  return isIp && !isEthDstMulticast(key)
 }
 
 /** Names the port that a packet came by, or of another host's packets the one that they are for. */
 function placeOf(key: FlowKey): number {
-  return word(key, 1) === 0 ? word(key, 0) : -word(key, 1)
+  return tunnelId(key) === 0 ? inPort(key) : -tunnelId(key)
 }
 
 /** Tells conversations apart, and what refuses them. */
 function nameOf(key: FlowKey, { refusedBy }: Simulation, reason: Reason): string {
-  const ends = key.subarray(10, 18).join('.')
+  const ends = key.subarray(ipSrcWord, portsWord).join('.')
   const by = refusedBy?.id ?? ''
-  return `${key[0]} ${key[1]} ${word(key, 9) & 0xff} ${ends} ${portOf(key)} ${by} ${reason}`
+  return `${key[inPortWord]} ${key[tunnelIdWord]} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
 }
 
 /** The destination's port; 0 for what has none. */
 function portOf(key: FlowKey): number {
-  return hasPorts(key) ? word(key, 18) >>> 16 : 0
+  return hasPorts(key) ? tpDst(key) : 0
 }
 
 function hasPorts(key: FlowKey): boolean {
-  const protocol = word(key, 9) & 0xff
-  const isLater = word(key, 9) >>> 24 === fragLater
+  const protocol = ipProto(key)
+  const isLater = ipFrag(key) === fragLater
   return !isLater && [protoTcp, protoUdp, protoSctp].includes(protocol)
 }
 
 /** What a flow must match to be of one conversation alone; of TCP what opens one stands apart. */
 function seeConversation(key: FlowKey, sim: Simulation): void {
-  const protocol = word(key, 9) & 0xff
-  const bits = key[8] === etherTypeIpv6 ? 128 : 32
+  const protocol = ipProto(key)
+  const bits = etherType(key) === etherTypeIpv6 ? 128 : 32
   sim.seeEthType()
   sim.seeIpSrc(bits)
   sim.seeIpDst(bits)
@@ -300,7 +319,7 @@ function seeConversation(key: FlowKey, sim: Simulation): void {
   if (hasPorts(key)) sim.seeTpDst()
   // The type of an ICMP message.
   if (protocol === protoIcmp || protocol === protoIcmpv6) sim.seeTpSrc()
-  if (protocol === protoTcp) sim.seeBits(19, tcpAck)
+  if (protocol === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }
 
 const none: readonly Refusal[] = []

@@ -1,8 +1,9 @@
 /** Drop counters by reason, and the status problem for exhausted NAT ports or a full flow state table. */
+
 import { formatIp } from '../../packet/address.ts'
 import { addressAt, formatWords6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
-import { word } from '../../packet/flow-key.ts'
+import { etherType, ipDst, ipDstWord, tpDst } from '../../packet/key-fields.ts'
 import { type Reason, reasonLabel } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 
@@ -53,8 +54,10 @@ export class Drops {
     if (reason !== 'nat-ports-exhausted' && reason !== 'flow-state-full') return
     const { count, lastMs } = this.#shortage
     const address =
-      key[8] === etherTypeIpv6 ? formatWords6(addressAt(key, 14)) : formatIp(word(key, 14))
-    const to = `${address} port ${word(key, 18) >>> 16}`
+      etherType(key) === etherTypeIpv6
+        ? formatWords6(addressAt(key, ipDstWord))
+        : formatIp(ipDst(key))
+    const to = `${address} port ${tpDst(key)}`
     const isNew = nowMs - lastMs >= limits.reportMs
     this.#shortage = { count: isNew ? 1 : count + 1, lastMs: nowMs, reason, to }
   }

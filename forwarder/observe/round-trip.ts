@@ -13,7 +13,8 @@ import {
   protoIcmp,
   protoIcmpv6,
 } from '../../packet/extract.ts'
-import { createKey, type FlowKey, turnKey, word } from '../../packet/flow-key.ts'
+import { createKey, type FlowKey, turnKey } from '../../packet/flow-key.ts'
+import { etherType, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { reasonText } from '../../simulator/explain/reason.ts'
 import { simulateArrival } from '../../simulator/simulate.ts'
@@ -139,8 +140,8 @@ export function remembering<T>(
 /** The frame of an answer, with the id of the echo that it answers. */
 function frameOf(answer: FlowKey, asked: Uint8Array): Uint8Array {
   const frame = composeFrame(answer)
-  const isIpv6 = answer[8] === etherTypeIpv6
-  if ((word(answer, 9) & 0xff) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return frame
+  const isIpv6 = etherType(answer) === etherTypeIpv6
+  if (ipProto(answer) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return frame
   const tag = readU16(asked, 12) === etherTypeVlan ? 4 : 0
   const id = 14 + tag + (isIpv6 ? 40 : 20) + 4
   writeU16(frame, id, readU16(asked, id))
@@ -150,10 +151,10 @@ function frameOf(answer: FlowKey, asked: Uint8Array): Uint8Array {
 /** The answer that a packet's receiver sends; undefined for what has none. */
 function answerTo(key: FlowKey): FlowKey | undefined {
   const answer = turnKey(key).fill(0, 0, 3)
-  const isIpv6 = key[8] === etherTypeIpv6
-  const isIcmp = (word(key, 9) & 0xff) === (isIpv6 ? protoIcmpv6 : protoIcmp)
+  const isIpv6 = etherType(key) === etherTypeIpv6
+  const isIcmp = ipProto(key) === (isIpv6 ? protoIcmpv6 : protoIcmp)
   if (!isIcmp) return answer
   const { request, reply } = isIpv6 ? echo6 : echo4
-  answer[18] = reply
-  return (word(key, 18) & 0xffff) === request ? answer : undefined
+  answer[portsWord] = reply
+  return tpSrc(key) === request ? answer : undefined
 }

@@ -4,6 +4,7 @@ import type { Action } from '../../packet/action.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { extractKey } from '../../packet/extract.ts'
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
+import { inPortWord } from '../../packet/key-fields.ts'
 import { formatActions, formatFlow, formatKey, parseKey, TextError } from '../../packet/text.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../../simulator/device/device.ts'
@@ -62,7 +63,7 @@ export function walkIn(
   packet = composeFrame(key),
 ): Simulation {
   const port = portNamed(topology, id)
-  key[0] = port.vport
+  key[inPortWord] = port.vport
   const sim = tellingSimulation(packet)
   simulateAgain(port, false, key, undefined, sim)
   return sim

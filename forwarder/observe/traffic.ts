@@ -1,4 +1,5 @@
 /** Who talks to whom on this host, as the datapath's flows show it. */
+
 import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
 import { type Action, innerActions } from '../../packet/action.ts'
 import { formatIp } from '../../packet/address.ts'
@@ -11,6 +12,14 @@ import {
   protoUdp,
 } from '../../packet/extract.ts'
 import { type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import {
+  etherType,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrcWord,
+  tpPorts,
+} from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { readKey } from '../../simulator/device/tunnel-key.ts'
 import { recirculates } from '../flow/actions.ts'
@@ -54,7 +63,8 @@ export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traf
     if (left-- === 0) return { flows, isCut: true }
     const { key, mask } = flow
     // Within a bridge flows are the same for all protocols.
-    const isIp = mask[8] === 0 || key[8] === etherTypeIpv4 || key[8] === etherTypeIpv6
+    const isIp =
+      etherType(mask) === 0 || etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
     // A recirculated packet is counted by the last flow that it meets.
     if (isIp && flow.stats.packets > 0 && flow.actions?.length && !recirculates(flow.actions))
       flows.push(describe(flow, topology, receiverOf))
@@ -67,19 +77,17 @@ function describe(
   topology: VirtualTopology,
   receiverOf: (actions: readonly Action[]) => string,
 ): TrafficFlow {
-  const protocol = (word(mask, 9) & 0xff) === 0xff ? word(key, 9) & 0xff : 0
+  const protocol = ipProto(mask) === 0xff ? ipProto(key) : 0
   const hasPorts = [protoTcp, protoUdp, protoSctp].includes(protocol)
   const portAt = (shift: number) =>
-    hasPorts &&
-    word(key, 9) >>> 24 !== fragLater &&
-    ((word(mask, 18) >>> shift) & 0xffff) === 0xffff
-      ? (word(key, 18) >>> shift) & 0xffff
+    hasPorts && ipFrag(key) !== fragLater && ((tpPorts(mask) >>> shift) & 0xffff) === 0xffff
+      ? (tpPorts(key) >>> shift) & 0xffff
       : 0
   return {
     from: topology.ingressOf(key)?.id ?? '',
     to: receiverOf(actions),
-    src: addressOf(key, mask, 10),
-    dst: addressOf(key, mask, 14),
+    src: addressOf(key, mask, ipSrcWord),
+    dst: addressOf(key, mask, ipDstWord),
     protocol,
     srcPort: portAt(0),
     dstPort: portAt(16),
@@ -90,7 +98,7 @@ function describe(
 }
 
 function addressOf(key: FlowKey, mask: FlowKey, at: 10 | 14): string {
-  const isIpv6 = key[8] === etherTypeIpv6
+  const isIpv6 = etherType(key) === etherTypeIpv6
   for (let next = at; next < at + (isIpv6 ? 4 : 1); next++)
     if (word(mask, next) !== 0xffff_ffff) return ''
   return isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))

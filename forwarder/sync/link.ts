@@ -5,9 +5,11 @@
  *
  *   ac:ca:ba:00:15:02  ac:ca:ba:00:15:01  0x88b5 (IEEE 802, local experiments)  message
  */
+
 import { type Datapath, DatapathError } from '../../datapath/datapath.ts'
 import type { Action } from '../../packet/action.ts'
-import { type FlowKey, word } from '../../packet/flow-key.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import { inPort, tunnelId, tunnelSrc } from '../../packet/key-fields.ts'
 import type { Peers } from '../../simulator/compile/peer.ts'
 import type { Way } from '../../simulator/device/remote.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
@@ -53,13 +55,13 @@ export class StateLink {
 
   /** The host that a packet out of a tunnel is from; undefined when it is no member's. */
   sourceOf(key: FlowKey): string | undefined {
-    return this.#peers.tunnelOf(word(key, 0))?.hosts.get(word(key, 2))
+    return this.#peers.tunnelOf(inPort(key))?.hosts.get(tunnelSrc(key))
   }
 }
 
 /** Whether a packet brings flow state. */
 export function isStateKey(key: FlowKey): boolean {
-  return word(key, 1) === stateKey
+  return tunnelId(key) === stateKey
 }
 
 /** The message in a frame. */

@@ -9,9 +9,11 @@
  * sent: each host removes it when no host has used it for long enough. State of an exterior port's
  * own chain stays on the port's host, which sees both directions.
  */
+
 import type { Action } from '../../packet/action.ts'
 import { protoTcp } from '../../packet/extract.ts'
-import { type FlowKey, word } from '../../packet/flow-key.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import { ipProto, tcpFlags } from '../../packet/key-fields.ts'
 import { tcpAck, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { isClosing, keyKinds, type Share, StateEntry } from '../../simulator/state/entry.ts'
@@ -200,8 +202,8 @@ export class StateSync {
     if (!isExpecting && context.missedZones.every((zone) => this.isPrivate(zone))) return false
     // The port it would take may be in use: the host that knows is about to say so.
     if (isExpecting && sim.effects.some(isTranslation)) return true
-    if ((word(sim.key, 9) & 0xff) === protoTcp) {
-      const flags = word(sim.key, 19) & (tcpSyn | tcpRst | tcpAck)
+    if (ipProto(sim.key) === protoTcp) {
+      const flags = tcpFlags(sim.key) & (tcpSyn | tcpRst | tcpAck)
       return (flags & tcpRst) === 0 && flags !== tcpSyn
     }
     const isLost = sim.outcome !== 'forward' || !sim.delivered

@@ -17,6 +17,22 @@ import {
   protoUdp,
 } from '../../packet/extract.ts'
 import { fragLater, fragNone, word } from '../../packet/flow-key.ts'
+import {
+  ethDstHighWord,
+  etherType,
+  ethSrcHighWord,
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  ipTos,
+  tpDst,
+  tpSrc,
+  vlanId,
+  vlanTci,
+} from '../../packet/key-fields.ts'
 import type { VirtualPort, VirtualRule } from '../device/device.ts'
 import { type Check, noVlan } from '../device/rule.ts'
 import { bitsForRange } from '../table/port-bits.ts'
@@ -38,7 +54,7 @@ export function meets(
 function meetsFragments(sim: Simulation, policy: VirtualRule['fragments']): boolean {
   if (!isIp(sim)) return policy !== 'nonHeader'
   sim.seeFragment()
-  const frag = word(sim.work, 9) >>> 24
+  const frag = ipFrag(sim.work)
   if (policy === 'unfragmented') return frag === fragNone
   return policy === 'nonHeader' ? frag === fragLater : frag !== fragLater
 }
@@ -65,16 +81,16 @@ function holds(sim: Simulation, one: Check): boolean {
       return context.frame.dstRewritten
     case 'vlan':
       sim.seeVlan()
-      return one.a === noVlan ? work[7] === 0 : work[7] !== 0 && (word(work, 7) & 0xfff) === one.a
+      return one.a === noVlan ? vlanTci(work) === 0 : vlanTci(work) !== 0 && vlanId(work) === one.a
     case 'ethType':
       // A rule that matches the tag's own type needs no field behind the tag.
-      if (work[8] === one.a) sim.seeEthType()
+      if (etherType(work) === one.a) sim.seeEthType()
       else noteHiddenByTags(sim)
-      return work[8] === one.a
+      return etherType(work) === one.a
     case 'ethSrc':
-      return matchesMac(sim, 5, one)
+      return matchesMac(sim, ethSrcHighWord, one)
     case 'ethDst':
-      return matchesMac(sim, 3, one)
+      return matchesMac(sim, ethDstHighWord, one)
     default:
       return holdsAboveEthernet(sim, one)
   }
@@ -88,21 +104,21 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
       if (!isIp(sim)) return false
       sim.seeProtocol()
       noteHiddenProtocol(sim)
-      return (word(work, 9) & 0xff) === one.a
+      return ipProto(work) === one.a
     case 'tos':
       if (!isIp(sim)) return false
       sim.seeTos()
-      return ((word(work, 9) >>> 8) & 0xff) === one.a
+      return ipTos(work) === one.a
     case 'src':
-      if (one.words !== undefined) return isInNetwork6(sim, 10, one.words, one.b)
+      if (one.words !== undefined) return isInNetwork6(sim, ipSrcWord, one.words, one.b)
       if (!isIpv4(sim)) return false
       sim.seeIpSrc(one.b)
-      return ((word(work, 10) ^ one.a) & prefixMask(one.b)) === 0
+      return ((ipSrc(work) ^ one.a) & prefixMask(one.b)) === 0
     case 'dst':
-      if (one.words !== undefined) return isInNetwork6(sim, 14, one.words, one.b)
+      if (one.words !== undefined) return isInNetwork6(sim, ipDstWord, one.words, one.b)
       if (!isIpv4(sim)) return false
       sim.seeIpDst(one.b)
-      return ((word(work, 14) ^ one.a) & prefixMask(one.b)) === 0
+      return ((ipDst(work) ^ one.a) & prefixMask(one.b)) === 0
     case 'srcGroup':
       return isIp(sim) && context.srcGroups(sim)?.has(one.id) === true
     case 'dstGroup':
@@ -110,12 +126,12 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     case 'srcPorts': {
       if (!seePorts(sim)) return false
       sim.seeTpSrc()
-      const port = word(work, 18) & 0xffff
+      const port = tpSrc(work)
       return port >= one.a && port <= one.b
     }
     case 'dstPorts': {
       if (!seePorts(sim)) return false
-      const port = word(work, 18) >>> 16
+      const port = tpDst(work)
       sim.seeTpDstWithin(bitsForRange(port, one.a, one.b))
       return port >= one.a && port <= one.b
     }
@@ -132,7 +148,7 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
 
 /** Of IPv6, `address` is a number in the address book. */
 function inQuote(sim: Simulation, address: number | undefined, { a, b, words }: Check): boolean {
-  const isIpv6 = sim.work[8] === etherTypeIpv6
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
   if (address === undefined || isIpv6 !== (words !== undefined)) return false
   if (words === undefined) return ((address ^ a) & prefixMask(b)) === 0
   const quoted = sim.context.quotes.wordsOf(address)
@@ -140,8 +156,8 @@ function inQuote(sim: Simulation, address: number | undefined, { a, b, words }: 
 }
 
 function isInNetwork6(sim: Simulation, at: 10 | 14, words: Words6, length: number): boolean {
-  if (!isIp(sim) || sim.work[8] !== etherTypeIpv6) return false
-  if (at === 10) sim.seeIpv6Src(length)
+  if (!isIp(sim) || etherType(sim.work) !== etherTypeIpv6) return false
+  if (at === ipSrcWord) sim.seeIpv6Src(length)
   else sim.seeIpv6Dst(length)
   return commonBits(sim.work, at, words) >= length
 }
@@ -162,8 +178,8 @@ export function seePorts(sim: Simulation): boolean {
   sim.seeFragment()
   sim.seeProtocol()
   noteHiddenPorts(sim)
-  if (word(sim.work, 9) >>> 24 === fragLater) return false
-  switch (word(sim.work, 9) & 0xff) {
+  if (ipFrag(sim.work) === fragLater) return false
+  switch (ipProto(sim.work)) {
     case protoIcmp:
     case protoTcp:
     case protoUdp:

@@ -2,26 +2,28 @@
  * Filters fail closed: a chain does not pass a packet whose receiver may read other headers than the rules
  * have seen. Conditions call these functions before they read a field.
  */
+
 import { readU16 } from '../../packet/bytes.ts'
 import { ipStart, transportStart } from '../../packet/connection.ts'
 import { protoUnreadable } from '../../packet/extension.ts'
 import { etherTypeIpv6, isVlanType, protoTcp } from '../../packet/extract.ts'
-import { fragFirst, fragNone, word } from '../../packet/flow-key.ts'
+import { fragFirst, fragNone } from '../../packet/flow-key.ts'
+import { etherType, ipFrag, ipProto } from '../../packet/key-fields.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
 /** A rule matches the type of a frame, or any field above Ethernet. */
 export function noteHiddenByTags(sim: Simulation): void {
   sim.seeEthType()
-  if (isVlanType(word(sim.work, 8))) sim.context.isHidden = true
+  if (isVlanType(etherType(sim.work))) sim.context.isHidden = true
 }
 
 /** A rule matches the protocol of an IP packet. */
 export function noteHiddenProtocol(sim: Simulation): void {
   const { work, context } = sim
-  if (work[8] !== etherTypeIpv6) return
+  if (etherType(work) !== etherTypeIpv6) return
   sim.seeFragment()
-  if ((word(work, 9) & 0xff) === protoUnreadable) context.isHidden = true
-  else if (word(work, 9) >>> 24 === fragFirst) noteSplitHeader(sim)
+  if (ipProto(work) === protoUnreadable) context.isHidden = true
+  else if (ipFrag(work) === fragFirst) noteSplitHeader(sim)
 }
 
 /**
@@ -31,8 +33,8 @@ export function noteHiddenProtocol(sim: Simulation): void {
 export function noteHiddenPorts(sim: Simulation): void {
   const { work } = sim
   noteHiddenProtocol(sim)
-  const isFragment = word(work, 9) >>> 24 !== fragNone
-  if (isFragment && work[8] !== etherTypeIpv6 && (word(work, 9) & 0xff) === protoTcp)
+  const isFragment = ipFrag(work) !== fragNone
+  if (isFragment && etherType(work) !== etherTypeIpv6 && ipProto(work) === protoTcp)
     noteSplitHeader(sim)
 }
 
@@ -42,7 +44,10 @@ function noteSplitHeader({ work, context }: Simulation): void {
   if (context.plan !== undefined) return
   context.unkeyed = true
   const { packet } = context
-  if (packet !== undefined && splitsHeader(packet, work[8] === etherTypeIpv6, word(work, 9) & 0xff))
+  if (
+    packet !== undefined &&
+    splitsHeader(packet, etherType(work) === etherTypeIpv6, ipProto(work))
+  )
     context.isHidden = true
 }
 

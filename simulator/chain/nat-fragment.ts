@@ -2,9 +2,19 @@
  * Fragments under dynamic translation: the first is translated by its ports, later ones follow it.
  * So they do when it was let pass as it is, by a rule that asked for what they do not have.
  */
+
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { fragFirst, fragLater, word } from '../../packet/flow-key.ts'
 import { fragmentIdOf } from '../../packet/fragment-id.ts'
+import {
+  etherType,
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+} from '../../packet/key-fields.ts'
 import type { VirtualChain, VirtualRule } from '../device/device.ts'
 import { type FragmentKind, fragmentKindOf } from '../device/rule.ts'
 import { keyKinds, zoneOf, zoneWord } from '../state/entry.ts'
@@ -18,15 +28,15 @@ import { rewriteDst6, rewriteSrc6 } from './nat6.ts'
 
 /** Whether NAT lets the packet's protocol be; of IPv6, later fragments do not say theirs. */
 export function isUntranslated(sim: Walk): boolean {
-  if (sim.work[8] === etherTypeIpv6) return false
+  if (etherType(sim.work) === etherTypeIpv6) return false
   sim.seeProtocol()
-  return !isTranslatedProtocol(word(sim.work, 9) & 0xff)
+  return !isTranslatedProtocol(ipProto(sim.work))
 }
 
 /** Whether the packet is a later fragment: without ports. */
 export function isLaterFragment(sim: Simulation): boolean {
   sim.seeFragment()
-  return word(sim.work, 9) >>> 24 === fragLater
+  return ipFrag(sim.work) === fragLater
 }
 
 /**
@@ -55,8 +65,8 @@ export function followFirst(sim: Simulation, kind: FragmentKind): NatOutcome {
  */
 export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRule): boolean {
   // That the rule is not met has read this.
-  if (laterChecks === undefined || word(sim.work, 9) >>> 24 !== fragLater) return false
-  const isIpv6 = sim.work[8] === etherTypeIpv6
+  if (laterChecks === undefined || ipFrag(sim.work) !== fragLater) return false
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
   const checks = isIpv6 ? laterChecks.filter(({ kind }) => kind !== 'protocol') : laterChecks
   if (!meets(sim, { fragments: 'any', checks, invert: false })) return false
   const kind = 'verdict' in action ? fragmentKindOf(action.kind) : undefined
@@ -70,11 +80,11 @@ export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRul
  */
 export function rememberPassed(sim: Simulation, chain: VirtualChain): void {
   // Rules that did not look at this have treated all fragments alike.
-  if (word(sim.work, 9) >>> 24 !== fragFirst || word(sim.mask, 9) >>> 24 === 0) return
+  if (ipFrag(sim.work) !== fragFirst || ipFrag(sim.mask) === 0) return
   if (isUntranslated(sim) || !translates(sim, chain, new Set())) return
   const [zone, src, dst, ports] = placeOf(sim, 'track')
   const words = { zone, src: src | 0, dst: dst | 0, ports: ports | 0 }
-  const book = sim.work[8] === etherTypeIpv6 ? sim.context.zone?.state.book : undefined
+  const book = etherType(sim.work) === etherTypeIpv6 ? sim.context.zone?.state.book : undefined
   const track: FragmentTrack = { ...words, isSource: true, address: words.src, book }
   sim.effects.push({ kind: 'addFragment', track })
 }
@@ -100,7 +110,7 @@ export function placeOfFirst(
   kind: FragmentKind,
 ): ReturnType<typeof placeOf> | undefined {
   sim.seeFragment()
-  return word(sim.work, 9) >>> 24 === fragFirst ? placeOf(sim, kind) : undefined
+  return ipFrag(sim.work) === fragFirst ? placeOf(sim, kind) : undefined
 }
 
 /** Has later fragments of a datagram follow the first one, which has been translated. */
@@ -110,8 +120,8 @@ export function rememberFirst(
   [zone, src, dst, ports]: ReturnType<typeof placeOf>,
 ): void {
   const isSource = kind === 'snat' || kind === 'reverseDnat'
-  const book = sim.work[8] === etherTypeIpv6 ? sim.context.zone?.state.book : undefined
-  const at = isSource ? 10 : 14
+  const book = etherType(sim.work) === etherTypeIpv6 ? sim.context.zone?.state.book : undefined
+  const at = isSource ? ipSrcWord : ipDstWord
   const address = book === undefined ? word(sim.work, at) : numberAt(book, sim.work, at)
   const words = { zone, src: src | 0, dst: dst | 0, ports: ports | 0 }
   const track: FragmentTrack = { ...words, isSource, address, book }
@@ -127,10 +137,10 @@ type Place = readonly [zone: number, src: number, dst: number, id: number]
 function placeOf(sim: Simulation, kind: FragmentKind | 'track'): Place {
   const { context } = sim
   const work = kind === 'track' ? context.zoneKey : sim.work
-  const isIpv6 = work[8] === etherTypeIpv6
+  const isIpv6 = etherType(work) === etherTypeIpv6
   context.unkeyed = true
   // Of IPv6, later fragments do not say their protocol.
-  const protocol = isIpv6 ? 0 : word(work, 9) & 0xff
+  const protocol = isIpv6 ? 0 : ipProto(work)
   sim.seeProtocol()
   const book = context.zone?.state.book
   const zone = zoneWord(zoneOf(context.zone?.number ?? 0, isIpv6), keyKinds[kind], protocol)
@@ -138,9 +148,9 @@ function placeOf(sim: Simulation, kind: FragmentKind | 'track'): Place {
   if (isIpv6 && book !== undefined) {
     sim.seeIpv6Src(128)
     sim.seeIpv6Dst(128)
-    return [zone, numberAt(book, work, 10), numberAt(book, work, 14), id]
+    return [zone, numberAt(book, work, ipSrcWord), numberAt(book, work, ipDstWord), id]
   }
   sim.seeIpSrc(32)
   sim.seeIpDst(32)
-  return [zone, word(work, 10), word(work, 14), id]
+  return [zone, ipSrc(work), ipDst(work), id]
 }

@@ -2,9 +2,11 @@
  * Rules that translate, where the datapath does it (uplink.ts): the first that applies says what the
  * datapath has to do, and ends the chain.
  */
+
 import type { NatRange } from '../../packet/ct.ts'
 import { etherTypeIpv6, protoTcp, protoUdp } from '../../packet/extract.ts'
-import { fragLater, word } from '../../packet/flow-key.ts'
+import { fragLater } from '../../packet/flow-key.ts'
+import { etherType, ipFrag, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts'
 import type { VirtualChain } from '../device/device.ts'
 import { type CheckKind, lowPorts, type NatAction, type NatTarget } from '../device/rule.ts'
 import { mayConnect, type Walk } from '../walk/walk.ts'
@@ -31,7 +33,10 @@ export class NatPlan {
     if (target === undefined && this.phase !== 'answer') return false
     if (action.kind === 'snat' && this.phase === 'hairpin') return false
     if (!mayConnect(sim) || isUntranslated(sim)) return false
-    if (target !== undefined && (target.base !== undefined) !== (sim.work[8] === etherTypeIpv6))
+    if (
+      target !== undefined &&
+      (target.base !== undefined) !== (etherType(sim.work) === etherTypeIpv6)
+    )
       return false
     this.isWanted = true
     const isSource = action.kind === 'snat'
@@ -45,11 +50,10 @@ export class NatPlan {
 function portClass(sim: Walk, target: NatTarget): NatTarget {
   if (target.firstPort === 0 || target.firstPort >= lowPorts || target.lastPort < lowPorts)
     return target
-  const protocol = word(sim.work, 9) & 0xff
-  const hasPort =
-    word(sim.work, 9) >>> 24 !== fragLater && (protocol === protoTcp || protocol === protoUdp)
-  if (hasPort) sim.seeBits(18, 0x1_0000 - lowPorts)
-  const isLow = hasPort && (word(sim.work, 18) & 0xffff) < lowPorts
+  const protocol = ipProto(sim.work)
+  const hasPort = ipFrag(sim.work) !== fragLater && (protocol === protoTcp || protocol === protoUdp)
+  if (hasPort) sim.seeBits(portsWord, 0x1_0000 - lowPorts)
+  const isLow = hasPort && tpSrc(sim.work) < lowPorts
   return isLow ? { ...target, lastPort: lowPorts - 1 } : { ...target, firstPort: lowPorts }
 }
 

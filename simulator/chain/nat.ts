@@ -6,9 +6,18 @@
  * ICMP errors are translated with the packet they are about: what happens to their own source
  * happens to the destination quoted, and the other way round.
  */
+
 import { addressOf6 } from '../../packet/address6.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
+import {
+  etherType,
+  icmpType,
+  ipDst,
+  ipDstWord,
+  ipProto,
+  ipSrcWord,
+} from '../../packet/key-fields.ts'
 import { sourceFor } from '../device/address.ts'
 import type { VirtualRule } from '../device/device.ts'
 import { fragmentKindOf, lowPorts, type NatAction, type NatTarget } from '../device/rule.ts'
@@ -62,7 +71,7 @@ export function translate(sim: Simulation, rule: VirtualRule, action: NatAction)
 }
 
 function apply(sim: Simulation, rule: VirtualRule, action: NatAction): NatOutcome {
-  const isIpv6 = sim.work[8] === etherTypeIpv6
+  const isIpv6 = etherType(sim.work) === etherTypeIpv6
   switch (action.kind) {
     case 'staticSnat':
     case 'staticDnat':
@@ -94,7 +103,7 @@ function translateStatic(
   kind: 'staticSnat' | 'staticDnat',
   address: number,
 ): void {
-  const old = word(sim.work, kind === 'staticSnat' ? 10 : 14)
+  const old = word(sim.work, kind === 'staticSnat' ? ipSrcWord : ipDstWord)
   const quote = sim.context.errorQuoteOf(sim)
   if (kind === 'staticSnat') {
     sim.rewriteIpSrc(address)
@@ -115,7 +124,7 @@ function translateForward(
 ): NatOutcome {
   const { context } = sim
   sim.seeProtocol()
-  if (!isTranslatedProtocol(word(sim.work, 9) & 0xff)) return 'skip'
+  if (!isTranslatedProtocol(ipProto(sim.work))) return 'skip'
   const found = context.seeTuple(sim, sim.work, true)
   if (found === 'none' || context.zone === undefined) return 'skip'
   let key = context.find(sim, keyKinds[kind])
@@ -123,7 +132,7 @@ function translateForward(
   const isStale = key !== undefined && kind === 'dnat' && !isTargeted(key.entry, targets)
   if (key === undefined || isStale) {
     // A reply without a known connection begins none.
-    const type = word(sim.work, 18) & 0xffff
+    const type = icmpType(sim.work)
     const isAnswer =
       (context.protocol === protoIcmp && type === echo4.reply) ||
       (context.protocol === protoIcmpv6 && type === echo6.reply)
@@ -148,7 +157,7 @@ function translateForward(
 function translateBack(sim: Simulation, kind: 'reverseSnat' | 'reverseDnat'): NatOutcome {
   const { context } = sim
   sim.seeProtocol()
-  if (!isTranslatedProtocol(word(sim.work, 9) & 0xff)) return 'skip'
+  if (!isTranslatedProtocol(ipProto(sim.work))) return 'skip'
   const found = context.seeTuple(sim, sim.work, true)
   if (found === 'none') return 'skip'
   const key = context.find(sim, keyKinds[kind])
@@ -205,7 +214,7 @@ function ownTargets(
 ): readonly NatTarget[] | undefined {
   const port = context.frame.outPort
   if (port?.kind !== 'router') return undefined
-  const near = sourceFor(port, word(work, 14))
+  const near = sourceFor(port, ipDst(work))
   if (near === undefined) return undefined
   const { address } = near
   return targets.map((one) => ({ ...one, firstAddress: address, lastAddress: address }))

@@ -2,6 +2,7 @@
  * What translation of IPv6 addresses has of its own: prefixes (RFC 6296), and numbers of the
  * address book instead of addresses.
  */
+
 import {
   addressAt,
   equalWords6,
@@ -9,6 +10,7 @@ import {
   type Words6,
   wordsOf6,
 } from '../../packet/address6.ts'
+import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import {
   isTranslated6,
   type PrefixTranslation,
@@ -29,7 +31,7 @@ export function translateStatic6(
   address: Words6,
 ): void {
   const isSource = kind === 'staticSnat'
-  const old = addressAt(sim.work, isSource ? 10 : 14)
+  const old = addressAt(sim.work, isSource ? ipSrcWord : ipDstWord)
   const isMeant = rule.checks.some((one) => one.kind === 'icmpDataDst' && !one.not)
   const book = sim.context.zone?.state.book
   const quote = sim.context.errorQuoteOf(sim)
@@ -49,7 +51,7 @@ export function translatePrefix6(
   prefix: PrefixTranslation,
 ): NatOutcome {
   const isSource = kind === 'prefixSnat'
-  const old = addressAt(sim.work, isSource ? 10 : 14)
+  const old = addressAt(sim.work, isSource ? ipSrcWord : ipDstWord)
   if (isSource) sim.seeIpv6Src(128)
   else sim.seeIpv6Dst(128)
   if (!isTranslated6(prefix, old)) return 'skip'
@@ -76,7 +78,7 @@ function rewrite(sim: Simulation, isSource: boolean, address: Words6): void {
     sim.rewriteIpv6Src(address)
     return
   }
-  sim.context.frame.dstBefore = addressAt(sim.work, 14)
+  sim.context.frame.dstBefore = addressAt(sim.work, ipDstWord)
   sim.rewriteIpv6Dst(address)
   sim.context.frame.dstRewritten = true
 }
@@ -106,7 +108,7 @@ export function ownTargets6(
   const port = sim.context.frame.outPort
   if (port?.kind !== 'router') return undefined
   sim.seeIpv6Dst(128)
-  const own = sourceFor6(port, addressAt(sim.work, 14))
+  const own = sourceFor6(port, addressAt(sim.work, ipDstWord))
   if (own === undefined || isLinkLocal6(own.words[0])) return undefined
   const base = own.address
   return targets.map((one) => ({ ...one, base, firstAddress: 0, lastAddress: 0 }))

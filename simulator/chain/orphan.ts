@@ -2,8 +2,9 @@
  * Packets to an address that a router only gives as a source (SNAT), of connections that nobody
  * knows: they would go back out where they came from. Their sender gets an error instead.
  */
+
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
-import { word } from '../../packet/flow-key.ts'
+import { ipDst, ipProto } from '../../packet/key-fields.ts'
 import type { VirtualChain, VirtualRouterPort } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
@@ -12,7 +13,7 @@ export function isOrphan(sim: Simulation, port: VirtualRouterPort): boolean {
   const { outbound, router } = port
   if (outbound === undefined && router.outbound === undefined) return false
   sim.seeProtocol()
-  const protocol = word(sim.work, 9) & 0xff
+  const protocol = ipProto(sim.work)
   if (protocol !== protoTcp && protocol !== protoUdp) return false
   sim.seeIpDst(32)
   const seen = new Set<VirtualChain>()
@@ -28,7 +29,7 @@ function givesSource(
   if (chain === undefined || seen.has(chain)) return false
   seen.add(chain)
   sim.tag(chain.tag)
-  const address = word(sim.work, 14)
+  const address = ipDst(sim.work)
   for (const { action } of chain.rules) {
     if (action.kind === 'jump' && givesSource(sim, action.chain, seen)) return true
     if (action.kind !== 'snat') continue

@@ -10,7 +10,7 @@
  * nowhere, a rule that fails open is passed over, and others drop.
  */
 
-import { word } from '../../packet/flow-key.ts'
+import { vlanTci } from '../../packet/key-fields.ts'
 import { isActive, type RedirectAction } from '../device/device.ts'
 import type { DropReason } from '../explain/reason.ts'
 import { portTag } from '../table/tag.ts'
@@ -27,8 +27,8 @@ export function redirect(sim: Simulation, action: RedirectAction): 'redirect' | 
   }
   if (action.pops || action.pushed !== 0) {
     sim.seeVlan()
-    if (action.pops && sim.work[7] !== 0) sim.setVlan(0)
-    if (action.pushed !== 0 && word(sim.work, 7) !== 0) return dropped(sim, 'redirect-double-tag')
+    if (action.pops && vlanTci(sim.work) !== 0) sim.setVlan(0)
+    if (action.pushed !== 0 && vlanTci(sim.work) !== 0) return dropped(sim, 'redirect-double-tag')
     if (action.pushed !== 0) sim.setVlan(action.pushed)
   }
   sim.redirection.port = port

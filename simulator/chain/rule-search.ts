@@ -7,6 +7,7 @@ import { prefixMask } from '../../packet/address.ts'
 import { cut6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
+import { etherType, ipDstWord, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import type { RuleIndex, VirtualRule } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 import { isIp } from '../walk/walk.ts'
@@ -20,7 +21,7 @@ export class RuleSearch {
   readonly #heads: number[] = []
   #count = 0
   /** Where the indexed field is in a flow key, and its value. */
-  #at: 10 | 14 | 18 = 18
+  #at: number = portsWord
   #value = 0
   /** The value of an address of IPv6. */
   readonly #words = new Uint32Array(4)
@@ -30,7 +31,7 @@ export class RuleSearch {
     const { field } = index
     noteHiddenByTags(sim)
     this.#count = 0
-    this.#at = field === 'src' ? 10 : field === 'dst' ? 14 : 18
+    this.#at = field === 'src' ? ipSrcWord : field === 'dst' ? ipDstWord : portsWord
     this.#value = word(sim.work, this.#at)
     this.#push(index.rest)
     if (field === 'dstPorts') this.#listPort(sim, index)
@@ -66,7 +67,7 @@ export class RuleSearch {
   #hasChanged({ work }: Simulation): boolean {
     const at = this.#at
     if (word(work, at) !== this.#value) return true
-    if (work[8] !== etherTypeIpv6 || at === 18) return false
+    if (etherType(work) !== etherTypeIpv6 || at === portsWord) return false
     return this.#words.some((one, index) => one !== work[at + index])
   }
 
@@ -81,7 +82,7 @@ export class RuleSearch {
 
   #listAddress(sim: Simulation, index: RuleIndex, isSource: boolean): void {
     if (!isIp(sim)) return
-    if (sim.work[8] === etherTypeIpv6) this.#listNetworks6(sim, index, isSource)
+    if (etherType(sim.work) === etherTypeIpv6) this.#listNetworks6(sim, index, isSource)
     else this.#listNetworks(sim, index, isSource)
     if (index.groups.size === 0) return
     const groups = isSource ? sim.context.srcGroups(sim) : sim.context.dstGroups(sim)
@@ -89,7 +90,7 @@ export class RuleSearch {
   }
 
   #listNetworks6(sim: Simulation, index: RuleIndex, isSource: boolean): void {
-    const at = isSource ? 10 : 14
+    const at = isSource ? ipSrcWord : ipDstWord
     for (let next = 0; next < 4; next++) this.#words[next] = word(sim.work, at + next)
     const [a = 0, b = 0, c = 0, d = 0] = this.#words
     for (const [length, networks] of index.networks6) {

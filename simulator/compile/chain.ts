@@ -31,7 +31,13 @@ export class Policies {
     if (known !== undefined) return known
     const tag = chainTag(id)
     const chain: VirtualChain = {
-      ...{ id, name: id, tag, rules: [], index: undefined, isRunning: false, observes: false },
+      id,
+      name: id,
+      tag,
+      rules: [],
+      index: undefined,
+      isRunning: false,
+      observes: false,
       revision: this.#revision,
       summary: undefined,
     }

@@ -26,7 +26,11 @@ export function compileRule(
   const checks = compileChecks(condition ?? {})
   const isFollowed = !invert && asksPorts(condition) && condition?.fragments === undefined
   return {
-    ...{ id, position, invert, fragments, checks },
+    id,
+    position,
+    invert,
+    fragments,
+    checks,
     laterChecks:
       isFollowed && fragmentKindOf(action.kind) !== undefined
         ? checks.filter(({ kind }) => kind !== 'srcPorts' && kind !== 'dstPorts')

@@ -7,7 +7,8 @@
  */
 
 import { parseIp, parseMac } from '../../packet/address.ts'
-import { type FlowKey, word } from '../../packet/flow-key.ts'
+import type { FlowKey } from '../../packet/flow-key.ts'
+import { inPort, tunnelId, tunnelSrc } from '../../packet/key-fields.ts'
 import { metadataPortId } from '../../topology/metadata.ts'
 import type { Binding, BridgePort, LearnedRoute, Port, Route } from '../../topology/model.ts'
 import type { Change, ChangeBatch } from '../../topology/store/store.ts'
@@ -119,10 +120,10 @@ export class VirtualTopology {
 
   /** The port that a packet has come in by: that of its vport, or of the switch that sent it. */
   ingressOf(key: FlowKey): VirtualPort | undefined {
-    const vport = word(key, 0)
+    const vport = inPort(key)
     const bound = this.#byVport.get(vport | 0)
     if (bound !== undefined) return bound
-    const port = this.ports.get(this.vteps.portAt(word(key, 2), word(key, 1)) ?? '')
+    const port = this.ports.get(this.vteps.portAt(tunnelSrc(key), tunnelId(key)) ?? '')
     return port?.vtep?.output.port === vport ? port : undefined
   }
 

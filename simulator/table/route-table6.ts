@@ -2,8 +2,10 @@
  * A router's IPv6 routes: the same trie, choice, masks and tags as for IPv4 (see route-table.ts),
  * over addresses of four words.
  */
+
 import { commonBits, cut6, formatWords6, type Words6 } from '../../packet/address6.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
+import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import { type Exit, isEqual, isRemote } from './route-table.ts'
 import { routeTag, type Tag } from './tag.ts'
 
@@ -30,7 +32,7 @@ export interface RouteObserver6 {
 }
 
 /** The places of source and destination in a flow key. */
-const [srcAt, dstAt] = [10, 14]
+const [srcAt, dstAt] = [ipSrcWord, ipDstWord]
 
 interface Node<P extends Exit> {
   readonly prefix: Words6

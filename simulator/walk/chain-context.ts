@@ -6,6 +6,7 @@
  * together in the device's. A connection is looked up by what the packet looked like when it came
  * into the zone, so that translations within the zone do not confuse its direction.
  */
+
 import { type NeighborMessage, readNeighborMessage } from '../../packet/build6.ts'
 import {
   etherTypeIpv6,
@@ -15,9 +16,22 @@ import {
   protoTcp,
   protoUdp,
 } from '../../packet/extract.ts'
-import { copyKey, createKey, type FlowKey, fragLater, word } from '../../packet/flow-key.ts'
+import { copyKey, createKey, type FlowKey, fragLater } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
 import type { IcmpQuote } from '../../packet/icmp-quote.ts'
+import {
+  etherType,
+  flagsWord,
+  ipDst,
+  ipDstWord,
+  ipFrag,
+  ipProto,
+  ipSrc,
+  ipSrcWord,
+  tcpFlags,
+  tpPorts,
+  tpSrc,
+} from '../../packet/key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import type { VirtualPort } from '../device/device.ts'
 import type { NatAction } from '../device/rule.ts'
@@ -99,8 +113,8 @@ export class ChainContext {
   /** Where the connection is to be remembered from: its tuple at the zone's entry. */
   readonly #there = { isSet: false, protocol: 0, src: 0, dst: 0, ports: 0 }
   readonly quotes = new Quotes()
-  readonly #srcMembers = new CachedMembership(10)
-  readonly #dstMembers = new CachedMembership(14)
+  readonly #srcMembers = new CachedMembership(ipSrcWord)
+  readonly #dstMembers = new CachedMembership(ipDstWord)
 
   start(): void {
     this.generated = false
@@ -188,15 +202,15 @@ export class ChainContext {
     }
     const { work } = walk
     const { protocol, src, dst, ports } = there
-    const left = protocol === protoIcmp || protocol > protoUdp ? ports : word(work, 18) | 0
+    const left = protocol === protoIcmp || protocol > protoUdp ? ports : tpPorts(work) | 0
     const forward = { kind: keyKinds.track, src, dst, ports }
     const entry =
-      work[8] === etherTypeIpv6
+      etherType(work) === etherTypeIpv6
         ? this.#entry6(walk, zone, protocol, forward, swapPorts(left))
         : new StateEntry(zone.number, protocol, forward, {
             kind: keyKinds.track,
-            src: word(work, 14),
-            dst: word(work, 10),
+            src: ipDst(work),
+            dst: ipSrc(work),
             ports: swapPorts(left),
           })
     if (entry === undefined) {
@@ -216,7 +230,7 @@ export class ChainContext {
     ports: number,
   ): StateEntry | undefined {
     const { book } = state
-    const [src, dst] = [numberAt(book, work, 14), numberAt(book, work, 10)]
+    const [src, dst] = [numberAt(book, work, ipDstWord), numberAt(book, work, ipSrcWord)]
     if ([src, dst, forward.src, forward.dst].includes(noNumber)) return undefined
     const back = { kind: keyKinds.track, src, dst, ports }
     return new StateEntry(zoneOf(number, true), protocol, forward, back, book)
@@ -243,8 +257,8 @@ export class ChainContext {
       return key.isForward ? 'forward' : 'return'
     }
     // A TCP segment after the SYN does not show which side opened the connection.
-    if (this.protocol === protoTcp && kind === 'plain' && (word(this.zoneKey, 19) & tcpAck) !== 0)
-      walk.seeBits(19, tcpAck)
+    if (this.protocol === protoTcp && kind === 'plain' && (tcpFlags(this.zoneKey) & tcpAck) !== 0)
+      walk.seeBits(flagsWord, tcpAck)
     else if (kind === 'plain') this.#remember()
     return 'forward'
   }
@@ -252,7 +266,7 @@ export class ChainContext {
   /** An ICMP error belongs to a connection only if it goes to the sender of the quoted packet. */
   #isToQuotedSource(): boolean {
     const book = this.isIpv6 ? this.zone?.state.book : undefined
-    const own = book === undefined ? word(this.zoneKey, 14) : numberAt(book, this.zoneKey, 14)
+    const own = book === undefined ? ipDst(this.zoneKey) : numberAt(book, this.zoneKey, ipDstWord)
     return own >>> 0 === this.dst >>> 0
   }
 
@@ -273,18 +287,18 @@ export class ChainContext {
   seeTuple(walk: Walk, key: FlowKey, withId: boolean, quote?: IcmpQuote): TupleKind {
     if (!isIp(walk)) return 'none'
     walk.seeFragment()
-    if (word(key, 9) >>> 24 === fragLater) return 'none'
+    if (ipFrag(key) === fragLater) return 'none'
     walk.seeProtocol()
-    const protocol = word(key, 9) & 0xff
+    const protocol = ipProto(key)
     this.protocol = protocol
     this.ports = 0
-    this.isIpv6 = walk.work[8] === etherTypeIpv6
+    this.isIpv6 = etherType(walk.work) === etherTypeIpv6
     if (this.isIpv6) this.#seeAddresses6(walk, key)
     else {
       walk.seeIpSrc(32)
       walk.seeIpDst(32)
-      this.src = word(key, 10)
-      this.dst = word(key, 14)
+      this.src = ipSrc(key)
+      this.dst = ipDst(key)
     }
     switch (protocol) {
       case protoTcp:
@@ -297,7 +311,7 @@ export class ChainContext {
         this.#seePorts(walk, key)
         return 'plain'
       case this.isIpv6 ? protoIcmpv6 : protoIcmp:
-        return this.#seeIcmp(walk, word(key, 18) & 0xffff, withId, quote)
+        return this.#seeIcmp(walk, tpSrc(key), withId, quote)
       default:
         return 'plain'
     }
@@ -307,14 +321,14 @@ export class ChainContext {
     walk.seeIpv6Src(128)
     walk.seeIpv6Dst(128)
     const book = this.zone?.state.book
-    this.src = book === undefined ? noNumber : numberAt(book, key, 10)
-    this.dst = book === undefined ? noNumber : numberAt(book, key, 14)
+    this.src = book === undefined ? noNumber : numberAt(book, key, ipSrcWord)
+    this.dst = book === undefined ? noNumber : numberAt(book, key, ipDstWord)
   }
 
   #seePorts(walk: Walk, key: FlowKey): void {
     walk.seeTpSrc()
     walk.seeTpDst()
-    this.ports = word(key, 18) | 0
+    this.ports = tpPorts(key) | 0
   }
 
   #seeIcmp(walk: Walk, type: number, withId: boolean, known: IcmpQuote | undefined): TupleKind {
@@ -377,12 +391,12 @@ export class ChainContext {
     walk.tag(key.tag)
     if (kind === 'error') return
     walk.sources.push(entry)
-    const flags = entry.protocol === protoTcp ? word(walk.work, 19) & 0x07 : 0
+    const flags = entry.protocol === protoTcp ? tcpFlags(walk.work) & 0x07 : 0
     const isEnding = (flags & (tcpFin | tcpRst)) !== 0 || isClosing(entry)
     if (isEnding) this.unkeyed = true
     // The SYN has a flow of its own, so that the agent sees the ACK that follows it.
     const awaitsAck = key.isForward && entry.isHalfOpen
-    if (awaitsAck) walk.seeBits(19, tcpSyn)
+    if (awaitsAck) walk.seeBits(flagsWord, tcpSyn)
     if (isEnding || (awaitsAck && flags === 0) || (!key.isForward && !entry.replied))
       walk.effects.push({ kind: 'useState', key, flags })
   }
@@ -392,17 +406,21 @@ export class ChainContext {
     if (!this.missed.includes(entry.tag)) walk.tag(entry.tag)
     walk.sources.push(entry)
     walk.effects.push({ kind: 'addState', entry, instead })
-    const flags = entry.protocol === protoTcp ? word(walk.work, 19) : 0
+    const flags = entry.protocol === protoTcp ? tcpFlags(walk.work) : 0
     if ((flags & (tcpFin | tcpRst)) !== 0) this.unkeyed = true
     entry.isHalfOpen = (flags & tcpSyn) !== 0
-    if (entry.isHalfOpen) walk.seeBits(19, tcpSyn)
+    if (entry.isHalfOpen) walk.seeBits(flagsWord, tcpSyn)
   }
 
   /** Id or quote of an ICMP message; undefined when there is none or the bytes are not at hand. */
   quoteOf(walk: Walk): IcmpQuote | undefined {
     if (!isIcmp(walk)) return undefined
     this.unkeyed = true
-    return this.quotes.read(this.packet, walk.work[8] === etherTypeIpv6, this.zone?.state.book)
+    return this.quotes.read(
+      this.packet,
+      etherType(walk.work) === etherTypeIpv6,
+      this.zone?.state.book,
+    )
   }
 
   /** A message of neighbour discovery, read from the packet's bytes, so it makes no flow. */

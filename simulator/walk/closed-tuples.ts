@@ -3,8 +3,9 @@
  * but a new connection that finds no other may take one, as hosts do themselves: RFC 1122,
  * 4.2.2.13; RFC 6191.
  */
+
 import { protoTcp } from '../../packet/extract.ts'
-import { word } from '../../packet/flow-key.ts'
+import { flagsWord, tcpFlags } from '../../packet/key-fields.ts'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { isClosing, type StateEntry } from '../state/entry.ts'
 import type { Walk } from './walk.ts'
@@ -13,8 +14,8 @@ import type { Walk } from './walk.ts'
 export function isSpent(walk: Walk, entry: StateEntry): boolean {
   // One without a place is of this very walk.
   if (entry.protocol !== protoTcp || entry.place < 0 || !isClosing(entry)) return false
-  walk.seeBits(19, tcpOpening)
-  return (word(walk.work, 19) & tcpOpening) === tcpSyn
+  walk.seeBits(flagsWord, tcpOpening)
+  return (tcpFlags(walk.work) & tcpOpening) === tcpSyn
 }
 
 /** Of two closed connections the one that has been silent for longer. */

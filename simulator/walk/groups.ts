@@ -1,6 +1,8 @@
 /** The address groups of a packet's source or destination, looked up once. */
+
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
+import { etherType, ipSrcWord } from '../../packet/key-fields.ts'
 import type { Membership, Memberships } from '../table/group-table.ts'
 import { memberTag } from '../table/tag.ts'
 import type { Walk } from './walk.ts'
@@ -20,9 +22,9 @@ export class CachedMembership {
   }
 
   find(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
-    if (walk.work[8] === etherTypeIpv6) return this.#find6(walk, memberships)
+    if (etherType(walk.work) === etherTypeIpv6) return this.#find6(walk, memberships)
     const at = this.#at
-    if (at === 10) walk.seeIpSrc(32)
+    if (at === ipSrcWord) walk.seeIpSrc(32)
     else walk.seeIpDst(32)
     const address = word(walk.work, at)
     if (address !== this.#address) {
@@ -35,7 +37,7 @@ export class CachedMembership {
 
   #find6(walk: Walk, memberships: Memberships | undefined): ReadonlySet<string> | undefined {
     const at = this.#at
-    if (at === 10) walk.seeIpv6Src(128)
+    if (at === ipSrcWord) walk.seeIpv6Src(128)
     else walk.seeIpv6Dst(128)
     const { work } = walk
     const [a, b, c, d] = [

@@ -1,8 +1,29 @@
 /** From what a packet has become to the actions that make it so. */
+
 import type { Action } from '../../packet/action.ts'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
 import { readBits } from '../../packet/field-bits.ts'
 import { type FlowKey, fields, keyWords } from '../../packet/flow-key.ts'
+import {
+  arpOp,
+  arpShaHighWord,
+  arpThaHighWord,
+  ethDstHighWord,
+  ethDstLow,
+  etherType,
+  ethSrcHighWord,
+  ethSrcLow,
+  ipDst,
+  ipDstWord,
+  ipSrc,
+  ipSrcWord,
+  ipTos,
+  ipTtl,
+  tpDst,
+  tpPorts,
+  tpSrc,
+  vlanTci,
+} from '../../packet/key-fields.ts'
 
 const ttlActions: readonly Action[] = Array.from({ length: 256 }, (_, ttl) =>
   Object.freeze({ kind: 'setTtl', ttl }),
@@ -40,48 +61,61 @@ export function pushDifferences(
   ethAction: Action | undefined,
   push: (action: Action) => void,
 ): void {
-  if (from[7] !== to[7]) {
-    if (from[7] !== 0) push(popVlan)
-    if (to[7] !== 0) push({ kind: 'pushVlan', tci: word(to, 7) & 0xefff })
+  if (vlanTci(from) !== vlanTci(to)) {
+    if (vlanTci(from) !== 0) push(popVlan)
+    if (vlanTci(to) !== 0) push({ kind: 'pushVlan', tci: vlanTci(to) & 0xefff })
   }
-  if (from[3] !== to[3] || from[4] !== to[4] || from[5] !== to[5] || from[6] !== to[6])
-    push(ethAction ?? { kind: 'setEth', dst: macAt(to, 3), src: macAt(to, 5) })
-  if (to[8] === etherTypeArp) {
-    if (differs(from, to, 10))
+  if (
+    from[ethDstHighWord] !== to[ethDstHighWord] ||
+    ethDstLow(from) !== ethDstLow(to) ||
+    from[ethSrcHighWord] !== to[ethSrcHighWord] ||
+    ethSrcLow(from) !== ethSrcLow(to)
+  )
+    push(
+      ethAction ?? {
+        kind: 'setEth',
+        dst: macAt(to, ethDstHighWord),
+        src: macAt(to, ethSrcHighWord),
+      },
+    )
+  if (etherType(to) === etherTypeArp) {
+    if (differs(from, to, ipSrcWord))
       push({
         kind: 'setArp',
-        op: word(to, 19) >>> 16,
-        sha: macAt(to, 11),
-        spa: word(to, 10),
-        tha: macAt(to, 15),
-        tpa: word(to, 14),
+        op: arpOp(to),
+        sha: macAt(to, arpShaHighWord),
+        spa: ipSrc(to),
+        tha: macAt(to, arpThaHighWord),
+        tpa: ipDst(to),
       })
     return
   }
-  if (to[8] === etherTypeIpv4) pushTranslation(from, to, push)
-  else if (to[8] === etherTypeIpv6) pushTranslation6(from, to, push)
-  const tos = (word(to, 9) >>> 8) & 0xff
-  if (((word(from, 9) >>> 8) & 0xff) !== tos) push({ kind: 'setTos', tos })
-  const ttl = (word(to, 9) >>> 16) & 0xff
-  if (((word(from, 9) >>> 16) & 0xff) !== ttl) push(ttlActions[ttl] ?? { kind: 'setTtl', ttl })
+  if (etherType(to) === etherTypeIpv4) pushTranslation(from, to, push)
+  else if (etherType(to) === etherTypeIpv6) pushTranslation6(from, to, push)
+  const tos = ipTos(to)
+  if (ipTos(from) !== tos) push({ kind: 'setTos', tos })
+  const ttl = ipTtl(to)
+  if (ipTtl(from) !== ttl) push(ttlActions[ttl] ?? { kind: 'setTtl', ttl })
 }
 
 function pushTranslation(from: FlowKey, to: FlowKey, push: (action: Action) => void): void {
-  if (from[10] !== to[10]) push(setIpSrc(word(to, 10)))
-  if (from[14] !== to[14]) push(setIpDst(word(to, 14)))
+  if (ipSrc(from) !== ipSrc(to)) push(setIpSrc(ipSrc(to)))
+  if (ipDst(from) !== ipDst(to)) push(setIpDst(ipDst(to)))
   pushPorts(from, to, push)
 }
 
 function pushTranslation6(from: FlowKey, to: FlowKey, push: (action: Action) => void): void {
-  if (differsIn(from, to, 10)) push({ kind: 'setIpv6Src', address: readBits(to, fields.ipv6Src) })
-  if (differsIn(from, to, 14)) push({ kind: 'setIpv6Dst', address: readBits(to, fields.ipv6Dst) })
+  if (differsIn(from, to, ipSrcWord))
+    push({ kind: 'setIpv6Src', address: readBits(to, fields.ipv6Src) })
+  if (differsIn(from, to, ipDstWord))
+    push({ kind: 'setIpv6Dst', address: readBits(to, fields.ipv6Dst) })
   pushPorts(from, to, push)
 }
 
 function pushPorts(from: FlowKey, to: FlowKey, push: (action: Action) => void): void {
-  const differences = word(from, 18) ^ word(to, 18)
-  if ((differences & 0xffff) !== 0) push(setTpSrc(word(to, 18) & 0xffff))
-  if (differences >>> 16 !== 0) push(setTpDst(word(to, 18) >>> 16))
+  const differences = tpPorts(from) ^ tpPorts(to)
+  if ((differences & 0xffff) !== 0) push(setTpSrc(tpSrc(to)))
+  if (differences >>> 16 !== 0) push(setTpDst(tpDst(to)))
 }
 
 /** Whether one of four words differs. */

@@ -11,6 +11,27 @@
 import type { Action } from '../../packet/action.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import { copyKey, createKey, type FlowKey, fields, word } from '../../packet/flow-key.ts'
+import {
+  arpShaHighWord,
+  arpShaLowWord,
+  arpThaHighWord,
+  arpThaLowWord,
+  ethDstHigh,
+  ethDstHighWord,
+  ethDstLowWord,
+  ethSrcHigh,
+  ethSrcHighWord,
+  ethSrcLow,
+  ethSrcLowWord,
+  flagsWord,
+  ipDstWord,
+  ipHeaderWord,
+  ipSrcWord,
+  portsWord,
+  tpPorts,
+  tpSrc,
+  vlanWord,
+} from '../../packet/key-fields.ts'
 import type { VirtualPort, VirtualTrace } from '../device/device.ts'
 import { type Errand, errands, withErrand } from '../device/tunnel-key.ts'
 import type { DropReason, LocalReason } from '../explain/reason.ts'
@@ -169,8 +190,8 @@ export class Simulation extends Walk {
   /** The same with a recirculated packet: devices compare whole words of its header. */
   startAgain(key: FlowKey): void {
     copyKey(key, this.#header)
-    this.#header[3] = word(key, 3) & 0xffff
-    this.#header[5] = word(key, 5) & 0xffff
+    this.#header[ethDstHighWord] = ethDstHigh(key)
+    this.#header[ethSrcHighWord] = ethSrcHigh(key)
     this.start(this.#header)
     this.received = key
   }
@@ -215,25 +236,25 @@ export class Simulation extends Walk {
     this.#beginRewrite()
     this.seeEthDst()
     this.seeEthSrc()
-    this.work[3] = word(words, 0)
-    this.work[4] = word(words, 1)
-    this.work[5] = word(words, 2)
-    this.work[6] = word(words, 3)
+    this.work[ethDstHighWord] = word(words, 0)
+    this.work[ethDstLowWord] = word(words, 1)
+    this.work[ethSrcHighWord] = word(words, 2)
+    this.work[ethSrcLowWord] = word(words, 3)
     this.#ethAction = action
   }
 
   rewriteTtl(ttl: number): void {
     this.#beginRewrite()
     this.seeTtl()
-    this.work[9] = (word(this.work, 9) & 0xff00_ffff) | (ttl << 16)
+    this.work[ipHeaderWord] = (word(this.work, ipHeaderWord) & 0xff00_ffff) | (ttl << 16)
   }
 
   /** Writes the DS field and leaves the ECN bits (RFC 2474, RFC 3168). */
   rewriteDscp(dscp: number): void {
     this.#beginRewrite()
     this.seeTos()
-    const tos = (dscp << 2) | ((word(this.work, 9) >>> 8) & 3)
-    this.work[9] = ((word(this.work, 9) & 0xffff_00ff) | (tos << 8)) >>> 0
+    const tos = (dscp << 2) | ((word(this.work, ipHeaderWord) >>> 8) & 3)
+    this.work[ipHeaderWord] = ((word(this.work, ipHeaderWord) & 0xffff_00ff) | (tos << 8)) >>> 0
   }
 
   /** Has the datapath look at the packet's connection, as it is now, before anything is sent. */
@@ -252,44 +273,44 @@ export class Simulation extends Walk {
   rewriteIpv6Src(address: Words6): void {
     this.#beginRewrite()
     this.seeIpv6Src(128)
-    this.work.set(address, 10)
+    this.work.set(address, ipSrcWord)
   }
 
   rewriteIpv6Dst(address: Words6): void {
     this.#beginRewrite()
     this.seeIpv6Dst(128)
-    this.work.set(address, 14)
+    this.work.set(address, ipDstWord)
   }
 
   rewriteIpSrc(address: number): void {
     this.#beginRewrite()
     this.seeIpSrc(32)
-    this.work[10] = address
+    this.work[ipSrcWord] = address
   }
 
   rewriteIpDst(address: number): void {
     this.#beginRewrite()
     this.seeIpDst(32)
-    this.work[14] = address
+    this.work[ipDstWord] = address
   }
 
   rewriteTpSrc(port: number): void {
     this.#beginRewrite()
     this.seeTpSrc()
-    this.work[18] = (word(this.work, 18) & 0xffff_0000) | port
+    this.work[portsWord] = (tpPorts(this.work) & 0xffff_0000) | port
   }
 
   rewriteTpDst(port: number): void {
     this.#beginRewrite()
     this.seeTpDst()
-    this.work[18] = (word(this.work, 18) & 0xffff) | (port << 16)
+    this.work[portsWord] = tpSrc(this.work) | (port << 16)
   }
 
   /** Writes the tag as the key has it: 0 for none. */
   setVlan(tag: number): void {
     this.#beginRewrite()
     this.seeVlan()
-    this.work[7] = tag
+    this.work[vlanWord] = tag
   }
 
   /** Turns the ARP request in work into the reply that `mac` gives, and sends it back. */
@@ -301,18 +322,18 @@ export class Simulation extends Walk {
     this.seeEthSrc()
     const { work } = this
     const high = Math.floor(mac / 0x1_0000_0000)
-    const target = word(work, 14)
-    work[3] = word(work, 5)
-    work[4] = word(work, 6)
-    work[5] = high
-    work[6] = mac
-    work[15] = word(work, 11)
-    work[16] = word(work, 12)
-    work[14] = word(work, 10)
-    work[10] = target
-    work[11] = high
-    work[12] = mac
-    work[19] = (word(work, 19) & 0xffff) | (2 << 16)
+    const target = word(work, ipDstWord)
+    work[ethDstHighWord] = word(work, ethSrcHighWord)
+    work[ethDstLowWord] = ethSrcLow(work)
+    work[ethSrcHighWord] = high
+    work[ethSrcLowWord] = mac
+    work[arpThaHighWord] = word(work, arpShaHighWord)
+    work[arpThaLowWord] = word(work, arpShaLowWord)
+    work[ipDstWord] = word(work, ipSrcWord)
+    work[ipSrcWord] = target
+    work[arpShaHighWord] = high
+    work[arpShaLowWord] = mac
+    work[flagsWord] = (word(work, flagsWord) & 0xffff) | (2 << 16)
     this.#ethAction = undefined
   }
 
@@ -391,8 +412,8 @@ export class Simulation extends Walk {
     if (!dstRewritten || dstBefore === undefined) return this.changes(this.entered)
     const key = createKey()
     copyKey(this.entered, key)
-    if (typeof dstBefore === 'number') key[14] = dstBefore
-    else key.set(dstBefore, 14)
+    if (typeof dstBefore === 'number') key[ipDstWord] = dstBefore
+    else key.set(dstBefore, ipDstWord)
     return this.changes(key)
   }
 
@@ -467,7 +488,7 @@ export class Simulation extends Walk {
 /** Whether headers are of one connection: protocol, addresses and ports. */
 function hasSameEnds(one: FlowKey, other: FlowKey): boolean {
   if (one === other) return true
-  if (((word(one, 9) ^ word(other, 9)) & 0xff) !== 0) return false
-  for (let at = 10; at <= 18; at++) if (one[at] !== other[at]) return false
+  if (((word(one, ipHeaderWord) ^ word(other, ipHeaderWord)) & 0xff) !== 0) return false
+  for (let at = ipSrcWord; at <= portsWord; at++) if (one[at] !== other[at]) return false
   return true
 }

@@ -18,6 +18,28 @@ import {
   word,
 } from '../../packet/flow-key.ts'
 import { isIcmpErrorType } from '../../packet/icmp.ts'
+import {
+  ethDstHighWord,
+  etherType,
+  etherTypeWord,
+  ethSrcHighWord,
+  flagsWord,
+  icmpType,
+  inPortWord,
+  ipDstWord,
+  ipFrag,
+  ipFragBits,
+  ipHeaderWord,
+  ipProto,
+  ipProtoBits,
+  ipSrcWord,
+  ipTosBits,
+  ipTtlBits,
+  isEthDstMulticast,
+  portsWord,
+  tpPorts,
+  vlanWord,
+} from '../../packet/key-fields.ts'
 import type { DropReason, Reason } from '../explain/reason.ts'
 import type { TraceStep } from '../explain/step.ts'
 import { echo4, echo6 } from '../state/tuple.ts'
@@ -242,36 +264,36 @@ export class Walk {
 
 function maskOf(what: number): FlowKey {
   const mask = createKey()
-  mask[0] = 0xffff_ffff
-  if (what & read.ethDst) mask.set([0xffff, 0xffff_ffff], 3)
-  if (what & read.ethSrc) mask.set([0xffff, 0xffff_ffff], 5)
-  if (what & (read.ethType | read.vlan)) mask[7] = 0xffff
-  if (what & read.ethType) mask[8] = 0xffff
-  if (what & read.protocol) mask[9] = word(mask, 9) | 0xff
-  if (what & read.ttl) mask[9] = word(mask, 9) | 0xff_0000
-  if (what & read.fragment) mask[9] = word(mask, 9) | 0xff00_0000
-  if (what & read.tpSrc) mask[18] = word(mask, 18) | 0xffff
-  if (what & read.tpDst) mask[18] = word(mask, 18) | 0xffff_0000
-  if (what & read.tpDstBlock) mask[18] = word(mask, 18) | 0xff00_0000
-  if (what & read.tpDstHalf) mask[18] = word(mask, 18) | 0x8000_0000
-  if (what & read.tcpEnd) mask[19] = tcpEnd
-  if (what & read.tos) mask[9] = word(mask, 9) | 0xff00
+  mask[inPortWord] = 0xffff_ffff
+  if (what & read.ethDst) mask.set([0xffff, 0xffff_ffff], ethDstHighWord)
+  if (what & read.ethSrc) mask.set([0xffff, 0xffff_ffff], ethSrcHighWord)
+  if (what & (read.ethType | read.vlan)) mask[vlanWord] = 0xffff
+  if (what & read.ethType) mask[etherTypeWord] = 0xffff
+  if (what & read.protocol) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipProtoBits
+  if (what & read.ttl) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipTtlBits
+  if (what & read.fragment) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipFragBits
+  if (what & read.tpSrc) mask[portsWord] = tpPorts(mask) | 0xffff
+  if (what & read.tpDst) mask[portsWord] = tpPorts(mask) | 0xffff_0000
+  if (what & read.tpDstBlock) mask[portsWord] = tpPorts(mask) | 0xff00_0000
+  if (what & read.tpDstHalf) mask[portsWord] = tpPorts(mask) | 0x8000_0000
+  if (what & read.tcpEnd) mask[flagsWord] = tcpEnd
+  if (what & read.tos) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipTosBits
   if (what & read.tunnel) mask.fill(0xffff_ffff, 1, 3)
-  joinPrefix(mask, 10, (what >>> srcShift) & lengthBits)
-  joinPrefix(mask, 14, (what >>> dstShift) & lengthBits)
+  joinPrefix(mask, ipSrcWord, (what >>> srcShift) & lengthBits)
+  joinPrefix(mask, ipDstWord, (what >>> dstShift) & lengthBits)
   return mask
 }
 
 /** Whether the packet is IPv4. */
 export function isIpv4(walk: Walk): boolean {
   walk.seeEthType()
-  return walk.work[8] === etherTypeIpv4
+  return etherType(walk.work) === etherTypeIpv4
 }
 
 /** Whether the packet is IPv4 or IPv6. */
 export function isIp(walk: Walk): boolean {
   walk.seeEthType()
-  return walk.work[8] === etherTypeIpv4 || walk.work[8] === etherTypeIpv6
+  return etherType(walk.work) === etherTypeIpv4 || etherType(walk.work) === etherTypeIpv6
 }
 
 /** Whether the packet is ICMP of its version of IP, and no later fragment. */
@@ -279,18 +301,18 @@ export function isIcmp(walk: Walk): boolean {
   if (!isIp(walk)) return false
   walk.seeProtocol()
   const { work } = walk
-  const expected = work[8] === etherTypeIpv6 ? protoIcmpv6 : protoIcmp
-  if ((word(work, 9) & 0xff) !== expected) return false
+  const expected = etherType(work) === etherTypeIpv6 ? protoIcmpv6 : protoIcmp
+  if (ipProto(work) !== expected) return false
   walk.seeFragment()
-  return word(work, 9) >>> 24 !== fragLater
+  return ipFrag(work) !== fragLater
 }
 
 /** Whether the packet is an ICMP error. */
 export function isIcmpError(walk: Walk): boolean {
   if (!isIcmp(walk)) return false
   walk.seeTpSrc()
-  const type = word(walk.work, 18) & 0xffff
-  return walk.work[8] === etherTypeIpv6 ? type < 128 : isIcmpErrorType(type)
+  const type = icmpType(walk.work)
+  return etherType(walk.work) === etherTypeIpv6 ? type < 128 : isIcmpErrorType(type)
 }
 
 /** Whether the packet is of a kind that has answers; packet/connection.ts says the same of frames. */
@@ -298,16 +320,16 @@ export function mayConnect(walk: Walk): boolean {
   const { work } = walk
   if (!isIp(walk)) return false
   walk.seeEthDst()
-  if ((word(work, 3) & 0x100) !== 0) return false
+  if (isEthDstMulticast(work)) return false
   walk.seeFragment()
-  if (word(work, 9) >>> 24 === fragLater) return true
+  if (ipFrag(work) === fragLater) return true
   walk.seeProtocol()
-  const protocol = word(work, 9) & 0xff
+  const protocol = ipProto(work)
   if (protocol === protoUnreadable || protocol === protoNone) return false
-  const isIpv6 = work[8] === etherTypeIpv6
+  const isIpv6 = etherType(work) === etherTypeIpv6
   if (protocol !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return true
   walk.seeTpSrc()
-  const type = word(work, 18) & 0xffff
+  const type = icmpType(work)
   const { request, reply } = isIpv6 ? echo6 : echo4
   return type === request || type === reply || (isIpv6 ? type < request : isIcmpErrorType(type))
 }
