@@ -1,10 +1,9 @@
 /**
- * Takes over the flows of an agent before this one. A flow stays when a simulation of its key by
- * today's topology reads no bit that the flow leaves open and does the same; others are removed.
+ * Adoption of the previous agent's flows. A flow is kept if a simulation of its key in the current topology
+ * has the same actions and needs no bits outside the flow's mask. All other flows are removed.
  *
- * What the agent before had learned is read off its flows: a flow from a MAC address tells its
- * port, a rewrite toward a next hop tells the next hop's MAC address, a rewrite of a source or
- * destination tells what NAT had given to the connection.
+ * The flows also restore learned state. A source MAC address reveals its port, a MAC rewrite reveals a next
+ * hop, and an address or port rewrite reveals a NAT translation.
  */
 import { type Datapath, type InstalledFlow, passesMax } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
@@ -21,7 +20,7 @@ import type { FlowInstaller } from './flow/installer.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
 import type { Refusals } from './observe/denials.ts'
 
-/** What adoption works on. */
+/** The dependencies of adoption. */
 export interface AdoptionWorld {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
@@ -30,19 +29,19 @@ export interface AdoptionWorld {
   readonly sim: Simulation
   readonly refusals: Refusals
   readonly nowMs: number
-  /** Takes in what the agent before wrote down of connections. */
+  /** Loads the connections that the previous agent persisted. */
   readonly recall: () => void
-  /** Which flows are to be looked at. */
+  /** Selects the flows to examine. */
   readonly isJudged: (flow: InstalledFlow) => boolean
 }
 
-/** Compares every flow in the datapath with a simulation of it; keeps it or removes it. */
+/** Compares each flow in the datapath with its simulation, and keeps or removes it. */
 export function adoptFlows(world: AdoptionWorld): { kept: number; removed: number } {
-  // The flow used last comes last: of two places of one MAC address it has the right one.
+  // The most recently used flow comes last, so it wins if a MAC address appears on two ports.
   const installed = [...world.datapath.flows()].filter(world.isJudged).sort(byIdleness)
   for (const flow of installed) inheritMacs(world, flow)
   const undecided = installed.filter((flow) => !inheritState(world, flow))
-  // Flows are newer than the file, so they come first. Flows of replies may need it.
+  // Flows are newer than the state file, so they come first. Reply flows may need the file.
   world.recall()
   let removed = 0
   for (const flow of inOrderOfPasses(world, undecided)) {
@@ -53,7 +52,7 @@ export function adoptFlows(world: AdoptionWorld): { kept: number; removed: numbe
   return { kept: installed.length - removed, removed }
 }
 
-/** A waypoint is known again when a flow that leads there has been simulated. */
+/** Orders flows by pass, because a waypoint is known only after the preceding flow has been simulated. */
 function* inOrderOfPasses(
   { topology }: AdoptionWorld,
   flows: readonly InstalledFlow[],
@@ -71,7 +70,7 @@ function* inOrderOfPasses(
   yield* waiting
 }
 
-/** Longest idle first. Never used is Infinity, which cannot be subtracted from itself. */
+/** Sorts the longest-idle flow first. Unused flows have Infinity, so subtraction would give NaN. */
 function byIdleness({ stats: a }: InstalledFlow, { stats: b }: InstalledFlow): number {
   return a.idleMs === b.idleMs ? 0 : a.idleMs > b.idleMs ? -1 : 1
 }
@@ -85,14 +84,14 @@ function inheritMacs(world: AdoptionWorld, flow: InstalledFlow): void {
 }
 
 /**
- * Connections and translations whose way there a flow shows; ways back are found by them. True when
- * the flow is kept already: it passes no filter, so nothing that others show makes it another.
+ * Restores the connections whose original direction a flow shows. Returns true if the flow is adopted
+ * immediately, which is possible if it crosses no filter and so does not depend on other flows.
  */
 function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = world
   if (isRecirculated(flow.key) || recirculates(flow.actions ?? [])) return false
   sim.context.preferred = preferredBy(flow.actions ?? [])
-  // An agent that had the datapath translate nothing has made a flow for each connection.
+  // An agent without NAT in the datapath installed a flow for each connection.
   sim.isWhole = true
   const isRight = agrees(world, flow)
   sim.isWhole = false
@@ -114,7 +113,7 @@ function preferredBy(actions: readonly Action[]): Preferred {
   return preferred
 }
 
-/** Whether a simulation of today does what a flow does, and reads no more than it matches. */
+/** Returns whether a simulation has the flow's actions and stays within its mask. */
 function agrees(world: AdoptionWorld, { key, mask, actions }: InstalledFlow): boolean {
   const { sim } = world
   if (actions === undefined) return false
@@ -124,17 +123,17 @@ function agrees(world: AdoptionWorld, { key, mask, actions }: InstalledFlow): bo
   return covers(mask, sim.mask) && equalLists(actions, wanted)
 }
 
-/** Whether the flow does what it should; if so it is ours from now on. */
+/** Adopts a flow if it is still correct. Returns whether it was adopted. */
 function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
   const { topology, sim, nowMs } = world
   if (!agrees(world, flow)) return false
-  // Such a flow shows where the client of a sticky VIP has gone.
+  // Such a flow reveals the session affinity of a sticky VIP's client.
   const sticks = sim.effects.filter(({ kind }) => kind === 'stick')
   if (isRecirculated(flow.key)) commitState(topology.state, sticks, nowMs)
   return take(world, flow)
 }
 
-/** Keeps a flow that was just simulated, while there is room. */
+/** Adopts the flow that was just simulated, if there is room. */
 function take({ sim, flows, refusals, nowMs }: AdoptionWorld, flow: InstalledFlow): boolean {
   if (flows.table.size >= flows.limit) return false
   const idleMs = Number.isFinite(flow.stats.idleMs) ? flow.stats.idleMs : 0
@@ -146,7 +145,7 @@ function take({ sim, flows, refusals, nowMs }: AdoptionWorld, flow: InstalledFlo
   return true
 }
 
-/** Simulates; when a next hop is missing, once more with the MAC address that the flow wrote. */
+/** Simulates a key. If a next hop is unresolved, learns it from the flow's actions and simulates again. */
 function simulateKnowing(
   { topology, sim, learning, nowMs }: AdoptionWorld,
   key: FlowKey,
@@ -167,7 +166,7 @@ function macToward({ port }: Missing, actions: readonly Action[]): number | unde
   return undefined
 }
 
-/** Whether a mask has every bit of another. */
+/** Returns whether a mask includes all bits of another. */
 function covers(mask: FlowKey, needed: FlowKey): boolean {
   for (let at = 0; at < keyWords; at++) if ((word(needed, at) & ~word(mask, at)) !== 0) return false
   return true

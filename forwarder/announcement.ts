@@ -1,9 +1,9 @@
-/** What a router port announces, and when: router advertisements, RFC 4861 section 6.2. */
+/** The content and schedule of router advertisements (RFC 4861 section 6.2). */
 import { isLinkLocal6, networkOf6 } from '../packet/address6.ts'
 import type { RouterAnnouncement } from '../packet/build6.ts'
 import { isActive, type VirtualPort, type VirtualRouterPort } from '../simulator/device/device.ts'
 
-/** Undefined when the port announces nothing. */
+/** Returns the advertisement of a port, or undefined if advertisements are disabled. */
 export function announcementOf(port: VirtualRouterPort): RouterAnnouncement | undefined {
   const { ipv6, mac } = port
   const advertisement = ipv6?.advertisement
@@ -13,7 +13,7 @@ export function announcementOf(port: VirtualRouterPort): RouterAnnouncement | un
     .map((own) => ({
       network: networkOf6(own),
       prefixLength: own.prefixLength,
-      // RFC 4862: the other half of the address is the station's, 64 bits of it.
+      // SLAAC needs 64 bits for the interface identifier (RFC 4862).
       autonomous: advertisement.autonomous && own.prefixLength === 64,
       validSeconds: advertisement.valid,
       preferredSeconds: Math.min(advertisement.preferred, advertisement.valid),
@@ -33,7 +33,7 @@ function clientMtu({ mtu, peer }: VirtualRouterPort): number {
   return peer.kind === 'bridge' ? peer.bridge.clientMtu : peer.mtu
 }
 
-/** The router ports that are due to announce; sets when each is due next. */
+/** Returns the router ports whose advertisement is due, and schedules the next one for each. */
 export function takeDue(ports: Iterable<VirtualPort>, nowMs: number): readonly VirtualRouterPort[] {
   const due: VirtualRouterPort[] = []
   for (const port of ports) {
@@ -45,7 +45,7 @@ export function takeDue(ports: Iterable<VirtualPort>, nowMs: number): readonly V
   return due
 }
 
-/** Between three quarters of the interval and all of it: routers of one link must not keep step. */
+/** Returns 75 to 100 percent of the interval, so that the routers on a link do not synchronize. */
 function spread(id: string, intervalMs: number): number {
   let hash = 0
   for (const letter of id) hash = (Math.imul(hash, 31) + (letter.codePointAt(0) ?? 0)) >>> 0

@@ -1,4 +1,4 @@
-/** Puts into flow state what a walk wants remembered. */
+/** Application of a simulation's effects to flow state. */
 
 import type { FlowState } from '../simulator/state/flow-state.ts'
 import type { Tag } from '../simulator/table/tag.ts'
@@ -8,15 +8,15 @@ import type { Simulation } from '../simulator/walk/simulation.ts'
 import { isAnswerable } from './responder.ts'
 
 /**
- * Whether what a walk wants remembered is to be: of what is dropped nothing, but of what is
- * answered on its way, since the answer goes back by the translations that the packet came through.
+ * Returns whether the effects are to be committed. A dropped packet leaves no state, unless it gets a reply,
+ * which must return through the same translations.
  */
 export function leavesState({ effects, delivered }: Simulation, outcome: OutcomeKind): boolean {
   if (outcome === 'forward') return delivered && effects.length > 0
   return outcome === 'consumed' && effects.some(isAnswerable)
 }
 
-/** Does to flow state what a walk wants. Puts the tags of what is another now into `tags`. */
+/** Applies effects to flow state, and pushes the tags of the changes. */
 export function commitState(
   state: FlowState,
   effects: readonly Effect[],

@@ -1,7 +1,7 @@
 /**
- * What becomes of each packet: simulate it, then forward, drop, park or answer it; effects are
- * committed here only. What one packet sets off (packets the agent makes, packets that waited for
- * a fact) is queued and done after it, so that no simulation interrupts another.
+ * Packet processing: each packet is simulated and then forwarded, dropped, parked or replied to. Effects are
+ * committed only here. Follow-up work, such as generated and resumed packets, is queued, so that no
+ * simulation interrupts another.
  */
 
 import type { Upcall } from '../datapath/datapath.ts'
@@ -16,6 +16,7 @@ import { type AnyAddress, natSharesTag, type Tag } from '../simulator/table/tag.
 import { stayHere } from '../simulator/tunnel.ts'
 import { empty } from '../simulator/walk/action-lists.ts'
 import type { Missing, OutcomeKind } from '../simulator/walk/outcome.ts'
+import type { Problem } from '../text/problem/index.ts'
 import { takeDue } from './announcement.ts'
 import { commitState, leavesState } from './commit.ts'
 import { Executor } from './executor.ts'
@@ -41,13 +42,15 @@ import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
 import { untranslate } from './untranslate.ts'
 
+/** The limits of packet processing. */
 export const limits = {
-  /** Packets that were set off by others and wait for their turn. */
+  /** The number of queued follow-up packets. */
   queued: 1024,
-  /** How long a packet stays refused that only the rate limit keeps from an answer. */
+  /** The lifetime of the drop flow for packets whose replies are rate-limited. */
   refusedMs: 1_000,
 } as const
 
+/** Processes upcalls and the packets that the agent generates. */
 export class Delivery {
   readonly parking = new Parking()
   readonly waiting = new StateWaiting()
@@ -55,7 +58,7 @@ export class Delivery {
   readonly #world: DeliveryWorld
   readonly #answers = new Answers()
   readonly #queue: (() => void)[] = []
-  /** Tags of the state that changed last. */
+  /** The tags of the most recent flow state change. */
   readonly #changed: Tag[] = []
   readonly #drops = new Drops()
   #packets = 0
@@ -88,12 +91,12 @@ export class Delivery {
     }
   }
 
-  /** New connections find no port or no room; undefined while they do. */
-  get problem(): string | undefined {
-    return this.#drops.problem(this.#world.now(), this.#world.blocks.advice)
+  /** The current shortage of NAT ports or flow state entries, if any. */
+  get problem(): Problem | undefined {
+    return this.#drops.problem(this.#world.now(), this.#world.blocks.shortage)
   }
 
-  /** Takes a packet that no flow matched. */
+  /** Processes an upcall. */
   receive({ reason, packet, key, offload, keyComplete }: Upcall): void {
     this.#packets++
     if (packet.length < 14) {
@@ -105,13 +108,13 @@ export class Delivery {
       states.receive(key, packet)
       return
     }
-    // A packet sent up by an action has already been through the flow's actions.
+    // A packet from a `userspace` action has already been through the flow's actions.
     const ready = keyComplete && reason === 'miss' ? flows.recentActions(key) : undefined
     if (ready !== undefined) {
       this.#executor.execute(packet, offload, inPort(key), ready)
       return
     }
-    // A recirculated packet begins at its waypoint, whatever port it came by.
+    // A recirculated packet starts at its waypoint, regardless of its ingress port.
     const start = isRecirculated(key) ? '' : topology.ingressOf(key)?.id
     const outcome = this.#simulate(packet, key, asReceived)
     const [generated, installable, endsMs] = [false, keyComplete, undefined]
@@ -119,32 +122,30 @@ export class Delivery {
     if (this.#queue.length > 0) this.#runQueue()
   }
 
-  /**
-   * Removes the flows that rest on facts that changed, and lets packets go that waited for them.
-   */
+  /** Removes the flows that depend on the tags, and resumes the packets that wait for them. */
   invalidate(tags: readonly Tag[]): void {
     this.#follow(tags)
     this.#runQueue()
   }
 
-  /** Lets all waiting packets try again: the topology is another one. */
+  /** Retries all parked packets after a topology change. */
   retryParked(): void {
     this.#resume(this.parking.releaseAll())
     this.#runQueue()
   }
 
-  /** Lets the packets that wait for flow state try again: no more of it is expected. */
+  /** Retries the packets that wait for flow state, once no more state is expected. */
   retryAwaiting(): void {
     this.#resume(this.waiting.releaseAll())
     this.#runQueue()
   }
 
-  /** When something is due here next; Infinity when no packet waits. */
+  /** Returns the time of the next timer, or Infinity if no packet is waiting. */
   nextMs(): number {
     return Math.min(this.parking.nextMs(), this.waiting.nextMs())
   }
 
-  /** Asks again for next hops, and gives up on packets that waited too long. */
+  /** Repeats address resolution requests and expires waiting packets. */
   tick(nowMs: number): void {
     for (const [ask, parked] of this.parking.expired(nowMs)) this.#giveUp(ask, parked)
     for (const ask of this.parking.due(nowMs)) this.#ask(ask)
@@ -152,18 +153,18 @@ export class Delivery {
     this.#runQueue()
   }
 
-  /** Asks a neighbour for its MAC address once, without a packet that waits for it. */
+  /** Sends one ARP request or neighbor solicitation. */
   ask(port: VirtualRouterPort, address: AnyAddress): void {
     const frame = this.#answers.ask(port, address)
     if (frame !== undefined) this.send(port.id, frame)
   }
 
-  /** Sends a frame that the agent made out of a port, in its turn. */
+  /** Queues a generated frame for output through a port. */
   send(port: string, frame: Uint8Array): void {
     this.#enqueue(() => this.#sendFrom(port, frame))
   }
 
-  /** Sends what router ports announce of themselves, each when its time has come. */
+  /** Sends the router advertisements that are due. */
   announce(nowMs: number): void {
     for (const port of takeDue(this.#world.topology.ports.values(), nowMs)) {
       const frame = this.#answers.announce(port)
@@ -182,7 +183,7 @@ export class Delivery {
     else this.#drops.count('queue-full')
   }
 
-  /** Simulates; once more when the packet itself taught something that the walk may use. */
+  /** Simulates a packet. It is simulated again if the first pass learned something that affects it. */
   #simulate(packet: Uint8Array, key: FlowKey, from: WalkStart): OutcomeKind | 'await' {
     const { sim, learning, states, now } = this.#world
     this.#simulations++
@@ -215,7 +216,7 @@ export class Delivery {
     return outcome
   }
 
-  /** Walks a packet as it was received, or from port `start` on. */
+  /** Runs one simulation, from the ingress port or from `port`. */
   #run(key: FlowKey, { port, generated, unreachable }: WalkStart): OutcomeKind {
     const { sim, topology } = this.#world
     if (isRecirculated(key)) return simulateRecirculated(topology, key, unreachable, sim)
@@ -223,7 +224,7 @@ export class Delivery {
     return simulateAgain(port, generated === true, key, unreachable, sim)
   }
 
-  /** Connections and translations are made only by what goes on, or is answered. */
+  /** Commits new flow state if the packet is forwarded or replied to. */
   #commitState(outcome: OutcomeKind): void {
     const { sim, topology, now } = this.#world
     if (!leavesState(sim, outcome)) return
@@ -265,8 +266,9 @@ export class Delivery {
           return
         }
         const isLong = sim.lengthMax !== 0 && lengthOf(hand.packet, hand.offload) > sim.lengthMax
-        // The packet first, so that its receiver does not wait for the flow, too. But data follows a
-        // handshake at once: without the flow it would wait here, and a reset could overtake it.
+        // The packet is normally sent before the flow is installed, to reduce latency. A handshake is the
+        // exception, because data follows immediately. Without the flow, that data would queue here and a
+        // reset could overtake it.
         const isFlowFirst = isHandshake(hand.key)
         if (isFlowFirst) this.#installForwarding(hand)
         if (!isLong) this.#executor.forward(sim, hand)
@@ -277,19 +279,19 @@ export class Delivery {
     }
   }
 
-  /** Whether the packet passes the checks that it must pass. */
+  /** Returns whether the packet passes its reply checks. */
   #isAnswer({ packet, key }: PacketInHand): boolean {
     const { sim } = this.#world
     const rewritten = sim.context.quotes.rewrite(packet)
     return this.#replies.passes(packet, rewritten, inPort(key), actionsOf(sim))
   }
 
-  /** The packet is no answer, where only such pass; others that look like it may be. */
+  /** Handles a packet that failed a reply check. Other packets with the same key may still be replies. */
   #refuse(hand: PacketInHand): void {
     const { sim, now } = this.#world
     sim.isObserved = false
     this.#drops.count(reasonOf(sim))
-    // An answer that comes too late was not refused by anybody.
+    // A late reply is not reported as denied traffic.
     if (mayOpen(hand.key)) this.#installRefusing(hand)
     else if (hand.installable && !sim.context.unkeyed)
       this.#install(hand.key, flowActions(sim), undefined)
@@ -299,8 +301,8 @@ export class Delivery {
   }
 
   /**
-   * A packet too long for a link on its way: walked again with its length known, so that the router
-   * there answers, or the packet is cut. No flow is made of that.
+   * Handles a packet that exceeds an MTU on its path. It is simulated again with its length, so that it is
+   * fragmented or causes an ICMP error.
    */
   #settleLong(hand: PacketInHand): void {
     const { sim, topology, now } = this.#world
@@ -315,7 +317,7 @@ export class Delivery {
     const outcome = this.#run(hand.key, { port, generated: hand.generated })
     if (outcome === 'consumed') {
       const isRefused = this.#answer({ ...hand, installable: false })
-      // While no answers may be sent, the kernel drops what is too long, and that only.
+      // While errors are rate-limited, the kernel drops only the oversized packets.
       if (isRefused && hand.installable && !sim.context.unkeyed) {
         const endsMs = now() + limits.refusedMs
         const { key } = hand
@@ -328,7 +330,7 @@ export class Delivery {
     sim.context.packet = undefined
   }
 
-  /** Keeps the story of a packet that trace requests ask for. */
+  /** Stores the trace of a packet for the trace requests that match it. */
   #recordTraces(traces: readonly VirtualTrace[]): void {
     const { sim, topology } = this.#world
     const text = tellStory(sim)
@@ -350,7 +352,7 @@ export class Delivery {
       this.#install(hand.key, flowActions(sim), undefined)
   }
 
-  /** Remembers that a packet is refused, and has those that follow counted by its flow. */
+  /** Records a denied packet and installs a flow that counts the following ones. */
   #installRefusing(hand: PacketInHand): void {
     const { sim, now } = this.#world
     const noted = hand.generated ? undefined : this.refusals.note(hand.key, sim, now())
@@ -360,14 +362,14 @@ export class Delivery {
     if (noted !== undefined) this.refusals.follow(noted, flow)
   }
 
-  /** A neighbour that was answered asks again now and then: that is a flow from now on, too. */
+  /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */
   #expectProbe(key: FlowKey): void {
     const { sim } = this.#world
     const probe = probeOf(key, sim)
     if (probe === undefined) return
     this.#simulations++
     const outcome = this.#run(probe, asReceived)
-    // Nothing is learned from a packet that has not come yet.
+    // Nothing may be learned from a packet that has not arrived yet.
     const isPlain = sim.effects.every(({ kind }) => kind === 'learnNeighbor')
     if (outcome !== 'forward' || !isPlain || sim.context.unkeyed) return
     this.#install(probe, flowActions(sim), undefined)
@@ -381,7 +383,7 @@ export class Delivery {
     else if (result !== 'asked') this.#ask(result)
   }
 
-  /** Has a packet wait for flow state; with no room for it, it is decided without. */
+  /** Queues a packet until flow state arrives. If the queue is full, the packet is processed without it. */
   #await(hand: PacketInHand): void {
     const { sim, states, now } = this.#world
     const parked = { ...parkedOf(hand, hand.start ?? '', now()), hasWaited: true }
@@ -389,7 +391,7 @@ export class Delivery {
     if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
   }
 
-  /** Has a packet that found no source port wait, if a block of them is about to come. */
+  /** Queues a packet that found no source port, if a port block is about to arrive. */
   #awaitPorts(hand: PacketInHand): boolean {
     const { sim, blocks, now } = this.#world
     const endMs = blocks.waitEndMs(sim, hand.endsMs, this.waiting.count, now())
@@ -397,9 +399,7 @@ export class Delivery {
     return this.waiting.add(parkedOf(hand, hand.start ?? '', now()), [natSharesTag], endMs)
   }
 
-  /**
-   * Sends the answers, and what of a flood went elsewhere; whether the rate limit kept one back.
-   */
+  /** Sends the generated replies and any other copies of a flood. Returns whether a reply was rate-limited. */
   #answer(hand: PacketInHand): boolean {
     const { sim, now } = this.#world
     const actions = sim.actions.slice(0, sim.actionCount)
@@ -417,7 +417,7 @@ export class Delivery {
       if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, answer.frame)
       else this.send(effect.port.id, answer.frame)
     }
-    // A storm of packets that get no answer is the kernel's to drop for a while.
+    // A temporary flow lets the kernel absorb a storm of packets that get no reply.
     if (isRefused && hand.installable && !sim.context.unkeyed) {
       const flow = this.#install(hand.key, actions, now() + limits.refusedMs)
       if (noted !== undefined) this.refusals.follow(noted, flow)
@@ -427,7 +427,10 @@ export class Delivery {
     return isRefused
   }
 
-  /** What leaves by the port where a packet was balanced passes no balancer that would translate it back. */
+  /**
+   * Reverses the datapath's load balancing for an error that leaves through the same port, where nothing else
+   * would.
+   */
   #asItCame({ packet }: PacketInHand, { id }: VirtualPort): Uint8Array {
     const { sim, datapath } = this.#world
     if (sim.balancedAt?.port !== id) return packet
@@ -439,12 +442,12 @@ export class Delivery {
     if (port?.kind === 'router') this.ask(port, ask.address)
   }
 
-  /** As a DHCP client's message came. */
+  /** Sends a DHCP reply that bypasses the port's chains, as the request did. */
   #sendPastChains({ output, vtep, peer }: VirtualPort, frame: Uint8Array): void {
     const back = vtep ? [vtep.tunnel, vtep.output] : output ? [output] : []
     const linked = peer && generatedPacket(frame, peer.id, this.#world.now())
     if (linked === undefined) this.#executor.execute(frame, undefined, 0, back)
-    // The other end of the link receives it.
+    // On an interior port, the peer receives the frame.
     else
       this.#enqueue(() => this.#walk({ ...linked, generated: false, hasWaited: true }, undefined))
   }
@@ -474,7 +477,7 @@ export class Delivery {
     const isPatient = !generated && parked.hasWaited !== true
     const from = { port, generated, unreachable, isPatient }
     const outcome = this.#simulate(parked.packet, key, from)
-    // Its port may have lost the vport meanwhile: then the key says nothing about the port.
+    // The port may have lost its vport in the meantime, in which case the key no longer identifies it.
     const isCurrent = isRecirculated(key) ? inPort(key) !== 0 : topology.ingressOf(key) === port
     const installable = !generated && unreachable === undefined && isCurrent
     this.#settle(outcome, { ...parked, installable })

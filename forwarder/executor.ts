@@ -1,4 +1,4 @@
-/** Sends packets by the datapath; what it cannot do in one go, in pieces. */
+/** Packet output through the datapath. */
 
 import { type Datapath, DatapathError, type Offload } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
@@ -10,6 +10,7 @@ import type { PacketInHand } from './packet-context.ts'
 import { splitTracking } from './reply-check.ts'
 import { forgetTranslation } from './untranslate.ts'
 
+/** Executes actions on packets, and splits action lists that the datapath cannot execute at once. */
 export class Executor {
   readonly #datapath: Datapath
   #failures = 0
@@ -18,17 +19,17 @@ export class Executor {
     this.#datapath = datapath
   }
 
-  /** Packets that the datapath refused. */
+  /** The number of packets that the datapath failed to execute. */
   get failures(): number {
     return this.#failures
   }
 
-  /** Sends a packet on as its simulation says. */
+  /** Sends a packet as its simulation specifies. */
   forward(sim: Simulation, hand: PacketInHand): void {
     const packet = sim.context.quotes.rewrite(hand.packet)
     let actions = actionsOf(sim)
     if (packet !== hand.packet) {
-      // Its connection is that of the packet as it came.
+      // Connection tracking must see the packet as it was received.
       const [first, rest] = splitTracking(actions)
       this.execute(hand.packet, hand.offload, word(hand.key, inPortWord), first)
       actions = rest
@@ -37,7 +38,7 @@ export class Executor {
     else for (const list of this.#listsOf(sim, packet, actions)) this.#send(sim, hand, packet, list)
   }
 
-  /** What no flow could do with a packet, as lists that the datapath can carry out. */
+  /** Converts actions that no flow could perform into lists that the datapath can execute. */
   #listsOf(
     { effects }: Simulation,
     packet: Uint8Array,

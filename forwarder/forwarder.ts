@@ -1,10 +1,11 @@
 /**
- * The forwarding side of one host: takes packets that no flow matched, simulates them, installs the
- * flow and sends the packet on. Synchronous; its only outside is the datapath and the clock given.
+ * The forwarder of one host. It receives upcalls, simulates them, installs flows and sends the packets. It is
+ * synchronous, and depends only on the datapath and the clock that it is given.
  *
- *   store ──apply──▶ topology ──tags──▶ flow table ──remove──▶ datapath
- *   datapath ──round──▶ simulate ──▶ effects, flow, packet ──▶ datapath
+ *  store ──apply──▶ topology ──tags──▶ flow table ──remove──▶ datapath
+ *  datapath ──round──▶ simulate ──▶ effects, flow, packet ──▶ datapath
  */
+
 import createDebug from 'debug'
 import type { Datapath, InstalledFlow, Upcall } from '../datapath/datapath.ts'
 import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
@@ -15,6 +16,7 @@ import type { Story } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
+import { formatProblem, type Problem } from '../text/problem/index.ts'
 import type { Change, ChangeBatch } from '../topology/store/store.ts'
 import { adoptFlows } from './adoption.ts'
 import { Delivery } from './delivery.ts'
@@ -41,27 +43,29 @@ import { type PortStatus, Vports } from './vports.ts'
 
 const log = createDebug('midonet:simulator')
 
+/** The default flow limit and the timer intervals. */
 export const limits = {
   flows: 65_000,
   tickMs: 250,
-  /** How often lost and missing interfaces are looked for, and learned facts age. */
+  /** The interval at which interfaces are checked and learned state is aged. */
   checkMs: 1_000,
 } as const
 
+/** The dependencies and settings of a forwarder. */
 export interface ForwarderOptions {
   readonly datapath: Datapath
-  /** Id of this host. */
+  /** The id of this host. */
   readonly host: string
-  /** A clock that never goes back, in milliseconds. */
+  /** A monotonic clock in milliseconds. */
   readonly now: () => number
   readonly flowLimit?: number
-  /** Connections that the datapath tracks for one port. */
+  /** The number of connections that the datapath tracks per port. */
   readonly portConnectionLimit?: number | undefined
-  /** Makes tunnel interfaces, where the datapath's have to be made. */
+  /** Creates tunnel interfaces, for datapaths that need them. */
   readonly tunnels?: TunnelDevices
-  /** Names this run among others of the host's agents: a random number of 32 bits. */
+  /** A random 32-bit number that identifies this run of the agent. */
   readonly epoch: number
-  /** Periods in milliseconds that replace the defaults; for tests. */
+  /** Overrides of timers in milliseconds, for tests. */
   readonly timers?: {
     readonly flowIdle?: number
     readonly macIdle?: number
@@ -69,53 +73,56 @@ export interface ForwarderOptions {
   }
 }
 
-/** What `midonet status` tells of forwarding. */
+/** The forwarding section of `midonet status`. */
 export interface ForwarderStatus extends DeliveryCounters, FlowCounters {
   readonly datapath: Datapath['kind']
   readonly flows: number
   readonly flowLimit: number
   readonly masks: number
   readonly upcalls: number
-  /** Upcalls lost between kernel and agent. */
+  /** The upcalls that were lost between the kernel and the agent. */
   readonly lost: number
-  /** Times that a socket of the kernel module's upcalls was full. */
+  /** The number of overflows of the kernel module's upcall sockets. */
   readonly overruns: number | undefined
   readonly misses: number
-  /** Bindings of this host. */
+  /** The bindings of this host. */
   readonly ports: readonly PortStatus[]
-  /** Of them those whose interface does not exist. */
+  /** The number of bindings whose interface does not exist. */
   readonly pendingPorts: number
   readonly tunnels: readonly TunnelStatus[]
-  /** What arrives of what is sent to other hosts. */
+  /** The results of probing the tunnels to other hosts. */
   readonly paths: readonly PathStatus[]
-  /** MAC addresses and neighbours that packets taught. */
+  /** The number of learned MAC addresses and neighbors. */
   readonly learned: number
-  /** Connections and translations that chains remember. */
+  /** The number of connections in flow state and in the datapath. */
   readonly connections: number
-  /** What ports have of those in the datapath. */
+  /** The datapath connections of each port. */
   readonly portConnections: readonly PortUse[]
-  /** Messages about them between this host and others. */
+  /** The counters of flow state replication. */
   readonly stateMessages: SyncCounters
-  /** Meters of ports with a bandwidth limit. */
+  /** The number of meters for bandwidth limits. */
   readonly meters: number
-  /** Why ports with a bandwidth limit have none. */
+  /** The error that prevents meters from being created. */
   readonly meterProblem: string | undefined
-  /** What new connections find no port or room for, and what to do. */
+  /** The reason for which new connections are dropped, with a remedy. */
   readonly connectionProblem: string | undefined
+  /** `connectionProblem`, `meterProblem` and the problems of `tunnels` as typed values. */
+  readonly problems: readonly Problem[]
 }
 
 /** The state of a trace request on this host. */
 export interface TraceRequestStatus {
   readonly id: string
-  /** Packets that it still wants. */
+  /** The number of packets that remain to be traced. */
   readonly left: number
 }
 
+/** Connects the topology, the simulator, the flow table and the datapath. */
 export class Forwarder {
   readonly topology: VirtualTopology
   readonly #datapath: Datapath
   readonly #now: () => number
-  /** When the round under way began: for its packets no time passes. 0 outside of rounds. */
+  /** The start time of the current round, which all its packets share. 0 between rounds. */
   #roundMs = 0
   readonly #flows: FlowInstaller
   readonly #vports: Vports
@@ -126,7 +133,7 @@ export class Forwarder {
   readonly #link: StateLink
   readonly #probes: PathProbes
   readonly #states: StateSync
-  /** Undefined where the datapath tracks no connections. */
+  /** Undefined if the datapath has no connection tracking. */
   readonly #handover: Handover | undefined
   readonly #shortage = new Shortage()
   readonly #delivery: Delivery
@@ -138,11 +145,11 @@ export class Forwarder {
   readonly #sim = new Simulation()
   readonly #health = new HealthChecks()
   #foundHealth: MemberHealth[] = []
-  /** What an agent before this one left has been looked at. */
+  /** Whether the previous agent's flows have been adopted. */
   #isSettled = false
   /**
-   * Until then what that agent knew to be over stays: other hosts may still take it for open, and
-   * would have this one keep it, and its source port, for hours.
+   * Flow state is not swept before this time. Other hosts may still consider a closed connection open, and
+   * would otherwise restore it and hold its source port for hours.
    */
   #sweepFromMs = 0
   #nextTickMs = 0
@@ -150,13 +157,13 @@ export class Forwarder {
 
   constructor(options: ForwarderOptions) {
     const { datapath, host, flowLimit = limits.flows, tunnels = noDevices, timers } = options
-    // Whole milliseconds: flows and connections keep times, and a fraction is an object of its own.
+    // Times are whole milliseconds, because V8 would box a fraction in every flow and connection.
     const now = (): number => (this.#roundMs === 0 ? Math.floor(options.now()) : this.#roundMs)
     const topology = new VirtualTopology(host)
     topology.zones.tracksPorts = datapath.capabilities.track
     topology.zones.separatesOpening = datapath.kind === 'ovs'
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
-    // OpenStack waits for the word that a machine's port is active, also of a host alone.
+    // OpenStack waits for a VM's port to be reported as active, even on a single host.
     const listeners = () =>
       topology.peers.ways.size + topology.vteps.size + Number(topology.servesMachines)
     const sharing = new Sharing(host, () => listeners() > 0)
@@ -242,7 +249,7 @@ export class Forwarder {
     })
   }
 
-  /** Follows the store: ports come and go, flows that rest on what changed are removed. */
+  /** Applies a batch from the store, and removes the flows that depend on the changes. */
   apply(batch: ChangeBatch): void {
     const { tags, bindings, changes } = this.topology.apply(batch)
     this.#flows.invalidate(tags)
@@ -261,10 +268,9 @@ export class Forwarder {
   }
 
   /**
-   * Takes over what an agent before this one left in the datapath, once, after the first snapshot.
-   * Flows that a simulation of today would install too stay as they are; traffic notices nothing.
-   * `remembered` is what that agent wrote down of its `statePages`. If part of it cannot be read,
-   * the part before is used, and the log says so.
+   * Adopts the previous agent's datapath state. Call it once, after the first snapshot. Correct flows are
+   * kept, so traffic is not interrupted. `remembered` holds that agent's `statePages`. If they are malformed,
+   * the readable part is used and the error is logged.
    */
   adopt(remembered?: Remembered): void {
     const unknownPorts = this.#vports.unknown(this.#tunnels.vports)
@@ -273,7 +279,7 @@ export class Forwarder {
       this.#tunnels.removeUnknown()
       this.#meters.removeUnknown()
     }
-    // Flows over narrow ways are taken over only where it is known that these are.
+    // Path MTUs must be known first, or flows with a length check would not be adopted.
     this.#flows.invalidate(this.#tunnels.check())
     this.#inherit()
     const { kept, removed } = this.#adopt(
@@ -311,10 +317,10 @@ export class Forwarder {
     if (remembered === undefined) return
     try {
       const count = recallState(remembered, this.topology, this.#now())
-      log('remembered %d connections', count)
+      log('restored %d connections', count)
     } catch (error) {
       if (!(error instanceof MalformedError)) throw error
-      log('what was written down of connections ends early: %s', error.message)
+      log('the connection state file is truncated or malformed: %s', error.message)
     }
   }
 
@@ -322,14 +328,14 @@ export class Forwarder {
     return this.topology.state.size > 0
   }
 
-  /** Flow state for an agent after this one, as messages; see `statePages`. */
+  /** Returns the flow state as messages, to be persisted for the next agent. */
   statePages(): IterableIterator<Uint8Array> {
     return statePages(this.topology, this.#now)
   }
 
   /**
-   * Learns what an earlier agent of this host has shared; it must be seen again soon to stay. Facts
-   * about ports that are gone are taken back, since no other host does that.
+   * Restores the learned state that this host published before the restart. It expires unless it is seen
+   * again soon. Records for deleted ports are withdrawn, because no other host would do that.
    */
   #inherit(): void {
     const { foreign, ports } = this.topology
@@ -349,7 +355,7 @@ export class Forwarder {
     }
   }
 
-  /** Handles up to `budget` waiting packets without blocking; says how many. */
+  /** Processes up to `budget` upcalls without blocking, and returns their number. */
   round(budget: number): number {
     this.#roundMs = this.#now()
     try {
@@ -361,7 +367,7 @@ export class Forwarder {
     }
   }
 
-  /** Does what time alone brings about. Cheap when nothing is due: call it after every round. */
+  /** Runs the timers. It is cheap if none is due, so call it after every round. */
   tick(): void {
     const nowMs = this.#now()
     if (nowMs >= this.#delivery.nextMs()) this.#delivery.tick(nowMs)
@@ -401,17 +407,17 @@ export class Forwarder {
     this.#delivery.announce(nowMs)
   }
 
-  /** What other hosts should know, since the last time. */
+  /** Returns and clears the records that are to be written to the store. */
   takeFacts(): readonly SharedFact[] {
     return this.#sharing.take()
   }
 
-  /** What was refused since the last time. */
+  /** Returns the traffic that was denied since the last call. */
   takeRefusals(): readonly Refusal[] {
     return this.#delivery.refusals.take(this.#now())
   }
 
-  /** Members of pools that were found other than the store says, since the last time. */
+  /** Returns and clears the member health results that differ from the store. */
   takeHealth(): readonly MemberHealth[] {
     if (this.#foundHealth.length === 0) return noHealth
     const found = this.#foundHealth
@@ -427,7 +433,7 @@ export class Forwarder {
     this.#delivery.tick(nowMs)
   }
 
-  /** How long nothing is due here; Infinity when only packets and changes can bring work. */
+  /** Returns the time until the next timer, or Infinity if there is none. */
   nextTimeoutMs(): number {
     const kept = this.#learning.size + this.topology.state.size + this.#health.size
     const ports = this.#vports.size + this.#unknown.size + this.topology.vteps.size
@@ -438,25 +444,25 @@ export class Forwarder {
     return Math.max(0, nextMs - this.#now())
   }
 
-  /** Looks for interfaces that bindings wait for, also in the place of one that has gone. */
+  /** Attaches the interfaces that bindings are waiting for, including replacements. */
   handleNewLink(): void {
     this.#follow(this.#vports.check())
     this.#follow(this.#vports.retry())
   }
 
-  /** Says that the interface behind a vport has gone. */
+  /** Handles the removal of the interface behind a vport. */
   handleLinkGone(vport: number): void {
     this.#follow(this.#vports.lose(vport))
   }
 
-  /** What would happen to a packet that enters port `port`, and why; nothing is done to it. */
+  /** Traces a packet that enters `port`, without side effects. */
   trace(port: string, packet: string): TraceResult {
     const known = this.#handover?.entriesFor(composeFrame(packetAt(this.topology, port, packet)))
     const trace = () => tracePacket(this.topology, port, packet)
     return remembering(this.topology, known ?? [], this.#now(), trace)
   }
 
-  /** The same with the answer's way. @throws TraceError */
+  /** Traces a packet and its reply. @throws TraceError */
   traceConversation(port: string, packet: string): Conversation {
     const conversation = traceConversation(this.topology, port, packet, this.#now())
     const receiver = this.topology.ports.get(conversation.receiver ?? '')
@@ -464,12 +470,12 @@ export class Forwarder {
     return { ...conversation, path: this.#probes.status().find((one) => one.host === host) }
   }
 
-  /** Trace requests that still want packets. */
+  /** Returns the trace requests that have not reached their limit. */
   traceRequests(): readonly TraceRequestStatus[] {
     return this.topology.traces.open.map(({ id, left }) => ({ id, left }))
   }
 
-  /** The stories of packets that met a trace request. */
+  /** Returns the traces that a trace request has recorded. */
   stories(request: string): readonly Story[] {
     return this.topology.traces.stories.of(request)
   }
@@ -478,6 +484,7 @@ export class Forwarder {
     const { masks, upcalls, lost, overruns, misses, portless = 0 } = this.#datapath.counters()
     const portConnections = this.#handover?.uses() ?? []
     const shortage = this.#shortage.problem(portConnections, portless, this.#now())
+    const connectionProblem = this.#delivery.problem ?? shortage
     return {
       datapath: this.#datapath.kind,
       flows: this.#flows.table.size,
@@ -496,7 +503,12 @@ export class Forwarder {
       stateMessages: this.#states.counters,
       meters: this.#meters.count,
       meterProblem: this.#meters.problem,
-      connectionProblem: this.#delivery.problem ?? shortage,
+      connectionProblem: connectionProblem && formatProblem(connectionProblem),
+      problems: [
+        ...this.#tunnels.problems(),
+        ...this.#meters.problems(),
+        ...(connectionProblem ? [connectionProblem] : []),
+      ],
       portConnections,
       ...this.#delivery.counters,
       ...this.#flows.counters,
@@ -517,13 +529,13 @@ export class Forwarder {
   }
 }
 
-/** Changes that may make connections the datapath's, or take them from it. */
+/** The kinds of changes that can move connections between the datapath and flow state. */
 const decideHomes: ReadonlySet<Change['kind']> = new Set([
   ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
   ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
 ])
 
-/** Likewise of a balancer's connections within this host. */
+/** The kinds of changes that can affect which load balancer endpoints are local. */
 const decideNear: ReadonlySet<Change['kind']> = new Set([
   ...decideHomes,
   ...(['bridge', 'portGroup', 'route', 'learnedRoute'] as const),

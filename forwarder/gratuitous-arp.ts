@@ -1,6 +1,6 @@
 /**
- * When router ports announce their addresses (RFC 5227 section 2.3). Without it a physical router goes
- * on sending to the MAC address that a floating IP had, and a switch to the host that had the cable.
+ * Gratuitous ARP from router ports (RFC 5227 section 2.3). Without it, a physical router would keep using the
+ * old MAC address of a floating IP, and a switch would keep forwarding to the previous gateway host.
  */
 import { parseCidr } from '../packet/address.ts'
 import { buildArpRequest } from '../packet/build.ts'
@@ -9,9 +9,9 @@ import type { VirtualRouterPort } from '../simulator/device/device.ts'
 import type { Change } from '../topology/store/store.ts'
 
 const limits = {
-  /** Announcements of one address: other hosts may follow the change later than this one. */
+  /** The announcements per address. Other hosts may apply the change later than this one. */
   times: 3,
-  /** Addresses that wait, and of them those that are sent at once. */
+  /** The number of queued addresses, and the number that are sent per tick. */
   waiting: 20_000,
   atOnce: 200,
 } as const
@@ -35,7 +35,7 @@ export class GratuitousArp {
     return this.#due.length
   }
 
-  /** Follows a batch, after the topology has. */
+  /** Applies a batch after the topology. */
   apply(changes: readonly Change[]): void {
     const { host } = this.#topology
     for (const change of changes) {
@@ -45,7 +45,7 @@ export class GratuitousArp {
     }
   }
 
-  /** Sends what is due; to be called once a second. */
+  /** Sends the next announcements. Call it once a second. */
   tick(send: (port: string, frame: Uint8Array) => void): void {
     for (const due of this.#due.splice(0, limits.atOnce)) {
       const { address, times } = due
@@ -65,7 +65,7 @@ export class GratuitousArp {
       if (!known.has(text)) this.#add(id, parseCidr(text)?.address)
   }
 
-  /** This host has got a port to a physical network: one address of each router tells its switches. */
+  /** Handles a newly bound port to a physical network. One address per router suffices to update the switches. */
   #noteCable(id: string): void {
     const cable = this.#topology.ports.get(id)
     if (cable?.kind !== 'bridge' || cable.machine !== undefined) return

@@ -1,12 +1,11 @@
 /**
- * Looks after members of pools that have a health monitor: the router sends each a SYN from time to
- * time, as a client would through it. A SYN-ACK is a success, and is reset like all that comes to a
- * port where the router serves nothing; so no connection is made. Silence until the timeout, or a
- * reset, is a failure; so many in a row make the member inactive, one success makes it active
- * again.
+ * TCP health checks of pool members. The router periodically sends each member a SYN. A SYN-ACK is a success.
+ * The router resets it like any packet to a closed port, so no connection is established. A timeout or a
+ * reset is a failure. `maxRetries` consecutive failures make the member inactive, and one success makes it
+ * active again.
  *
- * One host judges a member: the one that its station is on, since there its answers end; and the
- * first of all hosts while nobody knows where that is.
+ * Each member is checked by the host that it runs on, because its replies end there. If its location is
+ * unknown, the first host checks it.
  */
 import { macHigh, macLow } from '../packet/address.ts'
 import { buildSyn } from '../packet/probe.ts'
@@ -21,17 +20,19 @@ import { resolveNextHop } from '../simulator/device/neighbor.ts'
 import { probePorts } from '../simulator/probe.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
+/** The limits of health checking. */
 export const limits = {
-  /** Members asked in one tick; further ones have their turn in the next. */
+  /** The number of members that are probed per tick. The rest wait for the next tick. */
   perTick: 256,
 } as const
 
-/** What a member is found to be, other than the store says. */
+/** A member's health that differs from the store. */
 export interface MemberHealth {
   readonly member: string
   readonly status: 'active' | 'inactive'
 }
 
+/** The dependencies of health checks. */
 export interface HealthWorld {
   readonly routers: ReadonlyMap<string, VirtualRouter>
   readonly isFirstHost: () => boolean
@@ -39,18 +40,19 @@ export interface HealthWorld {
   readonly ask: (port: VirtualRouterPort, address: number) => void
 }
 
+/** Schedules and evaluates health checks. */
 export class HealthChecks {
   readonly #probes = new Map<string, Probe>()
   readonly #scratch = new Simulation()
   #known: readonly Monitored[] = []
   #sent = 0
 
-  /** Members that are looked after. */
+  /** The number of monitored members. */
   get size(): number {
     return this.#probes.size
   }
 
-  /** Probes the members that are due; returns those whose status differs from the store. */
+  /** Probes the members that are due. Returns those whose status differs from the store. */
   tick(monitored: readonly Monitored[], world: HealthWorld, nowMs: number): MemberHealth[] {
     if (monitored !== this.#known) this.#follow(monitored, world, nowMs)
     const found: MemberHealth[] = []
@@ -108,7 +110,7 @@ export class HealthChecks {
     world.send(port.id, buildSyn({ ...from, ...to, sequence: Math.imul(this.#sent, 64_021) >>> 0 }))
   }
 
-  /** The port whose link a member is on; those behind another router are not looked after. */
+  /** Returns the port on a member's link. Members behind another router are not checked. */
   #egress(router: VirtualRouter, address: number): VirtualRouterPort | undefined {
     this.#scratch.tagCount = 0
     const route = router.routes.lookup(0, address, this.#scratch)
@@ -124,7 +126,7 @@ const fresh = {
   port: undefined,
 } as const
 
-/** What the last answer, or its absence, makes of a member; undefined while that is open. */
+/** Evaluates the pending check. Returns the resulting status, or undefined if there is none yet. */
 function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined {
   if (probe.deadlineMs === Number.POSITIVE_INFINITY) return undefined
   if (!probe.isAnswered && nowMs < probe.deadlineMs) return undefined
@@ -134,14 +136,14 @@ function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined 
   return probe.failures >= probe.monitored.monitor.maxRetries ? 'inactive' : undefined
 }
 
-/** Silence says nothing once it has turned out that the member is on another host. */
+/** Returns whether to report a status. A timeout is meaningless if the member is now known to be on another host. */
 function isJudge(probe: Probe, status: MemberHealth['status'], world: HealthWorld): boolean {
   const { port, monitored } = probe
   if (status === 'active' || port === undefined) return true
   return isOurs(port, monitored.address, world.isFirstHost())
 }
 
-/** Whether this host judges the station at an address of a port's link. */
+/** Returns whether this host is responsible for checking an address on a port's link. */
 function isOurs(port: VirtualRouterPort, address: number, isFirstHost: boolean): boolean {
   const bridge = port.peer?.kind === 'bridge' ? port.peer.bridge : undefined
   const mac = bridge?.addresses.get(address | 0)?.mac

@@ -1,10 +1,8 @@
 /**
- * What packets teach: where MAC addresses are, which MAC address a neighbour has. Learned facts age
- * by traffic: a MAC address when neither a packet nor a flow from it was seen for a while, a
- * neighbour when it no longer answers ARP.
+ * Learning and aging of MAC addresses and neighbors. A MAC address expires when no packet or flow from it has
+ * been seen for a while. A neighbor expires when it stops replying to address resolution.
  *
- * A flow *to* an address does not keep it: a station that has moved is found again by what it
- * sends.
+ * Traffic *to* an address does not refresh it, so an endpoint that has moved is found again when it sends.
  */
 import { macLow } from '../packet/address.ts'
 import type { Words6 } from '../packet/address6.ts'
@@ -31,15 +29,16 @@ import type { Simulation } from '../simulator/walk/simulation.ts'
 import type { Flow, FlowTable } from './flow/table.ts'
 import type { Sharing } from './sharing.ts'
 
+/** The timers and batch sizes of aging. */
 export const limits = {
   macIdleMs: 15_000,
-  /** A neighbour in use is asked again after the first time, and forgotten after the second. */
+  /** A neighbor in use is resolved again after the first timeout, and removed after the second. */
   neighborStaleMs: 60_000,
   neighborIdleMs: 180_000,
   neighborAskMs: 5_000,
   /** A neighbour is in use if a flow has sent something to it within this time. */
   neighborUsedMs: 30_000,
-  /** Facts looked at in one sweep, and flows asked for each. */
+  /** The entries that are checked per sweep, and the flows that are queried for each. */
   factsPerSweep: 512,
   flowsPerFact: 64,
 } as const
@@ -50,25 +49,26 @@ interface Neighbor {
   askedMs: number
 }
 
-/** What learning needs of the forwarder. */
+/** The dependencies of learning. */
 export interface LearningWorld {
   readonly flows: FlowTable
-  /** Brings a flow's `usedMs` up to date. */
+  /** Updates a flow's `usedMs`. */
   refresh(flow: Flow): void
   ask(port: VirtualRouterPort, address: AnyAddress): void
-  /** The port of that id as it is now. */
+  /** Returns the current object of a port. */
   portOf(id: string): VirtualPort | undefined
-  /** Where other hosts hear of it. */
+  /** Publishes learned state to other hosts. */
   readonly sharing: Sharing
-  /** Replaces `limits.macIdleMs`. */
+  /** Overrides `limits.macIdleMs`. */
   readonly macIdleMs?: number | undefined
 }
 
+/** The learned MAC addresses and neighbors of this host. */
 export class Learning {
   readonly #world: LearningWorld
   readonly #macs = new Ring<MacEntry>()
   readonly #neighbors = new Ring<Neighbor>()
-  /** Where what is being learned came in. */
+  /** The ingress port of the packet that is being learned from. */
   #entrance = ''
 
   constructor(world: LearningWorld) {
@@ -79,10 +79,7 @@ export class Learning {
     return this.#macs.size + this.#neighbors.size
   }
 
-  /**
-   * Commits what a simulation learned of a packet that came in by a port; returns the tags of the
-   * facts that changed.
-   */
+  /** Commits what a simulation has learned from a packet that entered at `entrance`. Returns the changed tags. */
   commit(sim: Simulation, nowMs: number, entrance: string): Tag[] {
     const tags: Tag[] = []
     this.#entrance = entrance
@@ -91,7 +88,7 @@ export class Learning {
     return tags
   }
 
-  /** Learns what an agent before this one knew; it is asked for again soon. */
+  /** Restores a neighbor of the previous agent as stale, so that it is resolved again soon. */
   inherit(port: VirtualRouterPort, address: AnyAddress, mac: number, nowMs: number): Tag[] {
     const tags: Tag[] = []
     this.#entrance = ''
@@ -101,14 +98,14 @@ export class Learning {
     return tags
   }
 
-  /** The same of a MAC address, which has to be seen again soon. */
+  /** Restores a MAC address of the previous agent. */
   inheritMac(port: VirtualBridgePort, mac: number, vlan: number, nowMs: number): Tag[] {
     const tags: Tag[] = []
     this.#learnMac(port, { mac, vlan }, nowMs, tags)
     return tags
   }
 
-  /** Tells other hosts all there is, when there were none before. */
+  /** Publishes all learned state when the first other host appears. */
   shareAll(): void {
     const { sharing } = this.#world
     for (const entry of this.#macs.items) sharing.putMac(entry)
@@ -116,7 +113,7 @@ export class Learning {
       sharing.putNeighbor(port, entry.address, entry.mac)
   }
 
-  /** Looks at the next facts in turn; returns the tags of those that were forgotten. */
+  /** Ages the next entries. Returns the tags of those that expired. */
   sweep(nowMs: number): Tag[] {
     const tags: Tag[] = []
     this.#macs.sweep(limits.factsPerSweep, (entry) => this.#keepsMac(entry, nowMs, tags))
@@ -211,7 +208,7 @@ export class Learning {
     if (nowMs - entry.lastSeenMs < idleMs) return true
     let left = limits.flowsPerFact
     for (const flow of this.#world.flows.with(entry.tag)) {
-      // The flow table's own sweep has accounted for the rest.
+      // The flow table's sweep has accounted for the remaining flows.
       if (left-- === 0) break
       if (flow.source !== entry && !flow.otherSources.includes(entry)) continue
       this.#world.refresh(flow)
@@ -227,7 +224,7 @@ export class Learning {
     const { port, entry } = one
     const { address } = entry
     if (learnedOf(port, address) !== entry) {
-      // The port may have been replaced meanwhile, and the new one have learned it again.
+      // The port may have been replaced, and its replacement may have learned the neighbor again.
       const current = this.#world.portOf(port.id)
       if (current?.kind !== 'router' || learnedOf(current, address) === undefined)
         this.#world.sharing.dropNeighbor(port, address)
@@ -241,7 +238,7 @@ export class Learning {
       this.#world.sharing.dropNeighbor(port, address)
       return false
     }
-    // Other hosts may well use it.
+    // Other hosts may be using the neighbor.
     const isUsed = this.#world.sharing.isOn || this.#isInUse(neighborTag(port.id, address), nowMs)
     if (isUsed && nowMs - one.askedMs >= limits.neighborAskMs) {
       one.askedMs = nowMs
@@ -266,7 +263,7 @@ function learnedOf(port: VirtualRouterPort, address: AnyAddress): LearnedNeighbo
     : port.ipv6?.learned.get(address)
 }
 
-/** A list that is looked at a few at a time, in turn. */
+/** A list that is scanned incrementally in round-robin order. */
 class Ring<T> {
   readonly #items: T[] = []
   #hand = 0
@@ -283,7 +280,7 @@ class Ring<T> {
     this.#items.push(item)
   }
 
-  /** Shows the next `count` items; those that `keeps` does not keep are taken out. */
+  /** Visits the next `count` items and removes those for which `keeps` returns false. */
   sweep(count: number, keeps: (item: T) => boolean): void {
     for (let left = Math.min(count, this.#items.length); left > 0; left--) {
       if (this.#hand >= this.#items.length) this.#hand = 0

@@ -1,29 +1,30 @@
 /**
- * Keeps the datapath's meters as policies say: one for each port of this host whose policy limits
- * bandwidth, under the number of its vport, so that a new agent finds the same.
+ * Reconciliation of datapath meters with QoS policies. Each local port with a bandwidth limit has a meter.
+ * Its id is the vport number, so a restarted agent finds the same meter.
  */
+
 import { type Datapath, DatapathError, type MeterRate } from '../datapath/datapath.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { VirtualPort } from '../simulator/device/device.ts'
 import { policyOf } from '../simulator/qos.ts'
 import type { Tag } from '../simulator/table/tag.ts'
+import type { Problem } from '../text/problem/index.ts'
 
+/** The default burst size. */
 export const limits = {
-  /**
-   * The burst of a policy that names none, as time at the policy's rate. Linux' TCP stands still
-   * for 200 ms when the end of a window is lost, and this lets it make up for that,
-   */
+  /** The burst as time at the policy's rate. It lets Linux TCP catch up after its 200 ms retransmission timeout. */
   burstMs: 300,
-  /** and the longest packet: one still to be cut into segments counts whole in the module. */
+  /** The minimum burst. The kernel module meters a GSO packet as a whole, so the largest one must fit. */
   burstKbMin: 528,
 } as const
 
+/** The meters of this host. */
 export class Meters {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
-  /** Meters by number of the vport. */
+  /** The meters by vport number. */
   readonly #meters = new Map<number, { readonly port: VirtualPort; readonly rate: MeterRate }>()
-  /** Why the datapath has none; undefined while it does. */
+  /** The last error from creating a meter, until one succeeds. */
   #problem: string | undefined
 
   constructor(datapath: Datapath, topology: VirtualTopology) {
@@ -39,7 +40,11 @@ export class Meters {
     return this.#problem
   }
 
-  /** Makes, changes and removes meters; returns the tags of ports whose packets go another way. */
+  problems(): readonly Problem[] {
+    return this.#problem === undefined ? [] : [{ code: 'meter-failed', reason: this.#problem }]
+  }
+
+  /** Creates, updates and removes meters. Returns the tags of the ports whose flows change. */
   sync(): Tag[] {
     const tags: Tag[] = []
     if (!this.#topology.qos.hasLimits && this.#meters.size === 0) return tags
@@ -55,7 +60,7 @@ export class Meters {
     return tags
   }
 
-  /** Removes what an agent before has left and nobody needs; after the first `sync`. */
+  /** Removes unused meters of the previous agent. Call it after the first `sync`. */
   removeUnknown(): void {
     for (const id of this.#datapath.meters())
       if (!this.#meters.has(id)) this.#datapath.removeMeter(id)

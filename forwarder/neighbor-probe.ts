@@ -1,9 +1,8 @@
 /**
- * A neighbour's next question. A station that asked for a MAC address by broadcast and was answered
- * asks again by unicast after a while (RFC 1122 section 2.3.2.1 (2); Linux after some 20 to 50 s,
- * when nothing else tells that the neighbour lives), and takes its absence for three seconds as the
- * neighbour's death. The flow for that is made with the first answer, so that an agent that is away
- * just then costs nobody a neighbour.
+ * Prediction of unicast ARP probes. A node that has resolved an address by broadcast later refreshes it by
+ * unicast (RFC 1122 section 2.3.2.1). Linux does so after 20 to 50 seconds without other confirmation, and
+ * discards the neighbor if no reply arrives within three seconds. The flow for that probe is installed with
+ * the first reply, so an agent outage does not break the neighbor entry.
  */
 
 import { arpReply, arpRequest } from '../packet/arp.ts'
@@ -21,7 +20,7 @@ import {
 } from '../packet/key-fields.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
 
-/** The key of the question to come; undefined when the simulation answered no broadcast by ARP. */
+/** Returns the key of the expected probe, or undefined unless the simulation replied to a broadcast ARP request. */
 export function probeOf(key: FlowKey, { work }: Simulation): FlowKey | undefined {
   if (
     etherType(key) !== etherTypeArp ||
@@ -30,7 +29,7 @@ export function probeOf(key: FlowKey, { work }: Simulation): FlowKey | undefined
   )
     return undefined
   const isAnswered = opOf(key) === arpRequest && opOf(work) === arpReply
-  // Address 0.0.0.0 asks whether an address is free, and not again.
+  // A duplicate address check from 0.0.0.0 is not repeated.
   if (!isAnswered || ipSrc(key) === 0) return undefined
   const probe = key.slice()
   probe[ethDstHighWord] = word(work, ethSrcHighWord)

@@ -1,4 +1,4 @@
-/** What delivery has in hand: a packet, and what it works on. */
+/** The types that describe a packet during processing. */
 
 import type { Datapath, Offload } from '../datapath/datapath.ts'
 import { extractKey } from '../packet/extract.ts'
@@ -15,20 +15,21 @@ import type { AnswerCounters } from './responder.ts'
 import type { NatBlocks } from './snat/blocks.ts'
 import type { StateSync } from './sync/sync.ts'
 
+/** The counters of packet processing. */
 export interface DeliveryCounters extends AnswerCounters {
   readonly packets: number
   readonly simulations: number
   readonly parked: number
-  /** Packets that wait for flow state of other hosts. */
+  /** The number of packets that are waiting for flow state from other hosts. */
   readonly awaited: number
-  /** Packets dropped by reason; flows drop more without the agent seeing them. */
+  /** The packets that the agent dropped, by reason label. Packets that flows drop are not included. */
   readonly drops: Readonly<Record<string, number>>
   /** The same counts by reason code. */
   readonly dropsByCode: Readonly<Partial<Record<Reason, number>>>
   readonly executeFailures: number
 }
 
-/** Where a walk begins: at `port` if it does not where the packet was received. */
+/** The start of a simulation. Without `port`, it starts at the ingress vport. */
 export interface WalkStart {
   readonly port?: VirtualPort | undefined
   readonly generated?: boolean
@@ -37,23 +38,23 @@ export interface WalkStart {
   readonly isPatient?: boolean
 }
 
-/** A packet off its port, which may have overtaken its state. */
+/** The start for a received packet, which may have overtaken its flow state. */
 export const asReceived: WalkStart = { isPatient: true }
 
-/** `key` belongs to the caller. */
+/** A packet that is being processed. The caller owns `key`. */
 export interface PacketInHand {
   readonly packet: Uint8Array
   readonly offload: Offload | undefined
   readonly key: FlowKey
-  /** Port where its walk starts; undefined for a vport that is no port's. */
+  /** The port where its simulation starts, or undefined if its vport is unbound. */
   readonly start: string | undefined
   readonly generated: boolean
   readonly installable: boolean
-  /** When it stops waiting; undefined when it has not begun to. */
+  /** The deadline for waiting, or undefined if the packet has not waited yet. */
   readonly endsMs: number | undefined
 }
 
-/** The packet as it can be kept, `start` being where its walk begins again. */
+/** Copies a packet for parking. Its simulation restarts at `start`. */
 export function parkedOf(hand: PacketInHand, start: string, nowMs: number): ParkedPacket {
   const { packet, offload, key, generated, endsMs } = hand
   return {
@@ -66,7 +67,7 @@ export function parkedOf(hand: PacketInHand, start: string, nowMs: number): Park
   }
 }
 
-/** A packet that the agent made, to leave by port `start`; undefined when it is none. */
+/** Wraps a generated frame that leaves through port `start`. Returns undefined if the frame is malformed. */
 export function generatedPacket(
   frame: Uint8Array,
   start: string,
@@ -78,7 +79,7 @@ export function generatedPacket(
   return { packet: frame, offload: undefined, key, start, generated: true, endsMs }
 }
 
-/** What delivery works on. */
+/** The dependencies of packet processing. */
 export interface DeliveryWorld {
   readonly datapath: Datapath
   readonly topology: VirtualTopology

@@ -1,40 +1,35 @@
 /**
- * Packets that wait for a next hop's MAC address. Each next hop is asked for at once and then every
- * second; a packet waits three seconds at most.
+ * The queue of packets that wait for address resolution. A next hop is requested immediately and then every
+ * second. A packet waits for at most three seconds.
  */
 import type { Offload } from '../datapath/datapath.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 import type { AnyAddress, Tag } from '../simulator/table/tag.ts'
 import type { Missing } from '../simulator/walk/outcome.ts'
 
+/** The sizes and timers of the queue. */
 export const limits = {
   packets: 256,
-  /** Packets for one next hop. */
+  /** The number of packets per next hop. */
   packetsPerHop: 64,
   waitMs: 3_000,
   askMs: 1_000,
 } as const
 
-/**
- * A packet with all that it takes to simulate it again. Ports are kept by id, since they may be
- * replaced.
- */
+/** A packet with the data to simulate it again. It refers to ports by id, because they may be replaced. */
 export interface ParkedPacket {
   readonly packet: Uint8Array
   readonly offload: Offload | undefined
   readonly key: FlowKey
-  /**
-   * Where the walk starts: the port entered, or left by a packet that the agent made; empty for a
-   * packet that came out of a tunnel.
-   */
+  /** The ingress port, the egress port of a generated packet, or empty for a tunneled packet. */
   readonly start: string
   readonly generated: boolean
   readonly endsMs: number
-  /** Has already waited for flow state; decide with what is known now. */
+  /** Whether the packet has already waited for flow state and must not wait again. */
   readonly hasWaited?: boolean
 }
 
-/** A next hop that is being asked for, and the packets that wait for it. */
+/** A pending address resolution and the packets that wait for it. */
 export interface Ask {
   readonly port: string
   readonly address: AnyAddress
@@ -43,16 +38,17 @@ export interface Ask {
   packets: ParkedPacket[]
 }
 
+/** The parked packets by next hop. */
 export class Parking {
   readonly #asks = new Map<Tag, Ask>()
   #count = 0
 
-  /** Packets waiting now. */
+  /** The number of parked packets. */
   get count(): number {
     return this.#count
   }
 
-  /** Takes a packet in. Returns the ask when it is a new one, undefined when there is no room. */
+  /** Parks a packet. Returns the resolution if it is new, `asked` if it is pending, or `full`. */
   park(missing: Missing, packet: ParkedPacket, nowMs: number): 'asked' | 'full' | Ask {
     const known = this.#asks.get(missing.tag)
     if (this.#count >= limits.packets || (known?.packets.length ?? 0) >= limits.packetsPerHop)
@@ -68,7 +64,7 @@ export class Parking {
     return ask
   }
 
-  /** Lets the packets go that wait for a fact. */
+  /** Releases the packets that wait for a tag. */
   release(tag: Tag): readonly ParkedPacket[] {
     const ask = this.#asks.get(tag)
     if (ask === undefined) return []
@@ -77,19 +73,19 @@ export class Parking {
     return ask.packets
   }
 
-  /** Lets all packets go: the topology is another one. */
+  /** Releases all packets. */
   releaseAll(): readonly ParkedPacket[] {
     return [...this.#asks.keys()].flatMap((tag) => this.release(tag))
   }
 
-  /** The next hops to be asked for again now. */
+  /** Returns the resolutions whose request must be repeated. */
   due(nowMs: number): readonly Ask[] {
     const due = [...this.#asks.values()].filter(({ nextMs }) => nextMs <= nowMs)
     for (const ask of due) ask.nextMs = nowMs + limits.askMs
     return due
   }
 
-  /** Takes out the packets whose time is over, with the next hop that did not answer. */
+  /** Removes and returns the expired packets, each with its unresolved next hop. */
   expired(nowMs: number): readonly (readonly [Ask, ParkedPacket])[] {
     const expired: [Ask, ParkedPacket][] = []
     for (const ask of this.#asks.values()) {
@@ -103,7 +99,7 @@ export class Parking {
     return expired
   }
 
-  /** When something is due here next; Infinity when nobody waits. */
+  /** Returns the time of the next timer, or Infinity if no packet is waiting. */
   nextMs(): number {
     let next = Number.POSITIVE_INFINITY
     for (const ask of this.#asks.values())

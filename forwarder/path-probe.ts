@@ -1,14 +1,13 @@
 /**
- * Finds out what the ways to other hosts carry. Now and then each gets a packet as large as its networks
- * promise, through the tunnel that theirs take; the receiver says that it came. Where a switch on the way
- * drops such packets in silence, smaller ones are tried until the largest that arrives is found: that is
- * what senders are told from then on (simulator/link-mtu.ts).
+ * Path MTU probing of tunnels. Each host is periodically sent a packet of its networks' MTU through the
+ * tunnel, and acknowledges it. If the underlay silently drops that size, a binary search finds the largest
+ * size that arrives, which is then reported to senders (simulator/link-mtu.ts).
  *
- *   rest ──▶ full size ── answered ──▶ rest
- *              └─ lost ─▶ smallest ── lost ──▶ silent: nothing arrives, or no answer comes back
- *                            └─ answered ─▶ halves between both ─▶ full size once more ─▶ narrow
+ *  idle ──▶ full size ── reply ──▶ idle
+ *             └─ lost ─▶ minimum ── lost ──▶ down: no packets or no replies arrive
+ *                           └─ reply ─▶ binary search ─▶ full size again ─▶ reduced MTU
  *
- * The messages go beside those of flow state (sync/link.ts) and are told from them by their kind:
+ * Probes share the transport of flow state messages (sync/link.ts) and are distinguished by their kind:
  *
  *    0       1       2               6       8
  *   +-------+-------+---------------+-------+------
@@ -18,19 +17,20 @@
 import { readU8, readU32, writeU16, writeU32 } from '../packet/bytes.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 
+/** The timers and sizes of probing. */
 export const limits = {
-  /** Between two looks at a way, and after one that found it silent. */
+  /** The interval between probes of a working path, and of a path that is down. */
   restMs: 25_000,
   silentRestMs: 5_000,
-  /** How often hosts, and what networks promise, are looked at. */
+  /** The interval at which the hosts and their expected MTUs are recomputed. */
   lookMs: 5_000,
-  /** Before a packet is sent again; doubles each time. */
+  /** The retransmission timeout, which doubles with each try. */
   retryMs: 250,
-  /** How often each size is sent before it counts as too large. */
+  /** The number of tries before a size counts as too large. */
   tries: 3,
-  /** Bytes of the smallest packet that is tried: IPv4 promises that much (RFC 791). */
+  /** The smallest probe, which IPv4 guarantees (RFC 791). */
   least: 576,
-  /** What counts as promised where a network says nothing: VXLAN over Ethernet carries it. */
+  /** The expected MTU of a network without one. VXLAN over Ethernet supports it. */
   usual: 1450,
 } as const
 
@@ -38,35 +38,35 @@ const version = 1
 const kinds = { probe: 3, answer: 4 } as const
 const headSize = 8
 
-/** What is known of the way to a host. Sizes are those of the largest IP packet inside the tunnel. */
+/** The state of the tunnel to a host. Sizes refer to the inner IP packet. */
 export interface PathStatus {
   readonly host: string
-  /** What networks promise; packets of that size are tried. */
+  /** The expected MTU, which is the size of a full probe. */
   readonly promised: number
-  /** What arrives where that is less; 0 while the promise is kept, or nothing is known. */
+  /** The measured MTU if it is lower, and otherwise 0. */
   readonly mtu: number
-  /** Nothing that was sent was answered. */
+  /** Whether no probe got a reply. */
   readonly isSilent: boolean
 }
 
-/** What probing needs to know and to do. */
+/** The dependencies of probing. */
 export interface PathWorld {
-  /** Hosts that answer probes, and what their networks promise. */
+  /** Returns the expected MTU for each host that replies to probes. */
   promises(): ReadonlyMap<string, number>
   send(host: string, message: Uint8Array): void
-  /** Says what the way to a host carries, 0 for all that is promised. */
+  /** Reports the measured MTU to a host, or 0 if it is as expected. */
   found(host: string, mtu: number): void
-  /** Replaces `limits.restMs`. */
+  /** Overrides `limits.restMs`. */
   readonly restMs?: number | undefined
 }
 
 interface Path {
   phase: 'full' | 'least' | 'halves' | 'again'
   promised: number
-  /** What arrives, and what does not. */
+  /** The bounds of the search: a size that arrives, and one that does not. */
   low: number
   high: number
-  /** The probe under way: its number, size, how often it was sent. 0 tries while resting. */
+  /** The number, size and tries of the current probe. `tries` is 0 while the path is idle. */
   number: number
   size: number
   tries: number
@@ -75,6 +75,7 @@ interface Path {
   isSilent: boolean
 }
 
+/** The probing state machine for all hosts. */
 export class PathProbes {
   readonly #world: PathWorld
   readonly #paths = new Map<string, Path>()
@@ -88,12 +89,12 @@ export class PathProbes {
     this.#restMs = world.restMs ?? limits.restMs
   }
 
-  /** When something is due here next; Infinity when no other host is known. */
+  /** Returns the time of the next timer, or Infinity if there is no other host. */
   nextMs(): number {
     return this.#paths.size === 0 ? Number.POSITIVE_INFINITY : this.#nextMs
   }
 
-  /** Finds new hosts and forgets those that are gone, when it is time: all ports are looked at. */
+  /** Periodically updates the set of hosts, which scans all ports. */
   look(nowMs: number): void {
     if (nowMs < this.#nextLookMs) return
     this.#nextLookMs = nowMs + limits.lookMs
@@ -107,7 +108,7 @@ export class PathProbes {
     }
   }
 
-  /** Sends what is due. */
+  /** Sends the probes that are due. */
   tick(nowMs: number): void {
     if (nowMs < this.#nextMs) return
     this.#nextMs = Number.POSITIVE_INFINITY
@@ -117,7 +118,7 @@ export class PathProbes {
     }
   }
 
-  /** Takes a message from a host; false when it is no probe and no answer to one. */
+  /** Handles a message from a host. Returns false if it is neither a probe nor a reply to one. */
   receive(host: string, message: Uint8Array, nowMs: number): boolean {
     if (!isProbing(message)) return false
     const number = readU32(message, 2)
@@ -170,7 +171,7 @@ export class PathProbes {
     switch (path.phase) {
       case 'full':
         path.high = path.size
-        // What arrived lately is likely to arrive still.
+        // The previously measured size is the most likely to work.
         this.#try(host, path, 'least', path.mtu === 0 ? leastOf(path) : path.mtu, nowMs)
         return
       case 'least':
@@ -191,7 +192,7 @@ export class PathProbes {
     }
   }
 
-  /** Tries what lies between; a promise that seems broken is tried once more. */
+  /** Continues the binary search. The full size is tried once more before the MTU is reduced. */
   #halve(host: string, path: Path, nowMs: number): void {
     if (path.low === path.mtu) this.#conclude(host, path, path.mtu, nowMs)
     else if (path.high - path.low > 1)
@@ -221,10 +222,13 @@ export class PathProbes {
   }
 }
 
-/** What networks promise of the ways to other hosts that answer: the largest MTU of those with ports there. */
+/**
+ * Returns the expected MTU for each host that replies to probes: the largest MTU of the networks with ports
+ * there.
+ */
 export function promisesOf({ peers, ports }: VirtualTopology): ReadonlyMap<string, number> {
   const promises = new Map<string, number>()
-  // Without a network there is nothing that could be too large.
+  // A host without networks is probed at the minimum size.
   for (const host of peers.ways.keys())
     if (peers.answersProbes(host)) promises.set(host, limits.least)
   if (promises.size === 0) return promises
@@ -240,7 +244,7 @@ function leastOf({ promised }: Path): number {
   return Math.min(limits.least, promised)
 }
 
-/** A look at a way that begins at a time. */
+/** Returns the initial state of a probe cycle that starts at `dueMs`. */
 function begun(promised: number, dueMs: number): Path {
   return {
     phase: 'full',
@@ -262,7 +266,7 @@ function isProbing(message: Uint8Array): boolean {
   return kind === kinds.probe || kind === kinds.answer
 }
 
-/** A message of `length` bytes; in an answer `size` is what the probe had when it came. */
+/** Encodes a message of `length` bytes. In a reply, `size` is the received length of the probe. */
 function encode(kind: number, number: number, length: number, size: number): Uint8Array {
   const message = new Uint8Array(Math.max(length, headSize))
   message[0] = version

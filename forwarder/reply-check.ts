@@ -1,7 +1,7 @@
 /**
- * Packets in hand that only pass if they answer a connection that the datapath tracks. It would look
- * itself, but not say what it found: who is refused must be told, and answers to what earlier rules
- * had let pass are looked at by today's.
+ * The agent's version of the datapath's reply check. The datapath does not report its result, but the agent
+ * needs it to send rejections. Replies on connections that older rules accepted are also revalidated here
+ * against the current rules.
  */
 
 import type { Datapath } from '../datapath/datapath.ts'
@@ -14,10 +14,11 @@ import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { allowsQuestion } from '../simulator/tracked.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
+/** Evaluates the `checkReply` actions of a packet. */
 export class ReplyCheck {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
-  /** Its own, since another walk is under way. */
+  /** A separate simulation, because the packet's own is still in use. */
   readonly #sim = new Simulation()
 
   constructor(datapath: Datapath, topology: VirtualTopology) {
@@ -26,8 +27,8 @@ export class ReplyCheck {
   }
 
   /**
-   * Whether a packet passes all checks among its actions. `rewritten` is the packet as it is sent:
-   * where NAT has changed what no action can, that has other bytes.
+   * Returns whether a packet passes all checks in its actions. `rewritten` is the packet after NAT of the
+   * ICMP payload, which no action can perform.
    */
   passes(
     packet: Uint8Array,
@@ -48,7 +49,7 @@ export class ReplyCheck {
     return isRight
   }
 
-  /** `delivered` is the frame as it reaches its receiver. */
+  /** `delivered` returns the frame as its receiver gets it. */
   #isAnswer(
     frame: Uint8Array,
     delivered: () => Uint8Array | undefined,
@@ -62,7 +63,7 @@ export class ReplyCheck {
     const key = createKey()
     if (port === undefined || !extractKey(frame, inPort, key)) return false
     const isSender = port.vport === inPort
-    // Over a router it has other MAC addresses than at the port that has asked.
+    // A routed frame has different MAC addresses here than at the port that sent the request.
     if (!isSender) copyMacs(delivered() ?? frame, key)
     if (!allowsQuestion(this.#sim, port, key, isSender)) return false
     connections?.remark(frame, zone, mark)
@@ -70,7 +71,7 @@ export class ReplyCheck {
   }
 }
 
-/** What is to be done to the packet as it has come, and all after that. */
+/** Splits actions into the leading tracking and meter actions, and the rest. */
 export function splitTracking(
   actions: readonly Action[],
 ): readonly [readonly Action[], readonly Action[]] {

@@ -1,4 +1,4 @@
-/** Packets that routers make themselves: ARP requests, echo replies, ICMP errors. */
+/** The packets that the agent generates: ARP and neighbor discovery, echo and DHCP replies, and errors. */
 import type { Action } from '../packet/action.ts'
 import { addressOf6, type Words6 } from '../packet/address6.ts'
 import { applyActions } from '../packet/apply.ts'
@@ -20,11 +20,12 @@ import type { AnyAddress } from '../simulator/table/tag.ts'
 import type { Effect } from '../simulator/walk/effect.ts'
 import { announcementOf } from './announcement.ts'
 
+/** The rate limits of generated packets. */
 export const limits = {
-  /** ICMP errors of one router port: at once, and per second. RFC 1812 section 4.3.2.8. */
+  /** The burst and rate of ICMP errors per port (RFC 1812 section 4.3.2.8). */
   errorBurst: 100,
   errorsPerSecond: 100,
-  /** DHCP messages of one port, likewise. */
+  /** The burst and rate of DHCP replies per port. */
   dhcpBurst: 20,
   dhcpPerSecond: 10,
 } as const
@@ -36,7 +37,7 @@ type Answerable = Extract<
   }
 >
 
-/** Whether an effect sends something back. */
+/** Returns whether an effect sends a reply. */
 export function isAnswerable(effect: Effect): effect is Answerable {
   switch (effect.kind) {
     case 'echo':
@@ -52,29 +53,31 @@ export function isAnswerable(effect: Effect): effect is Answerable {
   }
 }
 
-/** What a packet was answered with: a frame, or nothing for want of permission or sense. */
+/** The result of building a reply: a frame, `refused` by the rate limit, or `none` if no reply applies. */
 export type Answer =
   | { readonly kind: 'frame'; readonly frame: Uint8Array }
   | { readonly kind: 'refused' }
   | { readonly kind: 'none' }
 
+/** The counters of generated packets. */
 export interface AnswerCounters {
   readonly echoReplies: number
   readonly icmpErrors: number
-  /** ICMP errors that the rate limit held back. */
+  /** The ICMP errors that the rate limit suppressed. */
   readonly icmpErrorsHeld: number
-  /** Packets that rules rejected, with a reset or an ICMP error. */
+  /** The packets that were rejected with a reset or an ICMP error. */
   readonly refusals: number
   readonly arpRequests: number
-  /** Neighbour solicitations sent, and answered; router advertisements. */
+  /** The neighbor solicitations, neighbor advertisements and router advertisements that were sent. */
   readonly solicitations: number
   readonly advertisements: number
   readonly routerAdvertisements: number
   readonly dhcpReplies: number
-  /** DHCP messages that the rate limit left without an answer. */
+  /** The DHCP replies that the rate limit suppressed. */
   readonly dhcpHeld: number
 }
 
+/** Builds generated packets and enforces their rate limits. */
 export class Answers {
   readonly #buckets = new WeakMap<VirtualPort, Bucket>()
   #echoReplies = 0
@@ -104,7 +107,7 @@ export class Answers {
     }
   }
 
-  /** The frame that an effect on `packet`, as received, sends back. */
+  /** Builds the reply for an effect. `packet` is the packet as received. */
   answer(effect: Answerable, packet: Uint8Array, nowMs: number): Answer {
     if (effect.kind === 'echo') {
       const request = packetAt(packet, effect.changes)
@@ -135,7 +138,7 @@ export class Answers {
     return { kind: 'frame', frame }
   }
 
-  /** A request for a next hop's MAC address; undefined when the port has no address to ask from. */
+  /** Builds an address resolution request. Returns undefined if the port has no source address. */
   ask(port: VirtualRouterPort, address: AnyAddress): Uint8Array | undefined {
     if (typeof address !== 'number') return this.#solicit(port, address)
     const near = sourceFor(port, address)
@@ -165,10 +168,7 @@ export class Answers {
     return frame === undefined ? { kind: 'none' } : { kind: 'frame', frame }
   }
 
-  /**
-   * A router advertisement for the link, or for the station that asked; undefined when the port
-   * sends none.
-   */
+  /** Builds a router advertisement for the link or for one node. Returns undefined if advertisements are disabled. */
   announce(
     port: VirtualRouterPort,
     to?: { readonly mac: number; readonly address: bigint },
@@ -176,7 +176,7 @@ export class Answers {
     const announcement = announcementOf(port)
     if (announcement === undefined) return undefined
     this.#routerAdvertisements++
-    // A station without an address gets the advertisement by multicast.
+    // A node without an address gets the advertisement by multicast.
     return buildRouterAdvertisement(announcement, to?.address === 0n ? undefined : to)
   }
 
@@ -244,7 +244,7 @@ class Bucket {
   }
 }
 
-/** The packet as it was after `changes`. */
+/** Returns the packet with `changes` applied. */
 function packetAt(packet: Uint8Array, changes: readonly Action[]): Uint8Array {
   if (changes.length === 0) return packet
   return applyActions(packet, [...changes, { kind: 'output', port: 1 }])[0]?.frame ?? packet

@@ -1,10 +1,9 @@
 /**
- * What this host has learned and others should know: where MAC addresses are, who a router's
- * neighbours are, which ports have their interface. It goes to the store, and from there to the
- * other hosts (simulator/compile/remote-learned.ts).
+ * The records that this host publishes through the store: learned MAC addresses, neighbors, and active ports.
+ * Other hosts apply them in simulator/compile/remote-learned.ts.
  *
- * Only hosts that can reach others, or that serve OpenStack, share. What no longer holds is taken back
- * by the host that said it.
+ * A host publishes only if it has peers or serves OpenStack. It withdraws its records when they become
+ * invalid.
  */
 import { formatIp, formatMac } from '../packet/address.ts'
 import { formatWords6 } from '../packet/address6.ts'
@@ -15,12 +14,13 @@ import type { ObjectOf } from '../topology/model.ts'
 import type { NatRequest } from '../topology/nat-share.ts'
 import { learnedMacId, learnedNeighborId } from '../topology/schema/host.ts'
 
+/** The size of the write queue. */
 export const limits = {
-  /** Facts that wait to be written; beyond it new ones stay this host's own. */
+  /** The number of unwritten records. Further records stay local. */
   pending: 20_000,
 } as const
 
-/** A fact to be written to the store, or to be taken out of it if it is this host's. */
+/** A record to write to the store. An undefined value deletes the record if this host owns it. */
 export type SharedFact =
   | {
       readonly kind: 'learnedMac'
@@ -37,11 +37,12 @@ export type SharedFact =
       readonly id: string
       readonly value: ObjectOf<'portActive'> | undefined
     }
-  /** Not of what was learned: the topology itself is another one. */
+  /** A change to the topology itself. */
   | { readonly kind: 'changedMac'; readonly id: string; readonly value: ChangedMac }
-  /** Nor this: the host wants source ports, or has no use for some. */
+  /** A request to acquire or release SNAT ports. */
   | { readonly kind: 'natRequest'; readonly id: string; readonly value: NatRequest }
 
+/** Coalesces the records that are to be written. */
 export class Sharing {
   readonly #host: string
   readonly #isOn: () => boolean
@@ -56,7 +57,7 @@ export class Sharing {
     return this.#isOn()
   }
 
-  /** What is to be written, since the last time. */
+  /** Returns and clears the pending records. */
   take(): readonly SharedFact[] {
     if (this.#pending.size === 0) return nothing
     const facts = [...this.#pending.values()]
@@ -88,23 +89,23 @@ export class Sharing {
     this.#add({ kind: 'learnedNeighbor', id, value: undefined })
   }
 
-  /** Takes back a fact of which only its entry in the store is known. */
+  /** Withdraws a record by its id in the store. */
   drop(kind: 'learnedMac' | 'learnedNeighbor', id: string): void {
     this.#add({ kind, id, value: undefined })
   }
 
-  /** The interface of a port of this host is in the datapath, or is no more. */
+  /** Publishes whether a local port's interface is attached to the datapath. */
   putActive(port: string, isActive: boolean): void {
     const value = isActive ? { id: port, host: this.#host } : undefined
     this.#add({ kind: 'portActive', id: port, value })
   }
 
-  /** A station of this host has another MAC address; also where there is no other host. */
+  /** Records a local endpoint's new MAC address, even on a single host. */
   changeMac(value: ChangedMac): void {
     this.#keep({ kind: 'changedMac', id: value.port, value })
   }
 
-  /** A request about source ports; it takes the place of an earlier one of that name. */
+  /** Queues a request for SNAT ports. It replaces a pending request with the same name. */
   askForPorts(name: string, value: NatRequest): void {
     this.#keep({ kind: 'natRequest', id: name, value })
   }

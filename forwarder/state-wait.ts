@@ -1,11 +1,12 @@
 /**
- * Packets that may have overtaken their state: they wait a moment for it. Each waits for any of the
- * keys that were looked for in vain, and is decided without it when its time is over.
+ * The queue of packets that may have overtaken their flow state. A packet is released when any key that it
+ * failed to find arrives, and is processed without the state after its deadline.
  */
 
 import type { Tag } from '../simulator/table/tag.ts'
 import type { ParkedPacket } from './parking.ts'
 
+/** The size of the queue. */
 export const limits = {
   packets: 256,
 } as const
@@ -16,6 +17,7 @@ interface Waiting {
   readonly endsMs: number
 }
 
+/** The packets that wait for flow state. */
 export class StateWaiting {
   #waiting: Waiting[] = []
   #released = 0
@@ -25,31 +27,31 @@ export class StateWaiting {
     return this.#waiting.length
   }
 
-  /** How many have found what they waited for, and how many have not. */
+  /** The numbers of packets that were released and that expired. */
   get counters(): { readonly released: number; readonly expired: number } {
     return { released: this.#released, expired: this.#expired }
   }
 
-  /** Takes a packet in until `endsMs`; false when there is no room. */
+  /** Queues a packet until `endsMs`. Returns false if the queue is full. */
   add(packet: ParkedPacket, tags: readonly Tag[], endsMs: number): boolean {
     if (this.#waiting.length >= limits.packets) return false
     this.#waiting.push({ packet, tags, endsMs })
     return true
   }
 
-  /** Lets the packets go that wait for one of these facts. */
+  /** Releases the packets that wait for one of the tags. */
   release(tags: readonly Tag[]): readonly ParkedPacket[] {
     if (this.#waiting.length === 0 || tags.length === 0) return none
     const facts = new Set(tags)
     return this.#take((one) => one.tags.some((tag) => facts.has(tag)))
   }
 
-  /** Lets all go: nothing more is expected. */
+  /** Releases all packets. */
   releaseAll(): readonly ParkedPacket[] {
     return this.#waiting.length === 0 ? none : this.#take(() => true)
   }
 
-  /** Takes out those whose time is over. */
+  /** Removes and returns the expired packets. */
   expired(nowMs: number): readonly ParkedPacket[] {
     if (this.nextMs() > nowMs) return none
     const before = this.#released

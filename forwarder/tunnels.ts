@@ -1,30 +1,31 @@
-/**
- * Keeps tunnel interfaces in the datapath as this host's zones say, and retries what could not be.
- */
+/** Reconciliation of tunnel interfaces with this host's tunnel zones. Failures are retried. */
+
 import { type Datapath, DatapathError } from '../datapath/datapath.ts'
 import type { UnderlayAddress } from '../packet/tunnel-source.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { TunnelNeed } from '../simulator/device/remote.ts'
 import type { Tag } from '../simulator/table/tag.ts'
+import type { Problem } from '../text/problem/index.ts'
 
+/** The batch size of path MTU queries. */
 export const limits = {
-  /** Other hosts to which the path is looked at in one check. */
+  /** The number of hosts whose path MTU is read per check. */
   pathsPerCheck: 32,
 } as const
 
-/** Makes tunnel interfaces and removes them. Errors have a `code` and say what to do. */
+/** Creates and removes tunnel interfaces. Its errors have a `code` and include a remedy. */
 export interface TunnelDevices {
-  /** Makes the interface of that name, or takes the one there is. */
+  /** Creates the interface, or reuses an existing one. */
   ensure(name: string, need: TunnelNeed): void
-  /** One that is not there is no error. */
+  /** Removes the interface if it exists. */
   remove(name: string): void
-  /** Those there are, also of an agent before this one. */
+  /** Lists the tunnel interfaces, including those of the previous agent. */
   list(): readonly string[]
-  /** The largest packet that the underlay's path to an address carries; 0 when nobody knows. */
+  /** Returns the underlay path MTU to an address, or 0 if it is unknown. */
   pathMtu(address: UnderlayAddress): number
 }
 
-/** The state of a tunnel; `vport` undefined while it could not be made. */
+/** The state of a tunnel. `vport` is undefined while its interface cannot be created. */
 export interface TunnelStatus {
   readonly interface: string
   readonly vport: number | undefined
@@ -36,12 +37,13 @@ interface Made {
   problem: string | undefined
 }
 
+/** The tunnel interfaces of this host. */
 export class Tunnels {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #devices: TunnelDevices
   readonly #made = new Map<string, Made>()
-  /** Whose path is looked at next. */
+  /** The index of the next host whose path MTU is read. */
   #nextPath = 0
 
   constructor(datapath: Datapath, topology: VirtualTopology, devices: TunnelDevices) {
@@ -50,12 +52,12 @@ export class Tunnels {
     this.#devices = devices
   }
 
-  /** Vports that are tunnels'. */
+  /** The vports of all tunnels. */
   get vports(): ReadonlySet<number> {
     return new Set([...this.#made.values()].map(({ vport }) => vport))
   }
 
-  /** Makes what the zones need now and has no vport. Returns the tags of what that changed. */
+  /** Creates the missing tunnels and removes the unneeded ones. Returns the tags to invalidate. */
   sync(): Tag[] {
     const { needs } = this.#topology.peers
     const tags: Tag[] = []
@@ -68,7 +70,7 @@ export class Tunnels {
     return tags
   }
 
-  /** Finds tunnels whose interface has gone, and makes them again. */
+  /** Recreates tunnels whose interface was removed. */
   check(): Tag[] {
     if (this.#made.size === 0) return []
     const tags: Tag[] = []
@@ -76,13 +78,13 @@ export class Tunnels {
     for (const [name, made] of this.#made) {
       if (made.vport === 0 || present.has(made.vport)) continue
       made.vport = 0
-      made.problem = 'the interface has gone'
+      made.problem = 'the interface was removed'
       tags.push(...this.#topology.setTunnel(name, 0))
     }
     return [...tags, ...this.sync(), ...this.#measurePaths()]
   }
 
-  /** Hears what the kernel has learned of the paths to other hosts where nobody cuts a packet. */
+  /** Reads the kernel's path MTU for IPv6 underlays, where routers do not fragment. */
   #measurePaths(): Tag[] {
     const ways = [...this.#topology.peers.ways.values()].filter(
       ({ dst }) => typeof dst === 'bigint',
@@ -96,11 +98,17 @@ export class Tunnels {
     return tags
   }
 
-  /** Removes tunnel interfaces of an agent before this one that no zone needs now. */
+  /** Removes the previous agent's tunnel interfaces that no zone needs. */
   removeUnknown(): number {
     const unneeded = this.#devices.list().filter((name) => !this.#made.has(name))
     for (const name of unneeded) this.#devices.remove(name)
     return unneeded.length
+  }
+
+  problems(): readonly Problem[] {
+    return [...this.#made].flatMap(([name, { problem: reason }]): Problem | [] =>
+      reason === undefined ? [] : { code: 'tunnel-interface-failed', name, reason },
+    )
   }
 
   status(): TunnelStatus[] {
@@ -135,7 +143,7 @@ function isCoded(error: unknown): error is Error & { readonly code: string } {
   return error instanceof Error && typeof Reflect.get(error, 'code') === 'string'
 }
 
-/** For datapaths whose interfaces need not be made. */
+/** The implementation for datapaths that need no tunnel interfaces. */
 export const noDevices: TunnelDevices = {
   ensure() {},
   remove() {},

@@ -1,8 +1,8 @@
 /**
- * Links of containers in the datapath that no binding names. The store may lack them by mistake (it
- * is another one, or an old one), so what an agent before has set up for them stays: ports, meters,
- * tunnels, and the flows from and to them. They are left alone until the store knows them, or their
- * links are removed by whoever judges that (driver/reconcile/reconciler.ts).
+ * Protection of container interfaces that are in the datapath but have no binding. The store may lack them by
+ * mistake, for example if it is outdated or a different one. Their ports, meters, tunnels and flows are
+ * therefore preserved until they are bound again or the reconciler (driver/reconcile/reconciler.ts) removes
+ * them.
  */
 
 import type { Datapath, InstalledFlow, Vport } from '../datapath/datapath.ts'
@@ -11,9 +11,10 @@ import type { FlowKey } from '../packet/flow-key.ts'
 import { inPort } from '../packet/key-fields.ts'
 import type { FlowTable } from './flow/table.ts'
 
+/** The container vports without a binding. */
 export class UnknownVports {
   readonly #datapath: Datapath
-  /** The flows that this agent answers for, which are none of theirs. */
+  /** The flows that this agent manages. They never belong to these vports. */
   readonly #own: FlowTable
   readonly #vports = new Set<number>()
 
@@ -26,26 +27,26 @@ export class UnknownVports {
     return this.#vports.size
   }
 
-  /** Finds them among ports that no binding names; says whether there are any. */
+  /** Selects the container interfaces among unbound vports. Returns whether there are any. */
   find(ports: readonly Vport[]): boolean {
     for (const { number, name } of ports)
       if (/^mn[0-9a-f]{11}$/.test(name)) this.#vports.add(number)
     return this.#vports.size > 0
   }
 
-  /** Whether a packet comes from one of them: nobody knows where it may go. */
+  /** Returns whether a packet comes from one of these vports, for which there is no topology. */
   sends(key: FlowKey): boolean {
     return this.#vports.size > 0 && this.#vports.has(inPort(key))
   }
 
-  /** Whether a flow is from or to one of them. */
+  /** Returns whether a flow is from or to one of these vports. */
   has(flow: InstalledFlow): boolean {
     return this.#vports.size > 0 && touches(flow, this.#vports)
   }
 
   /**
-   * Lets go of those whose link has gone, with their flows, and of those that are bound now.
-   * Returns the flows of these, for the agent to judge.
+   * Releases the vports that were removed, with their flows, and those that are now bound. Returns the flows
+   * of the latter for adoption.
    */
   release(isBound: (vport: number) => boolean): ReadonlySet<number> {
     const none = new Set<number>()

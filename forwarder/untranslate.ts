@@ -1,4 +1,4 @@
-/** Packets in hand that the datapath has translated, where the agent needs them as they came. */
+/** Reversal of the datapath's NAT on packets that the agent needs in their original form. */
 
 import type { Connections, TrackedConnection } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
@@ -11,7 +11,7 @@ import { actionsFor, translateFrame } from '../packet/translate.ts'
 import { originOf } from './offload/convert.ts'
 import { isSameEnds } from './offload/translation.ts'
 
-/** How a packet was translated in a zone. */
+/** The translation of a packet in one zone. */
 interface Translation {
   readonly connection: TrackedConnection
   readonly isIpv6: boolean
@@ -19,7 +19,7 @@ interface Translation {
   readonly before: Ends
 }
 
-/** A packet of TCP or UDP as it was before these zones, of which the last to translate it stands first. */
+/** Reverses the NAT of a TCP or UDP packet. `zones` lists the last translation first. */
 export function untranslate(
   connections: Connections | undefined,
   packet: Uint8Array,
@@ -32,8 +32,8 @@ export function untranslate(
 }
 
 /**
- * Has the datapath forget the connection of such a packet. Returns the actions that make the packet what it
- * was before; undefined when there is no such connection.
+ * Deletes a translated packet's connection from the datapath. Returns the actions that restore the packet, or
+ * undefined if there is no such connection.
  */
 export function forgetTranslation(
   connections: Connections | undefined,
@@ -46,7 +46,7 @@ export function forgetTranslation(
   return actionsFor(found.isIpv6, found.now, found.before)
 }
 
-/** A translated packet is no key of its connection, but its answer is. */
+/** Looks up a translated packet by its reverse, because only the reply tuple is a key of the connection. */
 function findTranslation(
   connections: Connections | undefined,
   packet: Uint8Array,

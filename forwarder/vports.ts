@@ -1,4 +1,4 @@
-/** Keeps the datapath's ports as the bindings of this host say, and retries what could not be. */
+/** Reconciliation of the datapath's vports with this host's bindings. Failures are retried. */
 import { type Datapath, DatapathError, type Vport } from '../datapath/datapath.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import type { Tag } from '../simulator/table/tag.ts'
@@ -8,19 +8,20 @@ interface Plug {
   readonly interfaceName: string
   /** 0 while the interface does not exist. */
   vport: number
-  /** Why it has none. */
+  /** The reason why there is no vport. */
   problem: string | undefined
 }
 
-/** The state of a binding of this host; `vport` undefined while its interface does not exist. */
+/** The state of a local binding. `vport` is undefined while its interface does not exist. */
 export interface PortStatus {
   readonly port: string
   readonly interface: string
   readonly vport: number | undefined
-  /** Why there is no vport. */
+  /** The reason why there is no vport. */
   readonly problem: string | undefined
 }
 
+/** The vports of this host's bindings. */
 export class Vports {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
@@ -42,10 +43,10 @@ export class Vports {
     return this.#pending
   }
 
-  /** Follows bindings that changed. Returns the tags of what that changed for flows. */
+  /** Applies changed bindings. Returns the tags to invalidate. */
   change(ports: readonly string[]): Tag[] {
     const tags: Tag[] = []
-    // First what goes: an interface may pass from one port to another.
+    // Removals come first, because an interface may move from one port to another.
     for (const id of ports) {
       const plug = this.#plugs.get(id)
       const wanted = this.#topology.bindings.get(id)?.interface
@@ -64,7 +65,7 @@ export class Vports {
     return tags
   }
 
-  /** Tries again the bindings whose interface did not exist. */
+  /** Retries the bindings whose interface did not exist. */
   retry(): Tag[] {
     const tags: Tag[] = []
     if (this.#pending === 0) return tags
@@ -72,12 +73,12 @@ export class Vports {
     return tags
   }
 
-  /** Says of all ports whether they are active. */
+  /** Publishes the active state of all ports. */
   shareAll(): void {
     for (const [id, { vport }] of this.#plugs) this.#sharing.putActive(id, vport !== 0)
   }
 
-  /** Finds vports whose interface has gone. */
+  /** Detects vports whose interface was removed. */
   check(): Tag[] {
     const present = new Set(this.#datapath.ports().map(({ number }) => number))
     const tags: Tag[] = []
@@ -86,14 +87,14 @@ export class Vports {
     return tags
   }
 
-  /** The interface behind a vport has gone; its port waits for another. */
+  /** Handles the removal of a vport's interface. Its port waits for a new one. */
   lose(vport: number): Tag[] {
     const tags: Tag[] = []
     for (const [id, plug] of this.#plugs) if (plug.vport === vport) this.#lose(id, plug, tags)
     return tags
   }
 
-  /** The datapath's ports that no binding names, but for `others`. */
+  /** Returns the vports that have no binding and are not in `others`. */
   unknown(others: ReadonlySet<number>): readonly Vport[] {
     const known = new Set([...this.#plugs.values()].map(({ vport }) => vport))
     return this.#datapath.ports().filter(({ number }) => !known.has(number) && !others.has(number))
@@ -112,7 +113,7 @@ export class Vports {
     try {
       plug.vport = this.#datapath.addPort(plug.interfaceName).number
     } catch (error) {
-      // The interface is not there yet, or the kernel does not take it now: tried again later.
+      // The interface does not exist yet, or the kernel rejected it. `retry` tries again.
       if (!(error instanceof DatapathError)) throw error
       plug.problem = `${error.code}: ${error.message}`
       return
@@ -137,7 +138,7 @@ export class Vports {
     tags.push(...this.#topology.setVport(id, 0))
     this.#sharing.putActive(id, false)
     plug.vport = 0
-    plug.problem = 'the interface has gone'
+    plug.problem = 'the interface was removed'
     this.#pending++
   }
 }

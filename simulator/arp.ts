@@ -1,4 +1,4 @@
-/** What a router port learns from ARP on its link, answered by itself or by the bridge. */
+/** Neighbor learning from ARP on a router port's link. */
 
 import { arpReply } from '../packet/arp.ts'
 import { fields, word } from '../packet/flow-key.ts'
@@ -9,8 +9,9 @@ import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /**
- * Learns the sender of ARP as RFC 826 says: when it asked for the router (`isAsked`), or when this
- * host or another knew it with another MAC address, since neighbours move between hosts.
+ * Learns the sender of an ARP packet as RFC 826 specifies: if the packet targets the router (`isAsked`), or
+ * if any host has a different MAC address for the sender. The second case covers neighbors that move between
+ * hosts.
  */
 export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isAsked: boolean): void {
   const { work } = sim
@@ -21,7 +22,7 @@ export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isAsked: 
   if (port.neighbors.has(address | 0) || hasAddress(port, address)) return
   if ((word(work, arpShaHighWord) & 0x100) !== 0 || mac === 0) return
   const [own, remote] = [port.learned.get(address | 0)?.mac, port.remoteNeighbors.get(address | 0)]
-  // A reply renews what is known: it says that the neighbour lives.
+  // A reply shows that the neighbor is alive, so it refreshes the entry.
   const isReply = arpOp(work) === arpReply
   const isNews =
     own === undefined ? isAsked || (remote !== undefined && remote !== mac) : own !== mac || isReply

@@ -1,11 +1,12 @@
 /**
- * A load balancer whose connections the datapath keeps; balancer.ts says what it does. The member of a new
- * connection follows from the datapath's `hash`: each has some of its 256 values, and a flow for a block.
+ * Load balancing with connection tracking in the datapath. balancer.ts describes the behavior. The datapath's
+ * `hash` selects the member for a new connection: each member owns some of the 256 values, with one flow per
+ * block.
  *
  *   to a VIP:       known in zone `balance`? ─ no: member by hash, kept there ─┐
  *                     └─ yes ◀────────────────────────────────────────────────┘
  *                         └▶ routed ▸ back by its port: source NAT in zone `source`
- *   from a member:  to the router: answer in zone `source`? ▸ answer in zone `balance`? ▸ routed
+ *   from a member:  to the router: reply in zone `source`? ▸ reply in zone `balance`? ▸ routed
  */
 
 import { type CtAction, ctStates } from '../packet/ct.ts'
@@ -31,7 +32,7 @@ import { addressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIcmpError } from './walk/walk.ts'
 
-/** Whether the datapath keeps the connection that a packet may be of; else flow state does. */
+/** Returns whether the datapath, rather than flow state, tracks the packet's connection. */
 export function isBalancedInDatapath(
   sim: Simulation,
   balancer: VirtualBalancer,
@@ -46,7 +47,7 @@ export function isBalancedInDatapath(
   if (!isQuestion && !balancer.serves(src)) return false
   const [client, service] = isQuestion ? [src, dst] : [dst, src]
   if (!near.services.has(service | 0)) return false
-  // Far clients are many: of them no more is read than that they are on none of the router's links.
+  // There are many remote clients, so the flow matches only enough bits to exclude the router's subnets.
   const bits = bitsOutside(router, client)
   if (isQuestion) sim.seeIpSrc(bits ?? 32)
   else sim.seeIpDst(bits ?? 32)
@@ -55,7 +56,7 @@ export function isBalancedInDatapath(
   return near.has(client, service) && mayRecirculate(sim)
 }
 
-/** How many of its first bits tell an address from the networks of a router; undefined when it is in one. */
+/** Returns the prefix length that separates an address from a router's subnets, or undefined if it is in one. */
 function bitsOutside({ ports }: VirtualRouter, other: number): number | undefined {
   let bits = 0
   for (const { addresses } of ports)
@@ -67,7 +68,7 @@ function bitsOutside({ ports }: VirtualRouter, other: number): number | undefine
   return bits
 }
 
-/** Takes a packet that came to a router; `ended` also when it is recirculated. */
+/** Balances a packet that has entered a router. Returns `ended` if the packet is dropped or recirculated. */
 export function balanceInDatapath(
   sim: Simulation,
   balancer: VirtualBalancer,
@@ -89,12 +90,12 @@ export function balanceInDatapath(
     const vip = balancer.vip(protocol, dst, port)
     if (vip !== undefined) return lookForMember(sim, ingress, vip)
   }
-  // Its port is not read: a member's own connections would need a flow each.
+  // The source port is not matched, because each outbound connection of a member would then need a flow.
   sim.seeIpSrc(balancer.serving.bitsFor(src))
   return balancer.serves(src) ? lookForAnswer(sim, ingress) : 'none'
 }
 
-/** The same from a waypoint on. */
+/** Continues balancing after a recirculation. */
 export function resumeBalancing(
   sim: Simulation,
   balancer: VirtualBalancer,
@@ -110,20 +111,20 @@ export function resumeBalancing(
       )
     case 'fromMember':
       if (hasState(sim, ctStates.reply)) return goOn(sim, ingress, 'answer')
-      // Of a client about an answer.
+      // A related packet is a client's ICMP error about a reply.
       return hasState(sim, ctStates.related) ? goOn(sim, ingress, 'question') : 'none'
     default:
       return hasState(sim, ctStates.invalid) ? endStray(sim) : goOn(sim, ingress, 'sourced')
   }
 }
 
-/** A question that leaves by the port it came in by gets the router's address. False when it ends here. */
+/** Applies hairpin SNAT to a request that leaves through its ingress port. Returns false if this pass ends. */
 export function leaveBalancedInDatapath(
   sim: Simulation,
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
 ): boolean {
-  // A near client is behind another port, wherever its packet has come from.
+  // A local client is always behind another port than the member.
   if (ingress !== egress || !ingress.router.zone.isInDatapath) return true
   sim.seeIpDst(32)
   const address = sourceFor(egress, ipDst(sim.work))?.address
@@ -143,7 +144,7 @@ export function leaveBalancedInDatapath(
 function lookForAnswer(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   const { zone } = ingress.router
   const dst = ipDst(sim.work)
-  // Far clients are many: of them no more is read than their network.
+  // There are many remote clients, so the flow matches only their subnet.
   for (const { address, prefixLength } of ingress.addresses)
     sim.seeIpDst(Math.clz32(address ^ dst) < prefixLength ? prefixLength : 32)
   if (hasAddress(ingress, dst)) recirculate(sim, zone, 'toRouter', lookUp(ingress, 'source'))
@@ -155,7 +156,7 @@ function lookForMember(sim: Simulation, ingress: VirtualRouterPort, vip: Virtual
   return recirculate(sim, ingress.router.zone, 'vip', lookUp(ingress, 'balance'), vip.id) ?? 'ended'
 }
 
-/** A packet that was sent to a VIP: it is for a member by now, unless its connection is new. */
+/** Handles a packet for a VIP after the lookup. Unless the connection is new, DNAT has already been applied. */
 function admit(
   sim: Simulation,
   balancer: VirtualBalancer,
@@ -207,7 +208,7 @@ function chooseForClient(sim: Simulation, vip: VirtualVip): VirtualMember | unde
   return member
 }
 
-/** A client's traffic keeps it remembered; a new agent learns from it where the client has gone. */
+/** Refreshes a client's session affinity. After a restart, the traffic also restores it. */
 function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): void {
   sim.seeIpSrc(32)
   const client = ipSrc(sim.work)
@@ -216,14 +217,14 @@ function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): 
   else sim.sources.push(stick)
 }
 
-/** `sourced` is a question that has the router's address already. */
+/** Continues with routing. `sourced` is a request to which hairpin SNAT has already been applied. */
 function goOn(
   sim: Simulation,
   { id, router }: VirtualRouterPort,
   what: 'question' | 'sourced' | 'answer',
 ): 'balanced' {
   sim.context.frame.balance = { kind: what === 'question' ? 'led' : 'done' }
-  // The router's own answers are about the packet as it came.
+  // Errors from the router must quote the untranslated packet.
   const kinds: readonly CtZone[] =
     what === 'sourced'
       ? ['source', 'balance']

@@ -1,17 +1,17 @@
 /**
- * Balances IPv4 connections to VIPs among the members of their pools, on a router, before its
- * chains: what is balanced passes neither of them, there or back.
+ * IPv4 load balancing on a router. Connections to a VIP are distributed among the members of its pool.
+ * Balanced packets bypass the router's chains in both directions.
  *
  *   client ──▶ VIP   [ member chosen, destination rewritten ] ─▶ routed ─▶ [ source, if need be ] ─▶ member
  *   client ◀── VIP   [ by state: source and destination back ] ◀──────────────────────────────────── member
  *
- * The member of a connection is flow state. It stays the same while the member keeps what it has;
- * otherwise the connection gets another member, which resets it if it is TCP. The same happens to
- * packets of a connection whose state is gone: the hash leads them to the member they were with.
+ * Flow state records the member of each connection. If that member may no longer serve the connection,
+ * another member is selected, which resets a TCP connection. A connection that has lost its state is also
+ * assigned again, and the hash selects its previous member.
  *
- * The source changes in two cases: when a packet leaves by the port it came in by, since the answer
- * would pass us by (then it is the router's own), and when the client uses one port towards two
- * VIPs with the same server behind (then only its port is another one).
+ * The source is translated in two cases. If the packet leaves through its ingress port, the reply would
+ * bypass the router, so the source becomes the router's address. If a client uses one source port for two
+ * VIPs with the same server, only the source port changes.
  */
 
 import { protoTcp, protoUdp } from '../packet/extract.ts'
@@ -39,17 +39,18 @@ import { heldPortAt, sharedPorts } from './walk/shared-ports.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIcmpError } from './walk/walk.ts'
 
+/** The limits of source port selection. */
 export const limits = {
-  /** Source ports tried for one connection. */
+  /** The number of source ports that are tried for one connection. */
   probes: 4096,
   firstPort: 1024,
   lastPort: 65_535,
 } as const
 
-/** `none`: not a packet for the balancer. `refused`: no member may have it. */
+/** The result of balancing. `none`: the packet is not for the balancer. `refused`: no member is available. */
 export type BalanceOutcome = 'none' | 'balanced' | 'refused' | 'ended'
 
-/** Takes a packet that came to a router; rewrites its destination, on its way back both ends. */
+/** Balances a packet that has entered a router: applies DNAT to a request, and reverses NAT on a reply. */
 export function balance(sim: Simulation, balancer: VirtualBalancer, zone: Zone): BalanceOutcome {
   const dst = ipDst(sim.work)
   sim.seeIpDst(balancer.listening.bitsFor(dst))
@@ -81,7 +82,7 @@ function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone)
   return vip === undefined ? 'none' : admit(sim, vip, zone)
 }
 
-/** A packet for a VIP, of an existing or a new connection. */
+/** Handles a packet for a VIP, on an existing or a new connection. */
 function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
   const { context } = sim
   context.comeTo(zone)
@@ -112,7 +113,7 @@ function portOf({ port }: VirtualMember, asked: number): number {
   return port === anyPort ? asked : port
 }
 
-/** The member that has a connection, while it keeps it. */
+/** Returns the member of an existing connection, if that member may still serve it. */
 function memberOf(sim: Simulation, vip: VirtualVip, key: StateKey): VirtualMember | undefined {
   const { src, ports } = key.entry.backward
   sim.tag(key.tag)
@@ -122,7 +123,7 @@ function memberOf(sim: Simulation, vip: VirtualVip, key: StateKey): VirtualMembe
   return mayKeep(vip, member) ? member : undefined
 }
 
-/** Whether the connections that a member has stay with it. */
+/** Returns whether a member keeps its established connections. */
 export function mayKeep({ isSticky }: VirtualVip, member: VirtualMember): boolean {
   return isSticky ? member.keepsSticky : member.keeps
 }
@@ -140,11 +141,11 @@ function goOn(
   return 'balanced'
 }
 
-/** The member for a new connection; undefined when none may have it. */
+/** Selects the member for a new connection. Returns undefined if none is available. */
 function choose(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
   const { preferred, src, dst, ports } = sim.context
   if (preferred?.dst !== undefined) {
-    // What an agent before this one chose stays.
+    // The choice of the previous agent is preserved.
     const member = vip.memberAt(preferred.dst, preferred.dstPort ?? ports >>> 16)
     if (member !== undefined && mayKeep(vip, member)) return member
   }
@@ -153,7 +154,7 @@ function choose(sim: Simulation, vip: VirtualVip): VirtualMember | undefined {
   return chooseSticky(vip, src, (tag) => sim.choices.add(sim, tag))
 }
 
-/** The member for a new connection of a sticky VIP's client; `rest` is told the facts that it used. */
+/** Selects the member for a client of a sticky VIP. `rest` receives the tags that the choice depends on. */
 export function chooseSticky(
   vip: VirtualVip,
   client: number,
@@ -196,8 +197,8 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
 }
 
 /**
- * The exterior ports that a connection's packets have come by, of an answer that another host's
- * balancer may wait for: it goes back by the one that the question came by. Names the member's too.
+ * For a reply, returns the exterior ports of the client and the member. Routing prefers them, so that the
+ * reply returns through the port that received the request, where another host's balancer may expect it.
  */
 export function wayBack(todo: Balance | undefined): readonly string[] {
   const share = todo?.kind === 'back' ? todo.entry.share : undefined
@@ -206,7 +207,7 @@ export function wayBack(todo: Balance | undefined): readonly string[] {
 
 const nowhere: readonly string[] = []
 
-/** Does what is left when a balanced packet leaves by a port. False when it ends here. */
+/** Finishes balancing once the egress port is known. Returns false if the packet is dropped. */
 export function leaveBalanced(
   sim: Simulation,
   todo: Balance,
@@ -238,7 +239,7 @@ function restoreSource(sim: Simulation, { backward }: StateEntry, found: TupleKi
   changeSrc(sim, found, backward.dst, backward.ports >>> 16)
 }
 
-/** The state of a new connection, with a tuple for its answers that is nobody else's. */
+/** Creates the flow state entry for a new connection, with a unique reply tuple. */
 function open(
   sim: Simulation,
   { member, stale }: Extract<Balance, { kind: 'new' }>,
@@ -273,8 +274,8 @@ function open(
 }
 
 /**
- * A source port: the client's own if no other connection to the member has it. When none is free, a
- * closed connection whose port may be taken.
+ * Returns a free source port, preferably the client's. If none is free, returns a closed connection whose
+ * port may be reused.
  */
 function findPort(
   sim: Simulation,
@@ -287,7 +288,7 @@ function findPort(
   const own = context.preferred?.srcPort ?? context.ports & 0xffff
   if (!isOurs && holderOf(sim, member, source, own) === undefined) return own
   const { firstPort, lastPort } = limits
-  // The router's address is all hosts': each takes from its blocks of the ports.
+  // All hosts share the router's address, so each allocates from its own port blocks.
   const shared = isOurs ? sharedPorts(sim, zone, limits, firstPort, lastPort) : undefined
   const [first, count] = [shared?.first ?? firstPort, shared?.count ?? lastPort - firstPort + 1]
   const held = shared?.held
@@ -305,7 +306,7 @@ function findPort(
   return closed
 }
 
-/** Whose the answers to a source port are. */
+/** Returns the connection that receives the replies to a source port, if any. */
 function holderOf(
   sim: Simulation,
   member: VirtualMember,

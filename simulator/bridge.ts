@@ -1,10 +1,10 @@
 /**
- * The virtual bridge: a learning switch that knows most stations from the topology.
+ * The virtual bridge: a learning switch whose MAC table is mostly populated from the topology.
  *
- * It reads MAC addresses and, of broadcasts, ARP; of multicasts, neighbour solicitations. What it
- * does with tags is in vlan.ts. An ARP request for an address that it knows is turned into the
- * reply and sent back; as that is a flow like any other, the kernel goes on answering while the
- * agent is dead. Solicitations for addresses that it knows are answered in bridge6.ts.
+ * The bridge reads MAC addresses, ARP in broadcasts, and neighbor solicitations in multicasts. An ARP request
+ * for a known address is rewritten into the reply and sent back. That is an ordinary flow, so the kernel
+ * keeps replying while the agent is down. vlan.ts handles VLAN tags, and bridge6.ts handles neighbor
+ * solicitations.
  */
 
 import { joinMac } from '../packet/address.ts'
@@ -41,8 +41,8 @@ import { flood } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /**
- * Takes a frame in at port `ingress`. Says which port it leaves by; undefined when it ends here.
- * For the caller to tag: where it goes to a port, that port, as for all that goes out.
+ * Switches a frame that enters at `ingress`. Returns the egress port, `flood`, or undefined if the frame is
+ * dropped or consumed. The caller adds the tag of the egress port.
  */
 export function simulateBridge(
   sim: Simulation,
@@ -53,7 +53,7 @@ export function simulateBridge(
   sim.seeEthSrc()
   if (isGroup(word(work, ethSrcHighWord))) return sim.drop('multicast-source')
   sim.seeEthDst()
-  // Before the source is learned: a port that spanning trees block sends these, and nothing else.
+  // This check precedes learning, because a port that spanning tree has blocked still sends these frames.
   if (isLinkLocal(sim)) return simulateLinkLocal(sim, ingress)
   const vlan = vlanOf(sim, bridge)
   if (ingress.vtep === undefined) noteSource(sim, ingress, vlan)
@@ -72,7 +72,7 @@ export function simulateBridge(
   }
   let entry = bridge.macs.find(vlan * 0x1_0000 + word(work, ethDstHighWord), ethDstLow(work))
   if (entry === undefined) {
-    // The flood must end once the address is known.
+    // The flood flow must be removed once the address is known.
     const mac = ethDst(work)
     sim.tag(macTag(bridge.id, mac, vlan))
     if (vlan === 0 && bridge.formerMacs.has(mac)) entry = readdressStale(sim, bridge)
@@ -88,9 +88,8 @@ export function simulateBridge(
 }
 
 /**
- * Sends a frame to the exterior ports of a flood that this host has; the caller walks on to the
- * interior ones. `ingress` is undefined for a flood that another host began.
- * `depart` takes a copy out by a port that does something with it.
+ * Floods a frame to this host's exterior ports. The caller handles the interior ports. `ingress` is undefined
+ * if another host started the flood. `depart` sends a copy through a port that needs further processing.
  */
 export function floodExterior(
   sim: Simulation,
@@ -124,7 +123,7 @@ export function floodExterior(
   }
 }
 
-/** Of frames that are not for bridges to pass on, only those of spanning trees go, over trunks. */
+/** Drops link-local control frames, except for spanning tree frames between trunks. */
 function simulateLinkLocal(sim: Simulation, ingress: VirtualBridgePort): typeof flood | undefined {
   if (!isCarried(sim, ingress)) return sim.drop('link-local-frame')
   sim.steps?.push({ code: 'flood-trunks', bridge: ref(ingress.bridge) })
@@ -132,8 +131,8 @@ function simulateLinkLocal(sim: Simulation, ingress: VirtualBridgePort): typeof 
 }
 
 /**
- * Learns the source. Flows *from* an address carry its tag, too: when the address has moved, the
- * next frame from its old place must reach the agent, to be learned there again.
+ * Learns the source MAC address. Flows *from* an address also carry its tag: after the address has moved, the
+ * next frame from its old port must reach the agent to be learned again.
  */
 function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): void {
   const { bridge } = ingress
@@ -146,7 +145,7 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
     sim.effects.push({ kind: 'learnMac', port: ingress, mac, vlan })
     return
   }
-  // The walk rests on the ingress port already.
+  // The flow already depends on the ingress port.
   if (!entry.learned && entry.port === ingress) return
   sim.tag(placeTag(entry))
   if (!entry.learned) return
@@ -155,8 +154,8 @@ function noteSource(sim: Simulation, ingress: VirtualBridgePort, vlan: number): 
 }
 
 /**
- * Whether the source of a switch's frame is known behind another port. Switches tell their stations
- * themselves, and some send back what they have no destination for: that must not go round.
+ * Returns whether the source of a frame from a VTEP is known on another port. VTEPs report their MAC
+ * addresses themselves. Some of them reflect frames with an unknown destination, which would cause a loop.
  */
 function isElsewhere(sim: Simulation, ingress: VirtualBridgePort, vlan: number): boolean {
   const { bridge } = ingress
@@ -196,11 +195,11 @@ function simulateGratuitousArp(
 }
 
 /**
- * A flood that began on another host: a station may say that an address is its now that this host
- * has learned to be another's.
+ * Inspects a flood that another host started. A gratuitous ARP may claim an address that this host has
+ * learned with another MAC address.
  */
 export function noteFlood(sim: Simulation, port: VirtualBridgePort): void {
-  // Of address 0, which nobody has: whether any is learned.
+  // The tag of address 0 tracks whether the bridge has any learned address.
   sim.tag(addressTag(port.bridge.id, 0))
   if (port.bridge.learnedAddresses === 0) return
   sim.seeEthDst()
@@ -213,9 +212,7 @@ export function noteFlood(sim: Simulation, port: VirtualBridgePort): void {
   if (ipSrc(work) === ipDst(work)) noteAddress(sim, port)
 }
 
-/**
- * A station tells its address, for others to renew theirs. The topology knows better if it knows.
- */
+/** Learns from a gratuitous ARP. Addresses from the topology take precedence. */
 function noteAddress(sim: Simulation, ingress: VirtualBridgePort): void {
   const { work } = sim
   const { bridge } = ingress
@@ -248,7 +245,7 @@ function answerArp(
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'unknown-arp' })
     return flood
   }
-  // A probe for its own address must get no answer, or the station would give it up.
+  // A probe for the sender's own address must get no reply, or the sender would give up the address.
   sim.see(fields.arpSha)
   const asker = arpSha(work)
   if (isHonest(sim)) noteAsker(sim, ingress, asker)
@@ -261,18 +258,18 @@ function answerArp(
   return ingress
 }
 
-/** Whose interface has got another MAC address asks with it. */
+/** Detects an endpoint that sends ARP requests with a new MAC address. */
 function noteAsker(sim: Simulation, ingress: VirtualBridgePort, mac: number): void {
   const { bridge } = ingress
   const address = ipSrc(sim.work)
-  // The sender has no address yet and probes whether one is free (RFC 5227).
+  // The sender has no address yet and is probing for a free one (RFC 5227).
   if (address === 0) return
   const own = bridge.addresses.get(address | 0)
   sim.tag(own?.tag ?? addressTag(bridge.id, address))
   noteOwnMac(sim, ingress, own, mac)
 }
 
-/** Whether the sender of ARP is that of the frame. */
+/** Returns whether the ARP sender hardware address equals the Ethernet source. */
 function isHonest({ work }: Simulation): boolean {
   return work[arpShaHighWord] === work[ethSrcHighWord] && work[arpShaLowWord] === ethSrcLow(work)
 }

@@ -1,10 +1,10 @@
 /**
- * The bridge's part in IPv6: it answers neighbour solicitations for addresses that it knows, so
- * that they need not reach every port.
+ * The bridge's neighbor discovery proxy. It replies to solicitations for known addresses, which avoids a
+ * flood.
  *
- * A solicitation goes to a group that is formed of the last 24 bits of the address wanted. By them
- * alone most are known to be for nobody here, and are flooded by flows. The whole address is in the
- * packet and not in the flow key, so for the others the agent looks at each.
+ * A solicitation is sent to a multicast group that contains the last 24 bits of the target. Those bits rule
+ * out most unknown targets, which flows then flood. The complete target is not in the flow key, so the agent
+ * inspects each remaining solicitation.
  */
 
 import { addressAt, wordsOf6 } from '../packet/address6.ts'
@@ -29,9 +29,7 @@ import type { Simulation } from './walk/simulation.ts'
 
 const solicitation = 135
 
-/**
- * Takes a frame to a solicited-node group. Says which port it leaves by, if it does not end here.
- */
+/** Handles a frame to a solicited-node group. Returns `flood` unless the bridge replies itself. */
 export function simulateSolicitation(
   sim: Simulation,
   ingress: VirtualBridgePort,
@@ -46,7 +44,7 @@ export function simulateSolicitation(
   }
   const asked = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
   const entry = asked && bridge.addresses6.get(wordsOf6(asked.target))
-  // A probe for its own address must get no answer, or the station would give it up.
+  // A probe for the sender's own address must get no reply, or the sender would give up the address.
   if (entry === undefined || entry.mac === ethSrc(work)) return flood
   const { mac, isRouter } = entry
   const own = bridge.addresses6.get(addressAt(work, ipSrcWord))

@@ -1,6 +1,6 @@
 /**
- * What a router must not forward for Docker's networks. These checks go by the ingress port, because a
- * container chooses its source address itself.
+ * Routing restrictions for Docker networks. The checks use the ingress port, because a container can choose
+ * its source address.
  */
 
 import { etherTypeIpv6 } from '../packet/extract.ts'
@@ -26,7 +26,7 @@ export function hasReturnRoute(sim: Simulation, ingress: VirtualRouterPort): boo
   return routes.lookupBy(ingress, ipDst(work), ipSrc(work), sim) !== undefined
 }
 
-/** Why a packet may not take a route to `egress`; undefined when it may. */
+/** Returns the reason for which a packet may not be routed to `egress`, or undefined if it may. */
 export function findConfinement(
   sim: Simulation,
   ingress: VirtualRouterPort,

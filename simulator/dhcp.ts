@@ -1,10 +1,10 @@
 /**
- * DHCP of a bridge, at the exterior port where a client is: before the port's chains, so that these
- * need not let it through. A client that no subnet knows gets no answer from here; what it sends
- * goes on as any broadcast does, to a server of its own if the network has one.
+ * The DHCP server of a bridge. It runs at the client's exterior port before the port's chains, so the chains
+ * need not allow DHCP. An unknown client gets no reply. Its messages are forwarded like other broadcasts,
+ * possibly to another server on the network.
  *
- * Few flows pay for it with their masks: broadcasts, and what is sent to a server's MAC address as
- * far as the IP address goes that tells it from the server's.
+ * DHCP narrows the masks of few flows: broadcasts, and frames to a server's MAC address. The latter match
+ * only the address bits that distinguish the destination from the server.
  */
 
 import { macHigh, macLow } from '../packet/address.ts'
@@ -26,12 +26,12 @@ import { ref } from './explain/step.ts'
 import { addressTag, dhcpTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Of servers whose address no router has. */
+/** The MAC address of a DHCP server whose IP address belongs to no router. */
 export const dhcpServerMac = 0x02a8_9cde_3927
-/** Destination 67 and source 68, as the key has them. */
+/** Destination port 67 and source port 68, in the format of `tpPorts`. */
 const portsOfClient = (67 << 16) | 68
 
-/** Whether the packet is a client's that this bridge knows: then it is taken. */
+/** Consumes a DHCP message from a known client. Returns whether the packet was one. */
 export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: DhcpService): boolean {
   const { bridge } = port
   const { work } = sim
@@ -57,7 +57,7 @@ export function takesDhcp(sim: Simulation, port: VirtualBridgePort, service: Dhc
   return true
 }
 
-/** Whether it is untagged IPv4 to a server or to all. */
+/** Returns whether the packet is untagged IPv4 that is broadcast or addressed to a server. */
 function isForServer(sim: Simulation, bridge: VirtualBridge, { servers }: DhcpService): boolean {
   const { work } = sim
   sim.seeEthDst()

@@ -1,8 +1,8 @@
 /**
- * Neighbour discovery at a router port, RFC 4861: answers solicitations of its addresses and of
- * routers, learns neighbours from what they say of themselves.
+ * Neighbor discovery at a router port (RFC 4861). The port replies to neighbor and router solicitations, and
+ * learns neighbors.
  *
- * The target is in the packet but not in the flow key, so the agent handles each message.
+ * The target address is not in the flow key, so the agent handles each message.
  */
 
 import { type Words6, wordsOf6 } from '../packet/address6.ts'
@@ -17,7 +17,7 @@ import type { Simulation } from './walk/simulation.ts'
 const types = { routerSolicitation: 133, solicitation: 135, advertisement: 136 } as const
 const hopLimitMax = 255
 
-/** Whether the packet is one of RFC 4861: types 133 to 137. */
+/** Returns whether the packet is a neighbor discovery message (ICMPv6 types 133 to 137). */
 export function isDiscovery(sim: Simulation): boolean {
   const { work } = sim
   sim.seeProtocol()
@@ -27,7 +27,7 @@ export function isDiscovery(sim: Simulation): boolean {
   return type >= 133 && type <= 137
 }
 
-/** Takes such a packet; it ends here. */
+/** Consumes or drops a neighbor discovery message. */
 export function simulateDiscovery(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const { work } = sim
   if (!ingress.adminUp || !ingress.router.adminUp) return sim.drop('router-or-port-down')
@@ -65,7 +65,7 @@ function answer(
 ): undefined {
   if (!hasAddress6(ingress, wordsOf6(target))) return sim.drop('nd-other-target')
   const sender = wordsOf6(src)
-  // A station without an address asks whether this one is free.
+  // The unspecified source address indicates duplicate address detection.
   if (src !== 0n && !sharesLink6(ingress, sender) && !isRouters(ingress, sender))
     return sim.drop('nd-solicitation-off-link')
   if (src !== 0n && linkMac !== undefined && sharesLink6(ingress, sender))
@@ -74,16 +74,13 @@ function answer(
   return sim.consume('neighbor-solicitation')
 }
 
-/** A host that has a gateway's address for its own asks under it, on the link of its uplink. */
+/** Returns whether the router has an address. A host that shares a gateway address solicits from it on the uplink. */
 function isRouters({ router }: VirtualRouterPort, address: Words6): boolean {
   for (const port of router.ports) if (hasAddress6(port, address)) return true
   return false
 }
 
-/**
- * RFC 4861 section 7.2.5, as far as a router needs it: MAC addresses, and that neighbours are
- * alive.
- */
+/** Handles an advertisement (RFC 4861 section 7.2.5), as far as MAC addresses and reachability are concerned. */
 function learn(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -100,7 +97,7 @@ function learn(
   return sim.consume('neighbor-advertisement')
 }
 
-/** Learns a solicitation's sender if it was known with another MAC address. */
+/** Learns the sender of a solicitation if its MAC address has changed. */
 export function noteSender(
   sim: Simulation,
   port: VirtualRouterPort,
@@ -112,12 +109,12 @@ export function noteSender(
     note(sim, port, words, linkMac)
 }
 
-/** By this host or another: neighbours move between hosts. */
+/** Returns the MAC address that this host or another has learned. Neighbors move between hosts. */
 function knownMac({ ipv6 }: VirtualRouterPort, words: Words6): number | undefined {
   return ipv6?.learned.get(words)?.mac ?? ipv6?.remoteNeighbors.get(words)?.mac
 }
 
-/** What is configured or the router's own is not learned. */
+/** Learns a neighbor, unless it is configured statically or has an address of the router. */
 function note(sim: Simulation, port: VirtualRouterPort, address: Words6, mac: number): void {
   if (port.ipv6?.neighbors.get(address) !== undefined || hasAddress6(port, address)) return
   sim.effects.push({ kind: 'learnNeighbor6', port, address, mac })

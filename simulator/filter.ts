@@ -1,10 +1,10 @@
 /**
- * Where chains run on a packet's way. Each sees the packet as changed so far:
+ * The points at which chains are applied. Each chain sees the packet with all earlier rewrites:
  *
- *   port's inbound ─▶ device's inbound ─▶ device decides ─▶ device's outbound ─▶ port's outbound
+ *  port's inbound ─▶ device's inbound ─▶ device decides ─▶ device's outbound ─▶ port's outbound
  *
- * Frames with a VLAN tag pass them as others do. A bridge filters all frames, a router IP, but for
- * what finds neighbours.
+ * Chains also apply to VLAN-tagged frames. A bridge filters all frames. A router filters IP packets, except
+ * for neighbor discovery.
  */
 
 import { vlanId } from '../packet/key-fields.ts'
@@ -21,14 +21,14 @@ import { passUplink } from './uplink.ts'
 import { isVlanAware } from './vlan.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** A port's inbound chain. False when the packet ends there, here and below. */
+/** Applies a port's inbound chain. Like the other filter functions, returns false if the packet stops there. */
 export function passIn(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   sim.context.frame.isChanged = false
   if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'in')
   return passPort(sim, port, chain, 'workload')
 }
 
-/** A port's outbound chain. */
+/** Applies a port's outbound chain. */
 export function passOut(sim: Simulation, port: VirtualPort, chain: VirtualChain): boolean {
   if (isInDatapath(sim, port.zone)) return passUplink(sim, port, 'out')
   return passPort(sim, port, chain, 'peer')
@@ -61,14 +61,14 @@ function opensAsWorkload(sim: Simulation, port: VirtualPort): boolean {
   return ownerOfAddress(sim, port.bridge, sourceOf(sim)) === port
 }
 
-/** The zone of the frame's VLAN, where the bridge tells VLANs apart. */
+/** Returns the zone of the frame's VLAN if the bridge is VLAN-aware, and `zone` otherwise. */
 export function vlanZone(sim: Simulation, zone: Zone, bridge: VirtualBridge): Zone {
   if (!isVlanAware(bridge)) return zone
   sim.seeVlan()
   return zone.zones.inVlan(zone, vlanId(sim.work))
 }
 
-/** A device's inbound chain; `zone` is where it tells connections apart. */
+/** Applies a device's inbound chain. Connections are tracked in `zone`. */
 export function enterDevice(sim: Simulation, device: Filtered, zone = device.zone): boolean {
   if (device.mirrors !== undefined) mirrorAt(sim, device, 'preIn')
   if (device.inbound !== undefined || device.outbound !== undefined) {
@@ -79,7 +79,7 @@ export function enterDevice(sim: Simulation, device: Filtered, zone = device.zon
   return true
 }
 
-/** A device's outbound chain; `egress` undefined when copies leave by several ports. */
+/** Applies a device's outbound chain. `egress` is undefined for a flood. */
 export function leaveDevice(
   sim: Simulation,
   device: Filtered,
@@ -108,7 +108,8 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
       rememberPassed(sim, chain)
       return true
     case 'redirect':
-      // It has passed the chain, and its connection is remembered; the walk goes on elsewhere.
+      // The packet has passed the chain and its connection is tracked. The simulation continues at the
+      // target.
       if (!isClear(sim) || !sim.context.end(sim)) sim.redirection.port = undefined
       return false
     case 'drop':
@@ -119,14 +120,14 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
   }
 }
 
-/** Whether every field that the rules match was readable. */
+/** Drops the packet if it hides a field that the rules match. Returns whether all such fields were readable. */
 function isClear(sim: Simulation): boolean {
   if (!sim.context.isHidden) return true
   sim.drop('hidden-fields')
   return false
 }
 
-/** Drops the packet and tells its sender, where that makes sense. */
+/** Drops the packet and, where allowed, returns an error to its sender. */
 function refuse(sim: Simulation): void {
   const { inPort } = sim.context.frame
   if (inPort === undefined || !mayRefuse(sim)) sim.drop('rule-reject')

@@ -1,16 +1,15 @@
 /**
- * Path MTU: what is too big for the link behind a router's port.
+ * Path MTU handling.
  *
- * A packet's length is no field of the flow key, so a simulation for a flow does not know it: it
- * notes the least MTU on the way, and the flow hands what is longer to the agent. The agent walks
- * such a packet again, by itself and with its length known: then the router that would have to
- * send it answers that it is too big, or lets it be cut where its sender allows that.
+ * The packet length is not in the flow key, so a simulation for a flow records only the smallest MTU on the
+ * path. The flow sends longer packets to the agent, which simulates each of them again with its length. The
+ * router at the narrow link then returns an ICMP error, or fragments the packet if the sender allows that.
  *
- * The same goes for the way to another host, whose underlay may have a narrower link that cuts no
- * packet. No router is there to say so: it is said in the name of the packet's receiver.
+ * The same applies to the tunnel to another host, whose underlay may have a narrower link that does not
+ * fragment. No virtual router is involved there, so the error is sent on behalf of the receiver.
  *
- * Where the link that a packet came in by carries nothing bigger than the one it leaves by, flows
- * ask nothing: a link's MTU is a promise of what comes in by it, too, and interfaces keep it.
+ * If the ingress link's MTU is not larger than the egress link's, flows do not check the length, because
+ * interfaces enforce the MTU of the ingress link.
  */
 
 import { vlanTci } from '../packet/key-fields.ts'
@@ -19,10 +18,10 @@ import type { Way } from './device/remote.ts'
 import { ref } from './explain/step.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** A VLAN tag goes through a tunnel within the frame. */
+/** The size of a VLAN tag, which is tunneled as part of the frame. */
 const tagSize = 4
 
-/** The largest IP packet of the link behind a router's port; 0 when nobody says. */
+/** Returns the MTU of a router port's link, or 0 if none is configured. */
 export function linkMtu({ mtu, peer }: VirtualRouterPort): number {
   if (mtu !== 0) return mtu
   if (peer === undefined) return 0
@@ -30,9 +29,8 @@ export function linkMtu({ mtu, peer }: VirtualRouterPort): number {
 }
 
 /**
- * Whether a packet may leave by `egress`, as far as its length goes. When it may not, the caller
- * tells its sender the MTU of the link. `mayCut` when the packet may be cut on its way (IPv4
- * without DF).
+ * Returns whether the packet fits the link behind `egress`. If not, the caller reports the MTU to the sender.
+ * `mayCut` is true if the packet may be fragmented (IPv4 without DF).
  */
 export function fitsLink(
   sim: Simulation,
@@ -52,10 +50,7 @@ export function fitsLink(
   return true
 }
 
-/**
- * Whether a packet may go to another host that has `port`, as far as its length goes. When it may
- * not, its sender is told.
- */
+/** Returns whether the packet fits the tunnel to the host of `port`. If not, the sender gets an ICMP error. */
 export function fitsWay(sim: Simulation, port: VirtualPort, { host, mtu }: Way): boolean {
   const promised = port.kind === 'bridge' ? port.bridge.mtu : port.mtu
   if (mtu === 0 || (promised !== 0 && promised <= mtu - tagSize)) return true

@@ -1,10 +1,10 @@
 /**
- * The way between a cloud's machines and the metadata proxy of their host, past all devices and chains.
- * The proxy sees an alias (topology/metadata.ts) that is made of the port, so no machine can ask in
- * another's name, and no connection needs state.
+ * The path between OpenStack VMs and their host's metadata proxy, which bypasses all devices and chains. The
+ * proxy sees an alias address that is derived from the port (topology/metadata.ts). A VM therefore cannot
+ * impersonate another, and connections need no state.
  *
- *   machine ── port ── [ source: the alias ] ──▶ proxy
- *   machine ◀─ port ── [ destination back ] ──── proxy
+ *  VM ── port ── [ source becomes the alias ] ──▶ proxy
+ *  VM ◀─ port ── [ destination is restored ] ──── proxy
  */
 
 import { macHigh, macLow } from '../packet/address.ts'
@@ -25,15 +25,15 @@ import { exitPort } from './port.ts'
 import { tunnelKeyTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Finds both ends on this host. */
+/** Looks up the proxy and the VMs of this host. */
 export interface MetadataFinder {
-  /** The port that the proxy is behind, if the host has one. */
+  /** The proxy's port, if the host has a proxy. */
   readonly metadataProxy: VirtualPort | undefined
   readonly bindings: ReadonlyMap<string, Binding>
   portOfKey(key: number): VirtualPort | undefined
 }
 
-/** Whether a packet that a port has received is for the proxy, or from it: then it is sent on. */
+/** Forwards a packet to or from the metadata proxy. Returns whether the packet was one. */
 export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: VirtualPort): boolean {
   const proxy = finder.metadataProxy
   if (proxy === undefined) return false
@@ -73,7 +73,7 @@ function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort)
   sim.tag(proxy.tag)
   sim.seeEthType()
   if (etherType(sim.work) === etherTypeArp) {
-    // It asks for its gateway, which stands for all machines.
+    // The proxy resolves its gateway, through which it reaches all VMs.
     for (const field of [fields.arpOp, fields.arpSha, fields.ipSrc, fields.ipDst]) sim.see(field)
     sim.rewriteToArpReply(dhcpServerMac)
     exitPort(sim, proxy)

@@ -1,11 +1,11 @@
 /**
- * Copies of packets as they are at some point of their way, before or after a filter.
+ * Port mirroring: copies of a packet before or after a chain.
  *
  *   preIn ▷ inbound chain ▷ postIn ▷ … ▷ preOut ▷ outbound chain ▷ postOut
  *
- * A copy leaves by the mirror's port. Where that is linked to a bridge, the copy goes to all other
- * ports of it: nothing is learned from copies, nobody answers them, no chain and no mirror takes
- * them, and they end at routers. So mirrors do not change what happens to the packet itself.
+ * A copy leaves through the mirror's destination port. If that port is linked to a bridge, the copy is
+ * flooded there. Copies cause no learning and no replies, bypass chains and mirrors, and stop at routers.
+ * Mirrors therefore never affect the original packet.
  */
 
 import { vlanTci } from '../packet/key-fields.ts'
@@ -23,16 +23,17 @@ import { enterVlan, isReached, leaveVlan, vlanScope } from './vlan.ts'
 import { limits as simulationLimits } from './walk/frame.ts'
 import type { Simulation } from './walk/simulation.ts'
 
+/** The limits of mirroring. */
 export const limits = {
-  /** Ports that all copies of one packet may leave by; where bridges form a loop it ends there. */
+  /** The number of ports that the copies of one packet may cross. It ends loops between bridges. */
   copies: 256,
 } as const
 
-/** Sends the copies that mirrors want of the packet as it is now. */
+/** Sends a copy of the current packet to each matching mirror at `point`. */
 export function mirrorAt(sim: Simulation, device: Filtered, point: Point): void {
   const mirrors = device.mirrors?.[point]
   if (mirrors === undefined) return
-  // Conditions on address groups look them up in a zone.
+  // Conditions on address groups need a zone for their lookup.
   sim.context.zone ??= device.zone
   for (const one of mirrors)
     if (isWanted(sim, one)) {
@@ -47,7 +48,7 @@ function isWanted(sim: Simulation, { conditions }: VirtualMirror): boolean {
   return false
 }
 
-/** A copy leaves by a port. Of the packet only the tag may change on the way: it is put back. */
+/** Sends a copy through a port. Only the VLAN tag can change, and it is restored afterwards. */
 function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   sim.tag(port.tag)
   if (!port.adminUp || sim.copies >= limits.copies) return
@@ -67,9 +68,7 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   if (vlanTci(sim.work) !== tag) sim.setVlan(tag)
 }
 
-/**
- * A copy comes to a bridge, over a link: its port there shares the tag of the one that it left by.
- */
+/** Floods a copy that enters a bridge over a link. Linked ports share a tag, so `ingress` is already tagged. */
 function copyIn(sim: Simulation, ingress: VirtualBridgePort, depth: number): void {
   const { bridge } = ingress
   sim.tag(bridge.floodTag)

@@ -1,8 +1,7 @@
 /**
- * Stations of the topology that change the MAC address of their interface (`ip link set eth0
- * address …`). Their next request for a neighbour shows it, and the agent updates the topology for
- * all hosts. Only a sender at the port of the station can do that, and it cannot take the MAC
- * address of another station.
+ * Detection of endpoints that change their MAC address (`ip link set eth0 address …`). Their next ARP request
+ * or neighbor solicitation reveals the change, and the agent updates the topology for all hosts. The request
+ * must come from the endpoint's port, and it cannot claim the MAC address of another endpoint.
  */
 import { macHigh, macLow } from '../packet/address.ts'
 import type {
@@ -13,7 +12,7 @@ import type {
 } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Notes that the sender, whose address is `known`, has the MAC address `mac` now. */
+/** Records that the sender with the address entry `known` now uses `mac`. */
 export function noteOwnMac(
   sim: Simulation,
   port: VirtualBridgePort,

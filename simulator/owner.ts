@@ -1,4 +1,4 @@
-/** Finds the port to which the topology has assigned an address. Learned addresses belong to nobody. */
+/** Lookup of the port to which the topology has assigned an address. Learned addresses have no owner. */
 
 import { macHigh, macLow } from '../packet/address.ts'
 import { addressAt, commonBits, isLinkLocal6, type Words6 } from '../packet/address6.ts'
@@ -14,7 +14,7 @@ import {
 import { type AnyAddress, addressTag, linksTag, macTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** The owner of a MAC address on a bridge. */
+/** Returns the owner of a MAC address on a bridge. */
 export function ownerOfMac(
   sim: Simulation,
   bridge: VirtualBridge,
@@ -25,7 +25,7 @@ export function ownerOfMac(
   return entry?.learned === false ? entry.port : undefined
 }
 
-/** The owner of an IP address on a bridge. A link-local address belongs to the MAC address in it. */
+/** Returns the owner of an IP address on a bridge. A link-local address belongs to the MAC address in it. */
 export function ownerOfAddress(
   sim: Simulation,
   bridge: VirtualBridge,
@@ -39,19 +39,19 @@ export function ownerOfAddress(
   return mac === undefined ? undefined : ownerOfMac(sim, bridge, mac)
 }
 
-/** The modified EUI-64 format of RFC 4291, appendix A. */
+/** Extracts the MAC address from the modified EUI-64 format (RFC 4291 appendix A). */
 function macInLinkLocal([first, second, high, low]: Words6): number | undefined {
   if (!isLinkLocal6(first) || second !== 0 || (high & 0xff) !== 0xff || low >>> 24 !== 0xfe)
     return undefined
   return ((high >>> 8) ^ 0x02_0000) * 0x100_0000 + (low & 0xff_ffff)
 }
 
-/** The source address of the IP packet in work; the caller sees it. */
+/** Returns the source IP address. The caller adds it to the mask. */
 export function sourceOf({ work }: Simulation): AnyAddress {
   return etherType(work) === etherTypeIpv6 ? addressAt(work, ipSrcWord) : ipSrc(work)
 }
 
-/** The owner of the packet's source address on any bridge of a router. */
+/** Returns the owner of the source address on any bridge of a router. */
 export function ownerOfSource(
   sim: Simulation,
   router: VirtualRouter,
@@ -66,11 +66,11 @@ export function ownerOfSource(
   return undefined
 }
 
-/** Whether the source is of one of a port's networks. Clients from elsewhere must not get a flow each. */
+/** Returns whether the source is in a subnet of the port. The mask stays short, so remote clients share flows. */
 function isFromLink(sim: Simulation, link: VirtualRouterPort): boolean {
   const { work } = sim
   const isWithin = (common: number, prefixLength: number): boolean => {
-    // Whole bytes: each length is a mask more for the datapath to try.
+    // The length is rounded to bytes, because each distinct length costs the datapath another mask.
     sim.seeIpSrc(8 * Math.ceil(Math.min(common + 1, prefixLength) / 8))
     return common >= prefixLength
   }

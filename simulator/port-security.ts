@@ -1,9 +1,9 @@
 /**
- * Source validation for machines and containers. Rules cannot express it: they see neither the sender of
- * ARP nor the target of a neighbour advertisement.
+ * Source validation for VMs and containers. Rules cannot express it, because they can match neither the ARP
+ * sender nor the target of a neighbor advertisement.
  *
- * A machine and a member of a security group use only the addresses that are listed for their port. Any
- * other container may also use addresses that the topology has not assigned, as on Docker's bridge.
+ * A VM or a member of a security group may use only the addresses that are listed for its port. Any other
+ * container may also use addresses that the topology has not assigned, as on Docker's bridge.
  */
 
 import { contains, joinMac } from '../packet/address.ts'
@@ -46,7 +46,7 @@ const dhcp = { server: 67, client: 68, client6: 546 } as const
 const dhcpClientMacAt = 8 + 28
 /** ICMPv6 types, RFC 4861 section 4, RFC 2710 and RFC 3810. */
 const icmp6 = { routerAdvertisement: 134, neighborAdvertisement: 136, redirect: 137 } as const
-/** What is sent before there is an address: listener reports and solicitations. */
+/** The ICMPv6 types that are sent before a node has an address: listener reports and solicitations. */
 const typesWithoutAddress: readonly number[] = [131, 133, 135, 143]
 
 type Violation = 'mac' | 'address' | 'server' | 'unreadable'
@@ -59,7 +59,7 @@ const reasons = {
   unreadable: { vm: 'vm-hidden-source', container: 'container-hidden-source' },
 } as const
 
-/** Why the workload behind a port may not send a frame; undefined when it may. */
+/** Returns the reason for which the workload behind a port may not send the frame, or undefined if it may. */
 export function findSpoofing(sim: Simulation, port: VirtualBridgePort): DropReason | undefined {
   const violation = findViolation(sim, port)
   if (violation === undefined) return undefined
@@ -80,12 +80,12 @@ function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | un
     case etherTypeIpv6:
       return checkIpv6(sim, port, sources)
     default:
-      // Linux strips any number of tags of VLAN 0, and takes the packet behind them.
+      // Linux strips any number of VLAN 0 tags and accepts the packet behind them.
       return isVlanType(etherType(work)) ? 'unreadable' : undefined
   }
 }
 
-/** The addresses that are listed for a MAC address; undefined when the port may not use that. */
+/** Returns the IP addresses that are listed for a MAC address, or undefined if the port may not use it. */
 function sourcesOf(sim: Simulation, port: VirtualBridgePort, mac: number): Sources | undefined {
   const { container } = port
   const listed = (container?.byMac ?? port.machine?.sources)?.get(mac)
@@ -104,7 +104,7 @@ function checkArp(sim: Simulation, port: VirtualBridgePort): Violation | undefin
   const sources = mac === 0 ? undefined : sourcesOf(sim, port, mac)
   if (sources === undefined) return 'mac'
   const sender = ipSrc(work)
-  // Address 0.0.0.0 asks whether an address is free (RFC 5227).
+  // Sender 0.0.0.0 indicates an ARP probe (RFC 5227).
   return sender === 0 || mayClaim(sim, port, sources, sender) ? undefined : 'address'
 }
 
@@ -124,7 +124,7 @@ function checkIpv6(
   sources: Sources,
 ): Violation | undefined {
   const protocol = protocolOf(sim)
-  // RFC 7113 section 3: an advertisement may hide there.
+  // A router advertisement can hide behind such headers (RFC 7113 section 3).
   const isCutOff = protocol === protoNone && ipFrag(sim.work) === fragFirst
   if (protocol === protoUnreadable || isCutOff) return 'unreadable'
   if (protocol === protoIcmpv6) sim.seeTpSrc()
@@ -143,7 +143,7 @@ function checkIpv6(
   return hasNoAddress && typesWithoutAddress.includes(type) ? undefined : 'address'
 }
 
-/** Whether the port may use the packet's source address. */
+/** Returns whether the port may use the packet's source address. */
 function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): boolean {
   const source = sourceOf(sim)
   const listed = listedPrefix(sources, source)
@@ -153,7 +153,7 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   if (container === undefined || !mayClaim(sim, port, sources, source)) return false
   sim.isSourceUnlisted = true
   if (listedPrefix(container.subnets, source) !== undefined) return true
-  // Rules of security groups trust the addresses of other networks, too.
+  // Security group rules also trust the addresses of other networks.
   sim.tag(bridge.floodTag)
   for (const { router } of bridge.routerPorts)
     if ((ownerOfSource(sim, router) ?? port) !== port) return false
@@ -162,7 +162,7 @@ function maySend(sim: Simulation, port: VirtualBridgePort, sources: Sources): bo
   return !container.memberAddresses.has(text)
 }
 
-/** Whether the port may advertise an address to its neighbours. */
+/** Returns whether the port may advertise an address to its neighbors. */
 function mayClaim(
   sim: Simulation,
   port: VirtualBridgePort,
@@ -178,7 +178,7 @@ function mayClaim(
   return !container.isMember && !isServiceAddress(sim, bridge, address)
 }
 
-/** The prefix length of the first listed network that contains an address. */
+/** Returns the prefix length of the first listed subnet that contains an address. */
 function listedPrefix({ ipv4, ipv6 }: Sources, address: AnyAddress): number | undefined {
   if (typeof address === 'number') {
     for (const cidr of ipv4) if (contains(cidr, address)) return cidr.prefixLength
@@ -189,7 +189,7 @@ function listedPrefix({ ipv4, ipv6 }: Sources, address: AnyAddress): number | un
   return undefined
 }
 
-/** Whether the bridge's DHCP server or a load balancer answers for an address. */
+/** Returns whether an address belongs to the bridge's DHCP server or to a load balancer. */
 function isServiceAddress(sim: Simulation, bridge: VirtualBridge, address: number): boolean {
   if (bridge.dhcp?.servers.includes(address) === true) return true
   sim.tag(bridge.floodTag)
@@ -205,7 +205,7 @@ function hasRouter(sim: Simulation, bridge: VirtualBridge): boolean {
   return bridge.routerPorts.size > 0
 }
 
-/** A container may be the DHCP server of all clients for which the topology has no lease. */
+/** Detects a forbidden DHCP reply. A container may serve the clients for which the topology has no lease. */
 function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort): boolean {
   if (container === undefined) return isToService(sim, dhcp.client)
   if (bridge.dhcp === undefined || !isToService(sim, dhcp.client)) return false
@@ -217,7 +217,7 @@ function isRogueDhcp(sim: Simulation, { container, bridge }: VirtualBridgePort):
   return bridge.dhcp.leases.has(joinMac(readU16(packet, at), readU32(packet, at + 2)))
 }
 
-/** Whether it is UDP to a port below 1024. Answers to clients' ports share few flows. */
+/** Returns whether the packet is UDP to `port`, which is below 1024. Packets to higher ports share few flows. */
 function isToService(sim: Simulation, port: number): boolean {
   if (protocolOf(sim) !== protoUdp) return false
   const destination = tpDst(sim.work)
@@ -226,7 +226,7 @@ function isToService(sim: Simulation, port: number): boolean {
   return destination === port
 }
 
-/** Undefined for a later fragment, which has no header of its protocol. */
+/** Returns the IP protocol, or undefined for a non-first fragment, which has no transport header. */
 function protocolOf(sim: Simulation): number | undefined {
   sim.seeFragment()
   if (ipFrag(sim.work) === fragLater) return undefined

@@ -1,7 +1,4 @@
-/**
- * A port: where packets enter and leave a device. Interior ports lead to their peer, exterior ones
- * to a vport of the datapath.
- */
+/** Egress through a port. An interior port is linked to a peer port, and an exterior port is bound to a vport. */
 import type { VirtualPort } from './device/device.ts'
 import type { RemotePort } from './device/remote.ts'
 import { type Errand, errands } from './device/tunnel-key.ts'
@@ -12,13 +9,13 @@ import { leaveVlan } from './vlan.ts'
 import { goesDirectly, sendToVtep } from './vtep.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Lets the packet out by a port. Returns the port where it enters the next device, if it does. */
+/** Sends the packet out through a port. Returns the ingress port of the next device, if there is one. */
 export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | undefined {
   sim.tag(port.tag)
   if (!port.adminUp) return sim.drop('port-down')
   sim.context.frame.outPort = port
   if (port.kind === 'bridge') leaveVlan(sim, port)
-  // Its chain and its mirrors are the other host's.
+  // The port's host applies its chain and mirrors.
   if (port.remote !== undefined && !goesDirectly(sim, port))
     return sendAway(sim, port, port.remote, errands.deliver)
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preOut')
@@ -26,7 +23,7 @@ export function leavePort(sim: Simulation, port: VirtualPort): VirtualPort | und
   return exitPort(sim, port)
 }
 
-/** The same past its filters. */
+/** Like `leavePort`, but skips the port's outbound chain. */
 export function exitPort(sim: Simulation, port: VirtualPort): VirtualPort | undefined {
   if (port.remote !== undefined && !goesDirectly(sim, port))
     return sendAway(sim, port, port.remote, errands.past)
@@ -42,7 +39,7 @@ export function exitPort(sim: Simulation, port: VirtualPort): VirtualPort | unde
   return undefined
 }
 
-/** Sends it to the host that has the port. */
+/** Tunnels the packet to the host of a remote port. */
 export function sendAway(
   sim: Simulation,
   port: VirtualPort,

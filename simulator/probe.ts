@@ -1,4 +1,4 @@
-/** Answers to health checks (forwarder/health.ts), as they come to a router. */
+/** Recognition of replies to health checks (forwarder/health.ts) at a router. */
 
 import { protoTcp } from '../packet/extract.ts'
 import { fragLater, fragNone } from '../packet/flow-key.ts'
@@ -7,12 +7,12 @@ import { tcpAck, tcpSyn } from '../packet/tcp.ts'
 import type { Probe, VirtualRouter } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Source ports of health checks: below those that translations give. */
+/** The source ports of health checks. They are below the range that NAT allocates. */
 export const probePorts = { first: 512, last: 1023 } as const
 
 const synAck = tcpSyn | tcpAck
 
-/** Whether a packet for the router may answer a probe, by its port: such a one is the router's. */
+/** Returns whether the destination port is one that health checks use. The router handles such packets itself. */
 export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): boolean {
   if (probes === undefined) return false
   sim.seeProtocol()
@@ -24,7 +24,7 @@ export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): bool
   return port >= probePorts.first && port <= probePorts.last
 }
 
-/** Notes an answer to a probe among the packets for a router's own addresses. */
+/** Records a SYN-ACK to a router address if it replies to a health check. */
 export function noteAnswer(sim: Simulation, probes: ReadonlyMap<number, Probe>): void {
   const { work } = sim
   sim.seeFragment()

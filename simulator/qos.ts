@@ -1,4 +1,4 @@
-/** Marks and limits on what enters by a port. A port's own policy counts, else its bridge's. */
+/** DSCP marking and rate limits at ingress. A port's policy takes precedence over that of its bridge. */
 
 import type { Action } from '../packet/action.ts'
 import { etherTypeIpv4 } from '../packet/extract.ts'
@@ -7,12 +7,12 @@ import type { QosPolicy } from '../topology/model.ts'
 import type { VirtualBridgePort, VirtualPort } from './device/device.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** The policy of what enters by a port. */
+/** Returns the QoS policy for traffic that enters through a port. */
 export function policyOf(port: VirtualPort): QosPolicy | undefined {
   return port.kind === 'bridge' ? (port.qos ?? port.bridge.qos) : port.qos
 }
 
-/** Marks an IPv4 packet that has passed the port's chain. */
+/** Sets the DSCP of an IPv4 packet that has passed the port's chain. */
 export function markIn(sim: Simulation, port: VirtualBridgePort): void {
   const dscp = policyOf(port)?.dscp
   if (dscp === undefined) return
@@ -22,7 +22,7 @@ export function markIn(sim: Simulation, port: VirtualBridgePort): void {
   sim.rewriteDscp(dscp)
 }
 
-/** Limits what comes in from an interface. */
+/** Applies the rate limit of the ingress port. */
 export function meterIn(sim: Simulation, meter: Action): void {
   sim.steps?.push({ code: 'meter' })
   sim.passMeter(meter)

@@ -1,7 +1,7 @@
 /**
- * A walk in several passes. Where the datapath keeps a translation, a simulation cannot know what the
- * packet becomes: it ends with `ct` and `recirculate`, and another one goes on from that waypoint with the
- * packet as the datapath has left it. No pass reads a connection's ports, so their flows serve all.
+ * Simulation in several passes. If the datapath performs NAT, a simulation cannot know the translated packet.
+ * It ends with `ct` and `recirculate`, and another simulation resumes at that waypoint with the translated
+ * packet. No pass matches the ports of a connection, so the flows serve all connections.
  */
 import type { CtAction } from '../packet/ct.ts'
 import { fields, readField } from '../packet/flow-key.ts'
@@ -11,25 +11,25 @@ import type { Zone } from './state/zones.ts'
 import { portTag, waypointsTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Finds the ports of a waypoint. */
+/** Looks up the ports of a waypoint. */
 export interface PathFinder {
   readonly ports: ReadonlyMap<string, VirtualPort>
 }
 
 const hash = Object.freeze({ kind: 'hash' })
 
-/** Whether the translations of a zone are the datapath's to make, for this walk. */
+/** Returns whether the datapath performs the NAT of a zone in this simulation. */
 export function isInDatapath(sim: Simulation, zone: Zone): boolean {
   return zone.isInDatapath && mayRecirculate(sim)
 }
 
-/** For a walk that would: false where flow state is to stand in. */
+/** Returns whether the simulation may recirculate. If not, records that flow state substitutes for the datapath. */
 export function mayRecirculate(sim: Simulation): boolean {
   if (sim.isWhole) sim.standsInForDatapath = true
   return !sim.isWhole
 }
 
-/** Ends this pass: the datapath does `ct`, and the walk goes on at `step`. Of a VIP it hashes, too. */
+/** Ends this pass. The datapath executes `ct`, and `hash` for a VIP, and the simulation resumes at `step`. */
 export function recirculate(
   sim: Simulation,
   zone: Zone,
@@ -54,7 +54,7 @@ export function recirculate(
   return undefined
 }
 
-/** Puts a walk where a waypoint is. False when it cannot go on from there. */
+/** Restores the path of a waypoint. Returns false if one of its ports no longer exists. */
 export function returnTo(sim: Simulation, { ports }: PathFinder, waypoint: Waypoint): boolean {
   const { context } = sim
   sim.see(fields.recirculation)
@@ -72,21 +72,21 @@ export function returnTo(sim: Simulation, { ports }: PathFinder, waypoint: Waypo
   return true
 }
 
-/** Whether the last `ct` has said one of these `ctStates`. */
+/** Returns whether the last `ct` action set any of the given `ctStates`. */
 export function hasState(sim: Simulation, bits: number): boolean {
   sim.seeBits(fields.ctState.word, bits << fields.ctState.shift)
   return (readField(sim.received, 'ctState') & bits) !== 0
 }
 
-/** Whose limit a new connection counts against: that of the container's or machine's port that sent it. */
+/** Returns the zone whose limit a new connection counts against: that of the sending workload's port. */
 export function ownerOf({ context }: Simulation): Pick<CtAction, 'owner'> {
   const port = context.firstPort
   return port?.kind === 'bridge' && port.output !== undefined ? { owner: port.zone.tracked } : {}
 }
 
 /**
- * The packet's connection is led where it may not go any more. The agent has the datapath forget it, gives
- * the packet its first ends back, and sends it through the actions so far and `again`.
+ * Handles a connection whose NAT target is no longer valid. The agent deletes it from the datapath, restores
+ * the packet's original tuple, and executes the actions so far followed by those of `again`.
  */
 export function renew(sim: Simulation, { ct }: Waypoint, again: () => void): undefined {
   sim.steps?.push({ code: 'ct-stale' })

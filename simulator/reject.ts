@@ -1,4 +1,4 @@
-/** Of which packets their senders are told that a rule rejects them. */
+/** The conditions under which a reject rule returns an error to the sender. */
 
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
 import { fragLater } from '../packet/flow-key.ts'
@@ -16,7 +16,7 @@ import { tcpRst } from '../packet/tcp.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIp } from './walk/walk.ts'
 
-/** Not about resets, ICMP errors or later fragments, nor to groups: RFC 1812, 4.3.2.7; RFC 4443. */
+/** Returns false for resets, ICMP errors, non-first fragments and multicast (RFC 1812 4.3.2.7, RFC 4443). */
 export function mayRefuse(sim: Simulation): boolean {
   const { work } = sim
   if (!isIp(sim)) return false
@@ -34,6 +34,6 @@ export function mayRefuse(sim: Simulation): boolean {
   if (protocol !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return true
   sim.seeTpSrc()
   const type = icmpType(work)
-  // Nor about redirects and the rest of neighbour discovery, 133 to 137.
+  // Neighbor discovery messages (types 133 to 137) get no error either.
   return isIpv6 ? type >= 128 && (type < 133 || type > 137) : !isIcmpErrorType(type)
 }

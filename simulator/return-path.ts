@@ -1,12 +1,12 @@
 /**
- * Answers leave by the port that the question came in by, also where another way out is better: the
- * chains of that port, which translated the question or keep others out, must see them.
+ * Symmetric routing of replies. A reply leaves through the port that received the request, even if another
+ * route is better, because that port's chains must see it to reverse NAT or to track the connection.
  *
  *   client ─▶ uplink (chains) ─▶ router ─▶ container
  *   client ◀─ uplink (chains) ◀─ router ◀─ container       although the default route is a peer's
  *
- * Nothing is remembered while the way back is the same by the routes alone. It is this host's ports
- * that count; a port without chains is as good as any other.
+ * No state is needed if the routing table already selects that port. Only this host's ports with chains are
+ * considered.
  */
 
 import { protoTcp } from '../packet/extract.ts'
@@ -19,7 +19,7 @@ import { swapPorts } from './state/tuple.ts'
 import type { RouteObserver } from './table/route-table.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** The route that a packet takes where `route` is the best one. */
+/** Returns the route to use: the return path for a reply, and otherwise `route`, which is the best route. */
 export function wayOf(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -45,10 +45,7 @@ export function wayOf(
   return route
 }
 
-/**
- * Where the port's default route has given way to another's, its next hop still led the question
- * in.
- */
+/** Returns any gateway route of the port. The request came from that gateway even if its default route has lost. */
 function nextHopOf(sim: Simulation, port: VirtualRouterPort): VirtualRoute | undefined {
   sim.tag(port.router.exits.hopTag)
   if (!port.routesUp) return undefined
@@ -56,17 +53,17 @@ function nextHopOf(sim: Simulation, port: VirtualRouterPort): VirtualRoute | und
   return undefined
 }
 
-/** Whether a port is a network's, although something behind its machines has routes by it. */
+/** Returns whether a port faces an internal network, even though routes point to gateways there. */
 function isInside({ peer, inbound }: VirtualRouterPort): boolean {
   return peer?.kind === 'bridge' && inbound === undefined
 }
 
-/** Whether a port of this host has chains that must see both directions. */
+/** Returns whether a local port has chains that must see both directions. */
 function isKeeper({ inbound, remote }: VirtualRouterPort): boolean {
   return inbound !== undefined && remote === undefined
 }
 
-/** Keeps the connection of a packet whose answers would leave by another port. */
+/** Tracks the packet's connection if its replies would otherwise leave through another port. */
 function remember(sim: Simulation, ingress: VirtualRouterPort): void {
   const { work, context } = sim
   const { routes } = ingress.router
@@ -87,19 +84,19 @@ function remember(sim: Simulation, ingress: VirtualRouterPort): void {
 }
 
 /**
- * Whether the packet read last begins a connection, or belongs to one that the port has translated.
- * The answers to what a machine has sent by another port come in as they like, and change nothing.
+ * Returns whether the packet opens a connection or belongs to one that the port has translated. Replies to
+ * connections that left through another port may arrive anywhere and create no state.
  */
 function isQuestion(sim: Simulation): boolean {
   const { protocol, src, dst, ports, preferred } = sim.context
-  // A flow left by an earlier agent began long ago.
+  // The connection of an adopted flow was opened earlier.
   if (protocol !== protoTcp || preferred !== undefined || sim.isLedIn) return true
   sim.seeBits(flagsWord, tcpSyn | tcpAck)
   if ((tcpFlags(sim.work) & (tcpSyn | tcpAck)) === tcpSyn) return true
   return sim.context.look(sim, keyKinds.reverseDnat, dst, src, swapPorts(ports)) !== undefined
 }
 
-/** Reads the packet as its answer: one's source is the other's destination. */
+/** Returns an observer for a reverse route lookup, which swaps source and destination. */
 function reversed(sim: Simulation): RouteObserver {
   return {
     seeIpSrc: (bits) => sim.seeIpDst(bits),
@@ -109,7 +106,7 @@ function reversed(sim: Simulation): RouteObserver {
   }
 }
 
-/** Whether a packet answers one that came in by a port, as the port's zone knows. */
+/** Returns whether the packet is a reply on a connection that entered through `port`. */
 function isAnswer(sim: Simulation, port: VirtualRouterPort): boolean {
   const { context, work } = sim
   return within(sim, port, () => {
@@ -121,12 +118,12 @@ function isAnswer(sim: Simulation, port: VirtualRouterPort): boolean {
   })
 }
 
-/** Looks into a port's zone while the router's chains are under way in their own. */
+/** Runs `look` in a port's zone, and then restores the zone of the router's chains. */
 function within<T>({ context }: Simulation, port: VirtualRouterPort, look: () => T): T {
   const { zone } = context
   context.zone = port.zone
   const result = look()
-  // Keep the port's zone if there was none: the walk rests on its state.
+  // Without a previous zone, the port's zone stays set, because the simulation depends on its state.
   if (zone !== undefined) context.zone = zone
   return result
 }

@@ -1,10 +1,9 @@
 /**
- * The virtual router, for IPv4 (IPv6: router6.ts): answers ARP for its addresses, routes,
- * decrements the TTL, finds the next hop's MAC address and answers with the ICMP errors that RFC
- * 1812 asks for.
+ * The virtual router for IPv4. It replies to ARP for its addresses, routes, decrements the TTL, resolves the
+ * next hop, and sends the ICMP errors that RFC 1812 requires. router6.ts handles IPv6.
  *
- * What needs an answer made from the packet's bytes (echo, errors) is an effect and makes no flow.
- * An ARP request for one of its addresses is rewritten into the reply, and that is a flow.
+ * Echo replies and errors are built from the packet's bytes, so they are effects and create no flow. An ARP
+ * request is rewritten into its reply, which a flow can do.
  */
 
 import { broadcastOf, networkOf } from '../packet/address.ts'
@@ -74,9 +73,7 @@ const icmp = {
   prohibited: 13,
 } as const
 
-/**
- * Takes a frame in at port `ingress`. Says which port it leaves by; undefined when it ends here.
- */
+/** Handles a frame that enters at `ingress`. Returns the egress port, or undefined if the frame stops here. */
 export function simulateRouter(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -117,7 +114,7 @@ function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouter
   if (isNear) noteNeighbor(sim, ingress, isOurs)
   if (!isOurs) return sim.drop('arp-other-target')
   if (op === arpReply) return sim.consume('arp-reply')
-  // Address 0.0.0.0 asks whether an address is free (RFC 5227).
+  // Sender 0.0.0.0 indicates an ARP probe (RFC 5227).
   if (op !== arpRequest || !(isNear || sender === 0)) return sim.drop('arp-off-link')
   sim.steps?.push({ code: 'router-arp', router: ref(ingress.router) })
   sim.rewriteToArpReply(ingress.mac)
@@ -142,7 +139,7 @@ function simulateIpv4(sim: Simulation, ingress: VirtualRouterPort): VirtualRoute
   return routeIpv4(sim, ingress, balanced)
 }
 
-/** Goes on with a packet whose connection the datapath has looked for, for the router's balancer. */
+/** Resumes routing after the datapath has looked up a connection for the load balancer. */
 export function resumeRouter(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -153,7 +150,7 @@ export function resumeRouter(
   if (balancer === undefined || !isKept) return sim.drop('balancer-changed')
   sim.seeEthType()
   if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
-  // What refuses a packet reads this.
+  // A rejection depends on these fields.
   sim.seeProtocol()
   sim.seeFragment()
   return routeIpv4(sim, ingress, resumeBalancing(sim, balancer, ingress, waypoint))
@@ -219,7 +216,7 @@ function forwardIpv4(
   }
   if (!fitsLink(sim, ingress, egress, sim.mayCut)) return tooBig(sim, ingress, linkMtu(egress))
   if (!leave(sim, ingress, egress)) {
-    // Rules may have asked what port it would leave by.
+    // Rules may have matched the egress port.
     sim.tag(egress.tag)
     return undefined
   }
@@ -232,7 +229,7 @@ function forwardIpv4(
   return egress
 }
 
-/** What is balanced passes none of the router's chains. False when the packet ends here. */
+/** Applies the outbound chain, or finishes balancing instead. Returns false if the packet stops here. */
 function leave(sim: Simulation, ingress: VirtualRouterPort, egress: VirtualRouterPort): boolean {
   const todo = sim.context.frame.balance
   if (todo === undefined) return leaveDevice(sim, ingress.router, egress)
@@ -257,7 +254,7 @@ function waitForNeighbor(
   return undefined
 }
 
-/** A packet for one of the router's own addresses. */
+/** Handles a packet for one of the router's addresses. */
 function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const { work } = sim
   sim.seeIpDst(32)
@@ -275,7 +272,7 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   return sim.consume('echo-request')
 }
 
-/** Nobody serves the packet: a reset of TCP, else "unreachable" for port or protocol. */
+/** Rejects a packet that has no service: with a reset for TCP, and otherwise with port or protocol unreachable. */
 function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   const { work } = sim
   const protocol = ipProto(work)
@@ -288,7 +285,7 @@ function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason)
   return unreachable(sim, ingress, code, reason)
 }
 
-/** Whether the packet is for an address that only the load balancer has. */
+/** Returns whether the destination is an address of the load balancer. */
 function isListening(sim: Simulation, balancer: VirtualBalancer): boolean {
   sim.seeIpDst(balancer.listening.bitsFor(ipDst(sim.work)))
   return balancer.listens(ipDst(sim.work))
@@ -298,7 +295,7 @@ function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReaso
   return unreachable(sim, ingress, icmp.prohibited, reason)
 }
 
-/** RFC 1191 section 4: fragmentation needed, with the MTU of the next hop. */
+/** Sends "fragmentation needed" with the MTU of the next hop (RFC 1191 section 4). */
 function tooBig(sim: Simulation, ingress: VirtualRouterPort, mtu: number): undefined {
   const reason = 'link-mtu-exceeded'
   return icmpError(sim, ingress, icmp.unreachable, icmp.tooBig, reason, mtu)
@@ -313,7 +310,7 @@ function unreachable(
   return icmpError(sim, ingress, icmp.unreachable, code, reason)
 }
 
-/** Drops the packet and tells its sender, where RFC 1812 section 4.3.2.7 allows that. */
+/** Drops the packet and sends an ICMP error where RFC 1812 section 4.3.2.7 allows one. */
 function icmpError(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -339,7 +336,7 @@ function icmpError(
   return sim.drop(reason)
 }
 
-/** Neither about an ICMP error nor about a later fragment. Odd addresses were dropped before. */
+/** Returns false for ICMP errors and non-first fragments. Martian addresses were dropped earlier. */
 function maySendError(sim: Simulation): boolean {
   const { work } = sim
   sim.seeFragment()
@@ -351,7 +348,7 @@ function maySendError(sim: Simulation): boolean {
   return type === 0 || type === 8 || type >= 13
 }
 
-/** First octets 0, 127 and 224 upward: this network, loopback, multicast, reserved, broadcast. */
+/** Returns whether a first octet is unroutable: 0 (this network), 127 (loopback), or 224 and above. */
 function isMartian(octet: number): boolean {
   return octet === 0 || octet === 127 || octet >= 224
 }
@@ -364,7 +361,7 @@ function isDirectedBroadcast(port: VirtualRouterPort, address: number): boolean 
   return false
 }
 
-/** Whether a port says that an address is its own: one of the load balancer's on the link too. */
+/** Returns whether a port replies to ARP for an address. That includes VIPs in its subnets. */
 function answersFor(port: VirtualRouterPort, address: number): boolean {
   if (hasAddress(port, address)) return true
   return port.router.balancer?.listens(address) === true && sharesLink(port, address)

@@ -1,9 +1,7 @@
 /**
- * The virtual router, for IPv6: takes part in neighbour discovery (discovery6.ts), routes,
- * decrements the hop limit, finds the next hop's MAC address and answers with the ICMPv6 errors
- * that RFC 4443 asks for.
- *
- * Link-local packets stay on their link. Groups are not routed.
+ * The virtual router for IPv6. It takes part in neighbor discovery (discovery6.ts), routes, decrements the
+ * hop limit, resolves the next hop, and sends the ICMPv6 errors that RFC 4443 requires. Link-local and
+ * multicast packets are not routed.
  */
 
 import { addressAt, addressOf6, isLinkLocal6, type Words6 } from '../packet/address6.ts'
@@ -56,7 +54,7 @@ const icmp = {
   unknownHeader: 1,
 } as const
 
-/** Takes an IPv6 packet in at a port; its MAC addresses and EtherType are seen. */
+/** Handles an IPv6 packet that enters at a port. The caller has matched the destination MAC and the EtherType. */
 export function simulateIpv6(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -126,7 +124,7 @@ function forward(
     return error(sim, ingress, icmp.tooBig, 0, reason, linkMtu(egress))
   }
   if (!leaveDevice(sim, router, egress)) {
-    // Rules may have asked what port it would leave by.
+    // Rules may have matched the egress port.
     sim.tag(egress.tag)
     return undefined
   }
@@ -155,7 +153,7 @@ function waitForNeighbor(
   return undefined
 }
 
-/** A packet for one of the router's own addresses. */
+/** Handles a packet for one of the router's addresses. */
 function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const { work } = sim
   sim.seeIpv6Dst(128)
@@ -198,7 +196,7 @@ function prohibit(sim: Simulation, ingress: VirtualRouterPort, reason: DropReaso
   return error(sim, ingress, icmp.unreachable, icmp.prohibited, reason)
 }
 
-/** Drops the packet and tells its sender, from the address of the port nearest to it. */
+/** Drops the packet and sends an ICMPv6 error from the port's address in the sender's subnet. */
 function error(
   sim: Simulation,
   ingress: VirtualRouterPort,
@@ -237,7 +235,7 @@ function errorFrom(
   return sim.drop(reason)
 }
 
-/** Neither about an ICMPv6 error or redirect, nor about a later fragment, which may be of one. */
+/** Returns false for ICMPv6 errors, redirects, and non-first fragments, which could belong to either. */
 function maySendError(sim: Simulation): boolean {
   const { work } = sim
   sim.seeFragment()
@@ -252,7 +250,7 @@ type See = (sim: Simulation, bits: number) => void
 const seeSrc: See = (sim, bits) => sim.seeIpv6Src(bits)
 const seeDst: See = (sim, bits) => sim.seeIpv6Dst(bits)
 
-/** Groups, and the first 32 bits 0: nobody, loopback, IPv4 addresses in IPv6 clothes. */
+/** Returns whether an address is multicast or in ::/32 (unspecified, loopback and IPv4-mapped addresses). */
 function isMartian(sim: Simulation, at: 10 | 14, see: See): boolean {
   see(sim, 8)
   const first = word(sim.work, at)

@@ -1,9 +1,9 @@
 /**
- * Which container or machine has sent a packet. What it begins counts against its own limit, or its flood
- * would shut others out of the port that tracks the connections.
+ * Identification of the workload that sent a packet. New connections count against the sender's limit.
+ * Otherwise a flood would exhaust the limit of the receiving port and lock out other clients.
  *
- * One of this host is known by the port that the packet came in by. A tunnel tells only the host: there the
- * source says who it is, the MAC address on the same bridge, or the IP address behind that bridge's router.
+ * A local sender is identified by the ingress port. A tunnel identifies only the host, so a remote sender is
+ * identified by its MAC address on the same bridge, or by its IP address behind that bridge's router.
  */
 
 import { ethSrc } from '../packet/key-fields.ts'
@@ -13,8 +13,9 @@ import { sendersTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /**
- * The datapath's number of the sender of an IP packet that `port` tracks. Undefined for the port itself, and
- * for a port that leads to a whole network: a flood from there would shut that network out of all ports.
+ * Returns the datapath zone of the sender of a packet that `port` tracks. Returns undefined for the port
+ * itself, and for a port that connects a whole network, because one flood would lock that network out of all
+ * ports.
  */
 export function senderOf(sim: Simulation, port: VirtualPort): number | undefined {
   const first = sim.context.firstPort
@@ -23,7 +24,7 @@ export function senderOf(sim: Simulation, port: VirtualPort): number | undefined
     return first.hasStations ? first.zone.tracked : undefined
   if (sim.fromHost === undefined || sim.isFlood) return undefined
   const sender = findSource(sim, port.bridge)
-  // Who forges a source takes nothing from containers of other hosts than its own.
+  // A forged source can then use up only the limits of containers on the forger's host.
   if (sender?.remote?.host !== sim.fromHost) return undefined
   if (sim.admits?.(sender.zone) !== false) return sender.zone.tracked
   sim.tag(sendersTag)

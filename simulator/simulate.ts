@@ -1,7 +1,8 @@
 /**
- * Walks one packet through the topology. Devices say where it goes next; this loop takes it there.
+ * The main loop of a simulation. Each device selects an egress port, and the loop follows it to the next
+ * device.
  *
- *   vport ─ port → device → port ─ peer port → device → … → port ─ vport
+ *  vport ─ port → device → port ─ peer port → device → … → port ─ vport
  */
 
 import { type FlowKey, isRecirculated, readField, word } from '../packet/flow-key.ts'
@@ -30,15 +31,15 @@ import { limits } from './walk/frame.ts'
 import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Finds the port that a packet has come in by. */
+/** Looks up the ingress port of a packet. */
 export interface PortFinder extends TunnelFinder, MetadataFinder, PathFinder {
   readonly zones: Pick<Zones, 'waypoints'>
   ingressOf(key: FlowKey): VirtualPort | undefined
-  /** The port that the routing daemon behind a vport speaks for. */
+  /** Returns the router port whose routing daemon is behind a vport. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined
 }
 
-/** Simulates the packet of `key`, as received; all it leads to is in `sim`. */
+/** Simulates a received packet. The results are left in `sim`. */
 export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): OutcomeKind {
   if (isRecirculated(key)) return simulateRecirculated(topology, key, undefined, sim)
   start(sim, key)
@@ -50,7 +51,7 @@ export function simulate(topology: PortFinder, key: FlowKey, sim: Simulation): O
   return finish(sim)
 }
 
-/** The same of a recirculated packet, from its waypoint on; `unreachable` as for `simulateAgain`. */
+/** Simulates a recirculated packet from its waypoint. `unreachable` is as for `simulateAgain`. */
 export function simulateRecirculated(
   topology: PortFinder,
   key: FlowKey,
@@ -89,7 +90,7 @@ function resume(sim: Simulation, waypoint: Waypoint): void {
   }
 }
 
-/** The vport is no port's: it may be that of a routing daemon. */
+/** Handles a vport that is bound to no port. It may belong to a routing daemon. */
 function enterUnbound(sim: Simulation, port: VirtualRouterPort | undefined): void {
   sim.tag(vportTag(word(sim.key, inPortWord)))
   if (port === undefined) sim.drop('vport-unbound')
@@ -99,7 +100,7 @@ function enterUnbound(sim: Simulation, port: VirtualRouterPort | undefined): voi
   }
 }
 
-/** Simulates a packet that a device made itself, from where it leaves by `port`. */
+/** Simulates a packet that a device has generated, starting at its egress port. */
 export function simulateGenerated(port: VirtualPort, key: FlowKey, sim: Simulation): OutcomeKind {
   start(sim, key)
   sim.context.generated = true
@@ -107,9 +108,7 @@ export function simulateGenerated(port: VirtualPort, key: FlowKey, sim: Simulati
   return finish(sim)
 }
 
-/**
- * The same as `simulate`, with next hop `unreachable` taken as silent: for a packet that waited.
- */
+/** Simulates a parked packet again. `unreachable` is a next hop that has failed to resolve. */
 export function simulateAgain(
   from: VirtualPort,
   generated: boolean,
@@ -125,10 +124,7 @@ export function simulateAgain(
   return finish(sim)
 }
 
-/**
- * What a port of another host does with a packet that this one has sent there: its own chain. True
- * when that lets it pass.
- */
+/** Applies the outbound chain of a remote port, as its host would. Returns whether the packet passes. */
 export function simulateArrival(port: VirtualPort, key: FlowKey, sim: Simulation): boolean {
   start(sim, key)
   sim.context.enter(sim.devices, undefined)
@@ -147,20 +143,20 @@ function finish(sim: Simulation): OutcomeKind {
   return sim.outcome
 }
 
-/** Walks from the port that received the packet. One that is only traced has come by no tunnel. */
+/** Simulates from the ingress port. A traced packet has no tunnel source, even at a VTEP port. */
 function arrive(sim: Simulation, port: VirtualPort): void {
   if (port.vtep !== undefined && tunnelSrc(sim.key) !== 0) receiveFromVtep(sim, port, port.vtep)
   walk(sim, port)
 }
 
-/** Walks on from where a packet leaves by a port. */
+/** Continues the simulation at an egress port. */
 function depart(sim: Simulation, egress: VirtualPort): void {
   const next = leavePort(sim, egress)
   if (next !== undefined) walk(sim, next)
   else if (sim.redirection.port !== undefined) divert(sim)
 }
 
-/** Walks on from where a chain has redirected the packet to. */
+/** Continues the simulation at the target of a redirect rule. */
 function divert(sim: Simulation): void {
   const { port, isInward } = sim.redirection
   sim.redirection.port = undefined
@@ -170,12 +166,11 @@ function divert(sim: Simulation): void {
   if (next !== undefined) walk(sim, next, isInward)
 }
 
-/** `isPast` says that the packet comes in past the port's own chain. */
+/** Follows the packet from device to device. `isPast` skips the inbound chain of the first port. */
 function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
   let port: VirtualPort | undefined = start
   let isFiltered = isPast
-  // Stands for its device, too. A port that is reached over a link shares the tag of its peer,
-  // which the packet has left by.
+  // A port's tag also covers its device. Linked ports share a tag, so later ingress ports are already tagged.
   sim.tag(port.tag)
   while (port !== undefined) {
     if (++sim.devices > limits.devices || ++sim.visits > limits.steps) {
@@ -202,14 +197,14 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
   if (sim.redirection.port !== undefined) divert(sim)
 }
 
-/** Port security and the chain of the port that a packet comes in by. */
+/** Applies port security and the inbound chain of the ingress port. */
 function filterIn(sim: Simulation, port: VirtualPort): boolean {
   if (!port.adminUp) return true
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preIn')
   if (port.kind === 'bridge' && (port.container ?? port.machine?.sources) !== undefined) {
     sim.seeVlan()
     const isTagged = port.container === undefined && vlanTci(sim.work) !== 0
-    // A trunk's chain hands tagged frames to other ports, which check them themselves.
+    // A trunk's chain redirects tagged frames to other ports, which validate them.
     if (isTagged && port.inbound !== undefined && !passIn(sim, port, port.inbound)) return false
     const violation = isTagged ? 'vm-tagged' : findSpoofing(sim, port)
     if (violation !== undefined) {
@@ -220,7 +215,10 @@ function filterIn(sim: Simulation, port: VirtualPort): boolean {
   return port.inbound === undefined || passIn(sim, port, port.inbound)
 }
 
-/** What a port does before any chain: traces, the meter, DHCP. False when the packet is taken. */
+/**
+ * Applies trace requests, the meter, DHCP and BGP, which precede all chains. Returns false if one takes the
+ * packet.
+ */
 function serve(sim: Simulation, port: VirtualPort): boolean {
   const device = port.kind === 'bridge' ? port.bridge : port.router
   if (port.traces !== undefined) noteTraces(sim, port, port.traces)
@@ -248,7 +246,7 @@ function enterBridge(sim: Simulation, port: VirtualBridgePort) {
   return undefined
 }
 
-/** Copies to all ports: first the exterior ones, then one walk for each interior one. */
+/** Floods a frame: first to the exterior ports, and then through each interior port in turn. */
 function floodFrom(sim: Simulation, ingress: VirtualBridgePort): void {
   floodExterior(sim, ingress.bridge, ingress, depart)
   if (isForStationsOnly(sim, ingress)) return

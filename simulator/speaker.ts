@@ -1,17 +1,17 @@
 /**
- * The end of a router port where a routing daemon speaks in the router's name. It has the port's
- * MAC and IP addresses in a namespace of its own, behind a vport that belongs to no port:
+ * Traffic between a router port and its routing daemon. The daemon has the port's MAC and IP addresses in a
+ * separate namespace, behind a vport that is bound to no port:
  *
  *   peer ── vport of the port ═ router port ─ router
  *                 ▲ │ BGP and BFD of peers to the port's own address, ARP replies
  *                 │ ▼
  *          vport of the speaker ── daemon
  *
- * Neither way passes the port's chains: a configured peer is always wanted. Nothing else reaches
- * the daemon, and what it sends leaves by the port as it is.
+ * Both directions bypass the port's chains, because a configured peer is always allowed. No other traffic
+ * reaches the daemon, and its packets leave through the port unchanged.
  *
- * A port that is linked to another device speaks from one host. Others send it what they hear, by
- * the tunnel key of the port's binding.
+ * For a linked port, the daemon runs on one host. Other hosts tunnel its traffic there with the key of the
+ * port's binding.
  */
 
 import { arpReply } from '../packet/arp.ts'
@@ -40,7 +40,7 @@ const bgp = 179
 /** RFC 5881 (control, echo), RFC 5883 (over several hops). */
 const bfdPorts: readonly number[] = [3784, 3785, 4784]
 
-/** Whether a packet that comes in by the port is the daemon's alone; an ARP reply is not. */
+/** Sends BGP, BFD and ARP replies from peers to the daemon. Returns whether the router should skip the packet. */
 export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker): boolean {
   const { work } = sim
   const { output, remote } = speaker
@@ -53,7 +53,7 @@ export function isForDaemon(sim: Simulation, port: VirtualRouterPort, speaker: S
     sim.see(fields.arpOp)
     if (arpOp(work) !== arpReply) return false
     sim.see(fields.ipSrc)
-    // The router learns from it as well.
+    // The router also learns from the reply.
     if (speaker.peers.has(ipSrc(work) | 0)) sendToDaemon(sim, port, speaker)
     return false
   }
@@ -72,7 +72,7 @@ function sendToDaemon(sim: Simulation, port: VirtualRouterPort, speaker: Speaker
   }
 }
 
-/** Takes what another host has heard for the daemon of a linked port. */
+/** Delivers a packet that another host has tunneled to the daemon of a linked port. */
 export function toDaemon(sim: Simulation, port: VirtualRouterPort): void {
   sim.tag(port.tag)
   if (port.speaker === undefined) sim.drop('daemon-not-running')
@@ -97,7 +97,7 @@ function isFromPeer(sim: Simulation, { own, peers }: Speaker): boolean {
   return protocol === protoTcp ? src === bgp || dst === bgp : bfdPorts.includes(dst)
 }
 
-/** Takes what the daemon sends out of its port. Returns where it goes on, if it does. */
+/** Sends a packet from the daemon out through its port. Returns the next device's ingress port, if any. */
 export function fromDaemon(sim: Simulation, port: VirtualRouterPort): VirtualPort | undefined {
   const { work } = sim
   sim.tag(port.tag)

@@ -1,7 +1,7 @@
 /**
- * Frames of senders that have not heard yet that an address has moved: to a MAC address that a
- * station of the topology had and nobody has now, for an IP address that the topology says another
- * station has. They get that one's MAC address; Linux would ask for it after half a minute at best.
+ * Repair of frames from senders with a stale neighbor cache. If the destination MAC address belonged to a
+ * removed endpoint and the destination IP address now belongs to another, the frame gets that endpoint's MAC
+ * address. Linux would take at least 30 seconds to resolve the address again.
  */
 
 import { macHigh, macLow } from '../packet/address.ts'
@@ -22,9 +22,7 @@ import { ref } from './explain/step.ts'
 import { addressTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/**
- * Where the frame in work belongs, which is readdressed; undefined when it is of no such sender.
- */
+/** Rewrites a stale destination MAC address. Returns the new MAC entry, or undefined if there is none. */
 export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry | undefined {
   const { work } = sim
   const mac = ownerOf(sim, bridge)
@@ -43,11 +41,11 @@ export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry
   return station
 }
 
-/** The MAC address that the topology gives for the packet's destination. */
+/** Returns the MAC address that the topology assigns to the destination IP address. */
 function ownerOf(sim: Simulation, bridge: VirtualBridge): number | undefined {
   const { work } = sim
   sim.seeEthType()
-  // A bridge knows addresses of untagged frames only.
+  // A bridge's address table covers only untagged frames.
   if (vlanTci(work) !== 0) return undefined
   if (etherType(work) === etherTypeIpv4) {
     sim.seeIpDst(32)

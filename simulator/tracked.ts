@@ -1,11 +1,11 @@
 /**
- * The chains of a container's own port. All packets of its connections pass this host, so the
- * datapath remembers these itself: a flow serves any number of connections, and a new one costs the
- * agent nothing.
+ * Stateful filtering at a container's port with connection tracking in the datapath. All packets of such a
+ * connection cross this host. One flow serves any number of connections, so a new connection causes no
+ * upcall.
  *
- * Rules that ask for a packet's direction are run for both answers. Where these agree the packet goes
- * on, and its connection is tracked; where only answers may pass, the datapath looks whether it is
- * one. Chains that translate or redirect keep their connections in flow state, as devices' do.
+ * A chain that matches the direction is evaluated twice: for a request and for a reply. If both are accepted,
+ * the packet passes and its connection is tracked. If only replies are accepted, the datapath checks that the
+ * packet is one. Chains that translate or redirect use flow state instead, like the chains of devices.
  */
 
 import { openedBy } from '../packet/connection-life.ts'
@@ -23,7 +23,7 @@ import { isVlanAware } from './vlan.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { mayConnect } from './walk/walk.ts'
 
-/** Whether the datapath remembers the connections that a port's chains ask about. */
+/** Returns whether the datapath tracks the connections of a port's chains. */
 export function isTracked(port: VirtualPort): boolean {
   if (port.kind !== 'bridge' || !port.zone.zones.tracksPorts) return false
   if (port.vtep !== undefined) return false
@@ -35,7 +35,7 @@ function isPlain(chain: VirtualChain): boolean {
   return summaryOf(chain).isPlain
 }
 
-/** What a chain and all that it jumps to are; worked out again when any rule has changed. */
+/** Returns the cached summary of a chain and its jump targets. Any rule change invalidates it. */
 function summaryOf(chain: VirtualChain): ChainSummary {
   const { count } = chain.revision
   if (chain.summary?.revision === count) return chain.summary
@@ -62,7 +62,7 @@ function reach(chain: VirtualChain, reached: Set<VirtualChain>): boolean {
 /** The side of a port that has sent a packet. */
 export type PortSide = 'workload' | 'peer'
 
-/** What a tracked port's chain decides; `accept` also where the datapath looks further. */
+/** Returns the verdict of a tracked port's chain. `accept` may be subject to a reply check in the datapath. */
 export function judgeTracked(
   sim: Simulation,
   port: VirtualPort,
@@ -80,7 +80,7 @@ export function judgeTracked(
   for (const one of [port.inbound, port.outbound])
     if (one !== undefined) for (const { tag } of summaryOf(one).chains) sim.tag(tag)
   if (isAllowed && answer === 'accept') {
-    // What a group would refuse is told, and answers are not refused.
+    // Observe mode reports only what the group would deny, and the group would not deny a reply.
     if (sim.isObserved) {
       seeOpening(sim)
       if (sim.answers?.(zone, mark) === true) sim.isObserved = false
@@ -93,7 +93,7 @@ export function judgeTracked(
   }
   if (!isAllowed && answer !== 'accept') return forward
   if (isAllowed || sim.isFlood) {
-    // Where copies go several ways, one that may not must not end the others.
+    // In a flood, a failed check for one copy must not drop the others, so the agent does the check.
     context.unkeyed = true
     return sim.answers?.(zone, mark) === true ? answer : forward
   }
@@ -107,8 +107,8 @@ export function judgeTracked(
 }
 
 /**
- * Whether today's rules would let the question pass that a packet answers: one that has left by
- * the port, or has come in by it.
+ * Returns whether the current rules would accept the request that `answer` replies to. `hasLeft` is true if
+ * that request left through the port, and false if it entered there.
  */
 export function allowsQuestion(
   sim: Simulation,
@@ -127,7 +127,7 @@ export function allowsQuestion(
   return judge(sim, chain, 'forward') === 'accept' && !context.isHidden
 }
 
-/** Undefined for an ICMP error: what it quotes is not in the key. */
+/** Returns the key of the request for a reply. Returns undefined for an ICMP error, whose quote is not in the key. */
 function questionOf(answer: FlowKey): FlowKey | undefined {
   const question = turnKey(answer)
   const isIpv6 = etherType(answer) === etherTypeIpv6
@@ -151,8 +151,8 @@ function judge(
 }
 
 /**
- * Identifies the rules of both chains, and the side that has opened a connection. Without a side, the agent
- * checks the connection's next reply.
+ * Returns a mark that identifies the rules of both chains and the side that opened the connection. Without a
+ * side, the agent checks the connection's next reply.
  */
 export function markOf({ inbound, outbound }: VirtualPort, opener?: PortSide): number {
   let mark = 0
@@ -161,7 +161,7 @@ export function markOf({ inbound, outbound }: VirtualPort, opener?: PortSide): n
   return ((mark >>> 2) | (opener === undefined ? 0 : openedBy[opener])) >>> 0
 }
 
-/** What opens a TCP connection has flows of its own: what is refused can be told then. */
+/** Gives a TCP SYN a separate flow, so that denied connections can be reported. */
 function seeOpening(sim: Simulation): void {
   if (ipProto(sim.work) === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }

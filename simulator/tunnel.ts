@@ -1,10 +1,11 @@
 /**
- * Packets to ports of other hosts, and from other hosts to ports of this one.
+ * Tunneled traffic between hosts.
  *
- *   host A: port ▷ … ▷ bridge ─ header: key of p ═ tunnel ═ host B: p's chain ▷ p
+ *  host A: port ▷ … ▷ bridge ─ header: key of p ═ tunnel ═ host B: p's chain ▷ p
  *
- * The sender decides all but what the port itself does: its chain and its mirrors are the
- * receiver's. A flood goes to each host once that has ports it reaches; the receiver copies it.
+ * The sending host simulates the whole path, except for the egress port's chain and mirrors, which the
+ * receiving host applies. A flood is sent once to each host with ports in its scope, and that host replicates
+ * it.
  */
 
 import { word } from '../packet/flow-key.ts'
@@ -23,19 +24,19 @@ import { floodScope, isReached, isVlanAware } from './vlan.ts'
 import { isReplicated, isServedHere, sendToVtep } from './vtep.ts'
 import type { Simulation } from './walk/simulation.ts'
 
-/** Finds what tunnels and their keys lead to. */
+/** Looks up tunnels and tunnel keys. */
 export interface TunnelFinder {
   tunnelOf(vport: number): TunnelEnd | undefined
-  /** The port of this host that a key names. */
+  /** Returns the local port that has a tunnel key. */
   portOfKey(key: number): VirtualPort | undefined
 }
 
 type Depart = (sim: Simulation, port: VirtualPort) => void
 
 /**
- * Sends one copy of a flood to each other host with ports that it reaches. The host of the port
- * that it came in by, which a rule may have redirected it to, gets one for each of the others; so do
- * the proxies of other switches when a switch has sent its flood to all hosts itself.
+ * Sends one copy of a flood to each other host with ports in its scope. Two cases need one copy per port
+ * instead: the host of a remote ingress port, to which a rule redirected the frame, and the proxies of other
+ * VTEPs if the sending VTEP replicates floods itself.
  */
 export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
   const { bridge } = ingress
@@ -62,7 +63,7 @@ export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
   }
 }
 
-/** Sends something that each host tells its own stations. */
+/** Runs `send` with tunneling disabled, for packets that every host generates for its local endpoints. */
 export function stayHere(sim: Simulation, send: () => unknown): void {
   sim.staysHere = true
   try {
@@ -72,7 +73,7 @@ export function stayHere(sim: Simulation, send: () => unknown): void {
   }
 }
 
-/** Takes a packet out of a tunnel. False when the vport is no tunnel's. */
+/** Handles a packet from a tunnel. Returns false if the ingress vport is not a tunnel. */
 export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart: Depart): boolean {
   const vport = inPort(sim.key)
   const tunnel = tunnels.tunnelOf(vport)
@@ -107,7 +108,7 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
     sim.steps?.push({ code: 'tunnel-input', host, key: key ^ errand, port: port.id })
     traceArrival(sim, port)
     sim.tag(port.tag)
-    // Only the binding of a routing daemon gives a linked port a key.
+    // A linked port has a key only through the binding of a routing daemon.
     if (port.kind === 'router' && port.peer !== undefined) toDaemon(sim, port)
     else if (errand === errands.past) exitPort(sim, port)
     else if (errand === errands.copy) exitCopy(sim, port)
@@ -124,16 +125,14 @@ export function receiveFromTunnel(sim: Simulation, tunnels: TunnelFinder, depart
   return true
 }
 
-/** A mirror's copy: no chain and no mirror takes it. */
+/** Delivers a mirrored copy, which bypasses chains and mirrors. */
 function exitCopy(sim: Simulation, port: VirtualPort): void {
   if (port.adminUp && port.vtep !== undefined) sendToVtep(sim, port, port.vtep)
   else if (!port.adminUp || port.output === undefined) sim.drop('mirror-port-inactive')
   else sim.output(port.output)
 }
 
-/**
- * Requests for the port, its device, or the router before that want to hear of the rest of the way.
- */
+/** Applies the trace requests of the port, its device and the preceding router to the rest of the path. */
 function traceArrival(sim: Simulation, port: VirtualPort): void {
   const { traces } = port.kind === 'bridge' ? port.bridge : port.router
   if (port.traces !== undefined) noteTraces(sim, port, port.traces)
@@ -148,7 +147,7 @@ function traceArrival(sim: Simulation, port: VirtualPort): void {
   }
 }
 
-/** What tells which ports a flood reaches; where it began, the bridge has read it before. */
+/** Matches the fields that determine the scope of a flood. On the originating host, the bridge matches them. */
 function seeScope(sim: Simulation, bridge: VirtualBridge): void {
   if (!isVlanAware(bridge)) return
   sim.seeVlan()

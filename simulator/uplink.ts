@@ -1,14 +1,15 @@
 /**
- * The chains of an uplink, whose translations the datapath keeps: all their packets pass this host.
- * A connection is in the zone of the way that it began.
+ * The chains of an uplink with NAT in the datapath. All packets of an uplink cross this host. A connection is
+ * tracked in the zone of the direction in which it was opened.
  *
- *   out:  answer in zone `in`? ── yes: also in `hairpin`, and out
- *                              └─ no: rules ▸ source NAT in `out` ▸ out
- *   in:   answer in zone `out`? ─ yes: in
- *                              └─ no: rules ▸ source NAT in `hairpin` ▸ rules ▸ destination NAT in `in` ▸ in
+ *  out:  reply in zone `in`? ─── yes: also in `hairpin`, and out
+ *                             └─ no: rules ▸ source NAT in `out` ▸ out
+ *  in:   reply in zone `out`? ── yes: in
+ *                             └─ no: rules ▸ source NAT in `hairpin` ▸ rules ▸ destination NAT in `in` ▸ in
  *
- * Answers pass, as they do by the rules of such chains. Questions meet today's rules every time, so a
- * change holds for connections that stand. What passes before any rule asks for state costs no look-up.
+ * Replies always pass, as the rules of such chains specify. Requests are evaluated against the current rules
+ * every time, so a change also affects established connections. A packet that is accepted before any stateful
+ * rule needs no lookup.
  */
 
 import { type CtAction, ctStates, type NatRange } from '../packet/ct.ts'
@@ -29,7 +30,10 @@ type Way = 'in' | 'out'
 
 const translatedAtAll = ctStates.srcNat | ctStates.dstNat
 
-/** A packet comes to one of the chains. True when it has passed; else it has ended or is recirculated. */
+/**
+ * Applies one of the uplink's chains. Returns true if the packet passed, and false if it is dropped or
+ * recirculated.
+ */
 export function passUplink(sim: Simulation, port: VirtualPort, way: Way): boolean {
   const plan = planBy(sim, port, way, new NatPlan('answer'))
   if (plan === undefined) return false
@@ -38,7 +42,7 @@ export function passUplink(sim: Simulation, port: VirtualPort, way: Way): boolea
   return recirculate(sim, port.zone, `${way}:mayAnswer`, ct) ?? false
 }
 
-/** The same from a waypoint on. */
+/** Continues `passUplink` after a recirculation. */
 export function resumeUplink(
   sim: Simulation,
   port: VirtualPort,
@@ -69,14 +73,14 @@ export function resumeUplink(
   return renew(sim, waypoint, () => translate(sim, port, way, ct)) ?? false
 }
 
-/** Runs the rules for a packet that answers nothing. */
+/** Evaluates the rules for a packet that is not a reply. */
 function ask(sim: Simulation, port: VirtualPort, way: Way, begun: NatPlan): boolean {
   const plan = planBy(sim, port, way, begun)
   if (plan === undefined) return false
   const { range } = plan
-  // Rules that lead to published ports ask for protocols and ports, which errors about them lack.
+  // The rules for published ports match protocols and ports, which related ICMP errors do not have.
   const isKept = plan.isWanted || (way === 'in' && (plan.phase === 'hairpin' || isIcmpError(sim)))
-  // No rule asks whether what comes in answers a connection that was not translated.
+  // No rule checks inbound replies on untranslated connections, so those need no tracking.
   if (!isKept || (way === 'out' && range === undefined)) return true
   const isHairpin = way === 'in' && range?.side === 'src'
   const known = lookUp(port, isHairpin ? 'hairpin' : way)
@@ -92,7 +96,10 @@ function translate(sim: Simulation, port: VirtualPort, way: Way, ct: CtAction): 
   return recirculate(sim, port.zone, `${way}:translated`, ct)
 }
 
-/** What the chain wants of the datapath; undefined when it has ended the packet for another reason. */
+/**
+ * Evaluates the chain to find the NAT that the datapath must apply. Returns undefined if the chain drops the
+ * packet.
+ */
 function planBy(sim: Simulation, port: VirtualPort, way: Way, plan: NatPlan): NatPlan | undefined {
   const { context } = sim
   const chain: VirtualChain | undefined = way === 'in' ? port.inbound : port.outbound
@@ -113,7 +120,7 @@ function lookUp({ zone }: VirtualPort, which: CtZone): CtAction {
   return { kind: 'ct', zone: ctZoneOf(zone, which), commit: false, nat: 'known' }
 }
 
-/** Whether the packet's destination is one of a range. */
+/** Returns whether the packet's destination is in a NAT range. */
 function isLedTo(sim: Simulation, range: NatRange): boolean {
   const { firstAddress, lastAddress, firstPort, lastPort } = range
   const isIpv6 = typeof firstAddress === 'bigint'

@@ -1,7 +1,4 @@
-/**
- * Refused traffic by name: who wanted to reach whom, what refused it, how often. It is kept in a file, so
- * that it outlives the agent, and told to the flow log.
- */
+/** The history of denied traffic with resolved names. It is persisted across restarts and feeds the flow log. */
 
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import createDebug from 'debug'
@@ -13,28 +10,29 @@ import { EndNames } from './peer-name.ts'
 
 const log = createDebug('midonet:flows')
 
+/** The limits of the history. */
 export const limits = {
-  /** Conversations kept; the one that was silent longest goes first. */
+  /** The number of connections. The longest-idle one is evicted first. */
   kept: 2_000,
   keptMs: 7 * 24 * 3_600_000,
-  /** How old the file may be when the agent is killed. */
+  /** The maximum delay before a change is written to the file. */
   writeMs: 5_000,
 } as const
 
-/** A conversation that was refused, or would have been. */
+/** A connection that was denied, or would have been outside observe mode. */
 export interface RefusedFlow {
-  /** Containers by name, others by address; `several` for the many that are told together. */
+  /** The container name or the address, or `several` in an aggregated record. */
   readonly from: string
   readonly to: string
-  /** Addresses; empty for the many. */
+  /** The addresses. They are empty in an aggregated record. */
   readonly src: string
   readonly dst: string
   readonly protocol: string
-  /** The port that was asked for; 0 for what has none. */
+  /** The destination port, or 0 if there is none. */
   readonly port: number
-  /** `observed` has passed: a group that only observes would have refused it. */
+  /** `observed` means that the traffic passed because the denying group is in observe mode. */
   readonly verdict: 'refused' | 'observed'
-  /** What refuses it, in words. */
+  /** The text of the deny reason. */
   readonly cause: string
   /** The code of `cause`: that of a `DenyReason`, or else of a drop reason. Older files lack it. */
   readonly causeCode?: string
@@ -47,19 +45,21 @@ export interface RefusedFlow {
 const texts = ['from', 'to', 'src', 'dst', 'protocol', 'verdict', 'cause', 'first', 'last'] as const
 const numbers = ['port', 'packets'] as const
 
+/** The dependencies of the history. */
 export interface RefusedTrafficSettings {
   readonly file: string
-  /** Undefined until there is a store. */
+  /** Returns undefined until the store is open. */
   readonly reader: () => Reader | undefined
-  /** Containers' names by the ids of their endpoints. */
+  /** Returns the container names by endpoint id. */
   readonly names: () => ReadonlyMap<string, string>
-  /** Hears each conversation as it is now, with the packets that came to it. */
+  /** Receives each updated record and the number of new packets. */
   readonly told: (flow: RefusedFlow, packets: number) => void
 }
 
+/** The denied connections of this host. */
 export class RefusedTraffic {
   readonly #settings: RefusedTrafficSettings
-  /** Those that were refused last come last. */
+  /** The most recently denied connection comes last. */
   readonly #flows = new Map<string, RefusedFlow>()
   #timer: NodeJS.Timeout | undefined
   #problem = ''
@@ -80,7 +80,7 @@ export class RefusedTraffic {
     return [...this.#flows.values()].filter(({ last }) => last > oldest).reverse()
   }
 
-  /** Takes in what the forwarder tells. */
+  /** Adds a report from the forwarder. */
   hear(refusals: readonly Refusal[]): void {
     const reader = this.#settings.reader()
     if (reader === undefined) return
@@ -93,7 +93,7 @@ export class RefusedTraffic {
     this.#timer ??= setTimeout(() => this.#write(), limits.writeMs)
   }
 
-  /** Writes down what is known. */
+  /** Writes pending changes to the file. */
   close(): void {
     if (this.#timer === undefined) return
     clearTimeout(this.#timer)
@@ -124,13 +124,13 @@ export class RefusedTraffic {
       rmSync(`${file}.new`, { force: true })
       const problem = errorMessage(error)
       if (problem !== this.#problem)
-        console.error(`midonet: refused traffic is not kept for the next agent: ${problem}`)
+        console.error(`midonet: cannot save the history of denied traffic: ${problem}`)
       this.#problem = problem
     }
   }
 }
 
-/** What an agent before this one has written; lines that cannot be read are passed over. */
+/** Reads the file of the previous agent. Malformed lines are skipped. */
 function readFlows(file: string): readonly RefusedFlow[] {
   let text: string
   try {
@@ -140,7 +140,7 @@ function readFlows(file: string): readonly RefusedFlow[] {
   }
   return text.split('\n').flatMap((line) => {
     const flow = line === '' ? undefined : readFlow(line)
-    if (flow === undefined && line !== '') log('%s: a line is not understood', file)
+    if (flow === undefined && line !== '') log('%s: skipped a malformed line', file)
     return flow === undefined ? [] : [flow]
   })
 }
@@ -154,11 +154,11 @@ function readFlow(line: string): RefusedFlow | undefined {
   }
   const isText = texts.every((name) => typeof Reflect.get(value, name) === 'string')
   const isWhole = isText && numbers.every((name) => Number.isFinite(Reflect.get(value, name)))
-  // It has all fields, each of its kind.
+  // The checks above have verified the type of every required field.
   return isWhole ? (value as RefusedFlow) : undefined
 }
 
-/** What stays the same while a conversation is refused again and again. */
+/** Returns the key under which repeated denials are combined. */
 function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: RefusedFlow): string {
   return [from, to, src, dst, protocol, port, verdict, cause].join('\n')
 }

@@ -1,4 +1,4 @@
-/** `midonet flows`: who talks to whom on this host, and who is not let. */
+/** `midonet flows`: the forwarded and denied traffic of this host. */
 import type { FlowFilter } from '../../api/api.ts'
 import type { Traffic, TrafficFlow } from '../../forwarder/observe/traffic.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -7,14 +7,14 @@ import { protocolName } from './deny-reason.ts'
 import { type End, EndNames } from './peer-name.ts'
 
 /**
- * A conversation that is refused, or one that passes: of that both ways count together, and protocol and port
- * are known only where a rule has asked for them.
+ * A denied or forwarded connection. For forwarded traffic both directions are combined, and the protocol and
+ * port are known only if a rule matches them.
  */
 export interface FlowLine extends Omit<RefusedFlow, 'verdict' | 'first'> {
   readonly verdict: 'passed' | RefusedFlow['verdict']
 }
 
-/** Of the last minute, as flows that carry nothing for longer go. */
+/** Returns the traffic that was forwarded in about the last minute. Older flows have expired. */
 export function passedFlows(
   reader: Reader,
   names: ReadonlyMap<string, string>,
@@ -38,7 +38,7 @@ export function passedFlows(
   return [...lines.values()]
 }
 
-/** The latest first. */
+/** Returns the flows that match a filter, latest first. */
 export function chooseFlows(
   passed: readonly FlowLine[],
   refused: readonly RefusedFlow[],
@@ -58,7 +58,7 @@ function describe(flow: TrafficFlow, ends: EndNames, nowMs: number): FlowLine {
   const { protocol, srcPort, dstPort, packets, idleMs } = flow
   const there: End = { port: flow.from, address: flow.src }
   const back: End = { port: flow.to, address: flow.dst }
-  // Of two ports the lower one is nearly always the service's.
+  // The lower port is almost always that of the service.
   const isAnswer = srcPort !== 0 && srcPort < dstPort
   const [from, to] = isAnswer ? [back, there] : [there, back]
   return {

@@ -1,29 +1,31 @@
 /**
- * The flow log: a line of JSON for each conversation that is refused, when that begins and once a minute
- * while it goes on. Off unless MIDONET_FLOW_LOG names a file, or `journal`: systemd keeps what services print.
+ * The flow log: one JSON line when a connection is first denied, and one per minute while that continues.
+ * MIDONET_FLOW_LOG enables it. Its value is a file, or `journal` to write to standard output for systemd.
  */
 
 import { appendFileSync, renameSync, statSync } from 'node:fs'
 import { errorMessage } from '../../text/error.ts'
 import type { RefusedFlow } from './denied.ts'
 
+/** The limits of the flow log. */
 export const limits = {
-  /** Between two lines about one conversation. */
+  /** The minimum interval between lines for one connection. */
   againMs: 60_000,
-  /** Conversations remembered for that. */
+  /** The number of connections for which that interval is tracked. */
   known: 4_000,
-  /** Bytes after which the file is set aside as FILE.1, and begun anew. */
+  /** The size in bytes at which the file is rotated to FILE.1. */
   size: 32 * 1024 * 1024,
-  /** Lines a second; the rest is counted. */
+  /** The maximum number of lines per second. */
   lines: 200,
 } as const
 
 interface Told {
   readonly atMs: number
-  /** Since then. */
+  /** The packets since the last line. */
   packets: number
 }
 
+/** Writes rate-limited records of denied traffic. */
 export class FlowLog {
   readonly #target: string
   readonly #now: () => number
@@ -38,7 +40,7 @@ export class FlowLog {
     this.#now = now
   }
 
-  /** Hears that `packets` more of a conversation were refused. */
+  /** Records further denied packets of a connection. */
   readonly add = (flow: RefusedFlow, packets: number): void => {
     const nowMs = this.#now()
     const name = `${flow.from} ${flow.to} ${flow.protocol} ${flow.port} ${flow.cause}`
@@ -77,8 +79,7 @@ export class FlowLog {
       this.#problem = ''
     } catch (error) {
       const problem = errorMessage(error)
-      if (problem !== this.#problem)
-        console.error(`midonet: the flow log is not written: ${problem}`)
+      if (problem !== this.#problem) console.error(`midonet: cannot write the flow log: ${problem}`)
       this.#problem = problem
     }
   }

@@ -1,19 +1,19 @@
-/** Whom an address or a port belongs to, for lists of traffic. */
+/** Display names for the peers in traffic listings. */
 import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** One end of a conversation, as far as it is known; unknown parts are empty. */
+/** One peer of a connection. Unknown fields are empty. */
 export interface End {
-  /** Id of its port. */
+  /** The id of its port. */
   readonly port: string
   readonly address: string
 }
 
-/** The container's name, else the address, else what the port is. */
+/** Resolves a peer to its container name, or else its address, or else a description of its port. */
 export class EndNames {
   readonly #reader: Reader
   readonly #names: ReadonlyMap<string, string>
-  /** Endpoints by address: networks that do not meet may have the same. */
+  /** The endpoints by address. Isolated networks may use the same address. */
   readonly #byAddress = new Map<string, Endpoint[]>()
 
   constructor(reader: Reader, names: ReadonlyMap<string, string>) {
@@ -29,7 +29,7 @@ export class EndNames {
       }
   }
 
-  /** `other` is who it talks to: of several with one address the nearest is meant. */
+  /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
   nameOf({ port, address }: End, other: End): string {
     const endpoint = this.#reader.get('endpoint', port) ?? this.#find(address, other)
     if (endpoint !== undefined) return this.#names.get(endpoint.id) ?? endpoint.id.slice(0, 12)

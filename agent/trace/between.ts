@@ -1,4 +1,4 @@
-/** `midonet trace A B`: the path between two names, both ways, with its verdict first. */
+/** `midonet trace A B`: the round trip between two named endpoints, with a verdict. */
 
 import type { PathDirection, PathHop, PathView } from '../../api/console-view.ts'
 import type { Conversation } from '../../forwarder/observe/round-trip.ts'
@@ -18,19 +18,20 @@ import { type PacketEnd, TracePacketError, tracePacketOf } from './packet.ts'
 import { adviceFor, findPublished, outside, type PublishedEnd } from './published.ts'
 import { findDenial, tunnelDownText, type Verdict, verdictOf, verdictText } from './verdict.ts'
 
+/** The response to `POST /path`. */
 export interface PathAnswer extends Conversation, PathView {
-  /** One sentence. */
+  /** The verdict as one sentence. */
   readonly verdict: string
   /** The verdict as a typed value. */
   readonly typedVerdict: Verdict
-  /** All of it, for people. */
+  /** The complete trace as text. */
   readonly text: string
 }
 
-/** Of the port that a client chooses by itself. */
+/** The ephemeral source port of the traced client. */
 const clientPort = 32_768
 
-/** @throws TracePacketError for ends that no path can be between */
+/** Traces a request and its reply between two endpoints. @throws TracePacketError if they are not valid */
 export async function traceBetween(
   reader: Reader,
   ends: { readonly from: string; readonly to: string },
@@ -102,7 +103,7 @@ function hopsOf(steps: readonly TraceStep[], names: Names): readonly PathHop[] {
     .map((hop) => ({ ...hop, name: replaceIds(hop.name, names) }))
 }
 
-/** A packet that asks whether one end reaches the other, and where it comes in. */
+/** The packet to trace and its ingress port. */
 interface Question {
   readonly port: string
   readonly protocol: string
@@ -124,7 +125,7 @@ function questionOf(
   const bare = /^:(\d+)(?:\/(tcp|udp))?$/.exec(ends.to)
   if (bare !== null)
     throw new TracePacketError(
-      `no container publishes ${bare[2] ?? 'tcp'} port ${bare[1]}; midonet status lists those that do`,
+      `no container publishes ${bare[2] ?? 'tcp'} port ${bare[1]}; midonet status lists the published ports`,
     )
   const to = findTraceTarget(reader, ends.to, names)
   const isFar = from === undefined || from.ends.every(({ port }) => port === undefined)
@@ -139,7 +140,7 @@ function questionOf(
   }
 }
 
-/** A container that asks its own host comes back to the uplink as the host. */
+/** Builds the request to a published port. A container's request reaches the uplink with the host's address. */
 function publishedQuestion(from: TraceTarget | undefined, published: PublishedEnd): Question {
   const { uplink, publication, dst } = published
   const { protocol } = publication
@@ -155,7 +156,7 @@ function publishedQuestion(from: TraceTarget | undefined, published: PublishedEn
   }
 }
 
-/** Of ends with several addresses those that are nearest to each other: of one network, of one family. */
+/** Selects the closest pair of addresses of the same family, preferring one network and then one router. */
 function chooseEnds(reader: Reader, from: readonly TraceEnd[], to: readonly TraceEnd[]) {
   const pairs = from.flatMap((a) =>
     to.flatMap((b) =>
@@ -176,5 +177,5 @@ function routerOf(reader: Reader, { network }: TraceEnd): string | undefined {
 }
 
 function unjoined({ from, to }: { readonly from: string; readonly to: string }): string {
-  return `${from} and ${to} have no addresses of the same family, or are the same`
+  return `${from} and ${to} are the same endpoint, or have no addresses of the same family`
 }

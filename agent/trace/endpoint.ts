@@ -1,6 +1,6 @@
 /**
- * What people mean by the ends of a path: a container, a Swarm service, a port, an interface, an
- * address of either family, each with a port behind it if they like (`web:80`, `dns:53/udp`).
+ * Resolution of trace endpoints: a container, a Swarm service, a port, an interface or an IP address, each
+ * with an optional transport port (`web:80`, `dns:53/udp`).
  */
 
 import { closest } from '../../text/typing.ts'
@@ -9,29 +9,30 @@ import type { BridgePort, Endpoint, Port } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { findLearned, findTracePort, TracePacketError } from './packet.ts'
 
+/** The protocols that an endpoint can specify. */
 export type TraceProtocol = 'tcp' | 'udp'
 
-/** One place that a name stands for: a container on two networks has two. */
+/** One attachment of a target. A container on two networks has two. */
 export interface TraceEnd {
-  /** Where its packets come in; undefined for an address that no port here has, and for a VIP. */
+  /** The ingress port of its packets. Undefined for a VIP and for an external address. */
   readonly port: string | undefined
   readonly network: string | undefined
-  /** Without prefix lengths, IPv4 first. */
+  /** The addresses without prefix lengths, IPv4 first. */
   readonly addresses: readonly string[]
 }
 
-/** What a name stands for. */
+/** A resolved source or destination. */
 export interface TraceTarget {
-  /** As it was typed, without a port. */
+  /** The name as typed, without the port. */
   readonly name: string
   readonly service: { readonly port: number; readonly protocol: TraceProtocol } | undefined
   readonly ends: readonly TraceEnd[]
 }
 
-/** Containers' names by the ids of their endpoints, of all hosts. */
+/** The container names of all hosts by endpoint id. */
 export type ContainerNames = ReadonlyMap<string, string>
 
-/** @throws TracePacketError when nothing is called so, with what might be meant */
+/** Resolves a name. @throws TracePacketError with a suggestion if it is unknown */
 export function findTraceTarget(reader: Reader, text: string, names: ContainerNames): TraceTarget {
   const whole = findEnds(reader, text, names)
   if (whole.length > 0) return { name: text, service: undefined, ends: whole }
@@ -42,7 +43,8 @@ export function findTraceTarget(reader: Reader, text: string, names: ContainerNa
   const ends = findEnds(reader, name, names)
   if (ends.length === 0) throw new TracePacketError(unknown(reader, name, names))
   if (match?.[3] === undefined) return { name, service: undefined, ends }
-  if (port < 1 || port > 65_535) throw new TracePacketError(`${match[3]} is not a port: 1 to 65535`)
+  if (port < 1 || port > 65_535)
+    throw new TracePacketError(`${match[3]} is not a valid port; use 1 to 65535`)
   return { name, service: { port, protocol }, ends }
 }
 
@@ -65,7 +67,7 @@ function findEnds(reader: Reader, name: string, names: ContainerNames): readonly
   }
 }
 
-/** Its VIPs, where it has such; else its tasks. */
+/** Returns the VIPs of a service, or its tasks if it has none. */
 function endsOfService(reader: Reader, tasks: readonly Endpoint[]): readonly TraceEnd[] {
   const ends = tasks.map(endOf)
   const own = new Set(ends.flatMap(({ addresses }) => addresses))
@@ -121,5 +123,5 @@ function unknown(reader: Reader, name: string, names: ContainerNames): string {
   const all = [...names.values(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
   const near = closest(name, all)
   const hint = near === undefined ? 'midonet status lists them' : `did you mean ${near}?`
-  return `no container, service, port or address is called ${name}; ${hint}`
+  return `no container, service, port or address is named ${name}; ${hint}`
 }

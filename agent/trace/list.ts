@@ -1,13 +1,13 @@
-/** What `midonet trace --list` and `--show` print. */
+/** The output of `midonet trace --list` and `--show`. */
 import type { Reader } from '../../topology/store/store.ts'
 import type { ToldStories } from '../worker/worker.ts'
 import { TracePacketError } from './packet.ts'
 
-/** A line for each trace request of the topology, with how many packets it has told here. */
+/** Lists the trace requests, each with the number of packets that it will still record on this host. */
 export function listTraces(reader: Reader, { requests }: ToldStories): string {
   const traces = reader.list('traceRequest')
   if (traces.length === 0)
-    return "no trace requests; make one: midonet cli -e 'tracerequest create bridge BRIDGE'"
+    return "no trace requests; create one with midonet cli -e 'tracerequest create bridge BRIDGE'"
   return traces
     .map(({ id, name, device, limit, enabled }) => {
       const left = requests.find((one) => one.id === id)?.left
@@ -18,15 +18,17 @@ export function listTraces(reader: Reader, { requests }: ToldStories): string {
     .join('\n')
 }
 
-/** The id of the trace request with this id or name. @throws TracePacketError when there is none */
+/** Returns the id of the trace request with an id or name. @throws TracePacketError if there is none */
 export function findTraceRequest(reader: Reader, text: string): string {
   const found = reader.list('traceRequest').find(({ id, name }) => id === text || name === text)
   if (found !== undefined) return found.id
-  throw new TracePacketError(`no trace request ${text}; midonet trace --list shows them`)
+  throw new TracePacketError(
+    `trace request ${text} does not exist; midonet trace --list lists them`,
+  )
 }
 
-/** Stories one behind the other. */
+/** Formats recorded traces. */
 export function formatStories({ stories }: ToldStories): string {
-  if (stories.length === 0) return 'no packet has met the condition here yet'
+  if (stories.length === 0) return 'no packet has matched the condition on this host yet'
   return stories.map(({ number, time, text }) => `#${number} ${time}\n${text}`).join('\n\n')
 }

@@ -1,7 +1,7 @@
 /**
- * A packet to trace, in a form people type: `icmp 10.1.0.2 -> 10.2.0.2`,
- * `tcp 10.1.0.2:40000 -> 10.2.0.2:80`, `udp fd00::2 -> [fd00::3]:53`. MAC addresses come from the topology.
- * Anything else (hex bytes, a flow key in Open vSwitch's notation) goes on as it is.
+ * The short form of traced packets: `icmp 10.1.0.2 -> 10.2.0.2`, `tcp 10.1.0.2:40000 -> 10.2.0.2:80` or `udp
+ * fd00::2 -> [fd00::3]:53`. MAC addresses come from the topology. Other input, such as hex bytes or a flow
+ * key in Open vSwitch notation, is passed through.
  */
 
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
@@ -11,7 +11,7 @@ import type { BridgePort, ObjectOf, Port, RouterPort } from '../../topology/mode
 import { learnedMacId } from '../../topology/schema/host.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** The packet or port to trace cannot be understood; the message says what can. */
+/** An invalid packet or port in a trace command. The message includes a remedy. */
 export class TracePacketError extends Error {
   override readonly name = 'TracePacketError'
   readonly code = 'INVALID_TRACE'
@@ -22,14 +22,11 @@ const protocols: Readonly<Record<string, number>> = {
   tcp: protoTcp,
   udp: protoUdp,
 }
-/** An address of IPv6 with a port behind it stands in brackets. */
+/** An address with an optional port. An IPv6 address with a port is in brackets. */
 const end = String.raw`(?:\[([0-9a-f:.]+)\](?::(\d{1,5}))?|([0-9.]+)(?::(\d{1,5}))?|([0-9a-f:.]*:[0-9a-f:.]*))`
 const form = new RegExp(`^(icmp|tcp|udp) +${end} *[-=]?> *${end}$`, 'i')
 
-/**
- * The id of the port that `text` names: its id, a prefix of it that only one has, its interface, or
- * the only container of that name in `endpoints`.
- */
+/** Resolves a port by its id, a unique id prefix, its interface, or a unique container name in `endpoints`. */
 export function findTracePort(
   reader: Reader,
   text: string,
@@ -43,13 +40,13 @@ export function findTracePort(
   const matching = reader.list('port').filter(({ id }) => text.length > 3 && id.startsWith(text))
   if (matching.length === 1 && matching[0] !== undefined) return matching[0].id
   const several = matching.length > 1 || named.length > 1
-  const problem = several ? 'names several ports' : 'is no port'
+  const problem = several ? 'matches several ports' : 'is not a known port'
   throw new TracePacketError(
     `${text} ${problem}; midonet status --verbose lists ports and interfaces`,
   )
 }
 
-/** The packet as a flow key in text, MAC addresses filled in, when it is in the short form. */
+/** Expands the short form into a flow key in text. Other input is returned unchanged. */
 export function expandTracePacket(reader: Reader, portId: string, text: string): string {
   const match = form.exec(text.trim())
   if (match === null) return text
@@ -65,20 +62,20 @@ function endOf(
   return { address: bracketed ?? plain ?? bare ?? '', port: Number(port6 ?? port ?? usual) }
 }
 
-/** An address and a port of TCP or UDP. */
+/** An address and a TCP or UDP port. */
 export interface PacketEnd {
   readonly address: string
   readonly port: number
 }
 
 interface TracedPacket {
-  /** `icmp`, `tcp` or `udp`; an echo request stands for all of ICMP. */
+  /** `icmp`, `tcp` or `udp`. ICMP is traced as an echo request. */
   readonly protocol: string
   readonly src: PacketEnd
   readonly dst: PacketEnd
 }
 
-/** A packet as a flow key in text, as the station behind a port would send it. @throws TracePacketError */
+/** Returns the flow key of a packet as the endpoint behind a port would send it. @throws TracePacketError */
 export function tracePacketOf(
   reader: Reader,
   portId: string,
@@ -89,7 +86,8 @@ export function tracePacketOf(
     const isRight = isIpv6 ? parseIpv6(address) !== undefined : parseIp(address) !== undefined
     if (!isRight)
       throw new TracePacketError(`${address} is not an ${isIpv6 ? 'IPv6' : 'IPv4'} address`)
-    if (port > 65_535) throw new TracePacketError(`${port} is not a port: at most 65535`)
+    if (port > 65_535)
+      throw new TracePacketError(`${port} is not a valid port; the maximum is 65535`)
   }
   const macs = macsFor(reader, portId, src.address, dst.address)
   const eth = `eth(src=${macs.srcMac},dst=${macs.dstMac})`
@@ -107,7 +105,7 @@ export function tracePacketOf(
 
 function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   const port = reader.get('port', portId)
-  if (port === undefined) throw new TracePacketError(`${portId} is no port`)
+  if (port === undefined) throw new TracePacketError(`port ${portId} does not exist`)
   if (port.kind === 'router') {
     const neighbors = [...(port.neighbors ?? []), ...(port.neighbors6 ?? [])]
     const neighbor = neighbors.find(({ address }) => address === src) ?? neighbors[0]
@@ -121,7 +119,7 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
   const sharesLink = gateways.some((one) => networksOf(one).some((network) => isIn(network, dst)))
   const gateway = gateways[0]
-  // For its VIPs a router answers itself.
+  // The router replies to ARP for its VIPs.
   const isVip = reader.list('vip').some(({ address }) => address === dst)
   const dstMac =
     stationMac(onBridge, dst) ??
@@ -136,7 +134,7 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   return { srcMac, dstMac }
 }
 
-/** Where routers have found a machine that the topology does not declare, such as a switch's server. */
+/** Locates an address that routers have learned and the topology does not list, such as a server behind a VTEP. */
 export function findLearned(reader: Reader, address: string): readonly ObjectOf<'learnedMac'>[] {
   return reader.list('learnedNeighbor').flatMap((neighbor) => {
     if (neighbor.address !== address) return []

@@ -1,10 +1,10 @@
 /**
- * Published ports as the end of a path. The host gives what comes for one to the uplink of the container's
- * router; so the path that the topology decides begins there. Containers whose addresses the host knows have
- * it from the host, others from the uplink's NAT:
+ * Published ports as trace destinations. The host forwards their traffic to the uplink of the container's
+ * router, so the trace starts there. The host applies DNAT to routed containers, and the uplink does so for
+ * the others:
  *
- *   client ─▶ host 192.0.2.1:8080 ─▶ uplink ─▶ container:80
- *                                 ─▶ uplink's address:8080 ─▶ container:80
+ *  client ─▶ host 192.0.2.1:8080 ─▶ uplink ─▶ container:80
+ *                                ─▶ uplink's address:8080 ─▶ container:80
  */
 import { type LinkPublication, publicationsOf } from '../../gateway/uplink/port-mapping.ts'
 import { canonicalAddress, parseAddress } from '../../topology/cidr.ts'
@@ -14,18 +14,18 @@ import { uplinkChains } from '../../topology/uplink.ts'
 import type { TraceTarget } from './endpoint.ts'
 import type { PacketEnd } from './packet.ts'
 
-/** A published port, and the way that its packets take into the topology. */
+/** A published port and the uplink through which its packets enter the topology. */
 export interface PublishedEnd {
   readonly uplink: Uplink
   readonly publication: LinkPublication
-  /** What the host makes of the destination. */
+  /** The destination after the host's DNAT. */
   readonly dst: PacketEnd
 }
 
-/** Stands for whoever is no container: RFC 5737 keeps the address for examples. */
+/** An external client. RFC 5737 reserves the address for documentation. */
 export const outside = { name: 'outside', address: '203.0.113.1' } as const
 
-/** `:8080`, `m1:8080`, `192.0.2.1:8080/udp`: undefined when no host is meant, or nobody publishes the port. */
+/** Resolves `:8080`, `m1:8080` or `192.0.2.1:8080/udp`. Returns undefined unless that host publishes the port. */
 export function findPublished(reader: Reader, text: string): PublishedEnd | undefined {
   const match = /^(?:\[([^\]]+)\]|([^:]*)):(\d{1,5})(?:\/(tcp|udp))?$/i.exec(text)
   if (match === null) return undefined
@@ -66,13 +66,13 @@ function isMeant({ id, name, interfaces = [] }: Host, text: string): boolean {
   )
 }
 
-/** By which published ports a container is reached from outside, in a sentence. */
+/** Returns a sentence that explains how to trace from outside to a container. */
 export function adviceFor(reader: Reader, { name, ends, service }: TraceTarget): string {
   const published = ends.flatMap(
     ({ port }) => reader.get('endpoint', port ?? '')?.publications ?? [],
   )
   const meant = published.find(({ port }) => port === service?.port) ?? published[0]
   if (meant === undefined)
-    return `${name} publishes no port, so nobody outside reaches it; publish one: docker run -p`
-  return `from outside ${name} is reached by its published port: midonet trace outside :${meant.hostPort}`
+    return `${name} publishes no port, so it is unreachable from outside; publish one with docker run -p`
+  return `${name} is reachable from outside only through a published port; try midonet trace outside :${meant.hostPort}`
 }

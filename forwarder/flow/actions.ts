@@ -1,30 +1,28 @@
-/**
- * The actions of a flow: those of a simulation, and what becomes of packets too long for its way.
- */
+/** Construction and splitting of flow actions, including the handling of oversized packets. */
 import { type Offload, pendingChecksumOf, segmentSizeOf } from '../../datapath/datapath.ts'
 import { type Action, innerActions } from '../../packet/action.ts'
 import { fragmentFrame, ipLength } from '../../packet/fragment.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 
-/** Ports in one piece of a flood that is too long for the datapath. */
+/** The number of outputs per piece when a flood is too long for the datapath. */
 export const outputsPerPiece = 32
-/** Of an Ethernet header; a VLAN tag does not count (see `checkPacketLength`). */
+/** The size of an Ethernet header. `checkPacketLength` does not count a VLAN tag. */
 const headerSize = 14
-/** Tells upcalls of packets that are too long from others. */
+/** The upcall for oversized packets. */
 const tooLong: readonly Action[] = Object.freeze([Object.freeze({ kind: 'userspace', reason: 1 })])
 
-/** What a flow for the packet does. */
+/** Returns the actions of the flow for a simulation. */
 export function flowActions(sim: Simulation): readonly Action[] {
   const actions = actionsOf(sim)
   return sim.lengthMax === 0 ? actions : limitLength(actions, sim.lengthMax, tooLong)
 }
 
-/** The actions of a simulation in a list that stays as it is. */
+/** Returns a simulation's actions as an immutable list. */
 export function actionsOf({ lists, actions, actionCount }: Simulation): readonly Action[] {
   return lists.listOf(actions, actionCount)
 }
 
-/** The same for IP packets of up to `mtu` bytes; longer ones meet `greater`. */
+/** Returns actions that apply `lessEqual` to IP packets of up to `mtu` bytes, and `greater` to longer ones. */
 export function limitLength(
   lessEqual: readonly Action[],
   mtu: number,
@@ -33,12 +31,12 @@ export function limitLength(
   return [{ kind: 'checkPacketLength', length: mtu + headerSize, greater, lessEqual }]
 }
 
-/** Whether actions depend on the length of a packet. */
+/** Returns whether actions depend on the packet length. */
 export function hasLengthLimit(actions: readonly Action[]): boolean {
   return actions[0]?.kind === 'checkPacketLength'
 }
 
-/** Cuts a long list of actions; every piece starts with the rewrites before it. */
+/** Splits a long action list. Each piece starts with the rewrites that precede it. */
 export function pieces(actions: readonly Action[]): Action[][] {
   const list: Action[][] = []
   let rewrites: Action[] = []
@@ -59,7 +57,7 @@ export function pieces(actions: readonly Action[]): Action[][] {
   return list
 }
 
-/** Cuts a list behind each `recirculate`, which ends one: the rest finds the packet as it was before `ct`. */
+/** Splits a list after each `recirculate`, which ends a list. The remainder sees the packet as it was before `ct`. */
 export function branches(actions: readonly Action[]): readonly (readonly Action[])[] {
   const end = actions.findIndex(({ kind }) => kind === 'recirculate') + 1
   if (end === 0 || end === actions.length) return [actions]
@@ -68,17 +66,17 @@ export function branches(actions: readonly Action[]): readonly (readonly Action[
   return [first, ...branches([...rewrites, ...actions.slice(end)])]
 }
 
-/** Whether a list has the packet looked up anew. */
+/** Returns whether a list contains a recirculation. */
 export function recirculates(actions: readonly Action[]): boolean {
   return actions.some((one) => one.kind === 'recirculate' || innerActions(one).some(recirculates))
 }
 
-/** Bytes of the longest IP packet that will leave for a packet in hand. */
+/** Returns the length of the longest IP packet after segmentation offload. */
 export function lengthOf(packet: Uint8Array, offload: Offload | undefined): number {
   return ipLength(packet, offload === undefined ? 0 : segmentSizeOf(offload))
 }
 
-/** A packet in fragments of at most `mtu` bytes. */
+/** Fragments a packet to at most `mtu` bytes. */
 export function cut(
   packet: Uint8Array,
   offload: Offload | undefined,

@@ -1,7 +1,7 @@
 /**
- * Puts flows into the datapath and takes them out again: when a fact they rest on changes, when
- * they are idle, when there are too many. Never throws what the datapath refuses: a packet without
- * a flow is only slower.
+ * Installation and removal of datapath flows. A flow is removed when a dependency changes, when it is idle,
+ * or when the table is full. Installation errors are counted instead of thrown, because a packet without a
+ * flow is only slower.
  */
 
 import {
@@ -30,38 +30,38 @@ import type { Aging } from '../../simulator/walk/outcome.ts'
 import { hasLengthLimit } from './actions.ts'
 import { type Basis, type Flow, FlowTable } from './table.ts'
 
+/** The timeouts and batch sizes of flow management. */
 export const limits = {
   idleMs: 30_000,
-  /** Of ARP that goes somewhere: neighbours ask now and then, also while no agent runs. */
+  /** The idle timeout of forwarding ARP flows. Neighbors refresh their entries even while the agent is down. */
   arpIdleMs: 300_000,
-  /**
-   * How long a flow that carried a packet is not asked about: the kernel is asked for many at once.
-   */
+  /** The time after a known use during which a flow's statistics are not read, to limit kernel queries. */
   freshMs: 5_000,
-  /** Flows evicted when the datapath has no room for one more. */
+  /** The number of flows to evict when the datapath is full. */
   evictions: 16,
-  /** Flows looked at in one sweep at least; else a fiftieth of all. */
+  /** The minimum number of flows per sweep. Larger tables are swept by a fiftieth. */
   flowsPerSweep: 64,
 } as const
 
-/** A flow to be installed, with what it rests on. */
+/** A flow to be installed, with its dependencies. */
 export interface NewFlow extends Basis {
   readonly key: FlowKey
   readonly mask: FlowKey
   readonly actions: readonly Action[]
 }
 
-/** How often what happened to flows. */
+/** The counters of flow events. */
 export interface FlowCounters {
   readonly installed: number
   readonly invalidated: number
   readonly expired: number
   readonly evicted: number
-  /** Installs that the datapath refused, by code. */
+  /** The failed installations by error code. */
   readonly refused: Readonly<Record<string, number>>
 }
 const exact = createKey().fill(0xffff_ffff)
 
+/** Keeps the flow table and the datapath consistent. */
 export class FlowInstaller implements FlowUse {
   readonly table = new FlowTable()
   readonly limit: number
@@ -73,7 +73,7 @@ export class FlowInstaller implements FlowUse {
   #invalidated = 0
   #expired = 0
   #evicted = 0
-  /** The flow installed last, while it exists. */
+  /** The most recently installed flow, while it exists. */
   readonly #recentKey = createKey()
   #recentMask = createKey()
   #recentActions: readonly Action[] | undefined
@@ -100,7 +100,7 @@ export class FlowInstaller implements FlowUse {
     }
   }
 
-  /** What the flow installed last does to a packet: a burst came before the flow was there. */
+  /** Returns the actions of the latest flow if it matches. A burst can arrive before its flow is installed. */
   recentActions(key: FlowKey): readonly Action[] | undefined {
     if (this.#recentActions === undefined) return undefined
     if (
@@ -111,7 +111,7 @@ export class FlowInstaller implements FlowUse {
     return matches(key, this.#recentKey, this.#recentMask) ? this.#recentActions : undefined
   }
 
-  /** Undefined when the datapath did not take it. */
+  /** Installs a flow. Returns undefined if the datapath rejects it. */
   install(flow: NewFlow): Flow | undefined {
     while (this.table.size >= this.limit) if (!this.#evict()) return undefined
     const id = this.#tryInstall(flow)
@@ -120,12 +120,12 @@ export class FlowInstaller implements FlowUse {
     this.table.add(id, flow, this.#now(), idleLimit(flow, this.#idleMs))
     copyKey(flow.key, this.#recentKey)
     this.#recentMask = flow.mask
-    // What the length of a packet decides is not for all packets to have.
+    // Length-dependent actions cannot be reused for other packets.
     this.#recentActions = hasLengthLimit(flow.actions) ? undefined : flow.actions
     return this.table.get(id)
   }
 
-  /** Takes responsibility for a flow that is in the datapath already. */
+  /** Registers a flow that is already in the datapath. */
   take(id: FlowId, flow: Omit<NewFlow, 'mask'>, usedMs: number): Flow | undefined {
     this.table.add(id, flow, usedMs, idleLimit(flow, this.#idleMs))
     return this.table.get(id)
@@ -143,12 +143,12 @@ export class FlowInstaller implements FlowUse {
     }
   }
 
-  /** Brings `usedMs` up to date. False when the datapath no longer has the flow. */
+  /** Updates `usedMs`. Returns false if the datapath no longer has the flow. */
   refresh(flow: Flow): boolean {
     return noteStats(flow, this.#datapath.stats(flow.id), this.#now())
   }
 
-  /** When flows that rest on an entry of flow state last carried a packet. */
+  /** Returns the last time at which a flow of a flow state entry carried a packet. */
   lastUseMs({ forward, backward, lastSeenMs }: StateEntry): number {
     let usedMs = lastSeenMs
     for (const { tag } of [forward, backward])
@@ -159,7 +159,7 @@ export class FlowInstaller implements FlowUse {
     return usedMs
   }
 
-  /** Removes flows whose time has come: at a fixed time, or, of the next few in turn, the idle. */
+  /** Removes the flows that have reached their hard timeout, and the idle flows among the next batch. */
   sweep(): void {
     const nowMs = this.#now()
     for (const flow of this.table.ended(nowMs)) this.#expire(flow)
@@ -200,13 +200,13 @@ export class FlowInstaller implements FlowUse {
       for (let left = limits.evictions; left > 0; left--) this.#evict()
       return numberOnly(this.#attempt(flow, actions))
     }
-    // Too many masks, perhaps: a flow for this one packet's header shares its mask with all such.
+    // There may be too many masks. All exact-match flows share one mask.
     if (code === 'E2BIG' && !equalKeys(mask, exact))
       return numberOnly(this.#attempt({ key, mask: exact }, actions))
     return undefined
   }
 
-  /** The flow's id, or the code of the refusal. */
+  /** Returns the flow's id, or the error code. */
   #attempt(match: FlowMatch, actions: readonly Action[]): FlowId | string {
     try {
       return this.#datapath.install(match, actions)
@@ -234,7 +234,7 @@ function idleLimit({ key, actions }: Pick<NewFlow, 'key' | 'actions'>, idleMs: n
   return etherType(key) === etherTypeArp && actions.length > 0 ? limits.arpIdleMs : idleMs
 }
 
-/** False when the datapath no longer has the flow. */
+/** Updates `usedMs`. Returns false if the datapath no longer has the flow. */
 function noteStats(flow: Flow, stats: FlowStats | undefined, nowMs: number): boolean {
   if (stats === undefined) return false
   flow.usedMs = Math.max(flow.usedMs, Math.floor(nowMs - stats.idleMs))

@@ -1,10 +1,9 @@
 /**
- * The flows this agent answers for: which facts each rests on, and when it was last used.
+ * The agent's table of installed flows, with their tags and last use.
  *
- * Flows and tags meet in links. The links of a tag are a list in both directions, those of a flow a
- * list in one, so that removing a flow costs as much as it has tags, and invalidating a tag as much
- * as it has flows. Links are kept in one array of numbers: a flow allocates no object for each of
- * its tags.
+ * A link connects one flow and one tag. The links of a tag form a doubly linked list, and those of a flow
+ * form a singly linked list. Removing a flow is therefore linear in its tags, and invalidating a tag is
+ * linear in its flows. All links live in one typed array, which avoids an object per link.
  *
  *   tag ── first ─▶ link ◀─ before, after ─▶ link …      flow ── links ─▶ link ── next ─▶ link …
  */
@@ -13,46 +12,46 @@ import type { Tag } from '../../simulator/table/tag.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
 import { TagTable } from './tag-table.ts'
 
+/** An installed flow. */
 export interface Flow {
   readonly id: FlowId
-  /** What its packets keep: nearly always one thing at most, which needs no list. */
+  /** The entries that its packets keep alive. There is rarely more than one, so the first needs no array. */
   readonly source: Aging | undefined
   readonly otherSources: readonly Aging[]
-  /** When the flow was last known to carry a packet. */
+  /** The last known time at which the flow carried a packet. */
   usedMs: number
-  /** How long it may carry nothing. */
+  /** The idle timeout. */
   readonly idleMs: number
   readonly endsMs: number | undefined
 }
 
-/** What a flow rests on. */
+/** The dependencies of a flow. */
 export interface Basis {
-  /** The first `tagCount` of these. */
+  /** Only the first `tagCount` elements are valid. */
   readonly tags: readonly Tag[]
   readonly tagCount: number
-  /**
-   * Learned MAC addresses that are its source, and its connections: its packets keep them. Copied.
-   */
+  /** The learned MAC addresses and connections that its packets keep alive. The table copies the list. */
   readonly sources: readonly Aging[]
-  /** When it goes in any case; undefined for nearly all flows. */
+  /** The hard timeout, which few flows have. */
   readonly endsMs: number | undefined
 }
 
-/** New for each flow: what was made together lies together, and a million flows are far apart. */
+/** Allocated per flow instead of reused, which keeps objects that are used together close in memory. */
 interface Standing extends Flow {
-  /** The first of its links, 0 for none. */
+  /** The first link, or 0 for none. */
   links: number
-  /** Its place in the ring. */
+  /** The index in the ring. */
   place: number
 }
 
+/** The limits of eviction. */
 export const limits = {
-  /** Flows looked at to find one to evict. */
+  /** The number of flows that are sampled to choose one to evict. */
   evictionCandidates: 32,
 } as const
 
 const firstCapacity = 4096
-/** Words of a link: before and after it in the tag's list, the flow's next link, flow, and tag. */
+/** The word offsets in a link: previous and next in the tag's list, the flow's next link, the flow, and the tag. */
 const after = 1
 const next = 2
 const flowAt = 3
@@ -60,17 +59,18 @@ const linkWords = 5
 
 const noSources: readonly never[] = []
 
+/** The flows by id and by tag. */
 export class FlowTable {
   readonly #flows: (Standing | undefined)[] = []
-  /** Ids of all flows, to be looked at in turn. */
+  /** The ids of all flows, for round-robin scans. */
   readonly #ring: FlowId[] = []
-  /** The first link of each tag that flows rest on. */
+  /** The first link of each tag in use. */
   readonly #firsts = new TagTable()
-  /** The links, `linkWords` numbers each; link 0 is none. */
+  /** The links, with `linkWords` numbers each. Link 0 is the null link. */
   #links = new Int32Array(linkWords)
-  /** The first of the free links, joined by their next. */
+  /** The head of the free list. */
   #freeLink = 0
-  /** Flows that end at a fixed time, in the order they were added. */
+  /** The flows with a hard timeout, in insertion order. */
   readonly #ending = new Set<Flow>()
   #hand = 0
 
@@ -86,12 +86,12 @@ export class FlowTable {
     return this.#flows[id] !== undefined
   }
 
-  /** Another flow may have the id later: then it is another object. */
+  /** Returns a flow. If its id is reused, the new flow is a different object. */
   get(id: FlowId): Flow | undefined {
     return this.#flows[id]
   }
 
-  /** Takes a flow in; one with the same id is replaced, as the datapath did. */
+  /** Adds a flow. It replaces a flow with the same id, as in the datapath. */
   add(
     id: FlowId,
     { tags, tagCount, sources, endsMs }: Basis,
@@ -139,7 +139,7 @@ export class FlowTable {
     return true
   }
 
-  /** Removes the flows that rest on a fact, and says which these were. */
+  /** Removes the flows that have a tag, and reports each to `removed`. */
   invalidate(tag: Tag, removed: (id: FlowId) => void): void {
     for (let first = this.#firsts.get(tag); first !== 0; first = this.#firsts.get(tag)) {
       const id = this.#links[first + flowAt] ?? 0
@@ -148,12 +148,12 @@ export class FlowTable {
     }
   }
 
-  /** Whether any flow rests on a fact. */
+  /** Returns whether any flow has a tag. */
   isUsed(tag: Tag): boolean {
     return this.#firsts.get(tag) !== 0
   }
 
-  /** The flows that rest on a fact; the list must not change meanwhile. */
+  /** Yields the flows that have a tag. The table must not change during the iteration. */
   *with(tag: Tag): IterableIterator<Flow> {
     for (let link = this.#firsts.get(tag); link !== 0; link = this.#links[link + after] ?? 0) {
       const flow = this.#flows[this.#links[link + flowAt] ?? 0]
@@ -161,7 +161,7 @@ export class FlowTable {
     }
   }
 
-  /** The next flows in turn, at most `count`; the list may change while they are looked at. */
+  /** Yields the next `count` flows in round-robin order. The table may change during the iteration. */
   *next(count: number): IterableIterator<Flow> {
     for (let left = Math.min(count, this.#ring.length); left > 0; left--) {
       if (this.#hand >= this.#ring.length) this.#hand = 0
@@ -174,7 +174,7 @@ export class FlowTable {
     }
   }
 
-  /** Flows whose fixed end has come. */
+  /** Yields the flows that have reached their hard timeout. */
   *ended(nowMs: number): IterableIterator<Flow> {
     for (const entry of this.#ending) {
       if ((entry.endsMs ?? 0) > nowMs) return
@@ -182,13 +182,13 @@ export class FlowTable {
     }
   }
 
-  /** When the next flow ends at a fixed time; Infinity when none does. */
+  /** Returns the next hard timeout, or Infinity if there is none. */
   nextEndMs(): number {
     for (const { endsMs } of this.#ending) if (endsMs !== undefined) return endsMs
     return Number.POSITIVE_INFINITY
   }
 
-  /** Of the next few flows in turn the one that `idleMs` says is idle longest. */
+  /** Returns the longest-idle flow among the next few. */
   longestIdle(idleMs: (flow: Flow) => number): Flow | undefined {
     let found: Flow | undefined
     let longest = -1
@@ -201,17 +201,15 @@ export class FlowTable {
     return found
   }
 
-  // Of every flow, for each of its tags: so without the names of a link's words, which are looked
-  // up wherever they stand.
+  // The following methods run for every tag of every flow. They use literal offsets, because each use of a
+  // module constant costs a lookup.
 
-  /**
-   * Lists a flow under a tag, before its other links from `own` on; says which is its first now.
-   */
+  /** Links a flow to a tag, ahead of its links starting at `own`. Returns the flow's new first link. */
   #enlist(id: FlowId, tag: Tag, own: number): number {
     const link = this.#takeLink()
     const first = this.#firsts.replace(tag, link)
     const links = this.#links
-    // The flow is the newest: where it is listed already, it is the first.
+    // This flow is the newest, so if it already has the tag, its link is the first.
     if (first !== 0 && links[first + 3] === id) {
       this.#firsts.replace(tag, first)
       this.#freeUp(link)
@@ -250,7 +248,7 @@ export class FlowTable {
     return link
   }
 
-  /** All that are new are free at once: a link is taken the same way whether it was used before. */
+  /** Grows the array and puts all new links on the free list, so that allocation has a single path. */
   #addLinks(): void {
     const start = this.#links.length
     const grown = new Int32Array(Math.max(firstCapacity * linkWords, start * 2))

@@ -1,23 +1,23 @@
 /**
- * A hash table from tag to number. Tags are hashes already, so their low bits give the place in the
- * table.
+ * A hash table keyed by tag. Tags are already hashes, so their low bits select the slot.
  *
- * Open addressing with linear probing; removal moves later entries of the run back.
+ * It uses open addressing with linear probing. Deletion shifts later entries back.
  */
 import type { Tag } from '../../simulator/table/tag.ts'
 
 const firstCapacity = 1024
 
+/** A map from tags to nonzero numbers. */
 export class TagTable {
   #size = 0
-  /** In pairs: a tag and one, or 0; and its number. */
+  /** Two numbers per slot: the tag plus one (0 if empty), and the value. */
   #slots = new Int32Array(firstCapacity * 2)
 
   get size(): number {
     return this.#size
   }
 
-  /** The number of a tag; 0 when it has none. */
+  /** Returns the value of a tag, or 0 if it has none. */
   get(tag: Tag): number {
     const slots = this.#slots
     const end = slots.length - 1
@@ -28,7 +28,7 @@ export class TagTable {
     }
   }
 
-  /** Gives a tag a number; says which it had before, 0 for none. */
+  /** Sets the value of a tag. Returns the previous value, or 0. */
   replace(tag: Tag, value: number): number {
     const slots = this.#slots
     const end = slots.length - 1

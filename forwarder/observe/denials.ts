@@ -1,10 +1,10 @@
 /**
- * Refused traffic, remembered: who wanted to reach whom, what has refused it, how often.
+ * Recording of denied traffic: its source, destination, cause and packet count.
  *
- * The datapath drops nearly all of it without the agent, so the datapath must count it, too: a flow for
- * refused packets is made for one conversation alone, its addresses and its port, and what it has met
- * is read once a second. In a flood or a scan there would be too many of these: then a flow is as wide
- * as it can be and stands for all that meet it. It ends after a while, so that a few more are seen.
+ * The datapath drops most denied packets without an upcall, so it must also count them. Each denied
+ * connection gets a drop flow for its addresses and port, whose statistics are read once a second. A flood or
+ * scan would need too many such flows. It gets one wide flow instead, which expires after a while so that
+ * more samples are seen.
  */
 
 import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
@@ -46,40 +46,41 @@ import type { Reason } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import type { Flow, FlowTable } from '../flow/table.ts'
 
+/** The limits of recording. */
 export const limits = {
-  /** Conversations known at once; the one that was silent longest is forgotten. */
+  /** The number of recorded connections. The longest-idle one is evicted first. */
   known: 1024,
-  /** Of them those that are told one by one for the same port; the others are told together. */
+  /** The number of connections per port that are reported individually. The rest are aggregated. */
   perPort: 32,
-  /** Flows that are read. */
+  /** The number of flows whose statistics are read. */
   flows: 2048,
-  /** How long a flow lasts that stands for many conversations. */
+  /** The lifetime of a wide flow. */
   wideMs: 10_000,
-  /** How often flows are read, and what they have met is told. */
+  /** The interval at which statistics are read and reported. */
   countMs: 1_000,
-  /** After which silence a conversation is forgotten. */
+  /** The idle time after which a record is removed. */
   silentMs: 300_000,
 } as const
 
-/** What was refused of a conversation since it was last told. */
+/** The denied packets of one connection since the last report. */
 export interface Refusal {
-  /** Ids of ports: by which it came in here, or for which another host has sent it; else empty. */
+  /** The ids of the local ingress port, and of the target port of a tunneled packet. Empty if unknown. */
   readonly from: string
   readonly to: string
-  /** Empty for the many that are told together. */
+  /** Empty in an aggregated record. */
   readonly src: string
   readonly dst: string
-  /** Of IP. */
+  /** The IP protocol. */
   readonly protocol: number
-  /** The destination's; 0 where there is none. */
+  /** The destination port, or 0 if there is none. */
   readonly port: number
   readonly reason: Reason
-  /** Id of the rule or route that refuses it; empty when it is neither. */
+  /** The id of the responsible rule, route or VIP, or empty. */
   readonly by: string
-  /** It has passed: a group observes that would refuse it. */
+  /** Whether the packets passed because the denying group is in observe mode. */
   readonly isObserved: boolean
   readonly packets: number
-  /** Of the forwarder's clock. */
+  /** The times on the forwarder's clock. */
   readonly firstMs: number
   readonly lastMs: number
 }
@@ -92,16 +93,16 @@ interface Counted {
   packets: number
 }
 
-/** What to do about the flow for a refused packet. */
+/** The instructions for the flow of a denied packet. */
 export interface Noted {
   readonly known: Known
-  /** When the flow is to end at the latest. */
+  /** The flow's hard timeout. */
   readonly endsMs: number | undefined
-  /** Only refused packets meet the flow. */
+  /** Whether only denied packets match the flow, so that its statistics can be used. */
   readonly isCounted: boolean
 }
 
-/** What says nothing about who may reach whom. */
+/** The drop reasons that are unrelated to reachability. */
 const silent: ReadonlySet<Reason> = new Set([
   'same-port',
   'vtep-other-host',
@@ -111,11 +112,12 @@ const silent: ReadonlySet<Reason> = new Set([
   'icmp-ignored',
 ])
 
+/** The recently denied connections and the flows that count them. */
 export class Refusals {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #flows: FlowTable
-  /** In the order in which they were last noted. */
+  /** The records by name, in insertion order. */
   readonly #known = new Map<string, Known>()
   readonly #perPort = new Map<number, number>()
   readonly #counted = new Map<number, Counted>()
@@ -130,8 +132,8 @@ export class Refusals {
   }
 
   /**
-   * Notes that a packet is refused. Its simulation then reads what tells its conversation from others,
-   * while there is room for such flows. Undefined for what is not remembered.
+   * Records a denied packet. While there is room, it also narrows the simulation's mask to the packet's
+   * connection. Returns undefined for traffic that is not recorded.
    */
   note(key: FlowKey, sim: Simulation, nowMs: number, reason = reasonOf(sim)): Noted | undefined {
     if (!isRemembered(key) || silent.has(reason)) return undefined
@@ -140,21 +142,21 @@ export class Refusals {
     const known = this.#know(key, sim, reason, isAlone, nowMs)
     this.#count(known, 1, nowMs)
     if (isAlone) seeConversation(key, sim)
-    // Answers may pass by a wide flow that looks for them, unless it is for openings alone.
+    // Replies also match a wide flow with a reply check, unless the flow matches only SYNs.
     const isCounted = isAlone || sim.check === undefined || isTcpOpening(key, sim.mask)
     return { known, endsMs: isAlone ? undefined : nowMs + limits.wideMs, isCounted }
   }
 
-  /** Has packets counted that a flow meets. */
+  /** Starts counting the packets of a flow. */
   follow({ known, isCounted }: Noted, flow: Flow | undefined): void {
     if (flow !== undefined && isCounted && this.#counted.size < limits.flows)
       this.#counted.set(flow.id, { known, flow, packets: 0 })
   }
 
-  /** Goes on counting by a flow that an agent before this one has made for one conversation. */
+  /** Resumes counting with a single-connection flow of the previous agent. */
   inherit(flow: Flow | undefined, { key, mask, stats }: InstalledFlow, sim: Simulation): void {
     const isOfOne = ipSrc(mask) === 0xffff_ffff && ipDst(mask) === 0xffff_ffff
-    // What answers may pass by, too, tells nothing.
+    // A flow that replies can also match has no meaningful count.
     const isInPart = (sim.isObserved || sim.check !== undefined) && isTcpOpening(key, mask)
     const isRefused = sim.outcome === 'drop' || isInPart
     const reason = reasonOf(sim)
@@ -164,7 +166,7 @@ export class Refusals {
     this.#counted.set(flow.id, { known, flow, packets: stats.packets })
   }
 
-  /** Reads what flows have met, when that is due. */
+  /** Reads the flow statistics if that is due. */
   tick(nowMs: number): void {
     if (this.#known.size === 0 || nowMs < this.#nextMs) return
     this.#nextMs = nowMs + limits.countMs
@@ -190,7 +192,7 @@ export class Refusals {
     }
   }
 
-  /** What was refused since the last time, once a second at most. */
+  /** Returns the denials since the last call, at most once a second. */
   take(nowMs: number): readonly Refusal[] {
     if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
     this.#nextTakeMs = nowMs + limits.countMs
@@ -207,7 +209,7 @@ export class Refusals {
     this.#changed.add(known)
   }
 
-  /** The conversation of a packet, or with `isAlone` false all others of its port that fare so. */
+  /** Returns the record of the packet's connection, or the port's aggregate record if `isAlone` is false. */
   #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
     const [by, place] = [sim.refusedBy?.id ?? '', placeOf(key)]
     const name = isAlone ? nameOf(key, sim, reason) : `${place} ${by} ${reason}`
@@ -237,7 +239,7 @@ export class Refusals {
     return known
   }
 
-  /** The port that a tunnel's key is for. */
+  /** Returns the port that a tunnel key identifies. */
   #receiverOf(tunnelKey: number): string {
     return readKey(tunnelKey, (key) => this.#topology.portOfKey(key))?.port.id ?? ''
   }
@@ -249,7 +251,7 @@ export class Refusals {
     if (oldest !== undefined) this.#forget(...oldest)
   }
 
-  /** What was not told yet still is. */
+  /** Removes a record. Its unreported packets are still reported. */
   #forget(name: string, { place, src }: Known): void {
     this.#known.delete(name)
     if (src === '') return
@@ -259,7 +261,7 @@ export class Refusals {
   }
 }
 
-/** Why a packet is refused, or would be; in words. */
+/** Returns the reason for which a packet is denied, or would be outside observe mode. */
 export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simulation): Reason {
   if (outcome !== 'forward') return reason || 'no-egress-port'
   if (isObserved) return 'rule-observed'
@@ -267,36 +269,36 @@ export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simula
   return refusal?.reason ?? 'not-a-reply'
 }
 
-/** Whether a flow is for what opens TCP connections alone. */
+/** Returns whether a flow matches only packets that open TCP connections. */
 function isTcpOpening(key: FlowKey, mask: FlowKey): boolean {
   const isTcp = (word(key, ipHeaderWord) & ipProto(mask)) === protoTcp
   return isTcp && (tcpFlags(mask) & tcpAck) !== 0 && (tcpFlags(key) & tcpAck) === 0
 }
 
-/** Whether a packet may open a conversation; of TCP only the first one does. */
+/** Returns whether a packet can open a connection. A TCP packet with ACK cannot. */
 export function mayOpen(key: FlowKey): boolean {
   return ipProto(key) !== protoTcp || (tcpFlags(key) & tcpAck) === 0
 }
 
-/** IP for one station; of ARP, floods and the like nobody asks who refused them. */
+/** Returns whether a packet is unicast IP. Other traffic is not recorded. */
 function isRemembered(key: FlowKey): boolean {
   const isIp = etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
   return isIp && !isEthDstMulticast(key)
 }
 
-/** Names the port that a packet came by, or of another host's packets the one that they are for. */
+/** Returns a number for the ingress vport, or for the target port of a tunneled packet. */
 function placeOf(key: FlowKey): number {
   return tunnelId(key) === 0 ? inPort(key) : -tunnelId(key)
 }
 
-/** Tells conversations apart, and what refuses them. */
+/** Returns the key of a record: the connection and its cause. */
 function nameOf(key: FlowKey, { refusedBy }: Simulation, reason: Reason): string {
   const ends = key.subarray(ipSrcWord, portsWord).join('.')
   const by = refusedBy?.id ?? ''
   return `${key[inPortWord]} ${key[tunnelIdWord]} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
 }
 
-/** The destination's port; 0 for what has none. */
+/** Returns the destination port, or 0 if there is none. */
 function portOf(key: FlowKey): number {
   return hasPorts(key) ? tpDst(key) : 0
 }
@@ -307,7 +309,7 @@ function hasPorts(key: FlowKey): boolean {
   return !isLater && [protoTcp, protoUdp, protoSctp].includes(protocol)
 }
 
-/** What a flow must match to be of one conversation alone; of TCP what opens one stands apart. */
+/** Narrows the mask to one connection. TCP SYNs get a separate flow. */
 function seeConversation(key: FlowKey, sim: Simulation): void {
   const protocol = ipProto(key)
   const bits = etherType(key) === etherTypeIpv6 ? 128 : 32
@@ -317,7 +319,7 @@ function seeConversation(key: FlowKey, sim: Simulation): void {
   sim.seeProtocol()
   sim.seeFragment()
   if (hasPorts(key)) sim.seeTpDst()
-  // The type of an ICMP message.
+  // This matches the ICMP type.
   if (protocol === protoIcmp || protocol === protoIcmpv6) sim.seeTpSrc()
   if (protocol === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }

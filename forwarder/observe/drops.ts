@@ -6,6 +6,8 @@ import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { etherType, ipDst, ipDstWord, tpDst } from '../../packet/key-fields.ts'
 import { type Reason, reasonLabel } from '../../simulator/explain/reason.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
+import type { Problem } from '../../text/problem/index.ts'
+import type { SharedPortShortage } from '../snat/blocks.ts'
 
 /** The limits of drop reporting. */
 export const limits = {
@@ -62,20 +64,15 @@ export class Drops {
     this.#shortage = { count: isNew ? 1 : count + 1, lastMs: nowMs, reason, to }
   }
 
-  /** Describes the current shortage, or returns undefined if there is none. */
-  problem(nowMs: number, onPorts = adviceOnPorts): string | undefined {
-    const { count, lastMs, reason, to } = this.#shortage
+  /** Returns the current shortage, if any. `cause` is set if other hosts share the SNAT ports. */
+  problem(nowMs: number, cause: SharedPortShortage | undefined): Problem | undefined {
+    const { count, lastMs, reason, to: destination } = this.#shortage
     if (nowMs - lastMs >= limits.reportMs) return undefined
-    const who = `new connections are dropped (${count} lately, the last one to ${to})`
-    return `${who}: ${reason === 'nat-ports-exhausted' ? onPorts : adviceOnRoom}`
+    if (reason !== 'nat-ports-exhausted') return { code: 'flow-state-full', count, destination }
+    return { ...(cause ?? { code: 'nat-ports-exhausted' }), count, destination }
   }
 }
 
 function sortedRecord(entries: (readonly [string, number])[]): Record<string, number> {
   return Object.fromEntries(entries.sort(([a], [b]) => (a < b ? -1 : 1)))
 }
-
-const adviceOnPorts =
-  'all ports of the address they are translated to are in use; ' +
-  'let clients keep connections open, or give the snat rule more addresses'
-const adviceOnRoom = 'this host remembers as many connections as it can; find out who opens so many'

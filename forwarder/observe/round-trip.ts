@@ -1,6 +1,6 @@
 /**
- * A packet and its answer, traced as one: the answer meets the connection that the packet would have
- * left in flow state, on this host or on the receiver's.
+ * Tracing of a request together with its reply. The reply sees the connection state that the request would
+ * have created on this host or on the receiver's.
  */
 
 import { applyActions } from '../../packet/apply.ts'
@@ -25,20 +25,20 @@ import { flowActions } from '../flow/actions.ts'
 import type { PathStatus } from '../path-probe.ts'
 import { describeTrace, packetAt, type TraceResult, tellingSimulation, walkIn } from './trace.ts'
 
-/** What becomes of a packet and of the answer to it. */
+/** The traces of a request and its reply. */
 export interface Conversation {
   readonly there: TraceResult
-  /** The port that the packet leaves by; undefined when there is none, or several. */
+  /** The request's egress port. Undefined if there is none or more than one. */
   readonly receiver: string | undefined
-  /** What the receiver's own port does, where that is on another host. */
+  /** The trace of the receiver's port, if it is on another host. */
   readonly arrival: TraceResult | undefined
-  /** The answer's way, when the packet has arrived at a port. */
+  /** The trace of the reply, if the request was delivered. */
   readonly back: TraceResult | undefined
-  /** What is known of the way to the receiver's host, where that is another one. */
+  /** The state of the tunnel to the receiver's host, if it is remote. */
   readonly path?: PathStatus | undefined
 }
 
-/** Walks a packet in by a port, and its answer back. Nothing of it stays. @throws TraceError */
+/** Traces a packet from a port, and then its reply, without side effects. @throws TraceError */
 export function traceConversation(
   topology: VirtualTopology,
   id: string,
@@ -71,7 +71,7 @@ export function traceConversation(
   return { there, receiver, arrival, back }
 }
 
-/** What the datapath would say: only answers to what `walks` have it track pass its checks. */
+/** Applies the datapath's reply checks. Only replies to connections that `walks` track pass them. */
 function judge(
   result: TraceResult,
   { actions, actionCount }: Simulation,
@@ -92,9 +92,9 @@ function judge(
   return { ...result, outcome: 'drop', reason: reasonText(reasonCode), reasonCode }
 }
 
-/** Where the packet goes and what it is then, if it goes to one port alone. */
+/** Returns the receiver and the delivered packet, if there is exactly one receiver. */
 function deliveryOf(topology: VirtualTopology, sim: Simulation) {
-  // What NAT changes that no action can, such as an echo's id.
+  // This applies the NAT that no action can perform, such as that of an echo identifier.
   const packet = sim.context.quotes.rewrite(composeFrame(sim.key))
   const outputs = applyActions(packet, flowActions(sim))
   const [output] = outputs
@@ -117,7 +117,7 @@ function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {
   return effects.flatMap((one) => (one.kind === 'addState' && !one.instead ? [one.entry] : []))
 }
 
-/** Does something while flow state has some more entries. */
+/** Runs `work` with temporary entries in flow state. */
 export function remembering<T>(
   { state }: VirtualTopology,
   entries: readonly StateEntry[],
@@ -137,7 +137,7 @@ export function remembering<T>(
   }
 }
 
-/** The frame of an answer, with the id of the echo that it answers. */
+/** Builds a reply frame. An echo reply gets the identifier of the request. */
 function frameOf(answer: FlowKey, asked: Uint8Array): Uint8Array {
   const frame = composeFrame(answer)
   const isIpv6 = etherType(answer) === etherTypeIpv6
@@ -148,7 +148,7 @@ function frameOf(answer: FlowKey, asked: Uint8Array): Uint8Array {
   return frame
 }
 
-/** The answer that a packet's receiver sends; undefined for what has none. */
+/** Returns the key of the reply to a packet, or undefined if it has none. */
 function answerTo(key: FlowKey): FlowKey | undefined {
   const answer = turnKey(key).fill(0, 0, 3)
   const isIpv6 = etherType(key) === etherTypeIpv6

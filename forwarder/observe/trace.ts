@@ -1,4 +1,4 @@
-/** Tells in words what the simulator does with a packet and why, without doing it. */
+/** Tracing of one packet: a simulation without side effects that records each decision. */
 
 import type { Action } from '../../packet/action.ts'
 import { composeFrame } from '../../packet/compose.ts'
@@ -18,28 +18,29 @@ import { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
 import { effectStep } from './effect-step.ts'
 
+/** The result of tracing a packet. */
 export interface TraceResult {
-  /** All of the below, for people. */
+  /** The complete trace as text. */
   readonly text: string
   readonly port: string
   readonly packet: string
-  /** What each device decided, in order. */
+  /** The decisions of the devices, in order. */
   readonly steps: readonly string[]
   /** The same steps as typed values. */
   readonly typedSteps: readonly TraceStep[]
   readonly outcome: OutcomeKind
-  /** Why it was dropped; empty when it was not. */
+  /** The reason for which the packet is not forwarded, or empty. */
   readonly reason: string
   /** The code of `reason`. */
   readonly reasonCode: Reason | undefined
-  /** Id of the rule or route that did it; else empty. */
+  /** The id of the rule, route or VIP that last denied the packet, or empty. */
   readonly refusedBy: string
-  /** The flow that would be installed; undefined when none would. */
+  /** The flow that would be installed, if any. */
   readonly flow: string | undefined
   readonly actions: string
 }
 
-/** A trace was asked for that cannot be made; the message says what to change. */
+/** An invalid trace request. The message includes a remedy. */
 export class TraceError extends Error {
   override readonly name = 'TraceError'
   readonly code: 'NO_PORT' | 'NO_PACKET'
@@ -50,12 +51,12 @@ export class TraceError extends Error {
   }
 }
 
-/** Walks a packet (a frame in hex, or a flow key in text) in by a port. @throws TraceError */
+/** Traces a packet from a port. The packet is a frame in hex or a flow key in text. @throws TraceError */
 export function tracePacket(topology: VirtualTopology, id: string, packet: string): TraceResult {
   return describeTrace(id, walkIn(topology, id, packetAt(topology, id, packet)))
 }
 
-/** Simulates a packet that comes in by a port, and keeps its story. @throws TraceError */
+/** Simulates a packet from a port and records its steps. @throws TraceError */
 export function walkIn(
   topology: VirtualTopology,
   id: string,
@@ -69,7 +70,7 @@ export function walkIn(
   return sim
 }
 
-/** For a packet whose story is asked for. */
+/** Creates a simulation that records trace steps. */
 export function tellingSimulation(packet: Uint8Array): Simulation {
   const sim = new Simulation()
   sim.steps = []
@@ -78,13 +79,13 @@ export function tellingSimulation(packet: Uint8Array): Simulation {
   return sim
 }
 
-/** What a simulation that kept its story came to. */
+/** Returns the result of a simulation that recorded its steps. */
 export function describeTrace(id: string, sim: Simulation): TraceResult {
   const result = { port: id, ...describeWalk(sim) }
   return { text: formatTrace(result), ...result }
 }
 
-/** The walk of a simulation that kept its story, for people. */
+/** Returns the text of a simulation that recorded its steps. */
 export function tellStory(sim: Simulation): string {
   return formatTrace({ port: '', ...describeWalk(sim) })
 }
@@ -125,10 +126,13 @@ function trackingStep({ sources, steps }: Simulation, isInDatapath: boolean): re
 function portNamed({ ports }: VirtualTopology, id: string): VirtualPort {
   const port = ports.get(id)
   if (port !== undefined) return port
-  throw new TraceError('NO_PORT', `no port ${id} here: midonet status --verbose lists the ports`)
+  throw new TraceError(
+    'NO_PORT',
+    `port ${id} does not exist; midonet status --verbose lists the ports`,
+  )
 }
 
-/** The key of a packet that is to come in by a port. @throws TraceError */
+/** Parses a packet and checks that its ingress port exists. @throws TraceError */
 export function packetAt(topology: VirtualTopology, id: string, packet: string): FlowKey {
   portNamed(topology, id)
   return parsePacket(packet)
@@ -139,15 +143,19 @@ function parsePacket(text: string): FlowKey {
   if (/^([0-9a-f]{2})+$/i.test(hex)) {
     const key = createKey()
     if (extractKey(Uint8Array.from(Buffer.from(hex, 'hex')), 0, key)) return key
-    throw new TraceError('NO_PACKET', 'a frame has 14 bytes at least')
+    throw new TraceError('NO_PACKET', 'the frame is too short: it must have at least 14 bytes')
   }
   try {
     return parseKey(text).key
   } catch (error) {
     if (!(error instanceof TextError)) throw error
-    throw new TraceError('NO_PACKET', `neither a frame in hex nor a flow key: ${error.message}`, {
-      cause: error,
-    })
+    throw new TraceError(
+      'NO_PACKET',
+      `the packet is neither a frame in hex nor a flow key: ${error.message}`,
+      {
+        cause: error,
+      },
+    )
   }
 }
 

@@ -1,4 +1,4 @@
-/** Who talks to whom on this host, as the datapath's flows show it. */
+/** A listing of this host's forwarded traffic, derived from the datapath's flows. */
 
 import type { Datapath, InstalledFlow } from '../../datapath/datapath.ts'
 import { type Action, innerActions } from '../../packet/action.ts'
@@ -24,37 +24,39 @@ import type { VirtualTopology } from '../../simulator/compile/virtual-topology.t
 import { readKey } from '../../simulator/device/tunnel-key.ts'
 import { recirculates } from '../flow/actions.ts'
 
+/** The size of a listing. */
 export const limits = {
-  /** Flows looked at: reading them keeps new packets waiting. */
+  /** The number of flows that are read. Reading them delays new packets. */
   flows: 5_000,
 } as const
 
-/** Packets one way between two ports. What no rule and no device asked for is not known. */
+/** The traffic in one direction between two ports. Fields that the flow does not match are unknown. */
 export interface TrafficFlow {
-  /** Ids of ports; empty where a packet comes from, or goes to, another host or several ports. */
+  /** The port ids. Empty for a packet from another host, or for one with several receivers. */
   readonly from: string
   readonly to: string
-  /** Addresses as they came; empty when flows do not tell them apart. */
+  /** The original addresses, or empty if the flow does not match them exactly. */
   readonly src: string
   readonly dst: string
-  /** Of IP; 0 when it is not known. */
+  /** The IP protocol, or 0 if it is unknown. */
   readonly protocol: number
-  /** Ports, 0 when they are not known. */
+  /** The transport ports, or 0 if they are unknown. */
   readonly srcPort: number
   readonly dstPort: number
   readonly packets: number
   readonly bytes: number
-  /** Since the last packet. */
+  /** The time since the last packet. */
   readonly idleMs: number
 }
 
+/** A listing of forwarded traffic. */
 export interface Traffic {
   readonly flows: readonly TrafficFlow[]
-  /** There were more flows than are looked at. */
+  /** Whether the listing is truncated. */
   readonly isCut: boolean
 }
 
-/** The IP traffic that the datapath's flows let pass. */
+/** Lists the IP traffic that the datapath's flows forward. */
 export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traffic {
   const flows: TrafficFlow[] = []
   const receiverOf = receivers(topology)
@@ -62,10 +64,10 @@ export function listTraffic(datapath: Datapath, topology: VirtualTopology): Traf
   for (const flow of datapath.flows()) {
     if (left-- === 0) return { flows, isCut: true }
     const { key, mask } = flow
-    // Within a bridge flows are the same for all protocols.
+    // Flows within a bridge do not match the EtherType.
     const isIp =
       etherType(mask) === 0 || etherType(key) === etherTypeIpv4 || etherType(key) === etherTypeIpv6
-    // A recirculated packet is counted by the last flow that it meets.
+    // A recirculated packet is counted by its last flow.
     if (isIp && flow.stats.packets > 0 && flow.actions?.length && !recirculates(flow.actions))
       flows.push(describe(flow, topology, receiverOf))
   }
@@ -104,7 +106,7 @@ function addressOf(key: FlowKey, mask: FlowKey, at: 10 | 14): string {
   return isIpv6 ? formatWords6(addressAt(key, at)) : formatIp(word(key, at))
 }
 
-/** Says which port, here or on another host, actions lead to; empty for several. */
+/** Returns a function that finds the local or remote port that actions deliver to, or empty if there are several. */
 function receivers(topology: VirtualTopology) {
   const far = new Map<number, string>()
   for (const { id, remote } of topology.ports.values())

@@ -1,4 +1,4 @@
-/** One connection in the terms of flow state, and in those of the datapath. */
+/** Conversion between flow state entries and datapath connections. */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import { type Ends, endsOf, keyOf, turnEnds } from '../../packet/connection.ts'
@@ -15,7 +15,7 @@ import {
 } from '../../simulator/state/entry.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 
-/** The ends of one way of an entry; undefined when the book has lost an address. */
+/** Returns the tuple of one direction of an entry, or undefined if an address is no longer in the book. */
 export function endsOfKey({ src, dst, ports, entry: { book } }: StateKey): Ends | undefined {
   const [from, to] = [src, dst].map((one) =>
     book === undefined ? [one, 0, 0, 0] : book.wordsOf(one),
@@ -25,7 +25,7 @@ export function endsOfKey({ src, dst, ports, entry: { book } }: StateKey): Ends 
   )
 }
 
-/** An entry's connection, which began with `ends`; the caller adds what the datapath needs besides. */
+/** Converts an entry whose original tuple is `ends`. The caller adds the zone, the mark and the translation. */
 export function connectionOf(
   entry: StateEntry,
   ends: Ends,
@@ -37,7 +37,7 @@ export function connectionOf(
   return { key, flags, leftMs: Math.max(0, lifetimeOf(entry.protocol, flags) - idleMs) }
 }
 
-/** A packet as the first of an entry of IPv4 was. */
+/** Builds a packet with the original tuple of an IPv4 entry. */
 export function questionOf({ protocol, forward }: StateEntry): Uint8Array {
   const key = createKey()
   key.set([etherTypeIpv4, protocol, forward.src], 8)
@@ -46,12 +46,12 @@ export function questionOf({ protocol, forward }: StateEntry): Uint8Array {
   return composeFrame(key)
 }
 
-/** The ends of a connection's first packet, as it came. */
+/** Returns the original tuple of a connection. */
 export function originOf({ key, flags }: TrackedConnection): Ends {
   return endsOf(key, (flags & connectionFlags.lowBegan) !== 0)
 }
 
-/** A connection's entry, with keys of these kinds; `translated` is what its first packet became. */
+/** Converts a connection to an entry with the given key kinds. `translated` is its original tuple after NAT. */
 export function entryOf(
   connection: TrackedConnection,
   zone: Zone,

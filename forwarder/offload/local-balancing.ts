@@ -1,4 +1,4 @@
-/** Which clients and pools of a router's balancer are on this host (simulator/state/local-endpoints.ts). */
+/** Detection of the load balancer clients and pools on this host (simulator/state/local-endpoints.ts). */
 import { macHigh, macLow } from '../../packet/address.ts'
 import { invalidateDevice } from '../../simulator/compile/learned.ts'
 import { hasAddress, sharesLink } from '../../simulator/device/address.ts'
@@ -12,10 +12,10 @@ import { NearEnds } from '../../simulator/state/local-endpoints.ts'
 import { addressTag, type Tag } from '../../simulator/table/tag.ts'
 import { isTracked } from '../../simulator/tracked.ts'
 
-/** Whether a port is this host's, and no other host is to know its connections. */
+/** Returns whether a port is local and its connections are not replicated. */
 export type IsHere = (port: string) => boolean
 
-/** Undefined where no pool is all here. */
+/** Returns a router's local clients and pools, or undefined if no pool is entirely local. */
 export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | undefined {
   const { balancer } = router
   if (balancer?.fitsDatapath !== true) return undefined
@@ -27,7 +27,7 @@ export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | unde
         return link !== undefined && isNear(link, address, isHere) ? link.id : ''
       }),
     )
-    // Answers to the router's own address may be those of another host's connections.
+    // Replies to the router's address may belong to another host's connections.
     const isOwn = vips.some(({ address }) =>
       [...router.ports].some((port) => hasAddress(port, address)),
     )
@@ -47,7 +47,7 @@ export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | unde
   return new NearEnds(clients, services, JSON.stringify(networks))
 }
 
-/** What a change comes to: the flows to remove, and whether connections become near, or stop being so. */
+/** Compares two results. Returns the tags to invalidate, and whether connections become or cease to be local. */
 export function compareNear(
   router: VirtualRouter,
   before: NearEnds | undefined,
@@ -64,11 +64,11 @@ export function compareNear(
     )
   const [come, gone] = [only(after, before), only(before, after)]
   for (const address of [...come, ...gone]) tags.push(addressTag(router.id, address))
-  // A port that is removed takes its connections along: for that nobody reads the table.
+  // A deleted port's connections are removed with it, so the table need not be scanned.
   return { tags, come: come.length > 0, gone: gone.some((one) => stationOf(router, one)) }
 }
 
-/** The port of a container or machine on one of a router's links, by its address; on whatever host. */
+/** Returns the port, on any host, of the workload with an address on one of a router's links. */
 export function stationOf(router: VirtualRouter, address: number): VirtualPort | undefined {
   const link = [...router.ports].find((one) => sharesLink(one, address >>> 0))
   return link && stationOn(link, address)
@@ -80,7 +80,10 @@ function isClient(link: VirtualRouterPort, address: number): boolean {
   return sharesLink(link, address) && linkTo(router, address) === link
 }
 
-/** VIPs that have an address in common, their own or a member's, fare alike: packets are told by these. */
+/**
+ * Groups the VIPs that share a VIP or member address. Packets are classified by address, so a group is placed
+ * as one.
+ */
 function groupsOf(vips: readonly VirtualVip[]): ReadonlySet<readonly VirtualVip[]> {
   const groups = new Map<number, readonly VirtualVip[]>()
   for (const vip of vips) {
@@ -95,7 +98,7 @@ function addressesOf({ address, members }: VirtualVip): readonly number[] {
   return [address, ...members.map((member) => member.address)]
 }
 
-/** The port by which all packets for an address leave, whoever sends them, and with no next hop. */
+/** Returns the port of an address's connected route, if that route applies to all sources and connections. */
 function linkTo({ routes }: VirtualRouter, address: number): VirtualRouterPort | undefined {
   let isSame = true
   const route = routes.lookup(0, address, {
@@ -112,7 +115,7 @@ function linkTo({ routes }: VirtualRouter, address: number): VirtualRouterPort |
   return isSame && route?.action === 'port' && route.gateway === undefined ? route.port : undefined
 }
 
-/** What is learned may be elsewhere any time, and nobody would hear of it before. */
+/** Returns the port of a statically known address. A learned address can move without notice. */
 function stationOn({ peer }: VirtualRouterPort, address: number): VirtualPort | undefined {
   const bridge = peer?.kind === 'bridge' ? peer.bridge : undefined
   const known = bridge?.addresses.get(address | 0)
@@ -121,7 +124,10 @@ function stationOn({ peer }: VirtualRouterPort, address: number): VirtualPort | 
   return station?.learned === false ? station.port : undefined
 }
 
-/** Chains on the way between router and station could lead its packets over another host. */
+/**
+ * Returns whether an address is local. Chains between the router and the port could redirect it through
+ * another host.
+ */
 function isNear(link: VirtualRouterPort, address: number, isHere: IsHere): boolean {
   const port = stationOn(link, address)
   if (port?.kind !== 'bridge' || !isHere(port.id) || !isTracked(port)) return false

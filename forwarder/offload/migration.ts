@@ -1,8 +1,9 @@
 /**
- * A connection is the datapath's to remember, or flow state's (homes.ts). When that changes it goes over,
- * so that nobody's connection ends by it; and what is gone takes its connections with it.
+ * Migration of connections between the datapath and flow state. placement.ts decides where a zone's
+ * connections are tracked. When that changes, they are moved so that they survive. The connections of deleted
+ * objects are removed.
  *
- * Pings are left out: they are over before it would matter.
+ * ICMP echo connections are too short-lived to be worth migrating.
  */
 import type { Connections, TrackedConnection } from '../../datapath/datapath.ts'
 import { word } from '../../packet/flow-key.ts'
@@ -20,46 +21,48 @@ import { findHomes, type Homes, sharedTranslators } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
 import { entriesOf, type Placed, translationsOf } from './translation.ts'
 
+/** The default connection limit. */
 export const limits = {
-  /** Open connections of one port: it must not take the others' place in the table. */
+  /** The open connections per port, so that one port cannot fill the table. */
   ofPort: 65_536,
 } as const
 
-/** What a handover works on. */
+/** The dependencies of migration. */
 export interface HandoverWorld {
   readonly connections: Connections
-  /** Whether the datapath has `ct`. */
+  /** Whether the datapath supports `ct`. */
   readonly translates: boolean
   readonly topology: VirtualTopology
   readonly now: () => number
-  /** Removes the flows that rest on facts. */
+  /** Removes the flows that have the tags. */
   readonly invalidate: (tags: readonly Tag[]) => void
-  /** Whether other hosts are to know the connections of a port of this one. */
+  /** Returns whether the connections of a local port are replicated to other hosts. */
   readonly isShared: (port: string) => boolean
-  /** Tells the hosts of two ports of an entry between them, now or when they ask. */
+  /** Replicates an entry to the hosts of its two ports, now or on request. */
   readonly share: (entry: StateEntry, ingress: string, egress: string) => void
   readonly portLimit?: number | undefined
 }
 
-/** What a port has of the datapath's table. */
+/** A port's usage of the datapath's connection table. */
 export interface PortUse {
   readonly port: string
   readonly open: number
   readonly limit: number
-  /** New connections that found the limit reached. */
+  /** The number of new connections that were dropped at the limit. */
   readonly refused: number
 }
 
+/** Keeps each zone's connections in the table that its placement selects. */
 export class Handover {
-  /** Ports of other hosts that have a limit here. */
+  /** The remote ports that have a limit on this host. */
   readonly senders: RemoteSenders
   readonly #world: HandoverWorld
   readonly #portLimit: number
-  /** Of ports that were this host's. */
+  /** The zones of ports that are no longer bound here. */
   readonly #unbound = new Set<Zone>()
-  /** Those of balancers that have near ends. */
+  /** The zones of load balancers that have local endpoints. */
   readonly #near = new Set<Zone>()
-  /** Ports that another host says it has, before the store does; and those whose state is on its way here. */
+  /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
   readonly #leaving = new Set<string>()
   readonly #arriving = new Set<string>()
   #homes: Homes = { limited: new Set(), tracked: new Set(), translated: new Set() }
@@ -70,7 +73,7 @@ export class Handover {
     this.senders = new RemoteSenders(world.connections, world.topology, this.#portLimit)
   }
 
-  /** Follows what ports, their chains and balancers are now. */
+  /** Recomputes the placement and migrates the affected connections. */
   follow(): void {
     const { connections, topology, translates } = this.#world
     const [before, homes] = [this.#homes, findHomes(topology, translates)]
@@ -85,13 +88,13 @@ export class Handover {
     for (const zone of gone.translated)
       for (const which of ctZones[zone.kind]) connections.forget(ctZoneOf(zone, which))
     for (const zone of come.limited) connections.limit(zone.tracked, this.#portLimit)
-    // What is still to be forgotten of an earlier time must not take the new with it.
+    // A pending flush of the zone must not delete the new connections.
     for (const zone of come.translated)
       for (const which of ctZones[zone.kind]) connections.limit(ctZoneOf(zone, which), undefined)
     if (come.tracked.length + come.translated.length > 0) this.toDatapath()
   }
 
-  /** Follows which clients and members of balancers are on this host; after `follow`. */
+  /** Recomputes the local clients and members of load balancers. Call it after `follow`. */
   followNear(changes: readonly Change[] = []): void {
     const { topology, connections, translates, isShared } = this.#world
     for (const { kind, id } of changes) if (kind === 'binding') this.#leaving.delete(id)
@@ -114,7 +117,7 @@ export class Handover {
       const { tags, come, gone } = compareNear(router, before, near)
       zone.near = near
       this.#world.invalidate(tags)
-      // What is still to be forgotten of an earlier time must not take the new with it.
+      // A pending flush of the zone must not delete the new connections.
       if (before === undefined) connections.limit(ctZoneOf(zone, 'balance'), undefined)
       if (near === undefined) this.#near.delete(zone)
       else this.#near.add(zone)
@@ -125,33 +128,33 @@ export class Handover {
     if (hasGrown) this.toDatapath()
   }
 
-  /** Another host asks for the connections of a port: they must be in flow state for that. */
+  /** Moves a port's connections to flow state, because another host is requesting them. */
   leave(port: string): void {
     if (!this.#world.topology.bindings.has(port)) return
     this.#leaving.add(port)
     this.followNear()
   }
 
-  /** A port has come from another host. Until `settle` the datapath would take its connections for new ones. */
+  /** Marks a port that has moved here. Until `settle`, the datapath would treat its connections as new. */
   expect(port: string): void {
     this.#arriving.add(port)
   }
 
-  /** Other hosts have told what they know. */
+  /** Finishes the arrival of ports once other hosts have sent their state. */
   settle(): void {
     if (this.#arriving.size === 0) return
     this.#arriving.clear()
     this.followNear()
   }
 
-  /** Takes over what an agent before has left in the datapath, and is flow state's to keep by now. */
+  /** Moves the previous agent's datapath connections to flow state if they now belong there. */
   inherit(): void {
     const others = [...sharedTranslators(this.#world.topology)].map(({ zone }) => zone)
     const left = others.filter((zone) => !zone.isInDatapath)
     if (left.length > 0) this.#toFlowState(new Set(left))
   }
 
-  /** Ports that have connections here, or were refused some; those of other hosts last. */
+  /** Returns the ports that have open or dropped connections, with remote ports last. */
   uses(): readonly PortUse[] {
     return [...this.#homes.limited, ...this.senders.zones].flatMap(({ id, tracked }) => {
       const { live = 0, refused = 0 } = this.#world.connections.use(tracked) ?? {}
@@ -159,13 +162,13 @@ export class Handover {
     })
   }
 
-  /** Gives the datapath what flow state has of its zones. */
+  /** Moves all flow state entries of offloaded zones to the datapath. */
   toDatapath(): void {
     if (this.#homes.tracked.size + this.#homes.translated.size + this.#near.size === 0) return
     for (const entry of this.#world.topology.state.snapshot()) this.take(entry)
   }
 
-  /** The same of one entry; whether it is the datapath's now. */
+  /** Moves one entry to the datapath if it belongs there. Returns whether it has left flow state. */
   take(entry: StateEntry): boolean {
     const { topology, connections, now } = this.#world
     const zone = topology.zones.at(entry.zoneNumber)
@@ -181,11 +184,11 @@ export class Handover {
         ...connectionOf(entry, ends, now()),
       })
     } else {
-      // A router's chains keep their own in flow state, and so does the way back by an uplink.
+      // The entries of a router's chains and those for an uplink's return path stay in flow state.
       const isNear = zone.near?.has(entry.forward.src, entry.forward.dst) === true
       if (!(zone.isInDatapath || isNear)) return false
       if (port === undefined && kind !== keyKinds.balance) return false
-      // Where the client was before, a copy lingers; that host sends it to each new agent here.
+      // The client's previous host retains a copy and sends it again after each restart of this agent.
       const isKnown = isNear && connections.find(questionOf(entry), ctZoneOf(zone, 'balance'))
       if (!isKnown) for (const one of translationsOf(entry, zone, port, now())) connections.put(one)
       if (kind === keyKinds.track) return false
@@ -194,7 +197,7 @@ export class Handover {
     return true
   }
 
-  /** What the datapath has translated for a packet's connection, as flow state would have it. */
+  /** Returns the datapath's translations for a packet as flow state entries. */
   entriesFor(frame: Uint8Array): readonly StateEntry[] {
     const found = [...this.#homes.translated, ...this.#near].flatMap((zone) =>
       ctZones[zone.kind].flatMap((which): Placed[] => {
@@ -205,7 +208,7 @@ export class Handover {
     return entriesOf(found, this.#world.now())
   }
 
-  /** Has simulations go by the datapath, or by flow state, and removes the flows of the other way. */
+  /** Switches zones between the datapath and flow state, and removes their flows. */
   #retarget(zones: readonly Zone[], isInDatapath: boolean): void {
     const { topology, invalidate } = this.#world
     const tags: Tag[] = []
@@ -217,7 +220,10 @@ export class Handover {
     invalidate(tags)
   }
 
-  /** A port may only have lost its binding for a moment: what it owns goes when the port does. */
+  /**
+   * Removes the limits of unbound ports. An unbinding may be brief, so their connections stay until they are
+   * deleted.
+   */
   #release(zones: readonly Zone[]): void {
     const { connections, topology } = this.#world
     for (const zone of zones) {
@@ -259,7 +265,7 @@ export class Handover {
     for (const connection of moved) connections.remove(connection)
   }
 
-  /** No other host could work out which member the datapath has chosen. */
+  /** Replicates a migrated entry, because no other host can derive the member that the datapath selected. */
   #share(entry: StateEntry): void {
     const { zones, routers } = this.#world.topology
     const zone = zones.at(entry.zoneNumber)
@@ -270,7 +276,7 @@ export class Handover {
   }
 }
 
-/** The zones of one that the other lacks. */
+/** Returns the zones that are in the first placement and not in the second. */
 function without(one: Homes, other: Homes): Readonly<Record<keyof Homes, readonly Zone[]>> {
   const only = (name: keyof Homes) => [...one[name]].filter((zone) => !other[name].has(zone))
   return { limited: only('limited'), tracked: only('tracked'), translated: only('translated') }

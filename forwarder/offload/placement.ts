@@ -1,4 +1,4 @@
-/** Which connections are the datapath's to keep: those of which every packet passes this host. */
+/** Selection of the connections that the datapath tracks: those whose packets all cross this host. */
 import { canPlan } from '../../simulator/chain/nat-plan.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { VirtualPort, VirtualRouter } from '../../simulator/device/device.ts'
@@ -6,16 +6,17 @@ import type { Zone } from '../../simulator/state/zones.ts'
 import { isTracked } from '../../simulator/tracked.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 
+/** The zones that use the datapath's connection table. */
 export interface Homes {
-  /** Ports of this host's containers and machines, by zone: each has its limit. */
+  /** The zones of local bridge ports, each of which has a connection limit. */
   readonly limited: ReadonlySet<Zone>
-  /** Of them those whose chains the datapath tracks connections for. */
+  /** The subset whose chains use connection tracking in the datapath. */
   readonly tracked: ReadonlySet<Zone>
-  /** Uplinks and routers whose translations it makes. */
+  /** The uplinks and routers whose NAT the datapath performs. */
   readonly translated: ReadonlySet<Zone>
 }
 
-/** `translates` says whether the datapath can. */
+/** Computes the placement. `translates` is whether the datapath supports NAT. */
 export function findHomes(topology: VirtualTopology, translates: boolean): Homes {
   const homes = { limited: new Set<Zone>(), tracked: new Set<Zone>(), translated: new Set<Zone>() }
   for (const id of topology.bindings.keys()) {
@@ -25,7 +26,7 @@ export function findHomes(topology: VirtualTopology, translates: boolean): Homes
     if (isTracked(port)) homes.tracked.add(port.zone)
     else if (translates && isUplink(port) && isPlannable(port)) homes.translated.add(port.zone)
   }
-  // With other hosts an answer is walked where it enters, and must find its state there.
+  // In a cluster, a reply is simulated on the host where it enters, and needs the state there.
   if (translates && topology.natShares.isAlone)
     for (const device of sharedTranslators(topology))
       if ('kind' in device ? isPlannable(device) : device.balancer?.fitsDatapath)
@@ -33,7 +34,7 @@ export function findHomes(topology: VirtualTopology, translates: boolean): Homes
   return homes
 }
 
-/** Routers with a balancer, and the ends of tenants' links: every host walks packets through them. */
+/** Yields the NAT devices that every host simulates: routers with a load balancer, and tenant links. */
 export function* sharedTranslators({
   routers,
 }: VirtualTopology): Iterable<VirtualRouter | VirtualPort> {
@@ -43,7 +44,7 @@ export function* sharedTranslators({
   }
 }
 
-/** Whether a port has the chains that the gateway makes for a way out. */
+/** Returns whether a port has exactly the chains that the gateway generates for an uplink. */
 function isUplink({ kind, id, inbound, outbound }: VirtualPort): boolean {
   if (kind !== 'router' || inbound === undefined) return false
   const chains = uplinkChains(id)

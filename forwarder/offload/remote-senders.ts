@@ -1,20 +1,21 @@
 /**
- * Containers and machines of other hosts that begin connections which this host tracks. Each gets a limit
- * here when its first packet comes: the datapath has no room for one of every port in a cluster.
+ * Connection limits for remote workloads that open connections to this host. A sender gets its limit with its
+ * first packet, because the datapath cannot hold one for every port in the cluster.
  */
 import type { Connections } from '../../datapath/datapath.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { Zone } from '../../simulator/state/zones.ts'
 import { sendersTag, type Tag } from '../../simulator/table/tag.ts'
 
+/** The capacity for remote senders. */
 export const limits = {
-  /** A quarter of the limits that the embedded datapath holds. Further senders count against their targets. */
+  /** A quarter of the eBPF datapath's limit slots. Further senders count against their targets. */
   senders: 1024,
-  /** How often idle senders make room for these. Each that is wanted again costs an upcall. */
+  /** The interval at which idle senders are evicted for new ones. Readmitting a sender costs an upcall. */
   releaseMs: 60_000,
 } as const
 
-/** Which of them have a limit on this host. */
+/** The remote ports that have a limit on this host. */
 export class RemoteSenders {
   readonly #connections: Connections
   readonly #topology: VirtualTopology
@@ -23,19 +24,19 @@ export class RemoteSenders {
   #isRoomWanted = false
   #nextReleaseMs = 0
 
-  /** `portLimit`: open connections of each. */
+  /** `portLimit` is the number of open connections per sender. */
   constructor(connections: Connections, topology: VirtualTopology, portLimit: number) {
     this.#connections = connections
     this.#topology = topology
     this.#portLimit = portLimit
   }
 
-  /** Of those that have a limit. */
+  /** The zones of the senders that have a limit. */
   get zones(): ReadonlySet<Zone> {
     return this.#zones
   }
 
-  /** Gives a port of another host its limit; false where there is no room. @throws DatapathError */
+  /** Gives a remote port a limit. Returns false if there is no room. @throws DatapathError */
   admit(zone: Zone): boolean {
     if (this.#zones.has(zone)) return true
     if (this.#zones.size >= limits.senders) {
@@ -47,7 +48,7 @@ export class RemoteSenders {
     return true
   }
 
-  /** Lets go of ports that are gone, with their connections, and of those that are `here` by now. */
+  /** Releases deleted ports with their connections, and ports that are now in `here`. */
   follow(here: ReadonlySet<Zone>): void {
     for (const zone of this.#zones) {
       if (here.has(zone)) this.#zones.delete(zone)
@@ -58,7 +59,7 @@ export class RemoteSenders {
     }
   }
 
-  /** Makes room where it was wanted. Returns the tags of the flows that must go for that. */
+  /** Evicts idle senders if room is needed. Returns the tags to invalidate. */
   tick(nowMs: number): readonly Tag[] {
     if (!this.#isRoomWanted || nowMs < this.#nextReleaseMs) return []
     this.#nextReleaseMs = nowMs + limits.releaseMs

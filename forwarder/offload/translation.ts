@@ -1,6 +1,6 @@
 /**
- * Translations on their way between flow state and the datapath. Flow state has a zone for an uplink or a
- * router, with entries of several kinds; the datapath has a zone for each kind, and changes one end in it.
+ * Conversion of NAT state between flow state and the datapath. Flow state has one zone per uplink or router,
+ * with several kinds of entries. The datapath has a zone for each kind, and translates one side in each.
  */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
 import { type Ends, turnEnds } from '../../packet/connection.ts'
@@ -12,7 +12,7 @@ import { type KeyKind, keyKinds, type StateEntry } from '../../simulator/state/e
 import { type CtZone, ctZoneOf, type Zone } from '../../simulator/state/zones.ts'
 import { connectionOf, endsOfKey, entryOf, originOf } from './convert.ts'
 
-/** What the datapath needs of an entry; `port` is the zone's, where that is an uplink. */
+/** Converts an entry to datapath connections. `port` is set if the zone is an uplink. */
 export function translationsOf(
   entry: StateEntry,
   zone: Zone,
@@ -44,14 +44,14 @@ export function translationsOf(
   }
 }
 
-/** A connection of the datapath, and which of a zone's it is in. */
+/** A datapath connection and its zone. */
 export interface Placed {
   readonly connection: TrackedConnection
   readonly zone: Zone
   readonly which: CtZone
 }
 
-/** What flow state needs of them. */
+/** Converts datapath connections to entries. */
 export function entriesOf(all: readonly Placed[], nowMs: number): readonly StateEntry[] {
   const nameOf = ({ zone, connection }: Placed, { src, dst, ports }: Ends) =>
     `${zone.number} ${word(connection.key, 0) & 0xff} ${src} ${dst} ${ports}`
@@ -76,6 +76,7 @@ function kindsOf(which: CtZone, isUnchanged: boolean): readonly [KeyKind, KeyKin
   return isUnchanged ? [keyKinds.track, keyKinds.track] : [keyKinds.dnat, keyKinds.reverseDnat]
 }
 
+/** Returns whether two tuples are equal. */
 export function isSameEnds(one: Ends, other: Ends): boolean {
   const { src, dst, ports } = other
   return one.ports === ports && isSameAddress(one.src, src) && isSameAddress(one.dst, dst)
@@ -87,7 +88,7 @@ function isOwn(port: VirtualPort | undefined, { book }: StateEntry, address: Uin
   return book === undefined ? hasAddress(port, a) : hasAddress6(port, [a, b, c, d])
 }
 
-/** Whether an address is that of the link's other end: the rules remember what that asks of containers. */
+/** Returns whether an address is on the far side of the link. The rules track its connections to containers. */
 function isNeighbor(
   port: VirtualPort | undefined,
   entry: StateEntry,

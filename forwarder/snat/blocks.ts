@@ -1,6 +1,6 @@
 /**
- * This host's blocks of source ports (topology/nat-share.ts): asks for more when walks want them,
- * says how long a packet may wait for them, and renews what the host has.
+ * Management of this host's SNAT port blocks (topology/nat-share.ts): requests for more ports, the time that
+ * packets may wait for them, and renewal.
  */
 import { natZoneName } from '../../simulator/compile/nat-share.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -13,44 +13,53 @@ import { countPorts } from '../../topology/port-span.ts'
 import type { Sharing } from '../sharing.ts'
 import { NatReturn } from './release.ts'
 
+/** The timers and limits of port blocks. */
 export const limits = {
-  /** How long packets wait for a block, from when it was asked for. */
+  /** The time that packets wait for a block, counted from the request. */
   waitMs: 2_000,
-  /** Packets that wait; half of the room that they share with those that wait for flow state. */
+  /** The number of waiting packets: half of the queue that they share with packets that wait for flow state. */
   packets: 128,
-  /** Between looks at what can be given back, and before a request is made again. */
+  /** The interval between checks for releasable blocks, and between repeated requests. */
   lookMs: 10_000,
   renewMs: 30 * 60_000,
-  /** Blocks are not used for longer without a renewal: an hour later others take them. */
+  /** The time after which unrenewed blocks are no longer used. Other hosts may take them an hour later. */
   lapseMs: 2 * 3_600_000,
-  /** Hosts that an advice names. */
+  /** The number of hosts that a problem lists by name. */
   named: 3,
 } as const
 
 /**
- * Where the host has its ports from. `alone`: it has all. `taking`: from blocks. In between it gives
- * out an equal part: while the store has not heard of this agent (`unknown`), while other hosts tell
- * it of connections whose ports it has to keep (`hearing`), and until its reserve has come (`new`).
+ * The source of this host's ports. `alone`: it has all ports. `taking`: it uses blocks. In the other phases
+ * it uses an equal part: until the store lists this agent (`unknown`), while other hosts send connections
+ * whose ports it must reserve (`hearing`), and until its reserve is granted (`new`).
  */
 type Phase = 'alone' | 'unknown' | 'hearing' | 'new' | 'taking'
 
+type HostList = { readonly hosts: readonly string[]; readonly more: number }
+
+/** The reason for which this host cannot get more of the SNAT ports that it shares with other hosts. */
+export type SharedPortShortage = { readonly zone: string; readonly held: number } & (
+  | { readonly code: 'nat-ports-delayed' }
+  | ({ readonly code: 'nat-ports-reserved' | 'nat-ports-held-elsewhere' } & HostList)
+)
+
 /** A request for more ports. */
 interface Asked {
-  /** False when none are to be had. */
+  /** False if no ports are available. */
   readonly isPossible: boolean
   readonly firstMs: number
   readonly lastMs: number
 }
 
-/** Keeps this host in source ports where several hosts translate to one address. */
+/** Supplies this host with source ports when several hosts share an SNAT address. */
 export class NatBlocks {
   readonly #topology: VirtualTopology
   readonly #sharing: Sharing
   readonly #return: NatReturn
   readonly #isExpecting: () => boolean
-  /** Any change of a zone's shares makes new `HeldPorts`, and so ends what was asked for the old. */
+  /** Any change of a zone's shares creates new `HeldPorts`, which discards the request for the old ones. */
   readonly #asked = new WeakMap<HeldPorts, Asked>()
-  /** What the last connection that found no port had to choose from. */
+  /** The candidate ports of the last connection that found none free. */
   #short: HeldPorts | undefined
   #renewals: number | undefined
   #renewedMs = 0
@@ -58,7 +67,7 @@ export class NatBlocks {
   #nextLookMs = 0
   #wasExpecting = false
 
-  /** `isExpecting`: whether other hosts are still to say what connections they know. */
+  /** `isExpecting` returns whether flow state from other hosts is still outstanding. */
   constructor(topology: VirtualTopology, sharing: Sharing, isExpecting: () => boolean) {
     this.#isExpecting = isExpecting
     this.#topology = topology
@@ -66,14 +75,14 @@ export class NatBlocks {
     this.#return = new NatReturn(topology, (name, request) => sharing.askForPorts(name, request))
   }
 
-  /** Asks for the ports that a walk wants. */
+  /** Requests the ports that a simulation needs. */
   hear({ effects }: Simulation, nowMs: number): void {
     for (const effect of effects) if (effect.kind === 'wantPorts') this.#want(effect.held, nowMs)
   }
 
   /**
-   * Until when a dropped packet may wait for ports, at the latest `limitMs`; undefined when none are
-   * about to come, or too many packets are `waiting`.
+   * Returns the time until which a packet may wait for ports, capped at `limitMs`. Returns undefined if no
+   * ports are expected or too many packets are waiting.
    */
   waitEndMs(
     sim: Simulation,
@@ -89,32 +98,30 @@ export class NatBlocks {
     return endMs > nowMs ? endMs : undefined
   }
 
-  /** What to do about the last connection that found no port; undefined if no other host has a part in it. */
-  get advice(): string | undefined {
+  /** The reason why the last connection found no port, or undefined if other hosts are not involved. */
+  get shortage(): SharedPortShortage | undefined {
     const held = this.#short
     if (held === undefined) return undefined
     const { natShares, host } = this.#topology
     const zone = natZoneName(held.zone)
-    const what = `this host has ${held.size} of the ports that hosts share in ${zone}`
+    const share = { zone, held: held.size }
     if (this.#asked.get(held)?.isPossible !== false || natShares.isLapsed)
-      return `${what}, and more have not come in time; see that it reaches the store`
+      return { code: 'nat-ports-delayed', ...share }
     const { equalHosts } = natShares
     if (equalHosts.length > 0)
-      return `${what}; parts are set aside for ${this.#list(equalHosts)}: run this version there`
+      return { code: 'nat-ports-reserved', ...share, ...this.#list(equalHosts) }
     const holders = natShares
       .zoneShares(zone)
       .shares.filter((one) => one.host !== host)
       .sort((a, b) => countPorts(b.blocks) - countPorts(a.blocks))
       .map((one) => one.host)
     if (holders.length === 0) return undefined
-    const remedy =
-      'give the snat rule more ports or addresses, or let clients keep connections open'
-    return `${what}, the others are with ${this.#list(holders)}; ${remedy}`
+    return { code: 'nat-ports-held-elsewhere', ...share, ...this.#list(holders) }
   }
 
   /**
-   * Call after changes of the store and now and then, once flow state is recovered. Returns the tags
-   * of what has changed.
+   * Advances the phase and renews the blocks. Call it after store changes and periodically, once flow state
+   * is restored. Returns the tags to invalidate.
    */
   tick(nowMs: number): readonly Tag[] {
     const { natShares, host } = this.#topology
@@ -127,10 +134,11 @@ export class NatBlocks {
     this.#wasExpecting = this.#isExpecting()
     if (phase !== 'unknown' && (phase !== before || hasInherited || nowMs >= this.#nextLookMs)) {
       this.#nextLookMs = nowMs + limits.lookMs
-      // What is kept goes first: with the reserve, others no longer stay out of this host's part.
+      // Ports in use are reserved first, because other hosts stop avoiding this host's part once it has a
+      // reserve.
       const isFirst = phase !== 'taking' || (before !== undefined && before !== 'taking')
       this.#return.look(nowMs, isFirst || hasInherited)
-      // How old the renewal is that a new agent finds, it cannot know.
+      // A restarted agent cannot know the age of the existing renewal.
       const isDue = before === undefined || nowMs - this.#renewedMs >= limits.renewMs
       if (phase === 'new' || (phase === 'taking' && isDue))
         this.#sharing.askForPorts('reserve', { kind: 'renew' })
@@ -160,11 +168,10 @@ export class NatBlocks {
     this.#sharing.askForPorts(name, { kind: 'take', zone, wish })
   }
 
-  #list(hosts: readonly string[]): string {
+  #list(hosts: readonly string[]): HostList {
     const names = hosts
       .slice(0, limits.named)
       .map((id) => this.#topology.natShares.nameOf(id) ?? id)
-    const more = hosts.length > limits.named ? ` and ${hosts.length - limits.named} more` : ''
-    return `${hosts.length === 1 ? 'host' : 'hosts'} ${names.join(', ')}${more}`
+    return { hosts: names, more: hosts.length - names.length }
   }
 }

@@ -1,4 +1,4 @@
-/** Which source ports of shared addresses the connections that this host knows have. */
+/** The source ports of shared SNAT addresses that known connections use. */
 import { natZoneName } from '../../simulator/compile/nat-share.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { isClosing, keyKinds, type StateEntry } from '../../simulator/state/entry.ts'
@@ -7,20 +7,20 @@ import { keyKindOf } from '../sync/record.ts'
 
 /** The ports of one zone's connections. */
 export class PortsInUse {
-  /** Whether one of a port's connections is open. */
+  /** Whether each port has an open connection. */
   readonly #ports = new Map<number, boolean>()
 
   add(port: number, isOpen: boolean): void {
     if (isOpen || !this.#ports.has(port)) this.#ports.set(port, isOpen)
   }
 
-  /** Whether any connection, be it closed, has a port of a block. */
+  /** Returns whether any connection, open or closed, uses a port in a block. */
   touches({ first, last }: Span): boolean {
     for (let port = first; port <= last; port++) if (this.#ports.has(port)) return true
     return false
   }
 
-  /** Those of open connections; a new one may take the port of a closed one. */
+  /** Returns the ports of open connections. The port of a closed connection can be reused. */
   open(): Span[] {
     const spans: Span[] = []
     for (const [port, isOpen] of this.#ports) if (isOpen) spans.push({ first: port, last: port })
@@ -28,7 +28,7 @@ export class PortsInUse {
   }
 }
 
-/** By name of the zone, of those that `isMeant` says. Other hosts' connections count as well. */
+/** Returns the ports in use for each selected zone name, including those of other hosts' connections. */
 export function takeCensus(
   { state, zones, ports }: VirtualTopology,
   isMeant: (zone: string) => boolean,
@@ -37,7 +37,7 @@ export function takeCensus(
   const byNumber = new Map<number, PortsInUse | undefined>()
   const meet = (number: number): void => {
     const zone = zones.at(number)
-    // An exterior port's own chains run on one host only.
+    // The chains of an exterior port run on only one host.
     const isShared = zone && (zone.kind !== 'port' || ports.get(zone.id)?.peer !== undefined)
     const name = isShared ? natZoneName(zone) : undefined
     if (name !== undefined && isMeant(name) && !byName.has(name)) byName.set(name, new PortsInUse())

@@ -1,7 +1,6 @@
 /**
- * Gives source ports back (topology/nat-share.ts): closes this host's blocks that no connection
- * uses, keeps ports whose connections have outlived their block or its host, and removes the shares
- * of hosts that are gone.
+ * Release of SNAT ports (topology/nat-share.ts). It releases this host's unused blocks, reserves the ports of
+ * connections that have outlived their block or its host, and removes the shares of departed hosts.
  */
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { NatRequest } from '../../topology/nat-share.ts'
@@ -9,30 +8,31 @@ import { covering, joined, type Span, without } from '../../topology/port-span.t
 import { natShareLimits } from '../../topology/schema/nat-share.ts'
 import { PortsInUse, takeCensus } from './port-usage.ts'
 
+/** The grace periods before ports are released. */
 export const limits = {
-  /** How long a block stays without a connection: a new agent has heard of all of them by then. */
+  /** The idle time before a block is released. A restarted agent has received all connections by then. */
   idleMs: 30_000,
-  /** How long the shares of a host that the store has no more stay: others keep what they use. */
+  /** The time for which a deleted host's shares remain, so that other hosts can reserve the ports in use. */
   removedMs: 120_000,
-  /** How long those of a silent host stay: longer than it uses them, and than silent TCP lives. */
+  /** The same for a host whose agent is down. It exceeds both the lapse time and the TCP idle timeout. */
   silentMs: 3 * 3_600_000,
 } as const
 
-/** Since when something has been what it is. */
+/** A state and the time at which it began. */
 interface Since {
   readonly state: string
   readonly sinceMs: number
 }
 
-/** Looks now and then at who has which ports, and says what is to change. */
+/** Periodically examines the port shares and requests changes. */
 export class NatReturn {
   readonly #topology: VirtualTopology
   readonly #ask: (name: string, request: NatRequest) => void
-  /** Since when blocks have had no connection, by zone and first port. */
+  /** The time since which each block has been idle, keyed by zone and first port. */
   #idle = new Map<string, number>()
-  /** This host's blocks at the last look, by zone: a restored store may have lost them since. */
+  /** This host's blocks by zone at the last check. A restored store may have lost them. */
   #held = new Map<string, readonly Span[]>()
-  /** Hosts without an agent that have shares. */
+  /** The hosts that have shares but no running agent. */
   #silent = new Map<string, Since>()
 
   constructor(topology: VirtualTopology, ask: (name: string, request: NatRequest) => void) {
@@ -40,7 +40,7 @@ export class NatReturn {
     this.#ask = ask
   }
 
-  /** With `isFirst`, connections may have any port: it was given before this host, or theirs, took blocks. */
+  /** Checks the shares. With `isFirst`, connections may use any port, because they predate block allocation. */
   look(nowMs: number, isFirst: boolean): void {
     const { natShares, host } = this.#topology
     const zones = new Set(this.#held.keys())
@@ -73,7 +73,7 @@ export class NatReturn {
     this.#removeGone(nowMs)
   }
 
-  /** The ports that connections have and that no host with an agent answers for. */
+  /** Returns the ports in use that no running host's block covers. */
   #keptOf(zone: string, used: PortsInUse, everywhere: readonly Span[]): readonly Span[] {
     const { natShares, host } = this.#topology
     const loose = [...everywhere, ...(this.#held.get(zone) ?? [])]
@@ -95,11 +95,11 @@ export class NatReturn {
     return other !== host && (!peers.isAlive(other) || natShares.nameOf(other) === undefined)
   }
 
-  /** A silent host's reserve stays: that it may use for however long it is without the store. */
+  /** Removes the shares of departed hosts. A disconnected host keeps its reserve, which it may use indefinitely. */
   #removeGone(nowMs: number): void {
     const { natShares } = this.#topology
     const all = [...natShares.shares.values()].flatMap((shares) => [...shares.values()])
-    // Last, since the removal of a host's other shares is checked against it.
+    // Reserves come last, because the removal of a host's other shares is validated against its reserve.
     all.push(...natShares.reserves.values())
     const silent = new Map<string, Since>()
     let isOurTask: boolean | undefined

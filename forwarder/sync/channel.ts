@@ -1,10 +1,10 @@
 /**
- * Records of flow state on their way to one other host, and from it, over a network that loses,
- * repeats and reorders. What is sent is acknowledged or sent again, a bounded number of times; what
- * was taken once is not taken again, so a late copy of something old changes nothing.
+ * A reliable channel for flow state records between two hosts. The network may lose, duplicate and reorder
+ * messages. Each message is retransmitted a bounded number of times until it is acknowledged. Duplicates are
+ * ignored, so a late copy has no effect.
  *
- *   add ─▶ queue ─flush─▶ sent, unacknowledged ─ack─▶ gone
- *                              └─ again after 50 ms, 100 ms, … ─▶ given up: the host is behind
+ *  add ─▶ queue ─flush─▶ sent, unacknowledged ─ack─▶ done
+ *                             └─ resent after 50 ms, 100 ms, … ─▶ abandoned: the host is behind
  */
 import { decode, encode, MalformedError, TruncatedError } from '../../packet/bytes.ts'
 import {
@@ -15,17 +15,18 @@ import {
   takeFitting,
 } from './message.ts'
 
+/** The window and timers of a channel. */
 export const limits = {
-  /** Messages sent and not acknowledged; further ones wait in the queue. */
+  /** The number of unacknowledged messages. Further records stay queued. */
   window: 64,
-  /** Records in the queue; further ones are lost, and the host is behind. */
+  /** The number of queued records. Further records are dropped, and the host counts as behind. */
   queued: 8192,
-  /** Before a message is sent again; doubles each time. */
+  /** The retransmission timeout, which doubles with each try. */
   retryMs: 50,
   retries: 7,
-  /** Numbers this far below the highest count as received. */
+  /** Sequence numbers this far below the highest count as received. */
   remembered: 1024,
-  /** How often a message is offered that cannot be taken yet, before it is let go. */
+  /** The number of deliveries after which a message that cannot be applied is acknowledged anyway. */
   offers: 4,
 } as const
 
@@ -36,6 +37,7 @@ interface Sent {
   tries: number
 }
 
+/** The message counters of all channels. */
 export interface ChannelCounters {
   sent: number
   again: number
@@ -46,34 +48,36 @@ export interface ChannelCounters {
   malformed: number
 }
 
-/** Counters that channels share, at 0. */
+/** Creates the counters that channels share. */
 export function createCounters(): ChannelCounters {
   const [sent, again, acknowledged, givenUp, taken, repeated, malformed] = [0, 0, 0, 0, 0, 0, 0]
   return { sent, again, acknowledged, givenUp, taken, repeated, malformed }
 }
 
-/** Names a message among all that a host sends. */
+/** The identity of a message from one host. */
 export interface MessageName {
   readonly epoch: number
   readonly number: number
 }
 
+/** The dependencies of a channel. */
 export interface ChannelWorld {
-  /** This run of the agent. */
+  /** The identifier of this run of the agent. */
   readonly epoch: number
-  /** Sends a message to the host; that it arrives is not said. */
+  /** Sends a message without a delivery guarantee. */
   send(bytes: Uint8Array): void
-  /** Takes a record in; false when it cannot be yet, since the topology is behind. */
+  /** Applies a record. Returns false if that is not possible yet, because the topology is behind. */
   take(record: StateRecord, message: MessageName, nowMs: number): boolean
   readonly counters: ChannelCounters
 }
 
+/** Both directions of the channel to one host. */
 export class StateChannel {
   readonly #world: ChannelWorld
   readonly #queue: StateRecord[] = []
   readonly #sent = new Map<number, Sent>()
   #number = 0
-  /** Something was given up or lost: the host does not know all that it should. */
+  /** Whether records were lost, so that the host has incomplete state. */
   #isBehind = false
   readonly #heard = new Heard()
   #acks: number[] = []
@@ -82,19 +86,19 @@ export class StateChannel {
     this.#world = world
   }
 
-  /** Whether there is room for what can wait. */
+  /** Whether the queue has room for bulk transfers. */
   get hasRoom(): boolean {
     return this.#queue.length < limits.queued / 2
   }
 
-  /** Whether the host missed something. Clears that: the caller sends everything again. */
+  /** Returns and clears whether the host has missed records. If so, the caller resends everything. */
   takeBehind(): boolean {
     const isBehind = this.#isBehind
     this.#isBehind = false
     return isBehind
   }
 
-  /** Nothing is on its way to the host or waits for it. */
+  /** Whether nothing is queued or in flight. */
   get isIdle(): boolean {
     return this.#queue.length + this.#sent.size + this.#acks.length === 0
   }
@@ -104,7 +108,7 @@ export class StateChannel {
     else this.#isBehind = true
   }
 
-  /** Sends what waits, as far as the window allows. */
+  /** Sends queued records as far as the window allows, and pending acknowledgements. */
   flush(nowMs: number): void {
     const { epoch, counters } = this.#world
     while (this.#queue.length > 0 && this.#sent.size < limits.window) {
@@ -123,7 +127,7 @@ export class StateChannel {
     this.#world.send(encode(stateMessage, ack))
   }
 
-  /** Takes bytes that came from the host. Returns whether they were a message. */
+  /** Handles bytes from the host. Returns whether they were a valid message. */
   receive(bytes: Uint8Array, nowMs: number): boolean {
     const message = readMessage(bytes)
     if (message === undefined) {
@@ -135,7 +139,7 @@ export class StateChannel {
     return true
   }
 
-  /** Sends again what is due, and gives up what was sent too often. */
+  /** Retransmits the messages that are due, and abandons those without retries left. */
   tick(nowMs: number): void {
     const { counters } = this.#world
     for (const [number, sent] of this.#sent) {
@@ -152,12 +156,12 @@ export class StateChannel {
       counters.again++
       this.#world.send(sent.bytes)
     }
-    // A host that has not answered for so long gets everything when it is heard from.
+    // An unresponsive host gets a full transfer when it responds again.
     if (this.#isBehind && this.#sent.size === 0) this.#queue.length = 0
     this.flush(nowMs)
   }
 
-  /** When something is due here next; Infinity when nothing is. */
+  /** Returns the time of the next retransmission, or Infinity if there is none. */
   nextMs(): number {
     let next = Number.POSITIVE_INFINITY
     for (const { nextMs } of this.#sent.values()) next = Math.min(next, nextMs)
@@ -165,7 +169,7 @@ export class StateChannel {
   }
 
   #hearAck({ epoch, numbers }: Extract<StateMessage, { kind: 'ack' }>): void {
-    // Another run's numbers mean nothing here.
+    // Acknowledgements for another run of this agent are ignored.
     if (epoch !== this.#world.epoch) return
     for (const number of numbers) if (this.#sent.delete(number)) this.#world.counters.acknowledged++
   }
@@ -191,16 +195,16 @@ export class StateChannel {
   }
 }
 
-/** Which messages of the host's present run were taken. */
+/** The messages that were received from the host's current run. */
 class Heard {
   epoch = 0
-  /** The run before: its late messages are not to be taken for those of a new one. */
+  /** The previous epoch, whose late messages must not be mistaken for a new run. */
   #before = 0
   #highest = 0
   #numbers = new Set<number>()
   #offers = new Map<number, number>()
 
-  /** Whether a message is of the present run; the first of a new one ends the one before. */
+  /** Returns whether a message belongs to the current run. A new epoch starts a new run. */
   begin(epoch: number): boolean {
     if (epoch === this.epoch) return true
     if (epoch === this.#before) return false
@@ -224,13 +228,13 @@ class Heard {
     const from = Math.max(0, this.#highest - limits.remembered)
     this.#highest = number
     const last = number - limits.remembered
-    // A number far above the others is one gap, not to be walked number by number.
+    // After a large jump, filtering the set is cheaper than deleting each number.
     if (above > limits.remembered)
       this.#numbers = new Set([...this.#numbers].filter((one) => one > last))
     else for (let old = from; old <= last; old++) this.#numbers.delete(old)
   }
 
-  /** How often a message that could not be taken was offered, this time included. */
+  /** Counts a delivery of a message that could not be applied, and returns the total. */
   offer(number: number): number {
     const count = (this.#offers.get(number) ?? 0) + 1
     if (this.#offers.size < limits.remembered || this.#offers.has(number))

@@ -1,7 +1,7 @@
 /**
- * Flow state in bulk: an agent that starts asks all hosts for what they share with it; when a port
- * moves, its new host asks the former one; and a host that did not answer for long gets everything
- * when it is heard from again.
+ * Bulk transfers of flow state. A starting agent fetches the shared state from all hosts. When a port moves,
+ * its new host fetches its state from the previous host. A host that was unresponsive gets a full transfer
+ * when it responds again.
  */
 
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -9,13 +9,15 @@ import type { StateEntry } from '../../simulator/state/entry.ts'
 import type { StateRecord } from './message.ts'
 import type { StatePeers } from './peers.ts'
 
+/** The limits of bulk transfers. */
 export const limits = {
-  /** How long packets are held back for an answer that does not come. */
+  /** The time for which packets are held while a response is outstanding. */
   waitMs: 2_000,
-  /** Answers under way at once; of further ones the first is dropped. */
+  /** The number of concurrent responses. The oldest is dropped first. */
   answers: 1024,
 } as const
 
+/** The dependencies of bulk transfers. */
 export interface FetchWorld {
   readonly topology: VirtualTopology
   readonly peers: StatePeers
@@ -31,9 +33,10 @@ interface Answer {
   at: number
 }
 
+/** Sends fetch requests and streams the responses to them. */
 export class StateFetch {
   readonly #world: FetchWorld
-  /** When each request that was not answered yet is given up. */
+  /** The deadline of each outstanding request. */
   readonly #asked = new Map<number, number>()
   #next = 1
   #answers: Answer[] = []
@@ -47,19 +50,19 @@ export class StateFetch {
     return false
   }
 
-  /** Asks a host for the state of a port, or with no port for all that it shares with us. */
+  /** Requests the state of a port, or all state shared with this host if `port` is empty. */
   ask(host: string, port: string, nowMs: number): void {
     const request = this.#next++
     this.#asked.set(request, nowMs + limits.waitMs)
     this.#world.add(host, { kind: 'fetch', request, port })
   }
 
-  /** A request was answered. Returns whether it was the last one. */
+  /** Completes a request. Returns whether it was the last one. */
   end(request: number): boolean {
     return this.#asked.delete(request) && this.#asked.size === 0
   }
 
-  /** Gives up on requests that got no answer. Returns whether none is left now. */
+  /** Expires requests. Returns whether that left none outstanding. */
   tick(nowMs: number): boolean {
     if (this.#asked.size === 0) return false
     for (const [request, endsMs] of this.#asked) if (endsMs <= nowMs) this.#asked.delete(request)
@@ -70,12 +73,12 @@ export class StateFetch {
     return Math.min(Number.POSITIVE_INFINITY, ...this.#asked.values())
   }
 
-  /** When the last of the requests is given up; 0 when there is none. */
+  /** Returns the latest deadline, or 0 if no request is outstanding. */
   endMs(): number {
     return Math.max(0, ...this.#asked.values())
   }
 
-  /** Begins to tell a host what it asked for; `pump` goes on with it. */
+  /** Starts a response, which `pump` sends. */
   answer(host: string, port: string, request: number | undefined): void {
     const entries = port === '' ? this.#sharedWith(host) : this.#ofPort(port, host)
     if (port === '') this.#tellSticks(host)
@@ -83,7 +86,7 @@ export class StateFetch {
     this.#answers.push({ host, entries, request, at: 0 })
   }
 
-  /** Tells as much as there is room for. */
+  /** Sends as many records as the channels have room for. */
   pump(): void {
     if (this.#answers.length === 0) return
     this.#answers = this.#answers.filter((answer) => !this.#goOn(answer))
@@ -103,7 +106,7 @@ export class StateFetch {
     return true
   }
 
-  /** What a host has, and what it should have: the host that sent it may have restarted, too. */
+  /** Returns the entries that a host has or should have. Their original sender may also have restarted. */
   #sharedWith(host: string): readonly StateEntry[] {
     const { peers, topology } = this.#world
     const found: StateEntry[] = []
@@ -120,7 +123,7 @@ export class StateFetch {
     return found
   }
 
-  /** The port's own connections, and those of devices whose packets came or went by it. */
+  /** Returns the entries in a port's zone, and the entries of devices whose packets crossed the port. */
   #ofPort(port: string, host: string): readonly StateEntry[] {
     const { zones, state } = this.#world.topology
     const found: StateEntry[] = []

@@ -1,9 +1,9 @@
 /**
- * How messages of flow state get from host to host: as frames of their own through the tunnels that
- * packets take, under a key that names no port, so that they arrive before the packets sent after
- * them. The tunnel's source names the sender; only members of a zone are accepted.
+ * The transport of flow state messages. They are Ethernet frames in the same tunnels as data packets, so they
+ * arrive before packets that are sent later. They use a reserved tunnel key. The tunnel source identifies the
+ * sender, which must be a member of the zone.
  *
- *   ac:ca:ba:00:15:02  ac:ca:ba:00:15:01  0x88b5 (IEEE 802, local experiments)  message
+ *  ac:ca:ba:00:15:02  ac:ca:ba:00:15:01  0x88b5 (IEEE 802, local experiments)  message
  */
 
 import { type Datapath, DatapathError } from '../../datapath/datapath.ts'
@@ -18,6 +18,7 @@ const head = Uint8Array.of(
   ...[0xac, 0xca, 0xba, 0x00, 0x15, 0x02, 0xac, 0xca, 0xba, 0x00, 0x15, 0x01, 0x88, 0xb5],
 )
 
+/** Sends messages to other hosts and identifies the senders of received ones. */
 export class StateLink {
   readonly #datapath: Datapath
   readonly #peers: Peers
@@ -28,12 +29,12 @@ export class StateLink {
     this.#peers = peers
   }
 
-  /** Messages that the datapath did not take. */
+  /** The number of messages that the datapath failed to send. */
   get failures(): number {
     return this.#failures
   }
 
-  /** Hosts that a tunnel leads to. */
+  /** The hosts that are reachable through a tunnel. */
   get hosts(): ReadonlyMap<string, Way> {
     return this.#peers.ways
   }
@@ -53,18 +54,18 @@ export class StateLink {
     }
   }
 
-  /** The host that a packet out of a tunnel is from; undefined when it is no member's. */
+  /** Returns the host that sent a tunneled packet, or undefined if it is not a zone member. */
   sourceOf(key: FlowKey): string | undefined {
     return this.#peers.tunnelOf(inPort(key))?.hosts.get(tunnelSrc(key))
   }
 }
 
-/** Whether a packet brings flow state. */
+/** Returns whether a packet is a message between agents. */
 export function isStateKey(key: FlowKey): boolean {
   return tunnelId(key) === stateKey
 }
 
-/** The message in a frame. */
+/** Returns the message in a frame. */
 export function messageOf(frame: Uint8Array): Uint8Array {
   return frame.subarray(head.length)
 }

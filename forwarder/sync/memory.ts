@@ -1,7 +1,7 @@
 /**
- * Flow state that outlives its agent. The next one reads connections off the flows that it finds;
- * of one that was silent for longer than flows live there is none. So an agent writes down all it
- * knows now and then and at its end, in the messages that hosts tell each other.
+ * Persistence of flow state across restarts. A new agent restores connections from the flows in the datapath,
+ * but an idle connection may have no flow. The agent therefore saves its state periodically and at shutdown,
+ * in the format of replication messages.
  */
 import { decode, encode } from '../../packet/bytes.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -13,15 +13,15 @@ import { entryOf, recordOf, setFlags } from './record.ts'
 
 const recordsAtOnce = 64
 
-/** What an agent knew. */
+/** The saved state of the previous agent. */
 export interface Remembered {
-  /** As `statePages` gave them. */
+  /** The output of `statePages`. */
   readonly pages: Iterable<Uint8Array>
-  /** How long ago that was. */
+  /** The age of the saved state. */
   readonly agoMs: number
 }
 
-/** All that is known when the first page is taken, less what ends before its page comes. */
+/** Yields the entries that exist at the first page, except those that expire before their page is produced. */
 export function* statePages(
   topology: VirtualTopology,
   now: () => number,
@@ -54,8 +54,8 @@ function* pagesOf(records: StateRecord[]): IterableIterator<Uint8Array> {
 }
 
 /**
- * Takes in what the agent before knew. What is known by now was read off its flows, which are
- * newer. Returns how many entries came of it. @throws MalformedError
+ * Restores saved state and returns the number of new entries. Existing entries came from flows, which are
+ * newer, so they take precedence. @throws MalformedError
  */
 export function recallState(
   { pages, agoMs }: Remembered,
@@ -86,7 +86,7 @@ function recallEntry(record: EntryRecord, zone: Zone, thenMs: number): void {
     if (remote.resetMs !== undefined) remote.resetMs = seenMs
     zone.state.add(remote, seenMs, [])
   } else if (isSameEntry(known, remote)) {
-    // Flows do not show whether there was an answer, and how a connection ends.
+    // Flows reveal neither replies nor the closing state.
     setFlags(known, joinFlags(record.flags, flagsOf(known)), seenMs)
     known.version = Math.max(known.version, record.version)
   }

@@ -1,11 +1,11 @@
 /**
- * Merges an entry from another host. Two hosts that have sent each other everything have the same
- * entries, whatever the order of messages:
+ * Merging of entries from other hosts. Hosts that have exchanged all entries converge, regardless of message
+ * order:
  *
- * - For the same entry, the higher version wins; for equal versions, the facts are joined.
- * - If two entries share a tuple, only one can stay: the higher version if their way there is the
- *   same; otherwise the one that is not closed; else the one used last, by a second or more; else
- *   the one with the lower tuple.
+ * - For the same entry, the higher version wins. At equal versions, the flags are merged.
+ * - Of two entries that share a tuple, only one survives. If their original tuples are equal, the higher
+ *   version wins. Otherwise an open entry beats a closed one, then the entry used at least a second later
+ *   wins, and finally the lower tuple.
  */
 import type { Balancers } from '../../simulator/compile/balancer.ts'
 import {
@@ -22,19 +22,20 @@ import { stickTag, type Tag } from '../../simulator/table/tag.ts'
 import type { EntryRecord, StickRecord } from './message.ts'
 import { entryOf, setFlags } from './record.ts'
 
+/** The tolerance of time comparisons. */
 export const limits = {
-  /** Times of use this close say nothing about which of two entries is the older. */
+  /** Last-use times that are closer than this count as equal. */
   togetherMs: 1_000,
 } as const
 
-/** The sender, and which of its messages it was. */
+/** The sender and the identity of a message. */
 export interface Teller {
   readonly from: string
   readonly epoch: number
   readonly number: number
 }
 
-/** `kept`: the entry lost to one that is here, which the sender should get. */
+/** The result of a merge. `kept` means that a local entry won and should be sent back. */
 export type Merge =
   | { readonly kind: 'taken'; readonly entry: StateEntry }
   | { readonly kind: 'kept'; readonly entry: StateEntry }
@@ -42,10 +43,7 @@ export type Merge =
 
 const ignored: Merge = { kind: 'ignored' }
 
-/**
- * Brings an entry of another host into a zone's state: the outcome is the same on all hosts, in
- * whichever order they hear. Facts that changed are added to `tags`.
- */
+/** Merges a remote entry into a zone, and pushes the tags of the changes. */
 export function mergeEntry(
   record: EntryRecord,
   zone: Zone,
@@ -63,13 +61,13 @@ export function mergeEntry(
   }
   for (const one of rivals) {
     if (isSameEntry(one, remote)) return mergeSame(one, record, teller, seenMs, tags)
-    // A late message: its sender has sent a newer one since.
+    // The message is outdated, because its sender has since sent a newer one.
     if (isLate(one, teller)) return ignored
     if (!yields(one, remote, seenMs)) return { kind: 'kept', entry: one }
   }
   for (const one of rivals) zone.state.remove(one, tags)
   zone.state.add(remote, seenMs, tags)
-  // There was no room.
+  // The table is full.
   if (remote.place < 0) return ignored
   if (remote.resetMs !== undefined) remote.resetMs = seenMs
   share(remote, record, teller)
@@ -98,7 +96,7 @@ function isLate({ share }: StateEntry, { from, epoch, number }: Teller): boolean
   return share?.from === from && share.epoch === epoch && share.number > number
 }
 
-/** Notes that the sender knows this much. */
+/** Records that the sender has this version of the entry. */
 function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: Teller): void {
   const { share: before } = entry
   const hosts = before?.hosts ?? []
@@ -115,7 +113,7 @@ function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: 
   }
 }
 
-/** What a zone knows of a key. */
+/** Looks up a key in a zone. */
 export function findKey(zone: Zone, { zone: word, src, dst, ports, entry }: StateKey) {
   const kind = (word >>> 8) & 7
   for (const one of [0, 1, 2, 3, 4, 5, 6] as const)
@@ -123,18 +121,18 @@ export function findKey(zone: Zone, { zone: word, src, dst, ports, entry }: Stat
   return undefined
 }
 
-/** Whether both ways are the same. */
+/** Returns whether both directions of two entries are equal. */
 export function isSameEntry(one: StateEntry, other: StateEntry): boolean {
   return isSameTuple(one.forward, other.forward) && isSameTuple(one.backward, other.backward)
 }
 
-/** Whether an entry makes room for one that was last used at `seenMs`. */
+/** Returns whether a local entry loses to a remote one that was last used at `seenMs`. */
 function yields(one: StateEntry, remote: StateEntry, seenMs: number): boolean {
   const isOneClient = isSameTuple(one.forward, remote.forward)
   // A host that reuses the tuple of a closed connection knows that it is closed.
   if (!isOneClient && isClosing(one) !== isClosing(remote)) return isClosing(one)
   if (isOneClient && one.version !== remote.version) {
-    // A version that nobody has used for long is that of a connection before.
+    // A higher version that has long been idle belongs to an earlier connection.
     const [newer, newerMs, otherMs] =
       remote.version > one.version
         ? [true, seenMs, one.lastSeenMs]
@@ -145,7 +143,7 @@ function yields(one: StateEntry, remote: StateEntry, seenMs: number): boolean {
   return compare(remote, one) < 0
 }
 
-/** An order that all hosts see the same. */
+/** A total order that is equal on all hosts. */
 function compare(a: StateEntry, b: StateEntry): number {
   for (const [x, y] of [
     [a.backward.ports >>> 0, b.backward.ports >>> 0],
@@ -167,7 +165,7 @@ function wordsOf({ book }: StateEntry, address: number): readonly number[] {
   return book?.wordsOf(address) ?? [address >>> 0]
 }
 
-/** Brings the choice of a sticky VIP in: of two the one used last counts. False without the VIP. */
+/** Merges a session affinity, keeping the more recently used one. Returns false if the VIP is unknown. */
 export function mergeStick(
   { vip: id, member, client, ageMs }: StickRecord,
   balancers: Balancers,

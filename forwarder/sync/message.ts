@@ -1,5 +1,5 @@
 /**
- * What hosts tell each other of flow state: messages of records, and acknowledgements.
+ * The wire format of flow state replication: messages of records, and acknowledgements.
  *
  *    0       1       2               6
  *   +-------+-------+---------------+---------------+---------------+-----------+---------+
@@ -10,9 +10,9 @@
  *   |version| kind 2|     epoch     | u16 count     | u32 number, count times               |
  *   +-------+-------+---------------+---------------+---------------------------------------+
  *
- * The epoch says which run of the sender's agent it was; numbers count up from 1 in each, for each
- * receiver. Records name zones and ports by index in the list of names. Every message is complete
- * in itself: what is larger than one is several, each acknowledged for itself.
+ * The epoch identifies a run of the sender's agent. Sequence numbers start at 1 for each epoch and receiver.
+ * Records refer to zones and ports by their index in the list of names. Each message is self-contained and
+ * acknowledged separately.
  */
 
 import type { Words6 } from '../../packet/address6.ts'
@@ -20,45 +20,47 @@ import { type Codec, MalformedError, type Reader, type Writer } from '../../pack
 import { entryFlags } from '../../simulator/state/entry.ts'
 import type { ZoneKind } from '../../simulator/state/zones.ts'
 
+/** The limits of one message. */
 export const limits = {
-  /** Bytes: with the tunnel's headers it fits into an underlay of IPv6's least MTU, 1280. */
+  /** The size in bytes. With tunnel headers, it fits the minimum IPv6 MTU of 1280. */
   size: 1152,
   names: 255,
   records: 255,
-  /** Acknowledged at once. */
+  /** The sequence numbers per acknowledgement. */
   numbers: 256,
 } as const
 
-/** Addresses in words: one of IPv4, four of IPv6, all four of them alike. */
+/** An address as one word for IPv4 or four for IPv6. All addresses of a record have the same family. */
 export type StateAddress = readonly [number] | Words6
 
+/** One direction of a connection. */
 export interface StateTuple {
   readonly src: StateAddress
   readonly dst: StateAddress
   readonly ports: number
 }
 
-/** A connection, a translation or a balancer's choice, as an entry of flow state has it. */
+/** A flow state entry: a tracked connection, a translation or a load balancer's assignment. */
 export interface EntryRecord {
   readonly kind: 'entry'
   readonly zoneKind: ZoneKind
   readonly zone: string
-  /** Of the way there: 0 or one of the odd `keyKinds` of flow state. */
+  /** The kind of the forward key: 0 or one of the odd `keyKinds`. */
   readonly keyKind: number
   readonly protocol: number
   readonly flags: number
-  /** Grows when the flags change, or another translation takes the place of one. */
+  /** Increases when the flags change, and when the entry replaces another. */
   readonly version: number
-  /** Since its last packet. */
+  /** The time since its last packet. */
   readonly ageMs: number
-  /** Exterior ports that its packets came in by and left by; empty for none. */
+  /** The exterior ingress and egress ports, or empty if there is none. */
   readonly ingress: string
   readonly egress: string
   readonly there: StateTuple
   readonly back: StateTuple
 }
 
-/** Which member the client of a sticky VIP goes to. */
+/** The session affinity of a sticky VIP's client. */
 export interface StickRecord {
   readonly kind: 'stick'
   readonly vip: string
@@ -67,23 +69,23 @@ export interface StickRecord {
   readonly ageMs: number
 }
 
-/**
- * Asks for the state of a port, or with no port for all that the receiver shares with the asker.
- */
+/** A request for the state of a port, or for all state shared with the sender if `port` is empty. */
 export interface FetchRecord {
   readonly kind: 'fetch'
   readonly request: number
   readonly port: string
 }
 
-/** Everything that was asked for has been sent before this. */
+/** The end of the response to a request. */
 export interface DoneRecord {
   readonly kind: 'done'
   readonly request: number
 }
 
+/** A record of any kind. */
 export type StateRecord = EntryRecord | StickRecord | FetchRecord | DoneRecord
 
+/** A message of records, or an acknowledgement. */
 export type StateMessage =
   | {
       readonly kind: 'tell'
@@ -102,7 +104,7 @@ const flagsOfEntry = Object.values(entryFlags).reduce((all: number, one) => all 
 const headSize = 6
 const tellSize = headSize + 4 + 1 + 1
 
-/** The bytes of a record, without its names. */
+/** Returns the size of a record without its names. */
 function sizeOf(record: StateRecord): number {
   switch (record.kind) {
     case 'entry':
@@ -129,7 +131,7 @@ function namesOf(record: StateRecord): readonly string[] {
   }
 }
 
-/** Takes the first records, at least one, that fit into one message. */
+/** Removes and returns the leading records that fit into one message, and at least one. */
 export function takeFitting(records: StateRecord[]): readonly StateRecord[] {
   const names = new Set<string>()
   let size = tellSize
@@ -148,6 +150,7 @@ export function takeFitting(records: StateRecord[]): readonly StateRecord[] {
   return records.splice(0, count)
 }
 
+/** The codec of replication messages. */
 export const stateMessage: Codec<StateMessage> = {
   name: 'flow state',
 
@@ -162,11 +165,11 @@ export const stateMessage: Codec<StateMessage> = {
 
   decode(reader) {
     const given = reader.u8()
-    if (given !== version) throw new MalformedError(`flow state: version ${given}`)
+    if (given !== version) throw new MalformedError(`flow state: unsupported version ${given}`)
     const kind = reader.u8()
     const epoch = reader.u32()
     if (kind === kinds.ack) return { kind: 'ack', epoch, numbers: readNumbers(reader) }
-    if (kind !== kinds.tell) throw new MalformedError(`flow state: kind ${kind}`)
+    if (kind !== kinds.tell) throw new MalformedError(`flow state: unknown message kind ${kind}`)
     const number = reader.u32()
     const names = readNames(reader)
     const count = reader.u8()
@@ -196,14 +199,16 @@ export const stateMessage: Codec<StateMessage> = {
 
 function readNumbers(reader: Reader): readonly number[] {
   const count = reader.u16()
-  if (count > limits.numbers) throw new MalformedError(`flow state: ${count} numbers`)
+  if (count > limits.numbers)
+    throw new MalformedError(`flow state: too many acknowledgements (${count})`)
   return Array.from({ length: count }, () => reader.u32())
 }
 
 function readNames(reader: Reader): readonly string[] {
   return Array.from({ length: reader.u8() }, () => {
     const bytes = reader.bytes(reader.u8())
-    if (bytes.some((byte) => byte > 0x7f)) throw new MalformedError('flow state: a name')
+    if (bytes.some((byte) => byte > 0x7f))
+      throw new MalformedError('flow state: a name is not ASCII')
     return String.fromCharCode(...bytes)
   })
 }
@@ -216,7 +221,7 @@ function writeName(writer: Writer, name: string): void {
 function readRecord(reader: Reader, names: readonly string[]): StateRecord {
   const name = (): string => {
     const found = names[reader.u8()]
-    if (found === undefined) throw new MalformedError('flow state: no such name')
+    if (found === undefined) throw new MalformedError('flow state: name index out of range')
     return found
   }
   const kind = reader.u8()
@@ -232,7 +237,7 @@ function readRecord(reader: Reader, names: readonly string[]): StateRecord {
     case recordKinds.done:
       return { kind: 'done', request: reader.u32() }
     default:
-      throw new MalformedError(`flow state: record ${kind}`)
+      throw new MalformedError(`flow state: unknown record kind ${kind}`)
   }
 }
 
@@ -241,7 +246,7 @@ function readEntry(reader: Reader, name: () => string): EntryRecord {
   const zone = name()
   const keyKind = reader.u8()
   if (zoneKind === undefined || keyKind > 5 || (keyKind !== 0 && (keyKind & 1) === 0))
-    throw new MalformedError('flow state: a zone or key of no kind')
+    throw new MalformedError('flow state: unknown zone kind or key kind')
   const protocol = reader.u8()
   const bits = reader.u8()
   const [number, ageMs] = [reader.u32(), reader.u32()]

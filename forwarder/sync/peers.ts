@@ -1,24 +1,25 @@
 /**
- * Which other hosts are to know of a connection: those whose exterior port it leaves by, and those
- * of the ports that share a stateful group with the port it comes in by or leaves by.
+ * Selection of the hosts to which a connection is replicated: the hosts of its egress ports, and the hosts of
+ * all ports that share a stateful port group with its ingress or egress port.
  */
 
 import { placeOf } from '../../simulator/device/remote.ts'
 import { floodBit, readKey } from '../../simulator/device/tunnel-key.ts'
 import type { Change } from '../../topology/store/store.ts'
 
+/** Tracks bindings and port groups to select replication targets. */
 export class StatePeers {
   readonly #own: string
-  /** Host of each bound port. */
+  /** The host of each bound port. */
   readonly #places = new Map<string, string>()
-  /** Of ports without a host the one that they had last. */
+  /** The last host of each unbound port. */
   readonly #former = new Map<string, string>()
-  /** Ports by tunnel key. */
+  /** The ports by tunnel key. */
   readonly #keys = new Map<number, string>()
   readonly #stateful = new Set<string>()
   readonly #groupsOf = new Map<string, readonly string[]>()
   readonly #membersOf = new Map<string, Set<string>>()
-  /** Answers given before, until something changes. */
+  /** The cached results of `of`. */
   readonly #known = new Map<string, readonly string[]>()
 
   constructor(own: string) {
@@ -29,12 +30,12 @@ export class StatePeers {
     return this.#places.get(port)
   }
 
-  /** The port, of any host, that the key of a tunnel's header is about. */
+  /** Returns the local or remote port that a tunnel key identifies. */
   portOfKey(key: number): string | undefined {
     return readKey(key & ~floodBit, (own) => this.#keys.get(own))?.port
   }
 
-  /** Follows the store. Returns ports that came to this host from another, and which that was. */
+  /** Applies a batch. Returns the ports that moved to this host, each with its previous host. */
   apply(changes: readonly Change[]): readonly (readonly [port: string, from: string])[] {
     const moved: [string, string][] = []
     for (const change of changes) {
@@ -58,7 +59,7 @@ export class StatePeers {
     return moved
   }
 
-  /** The hosts, this one not among them, for packets that come in by a port and leave by others. */
+  /** Returns the other hosts that need the state of packets with these ingress and egress ports. */
   of(ingress: string, egress: readonly string[]): readonly string[] {
     const key = egress.length === 0 ? ingress : `${ingress} ${egress.join(' ')}`
     const known = this.#known.get(key)
@@ -76,7 +77,7 @@ export class StatePeers {
     return hosts
   }
 
-  /** The next host of the port asks this one for its connections. */
+  /** Remembers a port's last host, from which its next host fetches the connections. */
   #remember(port: string, host: string): void {
     this.#former.set(port, host)
     for (const oldest of this.#former.keys()) {
@@ -109,7 +110,7 @@ export class StatePeers {
 }
 
 const none: readonly string[] = []
-/** Answers kept at once. */
+/** The size of the result cache. */
 const knownMax = 16_384
-/** Ports remembered that have no host. */
+/** The number of unbound ports whose last host is remembered. */
 const formerMax = 16_384

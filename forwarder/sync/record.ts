@@ -1,4 +1,4 @@
-/** Entries of flow state as records that other hosts understand, and back. */
+/** Conversion between flow state entries and replication records. */
 import { noNumber } from '../../simulator/state/address-book.ts'
 import {
   entryFlags,
@@ -14,7 +14,7 @@ import type { FlowState } from '../../simulator/state/flow-state.ts'
 import { type Zone, zoneName } from '../../simulator/state/zones.ts'
 import type { EntryRecord, StateAddress, StateTuple } from './message.ts'
 
-/** The record of an entry; undefined when its addresses have no numbers any more. */
+/** Converts an entry. Returns undefined if its addresses are no longer in the address book. */
 export function recordOf(entry: StateEntry, zone: Zone, nowMs: number): EntryRecord | undefined {
   const { protocol, version, share, forward } = entry
   const there = tupleOf(forward, entry, zone.state)
@@ -29,7 +29,7 @@ export function recordOf(entry: StateEntry, zone: Zone, nowMs: number): EntryRec
 
 const nowhere = { ingress: '', egress: '' }
 
-/** What a key is for, as `keyKinds` says. */
+/** Returns the kind of a key, as one of `keyKinds`. */
 export function keyKindOf({ zone }: StateKey): number {
   return (zone >>> 8) & 7
 }
@@ -45,7 +45,7 @@ function tupleOf(
   return from && to && { src: from, dst: to, ports: ports >>> 0 }
 }
 
-/** The entry of a record; undefined when an address gets no number. It is in no table yet. */
+/** Converts a record to an entry that is in no table yet. Returns undefined if the address book is full. */
 export function entryOf(record: EntryRecord, zone: Zone): StateEntry | undefined {
   const { book } = zone.state
   const isIpv6 = record.there.src.length === 4
@@ -83,7 +83,7 @@ function sidesOf(kind: number): readonly [KeyKind, KeyKind] {
   }
 }
 
-/** Gives an entry the facts of a record; a reset that is new was seen at `resetMs`. */
+/** Sets an entry's state from `entryFlags`. A new reset gets the time `resetMs`. */
 export function setFlags(entry: StateEntry, flags: number, resetMs: number): void {
   entry.replied = (flags & entryFlags.replied) !== 0
   entry.isHalfOpen = (flags & entryFlags.halfOpen) !== 0

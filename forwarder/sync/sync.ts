@@ -1,13 +1,13 @@
 /**
- * Flow state that follows its connection to the other hosts its packets may come by.
+ * Replication of flow state to the other hosts that a connection's packets may cross.
  *
- *   A: walk ─▶ entry made or changed ─▶ sent to B ─▶ the packet itself
- *                                                      B: answer ─▶ walk finds the entry
+ *  A: simulation ─▶ entry created or changed ─▶ sent to B ─▶ the packet itself
+ *                                                   B: reply ─▶ simulation finds the entry
  *
- * An entry is sent to the hosts that `StatePeers` names, before the packet; to all hosts that have
- * it when it changes; and again now and then while packets use it here. The end of an entry is not
- * sent: each host removes it when no host has used it for long enough. State of an exterior port's
- * own chain stays on the port's host, which sees both directions.
+ * A new entry is sent ahead of its packet to the hosts that `StatePeers` selects. It is sent again to all its
+ * holders when it changes, and periodically while it is in use. Deletions are not sent: each host expires an
+ * entry that no host has used. The state of an exterior port's chains stays on the port's host, which sees
+ * both directions.
  */
 
 import type { Action } from '../../packet/action.ts'
@@ -31,39 +31,40 @@ import type { EntryRecord, StateRecord } from './message.ts'
 import { StatePeers } from './peers.ts'
 import { keyKindOf, recordOf } from './record.ts'
 
+/** The timers of replication. */
 export const limits = {
-  /**
-   * How long a packet waits for its state: what is lost on its way comes again after 50 and 150 ms.
-   */
+  /** The time that a packet waits for its state. It covers the retransmissions after 50 and 150 ms. */
   waitMs: 250,
-  /** How often a host is told that its entry has lost to another one. */
+  /** The minimum interval at which a winning entry is sent back to the host whose entry lost. */
   tellBackMs: 1_000,
 } as const
 
+/** The dependencies of replication. */
 export interface SyncWorld {
   readonly topology: VirtualTopology
   readonly link: Pick<StateLink, 'hosts' | 'send' | 'sourceOf'>
-  /** Names this run of the agent among others of its host: any number but the last ones. */
+  /** Identifies this run of the agent. It must differ from recent runs. */
   readonly epoch: number
   now(): number
-  /** Somebody else keeps an entry that another host has sent: it is out of flow state again. */
+  /** Offers a received entry to the datapath. Returns true if it has left flow state. */
   taken?(entry: StateEntry): boolean
-  /** Another host has a port now, and is about to get what flow state has of it. */
+  /** Called before the state of a port is sent to its new host. */
   leaves?(port: string): void
-  /** A port has come here, and its former host is asked for its state. */
+  /** Called when a port has moved here and its state is requested. */
   arrives?(port: string): void
-  /** Facts have changed. */
+  /** Invalidates the tags of changed state. */
   follow(tags: readonly Tag[]): void
-  /** Nothing more is expected that packets might wait for. */
+  /** Called when no more state is expected. */
   settled(): void
 }
 
-/** Messages of flow state between hosts. */
+/** The counters of replication. */
 export interface SyncCounters extends ChannelCounters {
-  /** Messages that came from no member of a tunnel zone. */
+  /** The messages whose sender is not a tunnel zone member. */
   readonly strangers: number
 }
 
+/** Replicates flow state over one channel per host. */
 export class StateSync {
   readonly #world: SyncWorld
   readonly #channels = new Map<string, StateChannel>()
@@ -71,9 +72,9 @@ export class StateSync {
   readonly #peers: StatePeers
   readonly #fetch: StateFetch
   readonly #met = new Set<string>()
-  /** When a host whose entry lost was last sent the winner. */
+  /** The time at which each winning entry was last sent back. */
   readonly #toldBack = new WeakMap<StateEntry, number>()
-  /** Channels that may have something to send. */
+  /** The channels that may have something to send. */
   readonly #pending = new Set<StateChannel>()
   #fromUnknownHosts = 0
   #tags: Tag[] = []
@@ -95,20 +96,17 @@ export class StateSync {
     return { ...this.#counters, strangers: this.#fromUnknownHosts }
   }
 
-  /** Whether state may come from another host at all. */
+  /** Whether any other host is reachable. */
   get isShared(): boolean {
     return this.#world.link.hosts.size > 0
   }
 
-  /** Whether other hosts are still to say what they know. */
+  /** Whether a bulk transfer from another host is outstanding. */
   get isExpecting(): boolean {
     return this.#fetch.isExpecting(this.#world.now())
   }
 
-  /**
-   * Asks each host that can be reached now, and could not before, for the state that it shares with
-   * this one: an agent before this one had it. Call after local recovery is complete.
-   */
+  /** Fetches the shared state from each newly reachable host. Call it after local recovery is complete. */
   meet(): void {
     const { hosts } = this.#world.link
     for (const host of this.#met) if (!hosts.has(host)) this.#met.delete(host)
@@ -121,7 +119,7 @@ export class StateSync {
     this.flush()
   }
 
-  /** Follows the store. Asks for the connections of ports that move to this host from another. */
+  /** Applies a batch, and fetches the connections of ports that have moved to this host. */
   apply(changes: readonly Change[]): void {
     const ports = this.#peers.apply(changes)
     for (const [port, from] of ports) {
@@ -132,7 +130,7 @@ export class StateSync {
     if (ports.length > 0) this.flush()
   }
 
-  /** Tells what a walk made or used to the hosts that must know, before its packet goes. */
+  /** Replicates the entries that a simulation created or used. Call it before the packet is sent. */
   tell(sim: Simulation, ingress: string): void {
     if (sim.sources.length === 0 || !this.isShared) return
     let exits: readonly string[] | undefined
@@ -160,19 +158,19 @@ export class StateSync {
     if (isTold) this.flush()
   }
 
-  /** The same of an entry that no walk has made. Also a host that gets one of its ports later has it then. */
+  /** Replicates an entry that no simulation created. A later host of either port can also fetch it. */
   share(entry: StateEntry, ingress: string, egress: string): void {
     const hosts = this.#peers.of(ingress, [egress])
     entry.share = firstShare(entry, hosts, ingress, egress)
     this.#tellAll(entry, hosts)
   }
 
-  /** Whether other hosts are to know of what comes in by a port. */
+  /** Returns whether the connections that enter through a port are replicated. */
   isSharedPort(port: string): boolean {
     return this.#peers.of(port, none).length > 0
   }
 
-  /** Tells the hosts that have an entry that it is still in use, when that is due. */
+  /** Notifies the holders of an entry that it is still in use, if that is due. */
   readonly renew = (entry: StateEntry): void => {
     const { share } = entry
     if (share === undefined) return
@@ -180,7 +178,7 @@ export class StateSync {
     if (isDue || share.version !== entry.version) this.#tellAll(entry, share.hosts)
   }
 
-  /** Whether only this host sees the packets of a zone's connections. */
+  /** Returns whether only this host sees the packets of a zone's connections. */
   isPrivate({ kind, id }: Zone): boolean {
     if (kind !== 'port') return false
     const { ports, host } = this.#world.topology
@@ -188,19 +186,19 @@ export class StateSync {
   }
 
   /**
-   * Whether a walk that found no state is to wait for it: only when its packet may belong to a
-   * connection that another host knows, and only where waiting does not slow down new ones.
+   * Returns whether a packet that found no state should wait for it. It waits only if it may belong to
+   * another host's connection, and if waiting does not delay new connections.
    */
   mustWait(sim: Simulation): boolean {
     const { context, check } = sim
-    // The connections of a port that has come here may still be on their way.
+    // The connections of a port that has moved here may still be in transit.
     if (check !== undefined && this.isShared && this.#fetch.isExpecting(this.#world.now()))
       return sim.answers?.(check.zone, check.mark) !== true
     if (context.missed.length === 0 || !this.isShared) return false
     if (sim.sources.some((one) => one instanceof StateEntry && one.place >= 0)) return false
     const isExpecting = this.#fetch.isExpecting(this.#world.now())
     if (!isExpecting && context.missedZones.every((zone) => this.isPrivate(zone))) return false
-    // The port it would take may be in use: the host that knows is about to say so.
+    // The chosen source port may be in use by a connection that is about to arrive.
     if (isExpecting && sim.effects.some(isTranslation)) return true
     if (ipProto(sim.key) === protoTcp) {
       const flags = tcpFlags(sim.key) & (tcpSyn | tcpRst | tcpAck)
@@ -210,12 +208,12 @@ export class StateSync {
     return isExpecting || isLost
   }
 
-  /** How long a packet that has come now may wait: longer while all is asked for. */
+  /** Returns the deadline for a packet that starts waiting now. It is later during a bulk transfer. */
   waitEndMs(nowMs: number): number {
     return Math.max(nowMs + limits.waitMs, this.#fetch.endMs())
   }
 
-  /** Takes a frame that came out of a tunnel; only a member of its zone is heard. */
+  /** Handles a message from a tunnel. Only zone members are accepted. */
   receive(frameKey: FlowKey, frame: Uint8Array): void {
     const host = this.#world.link.sourceOf(frameKey)
     const channel = host === undefined ? undefined : this.#channel(host)
@@ -233,7 +231,7 @@ export class StateSync {
     this.#world.follow(tags)
   }
 
-  /** Sends what waits, acknowledgements too: after each round. */
+  /** Sends queued records and acknowledgements. Call it after each round. */
   flush(): void {
     const nowMs = this.#world.now()
     this.#fetch.pump()
@@ -251,7 +249,7 @@ export class StateSync {
     this.flush()
   }
 
-  /** When something is due here next; Infinity when nothing is. */
+  /** Returns the time of the next timer, or Infinity if there is none. */
   nextMs(): number {
     let next = this.#fetch.nextMs()
     for (const channel of this.#channels.values()) next = Math.min(next, channel.nextMs())
@@ -291,7 +289,8 @@ export class StateSync {
   ): boolean {
     const { share } = entry
     if (share === undefined) {
-      // A member that moves away must find its connections, also those of this host's clients.
+      // If a member moves, its new host must be able to fetch its connections, including those of local
+      // clients.
       if (hosts.length === 0 && keyKindOf(entry.forward) !== keyKinds.balance) return false
       entry.share = firstShare(entry, hosts, ingress, egress)
       return hosts.length > 0 && this.#tellAll(entry, hosts)
@@ -305,8 +304,8 @@ export class StateSync {
   }
 
   /**
-   * Sends the entry that won to the host whose entry lost. Two hosts whose clocks judge a close
-   * case differently must not go on like that without end.
+   * Sends a winning entry to the host whose entry lost. It is rate-limited, because two hosts whose clocks
+   * disagree on a close case could otherwise exchange entries forever.
    */
   #tellBack(entry: StateEntry, host: string): void {
     const nowMs = this.#world.now()
@@ -355,7 +354,7 @@ export class StateSync {
     }
   }
 
-  /** The exterior ports that a walk's packet leaves by, here and on other hosts. */
+  /** Returns the local and remote exterior ports through which a simulated packet leaves. */
   #exitsOf(sim: Simulation): readonly string[] {
     const { topology } = this.#world
     const exits = new Set<string>()
@@ -387,12 +386,12 @@ function firstShare(
   return { hosts, version, seenMs, from: '', epoch: 0, number: 0, ingress, egress }
 }
 
-/** An agent before this one may have stopped before it had told of the end; nobody else would. */
+/** Returns whether the sender missed the close. The previous agent may have stopped before replicating it. */
 function hasMissedEnd({ version }: EntryRecord, entry: StateEntry): boolean {
   return version < entry.version && isClosing(entry)
 }
 
-/** Whether a walk gives a source of its own choice to a connection. */
+/** Returns whether an effect allocates an SNAT port. */
 function isTranslation(effect: Effect): boolean {
   return effect.kind === 'addState' && keyKindOf(effect.entry.forward) === keyKinds.snat
 }

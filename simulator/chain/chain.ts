@@ -1,7 +1,7 @@
 /**
- * Runs a packet through a chain. The first rule whose condition it meets acts; its end lets pass.
- * A jump runs another chain and goes on behind it, unless that one decides; a jump to a chain that
- * is running already is passed over, so that loops end.
+ * Chain evaluation. The first matching rule applies, and a packet that reaches the end is accepted. A jump
+ * evaluates another chain and then continues, unless that chain returns a verdict. A jump to a chain that is
+ * already running is skipped, which prevents loops.
  */
 
 import type { RuleIndex, VirtualChain, VirtualRule } from '../device/device.ts'
@@ -13,20 +13,22 @@ import { isFollowing } from './nat-fragment.ts'
 import { redirect } from './redirect.ts'
 import { RuleSearch } from './rule-search.ts'
 
+/** The limits of chain evaluation. */
 export const limits = {
-  /** Chains that have jumped to each other and run at once. */
+  /** The maximum nesting of jumps. */
   depth: 32,
-  /** Rules that one packet is compared with, on its whole walk. */
+  /** The number of rules that are evaluated for one packet on its whole path. */
   rules: 100_000,
 } as const
 
-/** One for each chain that can run at once. */
+/** One reusable search for each nesting level. */
 const searches: readonly RuleSearch[] = Array.from({ length: limits.depth }, () => new RuleSearch())
 
+/** The decision of a chain. */
 export type ChainVerdict = 'accept' | 'drop' | 'reject' | 'redirect'
 type Result = ChainVerdict | 'return' | undefined
 
-/** What a chain decides. */
+/** Evaluates a chain and returns its verdict. */
 export function runChain(sim: Simulation, chain: VirtualChain): ChainVerdict {
   sim.context.hasObserver = false
   sim.context.hasEnforcer = false
@@ -111,8 +113,9 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
 }
 
 /**
- * Whether a rule refuses only in name: its chain observes, or it stands for all that the chains which its own
- * has jumped to have not let pass, and these observe. Another group's own rules refuse as ever.
+ * Returns whether a deny rule is only observed. That is the case if its chain is in observe mode, or if it is
+ * the default deny after jumps to chains that are all in observe mode. Deny rules in other groups still
+ * apply.
  */
 function isOnlyObserved(
   sim: Simulation,

@@ -1,9 +1,9 @@
 /**
- * Whether a packet meets a rule's condition. Each check reads only what it needs, in an order that
- * reads the cheap and coarse first; the first that fails ends it.
+ * Matching of rule conditions. Each check adds only the fields that it needs to the mask. Cheap and coarse
+ * checks come first, and the first mismatch ends the evaluation.
  *
- * A field that the packet lacks (ports of a later fragment, addresses of a frame that is not IP of
- * that family) has no value: no check holds of it, so an inverted check does.
+ * A check on a field that the packet lacks never matches, so the negated check does. Examples are the ports
+ * of a non-first fragment and the addresses of another IP family.
  */
 
 import { prefixMask } from '../../packet/address.ts'
@@ -40,7 +40,7 @@ import type { Simulation } from '../walk/simulation.ts'
 import { isIp, isIpv4 } from '../walk/walk.ts'
 import { noteHiddenByTags, noteHiddenPorts, noteHiddenProtocol } from './hidden.ts'
 
-/** Whether a packet is one that the rule acts on. */
+/** Returns whether the packet matches a rule's condition. */
 export function meets(
   sim: Simulation,
   rule: Pick<VirtualRule, 'fragments' | 'checks' | 'invert'>,
@@ -50,7 +50,7 @@ export function meets(
   return !rule.invert
 }
 
-/** What is not IP is in no fragments. */
+/** A frame that is not IP counts as unfragmented. */
 function meetsFragments(sim: Simulation, policy: VirtualRule['fragments']): boolean {
   if (!isIp(sim)) return policy !== 'nonHeader'
   sim.seeFragment()
@@ -146,7 +146,7 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
   }
 }
 
-/** Of IPv6, `address` is a number in the address book. */
+/** Matches an address that an ICMP error quotes. An IPv6 `address` is a number in the address book. */
 function inQuote(sim: Simulation, address: number | undefined, { a, b, words }: Check): boolean {
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   if (address === undefined || isIpv6 !== (words !== undefined)) return false
@@ -172,7 +172,7 @@ function matchesMac(sim: Simulation, at: 3 | 5, { a, b, c, d }: Check): boolean 
   return ((word(sim.work, at) ^ a) & c) === 0 && ((word(sim.work, at + 1) ^ b) & d) === 0
 }
 
-/** Whether the packet has ports, or an ICMP type and code; either half is for the caller to see. */
+/** Returns whether the packet has ports, or an ICMP type and code. The caller adds them to the mask. */
 export function seePorts(sim: Simulation): boolean {
   if (!isIp(sim)) return false
   sim.seeFragment()

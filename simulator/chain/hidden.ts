@@ -1,6 +1,6 @@
 /**
- * Filters fail closed: a chain does not pass a packet whose receiver may read other headers than the rules
- * have seen. Conditions call these functions before they read a field.
+ * Detection of hidden header fields. Filters fail closed: a chain drops a packet if its receiver could parse
+ * different headers than the rules did. Conditions call these functions before they read a field.
  */
 
 import { readU16 } from '../../packet/bytes.ts'
@@ -11,13 +11,13 @@ import { fragFirst, fragNone } from '../../packet/flow-key.ts'
 import { etherType, ipFrag, ipProto } from '../../packet/key-fields.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-/** A rule matches the type of a frame, or any field above Ethernet. */
+/** Checks for stacked VLAN tags before a rule matches the EtherType or any higher field. */
 export function noteHiddenByTags(sim: Simulation): void {
   sim.seeEthType()
   if (isVlanType(etherType(sim.work))) sim.context.isHidden = true
 }
 
-/** A rule matches the protocol of an IP packet. */
+/** Checks for an unreadable IPv6 header chain before a rule matches the protocol. */
 export function noteHiddenProtocol(sim: Simulation): void {
   const { work, context } = sim
   if (etherType(work) !== etherTypeIpv6) return
@@ -27,8 +27,8 @@ export function noteHiddenProtocol(sim: Simulation): void {
 }
 
 /**
- * A rule matches the ports of an IP packet. Of IPv4 only TCP is at risk: a fragment has at least 8 bytes,
- * which hold the header of the other protocols.
+ * Checks for a split transport header before a rule matches ports. In IPv4 only TCP is at risk, because a
+ * fragment has at least 8 bytes, which hold the header of the other protocols.
  */
 export function noteHiddenPorts(sim: Simulation): void {
   const { work } = sim

@@ -1,6 +1,6 @@
 /**
- * Fragments under dynamic translation: the first is translated by its ports, later ones follow it.
- * So they do when it was let pass as it is, by a rule that asked for what they do not have.
+ * Dynamic NAT for fragments. The first fragment is translated by its ports, and later fragments get the same
+ * treatment. That also applies if a rule that matches ports accepted the first fragment untranslated.
  */
 
 import { etherTypeIpv6 } from '../../packet/extract.ts'
@@ -26,27 +26,27 @@ import type { Walk } from '../walk/walk.ts'
 import { meets } from './condition.ts'
 import { rewriteDst6, rewriteSrc6 } from './nat6.ts'
 
-/** Whether NAT lets the packet's protocol be; of IPv6, later fragments do not say theirs. */
+/** Returns whether NAT ignores the packet's protocol. Non-first IPv6 fragments do not carry their protocol. */
 export function isUntranslated(sim: Walk): boolean {
   if (etherType(sim.work) === etherTypeIpv6) return false
   sim.seeProtocol()
   return !isTranslatedProtocol(ipProto(sim.work))
 }
 
-/** Whether the packet is a later fragment: without ports. */
+/** Returns whether the packet is a non-first fragment, which has no ports. */
 export function isLaterFragment(sim: Simulation): boolean {
   sim.seeFragment()
   return ipFrag(sim.work) === fragLater
 }
 
 /**
- * Does with a later fragment what this kind of rule did with the first one. The agent must see each
- * such fragment, since no flow can tell the datagrams of one pair of hosts apart.
+ * Translates a non-first fragment like the first one. The agent handles each such fragment, because a flow
+ * cannot distinguish the datagrams between two hosts.
  */
 export function followFirst(sim: Simulation, kind: FragmentKind): NatOutcome {
   const track = sim.context.zone?.state.fragments.find(...placeOf(sim, kind))
   if (track === undefined) {
-    // Of what comes back, not everything was translated.
+    // Not all return traffic belongs to a translated connection.
     if (kind === 'reverseSnat' || kind === 'reverseDnat' || hasPassed(sim)) return 'skip'
     sim.drop('first-fragment-missing')
     return 'drop'
@@ -60,11 +60,9 @@ export function followFirst(sim: Simulation, kind: FragmentKind): NatOutcome {
   return 'done'
 }
 
-/**
- * Whether a rule that asks for ports is to act on a later fragment: it has translated the first.
- */
+/** Returns whether a rule that matches ports applies to a non-first fragment because it translated the first. */
 export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRule): boolean {
-  // That the rule is not met has read this.
+  // The failed match has already added this field to the mask.
   if (laterChecks === undefined || ipFrag(sim.work) !== fragLater) return false
   const isIpv6 = etherType(sim.work) === etherTypeIpv6
   const checks = isIpv6 ? laterChecks.filter(({ kind }) => kind !== 'protocol') : laterChecks
@@ -75,11 +73,11 @@ export function isFollowing(sim: Simulation, { action, laterChecks }: VirtualRul
 }
 
 /**
- * A chain has let a packet pass. Later fragments may meet translations in the zone that a first one
- * was kept from: they follow it then, too.
+ * Records that a chain accepted a first fragment. Its later fragments then skip NAT rules that the first
+ * fragment did not reach.
  */
 export function rememberPassed(sim: Simulation, chain: VirtualChain): void {
-  // Rules that did not look at this have treated all fragments alike.
+  // Rules that did not match on fragmentation have treated all fragments alike.
   if (ipFrag(sim.work) !== fragFirst || ipFrag(sim.mask) === 0) return
   if (isUntranslated(sim) || !translates(sim, chain, new Set())) return
   const [zone, src, dst, ports] = placeOf(sim, 'track')
@@ -93,7 +91,7 @@ function hasPassed(sim: Simulation): boolean {
   return sim.context.zone?.state.fragments.find(...placeOf(sim, 'track')) !== undefined
 }
 
-/** Whether a chain, or one that it jumps to, has rules that fragments follow. */
+/** Returns whether a chain or one of its jump targets has a dynamic NAT rule. */
 function translates(sim: Simulation, chain: VirtualChain, seen: Set<VirtualChain>): boolean {
   if (seen.has(chain)) return false
   seen.add(chain)
@@ -104,7 +102,7 @@ function translates(sim: Simulation, chain: VirtualChain, seen: Set<VirtualChain
   })
 }
 
-/** Reads where a first fragment belongs, before it is translated; undefined of other packets. */
+/** Returns the tracking key of a first fragment before translation, or undefined for any other packet. */
 export function placeOfFirst(
   sim: Simulation,
   kind: FragmentKind,
@@ -113,7 +111,7 @@ export function placeOfFirst(
   return ipFrag(sim.work) === fragFirst ? placeOf(sim, kind) : undefined
 }
 
-/** Has later fragments of a datagram follow the first one, which has been translated. */
+/** Records the translation of a first fragment for the later fragments. */
 export function rememberFirst(
   sim: Simulation,
   kind: FragmentKind,
@@ -131,15 +129,15 @@ export function rememberFirst(
 type Place = readonly [zone: number, src: number, dst: number, id: number]
 
 /**
- * Zone, kind and protocol in one word, addresses, Identification. `track` is of the datagram as it
- * came into the zone.
+ * Returns the tracking key of a datagram: the zone word, the addresses and the Identification. Kind `track`
+ * uses the header as it entered the zone.
  */
 function placeOf(sim: Simulation, kind: FragmentKind | 'track'): Place {
   const { context } = sim
   const work = kind === 'track' ? context.zoneKey : sim.work
   const isIpv6 = etherType(work) === etherTypeIpv6
   context.unkeyed = true
-  // Of IPv6, later fragments do not say their protocol.
+  // Non-first IPv6 fragments do not carry their protocol.
   const protocol = isIpv6 ? 0 : ipProto(work)
   sim.seeProtocol()
   const book = context.zone?.state.book

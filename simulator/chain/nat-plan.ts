@@ -1,6 +1,6 @@
 /**
- * Rules that translate, where the datapath does it (uplink.ts): the first that applies says what the
- * datapath has to do, and ends the chain.
+ * Planning of NAT in the datapath (uplink.ts). The first applicable NAT rule determines the `ct` action and
+ * ends the chain.
  */
 
 import type { NatRange } from '../../packet/ct.ts'
@@ -12,22 +12,23 @@ import { type CheckKind, lowPorts, type NatAction, type NatTarget } from '../dev
 import { mayConnect, type Walk } from '../walk/walk.ts'
 import { isUntranslated } from './nat-fragment.ts'
 
+/** The result of evaluating a chain for NAT in the datapath. */
 export class NatPlan {
   /**
-   * `answer`: the packet may be one. `question`: it is none. `hairpin`: it is none, and its source is
-   * translated already.
+   * `answer`: the packet may be a reply. `question`: it is a request. `hairpin`: it is a request whose source
+   * is already translated.
    */
   readonly phase: 'answer' | 'question' | 'hairpin'
-  /** Whether a rule has asked for the packet's connection. */
+  /** Whether a rule depends on the packet's connection. */
   isWanted = false
-  /** What a new connection becomes. */
+  /** The translation for a new connection. */
   range: NatRange | undefined
 
   constructor(phase: NatPlan['phase']) {
     this.phase = phase
   }
 
-  /** Whether a rule applies to the packet. */
+  /** Records a NAT rule if it applies to the packet. Returns whether it does. */
   takes(sim: Walk, action: NatAction): boolean {
     const [target] = 'targets' in action ? action.targets : []
     if (target === undefined && this.phase !== 'answer') return false
@@ -46,7 +47,7 @@ export class NatPlan {
   }
 }
 
-/** The part of a target's ports that is on the same side of `lowPorts` as the packet's source port. */
+/** Restricts a target to the ports on the same side of `lowPorts` as the packet's source port. */
 function portClass(sim: Walk, target: NatTarget): NatTarget {
   if (target.firstPort === 0 || target.firstPort >= lowPorts || target.lastPort < lowPorts)
     return target
@@ -57,7 +58,7 @@ function portClass(sim: Walk, target: NatTarget): NatTarget {
   return isLow ? { ...target, lastPort: lowPorts - 1 } : { ...target, firstPort: lowPorts }
 }
 
-/** What `ct` makes of a rule's target. */
+/** Converts a rule's target to the range of a `ct` action. */
 export function rangeOf(side: NatRange['side'], { base, ...target }: NatTarget): NatRange {
   if (base === undefined) return { side, ...target }
   const [firstAddress, lastAddress] = [base, base + BigInt(target.lastAddress)]
@@ -69,8 +70,8 @@ const plannedChecks: ReadonlySet<CheckKind> = new Set([
 ])
 
 /**
- * Whether plans do what a chain says, and those that it jumps to: its rules refuse nothing, ask only
- * about headers and direction, and have one target each.
+ * Returns whether the datapath can implement a chain and its jump targets. The rules must deny nothing, match
+ * only headers and direction, and have one target each.
  */
 export function canPlan(chain: VirtualChain, seen = new Set<VirtualChain>()): boolean {
   if (seen.has(chain)) return true

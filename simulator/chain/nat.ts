@@ -1,10 +1,10 @@
 /**
- * Address translation by rules. Static: one address for another, without state. Dynamic: an address
- * and port for each connection, given once and remembered under both tuples; the reverse rules look
- * there. No two live entries of a zone share a tuple, so every answer finds its way back.
+ * NAT rules. Static NAT replaces one address with another and needs no state. Dynamic NAT allocates an
+ * address and port per connection and stores the entry under both tuples, where the reverse rules find it.
+ * Live entries of a zone never share a tuple, so every reply can be translated back.
  *
- * ICMP errors are translated with the packet they are about: what happens to their own source
- * happens to the destination quoted, and the other way round.
+ * An ICMP error is translated together with the packet that it quotes. A change of its source applies to the
+ * quoted destination, and vice versa.
  */
 
 import { addressOf6 } from '../../packet/address6.ts'
@@ -49,16 +49,17 @@ import {
   translateStatic6,
 } from './nat6.ts'
 
+/** The limits of port allocation. */
 export const limits = {
-  /** Ports tried for one connection; when none of them is free, none is. */
+  /** The number of ports that are tried for one connection before the range counts as exhausted. */
   probes: 4096,
-  /** Of them those next to the connection's own. */
+  /** The number of initial tries that are adjacent to the connection's original port. */
   neighbors: 4,
-  /** Ports tried after one was found that a closed connection had: a fresh one is better. */
+  /** The number of further tries after a closed connection's port was found. An unused port is preferred. */
   probesPastClosed: 64,
 } as const
 
-/** Does what a rule says about addresses. */
+/** Applies a NAT action to the packet. */
 export function translate(sim: Simulation, rule: VirtualRule, action: NatAction): NatOutcome {
   if (!isIp(sim)) return 'skip'
   const kind = fragmentKindOf(action.kind)
@@ -131,7 +132,7 @@ function translateForward(
   // If the old target is no longer valid, translate again; the source stays.
   const isStale = key !== undefined && kind === 'dnat' && !isTargeted(key.entry, targets)
   if (key === undefined || isStale) {
-    // A reply without a known connection begins none.
+    // An echo reply or an error without a known connection creates no entry.
     const type = icmpType(sim.work)
     const isAnswer =
       (context.protocol === protoIcmp && type === echo4.reply) ||
@@ -148,7 +149,7 @@ function translateForward(
     const { src, ports } = key.entry.backward
     changeDst(sim, found, src, ports & 0xffff)
     context.frame.dstRewritten = true
-    // Errors are about what the rules for answers know: they find the connection by it.
+    // ICMP errors must quote the translated packet, because the reverse rules look up its connection by that.
     context.frame.dstBefore = undefined
   }
   return 'done'
@@ -169,7 +170,7 @@ function translateBack(sim: Simulation, kind: 'reverseSnat' | 'reverseDnat'): Na
   return 'done'
 }
 
-/** Gives the packet another source; of an ICMP error the packet quoted another destination. */
+/** Rewrites the source. For an ICMP error, also rewrites the quoted destination. */
 export function changeSrc(sim: Simulation, found: TupleKind, address: number, port: number): void {
   const quote = sim.context.quoteOf(sim)
   if (sim.context.isIpv6) rewriteSrc6(sim, address)
@@ -181,7 +182,7 @@ export function changeSrc(sim: Simulation, found: TupleKind, address: number, po
   } else quote.ports = both(port)
 }
 
-/** Gives the packet another destination. */
+/** Rewrites the destination. For an ICMP error, also rewrites the quoted source. */
 export function changeDst(sim: Simulation, found: TupleKind, address: number, port: number): void {
   const quote = sim.context.quoteOf(sim)
   if (sim.context.isIpv6) rewriteDst6(sim, address)
@@ -193,7 +194,7 @@ export function changeDst(sim: Simulation, found: TupleKind, address: number, po
   } else quote.ports = both(port)
 }
 
-/** Ports of a quote with another source or destination port; an echo's id is both. */
+/** Returns the quoted ports with a new source or destination port. An echo identifier serves as both. */
 function withPort(
   { protocol, ports }: { readonly protocol: number; readonly ports: number },
   port: number,
@@ -207,7 +208,7 @@ function both(id: number): number {
   return (id | (id << 16)) >>> 0
 }
 
-/** The addresses of the router port that the packet leaves by, of them the nearest. */
+/** Returns the masquerade targets: the address of the egress router port that is closest to the destination. */
 function ownTargets(
   { context, work }: Simulation,
   targets: readonly NatTarget[],
@@ -221,8 +222,8 @@ function ownTargets(
 }
 
 /**
- * Finds an address and port whose answers are nobody else's; nothing is taken before the commit.
- * The new entry replaces `stale`, or else the entry of a closed connection.
+ * Finds an address and port with a unique reply tuple. Nothing is reserved before the commit. The new entry
+ * replaces `stale`, or else the entry of a closed connection.
  */
 function allocate(
   sim: Simulation,
@@ -259,7 +260,7 @@ function allocate(
   return entry
 }
 
-/** `number` modulo `count`. Of large numbers that is a call of fmod(), and mostly there is one. */
+/** Returns `number` modulo `count`. For large numbers V8 calls fmod(), so the usual count of 1 is a special case. */
 function oneOf(count: number, number: number): number {
   return count === 1 ? 0 : number % count
 }
@@ -267,7 +268,7 @@ function oneOf(count: number, number: number): number {
 interface Search {
   left: number
   readonly hash: number
-  /** Whose tuple is taken when no other is free. */
+  /** The closed connection whose tuple is reused if no other is free. */
   closed: StateEntry | undefined
 }
 
@@ -275,7 +276,7 @@ function backOf(kind: 'snat' | 'dnat'): KeyKind {
   return kind === 'snat' ? keyKinds.reverseSnat : keyKinds.reverseDnat
 }
 
-/** The way back from the first free address and port, beginning with those that change least. */
+/** Returns the reply tuple for the first free address and port. Candidates closest to the original come first. */
 function searchTarget(
   sim: Simulation,
   zone: Zone,
@@ -304,7 +305,7 @@ function searchTarget(
     const to = kind === 'snat' ? address : src
     for (let at = 0; at < count + limits.neighbors; at++) {
       if (search.left-- <= 0) return undefined
-      // Where many have the same port, those next to it are taken too: go on somewhere else.
+      // If many clients use the same port, its neighbors are in use too, so the search jumps elsewhere.
       const jump = at < limits.neighbors ? 0 : search.hash
       const port = held
         ? heldPortAt(sim, held, search.hash, at)
@@ -320,7 +321,7 @@ function searchTarget(
   return undefined
 }
 
-/** The address that an agent before this one had given, as far as it is of the target. */
+/** Returns the address that the previous agent had allocated, relative to the target's base. */
 function likedAddressOf(
   preferred: Preferred,
   kind: 'snat' | 'dnat',
@@ -333,8 +334,8 @@ function likedAddressOf(
 }
 
 /**
- * The ports to choose from; sources that other hosts give out, too, are taken in blocks. Servers
- * trust ports below 1024, or insist on them: a client that uses one gets one, and no other client.
+ * Returns the candidate ports. Source ports that other hosts also allocate come from this host's blocks. Some
+ * servers trust or require ports below 1024, so a client gets such a port if and only if it used one.
  */
 function portsOf(
   sim: Simulation,
@@ -354,13 +355,13 @@ function portsOf(
   return shared ?? { first, count: last - first + 1, held: undefined }
 }
 
-/** Whether this host alone runs the zone's chains: those of a port that has its interface here. */
+/** Returns whether only this host evaluates the zone's chains, which is the case for a local exterior port. */
 function isOwnZone({ context }: Simulation, { kind, id }: Zone): boolean {
   const port = context.frame.outPort ?? context.frame.inPort
   return kind === 'port' && port?.id === id && port.peer === undefined
 }
 
-/** The ports of the answers to a connection that got `port`. */
+/** Returns the reply ports of a connection that was translated to `port`. */
 function portsBack(kind: 'snat' | 'dnat', protocol: number, ports: number, port: number): number {
   if (isIcmpProtocol(protocol)) return both(port) | 0
   return kind === 'snat'
@@ -374,7 +375,7 @@ function mix(src: number, dst: number, ports: number): number {
   return (mixed ^ (mixed >>> 16)) >>> 0
 }
 
-/** Whether the address and port that a connection was led to are still among a rule's targets. */
+/** Returns whether a connection's translated address and port are still among a rule's targets. */
 export function isTargeted(entry: StateEntry, targets: readonly NatTarget[]): boolean {
   const { ports } = entry.backward
   const src = entry.backward.src >>> 0

@@ -1,7 +1,4 @@
-/**
- * What translation of IPv6 addresses has of its own: prefixes (RFC 6296), and numbers of the
- * address book instead of addresses.
- */
+/** The IPv6-specific parts of NAT: prefix translation (RFC 6296), and addresses as numbers in the address book. */
 
 import {
   addressAt,
@@ -23,7 +20,7 @@ import type { Zone } from '../state/zones.ts'
 import type { NatOutcome } from '../walk/outcome.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-/** One address for another. Of an ICMPv6 error, what it is about follows. */
+/** Applies static NAT, including to the packet that an ICMPv6 error quotes. */
 export function translateStatic6(
   sim: Simulation,
   rule: VirtualRule,
@@ -44,7 +41,7 @@ export function translateStatic6(
   rewrite(sim, isSource, address)
 }
 
-/** One prefix for another. Of an ICMPv6 error, what it is about follows. */
+/** Applies prefix translation, including to the packet that an ICMPv6 error quotes. */
 export function translatePrefix6(
   sim: Simulation,
   kind: 'prefixSnat' | 'prefixDnat',
@@ -63,7 +60,7 @@ export function translatePrefix6(
   const book = sim.context.zone?.state.book
   const quote = sim.context.errorQuoteOf(sim)
   if (quote !== undefined && book !== undefined) {
-    // The packet in question came the other way.
+    // The quoted packet traveled in the opposite direction.
     const quoted = book.wordsOf(isSource ? quote.dst : quote.src)
     const inner = quoted && isTranslated6(prefix, quoted) && translatePrefix(prefix, quoted)
     if (inner && isSource) quote.dst = book.numberOf(...inner)
@@ -83,24 +80,24 @@ function rewrite(sim: Simulation, isSource: boolean, address: Words6): void {
   sim.context.frame.dstRewritten = true
 }
 
-/** Gives the packet the source that a number in the address book stands for. */
+/** Rewrites the source to an address from the address book. */
 export function rewriteSrc6(sim: Simulation, number: number): void {
   const words = sim.context.zone?.state.book.wordsOf(number)
   if (words !== undefined) sim.rewriteIpv6Src(words)
 }
 
-/** Gives the packet the destination that a number in the address book stands for. */
+/** Rewrites the destination to an address from the address book. */
 export function rewriteDst6(sim: Simulation, number: number): void {
   const words = sim.context.zone?.state.book.wordsOf(number)
   if (words !== undefined) sim.rewriteIpv6Dst(words)
 }
 
-/** The number in the address book of the address `counted` beyond `base`. */
+/** Returns the address book number of the address `base + counted`. */
 export function numberIn({ state }: Zone, base: bigint, counted: number): number {
   return state.book.numberOf(...wordsOf6(base + BigInt(counted)))
 }
 
-/** The addresses of the router port that the packet leaves by, of them the nearest. */
+/** Returns the masquerade targets: the address of the egress router port that is closest to the destination. */
 export function ownTargets6(
   sim: Simulation,
   targets: readonly NatTarget[],

@@ -1,6 +1,6 @@
 /**
- * Packets to an address that a router only gives as a source (SNAT), of connections that nobody
- * knows: they would go back out where they came from. Their sender gets an error instead.
+ * Detection of packets to an SNAT address that belong to no known connection. The router would send them back
+ * through their ingress port, so the sender gets an error instead.
  */
 
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
@@ -8,7 +8,7 @@ import { ipDst, ipProto } from '../../packet/key-fields.ts'
 import type { VirtualChain, VirtualRouterPort } from '../device/device.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-/** Whether a packet that would leave by the port it came in by is for such an address. */
+/** Returns whether a packet that would leave through its ingress port is addressed to an SNAT address. */
 export function isOrphan(sim: Simulation, port: VirtualRouterPort): boolean {
   const { outbound, router } = port
   if (outbound === undefined && router.outbound === undefined) return false
@@ -20,7 +20,7 @@ export function isOrphan(sim: Simulation, port: VirtualRouterPort): boolean {
   return givesSource(sim, outbound, seen) || givesSource(sim, router.outbound, seen)
 }
 
-/** Whether a rule of a chain, or of one it jumps to, gives the packet's destination as a source. */
+/** Returns whether a chain or one of its jump targets uses the packet's destination as an SNAT address. */
 function givesSource(
   sim: Simulation,
   chain: VirtualChain | undefined,

@@ -1,13 +1,13 @@
 /**
- * Rules that send a packet by way of a service: it leaves by the service's port, and what comes
- * back from there goes on where the packet was.
+ * Redirect rules for service insertion. The packet leaves through the service's port, and resumes its
+ * original path when the service returns it.
  *
- *   machine ── port ▷ inbound chain: redirect out of s, pushing VLAN 10
+ *   VM      ── port ▷ inbound chain: redirect out of s, pushing VLAN 10
  *   service ── s    ▷ inbound chain: VLAN 10: pop it, redirect in by port ▷ bridge …
  *
- * The chains of the port it is sent to are passed over: the service's may drop all else, and the
- * rule that sent a packet to the service does not see it again. While the service's port leads
- * nowhere, a rule that fails open is passed over, and others drop.
+ * A redirected packet bypasses the chains of the target port. The service's chains can therefore drop
+ * everything else, and the redirect rule does not see the packet again. While the target port is inactive, a
+ * fail-open rule is skipped and any other rule drops the packet.
  */
 
 import { vlanTci } from '../../packet/key-fields.ts'
@@ -16,7 +16,7 @@ import type { DropReason } from '../explain/reason.ts'
 import { portTag } from '../table/tag.ts'
 import type { Simulation } from '../walk/simulation.ts'
 
-/** What a rule's redirection comes to; undefined passes the rule over. */
+/** Applies a redirect rule. Returns undefined if the rule is skipped. */
 export function redirect(sim: Simulation, action: RedirectAction): 'redirect' | 'drop' | undefined {
   const port = action.find(action.id)
   sim.tag(port?.tag ?? portTag(action.id))

@@ -1,6 +1,6 @@
 /**
- * Finds the rules of a long chain that a packet may meet: those that its index lists under the
- * packet's own value, and those that do not look at the field, in the chain's order.
+ * Indexed search in a long chain. It yields, in chain order, the rules that are indexed under the packet's
+ * value and the rules that do not match on the indexed field.
  */
 
 import { prefixMask } from '../../packet/address.ts'
@@ -14,19 +14,19 @@ import { isIp } from '../walk/walk.ts'
 import { seePorts } from './condition.ts'
 import { noteHiddenByTags } from './hidden.ts'
 
-/** One serves a chain at a time; it keeps its lists, so that a packet allocates none. */
+/** An iterator over candidate rules. It serves one chain at a time and is reused to avoid allocation. */
 export class RuleSearch {
-  /** The lists being merged, and how far each has been read. */
+  /** The lists that are being merged, and the position in each. */
   readonly #lists: (readonly VirtualRule[])[] = []
   readonly #heads: number[] = []
   #count = 0
-  /** Where the indexed field is in a flow key, and its value. */
+  /** The word index of the indexed field, and its value. */
   #at: number = portsWord
   #value = 0
-  /** The value of an address of IPv6. */
+  /** The value if it is an IPv6 address. */
   readonly #words = new Uint32Array(4)
 
-  /** Begins with the rules that the packet may meet, from `position` on. */
+  /** Starts the search at `position`. */
   start(sim: Simulation, index: RuleIndex, position: number): void {
     const { field } = index
     noteHiddenByTags(sim)
@@ -44,7 +44,7 @@ export class RuleSearch {
     }
   }
 
-  /** The next rule in order. A packet that was rewritten meets those of its new value. */
+  /** Returns the next candidate. If a rule has rewritten the field, the search restarts with the new value. */
   next(sim: Simulation, index: RuleIndex, last: VirtualRule | undefined): VirtualRule | undefined {
     if (last !== undefined && this.#hasChanged(sim)) this.start(sim, index, last.position + 1)
     let found: VirtualRule | undefined
@@ -57,7 +57,7 @@ export class RuleSearch {
     }
     if (found === undefined) return undefined
     this.#heads[from] = (this.#heads[from] ?? 0) + 1
-    // A rule that names several ports or groups stands in several lists.
+    // A rule with several ports or groups appears in several lists.
     for (let at = 0; at < this.#count; at++)
       if (this.#lists[at]?.[this.#heads[at] ?? 0] === found)
         this.#heads[at] = (this.#heads[at] ?? 0) + 1

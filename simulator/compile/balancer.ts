@@ -1,9 +1,9 @@
 /**
- * The load balancers of all routers, as the store says. What a change pushes:
+ * Compilation of load balancers. Each kind of change invalidates different flows:
  *
- *   addresses or ports of VIPs and members   its router's ports' tags: what is balanced at all
- *   whether a member keeps what it has       its tag: the connections that it has
- *   its share of new connections             its pool's tag: the choice for new connections
+ *  addresses or ports of VIPs and members   the tags of the router's ports: all flows through the router
+ *  whether a member keeps its connections   the member's tag: its established connections
+ *  a member's share of new connections      the pool's tag: the selection for new connections
  */
 import { parseIp } from '../../packet/address.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
@@ -36,6 +36,7 @@ const kinds: ReadonlySet<Kind> = new Set([
 
 const protocols = { tcp: protoTcp, udp: protoUdp } as const
 
+/** The load balancers of all routers. */
 export class Balancers {
   readonly #balancers = new Map<string, LoadBalancer>()
   readonly #pools = new Map<string, BalancerPool>()
@@ -43,10 +44,10 @@ export class Balancers {
   readonly #vips = new Map<string, Vip>()
   readonly #monitors = new Map<string, HealthMonitor>()
   #monitored: readonly Monitored[] | undefined
-  /** Routers that have one now. */
+  /** The routers that have an active load balancer. */
   readonly #routers = new Set<VirtualRouter>()
 
-  /** Follows a batch, after the routers have. */
+  /** Applies a batch after the routers. */
   apply(
     changes: readonly Change[],
     routers: ReadonlyMap<string, VirtualRouter>,
@@ -61,7 +62,7 @@ export class Balancers {
     }
   }
 
-  /** The members that monitors look after; the same list until something about them changes. */
+  /** The members that have a health monitor. The same array is returned until they change. */
   get monitored(): readonly Monitored[] {
     this.#monitored ??= [...this.#members.values()].flatMap((member) => {
       const pool = this.#pools.get(member.pool)
@@ -70,7 +71,7 @@ export class Balancers {
       if (monitor?.adminUp !== true || balancer?.adminUp !== true) return []
       const { router } = balancer
       if (router === undefined) return []
-      // There is no one port to ask at.
+      // A member without a fixed port cannot be probed.
       if (member.port === anyPort) return []
       return [{ member, address: parseIp(member.address) ?? 0, router, monitor }]
     })
@@ -86,13 +87,13 @@ export class Balancers {
     for (const { balancer } of this.#routers) yield* balancer?.vips ?? []
   }
 
-  /** Forgets clients of sticky VIPs that have not been seen for long. */
+  /** Expires the session affinity of idle clients. */
   sweep(nowMs: number): void {
     for (const { balancer } of this.#routers)
       for (const vip of balancer?.vips ?? []) vip.sweep(nowMs)
   }
 
-  /** Keeps what a change says; notes the routers that it concerns, before and after. */
+  /** Stores a changed object and collects the routers that it affects, before and after the change. */
   #note(change: Change, touched: Set<string>): void {
     switch (change.kind) {
       case 'healthMonitor':
@@ -192,7 +193,7 @@ function compileMember(member: PoolMember, pool: BalancerPool): VirtualMember {
   }
 }
 
-/** Which packets are balanced: text that is equal when they are the same. */
+/** Returns a fingerprint of the settings that determine which packets are balanced. */
 function shapeOf(balancer: VirtualBalancer | undefined): string {
   const vips = balancer?.vips.map((vip) => {
     const { id, address, port, protocol, isSticky, members } = vip
@@ -202,7 +203,7 @@ function shapeOf(balancer: VirtualBalancer | undefined): string {
   return JSON.stringify(vips ?? null)
 }
 
-/** The tags of members that are others than before. */
+/** Pushes the tags for members whose state or share has changed. */
 function pushChanged(
   before: VirtualBalancer | undefined,
   after: VirtualBalancer | undefined,

@@ -1,4 +1,4 @@
-/** Ports of a bridge: added, removed, and what was behind them forgotten. */
+/** Addition and removal of bridge ports, including the state that was learned on them. */
 import type {
   LearnedNeighbor,
   MacEntry,
@@ -14,15 +14,16 @@ import {
   invalidateDevice,
 } from './learned.ts'
 
-/** Puts a new port among its bridge's, in the order of ids. */
+/** Adds a port to its bridge, keeping the ports sorted by id. */
 export function joinBridge(port: VirtualBridgePort, tags: Tag[]): void {
   const { bridge } = port
   insertById(bridge.ports, port)
-  // The first with a VLAN makes the bridge read tags.
+  // The first access port makes the bridge VLAN-aware.
   if (port.vlan !== 0 && ++bridge.accessPorts === 1) invalidateDevice(bridge, tags)
   tags.push(bridge.floodTag)
 }
 
+/** Removes a port from its bridge, with its MAC entries and neighbors. */
 export function leaveBridge(port: VirtualBridgePort, tags: Tag[]): void {
   const { bridge } = port
   forgetNeighborsBehind(port, tags)
@@ -32,22 +33,22 @@ export function leaveBridge(port: VirtualBridgePort, tags: Tag[]): void {
   tags.push(bridge.floodTag)
 }
 
-/** Forgets what was learned behind a port that leads nowhere now: it may be elsewhere. */
+/** Flushes the state that was learned on a port that has lost its interface. */
 export function forgetLearned(port: VirtualBridgePort, tags: Tag[]): void {
   forgetNeighborsBehind(port, tags)
   if (port.bridge.learnedMacs > 0) forgetBehind(port, ({ learned }) => learned, tags)
 }
 
 /**
- * Routers forget the neighbours behind a port that nobody has any more: another machine may have
- * the addresses next, and the router must ask again.
+ * Flushes the routers' neighbors behind a port that is no longer bound. Another workload may get their
+ * addresses, so the routers must resolve them again.
  */
 export function forgetNeighborsBehind(port: VirtualBridgePort, tags: Tag[]): void {
   const { bridge } = port
   if (![...bridge.routerPorts].some(hasNeighbors)) return
   const macs = new Set<number>()
   for (const entry of bridge.macs.values()) if (entry.port === port) macs.add(entry.mac)
-  // A MAC address that has been silent is known no more, the neighbour is.
+  // An idle MAC entry may have expired before the neighbor entry.
   const isGone = ({ mac, behind }: Pick<LearnedNeighbor, 'mac' | 'behind'>): boolean =>
     macs.has(mac) || behind === port.id
   for (const router of bridge.routerPorts) {

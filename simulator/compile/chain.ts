@@ -1,6 +1,6 @@
 /**
- * Chains, rules and groups compiled: what conditions read ready as numbers, rules in order, long
- * chains indexed. It follows the store; devices hold a chain for good, its rules change in it.
+ * Compilation of chains, rules and address groups. Rules are sorted, and long chains are indexed. Devices
+ * hold a stable reference to a chain, whose rules are updated in place.
  */
 import type { Chain, Rule } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
@@ -11,6 +11,7 @@ import { followGroups } from './group.ts'
 import { compileRule } from './rule.ts'
 import { indexRules } from './rule-index.ts'
 
+/** All compiled chains and address groups. */
 export class Policies {
   readonly memberships = new Memberships()
   readonly #port: (id: string) => VirtualPort | undefined
@@ -20,12 +21,12 @@ export class Policies {
   /** Rules of each chain by id. */
   readonly #byChain = new Map<string, Map<string, Rule>>()
 
-  /** `port` finds the ports that rules redirect to. */
+  /** `port` looks up the targets of redirect rules. */
   constructor(port: (id: string) => VirtualPort | undefined) {
     this.#port = port
   }
 
-  /** The chain of an id; a device may name it before its rules are there. */
+  /** Returns the chain with an id, creating it if necessary. A device may refer to it before its rules exist. */
   chain(id: string): VirtualChain {
     const known = this.#chains.get(id)
     if (known !== undefined) return known
@@ -45,7 +46,7 @@ export class Policies {
     return chain
   }
 
-  /** Follows what changed of chains, rules and groups; pushes the tags of it. */
+  /** Applies the changes to chains, rules and groups, and pushes their tags. */
   apply(changes: readonly Change[], tags: Tag[]): void {
     const touched = new Set<string>()
     followGroups(this.memberships, changes, tags)

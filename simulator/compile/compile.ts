@@ -1,4 +1,4 @@
-/** Objects of the store made into devices: text parsed once, tags and routes made beforehand. */
+/** Compilation of stored objects into devices. Addresses are parsed once, and tags and routes are precomputed. */
 import {
   type Cidr,
   macHigh,
@@ -37,7 +37,7 @@ export interface Devices {
   readonly ports: ReadonlyMap<string, VirtualPort>
 }
 
-/** Weights of the routes that a port's addresses make; configured ones have 0 and more. */
+/** The weights of the routes for a port's addresses. Configured routes have weights of 0 and above. */
 const localWeight = -1
 const connectedWeight = 0
 
@@ -47,7 +47,7 @@ interface Filters {
   readonly outboundChain?: string | undefined
 }
 
-/** The chains that an object names; a rule's change is not theirs to follow. */
+/** Resolves the chains that an object refers to. Later rule changes update those chains in place. */
 export function compileFilters(
   { inboundChain, outboundChain }: Filters,
   policies: Policies,
@@ -58,6 +58,7 @@ export function compileFilters(
   }
 }
 
+/** Creates a bridge without ports. */
 export function compileBridge({ id, name, adminUp }: Bridge, zone: Zone): VirtualBridge {
   return {
     ...unfiltered,
@@ -84,6 +85,7 @@ export function compileBridge({ id, name, adminUp }: Bridge, zone: Zone): Virtua
   }
 }
 
+/** Creates a router without ports. */
 export function compileRouter({ id, name, adminUp }: Router, zone: Zone): VirtualRouter {
   return {
     ...unfiltered,
@@ -101,12 +103,13 @@ export function compileRouter({ id, name, adminUp }: Router, zone: Zone): Virtua
   }
 }
 
+/** Creates an unbound bridge port. */
 export function compileBridgePort(
   port: BridgePort,
   bridge: VirtualBridge,
   zone: Zone,
 ): VirtualBridgePort {
-  // A field that follows a spread is added by V8's slow path, for each of thousands of ports.
+  // The spread comes last, because V8 adds fields after a spread on a slow path.
   return {
     kind: 'bridge',
     bridge,
@@ -117,6 +120,7 @@ export function compileBridgePort(
   }
 }
 
+/** Creates an unbound router port with its local and connected routes. */
 export function compileRouterPort(
   port: RouterPort,
   router: VirtualRouter,
@@ -159,6 +163,7 @@ export function compileRouterPort(
   return compiled
 }
 
+/** Compiles an IPv4 route. */
 export function compileRoute(route: Route, port: VirtualRouterPort | undefined): VirtualRoute {
   const dst = parseCidr(route.dst) ?? { address: 0, prefixLength: 0 }
   const src = parseCidr(route.src) ?? { address: 0, prefixLength: 0 }
@@ -177,7 +182,7 @@ export function compileRoute(route: Route, port: VirtualRouterPort | undefined):
 
 const unfiltered = { inbound: undefined, outbound: undefined, mirrors: undefined } as const
 
-/** Most ports are in no group; a set of its own would be a third of what one takes. */
+/** Shared by the many ports without groups. A set per port would add a third of the port's size. */
 const noGroups: ReadonlySet<string> = new Set()
 
 function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Zone) {
@@ -222,7 +227,7 @@ function connectedRoute(id: string, cidr: Cidr, port: VirtualRouterPort): Virtua
   }
 }
 
-/** IPv6 addresses in words. */
+/** Parses IPv6 addresses into words. */
 export function wordsOf(addresses: readonly string[] = []): readonly Words6[] {
   return addresses.flatMap((text) => {
     const address = parseIpv6(text)
@@ -230,12 +235,12 @@ export function wordsOf(addresses: readonly string[] = []): readonly Words6[] {
   })
 }
 
-/** Whether two configurations of a port differ only in what can be changed in place. */
+/** Returns whether two configurations of a port differ only in fields that can be changed in place. */
 export function isSameDevice(a: Port, b: Port): boolean {
   return JSON.stringify(deviceOf(a)) === JSON.stringify(deviceOf(b))
 }
 
-/** A port without its stations, machine, chains, groups and policy. */
+/** Returns a port without the fields that can be changed in place. */
 function deviceOf(port: Port) {
   const { inboundChain: _in, outboundChain: _out, portGroups: _groups, ...other } = port
   const { qosPolicy: _policy, ...rest } = other

@@ -1,4 +1,4 @@
-/** What router ports and routes have of IPv6, made ready. */
+/** Compilation of the IPv6 parts of router ports and routes. */
 import { parseIpv6, parseMac } from '../../packet/address.ts'
 import { linkLocalOf, networkOf6, parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import type { Route, RouterPort } from '../../topology/model.ts'
@@ -14,10 +14,10 @@ import { AddressTable } from '../table/address-table.ts'
 const localWeight = -1
 const connectedWeight = 0
 
-/** By default, in seconds. */
+/** The default times of router advertisements, in seconds. */
 const defaults = { interval: 200, valid: 2_592_000, preferred: 604_800 } as const
 
-/** The port's own part; `connect6` adds the routes that lead out of it. */
+/** Compiles the IPv6 configuration of a port. `connect6` adds its connected routes. */
 export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
   if (port.addresses6 === undefined) return undefined
   const linkLocal = portAddress(linkLocalOf(parseMac(port.mac) ?? 0), 64)
@@ -37,7 +37,7 @@ export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
     learned: new AddressTable(),
     remoteNeighbors: new AddressTable(),
     nextHops: new AddressTable(),
-    // The same link-local address on two ports is two addresses: the ingress port knows its own.
+    // Link-local addresses get no route, because they are scoped to the ingress port.
     localRoutes: configured
       .filter(isRouted)
       .map((own, at) => localRoute(`local6:${port.id}:${at}`, own)),
@@ -47,7 +47,7 @@ export function compileRouterPort6(port: RouterPort): RouterPort6 | undefined {
   }
 }
 
-/** The routes to the networks of the port. */
+/** Adds the connected routes of a port. */
 export function connect6(port: VirtualRouterPort): void {
   const { ipv6 } = port
   if (ipv6 === undefined) return
@@ -64,7 +64,7 @@ export function connect6(port: VirtualRouterPort): void {
       })
 }
 
-/** Undefined when the route is one of IPv4. */
+/** Compiles an IPv6 route. Returns undefined for an IPv4 route. */
 export function compileRoute6(
   route: Route,
   port: VirtualRouterPort | undefined,

@@ -1,6 +1,6 @@
 /**
- * The containers behind ports. They are derived from endpoints, so source validation also applies to
- * containers that an earlier version has attached.
+ * Compilation of the containers behind ports. They are derived from endpoints, so source validation also
+ * applies to containers that an earlier release attached.
  */
 import { parseMac } from '../../packet/address.ts'
 import { canonicalAddress } from '../../topology/cidr.ts'
@@ -11,13 +11,14 @@ import { memberAddressTag, type Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 import { addSource } from './workload.ts'
 
+/** Maintains the `container` of each bridge port. */
 export class Containers {
   readonly #endpoints = new Map<string, Endpoint>()
   /** The ids of the endpoints of each network namespace. */
   readonly #bySandbox = new Map<string, Set<string>>()
   readonly #memberAddresses = new Map<string, number>()
 
-  /** Follows a batch, after the ports have. Pushes the tags of what validation decides differently now. */
+  /** Applies a batch after the ports. Pushes the tags of flows whose validation may have changed. */
   apply(changes: readonly Change[], { ports }: Devices, tags: Tag[]): void {
     const touched = new Set<string>()
     for (const change of changes) {
@@ -72,7 +73,7 @@ export class Containers {
 
 type Compiled = Pick<VirtualContainer, 'sources' | 'byMac' | 'subnets'>
 
-/** Compiled on first use: every host has all endpoints of the cluster, and validates its own. */
+/** A container that is compiled on first use. Every host has all endpoints, but validates only its local ones. */
 class Container implements VirtualContainer {
   readonly isMember: boolean
   readonly memberAddresses: ReadonlyMap<string, number>
@@ -106,7 +107,7 @@ class Container implements VirtualContainer {
   #compile(): Compiled {
     if (this.#compiled !== undefined) return this.#compiled
     const { mac, address, address6, allowedAddresses = [] } = this.#endpoint
-    // Linux answers for all its addresses on any interface, and routes without regard to the source.
+    // Linux replies to ARP for all its addresses on any interface, and routes regardless of the source.
     const owners = [this.#endpoint, ...(this.isMember ? [] : this.#siblings())]
     const own = owners.flatMap(addressesOf).map((one) => `${one}/${one.includes(':') ? 128 : 32}`)
     const [sources, subnets]: [Sources, Sources] = [
@@ -134,7 +135,10 @@ function sandboxOf({ host, sandbox, cni }: Endpoint): string | undefined {
   return namespace === undefined ? undefined : `${host} ${namespace}`
 }
 
-/** What validation depends on. A change of published ports, for example, must not remove flows. */
+/**
+ * Returns a fingerprint of the inputs to validation. Other changes, such as published ports, must not remove
+ * flows.
+ */
 function factsOf(endpoint: Endpoint): string {
   const { mac, address, address6, allowedAddresses } = endpoint
   return [mac, address, address6, allowedAddresses, isMember(endpoint), sandboxOf(endpoint)].join()

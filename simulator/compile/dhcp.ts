@@ -1,4 +1,4 @@
-/** Subnets and hosts of DHCP, compiled to what each bridge answers each MAC address with. */
+/** Compilation of DHCP subnets and hosts into a lease for each bridge and MAC address. */
 import { parseCidr, parseIp, parseMac } from '../../packet/address.ts'
 import { encodeNamedOption } from '../../packet/dhcp-named-option.ts'
 import type { DhcpLease } from '../../packet/dhcp-reply.ts'
@@ -10,26 +10,24 @@ import { invalidateDevice } from './learned.ts'
 
 const daySeconds = 86_400
 
+/** Maintains the DHCP service of each bridge. */
 export class DhcpServices {
   readonly #subnets = new Map<string, DhcpSubnet>()
-  /** By subnet. */
+  /** Keyed by subnet id. */
   readonly #offers = new Map<string, Offer | undefined>()
   readonly #hosts = new Map<string, DhcpHost>()
-  /** Hosts' ids by subnet, and by MAC address. */
+  /** The ids of DHCP hosts by subnet and by MAC address. */
   readonly #bySubnet = new Map<string, Set<string>>()
   readonly #byMac = new Map<string, Set<string>>()
 
-  /**
-   * Follows a batch; pushes the tags of what bridges answer differently now. `resized` have a new
-   * MTU.
-   */
+  /** Applies a batch and pushes the tags of changed leases. `resized` are the bridges with a new MTU. */
   apply(
     changes: readonly Change[],
     bridges: ReadonlyMap<string, VirtualBridge>,
     resized: readonly VirtualBridge[],
     tags: Tag[],
   ): void {
-    /** Bridges whose subnets changed, and hosts as they were and are. */
+    /** The bridges whose subnets have changed. `hosts` holds the old and new values of changed hosts. */
     const renewed = new Set(resized.map(({ id }) => id))
     const hosts: DhcpHost[] = []
     for (const change of changes) {
@@ -74,7 +72,7 @@ export class DhcpServices {
     changed.push(value)
   }
 
-  /** Compiles a bridge again: its servers, and its hosts. */
+  /** Recompiles the servers and leases of a bridge. */
   #renew(bridge: VirtualBridge | undefined, tags: Tag[]): void {
     if (bridge === undefined) return
     const before = bridge.dhcp
@@ -94,7 +92,7 @@ export class DhcpServices {
       }
   }
 
-  /** Those that answer, in the order of their ids. */
+  /** Returns the enabled subnets of a bridge, sorted by id. */
   #subnetsOf(bridge: string): readonly DhcpSubnet[] {
     return [...this.#subnets.values()]
       .filter((subnet) => subnet.enabled && subnet.bridge === bridge)
@@ -107,7 +105,7 @@ export class DhcpServices {
     if (mac === undefined || dhcp === undefined) return
     const hosts = [...(this.#byMac.get(text) ?? [])].flatMap((id) => this.#hosts.get(id) ?? [])
     let lease: DhcpLease | undefined
-    // Of two subnets that know a client the first by id answers.
+    // If several subnets have the client, the one with the lowest id wins.
     for (const host of hosts.sort(
       (a, b) => Number(a.subnet > b.subnet) - Number(a.subnet < b.subnet),
     )) {
@@ -126,7 +124,7 @@ function serverOf({ server, gateway }: DhcpSubnet): number | undefined {
   return parseIp(server ?? gateway ?? '')
 }
 
-/** What a subnet tells all its hosts alike. */
+/** The part of a lease that is common to all hosts of a subnet. */
 type Offer = Omit<DhcpLease, 'mac' | 'address' | 'name' | 'extra'>
 
 function compileOffer(subnet: DhcpSubnet): Offer | undefined {

@@ -1,12 +1,13 @@
-/** By which ports routes lead to a next hop; simulator/return-path.ts says what for. */
+/** Tracking of the router ports that have gateway routes, for simulator/return-path.ts. */
 import type { Exits, VirtualRoute, VirtualRouterPort } from '../device/device.ts'
 import { routeTag, type Tag } from '../table/tag.ts'
 
+/** Creates the empty set of exits for a router. */
 export function createExits(router: string): Exits {
   return { ports: new Map(), tag: routeTag(router, 'exits'), hopTag: routeTag(router, 'hops') }
 }
 
-/** Notes that one more route, or one less, leads to a next hop. */
+/** Counts the addition or removal of a gateway route. */
 export function countExit({ port, gateway }: VirtualRoute, by: 1 | -1, tags: Tag[]): void {
   if (port === undefined || gateway === undefined) return
   const { ports, hopTag } = port.router.exits
@@ -17,7 +18,7 @@ export function countExit({ port, gateway }: VirtualRoute, by: 1 | -1, tags: Tag
   if (by === 1 && count === 1) invalidateExit(port, tags)
 }
 
-/** Says that a port with chains may be a way out now. */
+/** Invalidates the flows for which a port with chains may have become the return path. */
 export function invalidateExit(port: VirtualRouterPort, tags: Tag[]): void {
   const { exits } = port.router
   if (port.inbound !== undefined && exits.ports.has(port)) tags.push(exits.tag)

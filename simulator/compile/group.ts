@@ -1,4 +1,4 @@
-/** Keeps the table of address groups as the store says. */
+/** Maintenance of the address group table. */
 import { formatIpv6, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import type { Change } from '../../topology/store/store.ts'
@@ -6,8 +6,9 @@ import type { Memberships } from '../table/group-table.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 
 /**
- * Follows groups' lists, and the changes kept beside them (topology/address-group.ts); pushes the
- * tags of addresses that came or went. One that only moved from one to the other did neither.
+ * Applies changes to the address lists of groups and to their separately stored members
+ * (topology/address-group.ts). Pushes the tags of addresses that joined or left. An address that only moved
+ * between the two representations is unchanged.
  */
 export function followGroups(
   memberships: Memberships,
@@ -41,11 +42,11 @@ export function followGroups(
 interface Move {
   readonly group: string
   readonly address: AnyAddress
-  /** Above 0 when the address comes, below when it goes. */
+  /** Positive if the address joins the group, and negative if it leaves. */
   readonly by: number
 }
 
-/** Addresses by their one form of text: of IPv6 there are many. */
+/** Parses addresses and keys them by canonical text, because an IPv6 address has many spellings. */
 function addressesOf(texts: readonly string[]): ReadonlyMap<string, AnyAddress> {
   const found = new Map<string, AnyAddress>()
   for (const text of texts) {

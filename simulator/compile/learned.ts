@@ -1,6 +1,6 @@
 /**
- * The facts that forwarding rests on, kept in the compiled devices: who is where on a bridge, which
- * ports are linked, which routes are in use. Each function pushes the tags of what it changed.
+ * Updates to the forwarding state of compiled devices: MAC and address tables, neighbors, port links and
+ * active routes. Each function pushes the tags of the state that it changes.
  */
 import { macLow } from '../../packet/address.ts'
 import type { Words6 } from '../../packet/address6.ts'
@@ -28,16 +28,17 @@ import {
 } from '../table/tag.ts'
 import { invalidateExit } from './exit.ts'
 
+/** The sizes of the learned tables. */
 export const limits = {
-  /** Learned MAC addresses of a bridge; beyond it frames to further ones are flooded. */
+  /** The learned MAC addresses per bridge. Frames to further addresses are flooded. */
   learnedMacs: 10_000,
-  /** Learned addresses of a bridge, and learned neighbours of a router port. */
+  /** The learned IP addresses per bridge, and the learned neighbors per router port. */
   learnedAddresses: 10_000,
-  /** MAC addresses of a bridge that are remembered when their stations are gone. */
+  /** The MAC addresses of removed endpoints that a bridge remembers. */
   formerMacs: 1024,
 } as const
 
-/** Says that `mac` is behind `port`, in its VLAN if it has one, known from the topology. */
+/** Adds a static MAC entry for a port, in the port's VLAN if it has one. */
 export function addStation(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
   const { bridge, vlan } = port
   const high = scopedHigh({ mac, vlan })
@@ -50,20 +51,23 @@ export function addStation(port: VirtualBridgePort, mac: number, tags: Tag[]): v
     port,
     tag,
     learned: false,
-    // A fraction, as times are: V8 migrates an object whose number becomes one.
+    // The value is a double, like real times, because V8 migrates an object when a field stops being an
+    // integer.
     lastSeenMs: Number.NEGATIVE_INFINITY,
     addresses: [],
   })
-  // Flows of the unknown or learned address, and of the port that had it before.
+  // This invalidates the flows for the unknown or learned address, and those of its previous port.
   tags.push(tag)
   if (old !== undefined) tags.push(placeTag(old))
 }
 
+/** Removes a static MAC entry if it still belongs to the port. */
 export function removeStation(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
   const entry = port.bridge.macs.find(scopedHigh({ mac, vlan: port.vlan }), macLow(mac))
   if (entry?.port === port) forgetMac(entry, tags)
 }
 
+/** Learns a MAC address. Returns undefined if the address is static or the table is full. */
 export function learnMac(
   port: VirtualBridgePort,
   { mac, vlan }: Pick<MacEntry, 'mac' | 'vlan'>,
@@ -84,7 +88,7 @@ export function learnMac(
   return entry
 }
 
-/** Forgets where a MAC address is, and with it the IPv4 addresses learned to be its. */
+/** Removes a MAC entry and the IPv4 addresses that were learned for it. */
 export function forgetMac(entry: MacEntry, tags: Tag[]): void {
   const { bridge } = entry.port
   if (!bridge.macs.delete(scopedHigh(entry), macLow(entry.mac))) return
@@ -97,7 +101,7 @@ export function forgetMac(entry: MacEntry, tags: Tag[]): void {
   }
 }
 
-/** Some may still send to the MAC address: see simulator/stale.ts. */
+/** Remembers a removed MAC address, which stale neighbor caches may still use (simulator/stale.ts). */
 function rememberMac(bridge: VirtualBridge, mac: number, tags: Tag[]): void {
   const { formerMacs } = bridge
   formerMacs.delete(mac)
@@ -109,6 +113,7 @@ function rememberMac(bridge: VirtualBridge, mac: number, tags: Tag[]): void {
   }
 }
 
+/** Adds or replaces an IPv4 entry in a bridge's address table. */
 export function addAddress(
   bridge: VirtualBridge,
   address: number,
@@ -123,14 +128,14 @@ export function addAddress(
   noteAddress(bridge, address, tag, tags)
 }
 
-/** Floods of other hosts are read only while there are learned addresses that they may change. */
+/** Counts learned addresses. Floods from other hosts are inspected only while there are any. */
 function countLearned(bridge: VirtualBridge, change: number, tags: Tag[]): void {
   const before = bridge.learnedAddresses
   bridge.learnedAddresses += change
   if ((before === 0) !== (bridge.learnedAddresses === 0)) tags.push(addressTag(bridge.id, 0))
 }
 
-/** Learns from a gratuitous ARP, which is untagged; kept as long as the MAC address is. */
+/** Learns an address from an untagged gratuitous ARP. It expires with the MAC entry. */
 export function learnAddress(
   bridge: VirtualBridge,
   address: number,
@@ -141,7 +146,7 @@ export function learnAddress(
   const old = bridge.addresses.get(address | 0)
   if (old?.learned === false) return
   if (station === undefined) {
-    // A station of another host, which has not shared its place yet.
+    // The sender is on another host, which has not published its MAC entry yet.
     if (old !== undefined && old.mac !== mac) removeAddress(bridge, address, tags)
     return
   }
@@ -150,6 +155,7 @@ export function learnAddress(
   addAddress(bridge, address, mac, true, tags)
 }
 
+/** Removes an IPv4 entry from a bridge's address table. */
 export function removeAddress(bridge: VirtualBridge, address: number, tags: Tag[]): void {
   const entry = bridge.addresses.get(address | 0)
   if (entry === undefined) return
@@ -158,7 +164,7 @@ export function removeAddress(bridge: VirtualBridge, address: number, tags: Tag[
   noteAddress(bridge, address, entry.tag, tags)
 }
 
-/** Routers on the bridge find their next hops among its addresses. */
+/** Invalidates an address, and the next hops that the bridge's routers have resolved from it. */
 function noteAddress(bridge: VirtualBridge, address: number, tag: Tag, tags: Tag[]): void {
   tags.push(tag)
   for (const port of bridge.routerPorts) {
@@ -167,6 +173,7 @@ function noteAddress(bridge: VirtualBridge, address: number, tag: Tag, tags: Tag
   }
 }
 
+/** Learns or refreshes an IPv4 neighbor, unless the table is full. */
 export function learnNeighbor(
   port: VirtualRouterPort,
   neighbor: LearnedNeighbor & { readonly address: number },
@@ -181,20 +188,21 @@ export function learnNeighbor(
   tags.push(neighborTag(port.id, address))
 }
 
+/** Removes an IPv4 neighbor that this host has learned. */
 export function forgetNeighbor(port: VirtualRouterPort, address: number, tags: Tag[]): void {
   if (!port.learned.delete(address | 0)) return
   port.nextHops.delete(address | 0)
   tags.push(neighborTag(port.id, address))
 }
 
-/** The same for what another host has learned. */
+/** Removes an IPv4 neighbor that another host has learned. */
 export function forgetRemoteNeighbor(port: VirtualRouterPort, address: number, tags: Tag[]): void {
   if (!port.remoteNeighbors.delete(address | 0)) return
   port.nextHops.delete(address | 0)
   tags.push(neighborTag(port.id, address))
 }
 
-/** Links two ports. A bridge knows the router at the other end as a station. */
+/** Links two ports. A bridge gets static entries for a linked router port. */
 export function linkPorts(a: VirtualPort, b: VirtualPort, tags: Tag[]): void {
   a.peer = b
   b.peer = a
@@ -206,6 +214,7 @@ export function linkPorts(a: VirtualPort, b: VirtualPort, tags: Tag[]): void {
   invalidatePort(b, tags)
 }
 
+/** Reverses `linkPorts`. */
 export function unlinkPorts(a: VirtualPort, b: VirtualPort, tags: Tag[]): void {
   a.peer = undefined
   b.peer = undefined
@@ -223,7 +232,7 @@ function introduce(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   port.bridge.routerPorts.add(peer)
   tags.push(linksTag(peer.router.id))
   addStation(port, peer.mac, tags)
-  // A bridge answers for untagged frames only, so it must not know addresses of VLANs.
+  // The address table covers only untagged frames, so it must not contain addresses from VLANs.
   if (port.vlan !== 0) return
   for (const { address } of peer.addresses) addAddress(port.bridge, address, peer.mac, false, tags)
   for (const { words } of peer.ipv6?.addresses ?? [])
@@ -240,10 +249,7 @@ function retire(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   for (const { words } of peer.ipv6?.addresses ?? []) removeAddress6(port.bridge, words, tags)
 }
 
-/**
- * A device treats packets differently now. Packets that cross a bridge or router rest on the port
- * that they came by.
- */
+/** Invalidates all flows through a device or port. Such flows carry the tag of their ingress port. */
 export function invalidateDevice(
   device: VirtualBridge | VirtualRouter | VirtualPort,
   tags: Tag[],
@@ -255,9 +261,7 @@ export function invalidateDevice(
   }
 }
 
-/**
- * A port has changed: up or down, linked, bound, or it has another vport. Pushes what rests on it.
- */
+/** Invalidates the flows that depend on a port after its state, link, binding or vport has changed. */
 export function invalidatePort(port: VirtualPort, tags: Tag[]): void {
   tags.push(port.tag)
   if (port.kind === 'bridge') tags.push(port.bridge.floodTag)
@@ -269,9 +273,7 @@ export function invalidatePort(port: VirtualPort, tags: Tag[]): void {
   }
 }
 
-/**
- * Routes that leave by a port are in the table while it is active; those of this host rank first.
- */
+/** Installs a port's routes while it is active. They are reinserted if it moves, because local routes rank first. */
 function refreshRoutes(port: VirtualRouterPort, tags: Tag[]): void {
   const [up, far] = [isActive(port), port.remote !== undefined]
   if (up === port.routesUp && far === port.routesRemote) return
@@ -293,7 +295,7 @@ function changeRoutes(port: VirtualRouterPort, up: boolean, tags: Tag[]): void {
   }
 }
 
-/** Says who has an address on a bridge. */
+/** Adds or replaces an IPv6 entry in a bridge's address table. */
 export function addAddress6(
   bridge: VirtualBridge,
   words: Words6,
@@ -307,6 +309,7 @@ export function addAddress6(
   noteAddress6(bridge, words, tag, tags)
 }
 
+/** Removes an IPv6 entry from a bridge's address table. */
 export function removeAddress6(bridge: VirtualBridge, words: Words6, tags: Tag[]): void {
   const entry = bridge.addresses6.get(words)
   if (entry === undefined) return
@@ -322,7 +325,7 @@ function countSolicited({ solicited }: VirtualBridge, words: Words6, change: 1 |
   else solicited.set(low, count)
 }
 
-/** Routers on the bridge find their next hops among its addresses. */
+/** The IPv6 equivalent of `noteAddress`. */
 function noteAddress6(bridge: VirtualBridge, words: Words6, tag: Tag, tags: Tag[]): void {
   tags.push(tag, solicitedTag(bridge.id, words[3] & 0xff_ffff))
   for (const port of bridge.routerPorts) {
@@ -331,6 +334,7 @@ function noteAddress6(bridge: VirtualBridge, words: Words6, tag: Tag, tags: Tag[
   }
 }
 
+/** Learns or refreshes an IPv6 neighbor, unless the table is full. */
 export function learnNeighbor6(
   port: VirtualRouterPort,
   neighbor: LearnedNeighbor & { readonly address: Words6 },
@@ -347,13 +351,14 @@ export function learnNeighbor6(
   tags.push(neighborTag(port.id, address))
 }
 
+/** Removes an IPv6 neighbor that this host has learned. */
 export function forgetNeighbor6(port: VirtualRouterPort, address: Words6, tags: Tag[]): void {
   if (port.ipv6?.learned.delete(address) !== true) return
   port.ipv6.nextHops.delete(address)
   tags.push(neighborTag(port.id, address))
 }
 
-/** Forgets the neighbours for which `isGone` holds, of this host and of others. */
+/** Removes the local and remote IPv6 neighbors for which `isGone` returns true. */
 export function forgetNeighbors6(
   port: VirtualRouterPort,
   isGone: (neighbor: Pick<LearnedNeighbor, 'mac' | 'behind'>) => boolean,

@@ -1,6 +1,4 @@
-/**
- * Which devices have mirrors, kept as the store says. Each change pushes the tags of its device.
- */
+/** Compilation of mirrors. Each change pushes the tags of the mirrored device. */
 import type { Mirror } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type {
@@ -17,13 +15,14 @@ import { compileChecks, fragmentsOf } from './rule.ts'
 
 type Mirrored = VirtualBridge | VirtualRouter | VirtualPort
 
+/** Attaches mirrors to their devices. */
 export class Mirrors {
-  /** In the order of their ids, so that copies always have the same order. */
+  /** Sorted by id, so that copies are always sent in the same order. */
   #mirrors: readonly Mirror[] = []
   readonly #compiled = new Map<string, VirtualMirror>()
   #attached: ReadonlyMap<Mirrored, readonly VirtualMirror[]> = new Map()
 
-  /** Follows a batch, after the devices have. */
+  /** Applies a batch after the devices. */
   apply(changes: readonly Change[], devices: Devices, tags: Tag[]): void {
     const changed = changes.filter((change) => change.kind === 'mirror')
     if (changed.length > 0) this.#change(changed)
@@ -54,7 +53,7 @@ export class Mirrors {
       if (isSame(this.#attached.get(device), list)) continue
       device.mirrors = list && pointsOf(list)
       invalidateDevice(device, tags)
-      // A flood reaches a port with mirrors by another way than one without.
+      // A flood takes a different code path for a port with mirrors.
       if ('kind' in device && device.kind === 'bridge') tags.push(device.bridge.floodTag)
     }
     this.#attached = wanted
@@ -62,7 +61,7 @@ export class Mirrors {
     for (const id of this.#compiled.keys()) if (!ids.has(id)) this.#compiled.delete(id)
   }
 
-  /** The same as before while mirror and port are. */
+  /** Compiles a mirror. The same object is returned while the mirror and its port are unchanged. */
   #compile(mirror: Mirror, to: VirtualPort): VirtualMirror {
     const known = this.#compiled.get(mirror.id)
     if (known?.to === to && JSON.stringify(known.mirror) === JSON.stringify(mirror)) return known
@@ -90,6 +89,7 @@ function isSame(
   return a.length === b.length && a.every((mirror, at) => mirror === b[at])
 }
 
+/** Compiles a mirror whose copies leave through `to`. */
 export function compileMirror(mirror: Mirror, to: VirtualPort): VirtualMirror {
   const conditions = (mirror.conditions ?? []).map((condition) => ({
     invert: condition.invert === true,

@@ -1,6 +1,6 @@
 /**
- * The MTU of bridges, and the one that stations are told, by DHCP and in router advertisements: the
- * bridge's own, else what fits into the tunnels between hosts if that is less than Ethernet's.
+ * The MTU of bridges, and the MTU that DHCP and router advertisements announce. The latter is the bridge's
+ * MTU if it has one, and otherwise the tunnel MTU if that is below 1500.
  */
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change } from '../../topology/store/store.ts'
@@ -12,15 +12,14 @@ import { invalidateDevice } from './learned.ts'
 const ethernetMtu = 1500
 const underlayKinds: ReadonlySet<string> = new Set(['host', 'tunnelZone', 'zoneMember'])
 
+/** Maintains `mtu` and `clientMtu` of all bridges. */
 export class Mtus {
-  /** Hosts with their interfaces, and tunnel zones. */
+  /** The hosts with their interfaces, and the tunnel zones. */
   readonly #underlay = new Objects()
-  /** 0 when stations need not be told. */
+  /** 0 if the tunnels carry full Ethernet packets. */
   #tunnelMtu = 0
 
-  /**
-   * Follows a batch, after the bridges have. Returns the bridges whose stations get another MTU.
-   */
+  /** Applies a batch after the bridges. Returns the bridges whose announced MTU has changed. */
   apply(
     changes: readonly Change[],
     bridges: ReadonlyMap<string, VirtualBridge>,
@@ -55,6 +54,6 @@ export class Mtus {
 function changeMtu(bridge: VirtualBridge | undefined, mtu: number, tags: Tag[]): void {
   if (bridge === undefined || bridge.mtu === mtu) return
   bridge.mtu = mtu
-  // Of routers on it, too, which cut or refuse what leaves toward it: linked ports share their tag.
+  // Linked ports share their tag, so this also covers the routers that enforce the MTU.
   invalidateDevice(bridge, tags)
 }

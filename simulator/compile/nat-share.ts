@@ -1,8 +1,9 @@
 /**
- * The hosts' shares of source ports (topology/nat-share.ts), and which ports that leaves this host.
+ * The hosts' shares of SNAT source ports (topology/nat-share.ts), and the ports that this host may use.
  *
- * Agents of earlier versions take no blocks: each gives out an equal part of every range, by its
- * place among all hosts. So does a host that has no reserve yet. The others stay out of those parts.
+ * Agents of earlier releases do not allocate blocks. Each uses an equal part of every range, determined by
+ * its position among all hosts. A host that has no reserve yet does the same. All other hosts avoid those
+ * parts.
  */
 import { natShareFormat } from '../../topology/host-format.ts'
 import type { NatShare } from '../../topology/model.ts'
@@ -19,34 +20,34 @@ import {
 import { natSharesTag, type Tag } from '../table/tag.ts'
 import type { Peers } from './peer.ts'
 
-/** Ports below are those of services. */
+/** The end of the privileged ports. */
 const lowPorts = 1024
 
-/** An answer that stands until something changes. */
+/** A cached result of `choiceOf`. */
 interface Answer extends PortsAsked {
   readonly choice: PortChoice
 }
 
-/** What shares call a zone. */
+/** Returns the name of a zone in stored shares. */
 export function natZoneName({ kind, id, vlan }: NamedZone): string {
   return vlan === 0 ? `${kind}/${id}` : `${kind}/${id}/${vlan}`
 }
 
-/** Follows the store, and tells simulations which ports they may give out. */
+/** Provides simulations with the source ports that this host may allocate. */
 export class NatShares implements PortSource {
   readonly #host: string
   readonly #peers: Peers
-  /** Names of all hosts, by id. */
+  /** The names of all hosts by id. */
   readonly #names = new Map<string, string>()
-  /** Ids of all hosts, in order. */
+  /** The sorted ids of all hosts. */
   #hosts: readonly string[] = []
-  /** The places of those that give out equal parts. */
+  /** The positions of the hosts that use equal parts. */
   #equal: readonly number[] = []
-  /** By zone and host. */
+  /** Keyed by zone and host. */
   readonly #shares = new Map<string, Map<string, NatShare>>()
-  /** By host. */
+  /** Keyed by host. */
   readonly #reserves = new Map<string, NatShare>()
-  /** By number of the zone. */
+  /** Keyed by zone number. */
   readonly #answers = new Map<number, { readonly name: string; readonly all: Answer[] }>()
   #isLapsed = false
 
@@ -55,42 +56,42 @@ export class NatShares implements PortSource {
     this.#peers = peers
   }
 
-  /** Whether there is nobody to share with. */
+  /** Whether no other host shares the ports. */
   get isAlone(): boolean {
     return this.#names.size < 2 || !this.#names.has(this.#host)
   }
 
-  /** By host. */
+  /** The reserves by host. */
   get reserves(): ReadonlyMap<string, NatShare> {
     return this.#reserves
   }
 
-  /** By zone and host. */
+  /** The shares by zone and host. */
   get shares(): ReadonlyMap<string, ReadonlyMap<string, NatShare>> {
     return this.#shares
   }
 
-  /** The other hosts that give out equal parts. */
+  /** The other hosts that use equal parts. */
   get equalHosts(): readonly string[] {
     return this.#equal.flatMap((place) => this.#hosts[place] ?? [])
   }
 
-  /** Whether another host has no reserve: connections that come from there have ports of no block. */
+  /** Whether another host has no reserve. Its connections then use ports outside any block. */
   get hasUnreserved(): boolean {
     return this.#hosts.some((host) => host !== this.#host && !this.#reserves.has(host))
   }
 
-  /** Whether this host has been without the store for so long that its blocks may be others'. */
+  /** Whether this host has been disconnected from the store for so long that its blocks may have been reassigned. */
   get isLapsed(): boolean {
     return this.#isLapsed
   }
 
-  /** Undefined for a host that the store does not have. */
+  /** Returns a host's name, or undefined if the host is not in the store. */
   nameOf(host: string): string | undefined {
     return this.#names.get(host)
   }
 
-  /** Says whether the blocks have lapsed. Returns the tags of what that changes. */
+  /** Sets whether the blocks have lapsed. Returns the tags to invalidate. */
   setLapsed(isLapsed: boolean): readonly Tag[] {
     if (isLapsed === this.#isLapsed) return []
     this.#isLapsed = isLapsed
@@ -98,7 +99,7 @@ export class NatShares implements PortSource {
     return [natSharesTag]
   }
 
-  /** To be called when `peers` has heard the changes. */
+  /** Applies a batch after `peers`. */
   apply(changes: readonly Change[], tags: Tag[]): void {
     let [hasHosts, hasAgents, isAllOther] = [false, false, false]
     const zones = new Set<string>()
@@ -111,7 +112,7 @@ export class NatShares implements PortSource {
       } else if (change.kind === 'natShare') {
         const zone = this.#keep(change.value, change.before)
         if (zone !== undefined) zones.add(zone)
-        // A renewal changes nobody's ports.
+        // Renewing a reserve does not change any host's ports.
         else isAllOther ||= change.value === undefined || change.before === undefined
       } else if (agentKinds.has(kind)) hasAgents = true
       else if (change.value === undefined && zoneKinds.has(kind)) this.#forget(`${kind}/${id}`)
@@ -138,7 +139,7 @@ export class NatShares implements PortSource {
     return choice
   }
 
-  /** All that bears on the ports of a zone. */
+  /** Returns all shares and reserves that affect a zone. */
   zoneShares(zone: string): ZoneShares {
     return {
       host: this.#host,
@@ -148,7 +149,7 @@ export class NatShares implements PortSource {
     }
   }
 
-  /** What to ask for when ports run short: as many again. */
+  /** Returns the request to make when ports run low. It doubles this host's ports. */
   wishOf({ zone, asked, size }: HeldPorts): PortWish {
     const [range, avoided] = [rangeOf(asked), this.#equalParts(asked)]
     const blocks = this.#shares.get(natZoneName(zone))?.get(this.#host)?.blocks ?? []
@@ -177,7 +178,7 @@ export class NatShares implements PortSource {
     return heldChoice(zone, asked, without(within(spans, range), this.#equalParts(asked)))
   }
 
-  /** Earlier versions split a rule's range as a whole: a part may have no port of the kind asked. */
+  /** Returns this host's equal part. Earlier releases split a rule's whole range, so it may have no suitable port. */
   #ownPart(asked: PortsAsked): Span {
     const part = this.#partAt(this.#hosts.indexOf(this.#host), asked)
     return within([part], asked)[0] ?? part
@@ -194,9 +195,9 @@ export class NatShares implements PortSource {
   }
 
   /**
-   * Returns whether they are others than before. An agent that seems dead may only have lost the
-   * store; but where no port is bound, nothing is translated. Connections may have moved away from
-   * there: who takes blocks keeps their ports, but an earlier version cannot say that it has them.
+   * Updates the hosts that use equal parts, and returns whether they have changed. An agent that appears dead
+   * may only have lost the store, but a host without bound ports translates nothing. Connections may have
+   * moved away from such a host. A host with blocks reserves their ports, but an earlier release cannot.
    */
   #findEqual(): boolean {
     const peers = this.#peers
@@ -212,7 +213,7 @@ export class NatShares implements PortSource {
     return String(before) !== String(this.#equal)
   }
 
-  /** Returns the zone of the share. */
+  /** Stores or deletes a share, and returns its zone. */
   #keep(value: NatShare | undefined, before: NatShare | undefined): string | undefined {
     const { host = '', zone } = value ?? before ?? {}
     const all = zone === undefined ? this.#reserves : (this.#shares.get(zone) ?? new Map())
@@ -223,7 +224,7 @@ export class NatShares implements PortSource {
     return zone
   }
 
-  /** Forgets the answers for a zone and its VLANs. */
+  /** Clears the cached results for a zone and its VLANs. */
   #forget(zone: string): void {
     for (const [number, { name }] of this.#answers)
       if (name === zone || name.startsWith(`${zone}/`)) this.#answers.delete(number)
@@ -237,7 +238,10 @@ function blocksOf({ blocks }: NatShare): readonly Span[] {
   return blocks
 }
 
-/** Ids of echoes may be any, so they leave the few ports of services to those who need them. */
+/**
+ * Returns the range to allocate from. ICMP identifiers can be anything, so they avoid the scarce privileged
+ * ports.
+ */
 function rangeOf({ first, last }: Readonly<PortsAsked>): Span {
   return { first: first < lowPorts && last >= 2 * lowPorts ? lowPorts : first, last }
 }

@@ -1,8 +1,8 @@
 /**
- * The other hosts: in which tunnel zones they are, which ports they have, and how a packet gets to
- * each. A host is reached through the first zone, by id, that both are in.
+ * The other hosts: their tunnel zones, their ports, and the tunnel path to each. A host is reached through
+ * the common tunnel zone with the lowest id.
  *
- *   port ─ binding ─ host ─ zoneMember ─ tunnelZone ─ zoneMember ─ this host
+ *  port ─ binding ─ host ─ zoneMember ─ tunnelZone ─ zoneMember ─ this host
  */
 import type { Action } from '../../packet/action.ts'
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
@@ -22,8 +22,8 @@ import { floodBit } from '../device/tunnel-key.ts'
 import { type Tag, tunnelKeyTag, tunnelSourceTag, vportTag } from '../table/tag.ts'
 
 /**
- * What a packet through a tunnel over IPv6 is longer outside than inside: the headers of IPv6, of
- * UDP or none, of the tunnel, and of Ethernet within. Over IPv4 a router on the way cuts it.
+ * The encapsulation overhead over IPv6: the IPv6, UDP (if any), tunnel and inner Ethernet headers. It is not
+ * needed for IPv4, where underlay routers fragment.
  */
 const overhead6: Readonly<Record<TunnelNeed['kind'], number>> = {
   vxlan: 40 + 8 + 8 + 14,
@@ -31,10 +31,11 @@ const overhead6: Readonly<Record<TunnelNeed['kind'], number>> = {
   gre: 40 + 8 + 14,
 }
 
+/** The timers of remote ports. */
 export const limits = {
   /**
-   * How long an interface must be gone before others heed it: facts go with a lease, too, that a
-   * host has lost, and come again at once.
+   * The time for which a remote interface must be absent before its port counts as inactive. The record also
+   * disappears briefly when its host loses the store lease.
    */
   takenBackMs: 2_000,
 } as const
@@ -55,24 +56,25 @@ interface Tunnel {
   readonly hosts: Map<number, string>
 }
 
+/** The tunnels and remote ports of this host. */
 export class Peers {
   readonly #host: string
   readonly #zones = new Map<string, Zone>()
   readonly #alive = new Set<string>()
   readonly #bound = new Map<string, Bound>()
   readonly #portsOf = new Map<string, Set<string>>()
-  /** Ports whose hosts have taken back that they have the interface, and have agents that run. */
+  /** The ports whose running agent has withdrawn their interface. */
   readonly #unplugged = new Set<string>()
-  /** Those that did so lately, with the time when that was found; 0 before it was. */
+  /** The recently withdrawn ports, with the time of detection, or 0 before the first check. */
   readonly #takenBack = new Map<string, number>()
-  /** This host's ports by key. */
+  /** This host's ports by tunnel key. */
   readonly #keys = new Map<number, string>()
   readonly #ways = new Map<string, Way>()
-  /** What the underlay's paths to hosts carry, as far as the kernel knows. */
+  /** The underlay path MTUs that the kernel reports. */
   readonly #paths = new Map<string, number>()
-  /** The largest packets that have arrived through tunnels, where that is less than was promised. */
+  /** The probed tunnel MTUs that are lower than expected. */
   readonly #probed = new Map<string, number>()
-  /** Since when agents run, and what they read of messages. */
+  /** The start time of each agent, and the format version that it supports. */
   readonly #since = new Map<string, string>()
   readonly #formats = new Map<string, HostFormat>()
   readonly #tunnels = new Map<string, Tunnel>()
@@ -87,7 +89,7 @@ export class Peers {
     return new Map([...this.#tunnels].map(([name, { need }]) => [name, need]))
   }
 
-  /** The way to every host that can be reached. */
+  /** The tunnel path to each reachable host. */
   get ways(): ReadonlyMap<string, Way> {
     return this.#ways
   }
@@ -96,7 +98,7 @@ export class Peers {
     return this.#ends.get(vport)
   }
 
-  /** This host's address in a zone, and the vport of the zone's tunnel, if it has both. */
+  /** Returns this host's address in a zone and the vport of the zone's tunnel, if both exist. */
   ownEnd(id: string): { readonly src: UnderlayAddress; readonly vport: number } | undefined {
     const zone = this.#zones.get(id)
     const [src, tunnel] = [
@@ -106,28 +108,28 @@ export class Peers {
     return src === undefined || !tunnel?.vport ? undefined : { src, vport: tunnel.vport }
   }
 
-  /** The port of this host that a tunnel key names. */
+  /** Returns the local port that has a tunnel key. */
   portOfKey(key: number): string | undefined {
     return this.#keys.get(key)
   }
 
-  /** Whether a host's agent answers probes of the way to it. */
+  /** Returns whether a host's agent replies to path probes. */
   answersProbes(host: string): boolean {
     return this.reads(host, probedFormat)
   }
 
-  /** Whether a host's agent runs and says that it reads a format. */
+  /** Returns whether a host's running agent supports a format version. */
   reads(host: string, format: number): boolean {
     const said = this.#formats.get(host)
     return said !== undefined && said.since === this.#since.get(host) && said.format >= format
   }
 
-  /** Whether any port is bound to a host. */
+  /** Returns whether any port is bound to a host. */
   hasPorts(host: string): boolean {
     return (this.#portsOf.get(host)?.size ?? 0) > 0
   }
 
-  /** Whether a host's agent runs, as far as the store knows. */
+  /** Returns whether the store lists a host's agent as running. */
   isAlive(host: string): boolean {
     return this.#alive.has(host)
   }
@@ -136,7 +138,7 @@ export class Peers {
     return this.#bound.has(port)
   }
 
-  /** Undefined for ports of this host, and for those that no host has. */
+  /** Returns the location of a remote port, or undefined for a local or unbound port. */
   remoteOf(port: string): RemotePort | undefined {
     const bound = this.#bound.get(port)
     if (bound === undefined || bound.host === this.#host) return undefined
@@ -149,7 +151,7 @@ export class Peers {
     return { host, key, isAlive, isPlugged, way, ...tunnels }
   }
 
-  /** Follows the store. Returns the ports that are now reached in another way. */
+  /** Applies a batch. Returns the ports whose path has changed. */
   apply(changes: readonly Change[], tags: Tag[]): ReadonlySet<string> {
     const moved = new Set<string>()
     let isOther = false
@@ -187,7 +189,7 @@ export class Peers {
     return moved
   }
 
-  /** What hosts say of their ports' interfaces; `change` comes after all else of its batch. */
+  /** Applies a change of a port's interface state. It must follow the other changes of its batch. */
   #heed({ id, value, before }: Extract<Change, { kind: 'portActive' }>, moved: Set<string>): void {
     const host = this.#bound.get(id)?.host
     this.#takenBack.delete(id)
@@ -196,7 +198,7 @@ export class Peers {
       this.#takenBack.set(id, 0)
   }
 
-  /** Finds ports that have no interface any more. To be called now and then; as `setVport`. */
+  /** Periodically marks withdrawn ports as unplugged. Returns the ports whose path has changed. */
   findUnplugged(nowMs: number): ReadonlySet<string> {
     if (this.#takenBack.size === 0) return none
     const moved = new Set<string>()
@@ -210,16 +212,13 @@ export class Peers {
     return moved
   }
 
-  /** Nothing is known of the port's interface. */
+  /** Resets a port's interface state to unknown. */
   #forgive(port: string): void {
     this.#unplugged.delete(port)
     this.#takenBack.delete(port)
   }
 
-  /**
-   * Says which vport, 0 for none, a tunnel has. Returns the ports that are now reached in another
-   * way.
-   */
+  /** Sets the vport of a tunnel, or 0 for none. Returns the ports whose path has changed. */
   setVport(name: string, vport: number, tags: Tag[]): ReadonlySet<string> {
     const moved = new Set<string>()
     const tunnel = this.#tunnels.get(name)
@@ -234,7 +233,7 @@ export class Peers {
     return moved
   }
 
-  /** Says what the underlay's path to a host carries, 0 for unknown. As `setVport`. */
+  /** Sets the underlay path MTU to a host, or 0 if it is unknown. Returns the ports whose path has changed. */
   setPathMtu(host: string, mtu: number): ReadonlySet<string> {
     const moved = new Set<string>()
     if ((this.#paths.get(host) ?? 0) === mtu) return moved
@@ -244,7 +243,7 @@ export class Peers {
     return moved
   }
 
-  /** Says how large packets arrive at a host, 0 for all that is promised. As `setVport`. */
+  /** Sets the probed MTU to a host, or 0 if it is as expected. Returns the ports whose path has changed. */
   setProbedMtu(host: string, mtu: number): ReadonlySet<string> {
     const moved = new Set<string>()
     if ((this.#probed.get(host) ?? 0) === mtu) return moved
@@ -258,7 +257,7 @@ export class Peers {
     tags.push(vportTag(vport))
   }
 
-  /** Whether another host has the port now, or by another key, or nobody. */
+  /** Updates a port's binding. Returns whether its host or its key has changed. */
   #bind(port: string, binding: Place | undefined, tags: Tag[]): boolean {
     const old = this.#bound.get(port)
     const { host = '', tunnelKey = 0 } = binding ?? {}
@@ -292,7 +291,7 @@ export class Peers {
   #changeMember({ value, before }: Extract<Change, { kind: 'zoneMember' }>): void {
     const member = value ?? before
     if (member === undefined) return
-    // Of a batch that holds both, the zone may come later.
+    // The zone may come later in the same batch.
     const zone = this.#zones.get(member.zone) ?? { need: { kind: 'vxlan' }, members: new Map() }
     this.#zones.set(member.zone, zone)
     const address = value && (parseIp(value.address) ?? parseIpv6(value.address))
@@ -300,7 +299,7 @@ export class Peers {
     else zone.members.set(member.host, address)
   }
 
-  /** Finds tunnels, the hosts they accept, and the ways to hosts, from the present zones. */
+  /** Recomputes the tunnels, their accepted sources and the paths to hosts from the zones. */
   #reconsider(moved: Set<string>, tags: Tag[]): void {
     const heard = new Map<string, Map<number, string>>()
     for (const { need, members } of this.#ownZones()) {
@@ -328,7 +327,7 @@ export class Peers {
     this.#findWays(moved)
   }
 
-  /** The zones that this host is in, in order of id. */
+  /** Returns this host's zones, sorted by id. */
   #ownZones(): readonly Zone[] {
     return [...this.#zones]
       .filter(([, { members }]) => members.has(this.#host))
@@ -369,7 +368,7 @@ function put<T>(map: Map<string, T>, id: string, value: T | undefined): void {
   else map.set(id, value)
 }
 
-/** Names a tunnel, and its interface. */
+/** Returns the name of a tunnel and its interface. */
 export function nameOf({ kind, port }: TunnelNeed): string {
   return `mt-${kind}${port ?? ''}`
 }

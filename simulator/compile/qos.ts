@@ -1,13 +1,14 @@
-/** Which policy each port and bridge has, kept as the store says. */
+/** Assignment of QoS policies to ports and bridges. */
 import type { QosPolicy } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 import { invalidateDevice } from './learned.ts'
 
+/** Maintains the `qos` of each port and bridge. */
 export class QosPolicies {
   readonly #policies = new Map<string, QosPolicy>()
-  /** The policy that each `port …` and `bridge …` names. */
+  /** The policy id of each user, keyed by `port ID` or `bridge ID`. */
   readonly #users = new Map<string, string>()
 
   /** Whether any policy limits bandwidth. */
@@ -16,7 +17,7 @@ export class QosPolicies {
     return false
   }
 
-  /** Follows a batch, after the devices have. Pushes the tags of devices with another policy. */
+  /** Applies a batch after the devices. Pushes the tags of devices whose policy has changed. */
   apply(changes: readonly Change[], devices: Devices, tags: Tag[]): void {
     for (const { kind, id, value } of changes) {
       if (kind === 'qosPolicy' && value !== undefined) this.#policies.set(id, value)

@@ -1,4 +1,7 @@
-/** What other hosts have learned, as the store tells it. They forget it; here it does not age. */
+/**
+ * MAC addresses and neighbors that other hosts have learned. They do not age here, because their host expires
+ * them.
+ */
 import { macLow, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
 import { wordsOf6 } from '../../packet/address6.ts'
 import type { ObjectOf } from '../../topology/model.ts'
@@ -21,16 +24,17 @@ type Fact =
 
 interface Known {
   readonly fact: Fact
-  /** Of a MAC address: what it has on its bridge. */
+  /** The bridge's entry, for a MAC address. */
   entry: MacEntry | undefined
 }
 
 type Ports = ReadonlyMap<string, VirtualPort>
 
+/** Applies the learned state from the store to this host's devices. */
 export class Foreign {
   readonly #host: string
   readonly #known = new Map<string, Known>()
-  /** Names of facts by port: applied again when their port is replaced. */
+  /** The names of the records by port. They are applied again when their port is replaced. */
   readonly #byPort = new Map<string, Set<string>>()
   readonly #own = new Map<string, Fact>()
 
@@ -38,12 +42,12 @@ export class Foreign {
     this.#host = host
   }
 
-  /** What this host itself has shared, perhaps by an earlier agent. */
+  /** The records that this host has published, possibly before a restart. */
   get own(): Iterable<Fact> {
     return this.#own.values()
   }
 
-  /** Follows the store; `renewed` are ports that may have been replaced. */
+  /** Applies a batch. `renewed` are the ports that may have been replaced. */
   apply(changes: readonly Change[], renewed: Iterable<string>, ports: Ports, tags: Tag[]): void {
     for (const change of changes) {
       if (change.kind !== 'learnedMac' && change.kind !== 'learnedNeighbor') continue
@@ -51,9 +55,9 @@ export class Foreign {
       this.#drop(name, ports, tags)
       this.#own.delete(name)
       if (change.value === undefined) continue
-      // Kind and value are of one change; the type system loses that.
+      // The kind and the value come from the same change, which the type system cannot see.
       const fact = { kind: change.kind, value: change.value } as Fact
-      // What a switch has learned comes by the store to its controller's host, too.
+      // A VTEP's MAC addresses reach even the controller's host through the store.
       if (fact.value.host === this.#host && !isVtepPortId(fact.value.port))
         this.#own.set(name, fact)
       else this.#add(name, fact, ports, tags)
@@ -67,8 +71,8 @@ export class Foreign {
   }
 
   /**
-   * Routers forgot the neighbours behind a port that nobody had. It is back, and the store still
-   * has what its host said of them: that host has found them again, and does not tell it twice.
+   * Restores the neighbors behind a port that is bound again. Routers flushed them when it was unbound. Their
+   * records are still in the store, so the port's host will not publish them again.
    */
   recall(port: VirtualBridgePort, tags: Tag[]): void {
     if (this.#known.size === 0) return
@@ -141,7 +145,7 @@ function isKnown(port: VirtualRouterPort, text: string): boolean {
   return ipv6 !== undefined && resolveNextHop6(port, wordsOf6(ipv6)) !== undefined
 }
 
-/** Sets a router port's neighbour as another host has learned it, or removes it. */
+/** Sets or removes a neighbor that another host has learned. */
 function setNeighbor(
   port: VirtualRouterPort,
   text: string,
@@ -172,7 +176,7 @@ function setNeighbor(
   tags.push(neighborTag(port.id, words))
 }
 
-/** A fact from another host is newer than what this host has learned of the same address. */
+/** Removes conflicting local entries, because the record from another host is newer. */
 function dropOlder(port: VirtualRouterPort, address: number, mac: number, tags: Tag[]): void {
   const own = port.learned.get(address | 0)
   if (own !== undefined && own.mac !== mac) port.learned.delete(address | 0)

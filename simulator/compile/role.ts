@@ -1,4 +1,4 @@
-/** The router ports that are gateways of internal networks, and those that are uplinks. */
+/** Classification of router ports as uplinks or as gateways of internal networks. */
 import type { Network } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
@@ -6,12 +6,13 @@ import type { VirtualRouterPort } from '../device/device.ts'
 import type { Tag } from '../table/tag.ts'
 import type { Devices } from './compile.ts'
 
+/** Maintains the `role` of each router port. */
 export class PortRoles {
-  /** The gateway port of each internal network. The networks of several hosts may share one. */
+  /** The gateway port of each internal network. The networks of several hosts may share a port. */
   readonly #internal = new Map<string, string>()
   readonly #uplinks = new Set<string>()
 
-  /** Follows a batch, after the ports have. Pushes the tags of ports whose role has changed. */
+  /** Applies a batch after the ports. Pushes the tags of ports whose role has changed. */
   apply(changes: readonly Change[], { ports }: Devices, tags: Tag[]): void {
     const touched: (string | undefined)[] = []
     for (const { kind, id, value } of changes) {

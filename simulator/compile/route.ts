@@ -1,6 +1,6 @@
 /**
- * The routes of routers, of both families: configured ones, and those that ports bring. A route
- * that leaves by a port is in its router's table while the port is active.
+ * Maintenance of IPv4 and IPv6 routes, both configured and derived from ports. A route through a port is in
+ * the routing table while the port is active.
  */
 import type { Route } from '../../topology/model.ts'
 import type {
@@ -14,14 +14,14 @@ import { compileRoute } from './compile.ts'
 import { compileRoute6 } from './compile6.ts'
 import { countExit } from './exit.ts'
 
-/** One of both is there. */
+/** Exactly one of the entries is set. */
 interface Configured {
   readonly router: VirtualRouter
   readonly entry: VirtualRoute | undefined
   readonly entry6: VirtualRoute6 | undefined
 }
 
-/** The routes that the store holds, by id. */
+/** The configured routes by id. */
 export class ConfiguredRoutes {
   readonly #routes = new Map<string, Configured>()
 
@@ -55,7 +55,7 @@ export class ConfiguredRoutes {
     }
   }
 
-  /** Routes stay with their port when the port is replaced. */
+  /** Moves routes to the new object of a replaced port. */
   move(router: VirtualRouter, port: VirtualRouterPort, tags: Tag[]): void {
     for (const [id, known] of this.#routes) {
       if (known.router !== router) continue
@@ -76,14 +76,14 @@ export class ConfiguredRoutes {
   }
 }
 
-/** Puts in the routes to a port's own addresses. */
+/** Adds the routes to a port's own addresses. */
 export function addLocalRoutes(port: VirtualRouterPort, tags: Tag[]): void {
   const { routes, routes6 } = port.router
   for (const route of port.localRoutes) tags.push(routes.add(route))
   for (const route of port.ipv6?.localRoutes ?? []) tags.push(routes6.add(route))
 }
 
-/** Takes out all that a port has put in. */
+/** Removes all routes of a port from the routing tables. */
 export function removeRoutes(port: VirtualRouterPort, tags: Tag[]): void {
   const { routes, routes6 } = port.router
   const { ipv6, routesUp } = port

@@ -1,7 +1,7 @@
 /**
- * The rules of a long chain by the field that tells most of them apart: the source, the destination
- * (single addresses, prefixes and address groups alike) or the destination port. So a chain costs
- * what a packet may meet, not what it holds.
+ * Indexing of long chains by their most selective field: the source, the destination or the destination port.
+ * Addresses, prefixes and address groups are indexed alike. The cost of a chain then depends on the rules
+ * that a packet can match, not on its length.
  */
 import { networkOf } from '../../packet/address.ts'
 import { cut6, type Words6 } from '../../packet/address6.ts'
@@ -10,14 +10,15 @@ import type { Check } from '../device/rule.ts'
 import { AddressTable } from '../table/address-table.ts'
 import { NamedPorts } from '../table/port-bits.ts'
 
+/** The thresholds of indexing. */
 export const limits = {
-  /** Rules below which a chain is run through one by one. */
+  /** Chains with fewer rules are evaluated linearly. */
   rules: 12,
-  /** Ports in a range beyond which a rule is not listed by port. */
+  /** Rules with a wider port range are not indexed by port. */
   portsInRange: 16,
 } as const
 
-/** The best index for these rules; undefined when none is worth it. */
+/** Returns the best index for the rules, or undefined if no index is worthwhile. */
 export function indexRules(rules: readonly VirtualRule[]): RuleIndex | undefined {
   if (rules.length < limits.rules) return undefined
   let best: RuleIndex | undefined
@@ -47,7 +48,7 @@ function place(rules: readonly VirtualRule[], field: IndexField): RuleIndex {
   return index
 }
 
-/** A rule is listed under a value only if packets with another value cannot meet it. */
+/** Indexes a rule under a value if packets with other values cannot match it. Returns whether it did. */
 function placeOne(rule: VirtualRule, field: IndexField, index: RuleIndex): boolean {
   if (rule.invert) return false
   const checks = rule.checks.filter(({ not }) => !not)
@@ -102,7 +103,7 @@ function push<K>(map: Map<K, VirtualRule[]>, key: K, rule: VirtualRule): void {
   else list.push(rule)
 }
 
-/** About how many rules a packet meets at worst. */
+/** Estimates the number of rules that a packet is checked against in the worst case. */
 function costOf({ networks, networks6, groups, ports, rest }: RuleIndex): number {
   const longest = (lists: Iterable<readonly VirtualRule[]>) => {
     let most = 0

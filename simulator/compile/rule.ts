@@ -1,4 +1,4 @@
-/** Rules made ready: what conditions read as numbers, in the order in which it is looked at. */
+/** Compilation of rules. Conditions become numeric checks in evaluation order. */
 import { macHigh, macLow, parseCidr, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
 import { parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import type { PrefixTranslation } from '../../packet/prefix-translation.ts'
@@ -14,7 +14,7 @@ import { type Check, type CheckKind, fragmentKindOf, noVlan } from '../device/ru
 import type { AnyAddress } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 
-/** `chain` finds the chain of a jump, `port` the port of a redirection when it is needed. */
+/** Compiles a rule. `chain` resolves jump targets, and `port` resolves redirect targets at evaluation time. */
 export function compileRule(
   rule: Rule,
   chain: (id: string) => VirtualChain,
@@ -105,7 +105,7 @@ function prefixOf(from: string, to: string): PrefixTranslation {
   }
 }
 
-/** Kinds in the order they are looked at. */
+/** The kinds of checks in evaluation order. */
 const order: readonly CheckKind[] = [
   'inPorts',
   'outPorts',
@@ -131,6 +131,7 @@ const order: readonly CheckKind[] = [
   'icmpDataDst',
 ]
 
+/** Compiles a condition into its checks. */
 export function compileChecks(condition: Condition): Check[] {
   return order.flatMap((kind) => compileCheck(kind, condition) ?? [])
 }
@@ -173,6 +174,7 @@ function compileValue(kind: CheckKind, is: Values): Partial<Check> {
   return { id: is.id, ids: [is.kind] }
 }
 
+/** Returns the fragments that a condition matches. A condition on ports needs the transport header by default. */
 export function fragmentsOf({
   condition,
 }: {
@@ -186,6 +188,7 @@ function asksPorts(condition: Condition | undefined): boolean {
   return condition?.srcPorts !== undefined || condition?.dstPorts !== undefined
 }
 
+/** Compiles a redirect action. */
 export function compileRedirect(
   action: Extract<RuleAction, { kind: 'redirect' }>,
   find: RedirectAction['find'],

@@ -1,7 +1,8 @@
 /**
- * Which router ports have a routing daemon: those of routers with an AS number that have a peer on
- * their network. A port that is bound to an interface has it on this host, a linked one where its
- * binding says (topology/bgp.ts). The daemon's link is bound like a port's.
+ * Assignment of routing daemons to router ports. A port has a daemon if its router has an AS number and a BGP
+ * peer in one of the port's subnets. The daemon of an exterior port runs on the port's host. The daemon of a
+ * linked port runs on the host of its binding (topology/bgp.ts). The daemon's interface is bound like a
+ * port's.
  */
 import { contains, parseIp } from '../../packet/address.ts'
 import { isSpeakerBinding, speakerInterface } from '../../topology/bgp.ts'
@@ -12,15 +13,16 @@ import type { RemotePort } from '../device/remote.ts'
 import { Distinguisher } from '../table/distinguisher.ts'
 import { type Tag, vportTag } from '../table/tag.ts'
 
-/** What bindings of speakers are called besides their port's id; no port's id has this form. */
+/** The prefix of the binding ids of daemons. No port id can start with it. */
 const prefix = '/bgp/'
 
+/** The parts of the topology that speakers depend on. */
 export interface SpeakerWorld {
   readonly ports: ReadonlyMap<string, VirtualPort>
-  /** Those of this host; speakers' are kept here too. */
+  /** This host's bindings, including those of daemons. */
   readonly bindings: Map<string, Binding>
   readonly host: string
-  /** The way to other hosts' daemons, whose bindings have names as here. */
+  /** Looks up remote daemons by their prefixed binding id. */
   readonly peers: { remoteOf(id: string): RemotePort | undefined }
 }
 
@@ -40,8 +42,8 @@ interface Speaking {
 type BindingChange = Extract<Change, { kind: 'binding' }>
 
 /**
- * The same changes, with the bindings that say where linked ports speak under names of their own:
- * no port is bound by them.
+ * Returns the changes with the bindings of daemons renamed, so that they are not treated as bindings of their
+ * ports.
  */
 export function nameSpeakers(changes: readonly Change[]): readonly Change[] {
   return changes.flatMap((change): Change[] => {
@@ -69,32 +71,33 @@ function isSpeakers(binding: Binding | undefined): boolean {
   return binding !== undefined && isSpeakerBinding(binding)
 }
 
-/** Whether a binding is of a daemon rather than a port. */
+/** Returns whether a binding id belongs to a daemon. */
 export function isSpeakerName(id: string): boolean {
   return id.startsWith(prefix)
 }
 
-/** The port that a binding is about, be it a daemon's. */
+/** Returns the port id of a binding, including a daemon's binding. */
 export function portNamed(id: string): string {
   return isSpeakerName(id) ? id.slice(prefix.length) : id
 }
 
+/** Maintains the `speaker` of each router port. */
 export class Speakers {
-  /** Routers that have an AS number. */
+  /** The routers that have an AS number. */
   readonly #routers = new Set<string>()
   readonly #peers = new Map<string, BgpPeer>()
-  /** Linked ports that a host speaks for, each with that host. */
+  /** The host that runs the daemon of each linked port. */
   readonly #places = new Map<string, string>()
-  /** What each speaking port was made of, and its vport, which outlives the port's object. */
+  /** The configuration and vport of each daemon. The vport survives a replacement of the port. */
   readonly #speaking = new Map<string, Speaking>()
   readonly #byVport = new Map<number, VirtualRouterPort>()
 
-  /** The port that the daemon behind a vport speaks for. */
+  /** Returns the port of the daemon behind a vport. */
   portOf(vport: number): VirtualRouterPort | undefined {
     return this.#byVport.get(vport)
   }
 
-  /** Follows a batch, after ports and bindings have. Pushes bindings that came or went. */
+  /** Applies a batch after ports and bindings. Pushes the ids of added and removed bindings. */
   apply(changes: readonly Change[], world: SpeakerWorld, tags: Tag[], bindings: string[]): void {
     let matters = false
     for (const { kind, id, value } of changes) {
@@ -112,9 +115,7 @@ export class Speakers {
     for (const [id, one] of wanted) this.#let(id, one, world, tags, bindings)
   }
 
-  /**
-   * Says which vport, 0 for none, the link of binding `id` has; undefined when it is no speaker's.
-   */
+  /** Sets the vport of a daemon's binding, or 0 for none. Returns undefined if `id` is not a daemon's binding. */
   setVport(id: string, vport: number): readonly Tag[] | undefined {
     if (!isSpeakerName(id)) return undefined
     const known = this.#speaking.get(portNamed(id))
@@ -126,7 +127,7 @@ export class Speakers {
     return [known.port.tag, vportTag(old), vportTag(vport)]
   }
 
-  /** Notes that the way to another host's daemon has changed. */
+  /** Updates the path to a remote daemon. */
   reach(id: string, remote: RemotePort | undefined, tags: Tag[]): void {
     const known = this.#speaking.get(portNamed(id))
     if (known?.port.speaker === undefined || known.isHere) return

@@ -1,4 +1,4 @@
-/** Trace requests, kept as the store says, and the stories of the packets that met them. */
+/** Trace requests from the store, and the traces that they have recorded. */
 import type { TraceRequest } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { VirtualBridge, VirtualPort, VirtualRouter, VirtualTrace } from '../device/device.ts'
@@ -7,44 +7,46 @@ import type { Devices } from './compile.ts'
 import { invalidateDevice } from './learned.ts'
 import { compileChecks, fragmentsOf } from './rule.ts'
 
+/** The limits of trace recording. */
 export const limits = {
-  /** Stories kept of all requests; the oldest go. */
+  /** The number of recorded traces across all requests. The oldest are discarded. */
   stories: 1000,
 } as const
 
-/** What became of one packet. */
+/** The recorded trace of one packet. */
 export interface Story {
-  /** Counts all stories of this agent, from 1 on. */
+  /** A sequence number across all traces of this agent, starting at 1. */
   readonly number: number
   readonly request: string
-  /** By the forwarder's clock. */
+  /** The time on the forwarder's clock. */
   readonly atMs: number
   readonly text: string
 }
 
 type Traced = VirtualBridge | VirtualRouter | VirtualPort
 
-/** Objects whose change may call for attaching traces again. */
+/** The kinds of objects whose changes may require attaching the requests again. */
 const kinds: ReadonlySet<string> = new Set(['traceRequest', 'port', 'bridge', 'router'])
 
+/** Attaches trace requests to devices and stores their results. */
 export class Traces {
   readonly stories = new Stories()
   readonly #traces = new Map<string, VirtualTrace>()
   readonly #traced = new Set<Traced>()
 
-  /** Those that still want packets. */
+  /** The requests that have not reached their limit. */
   get open(): readonly VirtualTrace[] {
     return [...this.#traces.values()]
   }
 
-  /** Follows a batch, after the devices have. Pushes the tags of devices whose traces change. */
+  /** Applies a batch after the devices. Pushes the tags of devices whose requests have changed. */
   apply(changes: readonly Change[], devices: Devices, tags: Tag[]): void {
     for (const { kind, id, value } of changes) if (kind === 'traceRequest') this.#change(id, value)
     if (this.#traces.size + this.#traced.size === 0) return
     if (changes.some(({ kind }) => kinds.has(kind))) this.#attach(devices, tags)
   }
 
-  /** Keeps the story of a packet; a request that has its limit ends. */
+  /** Records the trace of a packet, and detaches the request if it has reached its limit. */
   record(trace: VirtualTrace, text: string, atMs: number, devices: Devices): readonly Tag[] {
     if (trace.left <= 0) return []
     this.stories.add(trace.id, text, atMs)
@@ -78,7 +80,7 @@ export class Traces {
       if (sameTraces(device.traces, list)) continue
       device.traces = list
       invalidateDevice(device, tags)
-      // Other hosts have sent packets on to ports of its bridges: their flows end there.
+      // Flows for routed packets from other hosts touch only the ports of the router's bridges.
       if ('routes' in device && !('kind' in device)) noteBridges(device, tags)
       if (list === undefined) this.#traced.delete(device)
       else this.#traced.add(device)
@@ -111,7 +113,7 @@ function compileTrace(request: TraceRequest): VirtualTrace {
   }
 }
 
-/** The stories kept, oldest first. */
+/** The recorded traces, oldest first. */
 class Stories {
   readonly #kept: Story[] = []
   #count = 0
@@ -125,7 +127,7 @@ class Stories {
     return this.#kept.filter((story) => story.request === request)
   }
 
-  /** Drops the stories of a request that is gone. */
+  /** Discards the traces of a deleted request. */
   forget(request: string): void {
     const kept = this.#kept.filter((story) => story.request !== request)
     this.#kept.splice(0, this.#kept.length, ...kept)

@@ -1,9 +1,9 @@
 /**
- * The forwarding side's own topology: the objects of the store compiled to devices that refer to
- * each other directly, with addresses as numbers and tags and actions ready made.
+ * The forwarder's compiled copy of the topology. Devices refer to each other directly, addresses are numbers,
+ * and tags and actions are precomputed.
  *
- * It follows the store by ordered batches. Within a batch what goes is taken out first and what
- * comes is put in afterwards, so that an address can move from one port to another in one batch.
+ * It applies the store's batches in order. Within a batch, removals precede additions, so an address can move
+ * between ports in one batch.
  */
 
 import { parseIp, parseMac } from '../../packet/address.ts'
@@ -55,24 +55,22 @@ import { compileMachine } from './workload.ts'
 
 type ChangeOf<K extends Change['kind']> = Extract<Change, { kind: K }>
 
-/** What a batch leads to: flows to remove, bindings to look at again. */
+/** The consequences of a batch: the tags to invalidate and the bindings to update. */
 export interface TopologyChange {
   readonly tags: readonly Tag[]
-  /** Ids of ports whose binding on this host came, went or changed. */
+  /** The ids of the ports whose binding on this host was added, removed or changed. */
   readonly bindings: readonly string[]
-  /**
-   * The batch, with bindings of routing daemons renamed, so that they are not taken for those of
-   * ports.
-   */
+  /** The batch, with the bindings of routing daemons renamed. */
   readonly changes: readonly Change[]
 }
 
+/** All compiled devices of one host, with their flow state. */
 export class VirtualTopology {
   readonly host: string
   readonly bridges = new Map<string, VirtualBridge>()
   readonly routers = new Map<string, VirtualRouter>()
   readonly ports = new Map<string, VirtualPort>()
-  /** Bindings of this host by port id. */
+  /** This host's bindings by port id. */
   readonly bindings = new Map<string, Binding>()
   readonly policies = new Policies((id) => this.ports.get(id))
   readonly state = new FlowState()
@@ -90,9 +88,9 @@ export class VirtualTopology {
   readonly peers: Peers
   readonly foreign: Foreign
   readonly natShares: NatShares
-  /** The port that this host's metadata proxy is behind. */
+  /** The port of this host's metadata proxy. */
   metadataProxy: VirtualPort | undefined
-  /** Whether any port is, or has been, that of a cloud's machine. */
+  /** Whether any port has ever belonged to a VM. */
   servesMachines = false
   readonly #configs = new Map<string, Port>()
   readonly #hosts = new Set<string>()
@@ -109,7 +107,7 @@ export class VirtualTopology {
     this.state.ports = this.natShares
   }
 
-  /** Whether this is the one of all hosts with a living agent that does what any could. */
+  /** Whether this host has the lowest id among the running agents. That host does the cluster-wide tasks. */
   get isFirstHost(): boolean {
     return [...this.#hosts].every((other) => this.host <= other || !this.peers.isAlive(other))
   }
@@ -118,7 +116,7 @@ export class VirtualTopology {
     return this.#byVport.get(vport | 0)
   }
 
-  /** The port that a packet has come in by: that of its vport, or of the switch that sent it. */
+  /** Returns a packet's ingress port: the port of its vport, or that of the sending VTEP. */
   ingressOf(key: FlowKey): VirtualPort | undefined {
     const vport = inPort(key)
     const bound = this.#byVport.get(vport | 0)
@@ -127,12 +125,12 @@ export class VirtualTopology {
     return port?.vtep?.output.port === vport ? port : undefined
   }
 
-  /** The port that the routing daemon behind a vport speaks for. */
+  /** Returns the port of the routing daemon behind a vport. */
   portOfDaemon(vport: number): VirtualRouterPort | undefined {
     return this.#speakers.portOf(vport)
   }
 
-  /** Facts that packets taught: MAC addresses of bridges, neighbours of router ports. */
+  /** Returns the number of learned MAC addresses and neighbors. */
   countLearned(): number {
     let count = 0
     for (const bridge of this.bridges.values()) count += bridge.learnedMacs
@@ -141,6 +139,18 @@ export class VirtualTopology {
     return count
   }
 
+  /**
+   * Applies a batch of changes. Each stage reads the results of the stages before it:
+   *
+   * 1. Chains come first, because devices refer to them.
+   * 2. Changed routes are removed, so that they do not move to a replaced port. Bindings and peers are updated,
+   *    because a new port reads its location from them. NAT shares depend on the peers.
+   * 3. Old ports are removed before their devices change, and new ports are added afterwards. Ports are linked
+   *    once both ends exist.
+   * 4. Remote learned state and routes are attached to the new port objects.
+   * 5. The remaining compilers annotate finished ports and devices. They are independent of each other, except
+   *    that DHCP leases contain the MTU.
+   */
   apply(batch: ChangeBatch): TopologyChange {
     const changes = nameSpeakers(batch.changes)
     const bindings: string[] = []
@@ -184,7 +194,7 @@ export class VirtualTopology {
     return { tags: this.#takeTags(), bindings, changes }
   }
 
-  /** Says which vport, 0 for none, a port of this host has. */
+  /** Sets the vport of a local port, or 0 for none. */
   setVport(id: string, vport: number): readonly Tag[] {
     const spoken = this.#speakers.setVport(id, vport)
     if (spoken !== undefined) return spoken
@@ -199,43 +209,43 @@ export class VirtualTopology {
     return this.#takeTags()
   }
 
-  /** The tunnel that a vport is the end of. */
+  /** Returns the tunnel behind a vport. */
   tunnelOf(vport: number): TunnelEnd | undefined {
     return this.peers.tunnelOf(vport)
   }
 
-  /** The port of this host that a tunnel key names. */
+  /** Returns the local port that has a tunnel key. */
   portOfKey(key: number): VirtualPort | undefined {
     const id = this.peers.portOfKey(key)
     return id === undefined ? undefined : this.ports.get(portNamed(id))
   }
 
-  /** Says which vport, 0 for none, a tunnel of this host has. */
+  /** Sets the vport of a tunnel, or 0 for none. */
   setTunnel(name: string, vport: number): readonly Tag[] {
     this.#reach(this.peers.setVport(name, vport, this.#tags))
     this.vteps.renewAll(this, this.#tags)
     return this.#takeTags()
   }
 
-  /** Says what the underlay's path to a host carries, 0 for unknown. */
+  /** Sets the underlay path MTU to a host, or 0 if it is unknown. */
   setPathMtu(host: string, mtu: number): readonly Tag[] {
     this.#reach(this.peers.setPathMtu(host, mtu))
     return this.#takeTags()
   }
 
-  /** Says how large packets arrive at a host, 0 for all that is promised. */
+  /** Sets the probed MTU to a host, or 0 if it is as expected. */
   setProbedMtu(host: string, mtu: number): readonly Tag[] {
     this.#reach(this.peers.setProbedMtu(host, mtu))
     return this.#takeTags()
   }
 
-  /** Finds ports of other hosts that lead nowhere any more. */
+  /** Deactivates remote ports that have lost their interface. */
   findUnplugged(nowMs: number): readonly Tag[] {
     this.#reach(this.peers.findUnplugged(nowMs))
     return this.#takeTags()
   }
 
-  /** Notes that ports of other hosts are reached in another way, or have moved. */
+  /** Updates the ports whose host or tunnel path has changed. */
   #reach(moved: ReadonlySet<string>): void {
     for (const id of moved) {
       if (isSpeakerName(id)) this.#speakers.reach(id, this.peers.remoteOf(id), this.#tags)
@@ -315,7 +325,7 @@ export class VirtualTopology {
     if (router !== undefined) facts.invalidateDevice(router, this.#tags)
   }
 
-  /** Removes ports that go or are replaced; of a port with other stations only these. */
+  /** Removes a deleted or replaced port. For a change in place, removes only its static entries. */
   #removePort({ id, value }: ChangeOf<'port'>): void {
     const port = this.ports.get(id)
     const config = this.#configs.get(id)
@@ -357,7 +367,7 @@ export class VirtualTopology {
     this.ports.set(value.id, port)
     facts.invalidateDevice(port, this.#tags)
     this.#plug(port)
-    // Its binding may have come before it, or with it.
+    // The binding may have arrived before the port or in the same batch.
     if (port.remote !== undefined) facts.invalidatePort(port, this.#tags)
   }
 
@@ -398,7 +408,7 @@ export class VirtualTopology {
       const number = parseMac(mac)
       if (number === undefined) continue
       facts.addStation(port, number, this.#tags)
-      // A bridge answers for untagged frames only, so it must not know addresses of VLANs.
+      // The address table covers only untagged frames, so it must not contain addresses from VLANs.
       if (port.vlan !== 0) continue
       for (const text of addresses) {
         const address = parseIp(text)
@@ -432,7 +442,7 @@ export class VirtualTopology {
     if (device !== undefined) Object.assign(device, compileFilters(value, this.policies))
   }
 
-  /** Gives a device the chains it should have; whether they are others than before. */
+  /** Updates a device's chains and returns whether they have changed. */
   #refilter(device: Filtered, value: Parameters<typeof compileFilters>[0]): boolean {
     const { inbound, outbound } = device
     this.#filter(device, value)
@@ -460,12 +470,12 @@ function isSameConfig(a: Port | undefined, b: Port | undefined): boolean {
   return a === undefined || b === undefined ? a === b : JSON.stringify(a) === JSON.stringify(b)
 }
 
-/** No configured route's id has this form. */
+/** Returns an id that cannot collide with that of a configured route. */
 function learnedId(id: string): string {
   return `learned/${id}`
 }
 
-/** A route that a daemon learned, as a configured one would say it. */
+/** Converts a route from BGP to the form of a configured route. */
 function learnedRoute({ id, router, dst, port, gateway, weight }: LearnedRoute): Route {
   const src = dst.includes(':') ? '::/0' : '0.0.0.0/0'
   return { id: learnedId(id), router, src, dst, action: 'port', port, gateway, weight }

@@ -1,4 +1,4 @@
-/** Ports that lead to hardware switches: the tunnel to each, and which port a switch's packet is for. */
+/** Compilation of VTEP ports: the tunnel to each VTEP, and the mapping from its packets to ports. */
 import { parseIp } from '../../packet/address.ts'
 import type { UnderlayAddress } from '../../packet/tunnel-source.ts'
 import type { VtepPort } from '../../topology/model.ts'
@@ -9,29 +9,30 @@ import { type Tag, vniTag } from '../table/tag.ts'
 import { invalidatePort } from './learned.ts'
 import type { Peers } from './peer.ts'
 
-/** What the ports' tunnels are made of. */
+/** The parts of the topology that VTEP tunnels depend on. */
 interface World {
   readonly host: string
   readonly ports: ReadonlyMap<string, VirtualPort>
   readonly peers: Peers
 }
 
+/** Maintains the `vtep` of each port. */
 export class Vteps {
   readonly #configs = new Map<string, VtepPort>()
-  /** Ids of ports by VNI, then by their switches' addresses. */
+  /** The port ids by VNI and VTEP address. */
   readonly #ids = new Map<number, Map<UnderlayAddress, string>>()
 
-  /** How many ports lead to switches. */
+  /** The number of VTEP ports. */
   get size(): number {
     return this.#configs.size
   }
 
-  /** The id of the port that a VNI names at a switch. */
+  /** Returns the id of the port for a VTEP address and VNI. */
   portAt(address: UnderlayAddress, vni: number): string | undefined {
     return this.#ids.get(vni)?.get(address)
   }
 
-  /** Follows a batch, after ports and peers have. */
+  /** Applies a batch after ports and peers. */
   apply(changes: readonly Change[], world: World, tags: Tag[]): void {
     const own = changes.filter((change) => change.kind === 'vtepPort')
     for (const { id, value } of own)
@@ -45,7 +46,7 @@ export class Vteps {
         this.#renew(id, world, tags)
   }
 
-  /** This host's own ends of tunnels have changed. */
+  /** Recompiles all VTEP tunnels after this host's tunnel endpoints have changed. */
   renewAll(world: World, tags: Tag[]): void {
     for (const id of this.#configs.keys()) this.#renew(id, world, tags)
   }

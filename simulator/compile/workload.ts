@@ -1,16 +1,16 @@
-/** The machine behind a bridge port, with its addresses as numbers. */
+/** Compilation of the VM behind a bridge port. */
 import { parseCidr, parseIp, parseMac } from '../../packet/address.ts'
 import { parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import { aliasesMax } from '../../topology/metadata.ts'
 import type { BridgePort } from '../../topology/model.ts'
 import type { Sources, VirtualMachine } from '../device/workload.ts'
 
-/** Undefined for a port without one. */
+/** Returns the VM of a port, or undefined if it has none. */
 export function compileMachine(port: BridgePort): VirtualMachine | undefined {
   return port.machine && new Machine(port)
 }
 
-/** Compiled when a packet asks: every host has all machines of a cloud, and checks those of its own. */
+/** A VM that is compiled on first use. Every host has all VMs, but validates only its local ones. */
 class Machine implements VirtualMachine {
   readonly #port: BridgePort
   #compiled: VirtualMachine | undefined
@@ -57,7 +57,7 @@ function compileSources(
   return byMac
 }
 
-/** Adds a network of either family. Other text adds nothing. */
+/** Adds an IPv4 or IPv6 subnet. Any other text is ignored. */
 export function addSource({ ipv4, ipv6 }: Sources, text: string): void {
   const cidr = parseCidr(text)
   const cidr6 = cidr === undefined ? parseCidr6(text) : undefined

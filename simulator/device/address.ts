@@ -1,34 +1,36 @@
-/** A router port's own addresses. */
+/** Queries on the addresses of a router port. */
 import { type Cidr, contains } from '../../packet/address.ts'
 import { commonBits, equalWords6, type Words6 } from '../../packet/address6.ts'
 import type { PortAddress6, VirtualRouterPort } from './device.ts'
 
+/** Returns whether the port has an IPv4 address. */
 export function hasAddress(port: VirtualRouterPort, address: number): boolean {
   for (const cidr of port.addresses) if (cidr.address === address) return true
   return false
 }
 
+/** Returns whether an IPv4 address is in one of the port's subnets. */
 export function sharesLink(port: VirtualRouterPort, address: number): boolean {
   for (const cidr of port.addresses) if (contains(cidr, address)) return true
   return false
 }
 
-/** Of the port's addresses the one to write to `address` from: of its network, else the first. */
+/** Returns the source for packets to `address`: the port's address in that subnet, or else its first address. */
 export function sourceFor(port: VirtualRouterPort, address: number): Cidr | undefined {
   return port.addresses.find((cidr) => contains(cidr, address)) ?? port.addresses[0]
 }
 
-/** Whether the address in four words from `at` on is the port's own. */
+/** Returns whether the port has an IPv6 address. */
 export function hasAddress6({ ipv6 }: VirtualRouterPort, words: Words6): boolean {
   return ipv6?.addresses.some((own) => equalWords6(own.words, words)) === true
 }
 
-/** Whether an address is of one of the port's networks, that of link-local addresses included. */
+/** Returns whether an IPv6 address is in one of the port's subnets, including the link-local subnet. */
 export function sharesLink6({ ipv6 }: VirtualRouterPort, words: Words6): boolean {
   return ipv6?.addresses.some((own) => isIn(own, words)) === true
 }
 
-/** Of the port's addresses the one to write to `words` from: of its network, else the first. */
+/** The IPv6 equivalent of `sourceFor`. */
 export function sourceFor6({ ipv6 }: VirtualRouterPort, words: Words6): PortAddress6 | undefined {
   return ipv6?.addresses.find((own) => isIn(own, words)) ?? ipv6?.addresses[0]
 }

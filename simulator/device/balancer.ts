@@ -1,54 +1,56 @@
 /**
- * A router's load balancer as compiled: which addresses and ports it listens on, which servers
- * are behind them, and which of these a connection goes to.
+ * The compiled load balancer of a router: its VIPs, their members, and member selection.
  *
- * Members are chosen by rendezvous hashing: each scores by a hash of the connection and its own id,
- * and the highest wins. So all hosts choose alike, and a member that comes or goes moves only the
- * connections that it wins or had won. Weights: a member of weight w wins in proportion to w when
- * its score is -w / ln(h), h the hash as a number between 0 and 1.
+ * Members are selected by rendezvous hashing. Each member is scored by a hash of the connection and the
+ * member's id, and the highest score wins. All hosts therefore agree, and adding or removing a member moves
+ * only that member's connections. For weight w the score is -w / ln(h), with the hash h between 0 and 1,
+ * which makes the wins proportional to w.
  */
 import { Distinguisher } from '../table/distinguisher.ts'
 import { NamedPorts } from '../table/port-bits.ts'
 import { Spread } from '../table/spread.ts'
 import type { Tag } from '../table/tag.ts'
 
+/** The limits of load balancers. */
 export const limits = {
-  /** Clients that one sticky VIP remembers; beyond it the one remembered first is forgotten. */
+  /** The clients per sticky VIP. The oldest entry is evicted first. */
   clients: 65_536,
-  /** How long a client without connections is remembered. */
+  /** The time for which an idle client's affinity is retained. */
   clientIdleMs: 3_600_000,
-  /** Clients looked at in one sweep of a VIP at least; else a twentieth of all. */
+  /** The minimum number of clients per sweep. Larger tables are swept by a twentieth. */
   clientsPerSweep: 256,
-  /** Members of a VIP among which the datapath's hash still spreads fairly. */
+  /** The number of members up to which the datapath's hash distributes evenly. */
   spreadMembers: 64,
 } as const
 
-/** Of a VIP all ports, of a member the one that was asked for. */
+/** The wildcard port. A VIP accepts all ports, and a member receives the original port. */
 export const anyPort = 0
 
+/** A compiled pool member. */
 export interface VirtualMember {
   readonly id: string
   readonly tag: Tag
   readonly address: number
   readonly port: number
-  /** New connections it is to have in proportion to others; 0 while it must have none. */
+  /** The member's weight for new connections, or 0 if it must not get any. */
   readonly share: number
   /**
-   * Whether connections that it has stay: not when it is ill; when down, unless they are sticky.
+   * Whether established connections stay. They leave an unhealthy member. Sticky ones also leave a disabled
+   * member.
    */
   readonly keeps: boolean
   readonly keepsSticky: boolean
   readonly seed: number
 }
 
-/** A client of a sticky VIP and its member. */
+/** The session affinity of one client. */
 export interface Stick {
   readonly client: number
   readonly member: string
   lastSeenMs: number
 }
 
-/** A VIP as the topology has it. */
+/** The configuration of a VIP. */
 export interface VipSettings {
   readonly id: string
   readonly name: string
@@ -60,6 +62,7 @@ export interface VipSettings {
   readonly members: readonly VirtualMember[]
 }
 
+/** A compiled VIP with its members and session affinities. */
 export class VirtualVip implements VipSettings {
   readonly id: string
   readonly name: string
@@ -69,14 +72,14 @@ export class VirtualVip implements VipSettings {
   readonly isSticky: boolean
   readonly poolTag: Tag
   readonly members: readonly VirtualMember[]
-  /** Whether a member has a port of its own. */
+  /** Whether any member has a fixed port. */
   readonly hasFixedPorts: boolean
   #spread: Spread<VirtualMember> | undefined
-  /** Members that may get new connections, by id: of two equal scores the first wins. */
+  /** The members that accept new connections, sorted by id. The first wins a tie. */
   readonly #able: readonly VirtualMember[]
   readonly #seeds: Int32Array
   readonly #areEqual: boolean
-  /** By clients' addresses, in the order they came; survives a new compilation. */
+  /** The affinities by client address, in insertion order. They survive recompilation. */
   readonly #sticks: Map<number, Stick>
   #hand: IterableIterator<Stick> | undefined
 
@@ -96,12 +99,12 @@ export class VirtualVip implements VipSettings {
     this.#sticks = settings.isSticky && before?.isSticky === true ? before.#sticks : new Map()
   }
 
-  /** How many clients it remembers. */
+  /** The number of clients with an affinity. */
   get clients(): number {
     return this.#sticks.size
   }
 
-  /** Who gets a new connection that the datapath has hashed. */
+  /** The mapping from the datapath's hash values to members. */
   get spread(): Spread<VirtualMember> {
     this.#spread ??= new Spread(this.#able)
     return this.#spread
@@ -114,13 +117,13 @@ export class VirtualVip implements VipSettings {
     return undefined
   }
 
-  /** The member that a new connection of this hash goes to; undefined when none may have it. */
+  /** Returns the member for a connection's hash, or undefined if none is available. */
   choose(hash: number): VirtualMember | undefined {
     const spread = spreadFirst(hash)
     return this.#areEqual ? this.#chooseEqual(spread) : this.#chooseWeighed(spread)
   }
 
-  /** With equal shares the hashes can be compared as they are, without a logarithm. */
+  /** With equal weights, the hashes can be compared without a logarithm. */
   #chooseEqual(spread: number): VirtualMember | undefined {
     const seeds = this.#seeds
     let highest = -1
@@ -150,12 +153,12 @@ export class VirtualVip implements VipSettings {
     return this.#sticks.get(client | 0)
   }
 
-  /** The clients that it remembers, in the order they came. */
+  /** Returns the affinities in insertion order. */
   sticks(): IterableIterator<Stick> {
     return this.#sticks.values()
   }
 
-  /** Remembers where a client has gone. */
+  /** Records the member of a client. */
   stick(client: number, member: string, nowMs: number): void {
     this.#sticks.delete(client | 0)
     if (this.#sticks.size >= limits.clients)
@@ -166,7 +169,7 @@ export class VirtualVip implements VipSettings {
     this.#sticks.set(client | 0, { client, member, lastSeenMs: nowMs })
   }
 
-  /** Forgets of the next few clients in turn those that have not been seen for long. */
+  /** Checks the next few clients and expires the idle ones. */
   sweep(nowMs: number): void {
     const count = Math.max(limits.clientsPerSweep, Math.ceil(this.#sticks.size / 20))
     for (let left = Math.min(count, this.#sticks.size); left > 0; left--) {
@@ -179,20 +182,21 @@ export class VirtualVip implements VipSettings {
   }
 }
 
+/** The VIPs of one router, indexed for lookup. */
 export class VirtualBalancer {
   readonly vips: readonly VirtualVip[]
-  /** The addresses that it listens on, and those of its servers. */
+  /** The VIP addresses and the member addresses. */
   readonly listening: Distinguisher
   readonly serving: Distinguisher
-  /** The ports that it listens on. */
+  /** The VIP ports. */
   readonly ports = new NamedPorts()
   /**
-   * Whether the datapath can keep its connections. It changes one end at a time, so it could not tell
-   * apart those of one client's port that two VIPs lead to the same server.
+   * Whether the datapath can track the connections. It translates one side at a time, so it cannot
+   * distinguish connections from one client port through two VIPs to the same server.
    */
   readonly fitsDatapath: boolean
   readonly #vips = new Map<number, VirtualVip[]>()
-  /** Protocols and ports by address. */
+  /** The members' protocols and ports by address. */
   readonly #servers = new Map<number, Set<number>>()
 
   constructor(vips: readonly VirtualVip[]) {
@@ -215,12 +219,12 @@ export class VirtualBalancer {
     this.fitsDatapath = fits && !members.some(({ address }) => this.listens(address))
   }
 
-  /** Whether anything listens on an address. */
+  /** Returns whether an address belongs to a VIP. */
   listens(address: number): boolean {
     return this.#vips.has(address)
   }
 
-  /** The VIP of a port before that of all ports. */
+  /** Looks up a VIP. An exact port takes precedence over the wildcard port. */
   vip(protocol: number, address: number, port: number): VirtualVip | undefined {
     let whole: VirtualVip | undefined
     for (const vip of this.#vips.get(address) ?? []) {
@@ -231,12 +235,12 @@ export class VirtualBalancer {
     return whole
   }
 
-  /** Whether a server is at an address. */
+  /** Returns whether an address belongs to a member. */
   serves(address: number): boolean {
     return this.#servers.has(address)
   }
 
-  /** Whether packets from there may be answers of a server. */
+  /** Returns whether packets from this source may be replies of a member. */
   isServer(protocol: number, address: number, port: number): boolean {
     const ports = this.#servers.get(address)
     return ports?.has((protocol << 16) | port) === true || ports?.has(protocol << 16) === true
@@ -251,12 +255,12 @@ function scoreOf({ share }: VirtualMember, number: number): number {
   return share / -Math.log((number + 1) / 0x1_0000_0001)
 }
 
-/** A number for a connection, or for a client of a sticky VIP. */
+/** Returns the hash of a connection, or of a sticky VIP's client. */
 export function hashOf(client: number, vip: number, ports: number): number {
   return mix(mix(client, vip), ports)
 }
 
-/** A number for a member, the same on each host; ready to be joined with a connection's. */
+/** Returns a member's hash seed, which is equal on all hosts. */
 export function seedOf(id: string): number {
   let seed = 0x811c_9dc5
   for (let at = 0; at < id.length; at++) seed = mix(seed, id.charCodeAt(at))

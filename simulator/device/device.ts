@@ -1,7 +1,6 @@
 /**
- * What ports, bridges, routers and chains are to a packet, ready for use: compile/ makes them of
- * the store's objects. They name each other by nature, so they are in one file. What they do with a
- * packet is beside this folder: port.ts, bridge.ts, router.ts, chain/.
+ * The compiled forms of ports, bridges, routers and chains. compile/ creates them from stored objects. They
+ * refer to each other, so they share one file. Their behavior is in port.ts, bridge.ts, router.ts and chain/.
  */
 import type { Action } from '../../packet/action.ts'
 import type { Cidr } from '../../packet/address.ts'
@@ -27,57 +26,60 @@ import type { RemotePort, VtepEnd } from './remote.ts'
 import type { Check, NatAction } from './rule.ts'
 import type { VirtualContainer, VirtualMachine } from './workload.ts'
 
-/** What has chains: a port, a bridge, a router. */
+/** A port, bridge or router, each of which can have chains. */
 export interface Filtered {
   inbound: VirtualChain | undefined
   outbound: VirtualChain | undefined
-  /** Undefined rather than empty: one comparison where nothing is mirrored. */
+  /** Undefined instead of empty, so that the common case costs one comparison. */
   mirrors: MirrorPoints | undefined
   readonly zone: Zone
 }
 
-/** What ports of all devices have. */
+/** The state that bridge ports and router ports have in common. */
 export interface PortState extends Filtered {
   readonly id: string
-  /** Linked ports share one: a walk over the link rests on both. */
+  /** Linked ports share a tag, because a flow over the link depends on both. */
   tag: Tag
   adminUp: boolean
-  /** Of an interior port: the port it is linked to. */
+  /** The linked port, for an interior port. */
   peer: VirtualPort | undefined
-  /** Whether a binding, on whatever host, makes this port exterior. */
+  /** Whether the port is bound on any host, which makes it exterior. */
   bound: boolean
-  /** Of a port that another host has. */
+  /** The location of a port that is bound on another host. */
   remote: RemotePort | undefined
-  /** Of a port that leads to a hardware switch in a zone of this host. */
+  /** The tunnel of a port that connects a VTEP in one of this host's zones. */
   vtep: VtepEnd | undefined
-  /** Of a bridge port that a cloud's machine is behind. */
+  /** The VM behind a bridge port. */
   machine: VirtualMachine | undefined
-  /** Of an exterior port: its vport; 0 while it has none on this host. */
+  /** The vport of an exterior port, or 0 if it has none on this host. */
   vport: number
-  /** Ids of the port groups it is in. */
+  /** The ids of its port groups. */
   groups: ReadonlySet<string>
-  /** Sends out of the vport. */
+  /** The action that outputs to the vport. */
   output: Action | undefined
   qos: QosPolicy | undefined
-  /** Limits what comes in, while the datapath has such a meter. */
+  /** The ingress meter, while the datapath has one. */
   meter: Action | undefined
-  /** Undefined rather than empty: one comparison where nothing is traced. */
+  /** Undefined instead of empty, so that the common case costs one comparison. */
   traces: readonly VirtualTrace[] | undefined
 }
 
+/** A port of a bridge. */
 export interface VirtualBridgePort extends PortState {
   readonly kind: 'bridge'
   readonly bridge: VirtualBridge
-  /** Of an access port; 0 of a trunk, and where the bridge tells no VLANs apart. */
+  /** The VLAN of an access port, or 0 for any other port. */
   readonly vlan: number
-  /** The topology says who is behind it, as of a container's or a machine's. */
+  /** Whether the topology lists the addresses behind the port, as it does for containers and VMs. */
   hasStations: boolean
-  /** Of an endpoint whose sources are validated. */
+  /** The container of an endpoint with source validation. */
   container: VirtualContainer | undefined
 }
 
+/** A port of any device. */
 export type VirtualPort = VirtualBridgePort | VirtualRouterPort
 
+/** A compiled bridge. */
 export interface VirtualBridge extends Filtered {
   readonly id: string
   name: string
@@ -85,61 +87,62 @@ export interface VirtualBridge extends Filtered {
   readonly floodTag: Tag
   /** Ordered by id, so that floods always have the same order. */
   readonly ports: VirtualBridgePort[]
-  /** How many of them have a VLAN: with any it is VLAN-aware. */
+  /** The number of access ports. A bridge with any is VLAN-aware. */
   accessPorts: number
-  /** The router ports linked to this bridge: they take next hops from `addresses`. */
+  /** The linked router ports, which resolve next hops from `addresses`. */
   readonly routerPorts: Set<VirtualRouterPort>
   readonly macs: MacTable<MacEntry>
   learnedMacs: number
-  /** MAC addresses that stations of the topology had, in the order in which they were lost. */
+  /** The MAC addresses of removed endpoints, oldest first. */
   readonly formerMacs: Set<number>
-  /** By address as a signed number, which a Map takes without boxing it. */
+  /** Keyed by the address as a signed number, which a Map stores without boxing. */
   readonly addresses: Map<number, AddressEntry>
-  /** How many of them are learned. */
+  /** The number of learned entries in `addresses`. */
   learnedAddresses: number
   readonly addresses6: AddressTable<AddressEntry6>
-  /** How many of these end in each 24 bits: by them neighbour discovery forms its groups. */
+  /** The number of IPv6 addresses in each solicited-node group, keyed by their last 24 bits. */
   readonly solicited: Map<number, number>
   dhcp: DhcpService | undefined
-  /** Of ports that have none. */
+  /** The policy for ports that have none. */
   qos: QosPolicy | undefined
-  /** The largest IP packet of its links; 0 when nobody says. */
+  /** The MTU of the bridge's links, or 0 if none is configured. */
   mtu: number
-  /** The MTU that its stations are told; 0 for none. */
+  /** The MTU that is announced to clients, or 0 for none. */
   clientMtu: number
   traces: readonly VirtualTrace[] | undefined
 }
 
-/** Where a MAC address is. */
+/** An entry of a bridge's MAC table. */
 export interface MacEntry {
   readonly mac: number
-  /** Where the bridge tells VLANs apart; 0 for untagged frames. */
+  /** The VLAN on a VLAN-aware bridge, or 0 for untagged frames. */
   readonly vlan: number
   readonly port: VirtualBridgePort
-  /** While it is learned; what is known from the topology rests on its port. */
+  /** The tag while the entry is learned. A static entry uses the tag of its port. */
   readonly tag: Tag
-  /** Seen as a source, rather than known from the topology: it ages. */
+  /** Whether the entry was learned from traffic. Only learned entries age. */
   readonly learned: boolean
   lastSeenMs: number
-  /** IPv4 addresses learned to be its: forgotten with it. */
+  /** The IPv4 addresses that were learned for this entry and expire with it. */
   readonly addresses: number[]
 }
 
-/** Who has an IPv4 address. */
+/** An entry of a bridge's IPv4 address table. */
 export interface AddressEntry {
   readonly mac: number
   readonly tag: Tag
-  /** From a gratuitous ARP, rather than known from the topology. */
+  /** Whether the entry was learned from a gratuitous ARP. */
   readonly learned: boolean
 }
 
-/** Who has an IPv6 address; from the topology. */
+/** An entry of a bridge's IPv6 address table. It always comes from the topology. */
 export interface AddressEntry6 {
   readonly mac: number
   readonly tag: Tag
   readonly isRouter: boolean
 }
 
+/** A port of a router. */
 export interface VirtualRouterPort extends PortState {
   readonly kind: 'router'
   readonly router: VirtualRouter
@@ -147,32 +150,33 @@ export interface VirtualRouterPort extends PortState {
   readonly macHigh: number
   readonly macLow: number
   readonly addresses: readonly Cidr[]
-  /** Neighbours are told of them unasked. */
+  /** Whether the addresses are announced with gratuitous ARP. */
   readonly gratuitousArp: boolean
-  /** The largest IP packet that leaves by it; 0 for what the link says. */
+  /** The egress MTU, or 0 to use that of the link. */
   readonly mtu: number
-  /** MAC addresses by IPv4 address as a signed number: configured ones, and ones learned by ARP. */
+  /** The static and the learned neighbors, keyed by IPv4 address as a signed number. */
   readonly neighbors: ReadonlyMap<number, number>
   readonly learned: Map<number, LearnedNeighbor>
-  /** Those that other hosts have learned. */
+  /** The neighbors that other hosts have learned. */
   readonly remoteNeighbors: Map<number, number>
-  /** What `resolveNextHop` found, until something it used changes. */
+  /** The cache of `resolveNextHop`. */
   readonly nextHops: Map<number, NextHop>
   /** Routes to the port's own addresses. */
   readonly localRoutes: readonly VirtualRoute[]
-  /** Routes that leave by this port: in the table while the port is active, as `routesUp` says. */
+  /** The routes through this port. They are in the routing table while `routesUp` is true. */
   readonly routes: Set<VirtualRoute>
   routesUp: boolean
-  /** Whether they leave by another host. */
+  /** Whether those routes were inserted as remote routes. */
   routesRemote: boolean
-  /** `internal`: the gateway of an internal network. `uplink`: it leads to the host or to a provider. */
+  /** `internal`: the gateway of an internal network. `uplink`: the link to the host or to a provider router. */
   role: 'internal' | 'uplink' | undefined
-  /** The routing daemon that speaks for it on this host. */
+  /** The port's routing daemon. */
   speaker: Speaker | undefined
-  /** What it has of IPv6; undefined when it speaks none. */
+  /** The IPv6 state, or undefined if IPv6 is disabled. */
   readonly ipv6: RouterPort6 | undefined
 }
 
+/** A compiled router. */
 export interface VirtualRouter extends Filtered {
   readonly id: string
   name: string
@@ -182,71 +186,72 @@ export interface VirtualRouter extends Filtered {
   readonly routes6: RouteTable6<VirtualRouterPort>
   readonly exits: Exits
   traces: readonly VirtualTrace[] | undefined
-  /** Undefined when it has none that does anything. */
+  /** Undefined unless the router has an active load balancer. */
   balancer: VirtualBalancer | undefined
-  /** Health checks under way, by source port. */
+  /** The pending health checks by source port. */
   probes: Map<number, Probe> | undefined
 }
 
-/** Routes of either family, as a router's ports have them. */
+/** An IPv4 route. */
 export type VirtualRoute = RouteEntry<VirtualRouterPort>
 
+/** An IPv6 route. */
 export type VirtualRoute6 = RouteEntry6<VirtualRouterPort>
 
+/** A neighbor that this host has learned. */
 export interface LearnedNeighbor {
   readonly address: AnyAddress
   readonly mac: number
   readonly learnedMs: number
-  /** The exterior port of this host by which it was heard; empty when nobody knows. */
+  /** The local exterior port on which it was learned, or empty if that is unknown. */
   readonly behind?: string
 }
 
-/** Ports by which routes lead to a next hop, and how many do. */
+/** The ports that have gateway routes, with the number of those routes. */
 export interface Exits {
   readonly ports: Map<VirtualRouterPort, number>
-  /** Of packets that leave by one of them: no other one with chains has to be asked. */
+  /** The tag of flows that assume that no other exit with chains is the return path. */
   readonly tag: Tag
-  /**
-   * Of packets that use a port's next hop without a route there: some route names that next hop.
-   */
+  /** The tag of flows that use a port's gateway without a matching route. */
   readonly hopTag: Tag
 }
 
-/** A next hop ready for use: the rewrite of both MAC addresses toward it, and what it rests on. */
+/** A resolved next hop: the rewrite of both MAC addresses, and the tag that it depends on. */
 export interface NextHop {
   readonly action: Extract<Action, { kind: 'setEth' }>
-  /** Destination's high and low word, source's high and low word. */
+  /** The high and low words of the destination, followed by those of the source. */
   readonly words: Uint32Array
   readonly tag: Tag
 }
 
+/** The IPv6 state of a router port. */
 export interface RouterPort6 {
-  /** Configured ones in their order, then the link-local address made of the MAC address. */
+  /** The configured addresses, followed by the link-local address derived from the MAC address. */
   readonly addresses: readonly PortAddress6[]
   readonly linkLocal: PortAddress6
-  /** MAC addresses: configured ones, and ones that neighbour discovery taught. */
+  /** The static and the learned neighbors. */
   readonly neighbors: AddressTable<number>
   readonly learned: AddressTable<LearnedNeighbor>
-  /** Those that other hosts have learned. */
+  /** The neighbors that other hosts have learned. */
   readonly remoteNeighbors: AddressTable<RemoteNeighbor6>
-  /** What `resolveNextHop6` found, until something it used changes. */
+  /** The cache of `resolveNextHop6`. */
   readonly nextHops: AddressTable<NextHop>
   readonly localRoutes: readonly VirtualRoute6[]
-  /** Routes that leave by the port: in the table while the port is active. */
+  /** The routes through this port. They are in the routing table while the port is active. */
   readonly routes: Set<VirtualRoute6>
   readonly advertisement: Advertisement | undefined
-  /** When it is to be sent next. */
+  /** The time of the next advertisement. */
   advertiseMs: number
 }
 
-/** An address of the port with its network. */
+/** An IPv6 address of a port with its prefix length. */
 export interface PortAddress6 {
   readonly words: Words6
   readonly address: bigint
   readonly prefixLength: number
 }
 
-/** What the port tells its link, RFC 4861 section 6.2.1. Times in seconds. */
+/** The settings of router advertisements (RFC 4861 section 6.2.1). Times are in seconds. */
 export interface Advertisement {
   readonly interval: number
   readonly lifetime: number
@@ -257,48 +262,49 @@ export interface Advertisement {
   readonly preferred: number
 }
 
-/** A neighbour as another host tells it. */
+/** An IPv6 neighbor that another host has learned. */
 export interface RemoteNeighbor6 {
   readonly address: Words6
   readonly mac: number
 }
 
+/** The routing daemon of a router port. */
 export interface Speaker {
-  /** Addresses of the peers on the port's network, as signed numbers. */
+  /** The addresses of the BGP peers in the port's subnets, as signed numbers. */
   readonly peers: ReadonlySet<number>
   /** The port's own addresses. */
   readonly own: Distinguisher
-  /** 0 while the daemon's link is not there. */
+  /** 0 while the daemon's interface does not exist. */
   vport: number
-  /** Sends to the daemon. */
+  /** The action that outputs to the daemon. */
   output: Action | undefined
-  /** Where the daemon is, when that is another host. */
+  /** The location of a daemon on another host. */
   remote: RemotePort | undefined
 }
 
-/** What a bridge that has subnets answers. */
+/** The DHCP server of a bridge. */
 export interface DhcpService {
-  /** Servers' addresses as numbers. */
+  /** The server addresses. */
   readonly servers: readonly number[]
-  /** By MAC address. */
+  /** Keyed by MAC address. */
   readonly leases: Map<number, DhcpLease>
 }
 
-/** What is known of a member. */
+/** The health check state of a pool member. */
 export interface Probe {
   monitored: Monitored
   nextMs: number
-  /** When its answer must have come; Infinity while none is due. */
+  /** The deadline for the reply, or Infinity if no check is pending. */
   deadlineMs: number
   sourcePort: number
-  /** For the simulator's effect to set. */
+  /** Set when the simulator sees the reply. */
   isAnswered: boolean
   failures: number
-  /** Whose link it was last sought on. */
+  /** The router port through which the member was last probed. */
   port: VirtualRouterPort | undefined
 }
 
-/** A member to look after, as the store says. */
+/** A pool member with its health monitor. */
 export interface Monitored {
   readonly member: PoolMember
   readonly address: number
@@ -306,33 +312,35 @@ export interface Monitored {
   readonly monitor: HealthMonitor
 }
 
+/** A compiled chain. */
 export interface VirtualChain {
   readonly id: string
   name: string
   readonly tag: Tag
   rules: readonly VirtualRule[]
-  /** What it would refuse passes, and is told. */
+  /** Whether the chain is in observe mode: traffic that it would deny is reported and passes. */
   observes: boolean
-  /** Of a long chain. */
+  /** The index of a long chain. */
   index: RuleIndex | undefined
-  /** While its rules are run: a jump back to it is passed over. */
+  /** Whether the chain is being evaluated. A jump back to it is skipped. */
   isRunning: boolean
-  /** Grows when a rule of any chain changes; one for all of them. */
+  /** A counter that all chains share. It increases when any rule changes. */
   readonly revision: { count: number }
-  /** Worked out when it is asked for. */
+  /** Computed on demand. */
   summary: ChainSummary | undefined
 }
 
-/** What a chain and all that it jumps to are, as of a revision. */
+/** The properties of a chain and its jump targets at one revision. */
 export interface ChainSummary {
   readonly revision: number
-  /** Whether its rules only let pass or not. */
+  /** Whether the rules only filter, without NAT or redirects. */
   readonly isPlain: boolean
-  /** Tells its rules from others; the same for all agents. */
+  /** A hash of the rules that is equal in all agents. */
   readonly mark: number
   readonly chains: readonly VirtualChain[]
 }
 
+/** A compiled rule. */
 export interface VirtualRule {
   readonly id: string
   readonly position: number
@@ -340,21 +348,23 @@ export interface VirtualRule {
   readonly fragments: 'any' | 'header' | 'nonHeader' | 'unfragmented'
   readonly checks: readonly Check[]
   /**
-   * Of a rule that translates what has certain ports: what later fragments, which have none, must
-   * meet besides following a first one that it has translated.
+   * For a NAT rule that matches ports: the other checks, which a non-first fragment must pass to be
+   * translated like its first fragment.
    */
   readonly laterChecks: readonly Check[] | undefined
   readonly action: CompiledAction
-  /** Tells what it asks and does from what others do; the same for all agents. */
+  /** A hash of the condition and the action that is equal in all agents. */
   readonly digest: number
 }
 
+/** The action of a compiled rule. */
 export type CompiledAction =
   | { readonly kind: 'accept' | 'drop' | 'reject' | 'return' | 'continue' }
   | { readonly kind: 'jump'; readonly chain: VirtualChain }
   | RedirectAction
   | NatAction
 
+/** A compiled redirect action. */
 export interface RedirectAction {
   readonly kind: 'redirect'
   readonly id: string
@@ -362,35 +372,38 @@ export interface RedirectAction {
   readonly isInward: boolean
   readonly failsOpen: boolean
   readonly pops: boolean
-  /** The tag to push as the key has it; 0 for none. */
+  /** The tag to push in the format of `vlanTci`, or 0 for none. */
   readonly pushed: number
 }
 
 /**
- * The rules of a long chain under what they ask of `field`: networks, groups or ports; in `rest`
- * when they ask nothing of it.
+ * The rules of a long chain, indexed by the subnets, groups or ports that they match in `field`. `rest` holds
+ * the rules that do not match on that field.
  */
 export interface RuleIndex {
   readonly field: IndexField
   readonly networks: Map<number, Map<number, VirtualRule[]>>
-  /** Of IPv6, likewise by prefix length. */
+  /** The IPv6 subnets, also keyed by prefix length. */
   readonly networks6: Map<number, AddressTable<VirtualRule[]>>
   readonly groups: Map<string, VirtualRule[]>
   readonly ports: Map<number, VirtualRule[]>
-  /** The keys of `ports`, as far as masks go. */
+  /** The keys of `ports`, for computing masks. */
   readonly named: NamedPorts
-  /** Of these the ones that later fragments may meet, which have no port. */
+  /** The rules in `ports` that non-first fragments can match. */
   readonly later: VirtualRule[]
   readonly rest: VirtualRule[]
 }
 
+/** The fields by which a chain can be indexed. */
 export const indexFields = ['src', 'dst', 'dstPorts'] as const
 
+/** A field by which a chain can be indexed. */
 export type IndexField = (typeof indexFields)[number]
 
+/** A compiled mirror. */
 export interface VirtualMirror {
   readonly mirror: Mirror
-  /** Empty for every packet. */
+  /** Empty if every packet is mirrored. */
   readonly conditions: readonly Wanted[]
   readonly to: VirtualPort
 }
@@ -400,19 +413,21 @@ export type MirrorPoints = Readonly<Record<Point, readonly VirtualMirror[]>>
 
 type Wanted = Pick<VirtualRule, 'fragments' | 'checks' | 'invert'>
 
+/** The point in a device at which a mirror copies packets. */
 export type Point = Mirror['point']
 
+/** A compiled trace request. */
 export interface VirtualTrace {
   readonly id: string
   readonly request: TraceRequest
   readonly invert: boolean
   readonly fragments: VirtualRule['fragments']
   readonly checks: readonly Check[]
-  /** Packets still to be told. */
+  /** The number of packets that remain to be traced. */
   left: number
 }
 
-/** Whether what is sent to the port arrives anywhere. */
+/** Returns whether a port can deliver packets. */
 export function isActive(port: VirtualPort): boolean {
   return (
     port.adminUp &&
@@ -424,14 +439,14 @@ export function isActive(port: VirtualPort): boolean {
 }
 
 /**
- * Whether another host has it. A router's routes go by another port while that host's agent is
- * dead; stations on a bridge have no other place, and its kernel may well go on forwarding.
+ * Returns whether a remote port is reachable. A router port needs a running agent, so that routes fail over.
+ * A bridge port has no alternative, and its host's kernel may still be forwarding.
  */
 function isReachedRemotely({ kind, remote }: VirtualPort): boolean {
   return remote?.way !== undefined && remote.isPlugged && (kind === 'bridge' || remote.isAlive)
 }
 
-/** The tag of where a MAC address is. */
+/** Returns the tag on which the location of a MAC address depends. */
 export function placeTag({ learned, port, tag }: MacEntry): Tag {
   return learned ? tag : port.tag
 }

@@ -1,4 +1,4 @@
-/** Which MAC address a next hop on a router port's link has, from all that is known. */
+/** Next hop resolution for router ports. */
 import { macHigh, macLow } from '../../packet/address.ts'
 import type { Words6 } from '../../packet/address6.ts'
 import { neighborTag, type Tag } from '../table/tag.ts'
@@ -6,9 +6,8 @@ import { hasAddress6 } from './address.ts'
 import type { NextHop, VirtualBridge, VirtualPort, VirtualRouterPort } from './device.ts'
 
 /**
- * Finds a next hop: a configured neighbour, the other router's own address, a station of the linked
- * bridge, or what ARP has taught this host or another, in this order. Undefined when none of them
- * knows it.
+ * Resolves an IPv4 next hop. The sources are, in order: static neighbors, the linked router port, the linked
+ * bridge's address table, and the neighbors that any host has learned. Returns undefined if none has it.
  */
 export function resolveNextHop(port: VirtualRouterPort, address: number): NextHop | undefined {
   const ready = port.nextHops.get(address | 0)
@@ -20,7 +19,7 @@ export function resolveNextHop(port: VirtualRouterPort, address: number): NextHo
   return hop
 }
 
-/** The same for IPv6: configured, the other router's own, a station, or taught by discovery. */
+/** The IPv6 equivalent of `resolveNextHop`. */
 export function resolveNextHop6(port: VirtualRouterPort, address: Words6): NextHop | undefined {
   const ready = port.ipv6?.nextHops.get(address)
   if (ready !== undefined) return ready
@@ -64,7 +63,7 @@ function findMac(port: VirtualRouterPort, address: number): { mac: number; tag: 
   return mac === undefined ? undefined : { mac, tag }
 }
 
-/** The bridge whose addresses are those of the link: it knows none of its VLANs. */
+/** Returns the linked bridge, unless the link is an access port, whose addresses the bridge does not know. */
 function bridgeOf(peer: VirtualPort | undefined): VirtualBridge | undefined {
   return peer?.kind === 'bridge' && peer.vlan === 0 ? peer.bridge : undefined
 }

@@ -1,29 +1,32 @@
-/** What a rule asks and does, beside the devices that it names. */
+/** The checks and NAT actions of compiled rules. */
 import type { Words6 } from '../../packet/address6.ts'
 import type { PrefixTranslation } from '../../packet/prefix-translation.ts'
 import type { Condition, RuleAction } from '../../topology/model.ts'
 import type { AnyAddress } from '../table/tag.ts'
 
-/** One field's demand. All have one shape, so that reading them is fast. */
+/** A match on one field. All checks have the same shape, which keeps property access monomorphic. */
 export interface Check {
   readonly kind: CheckKind
   readonly not: boolean
-  /** Numbers by kind: an address and prefix length, a range, a MAC address and mask in words. */
+  /** The operands, depending on the kind: an address and prefix length, a range, or a MAC address and mask. */
   readonly a: number
   readonly b: number
   readonly c: number
   readonly d: number
-  /** An IPv6 network's address; its length is in `b`. */
+  /** The address of an IPv6 subnet. Its prefix length is in `b`. */
   readonly words: Words6 | undefined
-  /** An id, where the kind names an object. */
+  /** The id of the object that the check refers to, if any. */
   readonly id: string
   readonly ids: readonly string[]
 }
 
+/** The field that a check matches. */
 export type CheckKind = Exclude<keyof Condition, 'invert' | 'fragments'>
 
+/** The operand of a `vlan` check that matches untagged frames. */
 export const noVlan = -1
 
+/** A compiled NAT action. */
 export type NatAction =
   | {
       readonly kind: 'staticSnat' | 'staticDnat'
@@ -45,8 +48,8 @@ export type NatAction =
 type Verdict = 'accept' | 'continue' | 'return'
 
 /**
- * Addresses and ports to translate to; `firstPort` 0 keeps the port. Addresses of IPv6 are counted
- * from `base` on.
+ * The address and port range of a NAT rule. If `firstPort` is 0, the port is preserved. IPv6 addresses are
+ * offsets from `base`.
  */
 export interface NatTarget {
   readonly base: bigint | undefined
@@ -56,10 +59,10 @@ export interface NatTarget {
   readonly lastPort: number
 }
 
-/** The rules that give connections addresses, and those that give them back. */
+/** The kinds of dynamic NAT. */
 export type FragmentKind = 'snat' | 'dnat' | 'reverseSnat' | 'reverseDnat'
 
-/** The kind of an action that later fragments follow the first one in; undefined of all others. */
+/** Returns the kind of dynamic NAT under which an action tracks fragments, or undefined for other actions. */
 export function fragmentKindOf(kind: RuleAction['kind']): FragmentKind | undefined {
   switch (kind) {
     case 'masquerade':
@@ -74,5 +77,5 @@ export function fragmentKindOf(kind: RuleAction['kind']): FragmentKind | undefin
   }
 }
 
-/** Servers trust source ports below this one, so source NAT keeps a port on its side of it. */
+/** Servers trust source ports below this limit, so SNAT never moves a port across it. */
 export const lowPorts = 1024

@@ -1,41 +1,43 @@
 /**
- * What the key in a tunnel's header says: which of the receiver's ports a packet is for, and what
- * is left to do there.
+ * The format of tunnel keys. A key identifies a port of the receiving host and the processing that remains
+ * there, which is called the errand.
  *
- *   bit 23          for all ports that the receiver has on the port's bridge
- *   bits 22 and 21  the errand: turned over, as the port's own key may have them
+ *  bit 23          flood to all of the receiver's ports on the port's bridge
+ *  bits 22 and 21  the errand, combined by XOR, because the port's key may use these bits
  *
- * No two ports have keys that differ in the errand only. The count of hosts travels with the
- * packet, so that no rules send one round between hosts for ever: each walk ends by itself, but a
- * chain of the receiver may begin another.
+ * No two ports have keys that differ only in the errand bits. The errand also counts tunnel hops. Each
+ * simulation terminates, but a chain on the receiver may start another, so rules could otherwise loop a
+ * packet between hosts.
  */
 import type { Action } from '../../packet/action.ts'
 import { tunnelErrands } from '../../topology/schema/host.ts'
 
-/** For all ports that the receiver has on the bridge of the port that the rest of the key names. */
+/** The key bit that requests a flood on the bridge of the identified port. */
 export const floodBit = 0x80_0000
-/** Key of messages between agents, which name no port. */
+/** The key of messages between agents. It identifies no port. */
 export const stateKey = 0xff_ffff
 
+/** The kinds of processing that remain for the receiving host. */
 export const errands = {
-  /** Out of the port, by its chain. */
+  /** Apply the port's chain and output the packet. */
   deliver: 0,
-  /** The same, for a packet that has been through a tunnel before. */
+  /** The same, for a packet that has already crossed a tunnel. */
   again: tunnelErrands.again,
-  /** Out of the port past its chain: a rule has redirected the packet there. */
+  /** Bypass the port's chain, because a rule has redirected the packet. */
   past: tunnelErrands.past,
-  /** Out of the port past its chain and its mirrors: a mirror has made this copy. */
+  /** Bypass the port's chain and mirrors, because the packet is a mirrored copy. */
   copy: tunnelErrands.copy,
 } as const
+/** One of `errands`. */
 export type Errand = (typeof errands)[keyof typeof errands]
 
-/** The same header with an errand. */
+/** Returns a tunnel header with an errand. */
 export function withErrand(tunnel: Action, errand: Errand): Action {
   if (errand === errands.deliver || tunnel.kind !== 'setTunnel') return tunnel
   return { ...tunnel, id: tunnel.id ^ errand }
 }
 
-/** The port and errand that a key says; undefined when it names none of the ports. */
+/** Decodes a key into its port and errand. Returns undefined if it matches no port. */
 export function readKey<T>(
   key: number,
   portOfKey: (key: number) => T | undefined,
@@ -47,7 +49,7 @@ export function readKey<T>(
   return undefined
 }
 
-/** The keys of all ports that a key may be about. */
+/** Returns the port keys from which a key could have been derived. */
 export function keysOf(key: number): readonly number[] {
   return allErrands.map((errand) => key ^ errand)
 }

@@ -1,26 +1,27 @@
-/** The workload behind a bridge port: a cloud's machine, or a container. */
+/** The workload behind a bridge port: a VM or a container. */
 import type { Cidr } from '../../packet/address.ts'
 import type { Words6 } from '../../packet/address6.ts'
 
+/** An OpenStack VM. */
 export interface VirtualMachine {
-  /** Of the port's first station; 0 and none without one. */
+  /** The MAC and IP addresses of the port's first static entry, or 0 and none. */
   readonly mac: number
   readonly addresses: readonly number[]
-  /** By MAC address. Undefined without port security. */
+  /** The allowed sources by MAC address. Undefined if port security is disabled. */
   readonly sources: ReadonlyMap<number, Sources> | undefined
 }
 
-/** A container, as far as source validation needs it. */
+/** The data that source validation needs about a container. */
 export interface VirtualContainer {
-  /** Whether it is in a security group: then it may use no addresses but `sources`. */
+  /** Whether it is in a security group. A member may use only `sources`. */
   readonly isMember: boolean
-  /** Its own and its allowed addresses. */
+  /** Its assigned and its allowed addresses. */
   readonly sources: Sources
-  /** The same for each of its own and allowed MAC addresses. */
+  /** The same addresses, keyed by each assigned or allowed MAC address. */
   readonly byMac: ReadonlyMap<number, Sources>
   /** The subnets of its endpoint. */
   readonly subnets: Sources
-  /** The addresses of all members of security groups, as text, and how many members have each. */
+  /** The addresses of all security group members as text, with the number of members that have each. */
   readonly memberAddresses: ReadonlyMap<string, number>
 }
 

@@ -1,14 +1,15 @@
 /**
- * Numbers for IPv6 addresses, so that flow state keeps connections of both families in one table of
- * words. A number keeps its address while an entry holds it, and until the next sweep after that.
+ * Interning of IPv6 addresses as numbers, so that flow state can store both families in one table. A number
+ * stays valid while an entry references it, and until the next sweep after that.
  */
 import type { Words6 } from '../../packet/address6.ts'
 import { AddressTable } from '../table/address-table.ts'
 
+/** The limits of the address book. */
 export const limits = {
-  /** Addresses with a number; further ones get none, and no connection of theirs is kept. */
+  /** The number of interned addresses. Connections of further addresses are not tracked. */
   addresses: 1_048_576,
-  /** Numbers given, beyond which those that nobody holds are taken back. */
+  /** The number of unreferenced addresses at which they are reclaimed. */
   loose: 65_536,
 } as const
 
@@ -19,9 +20,10 @@ interface Named {
   holders: number
 }
 
-/** Stands for no address. */
+/** The number that represents no address. */
 export const noNumber = 0
 
+/** A reference-counted mapping between IPv6 addresses and numbers. */
 export class AddressBook {
   readonly #byAddress = new AddressTable<Named>()
   readonly #byNumber = new Map<number, Named>()
@@ -32,7 +34,7 @@ export class AddressBook {
     return this.#byAddress.size
   }
 
-  /** The number of an address; `noNumber` when there is no room for another. */
+  /** Returns the number of an address, or `noNumber` if the book is full. */
   numberOf(a: number, b: number, c: number, d: number): number {
     const known = this.#byAddress.find(a, b, c, d)
     if (known !== undefined) return known.number
@@ -48,7 +50,7 @@ export class AddressBook {
     return this.#byNumber.get(number)?.words
   }
 
-  /** The same for an address whatever its number. */
+  /** Returns a hash of the address that does not depend on its number. */
   hashOf(number: number): number {
     return this.#byNumber.get(number)?.hash ?? 0
   }
@@ -63,7 +65,7 @@ export class AddressBook {
     if (named !== undefined && --named.holders === 0) this.#held--
   }
 
-  /** Takes back numbers that nobody holds; never while a simulation is under way. */
+  /** Reclaims unreferenced numbers. It must not run during a simulation. */
   sweep(): void {
     if (this.#byAddress.size - this.#held < limits.loose) return
     for (const named of [...this.#byAddress.values()]) {
@@ -82,7 +84,7 @@ export class AddressBook {
   }
 }
 
-/** A hash of 32 bits. */
+/** Returns a 32-bit hash. */
 function hashWords(words: Words6): number {
   let hash = 0
   for (const word of words) {

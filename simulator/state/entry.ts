@@ -1,6 +1,6 @@
 /**
- * Entries of flow state: one connection or translation each. An entry has two keys: what its
- * packets look like on their way there and on their way back.
+ * Flow state entries. Each represents one connection or translation and has two keys: the tuple of the
+ * original direction and that of the reply direction.
  */
 
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
@@ -8,31 +8,33 @@ import { fullTag, stateTag, type Tag } from '../table/tag.ts'
 import type { Tuple } from '../table/tuple-table.ts'
 import type { AddressBook } from './address-book.ts'
 
-/** What a key is for. Directions of one connection share `track`. */
+/** The purposes of keys. Both directions of a tracked connection use `track`. */
 export const keyKinds = {
   track: 0,
   snat: 1,
   reverseSnat: 2,
   dnat: 3,
   reverseDnat: 4,
-  /** A load balancer's: both addresses may be others on the way back. */
+  /** A load balancer's keys. Both addresses may differ in the reply direction. */
   balance: 5,
   reverseBalance: 6,
 } as const
+/** One of `keyKinds`. */
 export type KeyKind = (typeof keyKinds)[keyof typeof keyKinds]
 
-/** One way of an entry's packets. */
+/** The key of one direction of an entry. */
 export interface StateKey extends Tuple {
   readonly entry: StateEntry
   readonly isForward: boolean
   readonly tag: Tag
 }
 
+/** Returns whether two keys are equal. */
 export function isSameTuple(a: StateKey, b: StateKey): boolean {
   return a.zone === b.zone && a.src === b.src && a.dst === b.dst && a.ports === b.ports
 }
 
-/** What an entry's packets look like on one of its ways. */
+/** The kind and tuple of one direction. */
 export interface Side {
   readonly kind: KeyKind
   readonly src: number
@@ -40,36 +42,31 @@ export interface Side {
   readonly ports: number
 }
 
-/** Set in the zones of IPv6, whose addresses have numbers in the address book. */
+/** The zone bit that marks IPv6 entries, whose addresses are numbers in the address book. */
 export const zoneIpv6 = 0x10_0000
 
-/** The number of a zone's entries of one family. */
+/** Returns the zone number for the entries of one IP family. */
 export function zoneOf(zone: number, isIpv6: boolean): number {
   return isIpv6 ? zone | zoneIpv6 : zone
 }
 
-/** What other hosts know of an entry. */
+/** The replication state of an entry. */
 export interface Share {
-  /** Those hosts. */
+  /** The other hosts that have the entry. */
   hosts: readonly string[]
-  /** What was sent last: the version, and when the entry had last carried a packet. */
+  /** The version and the last-use time that were most recently sent. */
   version: number
   seenMs: number
-  /**
-   * The host that sent it last, and in which message; that host's earlier messages are outdated.
-   */
+  /** The host and message that last updated the entry. Earlier messages of that host are outdated. */
   from: string
   epoch: number
   number: number
-  /** Exterior ports that its packets came in by and left by; empty for none. */
+  /** The exterior ingress and egress ports, or empty if there is none. */
   ingress: string
   egress: string
 }
 
-/**
- * One connection or translation within a zone. There are many, so each is one object for itself and
- * its way there, and one for its way back.
- */
+/** One connection or translation in a zone. To save memory, the entry is also its own forward key. */
 export class StateEntry implements StateKey {
   readonly zone: number
   readonly src: number
@@ -78,22 +75,22 @@ export class StateEntry implements StateKey {
   readonly tag: Tag
   readonly backward: StateKey
   lastSeenMs = 0
-  /** Its index among all entries; -1 when it is not among them. */
+  /** The index in the table, or -1 if the entry is not in it. */
   place = -1
   replied = false
-  /** A SYN has created it, and its origin has sent nothing else yet. */
+  /** Whether a SYN created the entry and its sender has sent nothing else yet. */
   isHalfOpen = false
   finForward = false
   finBackward = false
-  /** When a reset was seen. */
+  /** The time of a reset. */
   resetMs: number | undefined
-  /** Grows when one of these facts changes, or with one that takes the place of another. */
+  /** Increases when a flag changes, and when the entry replaces another. */
   version = 0
-  /** What other hosts know of it; undefined while none does. */
+  /** Undefined until the entry is replicated. */
   share: Share | undefined
   readonly book: AddressBook | undefined
 
-  /** `zone` as `zoneOf` says; with `book` the addresses are numbers in it. */
+  /** `zone` comes from `zoneOf`. With `book`, the addresses are numbers in that book. */
   constructor(zone: number, protocol: number, there: Side, back: Side, book?: AddressBook) {
     this.zone = zoneWord(zone, there.kind, protocol)
     this.src = there.src | 0
@@ -118,7 +115,7 @@ export class StateEntry implements StateKey {
     return this
   }
 
-  /** As `zoneOf` says. */
+  /** The zone number, as returned by `zoneOf`. */
   get zoneNumber(): number {
     return this.zone >>> 11
   }
@@ -150,10 +147,7 @@ class BackwardKey implements StateKey {
   }
 }
 
-/**
- * The tag of a key. Numbers in the book are reused, so the tag hashes the IPv6 addresses
- * themselves.
- */
+/** Returns the tag of a key. Address book numbers are reused, so the tag hashes the IPv6 addresses themselves. */
 export function stateTagOf(
   zone: number,
   src: number,
@@ -165,21 +159,21 @@ export function stateTagOf(
   return stateTag(zone, book.hashOf(src), book.hashOf(dst), ports)
 }
 
-/** The word that names zone, kind and protocol in a key. */
+/** Packs the zone, kind and protocol of a key into one word. */
 export function zoneWord(zone: number, kind: KeyKind, protocol: number): number {
   return (zone << 11) | (kind << 8) | protocol
 }
 
 /**
- * Tags of flows that depend on whether an entry is closing: its own, and those that found no free
- * port.
+ * Returns the tags of the flows that depend on whether an entry is closing: its own, and those that found no
+ * free port.
  */
 export function closingTags(entry: StateEntry): readonly Tag[] {
   const { forward, backward, zoneNumber } = entry
   return [forward.tag, backward.tag, fullTag(zoneNumber)]
 }
 
-/** Whether both sides have finished, or one has reset. */
+/** Returns whether both sides have sent FIN, or either has sent RST. */
 export function isClosing(entry: StateEntry): boolean {
   return (entry.finForward && entry.finBackward) || entry.resetMs !== undefined
 }
@@ -190,7 +184,7 @@ export function isClosing(entry: StateEntry): boolean {
  */
 const idleMsMax = 10_800_000
 
-/** The entry's state as `connectionFlags`, without `lowBegan`. */
+/** Returns the entry's state as `connectionFlags`, without `lowBegan`. */
 export function connectionFlagsOf(entry: StateEntry): number {
   return (
     (entry.replied ? connectionFlags.replied : 0) |
@@ -201,12 +195,12 @@ export function connectionFlagsOf(entry: StateEntry): number {
   )
 }
 
-/** How long an entry lives without traffic. */
+/** Returns the idle timeout of an entry. */
 export function idleLimitMs(entry: StateEntry): number {
   return Math.min(idleMsMax, lifetimeOf(entry.protocol, connectionFlagsOf(entry)))
 }
 
-/** Flags of an entry, as they go over the wire. Earlier versions ignore `halfOpen`. */
+/** The flags of an entry in the wire format. Earlier releases ignore `halfOpen`. */
 export const entryFlags = {
   replied: 1,
   finForward: 2,
@@ -215,7 +209,7 @@ export const entryFlags = {
   halfOpen: 16,
 } as const
 
-/** The facts of an entry that change, as one number. */
+/** Returns the mutable state of an entry as `entryFlags`. */
 export function flagsOf(entry: StateEntry): number {
   const { replied, isHalfOpen, finForward, finBackward, resetMs } = entry
   return (
@@ -227,7 +221,7 @@ export function flagsOf(entry: StateEntry): number {
   )
 }
 
-/** The flags of an entry of which two hosts have each seen some packets. */
+/** Merges the flags of two hosts that have each seen some packets of a connection. */
 export function joinFlags(one: number, other: number): number {
   return ((one | other) & ~entryFlags.halfOpen) | (one & other)
 }

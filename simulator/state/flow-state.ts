@@ -1,15 +1,14 @@
 /**
- * Flow state: the connections that chains ask about, and the translations that NAT has given out.
+ * Flow state: the agent's table of tracked connections and NAT translations.
  *
- * An entry has two keys: what its packets look like on their way there and on their way back, each
- * within the zone (port, bridge or router) whose chains made it. A simulation only reads; what it
- * makes are effects, which `commitState` puts in when the packet goes on. So a packet that is
- * dropped later on its way leaves nothing behind.
+ * An entry has a key for each direction within the zone (port, bridge or router) whose chains created it. A
+ * simulation only reads the table. It records changes as effects, which `commitState` applies if the packet
+ * is forwarded, so a dropped packet leaves no state.
  *
- *   new ──reply, and of TCP the origin's ACK──▶ established ──both FIN, or RST──▶ closing ──▶ gone
- *                                                    ▲─────────SYN, or traffic goes on─┘
+ *  new ──reply, and for TCP the client's ACK──▶ established ──both FIN, or RST──▶ closing ──▶ deleted
+ *                                                    ▲───────SYN, or further traffic───┘
  *
- * Time and traffic keep entries: flows that rest on one say when they last carried a packet.
+ * Entries expire when idle. The flows that depend on an entry provide the time of its last packet.
  */
 import { tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { fullTag, type Tag } from '../table/tag.ts'
@@ -30,35 +29,38 @@ import {
 import { FragmentTable } from './fragment-table.ts'
 import type { PortSource } from './snat-ports.ts'
 
+/** The limits of flow state. */
 export const limits = {
   entries: 262_144,
-  /** Looked at in one sweep at least; else a twentieth of all. */
+  /** The minimum number of entries per sweep. Larger tables are swept by a twentieth. */
   entriesPerSweep: 512,
   /** Traffic that continues for this long after a reset shows that the reset was forged. */
   reviveMs: 1_000,
 } as const
 
-/** What the sweep needs of the flows: when those that rest on a fact last carried a packet. */
+/** The flow usage that the sweep needs to decide whether an entry is idle. */
 export interface FlowUse {
   isUsed(tag: Tag): boolean
   lastUseMs(entry: StateEntry): number
 }
 
+/** The counters of flow state. */
 export interface StateCounters {
   readonly connections: number
 }
 
+/** The connection table of one host. */
 export class FlowState {
   readonly limit: number
-  /** Numbers of IPv6 addresses. */
+  /** The numbers of IPv6 addresses. */
   readonly book = new AddressBook()
   readonly fragments = new FragmentTable()
   readonly #keys = new TupleTable<StateKey>()
   readonly #entries: StateEntry[] = []
-  /** The oldest first. Another host may have completed some of them. */
+  /** Oldest first. Another host may have completed some of them. */
   readonly #halfOpen = new Set<StateEntry>()
   #hand = 0
-  /** Says which source ports are this host's; without it all are. */
+  /** Restricts SNAT to this host's source ports. Without it, all ports are available. */
   ports: PortSource | undefined
 
   constructor(limit: number = limits.entries) {
@@ -69,7 +71,7 @@ export class FlowState {
     return this.#entries.length
   }
 
-  /** Half-open entries make room for new ones, so that a SYN flood locks nobody out. */
+  /** Half-open entries are evicted for new ones, so a SYN flood cannot lock out other clients. */
   get isFull(): boolean {
     return this.#entries.length >= this.limit && this.#oldestHalfOpen() === undefined
   }
@@ -97,19 +99,19 @@ export class FlowState {
     yield* this.#entries
   }
 
-  /** A copy of the list, to be read little by little. */
+  /** Returns a copy of the entry list, which can be read incrementally. */
   snapshot(): readonly StateEntry[] {
     return this.#entries.slice()
   }
 
-  /** Takes out what another host's entry is in the place of. */
+  /** Removes an entry if it is in the table. */
   remove(entry: StateEntry, tags: Tag[]): void {
     if (this.#entries[entry.place] === entry) this.#removeAt(entry.place, tags)
   }
 
   /**
-   * Takes out the next entries in turn whose time is over. Returns the tags of what is gone. Those
-   * that stay and that other hosts have, too, go to `renew`.
+   * Checks the next entries and removes the expired ones. Returns their tags. Surviving replicated entries
+   * are passed to `renew`.
    */
   sweep(nowMs: number, use: FlowUse, renew?: (entry: StateEntry) => void): Tag[] {
     const tags: Tag[] = []
@@ -130,18 +132,18 @@ export class FlowState {
     return tags
   }
 
-  /** Takes out all that a zone, which is gone, has left. */
+  /** Removes all entries of a deleted zone. */
   forget(zone: number): void {
     const tags: Tag[] = []
     for (let at = this.#entries.length - 1; at >= 0; at--)
       if (((this.#entries[at]?.zoneNumber ?? 0) & ~zoneIpv6) === zone) this.#removeAt(at, tags)
   }
 
-  /** Takes in an entry last used at `nowMs`, if there is room. */
+  /** Adds an entry that was last used at `nowMs`, if there is room. */
   add(entry: StateEntry, nowMs: number, tags: Tag[]): void {
     const { forward, backward } = entry
     if (this.isFull || !this.#keys.add(forward)) return
-    // To itself, by one port, there is no way back to tell from the way there.
+    // A connection from an address and port to itself has the same key in both directions.
     if (!isSameTuple(forward, backward) && !this.#keys.add(backward)) {
       this.#keys.delete(forward)
       return
@@ -164,7 +166,7 @@ export class FlowState {
     this.remove(old, tags)
   }
 
-  /** Notes a packet of a connection; `flags` are TCP's. */
+  /** Updates a connection for a packet with the given TCP flags. */
   use({ entry, isForward }: StateKey, flags: number, nowMs: number, tags: Tag[]): void {
     const wasClosing = isClosing(entry)
     const before = flagsOf(entry)
@@ -188,7 +190,7 @@ export class FlowState {
     if ((flags & tcpFin) !== 0 && !isForward) entry.finBackward = true
     if ((flags & tcpRst) !== 0) entry.resetMs = nowMs
     if (flagsOf(entry) !== before) entry.version++
-    // While it closes, its packets come to the agent; after that, they need not.
+    // The packets of a closing connection must reach the agent, so its flows change.
     if (isClosing(entry) !== wasClosing) tags.push(...closingTags(entry))
   }
 
@@ -216,7 +218,7 @@ function numbersOf({ forward, backward }: StateEntry): readonly number[] {
 }
 
 function isAlive(entry: StateEntry, nowMs: number, use: FlowUse): boolean {
-  // Others tell of its use now and then only: it lives longer by the time between.
+  // Other hosts report usage only periodically, so a replicated entry lives longer by that interval.
   const limitMs = idleLimitMs(entry) + (entry.share === undefined ? 0 : renewalMs(entry))
   if (nowMs - entry.lastSeenMs < limitMs) return true
   if (use.isUsed(entry.forward.tag) || use.isUsed(entry.backward.tag))
@@ -224,7 +226,7 @@ function isAlive(entry: StateEntry, nowMs: number, use: FlowUse): boolean {
   return nowMs - entry.lastSeenMs < limitMs
 }
 
-/** How long an entry may be in use before the other hosts are reminded of it. */
+/** Returns the interval at which other hosts are notified that an entry is still in use. */
 export function renewalMs(entry: StateEntry): number {
   return idleLimitMs(entry) / 3
 }

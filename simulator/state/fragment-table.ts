@@ -1,33 +1,34 @@
 /**
- * What translation has made of the first fragments of datagrams, for the later ones, which have no
- * ports to look a connection up by: they follow the first one.
+ * The translations of first fragments. Later fragments have no ports, so they are translated from this table.
  *
- * Bounded in number and time; as in any reassembly (RFC 791, RFC 8200: a minute at most), fragments
- * that come too late are lost.
+ * The table is bounded in size and time. As in reassembly (RFC 791; at most a minute in RFC 8200), late
+ * fragments are lost.
  */
 
 import { type Tuple, TupleTable } from '../table/tuple-table.ts'
 import type { AddressBook } from './address-book.ts'
 
+/** The limits of fragment tracking. */
 export const limits = {
-  /** Datagrams remembered; further ones push out the oldest. */
+  /** The number of tracked datagrams. The oldest is evicted first. */
   datagrams: 4096,
-  /** As long as Linux waits for a datagram's fragments. */
+  /** The reassembly timeout of Linux. */
   ageMs: 30_000,
 } as const
 
-/** A datagram as it came to a rule, `ports` its Identification, and the address it got there. */
+/** A datagram as it reached a rule, with its Identification in `ports`, and its translated address. */
 export interface FragmentTrack extends Tuple {
   readonly isSource: boolean
   /** An IPv4 address, or a number in `book`. */
   readonly address: number
-  /** Of IPv6. */
+  /** Set for IPv6. */
   readonly book: AddressBook | undefined
 }
 
+/** The tracked datagrams. */
 export class FragmentTable {
   readonly #tracks = new TupleTable<FragmentTrack>()
-  /** In the order they came, each with its time. */
+  /** The creation time of each entry, in insertion order. */
   readonly #ages = new Map<FragmentTrack, number>()
 
   get size(): number {
@@ -38,7 +39,7 @@ export class FragmentTable {
     return this.#tracks.find(zone, src, dst, id)
   }
 
-  /** An Identification comes again after a while: the newest datagram counts. */
+  /** Adds a datagram. Identifications are reused, so it replaces an older one with the same key. */
   add(track: FragmentTrack, nowMs: number): void {
     const old = this.#tracks.find(track.zone, track.src, track.dst, track.ports)
     if (old !== undefined) this.#remove(old)

@@ -1,17 +1,17 @@
 /**
- * Of a balancer that several hosts share: the clients and pools that are on this host, so that question and
- * answer both enter here. The addresses alone say whether a connection is between them, in either
- * direction; so no packet needs to be looked for in the datapath and in flow state, too.
+ * The clients and pools of a shared load balancer that are on this host. Requests and replies between them
+ * all enter here, so the datapath can track them. The addresses alone identify such a connection in either
+ * direction, so no packet needs a lookup in both the datapath and flow state.
  */
 
-/** Addresses are signed numbers; a link is the id of the router's port. */
+/** The local clients and services of one router. Addresses are signed numbers, and a link is a router port id. */
 export class NearEnds {
   /** The link of each client. */
   readonly clients: ReadonlyMap<number, string>
-  /** Of VIPs and their members: the links that the members are on. */
+  /** The links of the members, keyed by VIP and member address. */
   readonly services: ReadonlyMap<number, ReadonlySet<string>>
 
-  /** Differs where the services do, or the router's networks. */
+  /** A fingerprint of the services and the router's subnets. */
   readonly shape: string
 
   constructor(clients: NearEnds['clients'], services: NearEnds['services'], networks: string) {
@@ -21,8 +21,8 @@ export class NearEnds {
   }
 
   /**
-   * Whether the datapath keeps a client's connections to a VIP or member. Not on a member's own link:
-   * there they get the router's address, whose ports all hosts share.
+   * Returns whether the datapath tracks a client's connections to a VIP or member. A client on a member's
+   * link is excluded, because hairpin SNAT uses the router's address, whose ports all hosts share.
    */
   has(client: number, service: number): boolean {
     const link = this.clients.get(client | 0)

@@ -1,29 +1,31 @@
 /**
- * The source ports that this host may give out where other hosts translate to the same address.
+ * The source ports that this host may allocate for an SNAT address that other hosts also use.
  *
- * A search draws from the first ports, and from twice as many whenever a few draws in a row were in
- * use. So the blocks taken last are used only under load, run empty after it and can be given back.
- * When the draws from all ports fail, too, it is time for more, long before the last one is gone.
+ * A search draws random ports from a window at the start of the list, and doubles the window after a few
+ * collisions. The most recently acquired blocks are therefore used only under load, drain afterwards, and can
+ * be released. If the draws from the full list also fail, the host requests more ports, long before the last
+ * one is used.
  */
 
+/** The parameters of the random search. */
 export const limits = {
-  /** Ports that the first draws are from. */
+  /** The size of the first window. */
   firstWindow: 256,
-  /** Draws from each window. */
+  /** The number of draws from each window. */
   draws: 4,
 } as const
 
-/** A prime above the number of ports: steps of that size reach every one. */
+/** A prime larger than the number of ports, so that stepping by it visits every port. */
 const stride = 65_537
 
-/** Ports to choose from: `count` from `first` on, or with `held` that many tries among those. */
+/** The candidate ports: `count` ports starting at `first`, or `count` tries among the `held` ports. */
 export interface PortChoice {
   readonly first: number
   readonly count: number
   readonly held: HeldPorts | undefined
 }
 
-/** What names a zone to other hosts. */
+/** The identity of a zone across hosts. */
 export interface NamedZone {
   readonly number: number
   readonly kind: string
@@ -31,7 +33,7 @@ export interface NamedZone {
   readonly vlan: number
 }
 
-/** The ports of a rule, and of them those that suit a connection. */
+/** The port range of a rule, and the part of it that suits a connection. */
 export interface PortsAsked {
   ruleFirst: number
   ruleLast: number
@@ -39,23 +41,23 @@ export interface PortsAsked {
   last: number
 }
 
-/** Knows which ports are this host's. */
+/** A provider of this host's source ports. */
 export interface PortSource {
-  /** Undefined when all are. It keeps no hold of `asked`. */
+  /** Returns undefined if all ports are available. It must not retain `asked`. */
   choiceOf(zone: NamedZone, asked: Readonly<PortsAsked>): PortChoice | undefined
 }
 
-/** This host's ports of one range in one zone. */
+/** This host's ports for one range in one zone. */
 export class HeldPorts {
-  /** The effect of a search that would like more. */
+  /** The effect that requests more ports. */
   readonly want: { readonly kind: 'wantPorts'; readonly held: HeldPorts }
   readonly zone: NamedZone
   readonly asked: Readonly<PortsAsked>
-  /** How many tries are draws; those after them go through all ports. */
+  /** The number of random tries. Later tries scan all ports. */
   readonly draws: number
   readonly #ports: Uint16Array
 
-  /** `ports` in the order in which they are to be used. */
+  /** `ports` are in order of preference. */
   constructor(zone: NamedZone, asked: Readonly<PortsAsked>, ports: Uint16Array) {
     this.want = { kind: 'wantPorts', held: this }
     this.zone = zone
@@ -69,7 +71,7 @@ export class HeldPorts {
     return this.#ports.length
   }
 
-  /** The port to try at turn `at` for the connection of a hash. There must be one at least. */
+  /** Returns the port for try number `at` of a connection. The list must not be empty. */
   portAt(hash: number, at: number): number {
     const { length } = this.#ports
     if (at >= this.draws)

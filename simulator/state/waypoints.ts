@@ -1,45 +1,48 @@
 /**
- * Where a walk goes on when the datapath has looked for a packet's connection. The flow that leads there
- * ends with `ct` and `recirculate`, and the number of the recirculation names the waypoint.
+ * Waypoints: the points at which a simulation resumes after a connection lookup in the datapath. The
+ * preceding flow ends with `ct` and `recirculate`, and the recirculation id identifies the waypoint.
  *
- * Numbers are hashes of what waypoints say, so the next agent finds the same ones and keeps the flows.
+ * The ids are hashes of the waypoints, so a restarted agent derives the same ids and can keep the flows.
  */
 import type { CtAction } from '../../packet/ct.ts'
 import { formatCt } from '../../packet/text-ct.ts'
 import { type Tag, waypointsTag } from '../table/tag.ts'
 import { hashText } from '../table/text-hash.ts'
 
+/** The limits of the waypoint table. */
 export const limits = {
-  /** With more, all are forgotten: most are then of containers that are gone. */
+  /** The size at which the table is cleared. Most entries then belong to deleted containers. */
   kept: 32_768,
-  /** Below the count of numbers, so that a free one is found soon. */
+  /** The hard limit. It is well below the number of ids, so that probing stays short. */
   waypoints: 49_152,
 } as const
 
-/** Of an uplink (uplink.ts): the packet comes in by it, or leaves by it. */
+/** A resume point in an uplink (uplink.ts), prefixed with the packet's direction. */
 export type UplinkStep = `${'in' | 'out'}:${'mayAnswer' | 'hairpinned' | 'translated'}`
-/** Of a router's balancer (balancer-ct.ts). */
+/** A resume point in a load balancer (balancer-ct.ts). */
 export type BalancerStep = 'vip' | 'toRouter' | 'fromMember' | 'balanced'
 
+/** The state that a simulation needs to resume. */
 export interface Waypoint {
   readonly step: UplinkStep | BalancerStep
-  /** What the datapath has done. */
+  /** The action that the datapath has executed. */
   readonly ct: CtAction
-  /** For each device so far, the ids of the ports that the packet came in by and left by; empty for none. */
+  /** The ingress and egress port ids of each device so far, or empty if there is none. */
   readonly path: readonly (readonly [inPort: string, outPort: string])[]
-  /** A device made the packet. */
+  /** Whether a device generated the packet. */
   readonly generated: boolean
-  /** Tunnels that it has come through. */
+  /** The number of tunnels that the packet has crossed. */
   readonly tunnels: number
-  /** Id of the VIP that it was sent to; else empty. */
+  /** The id of the destination VIP, or empty. */
   readonly vip: string
 }
 
+/** The mapping between waypoints and recirculation ids. */
 export class Waypoints {
   readonly #numbers = new Map<string, number>()
   readonly #byNumber = new Map<number, Waypoint>()
 
-  /** From 1 to 65535; undefined when there is no room for a new one. */
+  /** Returns an id from 1 to 65535, or undefined if the table is full. */
   numberOf(waypoint: Waypoint): number | undefined {
     const name = JSON.stringify({ ...waypoint, ct: formatCt(waypoint.ct) })
     const known = this.#numbers.get(name)
@@ -55,7 +58,7 @@ export class Waypoints {
     return this.#byNumber.get(number)
   }
 
-  /** Forgets all when there are too many; the tags of the flows that must go then. */
+  /** Clears the table if it has grown too large. Returns the tags to invalidate. */
   sweep(): readonly Tag[] {
     if (this.#numbers.size < limits.kept) return []
     this.#numbers.clear()

@@ -1,6 +1,6 @@
 /**
- * Numbers for zones: one for each port, bridge and router that has filters or might get some, and
- * one more for each VLAN of a bridge that tells them apart.
+ * Connection tracking zones. Each port, bridge and router has a zone, and a VLAN-aware bridge has another for
+ * each VLAN.
  */
 
 import type { Memberships } from '../table/group-table.ts'
@@ -10,21 +10,22 @@ import type { FlowState } from './flow-state.ts'
 import type { NearEnds } from './local-endpoints.ts'
 import { Waypoints } from './waypoints.ts'
 
+/** The kind of object that owns a zone. */
 export type ZoneKind = 'port' | 'bridge' | 'router'
 
-/** Where connections are told apart: one for each port, bridge and router. */
+/** A namespace for connections. */
 export interface Zone {
   readonly number: number
   readonly kind: ZoneKind
-  /** Of the port or device. */
+  /** The id of the port or device. */
   readonly id: string
-  /** 0 where VLANs are not told apart, and for untagged frames. */
+  /** 0 for untagged frames and for bridges that are not VLAN-aware. */
   readonly vlan: number
-  /** What the datapath calls it, where that tracks its connections: the same on all hosts. */
+  /** The zone's number in the datapath, which is equal on all hosts. */
   readonly tracked: number
-  /** Whether the datapath keeps its translations: those of an uplink's chains, or of a router's balancer. */
+  /** Whether the datapath performs the NAT of this uplink or load balancer. */
   isInDatapath: boolean
-  /** Of a balancer that is not: between whom the datapath keeps them all the same. */
+  /** For a load balancer that uses flow state: the local endpoints whose connections the datapath tracks anyway. */
   near: NearEnds | undefined
   readonly state: FlowState
   readonly memberships: Memberships
@@ -32,42 +33,45 @@ export interface Zone {
 }
 
 /**
- * The datapath's zones for one of ours. Of an uplink: connections that began on their way `out`, or `in`,
- * and the source NAT of those that come back in. Of a balancer: members, and the router's own address.
+ * The datapath zones for each kind of zone. An uplink has one for outbound connections, one for inbound
+ * connections and one for hairpin SNAT. A load balancer has one for DNAT to members and one for SNAT to the
+ * router's address.
  */
 export const ctZones = {
   port: ['out', 'in', 'hairpin'],
   router: ['balance', 'source'],
   bridge: [],
 } as const
+/** One of the datapath zones in `ctZones`. */
 export type CtZone = (typeof ctZones)[ZoneKind][number]
 
-/** Its number there: the same for all agents. */
+/** Returns the number of a datapath zone, which is equal in all agents. */
 export function ctZoneOf({ tracked }: Pick<Zone, 'tracked'>, which: CtZone): number {
   return hashText(which, tracked)
 }
 
-/** What other hosts call a zone. */
+/** Returns the name of a zone in replication messages. */
 export function zoneName({ id, vlan }: Zone): string {
   return vlan === 0 ? id : `${id}/${vlan}`
 }
 
-/** A zone with those of its VLANs. */
+/** A zone with the zones of its VLANs. */
 interface Numbered extends Zone {
   readonly vlans: Map<number, Zone>
 }
 
+/** The registry of all zones. */
 export class Zones {
   readonly #state: FlowState
   readonly #memberships: Memberships
   readonly #byName = new Map<string, Numbered>()
   readonly #byNumber = new Map<number, Zone>()
-  /** Made when it is asked for. */
+  /** Built on demand. */
   #ofDatapath: Map<number, { readonly zone: Zone; readonly which?: CtZone }> | undefined
   #count = 0
-  /** Whether the datapath remembers the connections of containers' own ports. */
+  /** Whether the datapath tracks the connections of containers' ports. */
   tracksPorts = false
-  /** Whether it needs a separate flow for the SYN, because its tracker would accept any first segment. */
+  /** Whether the SYN needs a separate flow, because the datapath's tracker would accept any first segment. */
   separatesOpening = false
   readonly waypoints = new Waypoints()
 
@@ -76,7 +80,7 @@ export class Zones {
     this.#memberships = memberships
   }
 
-  /** The zone of a port or device; it keeps its connections when the port or device is replaced. */
+  /** Returns the zone of a port or device. The zone and its connections survive a replacement of the object. */
   of(kind: ZoneKind, id: string): Zone {
     const known = this.#byName.get(`${kind} ${id}`)
     if (known !== undefined) return known
@@ -86,14 +90,14 @@ export class Zones {
     return zone
   }
 
-  /** The zone of a name that `zoneName` gave. */
+  /** Returns the zone for a name from `zoneName`. */
   find(kind: ZoneKind, name: string): Zone | undefined {
     const [id = '', vlan] = name.split('/')
     const zone = this.#byName.get(`${kind} ${id}`)
     return vlan === undefined || zone === undefined ? zone : this.inVlan(zone, Number(vlan) & 0xfff)
   }
 
-  /** The zone of one VLAN within a bridge's or port's. */
+  /** Returns the zone of one VLAN within a bridge's or port's zone. */
   inVlan(zone: Zone, vlan: number): Zone {
     if (vlan === zone.vlan) return zone
     const whole = this.#byName.get(`${zone.kind} ${zone.id}`)
@@ -123,7 +127,7 @@ export class Zones {
     return zone
   }
 
-  /** The zone that the datapath knows under a number: `which` is undefined for that of `track`. */
+  /** Returns the zone for a datapath zone number. `which` is undefined for the zone of `track` actions. */
   ofDatapath(number: number): { readonly zone: Zone; readonly which?: CtZone } | undefined {
     this.#ofDatapath ??= new Map(
       [...this.#byName.values()].flatMap((zone) => [
@@ -134,12 +138,12 @@ export class Zones {
     return this.#ofDatapath.get(number)
   }
 
-  /** The zone that an entry of either family is of. */
+  /** Returns the zone for an entry's zone number of either IP family. */
   at(number: number): Zone | undefined {
     return this.#byNumber.get(number & ~zoneIpv6)
   }
 
-  /** The object is gone, and with it the connections that its chains knew. */
+  /** Deletes the zone of a removed object, with its connections. */
   drop(kind: string, id: string): void {
     const zone = this.#byName.get(`${kind} ${id}`)
     if (zone === undefined) return

@@ -1,9 +1,10 @@
 /**
- * A hash table from IPv6 address to value. An address is four words, as in the flow key, so that
- * looking one up allocates nothing. Like the table of MAC addresses.
+ * A hash table keyed by IPv6 address. An address is four words, as in the flow key, so a lookup allocates
+ * nothing. The design is that of mac-table.ts.
  */
 import type { Words6 } from '../../packet/address6.ts'
 
+/** A map from IPv6 addresses to values. */
 export class AddressTable<T> {
   #mask = 3
   #size = 0
@@ -48,7 +49,7 @@ export class AddressTable<T> {
     for (const value of this.#values) if (value !== undefined) yield value
   }
 
-  /** Where an address is, or would be put. */
+  /** Returns the slot that holds an address, or the slot where it would be inserted. */
   #slot(a: number, b: number, c: number, d: number): number {
     let at = home(a, b, c, d) & this.#mask
     const words = this.#words
@@ -61,7 +62,7 @@ export class AddressTable<T> {
     return at
   }
 
-  /** Moves back every entry of the run that the gap would cut off from its home. */
+  /** Shifts back the following entries that the gap would separate from their initial slot. */
   #closeGap(start: number): void {
     let gap = start
     for (let at = (gap + 1) & this.#mask; ; at = (at + 1) & this.#mask) {

@@ -1,21 +1,21 @@
 /**
- * A set of IPv4 addresses that says how many leading bits of an address tell it from all of them: a
- * flow that rests on "none of these" needs to match no more.
+ * A set of IPv4 addresses that computes the shortest prefix that distinguishes an address from all its
+ * elements. A flow that depends on "none of these" needs to match only that prefix.
  */
 export class Distinguisher {
-  /** In order, each once. */
+  /** Sorted and unique. */
   readonly #addresses: readonly number[]
 
   constructor(addresses: Iterable<number>) {
     this.#addresses = [...new Set([...addresses].map((one) => one >>> 0))].sort((a, b) => a - b)
   }
 
-  /** Whether the address is in the set. */
+  /** Returns whether the address is in the set. */
   has(address: number): boolean {
     return this.#addresses.includes(address >>> 0)
   }
 
-  /** 32 for an address that is in the set. */
+  /** Returns the distinguishing prefix length, or 32 for an address in the set. */
   bitsFor(address: number): number {
     const own = address >>> 0
     let low = 0
@@ -25,7 +25,7 @@ export class Distinguisher {
       if ((this.#addresses[middle] ?? 0) < own) low = middle + 1
       else high = middle
     }
-    // Whichever shares the most leading bits is next to it in order.
+    // The longest common prefix is with an adjacent element.
     return Math.max(
       bitsToTell(own, this.#addresses[low]),
       bitsToTell(own, this.#addresses[low - 1]),

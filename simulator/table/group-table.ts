@@ -1,7 +1,8 @@
-/** Address groups the other way round: which groups an address is in. */
+/** The reverse index of address groups. */
 import { AddressTable } from './address-table.ts'
 import { type AnyAddress, memberTag, type Tag } from './tag.ts'
 
+/** The groups of each address. */
 export class Memberships {
   readonly #byAddress = new Map<number, Membership>()
   readonly #byAddress6 = new AddressTable<Membership>()
@@ -14,7 +15,7 @@ export class Memberships {
     return this.#byAddress6.find(a, b, c, d)
   }
 
-  /** Puts an address into a group; pushes its tag. */
+  /** Adds an address to a group and pushes its tag. */
   join(group: string, address: AnyAddress, tags: Tag[]): void {
     let membership = this.#get(address)
     if (membership === undefined) {
@@ -26,7 +27,7 @@ export class Memberships {
     tags.push(membership.tag)
   }
 
-  /** Takes an address out of a group; pushes its tag. */
+  /** Removes an address from a group and pushes its tag. */
   leave(group: string, address: AnyAddress, tags: Tag[]): void {
     const membership = this.#get(address)
     if (membership?.groups.delete(group) !== true) return

@@ -1,11 +1,11 @@
 import { macHigh } from '../../packet/address.ts'
 
 /**
- * A hash table from MAC address to value. A MAC address is two words (high 16, low 32 bits), as in
- * the flow key: a 48-bit number would be boxed at every lookup of a Map.
+ * A hash table keyed by MAC address. An address is two words (the high 16 and low 32 bits), as in the flow
+ * key, because a Map would box a 48-bit number on every lookup.
  *
- * Open addressing with linear probing; removal moves later entries of the run back, so lookups
- * never meet graves.
+ * It uses open addressing with linear probing. Deletion shifts later entries back, so there are no
+ * tombstones.
  */
 export class MacTable<T> {
   #mask = 15
@@ -58,7 +58,7 @@ export class MacTable<T> {
     for (const value of this.#values) if (value !== undefined) yield value
   }
 
-  /** Moves back every entry of the run that the gap would cut off from its home. */
+  /** Shifts back the following entries that the gap would separate from their initial slot. */
   #closeGap(start: number): void {
     let gap = start
     for (let at = (gap + 1) & this.#mask; ; at = (at + 1) & this.#mask) {
@@ -96,7 +96,7 @@ function home(high: number, low: number): number {
   return (mixed ^ (mixed >>> 15)) >>> 0
 }
 
-/** The high word with a VLAN above it: what tells the stations of VLANs apart in one table. */
+/** Returns the high word combined with the VLAN, which separates the VLANs within one table. */
 export function scopedHigh({ mac, vlan }: { readonly mac: number; readonly vlan: number }): number {
   return vlan * 0x1_0000 + macHigh(mac)
 }

@@ -1,15 +1,15 @@
 /**
- * How many of a port's first bits tell it from the ports that rules and VIPs name. Answers come to
- * whatever port a client has picked, and a scan to all: flows that read all of it would serve one
- * connection each. There are only three lengths, since each makes masks of its own.
+ * The prefix length that distinguishes a port from those that rules and VIPs match. Replies go to ephemeral
+ * ports and scans go to all ports, so flows that match the whole port would serve one connection each. Only
+ * three lengths are used, because each one adds masks.
  */
 
 export type PortBits = 1 | 8 | 16
 
-/** Lower ones are read whole: they may be codes of ICMP, which have no first 8 bits in a datapath. */
+/** Lower ports are matched exactly. They may be ICMP codes, which a datapath cannot match by prefix. */
 const firstWidened = 0x100
 
-/** For the ports from `first` to `last`: all ports that agree in so many bits are in it, or none is. */
+/** Returns a prefix length such that the ports with that prefix are all inside the range or all outside it. */
 export function bitsForRange(port: number, first: number, last: number): PortBits {
   if (port < firstWidened) return 16
   if (isUndivided(port & 0x8000, port | 0x7fff, first, last)) return 1
@@ -20,9 +20,9 @@ function isUndivided(low: number, high: number, first: number, last: number): bo
   return last < low || first > high || (first <= low && last >= high)
 }
 
-/** The same for single ports. */
+/** The equivalent of `bitsForRange` for a set of single ports. */
 export class NamedPorts {
-  /** Their first 8 bits, and their first bit. */
+  /** The 8-bit and 1-bit prefixes of the ports. */
   readonly #blocks = new Set<number>()
   readonly #halves = new Set<number>()
 

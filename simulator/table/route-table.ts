@@ -1,28 +1,27 @@
 /**
- * A router's routes in a path-compressed binary trie by destination.
+ * A router's IPv4 routes in a path-compressed binary trie keyed by destination.
  *
- * Choice: the longest destination prefix that holds a route whose source prefix matches (so a
- * longer prefix without a matching source falls back to the next shorter one), of its routes those
- * of least weight, of several equal ones the one that the packet's hash picks.
+ * Selection: the longest destination prefix with a route whose source prefix matches wins. Among its routes
+ * the lowest weight wins, and the packet's hash breaks ties.
  *
- * Masks: a walk down the trie looks at the destination's bits up to the first that decides that no
- * longer prefix matches, as Open vSwitch's tries do; every address that shares these bits takes the
- * same walk. The count is rounded up to whole octets, for few masks make a fast datapath.
+ * Masks: as in Open vSwitch, a lookup matches the destination up to the first bit that rules out longer
+ * prefixes. All addresses with those bits take the same path through the trie. The length is rounded up to
+ * whole octets, because fewer masks make the datapath faster.
  *
- * Tags: a lookup leaves the tag of every prefix whose routes it looked at. A new prefix P changes
- * only lookups that would have met P on their way up; these have looked at P's nearest ancestor
- * with routes, or found nothing at all. So that tag alone must go.
+ * Tags: a lookup records the tag of every prefix whose routes it examined. A new prefix affects only lookups
+ * that examined its nearest ancestor with routes, or that found no route. Only that one tag is invalidated.
  */
 import { formatCidr, prefixMask } from '../../packet/address.ts'
 import { routeTag, type Tag } from './tag.ts'
 
-/** What a table needs to know of the port that a route leaves by. */
+/** The properties of an egress port that the table needs. */
 export interface Exit {
   readonly id: string
-  /** Of a port that another host has. */
+  /** Set for a port on another host. */
   readonly remote: object | undefined
 }
 
+/** A compiled IPv4 route. */
 export interface RouteEntry<P extends Exit> {
   readonly id: string
   readonly dst: number
@@ -32,16 +31,16 @@ export interface RouteEntry<P extends Exit> {
   readonly weight: number
   readonly action: 'port' | 'blackhole' | 'reject' | 'local'
   readonly port: P | undefined
-  /** Next hop; undefined when the destination itself is on the link. */
+  /** The next hop, or undefined if the destination is on the link. */
   readonly gateway: number | undefined
 }
 
-/** Told what a lookup reads; a simulation, or a test. */
+/** The receiver of a lookup's mask bits and tags, usually a simulation. */
 export interface RouteObserver {
   seeIpSrc(bits: number): void
   seeIpDst(bits: number): void
   tag(tag: Tag): void
-  /** A number that is the same for all packets of one connection. */
+  /** Returns a hash that is equal for all packets of a connection. */
   hash(): number
 }
 
@@ -49,13 +48,14 @@ interface Node<P extends Exit> {
   readonly prefix: number
   readonly length: number
   readonly tag: Tag
-  /** By weight, then id. */
+  /** Sorted by weight and then by id. */
   routes: readonly RouteEntry<P>[]
   parent: Node<P> | undefined
   zero: Node<P> | undefined
   one: Node<P> | undefined
 }
 
+/** An IPv4 routing table. */
 export class RouteTable<P extends Exit> {
   readonly #router: string
   readonly #root: Node<P>
@@ -73,8 +73,8 @@ export class RouteTable<P extends Exit> {
   }
 
   /**
-   * The route for a packet; undefined when there is none. Of equal routes one by a port of `via` is
-   * taken, if there is one.
+   * Returns the route for a packet, if any. Among routes of equal weight, one through a port in `via` is
+   * preferred.
    */
   lookup(
     src: number,
@@ -93,7 +93,7 @@ export class RouteTable<P extends Exit> {
     return undefined
   }
 
-  /** The best route by a port, whatever others there are. */
+  /** Returns the best route through one port, ignoring all other routes. */
   lookupBy(port: P, src: number, dst: number, observer: RouteObserver): RouteEntry<P> | undefined {
     let node: Node<P> | undefined = this.#descend(dst, observer)
     for (; node !== undefined; node = node.parent) {
@@ -107,8 +107,8 @@ export class RouteTable<P extends Exit> {
   }
 
   /**
-   * The route of this host by which packets for an address of the router's own go on, where there
-   * is one: `local` is what `lookup` found, and its tag covers this answer, too.
+   * Returns a route through a local port that overrides the route `local` to one of the router's addresses,
+   * if there is one. The tag from the lookup of `local` also covers this result.
    */
   beyond(local: RouteEntry<P>, src: number, observer: RouteObserver): RouteEntry<P> | undefined {
     const node = this.#find(local.dst, local.dstLength)
@@ -117,7 +117,7 @@ export class RouteTable<P extends Exit> {
     )
   }
 
-  /** Adds a route; returns the tag of the lookups that it may change. */
+  /** Adds a route. Returns the tag of the lookups that it may affect. */
   add(route: RouteEntry<P>): Tag {
     const node = this.#place(route.dst, route.dstLength)
     const known = node.routes.length > 0 ? node : nearest(node.parent)
@@ -126,7 +126,7 @@ export class RouteTable<P extends Exit> {
     return known?.tag ?? this.#noneTag
   }
 
-  /** Removes a route; returns the tag of the lookups that it may change. */
+  /** Removes a route. Returns the tag of the lookups that it may affect. */
   remove(route: RouteEntry<P>): Tag | undefined {
     const node = this.#find(route.dst, route.dstLength)
     if (node === undefined) return undefined
@@ -170,7 +170,7 @@ export class RouteTable<P extends Exit> {
     return node?.length === length && node.prefix === prefix ? node : undefined
   }
 
-  /** The node of a prefix, made when it is not there. */
+  /** Returns the node of a prefix, creating it if necessary. */
   #place(prefix: number, length: number): Node<P> {
     let node = this.#root
     for (;;) {
@@ -187,9 +187,7 @@ export class RouteTable<P extends Exit> {
     }
   }
 
-  /**
-   * Takes out a node that holds nothing and branches nowhere, and its parent if that is so then.
-   */
+  /** Removes a node that has no routes and does not branch, and repeats that for its parent. */
   #prune(start: Node<P>): void {
     let node = start
     while (node.routes.length === 0 && node.parent !== undefined) {
@@ -235,7 +233,7 @@ function choose<P extends Exit>(
   return first
 }
 
-/** Of the routes of least weight, near or far, the one by a port of `via`. */
+/** Returns a route of the lowest weight, local or remote, that leaves through a port in `via`. */
 function chooseVia<P extends Exit>(
   routes: readonly RouteEntry<P>[],
   src: number,
@@ -283,7 +281,7 @@ function byWeight<P extends Exit>(a: RouteEntry<P>, b: RouteEntry<P>): number {
   return a.weight - b.weight || Number(isRemote(a)) - Number(isRemote(b)) || (a.id < b.id ? -1 : 1)
 }
 
-/** Of equal routes those that leave by this host are preferred to those that leave by others. */
+/** Returns whether two routes rank equally. At equal weight, local routes rank before remote ones. */
 export function isEqual(a: Ranked, b: Ranked): boolean {
   return a.weight === b.weight && isRemote(a) === isRemote(b)
 }
@@ -293,7 +291,7 @@ interface Ranked {
   readonly port: Exit | undefined
 }
 
-/** Whether a route leaves by another host. */
+/** Returns whether a route leaves through another host. */
 export function isRemote({ port }: Ranked): boolean {
   return port?.remote !== undefined
 }

@@ -1,6 +1,6 @@
 /**
- * A router's IPv6 routes: the same trie, choice, masks and tags as for IPv4 (see route-table.ts),
- * over addresses of four words.
+ * A router's IPv6 routes. The trie, selection, masks and tags are those of route-table.ts, over four-word
+ * addresses.
  */
 
 import { commonBits, cut6, formatWords6, type Words6 } from '../../packet/address6.ts'
@@ -9,6 +9,7 @@ import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import { type Exit, isEqual, isRemote } from './route-table.ts'
 import { routeTag, type Tag } from './tag.ts'
 
+/** A compiled IPv6 route. */
 export interface RouteEntry6<P extends Exit> {
   readonly id: string
   readonly dst: Words6
@@ -18,33 +19,34 @@ export interface RouteEntry6<P extends Exit> {
   readonly weight: number
   readonly action: 'port' | 'blackhole' | 'reject' | 'local'
   readonly port: P | undefined
-  /** Next hop; undefined when the destination itself is on the link. */
+  /** The next hop, or undefined if the destination is on the link. */
   readonly gateway: Words6 | undefined
 }
 
-/** Told what a lookup reads; a simulation, or a test. */
+/** The receiver of a lookup's mask bits and tags, usually a simulation. */
 export interface RouteObserver6 {
   seeIpv6Src(bits: number): void
   seeIpv6Dst(bits: number): void
   tag(tag: Tag): void
-  /** A number that is the same for all packets of one connection. */
+  /** Returns a hash that is equal for all packets of a connection. */
   hash(): number
 }
 
-/** The places of source and destination in a flow key. */
+/** The word indexes of the source and destination in a flow key. */
 const [srcAt, dstAt] = [ipSrcWord, ipDstWord]
 
 interface Node<P extends Exit> {
   readonly prefix: Words6
   readonly length: number
   readonly tag: Tag
-  /** By weight, then id. */
+  /** Sorted by weight and then by id. */
   routes: readonly RouteEntry6<P>[]
   parent: Node<P> | undefined
   zero: Node<P> | undefined
   one: Node<P> | undefined
 }
 
+/** An IPv6 routing table. */
 export class RouteTable6<P extends Exit> {
   readonly #router: string
   readonly #root: Node<P>
@@ -61,7 +63,7 @@ export class RouteTable6<P extends Exit> {
     return this.#size
   }
 
-  /** The route for the packet of a key; undefined when there is none. */
+  /** Returns the route for a packet, if any. */
   lookup(key: FlowKey, observer: RouteObserver6): RouteEntry6<P> | undefined {
     let node: Node<P> | undefined = this.#descend(key, observer)
     for (; node !== undefined; node = node.parent) {
@@ -74,7 +76,7 @@ export class RouteTable6<P extends Exit> {
     return undefined
   }
 
-  /** As `beyond` of route-table.ts: the way on from an address of the router's own. */
+  /** The IPv6 equivalent of `RouteTable.beyond`. */
   beyond(
     local: RouteEntry6<P>,
     key: FlowKey,
@@ -86,7 +88,7 @@ export class RouteTable6<P extends Exit> {
     )
   }
 
-  /** Adds a route; returns the tag of the lookups that it may change. */
+  /** Adds a route. Returns the tag of the lookups that it may affect. */
   add(route: RouteEntry6<P>): Tag {
     const node = this.#place(route.dst, route.dstLength)
     const known = node.routes.length > 0 ? node : nearest(node.parent)
@@ -95,7 +97,7 @@ export class RouteTable6<P extends Exit> {
     return known?.tag ?? this.#noneTag
   }
 
-  /** Removes a route; returns the tag of the lookups that it may change. */
+  /** Removes a route. Returns the tag of the lookups that it may affect. */
   remove(route: RouteEntry6<P>): Tag | undefined {
     const node = this.#find(route.dst, route.dstLength)
     if (node === undefined) return undefined
@@ -140,7 +142,7 @@ export class RouteTable6<P extends Exit> {
     return isIt ? node : undefined
   }
 
-  /** The node of a prefix, made when it is not there. */
+  /** Returns the node of a prefix, creating it if necessary. */
   #place(prefix: Words6, length: number): Node<P> {
     let node = this.#root
     for (;;) {
@@ -157,7 +159,7 @@ export class RouteTable6<P extends Exit> {
   }
 }
 
-/** Takes out a node that holds nothing and branches nowhere, and its parent if that is so then. */
+/** Removes a node that has no routes and does not branch, and repeats that for its parent. */
 function prune<P extends Exit>(start: Node<P>): void {
   let node = start
   while (node.routes.length === 0 && node.parent !== undefined) {

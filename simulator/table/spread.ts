@@ -1,15 +1,16 @@
-/**
- * The 256 values of the datapath's `hash`, dealt out in runs to those that have a share: to each at least
- * one, the rest in proportion. A flow matches the first bits of a value, so a run takes a few flows.
- */
+/** The width of the datapath's `hash`. */
 
 export const spreadBits = 8
 const values = 1 << spreadBits
 
+/**
+ * A division of the 256 hash values into contiguous ranges in proportion to the members' shares, with at
+ * least one value each. A flow matches a prefix of the hash, so a range needs only a few flows.
+ */
 export class Spread<T extends { readonly share: number }> {
   readonly #owners: (T | undefined)[] = []
 
-  /** Of at most 256, each with a share above 0. */
+  /** `all` has at most 256 elements, each with a positive share. */
   constructor(all: readonly T[]) {
     const total = all.reduce((sum, { share }) => sum + share, 0)
     let dealt = 0
@@ -21,7 +22,7 @@ export class Spread<T extends { readonly share: number }> {
     }
   }
 
-  /** Who has a value, and how many of its first bits say so. */
+  /** Returns the owner of a value, and the prefix length that determines it. */
   at(value: number): { readonly member: T | undefined; readonly bits: number } {
     const member = this.#owners[value]
     let bits = 0

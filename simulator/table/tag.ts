@@ -1,48 +1,48 @@
 /**
- * Names of the facts that flows rest on. A flow carries the tag of every fact its simulation used;
- * when a fact changes, the flows that carry its tag are removed.
+ * Tags identify the state that flows depend on. A flow carries a tag for everything that its simulation used.
+ * When that state changes, the flows with its tag are removed.
  */
 import { formatIp, formatMac } from '../../packet/address.ts'
 import { formatWords6, type Words6 } from '../../packet/address6.ts'
 
 /**
- * A hash of the fact's name, 30 bits: a number that needs no memory of its own, since a simulation
- * leaves many. Two facts that share a tag only make flows go that need not.
+ * A 30-bit hash of the state's name, which V8 stores without allocation. A collision only removes flows
+ * unnecessarily.
  */
 export type Tag = number
 
-/** Nobody outside can choose facts that share a tag. */
+/** The random seed prevents an attacker from choosing collisions. */
 const seed = crypto.getRandomValues(new Uint32Array(1))[0] ?? 0
 
 /**
- * What a port is and is bound to, and the bridge or router that it belongs to: what comes to one
- * comes by a port, so these have no tags of their own.
+ * Returns the tag of a port's configuration and binding. It also covers the port's bridge or router, because
+ * every packet enters a device through a port.
  */
 export function portTag(id: string): Tag {
   return named(`port:${id}`)
 }
 
-/** Which port, if any, a vport of the datapath stands for. */
+/** Returns the tag of the mapping from a vport to its port. */
 export function vportTag(vport: number): Tag {
   return named(`vport:${vport}`)
 }
 
-/** Which port of this host a tunnel key names. */
+/** Returns the tag of the mapping from a tunnel key to a local port. */
 export function tunnelKeyTag(key: number): Tag {
   return named(`tunnel-key:${key}`)
 }
 
-/** Whether a tunnel hears a source, and whose it is. */
+/** Returns the tag of the mapping from a tunnel source to its host. */
 export function tunnelSourceTag(tunnel: string, source: number): Tag {
   return named(`tunnel-source:${tunnel}:${source}`)
 }
 
-/** Which ports a flood on the bridge reaches. */
+/** Returns the tag of the set of ports that a bridge floods to. */
 export function floodTag(bridge: string): Tag {
   return named(`flood:${bridge}`)
 }
 
-/** Behind which port of the bridge a MAC address is, in one of its VLANs. */
+/** Returns the tag of a MAC address's location in one VLAN of a bridge. */
 export function macTag(bridge: string, mac: number, vlan: number): Tag {
   return hashOf(seed ^ macSeed ^ hashText(bridge), Math.floor(mac / 0x1_0000_0000), mac, vlan)
 }
@@ -50,68 +50,68 @@ export function macTag(bridge: string, mac: number, vlan: number): Tag {
 /** An address of either family. */
 export type AnyAddress = number | Words6
 
-/** Which MAC address an IP address has on the bridge. */
+/** Returns the tag of an entry in a bridge's address table. */
 export function addressTag(bridge: string, address: AnyAddress): Tag {
   return named(`address:${bridge}:${formatAny(address)}`)
 }
 
-/** Whether an IPv6 address with these last 24 bits is known on the bridge. */
+/** Returns the tag of a solicited-node group on a bridge. */
 export function solicitedTag(bridge: string, low: number): Tag {
   return named(`solicited:${bridge}:${low.toString(16)}`)
 }
 
-/** The routes of one destination prefix; prefix `none` stands for having no route at all. */
+/** Returns the tag of the routes for one prefix. The prefix `none` represents the absence of a route. */
 export function routeTag(router: string, prefix: string): Tag {
   return named(`route:${router}:${prefix}`)
 }
 
-/** Which bridges a router is linked to. */
+/** Returns the tag of the set of bridges that are linked to a router. */
 export function linksTag(router: string): Tag {
   return named(`links:${router}`)
 }
 
-/** Which MAC address a next hop has on the link of a router's port. */
+/** Returns the tag of a router port's neighbor entry. */
 export function neighborTag(port: string, address: AnyAddress): Tag {
   return named(`neighbor:${port}:${formatAny(address)}`)
 }
 
-/** What DHCP gives to a MAC address on a bridge. */
+/** Returns the tag of a MAC address's DHCP lease on a bridge. */
 export function dhcpTag(bridge: string, mac: number): Tag {
   return named(`dhcp:${bridge}:${formatMac(mac)}`)
 }
 
-/** A chain and its rules. */
+/** Returns the tag of a chain and its rules. */
 export function chainTag(id: string): Tag {
   return named(`chain:${id}`)
 }
 
-/** What a load balancer's member is to the connections that it has. */
+/** Returns the tag of a pool member's established connections. */
 export function serverTag(id: string): Tag {
   return named(`server:${id}`)
 }
 
-/** Which member of a pool a new connection would go to. */
+/** Returns the tag of a pool's selection for new connections. */
 export function poolTag(id: string): Tag {
   return named(`pool:${id}`)
 }
 
-/** Where a sticky VIP's client goes. */
+/** Returns the tag of a client's session affinity. */
 export function stickTag(vip: string, client: number): Tag {
   return named(`stick:${vip}:${formatIp(client)}`)
 }
 
-/** Which address groups an address is in. */
+/** Returns the tag of an address's group memberships. */
 export function memberTag(address: AnyAddress): Tag {
   if (typeof address === 'number') return hashOf(seed ^ memberSeed, address, 0, 0)
   return hashOf(hashOf(seed ^ memberSeed, ...address), ...address)
 }
 
-/** Whether an address, as `formatAny` writes it, is that of a member of a security group. */
+/** Returns the tag of whether an address, in the form of `formatAny`, belongs to a security group member. */
 export function memberAddressTag(address: string): Tag {
   return named(`member-address:${address}`)
 }
 
-/** Whether flow state has an entry under a key. */
+/** Returns the tag of a flow state key. */
 export function stateTag(zone: number, src: number, dst: number, ports: number): Tag {
   return hashOf(seed ^ zone, src, dst, ports)
 }
@@ -141,26 +141,26 @@ function mix(hash: number, value: number): number {
   return Math.imul(mixed ^ (mixed >>> 15), 0x1b87_3593)
 }
 
-/** What the numbers of recirculations stand for. */
+/** The tag of the mapping from recirculation ids to waypoints. */
 export const waypointsTag: Tag = named('waypoints')
 
-/** Whether a zone has ports left to give; zone 0 stands for room in all of flow state. */
+/** Returns the tag of a zone's supply of NAT ports. Zone 0 represents the capacity of the whole table. */
 export function fullTag(zone: number): Tag {
   return named(`full:${zone}`)
 }
 
-/** Whether one more port of another host could get a limit of connections here. */
+/** The tag of the capacity for connection limits of remote senders. */
 export const sendersTag: Tag = named('senders')
 
-/** Which source ports are this host's, where hosts share them. */
+/** The tag of this host's share of the SNAT ports. */
 export const natSharesTag: Tag = named('nat-shares')
 
-/** Which hardware switches may send with a VNI. */
+/** Returns the tag of the set of VTEPs that may use a VNI. */
 export function vniTag(vni: number): Tag {
   return named(`vni:${vni}`)
 }
 
-/** The canonical text of an address. */
+/** Returns the canonical text of an address. */
 export function formatAny(address: AnyAddress): string {
   return typeof address === 'number' ? formatIp(address) : formatWords6(address)
 }

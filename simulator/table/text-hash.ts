@@ -1,6 +1,4 @@
-/**
- * A hash of 32 bits that is the same in every agent and at any time (FNV-1a), unlike that of tags.
- */
+/** Returns the 32-bit FNV-1a hash of a text. Unlike a tag, it is equal in all agents and across restarts. */
 export function hashText(text: string, start = 0x811c_9dc5): number {
   let hash = start
   for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x0100_0193)

@@ -1,12 +1,11 @@
 /**
- * A hash table by four words: what tells connections apart. Open addressing with linear probing,
- * like the table of MAC addresses. What is looked through are numbers: of a list as long as that,
- * the garbage collector would follow each slot.
+ * A hash table keyed by connection tuple, with open addressing and linear probing. The slots are numbers in a
+ * typed array, because the garbage collector would have to scan a large array of references.
  */
 
 /**
- * A key: zone, kind and protocol in one word; two addresses; both ports. The words are signed
- * numbers, which an object holds without a box.
+ * A key: the zone word, two addresses and both ports. The words are signed numbers, which V8 stores without
+ * boxing.
  */
 export interface Tuple {
   readonly zone: number
@@ -15,10 +14,11 @@ export interface Tuple {
   readonly ports: number
 }
 
+/** A set of values that are their own keys. */
 export class TupleTable<T extends Tuple> {
   #mask = 63
   #size = 0
-  /** Of each slot the place of its value and one, or 0; and the value's hash. */
+  /** Two numbers per slot: the value's index plus one (0 if empty), and its hash. */
   #slots = new Int32Array(64 * 2)
   readonly #values: (T | undefined)[] = []
   readonly #freePlaces: number[] = []
@@ -32,7 +32,7 @@ export class TupleTable<T extends Tuple> {
     return slot < 0 ? undefined : this.#values[this.#placeIn(slot)]
   }
 
-  /** Takes a value in, unless there is one with its key. */
+  /** Adds a value. Returns false if its key is already present. */
   add(value: T): boolean {
     const { zone, src, dst, ports } = value
     const hash = hashOf(zone, src, dst, ports)
@@ -60,7 +60,7 @@ export class TupleTable<T extends Tuple> {
     for (const value of this.#values) if (value !== undefined) yield value
   }
 
-  /** Where a key is; -1 where it is not. */
+  /** Returns the slot of a key, or -1 if it is absent. */
   #slotOf(hash: number, zone: number, src: number, dst: number, ports: number): number {
     const slots = this.#slots
     const mask = this.#mask
@@ -85,7 +85,7 @@ export class TupleTable<T extends Tuple> {
     slots[at * 2 + 1] = hash
   }
 
-  /** Moves back every entry of the run that the gap would cut off from its home. */
+  /** Shifts back the following entries that the gap would separate from their initial slot. */
   #closeGap(start: number): void {
     const slots = this.#slots
     const mask = this.#mask
@@ -109,7 +109,7 @@ export class TupleTable<T extends Tuple> {
   }
 }
 
-/** Whether a key is of these words. */
+/** Returns whether a tuple equals the given words. */
 export function isAt(tuple: Tuple, zone: number, src: number, dst: number, ports: number): boolean {
   return (
     tuple.ports === (ports | 0) &&

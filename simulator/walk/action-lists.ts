@@ -1,19 +1,18 @@
-/**
- * Lists of actions for flows to keep. Most flows that leave by one port have the same actions, so
- * they share one list instead of holding a copy each.
- */
+/** Interning of action lists. Most flows to one port have the same actions, so they share one list. */
 import type { Action } from '../../packet/action.ts'
 
+/** The limits of interning. */
 export const limits = {
-  /** Flows that leave by vports from this number on share no lists. */
+  /** Flows to vports with this number or higher do not share lists. */
   vports: 1024,
 } as const
 
+/** A cache of the latest action list for each output vport. */
 export class ActionLists {
-  /** By the vport of the last action. */
+  /** Indexed by the vport of the last action. */
   readonly #latest = new Array<readonly Action[] | undefined>(limits.vports).fill(undefined)
 
-  /** The first `count` actions in a list that must not be changed. */
+  /** Returns the first `count` actions as a list that must not be changed. */
   listOf(actions: readonly Action[], count: number): readonly Action[] {
     const last = actions[count - 1]
     if (last?.kind !== 'output' || last.port >= limits.vports) return actions.slice(0, count)
@@ -27,7 +26,7 @@ export class ActionLists {
 
 function isFirstOf(list: readonly Action[], actions: readonly Action[], count: number): boolean {
   if (list.length !== count) return false
-  // Backwards: outputs and shared rewrites are at the end, and differ first.
+  // The comparison runs backwards, because the last actions are the most likely to differ.
   for (let at = count - 1; at >= 0; at--) {
     const [one, other] = [list[at], actions[at]]
     if (one !== other && !isSame(one, other)) return false
@@ -51,7 +50,7 @@ function isSame(one: Action | undefined, other: Action | undefined): boolean {
   }
 }
 
-/** The short ones made without a call. */
+/** Copies a list. Literals avoid a runtime call for the common lengths. */
 function copyOf(actions: readonly Action[], count: number): readonly Action[] {
   const [first, second, third, fourth] = [actions[0], actions[1], actions[2], actions[3]]
   if (count === 1 && first) return [first]
@@ -60,9 +59,7 @@ function copyOf(actions: readonly Action[], count: number): readonly Action[] {
   return actions.slice(0, count)
 }
 
-/**
- * Takes all out of a list. To set its length is a call into the runtime, and gives up its memory.
- */
+/** Empties a list. Setting its length would call into the runtime and release its storage. */
 export function empty(list: unknown[]): void {
   while (list.length > 0) list.pop()
 }

@@ -1,10 +1,10 @@
 /**
- * What chains know of a packet besides its header: the ports it came through, the connection it
- * belongs to, the packet that an ICMP error is about.
+ * The context in which chains evaluate a packet: the ports that it has crossed, its connection, and the
+ * packet that an ICMP error quotes.
  *
- * Filters run in a zone: a port's own chains in the port's, a device's inbound and outbound chain
- * together in the device's. A connection is looked up by what the packet looked like when it came
- * into the zone, so that translations within the zone do not confuse its direction.
+ * Chains run in a zone. A port's chains share the port's zone, and a device's chains share the device's zone.
+ * A connection is looked up by the header with which the packet entered the zone, so NAT within the zone does
+ * not affect its direction.
  */
 
 import { type NeighborMessage, readNeighborMessage } from '../../packet/build6.ts'
@@ -59,7 +59,7 @@ import type { TupleKind } from './outcome.ts'
 import { Quotes } from './quotes.ts'
 import { isIcmp, isIcmpError, isIp, type Walk } from './walk.ts'
 
-/** What an agent before this one had made of a packet: kept where the rules allow it. */
+/** The translation that the previous agent applied to a packet. It is preserved if the rules allow it. */
 export interface Preferred {
   readonly src6?: bigint
   readonly dst6?: bigint
@@ -69,48 +69,49 @@ export interface Preferred {
   readonly dstPort?: number
 }
 
+/** The per-packet state of chain evaluation. */
 export class ChainContext {
-  /** The packet's bytes, where they are at hand. */
+  /** The packet's bytes, if they are available. */
   packet: Uint8Array | undefined
-  /** What NAT should choose; for the caller to set, as the packet. */
+  /** The translation that NAT should prefer. The caller sets it, like `packet`. */
   preferred: Preferred | undefined
-  /** A device made the packet. */
+  /** Whether a device generated the packet. */
   generated = false
-  /** More was read than the flow key has, so this simulation makes no flow. */
+  /** Whether the result depends on data outside the flow key. No flow is installed in that case. */
   unkeyed = false
   zone: Zone | undefined
-  /** The tuple that `seeTuple` found; the ports as a signed number, which needs no box. */
+  /** The tuple that `seeTuple` found. The ports are a signed number, which V8 does not box. */
   protocol = 0
   src = 0
   dst = 0
   ports = 0
-  /** A rule matches a field that the packet hides: chain/hidden.ts. */
+  /** Whether a rule matches a field that the packet hides (chain/hidden.ts). */
   isHidden = false
-  /** Keys of flow state that were looked for in vain. */
+  /** The tags of failed flow state lookups. */
   readonly missed: Tag[] = []
-  /** Their zones. */
+  /** The zones of those lookups. */
   readonly missedZones: Zone[] = []
-  /** Rules looked at on the whole walk. */
+  /** The number of rules evaluated so far. */
   rules = 0
-  /** Taken for the packet's direction, where the datapath knows it and not the agent. */
+  /** The direction to assume when only the datapath knows the real one. */
   assumed: 'forward' | 'return' | undefined
-  /** A rule has asked for it. */
+  /** Whether a rule has matched on the assumed direction. */
   hasAsked = false
-  /** Where the datapath translates: told of each rule that would; true when that ends the chain. */
+  /** Receives the NAT rules if the datapath translates. `takes` returns true to end the chain. */
   plan: { takes(walk: Walk, action: NatAction): boolean } | undefined
-  /** Of the chains that the present one has jumped to, and that ended without a decision: */
+  /** Whether the top-level chain has jumped to a chain in observe mode that returned no verdict. */
   hasObserver = false
-  /** one that does not only observe. */
+  /** The same for a chain that is not in observe mode. */
   hasEnforcer = false
   readonly #frames: Frame[] = Array.from({ length: limits.devices + 2 }, createFrame)
   frame: Frame = this.#frames[0] ?? createFrame()
-  /** As the packet came into the zone. */
+  /** The header as it entered the zone. */
   readonly zoneKey = createKey()
-  /** Whether the tuple is one of IPv6, its addresses numbers in the address book. */
+  /** Whether the tuple is IPv6. Its addresses are then numbers in the address book. */
   isIpv6 = false
   #zoneQuote: IcmpQuote | undefined
   #direction: 'forward' | 'return' | undefined
-  /** Where the connection is to be remembered from: its tuple at the zone's entry. */
+  /** The original tuple of the connection to be tracked, as it entered the zone. */
   readonly #there = { isSet: false, protocol: 0, src: 0, dst: 0, ports: 0 }
   readonly quotes = new Quotes()
   readonly #srcMembers = new CachedMembership(ipSrcWord)
@@ -130,7 +131,7 @@ export class ChainContext {
     this.enter(0, undefined)
   }
 
-  /** The packet comes to a device. */
+  /** Records that the packet enters a device. */
   enter(devices: number, port: VirtualPort | undefined): void {
     this.resume(devices)
     this.frame.inPort = port
@@ -139,13 +140,13 @@ export class ChainContext {
     this.frame.balance = undefined
   }
 
-  /** The walk goes on from a device where it has been before. */
+  /** Returns to the frame of an earlier device. */
   resume(devices: number): void {
     this.frame = this.#frames[devices] ?? this.frame
     this.frame.outPort = undefined
   }
 
-  /** Whether the packet has come through a device or port; the present one counts. */
+  /** Returns whether the packet has crossed a device or port, including the current one. */
   hasTraversed(devices: number, kind: string, id: string): boolean {
     for (let at = 0; at <= devices; at++) {
       const frame = this.#frames[at]
@@ -158,24 +159,24 @@ export class ChainContext {
     return false
   }
 
-  /** The ports of all devices so far. */
+  /** Returns the ingress and egress ports of all devices so far. */
   pathTo(devices: number): Waypoint['path'] {
     const frames = this.#frames.slice(0, devices + 1)
     return frames.map(({ inPort, outPort }) => [inPort?.id ?? '', outPort?.id ?? ''])
   }
 
-  /** The port that the packet has come from, unless a device made it or another host has sent it on. */
+  /** The original ingress port. Undefined for a generated or tunneled packet. */
   get firstPort(): VirtualPort | undefined {
     return this.#frames[0]?.outPort === undefined ? this.#frames[1]?.inPort : undefined
   }
 
-  /** The packet comes to a zone where nobody asks for its direction. */
+  /** Enters a zone in which no rule matches on the direction. */
   comeTo(zone: Zone): void {
     this.zone = zone
     this.#there.isSet = false
   }
 
-  /** Filters of a zone begin. */
+  /** Enters a zone before its chains run. */
   begin(zone: Zone, work: FlowKey): void {
     this.comeTo(zone)
     this.#direction = undefined
@@ -189,7 +190,7 @@ export class ChainContext {
     return this.#there.isSet
   }
 
-  /** Filters of a zone have let the packet pass: its connection is remembered if they asked. */
+  /** Leaves a zone whose chains accepted the packet, and tracks the connection if they are stateful. */
   end(walk: Walk): boolean {
     const { zone } = this
     const there = this.#there
@@ -221,7 +222,7 @@ export class ChainContext {
     return true
   }
 
-  /** The same for IPv6; undefined when an address has no number. */
+  /** Creates an IPv6 entry. Returns undefined if the address book is full. */
   #entry6(
     { work }: Walk,
     { number, state }: Zone,
@@ -236,7 +237,7 @@ export class ChainContext {
     return new StateEntry(zoneOf(number, true), protocol, forward, back, book)
   }
 
-  /** Whether the packet belongs to a connection's way there or its way back. */
+  /** Returns whether the packet travels in the original or the reply direction of its connection. */
   direction(walk: Walk): 'forward' | 'return' {
     if (this.assumed !== undefined && !this.generated) {
       this.hasAsked = true
@@ -270,7 +271,7 @@ export class ChainContext {
     return own >>> 0 === this.dst >>> 0
   }
 
-  /** Keeps the tuple read last, since NAT reads others. */
+  /** Saves the current tuple, because NAT lookups overwrite it. */
   #remember(): void {
     const there = this.#there
     there.isSet = true
@@ -281,8 +282,8 @@ export class ChainContext {
   }
 
   /**
-   * Reads the tuple of the packet of `key`. With `withId`, echoes are told apart by id. No action
-   * sets an id and no flow matches it, so the agent handles each such packet.
+   * Reads the tuple of `key`. With `withId`, ICMP echoes are distinguished by their identifier. Flows can
+   * neither match nor set it, so the agent handles each such packet.
    */
   seeTuple(walk: Walk, key: FlowKey, withId: boolean, quote?: IcmpQuote): TupleKind {
     if (!isIp(walk)) return 'none'
@@ -302,7 +303,7 @@ export class ChainContext {
     }
     switch (protocol) {
       case protoTcp:
-        // FIN and RST: the agent must see the end of a connection.
+        // The agent must see FIN and RST to expire the connection.
         walk.seeTcpEnd()
         this.#seePorts(walk, key)
         return 'plain'
@@ -352,7 +353,7 @@ export class ChainContext {
     return 'error'
   }
 
-  /** The entry under the tuple read last, also one that this walk has made. */
+  /** Looks up the current tuple, including among the entries that this simulation has created. */
   find(walk: Walk, kind: KeyKind): StateKey | undefined {
     const { zone, protocol, src, dst, ports, isIpv6 } = this
     if (zone === undefined) return undefined
@@ -368,7 +369,7 @@ export class ChainContext {
     return found
   }
 
-  /** The entry under a tuple of the present zone and protocol. */
+  /** Looks up a tuple in the current zone and protocol. */
   look(walk: Walk, kind: KeyKind, src: number, dst: number, ports: number): StateKey | undefined {
     const { zone, protocol } = this
     if (zone === undefined) return undefined
@@ -385,7 +386,7 @@ export class ChainContext {
     return undefined
   }
 
-  /** The walk rests on an entry, and its traffic keeps it. */
+  /** Records that the result depends on an entry, and that this traffic keeps the entry alive. */
   use(walk: Walk, key: StateKey, kind: TupleKind): void {
     const { entry } = key
     walk.tag(key.tag)
@@ -412,7 +413,7 @@ export class ChainContext {
     if (entry.isHalfOpen) walk.seeBits(flagsWord, tcpSyn)
   }
 
-  /** Id or quote of an ICMP message; undefined when there is none or the bytes are not at hand. */
+  /** Returns the identifier or quote of an ICMP message, or undefined if it is not available. */
   quoteOf(walk: Walk): IcmpQuote | undefined {
     if (!isIcmp(walk)) return undefined
     this.unkeyed = true
@@ -423,14 +424,14 @@ export class ChainContext {
     )
   }
 
-  /** A message of neighbour discovery, read from the packet's bytes, so it makes no flow. */
+  /** Parses a neighbor discovery message. It reads the packet's bytes, so no flow is installed. */
   neighborMessage(walk: Walk): NeighborMessage | undefined {
     this.unkeyed = true
     walk.seeProtocol()
     return this.packet === undefined ? undefined : readNeighborMessage(this.packet)
   }
 
-  /** The packet that an ICMP error is about; undefined when this is no such error. */
+  /** Returns the packet that an ICMP error quotes, or undefined for any other packet. */
   errorQuoteOf(walk: Walk): IcmpQuote | undefined {
     return isIcmpError(walk) ? this.quoteOf(walk) : undefined
   }

@@ -1,28 +1,29 @@
 /**
- * Facts that chose where a new connection goes, such as what members a pool has. A drop rests on
- * them; a flow does not once the connection is remembered, since that decides from then on. So a
- * change of a pool removes no flows of existing connections.
+ * Temporary tags for the inputs to a new connection's assignment, such as the members of a pool. A drop
+ * depends on them. Once the connection is in flow state, its flow depends only on the entry, so a change of
+ * the pool does not remove the flows of established connections.
  */
 
 import type { Tag } from '../table/tag.ts'
 import { empty } from './action-lists.ts'
 import type { Walk } from './walk.ts'
 
+/** The temporary tags of one simulation. */
 export class Choices {
-  /** Places among the walk's tags, in order. */
+  /** Their indexes among the simulation's tags, in ascending order. */
   readonly #places: number[] = []
 
   clear(): void {
     empty(this.#places)
   }
 
-  /** Tags a fact, for as long as the connection is not remembered. */
+  /** Adds a tag that applies until the connection is committed. */
   add(walk: Walk, tag: Tag): void {
     this.#places.push(walk.tagCount)
     walk.tag(tag)
   }
 
-  /** Takes the tags away again when all that the walk wanted remembered is. */
+  /** Removes the temporary tags if all new entries have been committed. */
   settle(walk: Walk): void {
     if (this.#places.length === 0) return
     for (const effect of walk.effects)

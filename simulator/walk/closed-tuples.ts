@@ -1,7 +1,6 @@
 /**
- * Tuples of closed TCP connections. They are kept for a while, since last packets may come again;
- * but a new connection that finds no other may take one, as hosts do themselves: RFC 1122,
- * 4.2.2.13; RFC 6191.
+ * Reuse of the tuples of closed TCP connections. They are retained for retransmissions, but a new connection
+ * may take one if no other is free, as hosts do (RFC 1122 section 4.2.2.13, RFC 6191).
  */
 
 import { protoTcp } from '../../packet/extract.ts'
@@ -10,15 +9,15 @@ import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
 import { isClosing, type StateEntry } from '../state/entry.ts'
 import type { Walk } from './walk.ts'
 
-/** Whether the packet, if it begins a connection, may have the tuple of an entry. */
+/** Returns whether the packet opens a connection that may reuse the tuple of an entry. */
 export function isSpent(walk: Walk, entry: StateEntry): boolean {
-  // One without a place is of this very walk.
+  // An entry without an index was created by this simulation.
   if (entry.protocol !== protoTcp || entry.place < 0 || !isClosing(entry)) return false
   walk.seeBits(flagsWord, tcpOpening)
   return (tcpFlags(walk.work) & tcpOpening) === tcpSyn
 }
 
-/** Of two closed connections the one that has been silent for longer. */
+/** Returns the closed connection that has been idle for longer. */
 export function longerSpent(one: StateEntry | undefined, other: StateEntry): StateEntry {
   return one === undefined || other.lastSeenMs < one.lastSeenMs ? other : one
 }

@@ -1,4 +1,4 @@
-/** What a simulation leads to besides forwarding. */
+/** The side effects of a simulation. */
 
 import type { Action } from '../../packet/action.ts'
 import type { Words6 } from '../../packet/address6.ts'
@@ -10,7 +10,7 @@ import type { StateEntry, StateKey } from '../state/entry.ts'
 import type { FragmentTrack } from '../state/fragment-table.ts'
 import type { HeldPorts } from '../state/snat-ports.ts'
 
-/** What happens beside forwarding. Nothing of it is done before the forwarder commits it. */
+/** A side effect. The simulation only records it, and the forwarder commits it. */
 export type Effect =
   | {
       readonly kind: 'learnMac'
@@ -37,22 +37,22 @@ export type Effect =
       readonly address: Words6
       readonly mac: number
     }
-  /** Answers a neighbour solicitation, back through `port`: the target is at `mac`. */
+  /** Replies to a neighbor solicitation through `port`, with `mac` as the target's address. */
   | {
       readonly kind: 'advertise'
       readonly port: VirtualPort
       readonly mac: number
       readonly isRouter: boolean
     }
-  /** Answers a router solicitation. */
+  /** Replies to a router solicitation. */
   | { readonly kind: 'advertiseRouter'; readonly port: VirtualRouterPort }
-  /** Answers the packet as it was at `port`, after `changes`: an echo reply. */
+  /** Sends an echo reply. `changes` turns the received packet into the one that arrived at `port`. */
   | {
       readonly kind: 'echo'
       readonly port: VirtualRouterPort
       readonly changes: readonly Action[]
     }
-  /** Likewise, with an ICMP error from `source`. */
+  /** Sends an ICMP error from `source`. */
   | {
       readonly kind: 'icmpError'
       readonly port: VirtualRouterPort
@@ -60,12 +60,11 @@ export type Effect =
       readonly type: number
       readonly code: number
       readonly source: number
-      /** Of the message, such as the MTU of the next hop. */
+      /** The variable field of the message, such as the MTU of the next hop. */
       readonly parameter: number
-      /** Why the packet was dropped. */
       readonly reason: DropReason
     }
-  /** Likewise, with an ICMPv6 error. */
+  /** Sends an ICMPv6 error. */
   | {
       readonly kind: 'icmp6Error'
       readonly port: VirtualRouterPort
@@ -76,10 +75,7 @@ export type Effect =
       readonly parameter: number
       readonly reason: DropReason
     }
-  /**
-   * Likewise, in the name of the one it was for: a reset of a TCP connection, else an ICMP error;
-   * with an `mtu`, that it is larger than that.
-   */
+  /** Sends a TCP reset or an ICMP error on behalf of the destination. With an `mtu`, the error is "too big". */
   | {
       readonly kind: 'refusal'
       readonly port: VirtualPort
@@ -87,41 +83,41 @@ export type Effect =
       readonly mtu: number
       readonly reason: DropReason
     }
-  /** Answers a DHCP client, at its port. */
+  /** Replies to a DHCP client at its port. */
   | {
       readonly kind: 'dhcp'
       readonly port: VirtualBridgePort
       readonly lease: DhcpLease
       readonly serverMac: number
-      /** What was done to the packet on its way to the port, as by a trunk. */
+      /** The rewrites before the packet reached the port, for example by a trunk. */
       readonly changes: readonly Action[]
     }
-  /** A connection or translation is to be remembered. */
+  /** Adds a connection or a translation to flow state. */
   | {
       readonly kind: 'addState'
       readonly entry: StateEntry
-      /** An older one in its place: its rule leads elsewhere now. */
+      /** An older entry to replace, whose target is no longer valid. */
       readonly instead?: StateEntry | undefined
     }
-  /** The datapath is to forget the packet's connection in a zone, and the packet to be as before it. */
+  /** Deletes the packet's connection from a datapath zone and reverses its translation. */
   | { readonly kind: 'forgetConnection'; readonly zone: number }
-  /** Later fragments of a datagram are to follow its first one. */
+  /** Tracks a datagram for its later fragments. */
   | { readonly kind: 'addFragment'; readonly track: FragmentTrack }
-  /** This host's source ports of a shared address run short. */
+  /** Requests more source ports of a shared SNAT address. */
   | { readonly kind: 'wantPorts'; readonly held: HeldPorts }
-  /** A member of a pool has answered a health check. */
+  /** Records that a pool member has replied to a health check. */
   | { readonly kind: 'probeAnswer'; readonly probe: Probe }
-  /** A sticky VIP's client has gone to a member. */
+  /** Records the member of a sticky VIP's client. */
   | {
       readonly kind: 'stick'
       readonly vip: VirtualVip
       readonly client: number
       readonly member: string
     }
-  /** A connection was answered, closes, or goes on after that; `flags` are TCP's. */
+  /** Updates the state of a connection. `flags` are the TCP flags. */
   | { readonly kind: 'useState'; readonly key: StateKey; readonly flags: number }
 
-/** A station's MAC address is to be another one. */
+/** A change of an endpoint's MAC address. */
 export interface ChangedMac {
   readonly port: string
   readonly from: number

@@ -1,4 +1,4 @@
-/** What a walk notes of each device on its way. */
+/** The per-device state of a simulation. */
 import { createKey, type FlowKey } from '../../packet/flow-key.ts'
 import type { VirtualMember } from '../device/balancer.ts'
 import type { VirtualPort } from '../device/device.ts'
@@ -6,32 +6,32 @@ import type { StateEntry } from '../state/entry.ts'
 import type { AnyAddress } from '../table/tag.ts'
 import type { TupleKind } from './outcome.ts'
 
+/** The limits that end forwarding loops. */
 export const limits = {
-  /** Devices on one path through the topology, as the original's. */
+  /** The number of devices on one path, as in Midokura's MidoNet. */
   devices: 12,
-  /** Devices on all paths of a flood. */
+  /** The number of devices on all paths of a flood. */
   steps: 4096,
-  /** Tunnels that one packet goes through, but for a last one past all chains. */
+  /** The number of tunnels that a packet may cross, not counting a final one that bypasses all chains. */
   tunnels: 2,
 } as const
 
-/** The passage of one device. */
+/** The state of the packet at one device. */
 export interface Frame {
   inPort: VirtualPort | undefined
   outPort: VirtualPort | undefined
-  /** Whether the device's chains gave the packet another destination. */
+  /** Whether the device's chains have applied DNAT. */
   dstRewritten: boolean
-  /** With `dstRewritten`: the destination before, when a rule without state changed it. */
+  /** The original destination, if static DNAT has changed it. */
   dstBefore: AnyAddress | undefined
-  /**
-   * Whether the header has changed since it came to the device; how it was is in `entered` then.
-   */
+  /** Whether the header has changed in this device. If so, `entered` holds the original. */
   isChanged: boolean
   readonly entered: FlowKey
-  /** What a load balancer has still to do. */
+  /** The remaining work of the load balancer. */
   balance: Balance | undefined
 }
 
+/** Creates an empty frame. */
 export function createFrame(): Frame {
   return {
     inPort: undefined,
@@ -44,15 +44,15 @@ export function createFrame(): Frame {
   }
 }
 
-/** What is left to do for a balanced packet when its way out is known. */
+/** The work that remains for a balanced packet once its egress port is known. */
 export type Balance =
   | { readonly kind: 'known'; readonly entry: StateEntry; readonly found: TupleKind }
   | {
       readonly kind: 'new'
       readonly member: VirtualMember
-      /** What stood in its place. */
+      /** The entry that the new one replaces. */
       readonly stale: StateEntry | undefined
     }
   | { readonly kind: 'back'; readonly entry: StateEntry }
-  /** By the datapath: `led` to a member with the source that it had; else nothing is left. */
+  /** The datapath has balanced the packet. With `led`, hairpin SNAT may still be needed. */
   | { readonly kind: 'led' | 'done' }

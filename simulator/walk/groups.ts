@@ -1,4 +1,4 @@
-/** The address groups of a packet's source or destination, looked up once. */
+/** Cached lookup of the address groups of a packet's source or destination. */
 
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
@@ -7,12 +7,13 @@ import type { Membership, Memberships } from '../table/group-table.ts'
 import { memberTag } from '../table/tag.ts'
 import type { Walk } from './walk.ts'
 
+/** The address groups of one address field. */
 export class CachedMembership {
   readonly #at: 10 | 14
   #address = -1
   #membership: Membership | undefined
 
-  /** `at`: the place of the address in a flow key. */
+  /** `at` is the word index of the address in the flow key. */
   constructor(at: 10 | 14) {
     this.#at = at
   }

@@ -1,4 +1,4 @@
-/** A number for each connection: equal routes share traffic by it. */
+/** The connection hash that selects among equal-cost routes. */
 
 import { etherTypeIpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import {
@@ -13,7 +13,7 @@ import {
 } from '../../packet/key-fields.ts'
 import type { Walk } from './walk.ts'
 
-/** The same for all packets of a connection, either fragment of a datagram included. */
+/** Returns a hash that is equal for all packets of a connection, and for all fragments of a datagram. */
 export function hashConnection(walk: Walk): number {
   return etherType(walk.work) === etherTypeIpv6 ? hashIpv6(walk) : hashIpv4(walk)
 }
@@ -40,7 +40,7 @@ function hashIpv4(walk: Walk): number {
   return (mixed ^ (mixed >>> 16)) >>> 0
 }
 
-/** By both addresses, and by ports where no fragment can be without them. */
+/** Hashes both addresses, and the ports unless the packet is a fragment. */
 function hashIpv6(walk: Walk): number {
   walk.seeIpv6Src(128)
   walk.seeIpv6Dst(128)
@@ -48,7 +48,7 @@ function hashIpv6(walk: Walk): number {
   walk.seeFragment()
   const { work } = walk
   const protocol = ipProto(work)
-  // A later fragment has protocol 44: what is cut shares one number, whatever it carries.
+  // Non-first fragments have protocol 44, so the protocol is ignored for all fragments.
   const isCut = ipFrag(work) !== 0
   let mixed = isCut ? 0 : protocol
   for (let at = ipSrcWord; at < portsWord; at++) mixed = mix(mixed, work[at] ?? 0)

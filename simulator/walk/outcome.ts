@@ -1,13 +1,13 @@
-/** What a simulation comes to. */
+/** The result types of a simulation. */
 import type { VirtualPort, VirtualRouterPort } from '../device/device.ts'
 import type { AnyAddress, Tag } from '../table/tag.ts'
 
-/** What lives as long as packets show that it does. */
+/** An entry that expires without traffic. */
 export interface Aging {
   lastSeenMs: number
 }
 
-/** The fact a parked packet waits for: the MAC address of a next hop. */
+/** The unresolved next hop that a parked packet waits for. */
 export interface Missing {
   readonly port: VirtualRouterPort
   readonly address: AnyAddress
@@ -15,23 +15,23 @@ export interface Missing {
 }
 
 /**
- * What became of a packet. `forward` and `drop` make flows; `park` waits for a fact; `consumed` was
- * answered by the agent, and the next packet like it comes to the agent too.
+ * The fate of a packet. `forward` and `drop` create flows. `park` waits for a next hop. `consumed` means that
+ * the agent handled the packet, and it will also receive the next one.
  */
 export type OutcomeKind = 'forward' | 'drop' | 'park' | 'consumed'
 
-/** Said by a bridge: the frame goes out of all ports but the one it came in by. */
+/** A bridge's decision to send the frame to all ports except the ingress port. */
 export const flood = { kind: 'flood' } as const
 
-/** Where a packet goes on when a chain has redirected it. */
+/** The target of a redirect rule. */
 export class Redirection {
   port: VirtualPort | undefined
-  /** It comes in by the port rather than leaving by it. */
+  /** Whether the packet enters through the port instead of leaving through it. */
   isInward = false
 }
 
-/** `skip` when the rule has nothing to translate: as if its condition had not been met. */
+/** The result of a NAT rule. `skip` means that it had nothing to translate and counts as not matching. */
 export type NatOutcome = 'done' | 'skip' | 'drop'
 
-/** A packet's connection: `error` when it is that of the packet an ICMP error is about. */
+/** The source of a packet's tuple. `error` means that it comes from the packet that an ICMP error quotes. */
 export type TupleKind = 'none' | 'plain' | 'error'

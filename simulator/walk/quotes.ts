@@ -1,13 +1,14 @@
-/** The id or quote of the ICMP message in hand: as received, and what translations make of it. */
+/** The identifier or quoted packet of the current ICMP message, before and after NAT. */
 import type { Words6 } from '../../packet/address6.ts'
 import { type IcmpQuote, readIcmpQuote, writeIcmpQuote } from '../../packet/icmp-quote.ts'
 import { type Icmpv6Quote, readIcmpv6Quote, writeIcmpv6Quote } from '../../packet/icmpv6-quote.ts'
 import type { AddressBook } from '../state/address-book.ts'
 
+/** The lazily parsed ICMP payload of one simulation. */
 export class Quotes {
   #isRead = false
   #quote: IcmpQuote | undefined
-  /** As received; addresses of IPv6 are numbers in the book here as well. */
+  /** The quote as received. IPv6 addresses are numbers in the address book. */
   #received: IcmpQuote | undefined
   #received6: Icmpv6Quote | undefined
   #book: AddressBook | undefined
@@ -24,7 +25,7 @@ export class Quotes {
     return this.#quote
   }
 
-  /** Undefined when there is none or the bytes are not at hand. */
+  /** Parses the quote. Returns undefined if there is none or the packet's bytes are not available. */
   read(packet: Uint8Array | undefined, isIpv6: boolean, book: AddressBook | undefined) {
     if (this.#isRead || packet === undefined) return this.#quote
     this.#isRead = true
@@ -43,7 +44,7 @@ export class Quotes {
     this.#received = { ...quote, src: src ?? 0, dst: dst ?? 0 }
   }
 
-  /** What the id or quote has become; undefined when it is as received. */
+  /** The translated quote, or undefined if it is unchanged. */
   get changed(): IcmpQuote | undefined {
     const [now, then] = [this.#quote, this.#received]
     if (now === undefined || then === undefined) return undefined
@@ -51,7 +52,7 @@ export class Quotes {
     return isSame ? undefined : now
   }
 
-  /** The packet with the id or quote that it has now. */
+  /** Returns the packet with the translated identifier or quote. */
   rewrite(packet: Uint8Array): Uint8Array {
     const quote = this.changed
     if (quote === undefined) return packet
@@ -63,7 +64,7 @@ export class Quotes {
     return writeIcmpv6Quote(packet, { kind, protocol, isRequest, src, dst, ports })
   }
 
-  /** The address of IPv6 that a number in the quote stands for. */
+  /** Returns the IPv6 address for a number in the quote. */
   wordsOf(number: number): Words6 | undefined {
     return this.#book?.wordsOf(number)
   }

@@ -1,4 +1,4 @@
-/** From what a packet has become to the actions that make it so. */
+/** Derivation of datapath actions from header differences. */
 
 import type { Action } from '../../packet/action.ts'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6 } from '../../packet/extract.ts'
@@ -35,10 +35,7 @@ const setIpDst = latestOf((address): Action => ({ kind: 'setIpDst', address }))
 const setTpSrc = latestOf((port): Action => ({ kind: 'setTpSrc', port }))
 const setTpDst = latestOf((port): Action => ({ kind: 'setTpDst', port }))
 
-/**
- * Makes actions of a number each, and one that was made lately not again: flows toward one server
- * or from one gateway do the same.
- */
+/** Wraps an action factory in a small cache. Flows to one server or from one gateway then share their actions. */
 function latestOf(make: (value: number) => Action): (value: number) => Action {
   const count = 256
   const values = new Uint32Array(count)
@@ -54,7 +51,7 @@ function latestOf(make: (value: number) => Action): (value: number) => Action {
   }
 }
 
-/** The actions that turn header `from` into header `to`. */
+/** Emits the actions that turn header `from` into header `to`. */
 export function pushDifferences(
   from: FlowKey,
   to: FlowKey,
@@ -118,13 +115,13 @@ function pushPorts(from: FlowKey, to: FlowKey, push: (action: Action) => void): 
   if (differences >>> 16 !== 0) push(setTpDst(tpDst(to)))
 }
 
-/** Whether one of four words differs. */
+/** Returns whether the four words from `at` differ. */
 function differsIn(a: FlowKey, b: FlowKey, at: number): boolean {
   for (let next = at; next < at + 4; next++) if (a[next] !== b[next]) return true
   return false
 }
 
-/** Whether any word from `at` on differs. */
+/** Returns whether any word from `at` to the end differs. */
 function differs(a: FlowKey, b: FlowKey, at: number): boolean {
   for (let next = at; next < keyWords; next++) if (a[next] !== b[next]) return true
   return false

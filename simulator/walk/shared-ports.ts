@@ -1,16 +1,13 @@
-/** Choosing a source port of an address that other hosts translate to as well. */
+/** Source port selection for an SNAT address that other hosts also use. */
 import type { HeldPorts, PortChoice, PortsAsked } from '../state/snat-ports.ts'
 import type { Zone } from '../state/zones.ts'
 import { natSharesTag } from '../table/tag.ts'
 import type { Simulation } from './simulation.ts'
 
-/** Filled anew for each question, so that none allocates. */
+/** Reused for each query to avoid allocation. */
 const asked: PortsAsked = { ruleFirst: 0, ruleLast: 0, first: 0, last: 0 }
 
-/**
- * This host's ports from `first` to `last`, which are of those that a rule names; undefined when it
- * may choose among all of them.
- */
+/** Returns this host's ports from `first` to `last` within a rule's range, or undefined if it may use all of them. */
 export function sharedPorts(
   sim: Simulation,
   zone: Zone,
@@ -18,7 +15,7 @@ export function sharedPorts(
   first: number,
   last: number,
 ): PortChoice | undefined {
-  // What a flow of the agent before shows was given out already, by whichever host.
+  // The port of an adopted flow has already been allocated, possibly by another host.
   if (sim.context.preferred !== undefined) return undefined
   asked.ruleFirst = rule.firstPort
   asked.ruleLast = rule.lastPort
@@ -30,7 +27,7 @@ export function sharedPorts(
   return choice
 }
 
-/** The port to try at turn `at`, after all earlier ones were in use. */
+/** Returns the port for try number `at`, and requests more ports if the random draws have failed. */
 export function heldPortAt(sim: Simulation, held: HeldPorts, hash: number, at: number): number {
   if (at === held.draws) want(sim, held)
   return held.portAt(hash, at)
@@ -39,6 +36,6 @@ export function heldPortAt(sim: Simulation, held: HeldPorts, hash: number, at: n
 function want(sim: Simulation, held: HeldPorts): void {
   if (sim.effects.includes(held.want)) return
   sim.effects.push(held.want)
-  // A packet that waits for flow state goes on as soon as ports come.
+  // A packet that waits for flow state also resumes when ports arrive.
   sim.context.missed.push(natSharesTag)
 }

@@ -1,11 +1,11 @@
 /**
- * One packet's walk through the topology: the header as it came, as the devices have rewritten it,
- * and as the actions so far have left it; the mask of what was read; tags, actions and effects.
+ * The state of one packet's simulation: the header as received, as rewritten by devices, and as left by the
+ * actions so far, together with the mask, tags, actions and effects.
  *
- * One object serves all simulations in turn; it allocates only for what was never said before.
+ * One object is reused for all simulations. It allocates only for masks and actions that are not cached.
  *
- * The mask follows Open vSwitch: a device calls `see…` for every field it reads to decide, and a
- * field that is rewritten is seen too, since whether the rewrite changes anything depends on it.
+ * Masks follow Open vSwitch: a device calls `see…` for every field that its decision reads. A rewritten field
+ * is matched too, because its old value determines whether the rewrite needs an action.
  */
 
 import type { Action } from '../../packet/action.ts'
@@ -49,13 +49,14 @@ import { Walk } from './walk.ts'
 type ConnectionAction = Extract<Action, { kind: 'track' | 'checkReply' }>
 type Refusal = Extract<Effect, { kind: 'refusal' }>
 
+/** The reusable state and results of a simulation. */
 export class Simulation extends Walk {
-  /** As received; the caller's, which does not change while the simulation is of use. */
+  /** The header as received. The caller owns it and must not change it while the results are in use. */
   key: FlowKey = this.work
-  /** The same with what the datapath has found out, where `key` is only the header of a recirculated one. */
+  /** The key including connection tracking metadata. For a recirculated packet, `key` holds only the header. */
   received: FlowKey = this.work
   readonly #header = createKey()
-  /** Where `work` is once the header was rewritten; before that it is `key` itself. */
+  /** The storage of `work` after the first rewrite. Until then, `work` is `key` itself. */
   readonly #rewrittenKey = createKey()
   readonly actions: Action[] = []
   actionCount = 0
@@ -63,84 +64,84 @@ export class Simulation extends Walk {
   readonly lists = new ActionLists()
   readonly context = new ChainContext()
   readonly redirection = new Redirection()
-  /** No copy goes to other hosts; for the caller to set. */
+  /** Set by the caller to suppress copies to other hosts. */
   staysHere = false
-  /** Other hosts that copies have gone to. */
+  /** The hosts to which copies were tunneled. */
   readonly hosts: string[] = []
-  /** Tunnels that the packet has come through. */
+  /** The number of tunnels that the packet has crossed. */
   tunnels = 0
-  /** The host that the last of them came from. */
+  /** The host at the other end of the last tunnel. */
   fromHost: string | undefined
-  /** The port of the hardware switch that sent the packet to this host. */
+  /** The port of the VTEP that sent the packet to this host. */
   vtepPort: VirtualPort | undefined
-  /** Devices on the path so far, and on all paths. */
+  /** The number of devices on the current path, and on all paths. */
   devices = 0
   visits = 0
-  /** Ports that copies for mirrors have left by. */
+  /** The number of ports that mirrored copies have crossed. */
   copies = 0
-  /** More than such copies was sent. */
+  /** Whether the packet itself was sent, and not only mirrored copies. */
   delivered = false
   missing: Missing | undefined
-  /** A next hop that is known not to answer: using it is an error now, nothing to wait for. */
+  /** A next hop that has failed to resolve. Routing to it causes an error instead of parking the packet. */
   unreachable: Missing | undefined
-  /** The agent answers this packet itself. */
+  /** Whether the agent handles the packet itself. */
   consumed = false
   looped = false
   /**
-   * The packet's length as `ipLength` says, and whether it may be cut: for the caller to set, 0
-   * when a flow is sought that serves all lengths.
+   * The packet's `ipLength`, and whether it may be fragmented. The caller sets them. The length is 0 when
+   * simulating a flow for all lengths.
    */
   length = 0
   mayCut = false
-  /** The least MTU on the present path that the packet may exceed, and on all paths; 0 for none. */
+  /** The smallest MTU that the packet may exceed on the current path, and on all paths. 0 if there is none. */
   pathMtu = 0
   lengthMax = 0
-  /** What must come before anything is sent. */
+  /** The meter action that must precede the first output. */
   #meter: Action | undefined
-  /** What the datapath does about connections, likewise. */
+  /** The connection tracking actions that must precede the next output. */
   readonly #connecting: ConnectionAction[] = []
-  /** Of these so many are about the packet as the actions so far have left it. */
+  /** The number of those actions that apply before the pending rewrites. */
   #connectingFirst = 0
-  /** The last `checkReply` that it must pass. */
+  /** The last `checkReply` that the packet must pass. */
   check: Extract<ConnectionAction, { kind: 'checkReply' }> | undefined
-  /** What its sender is told if it is no answer, where only such may pass. */
+  /** The error to return to the sender if the packet fails that check. */
   refusal: Refusal | undefined
-  /** It has passed only because the group that would refuse it observes. */
+  /** Whether the packet passed only because the group that would deny it is in observe mode. */
   isObserved = false
-  /** A container has sent it from an address that is neither its own nor allowed, and nobody else's. */
+  /** Whether a container sent the packet from an unassigned address that is not listed for its port. */
   isSourceUnlisted = false
-  /** Copies go several ways. */
+  /** Whether the packet is flooded. */
   isFlood = false
-  /** Whether the packet at hand answers a connection that the datapath tracks; for the caller. */
+  /** Set by the caller. Returns whether the packet is a reply on a connection that the datapath tracks. */
   answers: ((zone: number, mark: number) => boolean) | undefined
-  /** Whether a port of another host has a limit of connections here, or gets one now; for the caller. */
+  /** Set by the caller. Gives a remote port a connection limit on this host, and returns whether it has one. */
   admits: ((sender: Zone) => boolean) | undefined
   /**
-   * The walk is not to end where the datapath translates: flow state stands in for it. For the caller to
-   * set, who wants the whole way told, or reads the flows of an agent that did not recirculate.
+   * Set by the caller to simulate the complete path, with flow state substituting for NAT in the datapath.
+   * Traces need this, and so does adopting the flows of an agent that did not recirculate.
    */
   isWhole = false
-  /** Flow state has done so. */
+  /** Whether flow state has substituted for the datapath. */
   standsInForDatapath = false
-  /** The router's port where the datapath has balanced the packet, and the zones of that, the last first. */
+  /** The router port at which the datapath balanced the packet, and the zones that it used, last first. */
   balancedAt: { readonly port: string; readonly zones: readonly number[] } | undefined
-  /** The datapath has given the packet another destination at the port that it came in by. */
+  /** Whether the datapath has applied DNAT at the ingress port. */
   isLedIn = false
   #hasRecirculated = false
-  /** Trace requests whose condition it met. */
+  /** The trace requests that match the packet. */
   readonly traces: VirtualTrace[] = []
-  /** As the actions so far have left the packet. */
+  /** The header as the actions so far have left it. */
   readonly #emitted = createKey()
   readonly #saved: FlowKey[] = Array.from({ length: limits.devices + 1 }, createKey)
   readonly #savedMtus: number[] = new Array<number>(limits.devices + 1).fill(0)
   readonly #savedConnecting: number[] = new Array<number>(limits.devices + 1).fill(0)
   #rewritten = false
-  /** Whether a rewrite was emitted; before the first, packets leave as they came. */
+  /** Whether a rewrite action has been emitted. */
   #changed = false
   #ethAction: Action | undefined
   #sentQuote: string | undefined
 
-  /** Begins again with the packet of `key`; the caller sets `context.packet`. */
+  /** Resets the state for a new packet. The caller sets `context.packet`. */
   start(key: FlowKey): void {
     this.key = key
     this.received = key
@@ -187,7 +188,7 @@ export class Simulation extends Walk {
     this.context.start()
   }
 
-  /** The same with a recirculated packet: devices compare whole words of its header. */
+  /** Like `start`, for a recirculated packet. Its metadata is masked out, because devices compare whole words. */
   startAgain(key: FlowKey): void {
     copyKey(key, this.#header)
     this.#header[ethDstHighWord] = ethDstHigh(key)
@@ -203,20 +204,20 @@ export class Simulation extends Walk {
     return this.actionCount > 0 ? 'forward' : 'drop'
   }
 
-  /** The same for all packets of a connection, either fragment of a datagram included. */
+  /** Returns a hash that is equal for all packets of a connection, and for all fragments of a datagram. */
   hash(): number {
     return hashConnection(this)
   }
 
-  /** The header as it came to the present device, past the port's own chains. */
+  /** The header as it entered the current device, after the port's chain. */
   get entered(): FlowKey {
     const { frame } = this.context
     return frame.isChanged ? frame.entered : this.work
   }
 
   /**
-   * Call before the header changes. Keeps what the device received, for answers. A `work` that was
-   * taken before does not change.
+   * Prepares a header change. It saves the header that the device received, which errors quote. An earlier
+   * reference to `work` may not see the change.
    */
   #beginRewrite(): void {
     const { frame } = this.context
@@ -231,7 +232,7 @@ export class Simulation extends Walk {
     this.#rewritten = true
   }
 
-  /** Writes both MAC addresses; `action` is the `setEth` that says so. */
+  /** Rewrites both MAC addresses. `action` is the equivalent `setEth`. */
   rewriteEth(action: Extract<Action, { kind: 'setEth' }>, words: Uint32Array): void {
     this.#beginRewrite()
     this.seeEthDst()
@@ -249,7 +250,7 @@ export class Simulation extends Walk {
     this.work[ipHeaderWord] = (word(this.work, ipHeaderWord) & 0xff00_ffff) | (ttl << 16)
   }
 
-  /** Writes the DS field and leaves the ECN bits (RFC 2474, RFC 3168). */
+  /** Rewrites the DSCP and preserves the ECN bits (RFC 2474, RFC 3168). */
   rewriteDscp(dscp: number): void {
     this.#beginRewrite()
     this.seeTos()
@@ -257,7 +258,7 @@ export class Simulation extends Walk {
     this.work[ipHeaderWord] = ((word(this.work, ipHeaderWord) & 0xffff_00ff) | (tos << 8)) >>> 0
   }
 
-  /** Has the datapath look at the packet's connection, as it is now, before anything is sent. */
+  /** Queues a connection tracking action for the current header. It is emitted before the next output. */
   connect(action: ConnectionAction): void {
     this.#connecting.push(action)
     if (action.kind === 'checkReply') this.check = action
@@ -265,7 +266,7 @@ export class Simulation extends Walk {
     if (hasSameEnds(sent, this.work)) this.#connectingFirst = this.#connecting.length
   }
 
-  /** Has the packet pass a meter before anything of it is sent. */
+  /** Queues a meter action. It is emitted before the first output. */
   passMeter(action: Action): void {
     this.#meter = action
   }
@@ -306,14 +307,14 @@ export class Simulation extends Walk {
     this.work[portsWord] = tpSrc(this.work) | (port << 16)
   }
 
-  /** Writes the tag as the key has it: 0 for none. */
+  /** Sets the VLAN tag in the format of `vlanTci`. 0 removes it. */
   setVlan(tag: number): void {
     this.#beginRewrite()
     this.seeVlan()
     this.work[vlanWord] = tag
   }
 
-  /** Turns the ARP request in work into the reply that `mac` gives, and sends it back. */
+  /** Rewrites the ARP request into a reply from `mac`. */
   rewriteToArpReply(mac: number): void {
     this.#beginRewrite()
     const { arpOp, ipSrc, ipDst, arpSha, arpTha } = fields
@@ -337,7 +338,7 @@ export class Simulation extends Walk {
     this.#ethAction = undefined
   }
 
-  /** Sends the packet, as it is in work, by a vport. */
+  /** Outputs the current packet to a vport. */
   output(action: Action): void {
     if (this.context.unkeyed && !this.#agreesOnQuote()) {
       this.drop('icmp-copies-differ')
@@ -349,14 +350,14 @@ export class Simulation extends Walk {
     this.outputCopy(action)
   }
 
-  /** Has the datapath do `actions` to the packet as it is in work, and look it up anew. */
+  /** Emits `actions` for the current packet, followed by a recirculation. */
   recirculate(actions: readonly Action[], id: number): void {
     for (const action of actions) this.outputCopy(action)
     this.output({ kind: 'recirculate', id })
     this.#hasRecirculated = true
   }
 
-  /** Sends it to another host, with the header that says what for. */
+  /** Tunnels the packet to another host. `errand` specifies the processing that remains there. */
   send(host: string, tunnel: Action, output: Action, errand: Errand): void {
     if (this.staysHere) return
     if (errand === errands.deliver && this.tunnels >= limits.tunnels) {
@@ -369,9 +370,9 @@ export class Simulation extends Walk {
     this.hosts.push(host)
   }
 
-  /** Likewise a copy of it. Inside an ICMP message that is as the message goes on. */
+  /** Outputs a copy of the current packet. The quote in an ICMP error is that of the delivered packet. */
   outputCopy(action: Action): void {
-    // No flow goes on after a recirculation: the agent sends the other copies of such a flood.
+    // A flow cannot continue after a recirculation, so the agent sends the remaining copies of such a flood.
     if (this.#hasRecirculated) this.context.unkeyed = true
     if (this.#meter !== undefined) {
       this.actions[this.actionCount++] = this.#meter
@@ -387,7 +388,7 @@ export class Simulation extends Walk {
     this.actions[this.actionCount++] = action
   }
 
-  /** First what may end the packet's way: nothing is remembered of what is dropped. */
+  /** Emits the checks before the `track` actions, so that a dropped packet creates no connection. */
   #pushConnecting(from: number, to: number): void {
     for (const kind of ['checkReply', 'track'])
       for (let at = from; at < to; at++) {
@@ -396,7 +397,7 @@ export class Simulation extends Walk {
       }
   }
 
-  /** The actions that turn the packet as received into that of `key`. */
+  /** Returns the actions that turn the received header into `key`. */
   changes(key: FlowKey = this.work): Action[] {
     const list: Action[] = []
     pushDifferences(this.key, key, undefined, (action) => list.push(action))
@@ -404,8 +405,9 @@ export class Simulation extends Walk {
   }
 
   /**
-   * The actions that turn the packet as received into what an ICMP error quotes: as it entered the
-   * device, but for the address that its sender knows. Answers undo only what state remembers.
+   * Returns the actions that turn the received packet into the one that an ICMP error quotes. That is the
+   * packet as it entered the device, but without static DNAT, because only stateful NAT is reversed on the
+   * error.
    */
   quotable(): Action[] {
     const { dstRewritten, dstBefore } = this.context.frame
@@ -417,7 +419,7 @@ export class Simulation extends Walk {
     return this.changes(key)
   }
 
-  /** The agent takes the packet itself. */
+  /** Marks the packet as handled by the agent. */
   consume(reason: LocalReason): undefined {
     this.consumed = true
     this.reason = reason
@@ -425,17 +427,14 @@ export class Simulation extends Walk {
     return undefined
   }
 
-  /**
-   * Drops the packet and refuses it to its sender, back through `port`: that it is prohibited, or
-   * larger than `mtu`.
-   */
+  /** Drops the packet and returns an error through `port`: "too big" if `mtu` is set, and otherwise a rejection. */
   refuse(port: VirtualPort, reason: DropReason, mtu = 0): undefined {
     this.consumed = true
     this.effects.push(this.#refusalOf(port, reason, mtu))
     return this.drop(reason)
   }
 
-  /** Keeps what `refuse` would send, for the case that the datapath lets the packet not pass. */
+  /** Prepares the error of `refuse` in case the packet fails the datapath's reply check. */
   noteRefusal(port: VirtualPort, reason: DropReason): void {
     this.refusal = this.#refusalOf(port, reason, 0)
   }
@@ -444,7 +443,7 @@ export class Simulation extends Walk {
     return { kind: 'refusal', port, changes: this.changes(this.entered), mtu, reason }
   }
 
-  /** Keeps the header while a copy of the packet goes another way. */
+  /** Saves the header before a copy of the packet takes another path. */
   save(): void {
     const saved = this.#saved[this.devices]
     if (saved !== undefined) copyKey(this.work, saved)
@@ -458,14 +457,14 @@ export class Simulation extends Walk {
     if (saved !== undefined) copyKey(saved, this.work)
     this.devices = devices
     this.pathMtu = this.#savedMtus[devices] ?? 0
-    // What a copy that went nowhere has left.
+    // Discards the actions that a dropped copy has queued.
     while (this.#connecting.length > (this.#savedConnecting[devices] ?? 0)) this.#connecting.pop()
     this.context.resume(devices)
     this.#ethAction = undefined
     this.#rewritten = true
   }
 
-  /** Inside ICMP messages the bytes are changed before any action, so once for all copies. */
+  /** Returns whether all copies have the same ICMP quote. It is rewritten once, before any action. */
   #agreesOnQuote(): boolean {
     const quote = JSON.stringify(this.context.quotes.changed ?? null)
     this.#sentQuote ??= quote
@@ -485,7 +484,7 @@ export class Simulation extends Walk {
   }
 }
 
-/** Whether headers are of one connection: protocol, addresses and ports. */
+/** Returns whether two headers have the same protocol, addresses and ports. */
 function hasSameEnds(one: FlowKey, other: FlowKey): boolean {
   if (one === other) return true
   if (((word(one, ipHeaderWord) ^ word(other, ipHeaderWord)) & 0xff) !== 0) return false

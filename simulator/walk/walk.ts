@@ -1,7 +1,6 @@
 /**
- * One packet's walk as far as it has come: its header now, what should happen besides forwarding,
- * and what the walk rests on: the bits of the header that it has read, and the tags of the facts
- * that it has used.
+ * The core state of a simulation: the current header, the side effects, and the dependencies of the result.
+ * The dependencies are the header bits that were read and the tags of the state that was used.
  */
 
 import { protoNone, protoUnreadable } from '../../packet/extension.ts'
@@ -49,8 +48,8 @@ import type { Effect } from './effect.ts'
 import type { Aging } from './outcome.ts'
 
 /**
- * What nearly every walk reads has a bit of its own in one number, besides the length of the prefix
- * of each IP address: walks that read alike have one mask, which is made once.
+ * Bits for the commonly read fields. Together with both prefix lengths they fit in one number, which is the
+ * key of the mask cache.
  */
 const read = {
   ethDst: 1 << 0,
@@ -65,7 +64,7 @@ const read = {
   tcpEnd: 1 << 9,
   tos: 1 << 10,
   tunnel: 1 << 11,
-  /** The first bit of the destination port, and the first 8. */
+  /** The first bit of the destination port, and its first 8 bits. */
   tpDstHalf: 1 << 28,
   tpDstBlock: 1 << 29,
 } as const
@@ -73,43 +72,45 @@ const srcShift = 12
 const dstShift = 20
 const lengthBits = 0xff
 
-/** FIN and RST: the agent must see the end of a connection. */
+/** The FIN and RST flags. The agent must see the end of a connection. */
 export const tcpEnd = 0x05
 
+/** The limits of the mask cache. */
 export const limits = {
-  /** Masks kept; beyond it all are dropped and built again. */
+  /** The number of cached masks at which the cache is cleared. */
   masks: 1024,
 } as const
 
+/** The header, mask, tags and effects of a simulation. `Simulation` adds the actions. */
 export class Walk {
-  /** The header as rewritten so far: what the next device sees. */
+  /** The header with all rewrites so far, as the next device sees it. */
   work: FlowKey = createKey()
   readonly effects: Effect[] = []
-  /** Learned MAC addresses that were this packet's source, its connections: they live. */
+  /** The learned source MAC addresses and the connections that this packet keeps alive. */
   readonly sources: Aging[] = []
-  /** Why the packet, or a copy of it, was last dropped. */
+  /** The reason for which the packet, or a copy of it, was last dropped or consumed. */
   reason: Reason | '' = ''
   /** The VLAN of the port, if `reason` is `tagged-on-access-port`. */
   accessVlan = 0
-  /** The rule or route that has refused it last. */
+  /** The rule, route or VIP that last denied the packet. */
   refusedBy: { readonly id: string } | undefined
-  /** The walk in words, while somebody traces. */
+  /** The trace steps. Undefined unless a trace is being recorded. */
   steps: TraceStep[] | undefined
-  /** The first `tagCount` of these. */
+  /** Only the first `tagCount` elements are valid. */
   readonly tags: Tag[] = new Array<Tag>(64).fill(0)
   tagCount = 0
-  /** What was read, as bits of `read` and prefix lengths. */
+  /** The fields that were read, as bits of `read` and prefix lengths. */
   #read = 0
-  /** The bits that were read besides. */
+  /** The other bits that were read. */
   readonly #more = createKey()
   #hasMore = false
   readonly #masks = new Map<number, FlowKey[]>()
   #kept = 0
-  /** The mask that was asked for last, and what it is of; without bits besides. */
+  /** The most recently returned mask without other bits, and its cache key. */
   #lastMask: FlowKey = createKey()
   #lastRead = -1
 
-  /** Begins again; the ingress vport is always part of the mask. */
+  /** Resets the mask and the tags. The ingress vport is always part of the mask. */
   clear(): void {
     this.#read = 0
     this.tagCount = 0
@@ -118,7 +119,7 @@ export class Walk {
     this.#hasMore = false
   }
 
-  /** What was read so far. Walks that read the same have the same list: it must not be changed. */
+  /** The mask of all bits read so far. It is shared between simulations and must not be changed. */
   get mask(): FlowKey {
     if (this.#read === this.#lastRead && !this.#hasMore) return this.#lastMask
     return this.#findMask()
@@ -138,7 +139,7 @@ export class Walk {
     return this.#keep(read, mask)
   }
 
-  /** The first mask of those that share the number is the one without bits besides. */
+  /** Caches a mask. The first mask under each key is the one without other bits. */
   #keep(read: number, mask: FlowKey): FlowKey {
     if (this.#kept >= limits.masks) {
       this.#masks.clear()
@@ -156,19 +157,19 @@ export class Walk {
     return mask
   }
 
-  /** A copy of the packet is dropped here. */
+  /** Records that the packet, or the current copy of it, is dropped. */
   drop(reason: DropReason): undefined {
     this.reason = reason
     this.steps?.push({ code: 'drop', reason })
     return undefined
   }
 
-  /** The walk rests on a fact. */
+  /** Records a dependency of the result. */
   tag(tag: Tag): void {
     this.tags[this.tagCount++] = tag
   }
 
-  /** Joins a whole field to the mask. */
+  /** Adds a complete field to the mask. */
   see({ word: at, shift, bits }: Field): void {
     if (bits > 32) {
       this.seeBits(at, bits === 48 ? 0xffff : 0xffff_ffff)
@@ -179,7 +180,7 @@ export class Walk {
     this.seeBits(at, ones << shift)
   }
 
-  /** Joins some bits of word `at`. */
+  /** Adds bits of word `at` to the mask. */
   seeBits(at: number, bits: number): void {
     this.#more[at] = word(this.#more, at) | bits
     this.#hasMore = true
@@ -205,7 +206,7 @@ export class Walk {
     this.#read |= read.tpDst
   }
 
-  /** Its first bits only. */
+  /** Adds a prefix of the destination port to the mask. */
   seeTpDstWithin(bits: PortBits): void {
     this.#read |= bits === 16 ? read.tpDst : bits === 8 ? read.tpDstBlock : read.tpDstHalf
   }
@@ -218,7 +219,7 @@ export class Walk {
     this.#read |= read.ethSrc
   }
 
-  /** Tag and innermost type: what the bytes above Ethernet are. */
+  /** Adds the VLAN tag and the EtherType to the mask. */
   seeEthType(): void {
     this.#read |= read.ethType
   }
@@ -227,7 +228,7 @@ export class Walk {
     this.#read |= read.vlan
   }
 
-  /** Flags FIN and RST of TCP. */
+  /** Adds the TCP flags FIN and RST to the mask. */
   seeTcpEnd(): void {
     this.#read |= read.tcpEnd
   }
@@ -236,12 +237,12 @@ export class Walk {
     this.#read |= read.tos
   }
 
-  /** The key and the source of the tunnel it came by. */
+  /** Adds the tunnel key and the tunnel source to the mask. */
   seeTunnel(): void {
     this.#read |= read.tunnel
   }
 
-  /** The first bits of an IPv4 address. */
+  /** Adds a prefix of the source address to the mask. */
   seeIpSrc(bits: number): void {
     if (bits > ((this.#read >>> srcShift) & lengthBits))
       this.#read = (this.#read & ~(lengthBits << srcShift)) | (bits << srcShift)
@@ -252,7 +253,7 @@ export class Walk {
       this.#read = (this.#read & ~(lengthBits << dstShift)) | (bits << dstShift)
   }
 
-  /** Those of IPv6 begin in the same word. */
+  /** IPv6 addresses start in the same word as IPv4 addresses. */
   seeIpv6Src(bits: number): void {
     this.seeIpSrc(bits)
   }
@@ -284,19 +285,19 @@ function maskOf(what: number): FlowKey {
   return mask
 }
 
-/** Whether the packet is IPv4. */
+/** Returns whether the packet is IPv4. */
 export function isIpv4(walk: Walk): boolean {
   walk.seeEthType()
   return etherType(walk.work) === etherTypeIpv4
 }
 
-/** Whether the packet is IPv4 or IPv6. */
+/** Returns whether the packet is IPv4 or IPv6. */
 export function isIp(walk: Walk): boolean {
   walk.seeEthType()
   return etherType(walk.work) === etherTypeIpv4 || etherType(walk.work) === etherTypeIpv6
 }
 
-/** Whether the packet is ICMP of its version of IP, and no later fragment. */
+/** Returns whether the packet is ICMP or ICMPv6, as fits its IP version, and has the ICMP header. */
 export function isIcmp(walk: Walk): boolean {
   if (!isIp(walk)) return false
   walk.seeProtocol()
@@ -307,7 +308,7 @@ export function isIcmp(walk: Walk): boolean {
   return ipFrag(work) !== fragLater
 }
 
-/** Whether the packet is an ICMP error. */
+/** Returns whether the packet is an ICMP error. */
 export function isIcmpError(walk: Walk): boolean {
   if (!isIcmp(walk)) return false
   walk.seeTpSrc()
@@ -315,7 +316,7 @@ export function isIcmpError(walk: Walk): boolean {
   return etherType(walk.work) === etherTypeIpv6 ? type < 128 : isIcmpErrorType(type)
 }
 
-/** Whether the packet is of a kind that has answers; packet/connection.ts says the same of frames. */
+/** Returns whether the packet can belong to a connection. packet/connection.ts has the equivalent for frames. */
 export function mayConnect(walk: Walk): boolean {
   const { work } = walk
   if (!isIp(walk)) return false

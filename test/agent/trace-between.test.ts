@@ -121,8 +121,8 @@ test('what is not understood is said, with what may be meant', async (t) => {
   const trace = await world(t)
   const refused = (from: string, to: string, message: RegExp) =>
     t.throwsAsync(trace(from, to), { code: 'INVALID_TRACE', message })
-  await refused('wbe', 'db', /is called wbe; did you mean web\?/)
-  await refused('web', 'db:99999', /99999 is not a port/)
+  await refused('wbe', 'db', /is named wbe; did you mean web\?/)
+  await refused('web', 'db:99999', /99999 is not a valid port/)
   await refused('192.0.2.7', 'db', /db publishes no port/)
   await refused('outside', ':8080', /no container publishes tcp port 8080/)
 })

@@ -62,7 +62,7 @@ test('an address on the link that nobody has is refused with what to do', async 
     message: /no MAC address is known for 10\.1\.0\.99; give the packet as a flow key/,
   })
   t.throws(() => expandTracePacket(store, 'alice', 'tcp 10.1.0.2:70000 -> 10.1.0.3'), {
-    message: /70000 is not a port/,
+    message: /70000 is not a valid port/,
   })
   t.throws(() => expandTracePacket(store, 'alice', 'tcp 10.1.0.300 -> 10.1.0.3'), {
     message: /10\.1\.0\.300 is not an IPv4 address/,
@@ -84,9 +84,9 @@ test('a port is found by id, by the start of its id, by interface and by contain
   t.is(findTracePort(store, 'alic', []), 'alice')
   t.is(findTracePort(store, 'mn1', []), 'alice')
   t.is(findTracePort(store, 'web', containers), 'alice')
-  t.throws(() => findTracePort(store, 'db', containers), { message: /db names several ports/ })
-  t.throws(() => findTracePort(store, 'red:', []), { message: /red: names several ports/ })
-  t.throws(() => findTracePort(store, 'eve', []), { message: /eve is no port/ })
+  t.throws(() => findTracePort(store, 'db', containers), { message: /db matches several ports/ })
+  t.throws(() => findTracePort(store, 'red:', []), { message: /red: matches several ports/ })
+  t.throws(() => findTracePort(store, 'eve', []), { message: /eve is not a known port/ })
 })
 
 test('ids become names where Docker knows them', (t) => {

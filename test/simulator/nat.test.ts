@@ -289,7 +289,7 @@ test('whoever finds no port is told of in a sentence, until it is over', (t) => 
   segment(world, { from: 2, port: 1000 }, tcp.syn)
   t.regex(
     world.forwarder.status().connectionProblem ?? '',
-    /2 lately, the last one to 8\.8\.8\.8 port 53\): all ports of the address/,
+    /2 recently, the last one to 8\.8\.8\.8 port 53\): all ports of the SNAT address/,
   )
   world.wait(61_000, 1_000)
   t.is(world.forwarder.status().connectionProblem, undefined)

@@ -7,6 +7,7 @@ import { bgpProblems } from './bgp.ts'
 import type { ProblemOf } from './catalog.ts'
 import { deletionProblems } from './deletion.ts'
 import { dockerProblems } from './docker.ts'
+import { forwardingProblems } from './forwarding.ts'
 import { gatewayProblems } from './gateway.ts'
 import { openStackProblems } from './openstack.ts'
 import { storeProblems } from './store.ts'
@@ -17,6 +18,7 @@ const catalog = {
   ...bgpProblems,
   ...deletionProblems,
   ...dockerProblems,
+  ...forwardingProblems,
   ...gatewayProblems,
   ...openStackProblems,
   ...storeProblems,

@@ -69,7 +69,7 @@ const trace = () => midonet(0, 'trace', 'c1', 'c2')
 const problems = async () => (await engine(0).status()).problems.join('\n')
 
 test.serial('a container of another host is found by name, both ways', async (t) => {
-  await eventually(t, trace, /^c1 reaches c2, and answers come back$/m)
+  await eventually(t, trace, /^c1 can reach c2, and replies return$/m)
 })
 
 test.serial(
@@ -85,7 +85,7 @@ test.serial(
     await eventually(
       t,
       trace,
-      /^c1 reaches c2, .*the way to host m2 carries packets of 135\d bytes, not 1450/,
+      /^c1 can reach c2, .*the path MTU to host m2 is 135\d instead of 1450/,
     )
     const address = await engine(1).address('c2', 'shop')
     // The ping exceeds the path MTU. Its reply passes only after the other host has probed its own path.

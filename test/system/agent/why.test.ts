@@ -86,13 +86,13 @@ test.serial('a group that only observes lets pass, and says what it would refuse
 })
 
 test.serial('a published port: who has it, and that it is reached from outside', async (t) => {
-  await says(t, 'trace outside :8080', /^outside reaches :8080, and answers come back$/)
+  await says(t, 'trace outside :8080', /^outside can reach :8080, and replies return$/)
   await says(t, `trace ${outsideAddress} :8080`, /reaches :8080/)
   await says(t, 'trace outside :8081', /no container publishes tcp port 8081/)
   await says(
     t,
     'trace outside web:80',
-    /reached by its published port: midonet trace outside :8080/,
+    /only through a published port; try midonet trace outside :8080/,
   )
 })
 
