@@ -18,7 +18,7 @@ import { commitState } from './commit.ts'
 import { flowActions, recirculates } from './flow/actions.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import { type Learning, limits as learningLimits } from './learning.ts'
-import type { Refusals } from './observe/denials.ts'
+import type { Denials } from './observe/denials.ts'
 
 /** The dependencies of adoption. */
 export interface AdoptionWorld {
@@ -27,7 +27,7 @@ export interface AdoptionWorld {
   readonly flows: FlowInstaller
   readonly learning: Learning
   readonly sim: Simulation
-  readonly refusals: Refusals
+  readonly denials: Denials
   readonly nowMs: number
   /** Loads the connections that the previous agent persisted. */
   readonly recall: () => void
@@ -92,12 +92,14 @@ function inheritState(world: AdoptionWorld, flow: InstalledFlow): boolean {
   if (isRecirculated(flow.key) || recirculates(flow.actions ?? [])) return false
   sim.context.preferred = preferredBy(flow.actions ?? [])
   // An agent without NAT in the datapath installed a flow for each connection.
-  sim.isWhole = true
+  sim.simulatesFullPath = true
   const isRight = agrees(world, flow)
-  sim.isWhole = false
+  sim.simulatesFullPath = false
   if (isRight && sim.delivered) commitState(topology.state, sim.effects, nowMs)
   sim.context.preferred = undefined
-  return isRight && sim.context.zone === undefined && !sim.standsInForDatapath && take(world, flow)
+  return (
+    isRight && sim.context.zone === undefined && !sim.substitutesForDatapath && take(world, flow)
+  )
 }
 
 function preferredBy(actions: readonly Action[]): Preferred {
@@ -134,14 +136,14 @@ function judge(world: AdoptionWorld, flow: InstalledFlow): boolean {
 }
 
 /** Adopts the flow that was just simulated, if there is room. */
-function take({ sim, flows, refusals, nowMs }: AdoptionWorld, flow: InstalledFlow): boolean {
+function take({ sim, flows, denials, nowMs }: AdoptionWorld, flow: InstalledFlow): boolean {
   if (flows.table.size >= flows.limit) return false
   const idleMs = Number.isFinite(flow.stats.idleMs) ? flow.stats.idleMs : 0
   const { tags, tagCount } = sim
   const { key, actions = [] } = flow
   const basis = { tags, tagCount, sources: sim.sources, endsMs: undefined }
   const taken = flows.take(flow.id, { key, actions, ...basis }, Math.floor(nowMs - idleMs))
-  refusals.inherit(taken, flow, sim)
+  denials.inherit(taken, flow, sim)
   return true
 }
 

@@ -5,7 +5,7 @@ import type { Tag } from '../simulator/table/tag.ts'
 import type { Effect } from '../simulator/walk/effect.ts'
 import type { OutcomeKind } from '../simulator/walk/outcome.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
-import { isAnswerable } from './responder.ts'
+import { isReplyEffect } from './responder.ts'
 
 /**
  * Returns whether the effects are to be committed. A dropped packet leaves no state, unless it gets a reply,
@@ -13,7 +13,7 @@ import { isAnswerable } from './responder.ts'
  */
 export function leavesState({ effects, delivered }: Simulation, outcome: OutcomeKind): boolean {
   if (outcome === 'forward') return delivered && effects.length > 0
-  return outcome === 'consumed' && effects.some(isAnswerable)
+  return outcome === 'consumed' && effects.some(isReplyEffect)
 }
 
 /** Applies effects to flow state, and pushes the tags of the changes. */

@@ -23,21 +23,21 @@ import { Executor } from './executor.ts'
 import { actionsOf, branches, flowActions, lengthOf, limitLength } from './flow/actions.ts'
 import type { Flow } from './flow/table.ts'
 import { probeOf } from './neighbor-probe.ts'
-import { mayOpen, type Noted, Refusals, reasonOf } from './observe/denials.ts'
+import { Denials, mayOpen, type Noted, reasonOf } from './observe/denials.ts'
 import { Drops } from './observe/drops.ts'
-import { tellStory } from './observe/trace.ts'
+import { traceText } from './observe/trace.ts'
 import {
   asReceived,
   type DeliveryCounters,
   type DeliveryWorld,
   generatedPacket,
-  type PacketInHand,
+  type PacketContext,
   parkedOf,
   type WalkStart,
 } from './packet-context.ts'
-import { type Ask, type ParkedPacket, Parking } from './parking.ts'
+import { type ParkedPacket, Parking, type Resolution } from './parking.ts'
 import { ReplyCheck } from './reply-check.ts'
-import { Answers, isAnswerable } from './responder.ts'
+import { isReplyEffect, Responder } from './responder.ts'
 import { StateWaiting } from './state-wait.ts'
 import { isStateKey } from './sync/link.ts'
 import { untranslate } from './untranslate.ts'
@@ -54,9 +54,9 @@ export const limits = {
 export class Delivery {
   readonly parking = new Parking()
   readonly waiting = new StateWaiting()
-  readonly refusals: Refusals
+  readonly denials: Denials
   readonly #world: DeliveryWorld
-  readonly #answers = new Answers()
+  readonly #responder = new Responder()
   readonly #queue: (() => void)[] = []
   /** The tags of the most recent flow state change. */
   readonly #changed: Tag[] = []
@@ -69,10 +69,10 @@ export class Delivery {
   constructor(world: DeliveryWorld) {
     const { datapath, topology, flows, sim } = world
     this.#world = world
-    this.refusals = new Refusals(datapath, topology, flows.table)
+    this.denials = new Denials(datapath, topology, flows.table)
     this.#executor = new Executor(datapath)
     this.#replies = new ReplyCheck(datapath, topology)
-    sim.answers = (zone, mark) => {
+    sim.isTrackedReply = (zone, mark) => {
       const { packet } = sim.context
       return packet !== undefined && datapath.connections?.verdict(packet, zone, mark) === 'reply'
     }
@@ -87,7 +87,7 @@ export class Delivery {
       drops: this.#drops.byLabel,
       dropsByCode: this.#drops.byCode,
       executeFailures: this.#executor.failures,
-      ...this.#answers.counters,
+      ...this.#responder.counters,
     }
   }
 
@@ -134,7 +134,7 @@ export class Delivery {
     this.#runQueue()
   }
 
-  /** Retries the packets that wait for flow state, once no more state is expected. */
+  /** Retries the packets that wait for flow state, once no further state is expected. */
   retryAwaiting(): void {
     this.#resume(this.waiting.releaseAll())
     this.#runQueue()
@@ -147,15 +147,15 @@ export class Delivery {
 
   /** Repeats address resolution requests and expires waiting packets. */
   tick(nowMs: number): void {
-    for (const [ask, parked] of this.parking.expired(nowMs)) this.#giveUp(ask, parked)
-    for (const ask of this.parking.due(nowMs)) this.#ask(ask)
+    for (const [resolution, parked] of this.parking.expired(nowMs)) this.#giveUp(resolution, parked)
+    for (const resolution of this.parking.due(nowMs)) this.#resolve(resolution)
     this.#resume(this.waiting.expired(nowMs))
     this.#runQueue()
   }
 
   /** Sends one ARP request or neighbor solicitation. */
-  ask(port: VirtualRouterPort, address: AnyAddress): void {
-    const frame = this.#answers.ask(port, address)
+  resolve(port: VirtualRouterPort, address: AnyAddress): void {
+    const frame = this.#responder.resolutionRequest(port, address)
     if (frame !== undefined) this.send(port.id, frame)
   }
 
@@ -167,7 +167,7 @@ export class Delivery {
   /** Sends the router advertisements that are due. */
   announce(nowMs: number): void {
     for (const port of takeDue(this.#world.topology.ports.values(), nowMs)) {
-      const frame = this.#answers.announce(port)
+      const frame = this.#responder.announce(port)
       const send = () => frame && this.#sendFrom(port.id, frame)
       this.#enqueue(() => stayHere(this.#world.sim, send))
     }
@@ -189,8 +189,8 @@ export class Delivery {
     this.#simulations++
     sim.context.packet = packet
     let outcome = this.#run(key, from)
-    if (sim.effects.length > 0) this.#world.blocks.hear(sim, now())
-    if (from.isPatient === true && states.mustWait(sim)) {
+    if (sim.effects.length > 0) this.#world.blocks.requestWanted(sim, now())
+    if (from.mayWait === true && states.mustWait(sim)) {
       sim.context.packet = undefined
       return 'await'
     }
@@ -209,7 +209,7 @@ export class Delivery {
       }
       this.#commitState(outcome)
       if (outcome === 'consumed' || (outcome === 'forward' && sim.delivered))
-        states.tell(sim, entrance)
+        states.replicate(sim, entrance)
     }
     if (traced !== undefined) this.#recordTraces(traced)
     sim.context.packet = undefined
@@ -241,99 +241,104 @@ export class Delivery {
     this.#resume(this.waiting.release(tags))
   }
 
-  #settle(outcome: OutcomeKind | 'await', hand: PacketInHand): void {
+  #settle(outcome: OutcomeKind | 'await', current: PacketContext): void {
     const { sim } = this.#world
     switch (outcome) {
       case 'park':
-        this.#park(sim.missing, hand)
+        this.#park(sim.missing, current)
         return
       case 'await':
-        this.#await(hand)
+        this.#await(current)
         return
       case 'consumed':
-        this.#answer(hand)
+        this.#sendReplies(current)
         return
       case 'drop':
-        if (this.#awaitPorts(hand)) return
+        if (this.#awaitPorts(current)) return
         this.#drops.countSimulated(sim)
         this.#drops.noteShortage(sim, this.#world.now())
-        this.#installRefusing(hand)
+        this.#installDenying(current)
         return
       case 'forward': {
         if (!sim.delivered) this.#drops.countSimulated(sim)
-        if (sim.check !== undefined && !this.#isAnswer(hand)) {
-          this.#refuse(hand)
+        if (sim.check !== undefined && !this.#isReply(current)) {
+          this.#denyNonReply(current)
           return
         }
-        const isLong = sim.lengthMax !== 0 && lengthOf(hand.packet, hand.offload) > sim.lengthMax
+        const isLong =
+          sim.lengthMax !== 0 && lengthOf(current.packet, current.offload) > sim.lengthMax
         // The packet is normally sent before the flow is installed, to reduce latency. A handshake is the
         // exception, because data follows immediately. Without the flow, that data would queue here and a
         // reset could overtake it.
-        const isFlowFirst = isHandshake(hand.key)
-        if (isFlowFirst) this.#installForwarding(hand)
-        if (!isLong) this.#executor.forward(sim, hand)
-        if (!isFlowFirst) this.#installForwarding(hand)
-        if (isLong) this.#settleLong(hand)
-        if (hand.installable && !isRecirculated(hand.key)) this.#expectProbe(hand.key)
+        const isFlowFirst = isHandshake(current.key)
+        if (isFlowFirst) this.#installForwarding(current)
+        if (!isLong) this.#executor.forward(sim, current)
+        if (!isFlowFirst) this.#installForwarding(current)
+        if (isLong) this.#settleLong(current)
+        if (current.installable && !isRecirculated(current.key)) this.#expectProbe(current.key)
       }
     }
   }
 
   /** Returns whether the packet passes its reply checks. */
-  #isAnswer({ packet, key }: PacketInHand): boolean {
+  #isReply({ packet, key }: PacketContext): boolean {
     const { sim } = this.#world
     const rewritten = sim.context.quotes.rewrite(packet)
     return this.#replies.passes(packet, rewritten, inPort(key), actionsOf(sim))
   }
 
   /** Handles a packet that failed a reply check. Other packets with the same key may still be replies. */
-  #refuse(hand: PacketInHand): void {
+  #denyNonReply(current: PacketContext): void {
     const { sim, now } = this.#world
     sim.isObserved = false
     this.#drops.count(reasonOf(sim))
     // A late reply is not reported as denied traffic.
-    if (mayOpen(hand.key)) this.#installRefusing(hand)
-    else if (hand.installable && !sim.context.unkeyed)
-      this.#install(hand.key, flowActions(sim), undefined)
-    if (sim.refusal === undefined) return
-    const answer = this.#answers.answer(sim.refusal, this.#asItCame(hand, sim.refusal.port), now())
-    if (answer.kind === 'frame') this.send(sim.refusal.port.id, answer.frame)
+    if (mayOpen(current.key)) this.#installDenying(current)
+    else if (current.installable && !sim.context.unkeyed)
+      this.#install(current.key, flowActions(sim), undefined)
+    if (sim.rejection === undefined) return
+    const reply = this.#responder.reply(
+      sim.rejection,
+      this.#untranslated(current, sim.rejection.port),
+      now(),
+    )
+    if (reply.kind === 'frame') this.send(sim.rejection.port.id, reply.frame)
   }
 
   /**
    * Handles a packet that exceeds an MTU on its path. It is simulated again with its length, so that it is
    * fragmented or causes an ICMP error.
    */
-  #settleLong(hand: PacketInHand): void {
+  #settleLong(current: PacketContext): void {
     const { sim, topology, now } = this.#world
-    const port = topology.ports.get(hand.start ?? '')
-    if (port === undefined && !isRecirculated(hand.key)) return
+    const port = topology.ports.get(current.start ?? '')
+    if (port === undefined && !isRecirculated(current.key)) return
     const { tagCount } = sim
     const flow = { mask: sim.mask, tags: sim.tags.slice(0, tagCount), tagCount }
     const actions = limitLength(sim.actions.slice(0, sim.actionCount), sim.lengthMax, [])
-    sim.length = lengthOf(hand.packet, hand.offload)
-    sim.mayCut = mayFragment(hand.packet)
-    sim.context.packet = hand.packet
-    const outcome = this.#run(hand.key, { port, generated: hand.generated })
+    sim.length = lengthOf(current.packet, current.offload)
+    sim.mayFragment = mayFragment(current.packet)
+    sim.context.packet = current.packet
+    const outcome = this.#run(current.key, { port, generated: current.generated })
     if (outcome === 'consumed') {
-      const isRefused = this.#answer({ ...hand, installable: false })
+      const isRateLimited = this.#sendReplies({ ...current, installable: false })
       // While errors are rate-limited, the kernel drops only the oversized packets.
-      if (isRefused && hand.installable && !sim.context.unkeyed) {
+      if (isRateLimited && current.installable && !sim.context.unkeyed) {
         const endsMs = now() + limits.refusedMs
-        const { key } = hand
+        const { key } = current
         this.#world.flows.install({ key, ...flow, actions, sources: noSources, endsMs })
       }
-    } else if (outcome === 'forward') this.#executor.forward(sim, hand)
+    } else if (outcome === 'forward') this.#executor.forward(sim, current)
     else this.#drops.countSimulated(sim)
     sim.length = 0
-    sim.mayCut = false
+    sim.mayFragment = false
     sim.context.packet = undefined
   }
 
   /** Stores the trace of a packet for the trace requests that match it. */
   #recordTraces(traces: readonly VirtualTrace[]): void {
     const { sim, topology } = this.#world
-    const text = tellStory(sim)
+    const text = traceText(sim)
     sim.steps = undefined
     for (const trace of traces)
       this.#follow(topology.traces.record(trace, text, this.#world.now(), topology))
@@ -345,21 +350,21 @@ export class Delivery {
     return flows.install({ key, mask, actions, tags, tagCount, sources, endsMs })
   }
 
-  #installForwarding(hand: PacketInHand): void {
+  #installForwarding(current: PacketContext): void {
     const { sim } = this.#world
-    if (sim.isObserved) this.#installRefusing(hand)
-    else if (hand.installable && !sim.context.unkeyed)
-      this.#install(hand.key, flowActions(sim), undefined)
+    if (sim.isObserved) this.#installDenying(current)
+    else if (current.installable && !sim.context.unkeyed)
+      this.#install(current.key, flowActions(sim), undefined)
   }
 
   /** Records a denied packet and installs a flow that counts the following ones. */
-  #installRefusing(hand: PacketInHand): void {
+  #installDenying(current: PacketContext): void {
     const { sim, now } = this.#world
-    const noted = hand.generated ? undefined : this.refusals.note(hand.key, sim, now())
-    if (!hand.installable || sim.context.unkeyed) return
+    const noted = current.generated ? undefined : this.denials.note(current.key, sim, now())
+    if (!current.installable || sim.context.unkeyed) return
     const actions = sim.outcome === 'drop' ? [] : flowActions(sim)
-    const flow = this.#install(hand.key, actions, noted?.endsMs)
-    if (noted !== undefined) this.refusals.follow(noted, flow)
+    const flow = this.#install(current.key, actions, noted?.endsMs)
+    if (noted !== undefined) this.denials.follow(noted, flow)
   }
 
   /** Installs a flow in advance for the unicast ARP request with which the neighbor will refresh its entry. */
@@ -375,71 +380,71 @@ export class Delivery {
     this.#install(probe, flowActions(sim), undefined)
   }
 
-  #park(missing: Missing | undefined, hand: PacketInHand): void {
-    if (missing === undefined || hand.start === undefined) return
+  #park(missing: Missing | undefined, current: PacketContext): void {
+    if (missing === undefined || current.start === undefined) return
     const nowMs = this.#world.now()
-    const result = this.parking.park(missing, parkedOf(hand, hand.start, nowMs), nowMs)
+    const result = this.parking.park(missing, parkedOf(current, current.start, nowMs), nowMs)
     if (result === 'full') this.#drops.count('neighbor-queue-full')
-    else if (result !== 'asked') this.#ask(result)
+    else if (result !== 'asked') this.#resolve(result)
   }
 
   /** Queues a packet until flow state arrives. If the queue is full, the packet is processed without it. */
-  #await(hand: PacketInHand): void {
+  #await(current: PacketContext): void {
     const { sim, states, now } = this.#world
-    const parked = { ...parkedOf(hand, hand.start ?? '', now()), hasWaited: true }
+    const parked = { ...parkedOf(current, current.start ?? '', now()), hasWaited: true }
     const { missed } = sim.context
     if (!this.waiting.add(parked, missed.slice(), states.waitEndMs(now()))) this.#resume([parked])
   }
 
   /** Queues a packet that found no source port, if a port block is about to arrive. */
-  #awaitPorts(hand: PacketInHand): boolean {
+  #awaitPorts(current: PacketContext): boolean {
     const { sim, blocks, now } = this.#world
-    const endMs = blocks.waitEndMs(sim, hand.endsMs, this.waiting.count, now())
+    const endMs = blocks.waitEndMs(sim, current.endsMs, this.waiting.count, now())
     if (endMs === undefined) return false
-    return this.waiting.add(parkedOf(hand, hand.start ?? '', now()), [natSharesTag], endMs)
+    return this.waiting.add(parkedOf(current, current.start ?? '', now()), [natSharesTag], endMs)
   }
 
   /** Sends the generated replies and any other copies of a flood. Returns whether a reply was rate-limited. */
-  #answer(hand: PacketInHand): boolean {
+  #sendReplies(current: PacketContext): boolean {
     const { sim, now } = this.#world
     const actions = sim.actions.slice(0, sim.actionCount)
-    let isRefused = false
+    let isRateLimited = false
     let noted: Noted | undefined
     for (const effect of sim.effects) {
-      if (!isAnswerable(effect)) continue
+      if (!isReplyEffect(effect)) continue
       if ('reason' in effect) {
         this.#drops.count(effect.reason)
-        if (!hand.generated) noted ??= this.refusals.note(hand.key, sim, now(), effect.reason)
+        if (!current.generated) noted ??= this.denials.note(current.key, sim, now(), effect.reason)
       }
-      const answer = this.#answers.answer(effect, this.#asItCame(hand, effect.port), now())
-      if (answer.kind === 'refused') isRefused = true
-      if (answer.kind !== 'frame') continue
-      if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, answer.frame)
-      else this.send(effect.port.id, answer.frame)
+      const reply = this.#responder.reply(effect, this.#untranslated(current, effect.port), now())
+      if (reply.kind === 'refused') isRateLimited = true
+      if (reply.kind !== 'frame') continue
+      if (effect.kind === 'dhcp') this.#sendPastChains(effect.port, reply.frame)
+      else this.send(effect.port.id, reply.frame)
     }
     // A temporary flow lets the kernel absorb a storm of packets that get no reply.
-    if (isRefused && hand.installable && !sim.context.unkeyed) {
-      const flow = this.#install(hand.key, actions, now() + limits.refusedMs)
-      if (noted !== undefined) this.refusals.follow(noted, flow)
+    if (isRateLimited && current.installable && !sim.context.unkeyed) {
+      const flow = this.#install(current.key, actions, now() + limits.refusedMs)
+      if (noted !== undefined) this.denials.follow(noted, flow)
     }
     for (const list of branches(actions))
-      this.#executor.execute(hand.packet, hand.offload, inPort(hand.key), list)
-    return isRefused
+      this.#executor.execute(current.packet, current.offload, inPort(current.key), list)
+    return isRateLimited
   }
 
   /**
    * Reverses the datapath's load balancing for an error that leaves through the same port, where nothing else
    * would.
    */
-  #asItCame({ packet }: PacketInHand, { id }: VirtualPort): Uint8Array {
+  #untranslated({ packet }: PacketContext, { id }: VirtualPort): Uint8Array {
     const { sim, datapath } = this.#world
     if (sim.balancedAt?.port !== id) return packet
     return untranslate(datapath.connections, packet, sim.balancedAt.zones)
   }
 
-  #ask(ask: Ask): void {
-    const port = this.#world.topology.ports.get(ask.port)
-    if (port?.kind === 'router') this.ask(port, ask.address)
+  #resolve(resolution: Resolution): void {
+    const port = this.#world.topology.ports.get(resolution.port)
+    if (port?.kind === 'router') this.resolve(port, resolution.address)
   }
 
   /** Sends a DHCP reply that bypasses the port's chains, as the request did. */
@@ -461,7 +466,7 @@ export class Delivery {
     for (const parked of released) this.#enqueue(() => this.#walk(parked, undefined))
   }
 
-  #giveUp({ port: id, address, tag }: Ask, parked: ParkedPacket): void {
+  #giveUp({ port: id, address, tag }: Resolution, parked: ParkedPacket): void {
     const port = this.#world.topology.ports.get(id)
     if (port?.kind === 'router') this.#walk(parked, { port, address, tag })
   }

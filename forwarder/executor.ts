@@ -5,8 +5,8 @@ import type { Action } from '../packet/action.ts'
 import { word } from '../packet/flow-key.ts'
 import { inPortWord } from '../packet/key-fields.ts'
 import type { Simulation } from '../simulator/walk/simulation.ts'
-import { actionsOf, branches, cut, outputsPerPiece, pieces } from './flow/actions.ts'
-import type { PacketInHand } from './packet-context.ts'
+import { actionsOf, branches, fragmentPacket, outputsPerPiece, pieces } from './flow/actions.ts'
+import type { PacketContext } from './packet-context.ts'
 import { splitTracking } from './reply-check.ts'
 import { forgetTranslation } from './untranslate.ts'
 
@@ -25,17 +25,18 @@ export class Executor {
   }
 
   /** Sends a packet as its simulation specifies. */
-  forward(sim: Simulation, hand: PacketInHand): void {
-    const packet = sim.context.quotes.rewrite(hand.packet)
+  forward(sim: Simulation, current: PacketContext): void {
+    const packet = sim.context.quotes.rewrite(current.packet)
     let actions = actionsOf(sim)
-    if (packet !== hand.packet) {
+    if (packet !== current.packet) {
       // Connection tracking must see the packet as it was received.
       const [first, rest] = splitTracking(actions)
-      this.execute(hand.packet, hand.offload, word(hand.key, inPortWord), first)
+      this.execute(current.packet, current.offload, word(current.key, inPortWord), first)
       actions = rest
     }
-    if (!sim.context.unkeyed) this.#send(sim, hand, packet, actions)
-    else for (const list of this.#listsOf(sim, packet, actions)) this.#send(sim, hand, packet, list)
+    if (!sim.context.unkeyed) this.#send(sim, current, packet, actions)
+    else
+      for (const list of this.#listsOf(sim, packet, actions)) this.#send(sim, current, packet, list)
   }
 
   /** Converts actions that no flow could perform into lists that the datapath can execute. */
@@ -52,14 +53,14 @@ export class Executor {
 
   #send(
     { length, lengthMax }: Simulation,
-    { key, offload }: PacketInHand,
+    { key, offload }: PacketContext,
     packet: Uint8Array,
     actions: readonly Action[],
   ): void {
     if (length <= lengthMax || lengthMax === 0)
       this.execute(packet, offload, word(key, inPortWord), actions)
     else
-      for (const fragment of cut(packet, offload, lengthMax))
+      for (const fragment of fragmentPacket(packet, offload, lengthMax))
         this.execute(fragment, undefined, word(key, inPortWord), actions)
   }
 

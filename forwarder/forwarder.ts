@@ -12,7 +12,7 @@ import { parseIp, parseIpv6, parseMac } from '../packet/address.ts'
 import { wordsOf6 } from '../packet/address6.ts'
 import { MalformedError } from '../packet/bytes.ts'
 import { composeFrame } from '../packet/compose.ts'
-import type { Story } from '../simulator/compile/trace.ts'
+import type { RecordedTrace } from '../simulator/compile/trace.ts'
 import { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
 import { natSharesTag, type Tag } from '../simulator/table/tag.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
@@ -26,10 +26,10 @@ import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
 import type { Refusal } from './observe/denials.ts'
-import { type Conversation, remembering, traceConversation } from './observe/round-trip.ts'
+import { type Conversation, traceConversation, withTemporaryState } from './observe/round-trip.ts'
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Shortage } from './offload/exhaustion.ts'
-import { Handover, type PortUse } from './offload/migration.ts'
+import { Migration, type PortUse } from './offload/migration.ts'
 import type { DeliveryCounters } from './packet-context.ts'
 import { PathProbes, type PathStatus, promisesOf } from './path-probe.ts'
 import { type SharedFact, Sharing } from './sharing.ts'
@@ -134,7 +134,7 @@ export class Forwarder {
   readonly #probes: PathProbes
   readonly #states: StateSync
   /** Undefined if the datapath has no connection tracking. */
-  readonly #handover: Handover | undefined
+  readonly #migration: Migration | undefined
   readonly #shortage = new Shortage()
   readonly #delivery: Delivery
   readonly #sharing: Sharing
@@ -165,13 +165,13 @@ export class Forwarder {
     const flows = new FlowInstaller(datapath, now, flowLimit, timers?.flowIdle)
     // OpenStack waits for a VM's port to be reported as active, even on a single host.
     const listeners = () =>
-      topology.peers.ways.size + topology.vteps.size + Number(topology.servesMachines)
+      topology.peers.tunnelPaths.size + topology.vteps.size + Number(topology.servesVms)
     const sharing = new Sharing(host, () => listeners() > 0)
     const learning = new Learning({
       sharing,
       flows: flows.table,
       refresh: (flow) => flows.refresh(flow),
-      ask: (port, address) => this.#delivery.ask(port, address),
+      resolve: (port, address) => this.#delivery.resolve(port, address),
       portOf: (id) => topology.ports.get(id),
       macIdleMs: timers?.macIdle,
     })
@@ -187,8 +187,8 @@ export class Forwarder {
     this.#meters = new Meters(datapath, topology)
     this.#learning = learning
     this.#gratuitousArp = new GratuitousArp(topology)
-    this.#handover = this.#makeHandover(options.portConnectionLimit)
-    this.#sim.admits = (sender) => this.#handover?.senders.admit(sender) ?? false
+    this.#migration = this.#createMigration(options.portConnectionLimit)
+    this.#sim.admits = (sender) => this.#migration?.senders.admit(sender) ?? false
     this.#link = new StateLink(datapath, topology.peers)
     this.#probes = new PathProbes({
       promises: () => promisesOf(topology),
@@ -213,7 +213,7 @@ export class Forwarder {
       routers,
       isFirstHost: () => topology.isFirstHost,
       send: (port, frame) => this.#delivery.send(port, frame),
-      ask: (port, address) => this.#delivery.ask(port, address),
+      resolve: (port, address) => this.#delivery.resolve(port, address),
     }
   }
 
@@ -223,21 +223,21 @@ export class Forwarder {
       topology: this.topology,
       link: this.#link,
       now: this.#now,
-      taken: (entry) => this.#handover?.take(entry) ?? false,
-      leaves: (port) => this.#handover?.leave(port),
-      arrives: (port) => this.#handover?.expect(port),
+      taken: (entry) => this.#migration?.take(entry) ?? false,
+      leaves: (port) => this.#migration?.leave(port),
+      arrives: (port) => this.#migration?.expect(port),
       follow: (changed) => this.#delivery.invalidate(changed),
       settled: () => {
-        this.#handover?.settle()
+        this.#migration?.settle()
         this.#delivery.retryAwaiting()
       },
     })
   }
 
-  #makeHandover(portLimit: number | undefined): Handover | undefined {
+  #createMigration(portLimit: number | undefined): Migration | undefined {
     const { connections, capabilities } = this.#datapath
     if (connections === undefined) return undefined
-    return new Handover({
+    return new Migration({
       connections,
       portLimit,
       topology: this.topology,
@@ -256,12 +256,13 @@ export class Forwarder {
     this.#flows.invalidate(this.#vports.change(bindings))
     this.#flows.invalidate(this.#tunnels.sync())
     this.#flows.invalidate(this.#meters.sync())
-    if (changes.some(({ kind }) => decideHomes.has(kind))) this.#handover?.follow()
+    if (changes.some(({ kind }) => placementKinds.has(kind))) this.#migration?.follow()
     this.#states.apply(changes)
-    if (changes.some(({ kind }) => decideNear.has(kind))) this.#handover?.followNear(changes)
+    if (changes.some(({ kind }) => localEndpointKinds.has(kind)))
+      this.#migration?.followLocalEndpoints(changes)
     this.#states.flush()
     if (this.#isSettled) this.#gratuitousArp.apply(changes)
-    if (this.#isSettled) this.#states.meet()
+    if (this.#isSettled) this.#states.fetchFromNewHosts()
     if (this.#isSettled) this.#follow(this.#blocks.tick(this.#now()))
     if (tags.includes(natSharesTag)) this.#follow([natSharesTag])
     this.#delivery.retryParked()
@@ -286,11 +287,11 @@ export class Forwarder {
       (flow) => !this.#unknown.has(flow),
       () => {
         this.#recall(remembered)
-        this.#handover?.inherit()
+        this.#migration?.inherit()
       },
     )
     this.#isSettled = true
-    this.#states.meet()
+    this.#states.fetchFromNewHosts()
     if (this.#states.isExpecting) this.#sweepFromMs = this.#states.waitEndMs(this.#now())
     this.#follow(this.#blocks.tick(this.#now()))
     log('adopted %d flows, removed %d flows, %d ports unknown', kept, removed, unknownPorts.length)
@@ -303,11 +304,11 @@ export class Forwarder {
       flows: this.#flows,
       learning: this.#learning,
       sim: this.#sim,
-      refusals: this.#delivery.refusals,
+      denials: this.#delivery.denials,
       nowMs: this.#now(),
       recall: () => {
         recall()
-        this.#handover?.toDatapath()
+        this.#migration?.toDatapath()
       },
       isJudged,
     })
@@ -338,9 +339,9 @@ export class Forwarder {
    * again soon. Records for deleted ports are withdrawn, because no other host would do that.
    */
   #inherit(): void {
-    const { foreign, ports } = this.topology
+    const { remoteLearned, ports } = this.topology
     const nowMs = this.#now()
-    for (const { kind, value } of [...foreign.own]) {
+    for (const { kind, value } of [...remoteLearned.own]) {
       const port = ports.get(value.port)
       const mac = parseMac(value.mac)
       if (port === undefined) this.#sharing.drop(kind, value.id)
@@ -380,8 +381,8 @@ export class Forwarder {
     this.#checkHealth(nowMs)
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
-    this.#delivery.refusals.tick(nowMs)
-    this.#probes.look(nowMs)
+    this.#delivery.denials.tick(nowMs)
+    this.#probes.refreshHosts(nowMs)
     this.handleNewLink()
     const regained = this.#unknown.release((vport) => this.topology.portOf(vport) !== undefined)
     if (regained.size > 0) this.#adopt(({ id }) => regained.has(id))
@@ -389,13 +390,13 @@ export class Forwarder {
     this.#follow(this.topology.findUnplugged(nowMs))
     this.#follow(this.#meters.sync())
     this.#follow(this.#learning.sweep(nowMs))
-    this.#follow(this.#handover?.senders.tick(nowMs) ?? [])
+    this.#follow(this.#migration?.senders.tick(nowMs) ?? [])
     if (this.#sharing.isOn && !this.#wasSharing) {
       this.#learning.shareAll()
       this.#vports.shareAll()
     }
     this.#wasSharing = this.#sharing.isOn
-    if (this.#isSettled) this.#states.meet()
+    if (this.#isSettled) this.#states.fetchFromNewHosts()
     if (nowMs >= this.#sweepFromMs)
       this.#follow(this.topology.state.sweep(nowMs, this.#flows, this.#states.renew))
     this.#states.tick(nowMs)
@@ -414,7 +415,7 @@ export class Forwarder {
 
   /** Returns the traffic that was denied since the last call. */
   takeRefusals(): readonly Refusal[] {
-    return this.#delivery.refusals.take(this.#now())
+    return this.#delivery.denials.take(this.#now())
   }
 
   /** Returns and clears the member health results that differ from the store. */
@@ -457,17 +458,17 @@ export class Forwarder {
 
   /** Traces a packet that enters `port`, without side effects. */
   trace(port: string, packet: string): TraceResult {
-    const known = this.#handover?.entriesFor(composeFrame(packetAt(this.topology, port, packet)))
+    const known = this.#migration?.entriesFor(composeFrame(packetAt(this.topology, port, packet)))
     const trace = () => tracePacket(this.topology, port, packet)
-    return remembering(this.topology, known ?? [], this.#now(), trace)
+    return withTemporaryState(this.topology, known ?? [], this.#now(), trace)
   }
 
   /** Traces a packet and its reply. @throws TraceError */
   traceConversation(port: string, packet: string): Conversation {
-    const conversation = traceConversation(this.topology, port, packet, this.#now())
-    const receiver = this.topology.ports.get(conversation.receiver ?? '')
+    const roundTrip = traceConversation(this.topology, port, packet, this.#now())
+    const receiver = this.topology.ports.get(roundTrip.receiver ?? '')
     const host = receiver?.remote?.host
-    return { ...conversation, path: this.#probes.status().find((one) => one.host === host) }
+    return { ...roundTrip, path: this.#probes.status().find((one) => one.host === host) }
   }
 
   /** Returns the trace requests that have not reached their limit. */
@@ -476,13 +477,13 @@ export class Forwarder {
   }
 
   /** Returns the traces that a trace request has recorded. */
-  stories(request: string): readonly Story[] {
-    return this.topology.traces.stories.of(request)
+  stories(request: string): readonly RecordedTrace[] {
+    return this.topology.traces.recorded.of(request)
   }
 
   status(): ForwarderStatus {
     const { masks, upcalls, lost, overruns, misses, portless = 0 } = this.#datapath.counters()
-    const portConnections = this.#handover?.uses() ?? []
+    const portConnections = this.#migration?.uses() ?? []
     const shortage = this.#shortage.problem(portConnections, portless, this.#now())
     const connectionProblem = this.#delivery.problem ?? shortage
     return {
@@ -530,14 +531,14 @@ export class Forwarder {
 }
 
 /** The kinds of changes that can move connections between the datapath and flow state. */
-const decideHomes: ReadonlySet<Change['kind']> = new Set([
+const placementKinds: ReadonlySet<Change['kind']> = new Set([
   ...(['port', 'binding', 'rule', 'chain', 'host', 'router'] as const),
   ...(['loadBalancer', 'vip', 'balancerPool', 'poolMember'] as const),
 ])
 
 /** The kinds of changes that can affect which load balancer endpoints are local. */
-const decideNear: ReadonlySet<Change['kind']> = new Set([
-  ...decideHomes,
+const localEndpointKinds: ReadonlySet<Change['kind']> = new Set([
+  ...placementKinds,
   ...(['bridge', 'portGroup', 'route', 'learnedRoute'] as const),
 ])
 

@@ -68,7 +68,7 @@ export class GratuitousArp {
   /** Handles a newly bound port to a physical network. One address per router suffices to update the switches. */
   #noteCable(id: string): void {
     const cable = this.#topology.ports.get(id)
-    if (cable?.kind !== 'bridge' || cable.machine !== undefined) return
+    if (cable?.kind !== 'bridge' || cable.vm !== undefined) return
     if (cable.bridge.routerPorts.size > 0) return
     const routers = cable.bridge.ports.flatMap(({ peer }): VirtualRouterPort[] =>
       peer?.kind === 'bridge' ? [...peer.bridge.routerPorts] : [],

@@ -37,7 +37,7 @@ export interface HealthWorld {
   readonly routers: ReadonlyMap<string, VirtualRouter>
   readonly isFirstHost: () => boolean
   readonly send: (port: string, frame: Uint8Array) => void
-  readonly ask: (port: VirtualRouterPort, address: number) => void
+  readonly resolve: (port: VirtualRouterPort, address: number) => void
 }
 
 /** Schedules and evaluates health checks. */
@@ -91,9 +91,9 @@ export class HealthChecks {
     const port = router?.adminUp === true ? this.#egress(router, address) : undefined
     if (router === undefined || port === undefined) return
     probe.port = port
-    if (!isOurs(port, address, world.isFirstHost())) return
+    if (!isResponsible(port, address, world.isFirstHost())) return
     probe.deadlineMs = nowMs + timeoutMs
-    probe.isAnswered = false
+    probe.hasReplied = false
     router.probes ??= new Map()
     router.probes.delete(probe.sourcePort)
     const { first, last } = probePorts
@@ -102,7 +102,7 @@ export class HealthChecks {
     const hop = resolveNextHop(port, address)
     const own = sourceFor(port, address)
     if (hop === undefined || own === undefined) {
-      world.ask(port, address)
+      world.resolve(port, address)
       return
     }
     const from = { src: own.address, srcMac: port.mac, srcPort: probe.sourcePort }
@@ -121,7 +121,7 @@ export class HealthChecks {
 const fresh = {
   deadlineMs: Number.POSITIVE_INFINITY,
   sourcePort: 0,
-  isAnswered: false,
+  hasReplied: false,
   failures: 0,
   port: undefined,
 } as const
@@ -129,10 +129,10 @@ const fresh = {
 /** Evaluates the pending check. Returns the resulting status, or undefined if there is none yet. */
 function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined {
   if (probe.deadlineMs === Number.POSITIVE_INFINITY) return undefined
-  if (!probe.isAnswered && nowMs < probe.deadlineMs) return undefined
+  if (!probe.hasReplied && nowMs < probe.deadlineMs) return undefined
   probe.deadlineMs = Number.POSITIVE_INFINITY
-  probe.failures = probe.isAnswered ? 0 : probe.failures + 1
-  if (probe.isAnswered) return 'active'
+  probe.failures = probe.hasReplied ? 0 : probe.failures + 1
+  if (probe.hasReplied) return 'active'
   return probe.failures >= probe.monitored.monitor.maxRetries ? 'inactive' : undefined
 }
 
@@ -140,15 +140,15 @@ function judge(probe: Probe, nowMs: number): MemberHealth['status'] | undefined 
 function isJudge(probe: Probe, status: MemberHealth['status'], world: HealthWorld): boolean {
   const { port, monitored } = probe
   if (status === 'active' || port === undefined) return true
-  return isOurs(port, monitored.address, world.isFirstHost())
+  return isResponsible(port, monitored.address, world.isFirstHost())
 }
 
 /** Returns whether this host is responsible for checking an address on a port's link. */
-function isOurs(port: VirtualRouterPort, address: number, isFirstHost: boolean): boolean {
+function isResponsible(port: VirtualRouterPort, address: number, isFirstHost: boolean): boolean {
   const bridge = port.peer?.kind === 'bridge' ? port.peer.bridge : undefined
   const mac = bridge?.addresses.get(address | 0)?.mac
-  const station = mac === undefined ? undefined : bridge?.macs.find(macHigh(mac), macLow(mac))
-  const place = bridge === undefined ? port : station?.port
+  const macEntry = mac === undefined ? undefined : bridge?.macs.find(macHigh(mac), macLow(mac))
+  const place = bridge === undefined ? port : macEntry?.port
   if (place?.vtep !== undefined) return place.vtep.isProxy
   if (place !== undefined && (place.vport !== 0 || place.bound)) return place.vport !== 0
   if (port.learned.has(address | 0)) return true

@@ -35,18 +35,18 @@ export const limits = {
   /** A neighbor in use is resolved again after the first timeout, and removed after the second. */
   neighborStaleMs: 60_000,
   neighborIdleMs: 180_000,
-  neighborAskMs: 5_000,
+  neighborRetryMs: 5_000,
   /** A neighbour is in use if a flow has sent something to it within this time. */
   neighborUsedMs: 30_000,
   /** The entries that are checked per sweep, and the flows that are queried for each. */
-  factsPerSweep: 512,
-  flowsPerFact: 64,
+  entriesPerSweep: 512,
+  flowsPerEntry: 64,
 } as const
 
 interface Neighbor {
   readonly port: VirtualRouterPort
   readonly entry: LearnedNeighbor
-  askedMs: number
+  resolvedMs: number
 }
 
 /** The dependencies of learning. */
@@ -54,7 +54,7 @@ export interface LearningWorld {
   readonly flows: FlowTable
   /** Updates a flow's `usedMs`. */
   refresh(flow: Flow): void
-  ask(port: VirtualRouterPort, address: AnyAddress): void
+  resolve(port: VirtualRouterPort, address: AnyAddress): void
   /** Returns the current object of a port. */
   portOf(id: string): VirtualPort | undefined
   /** Publishes learned state to other hosts. */
@@ -69,7 +69,7 @@ export class Learning {
   readonly #macs = new Ring<MacEntry>()
   readonly #neighbors = new Ring<Neighbor>()
   /** The ingress port of the packet that is being learned from. */
-  #entrance = ''
+  #ingress = ''
 
   constructor(world: LearningWorld) {
     this.#world = world
@@ -80,9 +80,9 @@ export class Learning {
   }
 
   /** Commits what a simulation has learned from a packet that entered at `entrance`. Returns the changed tags. */
-  commit(sim: Simulation, nowMs: number, entrance: string): Tag[] {
+  commit(sim: Simulation, nowMs: number, ingress: string): Tag[] {
     const tags: Tag[] = []
-    this.#entrance = entrance
+    this.#ingress = ingress
     for (const entry of sim.sources) entry.lastSeenMs = nowMs
     for (const effect of sim.effects) this.#learn(effect, nowMs, tags)
     return tags
@@ -91,7 +91,7 @@ export class Learning {
   /** Restores a neighbor of the previous agent as stale, so that it is resolved again soon. */
   inherit(port: VirtualRouterPort, address: AnyAddress, mac: number, nowMs: number): Tag[] {
     const tags: Tag[] = []
-    this.#entrance = ''
+    this.#ingress = ''
     const learnedMs = nowMs - limits.neighborStaleMs
     if (typeof address === 'number') this.#learnNeighbor(port, address, mac, learnedMs, tags)
     else this.#learnNeighbor6(port, address, mac, learnedMs, tags)
@@ -116,8 +116,8 @@ export class Learning {
   /** Ages the next entries. Returns the tags of those that expired. */
   sweep(nowMs: number): Tag[] {
     const tags: Tag[] = []
-    this.#macs.sweep(limits.factsPerSweep, (entry) => this.#keepsMac(entry, nowMs, tags))
-    this.#neighbors.sweep(limits.factsPerSweep, (one) => this.#keepsNeighbor(one, nowMs, tags))
+    this.#macs.sweep(limits.entriesPerSweep, (entry) => this.#keepsMac(entry, nowMs, tags))
+    this.#neighbors.sweep(limits.entriesPerSweep, (one) => this.#keepsNeighbor(one, nowMs, tags))
     return tags
   }
 
@@ -139,7 +139,7 @@ export class Learning {
         this.#learnNeighbor6(effect.port, effect.address, effect.mac, nowMs, tags)
         return
       case 'probeAnswer':
-        effect.probe.isAnswered = true
+        effect.probe.hasReplied = true
         return
       case 'wantPorts':
       case 'advertise':
@@ -169,7 +169,7 @@ export class Learning {
 
   #keepNeighbor(port: VirtualRouterPort, entry: LearnedNeighbor | undefined, isNew: boolean): void {
     if (entry === undefined) return
-    this.#neighbors.add({ port, entry, askedMs: Number.NEGATIVE_INFINITY })
+    this.#neighbors.add({ port, entry, resolvedMs: Number.NEGATIVE_INFINITY })
     if (isNew) this.#world.sharing.putNeighbor(port, entry.address, entry.mac)
   }
 
@@ -181,7 +181,7 @@ export class Learning {
     tags: Tag[],
   ): void {
     const isNew = port.learned.get(address | 0)?.mac !== mac
-    learnNeighbor(port, { address, mac, learnedMs, behind: this.#entrance }, tags)
+    learnNeighbor(port, { address, mac, learnedMs, behind: this.#ingress }, tags)
     this.#keepNeighbor(port, port.learned.get(address | 0), isNew)
   }
 
@@ -193,7 +193,7 @@ export class Learning {
     tags: Tag[],
   ): void {
     const isNew = port.ipv6?.learned.get(address)?.mac !== mac
-    learnNeighbor6(port, { address, mac, learnedMs, behind: this.#entrance }, tags)
+    learnNeighbor6(port, { address, mac, learnedMs, behind: this.#ingress }, tags)
     this.#keepNeighbor(port, port.ipv6?.learned.get(address), isNew)
   }
 
@@ -206,7 +206,7 @@ export class Learning {
     }
     const idleMs = this.#world.macIdleMs ?? limits.macIdleMs
     if (nowMs - entry.lastSeenMs < idleMs) return true
-    let left = limits.flowsPerFact
+    let left = limits.flowsPerEntry
     for (const flow of this.#world.flows.with(entry.tag)) {
       // The flow table's sweep has accounted for the remaining flows.
       if (left-- === 0) break
@@ -240,15 +240,15 @@ export class Learning {
     }
     // Other hosts may be using the neighbor.
     const isUsed = this.#world.sharing.isOn || this.#isInUse(neighborTag(port.id, address), nowMs)
-    if (isUsed && nowMs - one.askedMs >= limits.neighborAskMs) {
-      one.askedMs = nowMs
-      this.#world.ask(port, address)
+    if (isUsed && nowMs - one.resolvedMs >= limits.neighborRetryMs) {
+      one.resolvedMs = nowMs
+      this.#world.resolve(port, address)
     }
     return true
   }
 
   #isInUse(tag: Tag, nowMs: number): boolean {
-    let left = limits.flowsPerFact
+    let left = limits.flowsPerEntry
     for (const { usedMs } of this.#world.flows.with(tag)) {
       if (nowMs - usedMs < limits.neighborUsedMs) return true
       if (--left === 0) return true

@@ -11,12 +11,12 @@ import type { Simulation } from '../simulator/walk/simulation.ts'
 import type { FlowInstaller } from './flow/installer.ts'
 import type { Learning } from './learning.ts'
 import { type ParkedPacket, limits as parkingLimits } from './parking.ts'
-import type { AnswerCounters } from './responder.ts'
+import type { ResponderCounters } from './responder.ts'
 import type { NatBlocks } from './snat/blocks.ts'
 import type { StateSync } from './sync/sync.ts'
 
 /** The counters of packet processing. */
-export interface DeliveryCounters extends AnswerCounters {
+export interface DeliveryCounters extends ResponderCounters {
   readonly packets: number
   readonly simulations: number
   readonly parked: number
@@ -35,14 +35,14 @@ export interface WalkStart {
   readonly generated?: boolean
   readonly unreachable?: Missing | undefined
   /** Whether the packet may wait for flow state. */
-  readonly isPatient?: boolean
+  readonly mayWait?: boolean
 }
 
 /** The start for a received packet, which may have overtaken its flow state. */
-export const asReceived: WalkStart = { isPatient: true }
+export const asReceived: WalkStart = { mayWait: true }
 
 /** A packet that is being processed. The caller owns `key`. */
-export interface PacketInHand {
+export interface PacketContext {
   readonly packet: Uint8Array
   readonly offload: Offload | undefined
   readonly key: FlowKey
@@ -55,8 +55,8 @@ export interface PacketInHand {
 }
 
 /** Copies a packet for parking. Its simulation restarts at `start`. */
-export function parkedOf(hand: PacketInHand, start: string, nowMs: number): ParkedPacket {
-  const { packet, offload, key, generated, endsMs } = hand
+export function parkedOf(current: PacketContext, start: string, nowMs: number): ParkedPacket {
+  const { packet, offload, key, generated, endsMs } = current
   return {
     packet: packet.slice(),
     offload: offload?.slice(),

@@ -13,7 +13,7 @@ export const limits = {
   /** The number of packets per next hop. */
   packetsPerHop: 64,
   waitMs: 3_000,
-  askMs: 1_000,
+  retryMs: 1_000,
 } as const
 
 /** A packet with the data to simulate it again. It refers to ports by id, because they may be replaced. */
@@ -30,7 +30,7 @@ export interface ParkedPacket {
 }
 
 /** A pending address resolution and the packets that wait for it. */
-export interface Ask {
+export interface Resolution {
   readonly port: string
   readonly address: AnyAddress
   readonly tag: Tag
@@ -40,7 +40,7 @@ export interface Ask {
 
 /** The parked packets by next hop. */
 export class Parking {
-  readonly #asks = new Map<Tag, Ask>()
+  readonly #resolutions = new Map<Tag, Resolution>()
   #count = 0
 
   /** The number of parked packets. */
@@ -49,8 +49,8 @@ export class Parking {
   }
 
   /** Parks a packet. Returns the resolution if it is new, `asked` if it is pending, or `full`. */
-  park(missing: Missing, packet: ParkedPacket, nowMs: number): 'asked' | 'full' | Ask {
-    const known = this.#asks.get(missing.tag)
+  park(missing: Missing, packet: ParkedPacket, nowMs: number): 'asked' | 'full' | Resolution {
+    const known = this.#resolutions.get(missing.tag)
     if (this.#count >= limits.packets || (known?.packets.length ?? 0) >= limits.packetsPerHop)
       return 'full'
     this.#count++
@@ -59,42 +59,49 @@ export class Parking {
       return 'asked'
     }
     const { port, address, tag } = missing
-    const ask = { port: port.id, address, tag, nextMs: nowMs + limits.askMs, packets: [packet] }
-    this.#asks.set(tag, ask)
-    return ask
+    const resolution = {
+      port: port.id,
+      address,
+      tag,
+      nextMs: nowMs + limits.retryMs,
+      packets: [packet],
+    }
+    this.#resolutions.set(tag, resolution)
+    return resolution
   }
 
   /** Releases the packets that wait for a tag. */
   release(tag: Tag): readonly ParkedPacket[] {
-    const ask = this.#asks.get(tag)
-    if (ask === undefined) return []
-    this.#asks.delete(tag)
-    this.#count -= ask.packets.length
-    return ask.packets
+    const resolution = this.#resolutions.get(tag)
+    if (resolution === undefined) return []
+    this.#resolutions.delete(tag)
+    this.#count -= resolution.packets.length
+    return resolution.packets
   }
 
   /** Releases all packets. */
   releaseAll(): readonly ParkedPacket[] {
-    return [...this.#asks.keys()].flatMap((tag) => this.release(tag))
+    return [...this.#resolutions.keys()].flatMap((tag) => this.release(tag))
   }
 
   /** Returns the resolutions whose request must be repeated. */
-  due(nowMs: number): readonly Ask[] {
-    const due = [...this.#asks.values()].filter(({ nextMs }) => nextMs <= nowMs)
-    for (const ask of due) ask.nextMs = nowMs + limits.askMs
+  due(nowMs: number): readonly Resolution[] {
+    const due = [...this.#resolutions.values()].filter(({ nextMs }) => nextMs <= nowMs)
+    for (const resolution of due) resolution.nextMs = nowMs + limits.retryMs
     return due
   }
 
   /** Removes and returns the expired packets, each with its unresolved next hop. */
-  expired(nowMs: number): readonly (readonly [Ask, ParkedPacket])[] {
-    const expired: [Ask, ParkedPacket][] = []
-    for (const ask of this.#asks.values()) {
-      const left = ask.packets.filter(({ endsMs }) => endsMs > nowMs)
-      if (left.length === ask.packets.length) continue
-      for (const packet of ask.packets) if (packet.endsMs <= nowMs) expired.push([ask, packet])
-      this.#count -= ask.packets.length - left.length
-      ask.packets = left
-      if (left.length === 0) this.#asks.delete(ask.tag)
+  expired(nowMs: number): readonly (readonly [Resolution, ParkedPacket])[] {
+    const expired: [Resolution, ParkedPacket][] = []
+    for (const resolution of this.#resolutions.values()) {
+      const left = resolution.packets.filter(({ endsMs }) => endsMs > nowMs)
+      if (left.length === resolution.packets.length) continue
+      for (const packet of resolution.packets)
+        if (packet.endsMs <= nowMs) expired.push([resolution, packet])
+      this.#count -= resolution.packets.length - left.length
+      resolution.packets = left
+      if (left.length === 0) this.#resolutions.delete(resolution.tag)
     }
     return expired
   }
@@ -102,8 +109,8 @@ export class Parking {
   /** Returns the time of the next timer, or Infinity if no packet is waiting. */
   nextMs(): number {
     let next = Number.POSITIVE_INFINITY
-    for (const ask of this.#asks.values())
-      next = Math.min(next, ask.nextMs, ask.packets[0]?.endsMs ?? next)
+    for (const resolution of this.#resolutions.values())
+      next = Math.min(next, resolution.nextMs, resolution.packets[0]?.endsMs ?? next)
     return next
   }
 }

@@ -95,7 +95,7 @@ export class PathProbes {
   }
 
   /** Periodically updates the set of hosts, which scans all ports. */
-  look(nowMs: number): void {
+  refreshHosts(nowMs: number): void {
     if (nowMs < this.#nextLookMs) return
     this.#nextLookMs = nowMs + limits.lookMs
     const promises = this.#world.promises()
@@ -113,7 +113,7 @@ export class PathProbes {
     if (nowMs < this.#nextMs) return
     this.#nextMs = Number.POSITIVE_INFINITY
     for (const [host, path] of this.#paths) {
-      if (nowMs >= path.dueMs) this.#goOn(host, path, nowMs)
+      if (nowMs >= path.dueMs) this.#advance(host, path, nowMs)
       this.#nextMs = Math.min(this.#nextMs, path.dueMs)
     }
   }
@@ -141,7 +141,7 @@ export class PathProbes {
     }))
   }
 
-  #goOn(host: string, path: Path, nowMs: number): void {
+  #advance(host: string, path: Path, nowMs: number): void {
     if (path.tries >= limits.tries) this.#lost(host, path, nowMs)
     else this.#send(host, path, nowMs)
   }
@@ -229,8 +229,8 @@ export class PathProbes {
 export function promisesOf({ peers, ports }: VirtualTopology): ReadonlyMap<string, number> {
   const promises = new Map<string, number>()
   // A host without networks is probed at the minimum size.
-  for (const host of peers.ways.keys())
-    if (peers.answersProbes(host)) promises.set(host, limits.least)
+  for (const host of peers.tunnelPaths.keys())
+    if (peers.repliesToProbes(host)) promises.set(host, limits.least)
   if (promises.size === 0) return promises
   for (const port of ports.values()) {
     const known = port.kind === 'bridge' ? promises.get(port.remote?.host ?? '') : undefined

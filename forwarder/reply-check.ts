@@ -11,7 +11,7 @@ import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
 import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
 import type { VirtualTopology } from '../simulator/compile/virtual-topology.ts'
-import { allowsQuestion } from '../simulator/tracked.ts'
+import { allowsRequest } from '../simulator/tracked.ts'
 import { Simulation } from '../simulator/walk/simulation.ts'
 
 /** Evaluates the `checkReply` actions of a packet. */
@@ -41,7 +41,7 @@ export class ReplyCheck {
     const [first, rest] = splitTracking(actions)
     const delivered = () => applyActions(rewritten, rest)[0]?.frame
     const track: Surroundings['track'] = (frame, action) => {
-      if (action.kind === 'checkReply') isRight &&= this.#isAnswer(frame, delivered, inPort, action)
+      if (action.kind === 'checkReply') isRight &&= this.#isReply(frame, delivered, inPort, action)
       return isRight ? 'pass' : 'drop'
     }
     applyActions(packet, first, { track })
@@ -50,7 +50,7 @@ export class ReplyCheck {
   }
 
   /** `delivered` returns the frame as its receiver gets it. */
-  #isAnswer(
+  #isReply(
     frame: Uint8Array,
     delivered: () => Uint8Array | undefined,
     inPort: number,
@@ -65,7 +65,7 @@ export class ReplyCheck {
     const isSender = port.vport === inPort
     // A routed frame has different MAC addresses here than at the port that sent the request.
     if (!isSender) copyMacs(delivered() ?? frame, key)
-    if (!allowsQuestion(this.#sim, port, key, isSender)) return false
+    if (!allowsRequest(this.#sim, port, key, isSender)) return false
     connections?.remark(frame, zone, mark)
     return true
   }

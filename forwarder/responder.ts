@@ -30,7 +30,7 @@ export const limits = {
   dhcpPerSecond: 10,
 } as const
 
-type Answerable = Extract<
+type ReplyEffect = Extract<
   Effect,
   {
     kind: 'echo' | 'icmpError' | 'icmp6Error' | 'refusal' | 'dhcp' | 'advertise' | 'advertiseRouter'
@@ -38,7 +38,7 @@ type Answerable = Extract<
 >
 
 /** Returns whether an effect sends a reply. */
-export function isAnswerable(effect: Effect): effect is Answerable {
+export function isReplyEffect(effect: Effect): effect is ReplyEffect {
   switch (effect.kind) {
     case 'echo':
     case 'icmpError':
@@ -54,13 +54,13 @@ export function isAnswerable(effect: Effect): effect is Answerable {
 }
 
 /** The result of building a reply: a frame, `refused` by the rate limit, or `none` if no reply applies. */
-export type Answer =
+export type Reply =
   | { readonly kind: 'frame'; readonly frame: Uint8Array }
   | { readonly kind: 'refused' }
   | { readonly kind: 'none' }
 
 /** The counters of generated packets. */
-export interface AnswerCounters {
+export interface ResponderCounters {
   readonly echoReplies: number
   readonly icmpErrors: number
   /** The ICMP errors that the rate limit suppressed. */
@@ -78,7 +78,7 @@ export interface AnswerCounters {
 }
 
 /** Builds generated packets and enforces their rate limits. */
-export class Answers {
+export class Responder {
   readonly #buckets = new WeakMap<VirtualPort, Bucket>()
   #echoReplies = 0
   #icmpErrors = 0
@@ -92,7 +92,7 @@ export class Answers {
   #dhcpReplies = 0
   #dhcpHeld = 0
 
-  get counters(): AnswerCounters {
+  get counters(): ResponderCounters {
     return {
       echoReplies: this.#echoReplies,
       icmpErrors: this.#icmpErrors,
@@ -108,7 +108,7 @@ export class Answers {
   }
 
   /** Builds the reply for an effect. `packet` is the packet as received. */
-  answer(effect: Answerable, packet: Uint8Array, nowMs: number): Answer {
+  reply(effect: ReplyEffect, packet: Uint8Array, nowMs: number): Reply {
     if (effect.kind === 'echo') {
       const request = packetAt(packet, effect.changes)
       const frame = buildEchoReply(request) ?? buildEchoReply6(request)
@@ -116,7 +116,7 @@ export class Answers {
       this.#echoReplies++
       return { kind: 'frame', frame }
     }
-    if (effect.kind === 'dhcp') return this.#answerDhcp(effect, packet, nowMs)
+    if (effect.kind === 'dhcp') return this.#replyDhcp(effect, packet, nowMs)
     if (effect.kind === 'advertise') return this.#advertise(effect, packet)
     if (!this.#bucket(effect.port, nowMs).take(nowMs)) {
       this.#icmpErrorsHeld++
@@ -139,12 +139,12 @@ export class Answers {
   }
 
   /** Builds an address resolution request. Returns undefined if the port has no source address. */
-  ask(port: VirtualRouterPort, address: AnyAddress): Uint8Array | undefined {
+  resolutionRequest(port: VirtualRouterPort, address: AnyAddress): Uint8Array | undefined {
     if (typeof address !== 'number') return this.#solicit(port, address)
-    const near = sourceFor(port, address)
-    if (near === undefined) return undefined
+    const source = sourceFor(port, address)
+    if (source === undefined) return undefined
     this.#arpRequests++
-    return buildArpRequest({ sha: port.mac, spa: near.address, tpa: address })
+    return buildArpRequest({ sha: port.mac, spa: source.address, tpa: address })
   }
 
   #solicit(port: VirtualRouterPort, address: Words6): Uint8Array | undefined {
@@ -155,16 +155,16 @@ export class Answers {
     return buildNeighborSolicitation({ mac: port.mac, src: own.address, target })
   }
 
-  #advertise(effect: Extract<Answerable, { kind: 'advertise' }>, packet: Uint8Array): Answer {
-    const asked = readNeighborMessage(packet)
-    if (asked?.kind !== 'neighborSolicitation') return { kind: 'none' }
+  #advertise(effect: Extract<ReplyEffect, { kind: 'advertise' }>, packet: Uint8Array): Reply {
+    const solicitation = readNeighborMessage(packet)
+    if (solicitation?.kind !== 'neighborSolicitation') return { kind: 'none' }
     this.#advertisements++
-    return { kind: 'frame', frame: buildNeighborAdvertisement(asked, effect) }
+    return { kind: 'frame', frame: buildNeighborAdvertisement(solicitation, effect) }
   }
 
-  #advertiseRouter({ port }: { readonly port: VirtualRouterPort }, packet: Uint8Array): Answer {
-    const asked = readRouterSolicitation(packet)
-    const frame = asked === undefined ? undefined : this.announce(port, asked)
+  #advertiseRouter({ port }: { readonly port: VirtualRouterPort }, packet: Uint8Array): Reply {
+    const solicitation = readRouterSolicitation(packet)
+    const frame = solicitation === undefined ? undefined : this.announce(port, solicitation)
     return frame === undefined ? { kind: 'none' } : { kind: 'frame', frame }
   }
 
@@ -180,11 +180,11 @@ export class Answers {
     return buildRouterAdvertisement(announcement, to?.address === 0n ? undefined : to)
   }
 
-  #answerDhcp(
+  #replyDhcp(
     { port, lease, serverMac, changes }: Extract<Effect, { kind: 'dhcp' }>,
     packet: Uint8Array,
     nowMs: number,
-  ): Answer {
+  ): Reply {
     let bucket = this.#dhcpBuckets.get(port)
     if (bucket === undefined) {
       bucket = new Bucket(nowMs, limits.dhcpBurst, limits.dhcpPerSecond)
@@ -211,7 +211,7 @@ export class Answers {
 
 function buildError(
   received: Uint8Array,
-  effect: Extract<Answerable, { kind: 'icmpError' | 'icmp6Error' }>,
+  effect: Extract<ReplyEffect, { kind: 'icmpError' | 'icmp6Error' }>,
 ): Uint8Array | undefined {
   const { type, code, parameter } = effect
   const srcMac = effect.port.mac

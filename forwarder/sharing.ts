@@ -106,7 +106,7 @@ export class Sharing {
   }
 
   /** Queues a request for SNAT ports. It replaces a pending request with the same name. */
-  askForPorts(name: string, value: NatRequest): void {
+  requestPorts(name: string, value: NatRequest): void {
     this.#keep({ kind: 'natRequest', id: name, value })
   }
 

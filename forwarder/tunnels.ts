@@ -86,7 +86,7 @@ export class Tunnels {
 
   /** Reads the kernel's path MTU for IPv6 underlays, where routers do not fragment. */
   #measurePaths(): Tag[] {
-    const ways = [...this.#topology.peers.ways.values()].filter(
+    const ways = [...this.#topology.peers.tunnelPaths.values()].filter(
       ({ dst }) => typeof dst === 'bigint',
     )
     const tags: Tag[] = []

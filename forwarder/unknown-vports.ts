@@ -63,13 +63,13 @@ export class UnknownVports {
 }
 
 function touches({ key, actions }: InstalledFlow, vports: ReadonlySet<number>): boolean {
-  return vports.has(inPort(key)) || (actions !== undefined && leadsTo(actions, vports))
+  return vports.has(inPort(key)) || (actions !== undefined && outputsTo(actions, vports))
 }
 
-function leadsTo(actions: readonly Action[], vports: ReadonlySet<number>): boolean {
+function outputsTo(actions: readonly Action[], vports: ReadonlySet<number>): boolean {
   return actions.some((action) =>
     action.kind === 'output'
       ? vports.has(action.port)
-      : innerActions(action).some((inner) => leadsTo(inner, vports)),
+      : innerActions(action).some((inner) => outputsTo(inner, vports)),
   )
 }

@@ -9,11 +9,11 @@ import { neighborTag } from './table/tag.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /**
- * Learns the sender of an ARP packet as RFC 826 specifies: if the packet targets the router (`isAsked`), or
+ * Learns the sender of an ARP packet as RFC 826 specifies: if the packet targets the router (`isForRouter`), or
  * if any host has a different MAC address for the sender. The second case covers neighbors that move between
  * hosts.
  */
-export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isAsked: boolean): void {
+export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isForRouter: boolean): void {
   const { work } = sim
   const address = ipSrc(work)
   sim.tag(neighborTag(port.id, address))
@@ -25,6 +25,8 @@ export function noteNeighbor(sim: Simulation, port: VirtualRouterPort, isAsked: 
   // A reply shows that the neighbor is alive, so it refreshes the entry.
   const isReply = arpOp(work) === arpReply
   const isNews =
-    own === undefined ? isAsked || (remote !== undefined && remote !== mac) : own !== mac || isReply
+    own === undefined
+      ? isForRouter || (remote !== undefined && remote !== mac)
+      : own !== mac || isReply
   if (isNews) sim.effects.push({ kind: 'learnNeighbor', port, address, mac })
 }

@@ -38,22 +38,22 @@ export function isBalancedInDatapath(
   balancer: VirtualBalancer,
   router: VirtualRouter,
 ): boolean {
-  const { near } = router.zone
-  if (near === undefined) return isInDatapath(sim, router.zone)
+  const { localEndpoints: local } = router.zone
+  if (local === undefined) return isInDatapath(sim, router.zone)
   const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
   sim.seeIpDst(balancer.listening.bitsFor(dst))
-  const isQuestion = balancer.listens(dst)
-  if (!isQuestion) sim.seeIpSrc(balancer.serving.bitsFor(src))
-  if (!isQuestion && !balancer.serves(src)) return false
-  const [client, service] = isQuestion ? [src, dst] : [dst, src]
-  if (!near.services.has(service | 0)) return false
+  const isRequest = balancer.listens(dst)
+  if (!isRequest) sim.seeIpSrc(balancer.serving.bitsFor(src))
+  if (!isRequest && !balancer.serves(src)) return false
+  const [client, service] = isRequest ? [src, dst] : [dst, src]
+  if (!local.services.has(service | 0)) return false
   // There are many remote clients, so the flow matches only enough bits to exclude the router's subnets.
   const bits = bitsOutside(router, client)
-  if (isQuestion) sim.seeIpSrc(bits ?? 32)
+  if (isRequest) sim.seeIpSrc(bits ?? 32)
   else sim.seeIpDst(bits ?? 32)
   if (bits !== undefined) return false
   sim.tag(addressTag(router.id, client))
-  return near.has(client, service) && mayRecirculate(sim)
+  return local.has(client, service) && mayRecirculate(sim)
 }
 
 /** Returns the prefix length that separates an address from a router's subnets, or undefined if it is in one. */
@@ -75,7 +75,7 @@ export function balanceInDatapath(
   ingress: VirtualRouterPort,
 ): BalanceOutcome {
   const [src, dst] = [ipSrc(sim.work), ipDst(sim.work)]
-  if (isIcmpError(sim)) return lookForAnswer(sim, ingress)
+  if (isIcmpError(sim)) return lookUpReply(sim, ingress)
   const protocol = ipProto(sim.work)
   if (protocol !== protoTcp && protocol !== protoUdp) return 'none'
   sim.seeIpDst(balancer.listening.bitsFor(dst))
@@ -88,11 +88,11 @@ export function balanceInDatapath(
     const port = tpDst(sim.work)
     sim.seeTpDstWithin(balancer.ports.bitsFor(port))
     const vip = balancer.vip(protocol, dst, port)
-    if (vip !== undefined) return lookForMember(sim, ingress, vip)
+    if (vip !== undefined) return lookUpMember(sim, ingress, vip)
   }
   // The source port is not matched, because each outbound connection of a member would then need a flow.
   sim.seeIpSrc(balancer.serving.bitsFor(src))
-  return balancer.serves(src) ? lookForAnswer(sim, ingress) : 'none'
+  return balancer.serves(src) ? lookUpReply(sim, ingress) : 'none'
 }
 
 /** Continues balancing after a recirculation. */
@@ -110,11 +110,11 @@ export function resumeBalancing(
         recirculate(sim, ingress.router.zone, 'fromMember', lookUp(ingress, 'balance')) ?? 'ended'
       )
     case 'fromMember':
-      if (hasState(sim, ctStates.reply)) return goOn(sim, ingress, 'answer')
+      if (hasState(sim, ctStates.reply)) return proceed(sim, ingress, 'answer')
       // A related packet is a client's ICMP error about a reply.
-      return hasState(sim, ctStates.related) ? goOn(sim, ingress, 'question') : 'none'
+      return hasState(sim, ctStates.related) ? proceed(sim, ingress, 'question') : 'none'
     default:
-      return hasState(sim, ctStates.invalid) ? endStray(sim) : goOn(sim, ingress, 'sourced')
+      return hasState(sim, ctStates.invalid) ? dropInvalid(sim) : proceed(sim, ingress, 'sourced')
   }
 }
 
@@ -141,7 +141,7 @@ export function leaveBalancedInDatapath(
   return recirculate(sim, ingress.router.zone, 'balanced', ct) ?? false
 }
 
-function lookForAnswer(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
+function lookUpReply(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   const { zone } = ingress.router
   const dst = ipDst(sim.work)
   // There are many remote clients, so the flow matches only their subnet.
@@ -152,7 +152,7 @@ function lookForAnswer(sim: Simulation, ingress: VirtualRouterPort): 'ended' {
   return 'ended'
 }
 
-function lookForMember(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): 'ended' {
+function lookUpMember(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): 'ended' {
   return recirculate(sim, ingress.router.zone, 'vip', lookUp(ingress, 'balance'), vip.id) ?? 'ended'
 }
 
@@ -169,16 +169,16 @@ function admit(
     return 'ended'
   }
   if (!hasState(sim, ctStates.dstNat))
-    return hasState(sim, ctStates.invalid) ? endStray(sim) : open(sim, ingress, vip)
+    return hasState(sim, ctStates.invalid) ? dropInvalid(sim) : open(sim, ingress, vip)
   sim.seeIpDst(32)
   if (vip.hasFixedPorts) sim.seeTpDst()
   const member = vip.memberAt(ipDst(sim.work), tpDst(sim.work))
   if (member !== undefined) sim.tag(member.tag)
   if (member === undefined || !mayKeep(vip, member))
-    return renew(sim, waypoint, () => lookForMember(sim, ingress, vip)) ?? 'ended'
+    return renew(sim, waypoint, () => lookUpMember(sim, ingress, vip)) ?? 'ended'
   if (vip.isSticky) keepSticking(sim, vip, member)
   sim.steps?.push({ code: 'balance-existing', member: member.id })
-  return goOn(sim, ingress, 'question')
+  return proceed(sim, ingress, 'question')
 }
 
 function open(sim: Simulation, ingress: VirtualRouterPort, vip: VirtualVip): BalanceOutcome {
@@ -218,7 +218,7 @@ function keepSticking(sim: Simulation, vip: VirtualVip, member: VirtualMember): 
 }
 
 /** Continues with routing. `sourced` is a request to which hairpin SNAT has already been applied. */
-function goOn(
+function proceed(
   sim: Simulation,
   { id, router }: VirtualRouterPort,
   what: 'question' | 'sourced' | 'answer',
@@ -235,7 +235,7 @@ function goOn(
   return 'balanced'
 }
 
-function endStray(sim: Simulation): 'ended' {
+function dropInvalid(sim: Simulation): 'ended' {
   sim.drop('ct-invalid')
   return 'ended'
 }

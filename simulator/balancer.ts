@@ -70,7 +70,7 @@ function balanceToMember(sim: Simulation, balancer: VirtualBalancer, zone: Zone)
     const vip = balancer.vip(protocol, dst, ports >>> 16)
     const key = vip && context.find(sim, keyKinds.balance)
     const member = vip && key && memberOf(sim, vip, key)
-    return key && member ? goOn(sim, key, member, 'error') : 'none'
+    return key && member ? useMember(sim, key, member, 'error') : 'none'
   }
   sim.seeProtocol()
   const protocol = ipProto(work)
@@ -91,7 +91,7 @@ function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
   const keeper = key && memberOf(sim, vip, key)
   const stick = vip.isSticky ? vip.stickOf(context.src) : undefined
   if (stick !== undefined) sim.sources.push(stick)
-  if (key !== undefined && keeper !== undefined) return goOn(sim, key, keeper, 'plain')
+  if (key !== undefined && keeper !== undefined) return useMember(sim, key, keeper, 'plain')
   const member = choose(sim, vip)
   if (member === undefined) return rejectFor(sim, vip)
   sim.tag(member.tag)
@@ -105,12 +105,12 @@ function admit(sim: Simulation, vip: VirtualVip, zone: Zone): BalanceOutcome {
 
 /** Records the VIP whose pool has no member for a new connection. */
 export function rejectFor(sim: Simulation, vip: VirtualVip): 'refused' {
-  sim.refusedBy = vip
+  sim.deniedBy = vip
   return 'refused'
 }
 
-function portOf({ port }: VirtualMember, asked: number): number {
-  return port === anyPort ? asked : port
+function portOf({ port }: VirtualMember, requested: number): number {
+  return port === anyPort ? requested : port
 }
 
 /** Returns the member of an existing connection, if that member may still serve it. */
@@ -128,7 +128,7 @@ export function mayKeep({ isSticky }: VirtualVip, member: VirtualMember): boolea
   return isSticky ? member.keepsSticky : member.keeps
 }
 
-function goOn(
+function useMember(
   sim: Simulation,
   key: StateKey,
   member: VirtualMember,
@@ -200,7 +200,7 @@ function balanceFromMember(sim: Simulation, balancer: VirtualBalancer, zone: Zon
  * For a reply, returns the exterior ports of the client and the member. Routing prefers them, so that the
  * reply returns through the port that received the request, where another host's balancer may expect it.
  */
-export function wayBack(todo: Balance | undefined): readonly string[] {
+export function returnPorts(todo: Balance | undefined): readonly string[] {
   const share = todo?.kind === 'back' ? todo.entry.share : undefined
   return share === undefined ? nowhere : [share.ingress, share.egress]
 }
@@ -262,12 +262,12 @@ function open(
   }
   const [port, closed] =
     typeof found === 'number' ? [found, undefined] : [found.backward.ports >>> 16, found]
-  const answer = portOf(member, ports >>> 16) | (port << 16)
+  const replyPorts = portOf(member, ports >>> 16) | (port << 16)
   const entry = new StateEntry(
     zone.number,
     protocol,
     { kind: keyKinds.balance, src, dst, ports },
-    { kind: keyKinds.reverseBalance, src: member.address, dst: source, ports: answer },
+    { kind: keyKinds.reverseBalance, src: member.address, dst: source, ports: replyPorts },
   )
   context.add(sim, entry, stale ?? closed)
   return entry
@@ -282,17 +282,17 @@ function findPort(
   zone: Zone,
   member: VirtualMember,
   source: number,
-  isOurs: boolean,
+  isRouterAddress: boolean,
 ): number | StateEntry | undefined {
   const { context } = sim
   const own = context.preferred?.srcPort ?? context.ports & 0xffff
-  if (!isOurs && holderOf(sim, member, source, own) === undefined) return own
+  if (!isRouterAddress && holderOf(sim, member, source, own) === undefined) return own
   const { firstPort, lastPort } = limits
   // All hosts share the router's address, so each allocates from its own port blocks.
-  const shared = isOurs ? sharedPorts(sim, zone, limits, firstPort, lastPort) : undefined
+  const shared = isRouterAddress ? sharedPorts(sim, zone, limits, firstPort, lastPort) : undefined
   const [first, count] = [shared?.first ?? firstPort, shared?.count ?? lastPort - firstPort + 1]
   const held = shared?.held
-  const isAllowed = isOurs && held === undefined && own >= first && own < first + count
+  const isAllowed = isRouterAddress && held === undefined && own >= first && own < first + count
   if (isAllowed && holderOf(sim, member, source, own) === undefined) return own
   const hash = hashOf(context.src, member.address, own)
   const start = hash % Math.max(1, count)
@@ -314,8 +314,8 @@ function holderOf(
   port: number,
 ): StateKey | undefined {
   const { context } = sim
-  const answer = portOf(member, context.ports >>> 16) | (port << 16)
-  return context.look(sim, keyKinds.reverseBalance, member.address, source, answer)
+  const replyPorts = portOf(member, context.ports >>> 16) | (port << 16)
+  return context.lookup(sim, keyKinds.reverseBalance, member.address, source, replyPorts)
 }
 
 function drop(sim: Simulation, reason: DropReason): 'ended' {

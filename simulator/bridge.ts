@@ -36,7 +36,7 @@ import { noteOwnMac } from './own-mac.ts'
 import { readdressStale } from './stale.ts'
 import { addressTag, macTag } from './table/tag.ts'
 import { floodScope, isCarried, isLinkLocal, isReached, vlanOf } from './vlan.ts'
-import { isForStationsOnly, isServedHere } from './vtep.ts'
+import { isForLocalEndpointsOnly, isServedHere } from './vtep.ts'
 import { flood } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -60,7 +60,7 @@ export function simulateBridge(
   else if (isElsewhere(sim, ingress, vlan)) return sim.drop('vtep-wrong-source')
 
   if (isGroup(word(work, ethDstHighWord))) {
-    if (isForStationsOnly(sim, ingress)) {
+    if (isForLocalEndpointsOnly(sim, ingress)) {
       noteFlood(sim, ingress)
       return flood
     }
@@ -181,7 +181,7 @@ function simulateBroadcast(
   sim.see(fields.ipDst)
   if (ipSrc(work) === ipDst(work)) return simulateGratuitousArp(sim, bridge, ingress)
   if (arpOp(work) !== arpRequest) return flood
-  return answerArp(sim, bridge, ingress)
+  return replyToArp(sim, bridge, ingress)
 }
 
 function simulateGratuitousArp(
@@ -227,7 +227,7 @@ function noteAddress(sim: Simulation, ingress: VirtualBridgePort): void {
     sim.effects.push({ kind: 'learnAddress', port: ingress, address, mac })
 }
 
-function answerArp(
+function replyToArp(
   sim: Simulation,
   bridge: VirtualBridge,
   ingress: VirtualBridgePort,
@@ -247,9 +247,9 @@ function answerArp(
   }
   // A probe for the sender's own address must get no reply, or the sender would give up the address.
   sim.see(fields.arpSha)
-  const asker = arpSha(work)
-  if (isHonest(sim)) noteAsker(sim, ingress, asker)
-  if (entry.mac === asker) return flood
+  const requester = arpSha(work)
+  if (isHonest(sim)) noteRequester(sim, ingress, requester)
+  if (entry.mac === requester) return flood
   // The router learns the sender of a request for its address.
   for (const port of bridge.routerPorts)
     if (port.mac === entry.mac && sharesLink(port, ipSrc(work))) noteNeighbor(sim, port, false)
@@ -259,7 +259,7 @@ function answerArp(
 }
 
 /** Detects an endpoint that sends ARP requests with a new MAC address. */
-function noteAsker(sim: Simulation, ingress: VirtualBridgePort, mac: number): void {
+function noteRequester(sim: Simulation, ingress: VirtualBridgePort, mac: number): void {
   const { bridge } = ingress
   const address = ipSrc(sim.work)
   // The sender has no address yet and is probing for a free one (RFC 5227).

@@ -42,15 +42,15 @@ export function simulateSolicitation(
     sim.steps?.push({ code: 'flood', bridge: ref(bridge), traffic: 'multicast' })
     return flood
   }
-  const asked = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
-  const entry = asked && bridge.addresses6.get(wordsOf6(asked.target))
+  const message = isSolicitation(sim) ? sim.context.neighborMessage(sim) : undefined
+  const entry = message && bridge.addresses6.get(wordsOf6(message.target))
   // A probe for the sender's own address must get no reply, or the sender would give up the address.
   if (entry === undefined || entry.mac === ethSrc(work)) return flood
   const { mac, isRouter } = entry
   const own = bridge.addresses6.get(addressAt(work, ipSrcWord))
   noteOwnMac(sim, ingress, own, ethSrc(work))
-  if (isRouter && asked !== undefined)
-    for (const port of bridge.routerPorts) if (port.mac === mac) noteSender(sim, port, asked)
+  if (isRouter && message !== undefined)
+    for (const port of bridge.routerPorts) if (port.mac === mac) noteSender(sim, port, message)
   sim.effects.push({ kind: 'advertise', port: ingress, mac, isRouter })
   return sim.consume('proxied-neighbor-solicitation')
 }

@@ -40,6 +40,7 @@ export function findConfinement(
   const { dstRewritten, balance } = sim.context.frame
   if (egress !== ingress || dstRewritten || balance !== undefined) return undefined
   const bridge = ingress.peer?.kind === 'bridge' ? ingress.peer.bridge : undefined
-  const isApart = bridge?.outbound !== undefined && bridge.outbound.id === apartChain(bridge.id)
-  return isApart ? 'icc-disabled' : undefined
+  const isIccDisabled =
+    bridge?.outbound !== undefined && bridge.outbound.id === apartChain(bridge.id)
+  return isIccDisabled ? 'icc-disabled' : undefined
 }

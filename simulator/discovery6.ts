@@ -54,11 +54,11 @@ function takeMessage(sim: Simulation, ingress: VirtualRouterPort): undefined {
   const message = sim.context.neighborMessage(sim)
   if (message === undefined) return sim.drop('nd-malformed')
   return message.kind === 'neighborSolicitation'
-    ? answer(sim, ingress, message)
+    ? replyToSolicitation(sim, ingress, message)
     : learn(sim, ingress, message)
 }
 
-function answer(
+function replyToSolicitation(
   sim: Simulation,
   ingress: VirtualRouterPort,
   { src, target, linkMac }: NeighborMessage,

@@ -14,7 +14,7 @@ import type { Filtered, VirtualBridge, VirtualChain, VirtualPort } from './devic
 import { mirrorAt } from './mirror.ts'
 import { ownerOfAddress, sourceOf } from './owner.ts'
 import { isInDatapath } from './recirculate.ts'
-import { mayRefuse } from './reject.ts'
+import { mayReject } from './reject.ts'
 import type { Zone } from './state/zones.ts'
 import { isTracked, judgeTracked, type PortSide } from './tracked.ts'
 import { passUplink } from './uplink.ts'
@@ -57,7 +57,7 @@ function passPort(
 
 /** Flow state does not record a side. An entry with the workload's own source would admit "replies" to it. */
 function opensAsWorkload(sim: Simulation, port: VirtualPort): boolean {
-  if (port.kind !== 'bridge' || !port.hasStations || !sim.context.isRemembering) return false
+  if (port.kind !== 'bridge' || !port.hasStaticEntries || !sim.context.isRemembering) return false
   return ownerOfAddress(sim, port.bridge, sourceOf(sim)) === port
 }
 
@@ -115,7 +115,7 @@ function conclude(sim: Simulation, chain: VirtualChain, verdict: ChainVerdict): 
     case 'drop':
       return false
     case 'reject':
-      refuse(sim)
+      reject(sim)
       return false
   }
 }
@@ -128,8 +128,8 @@ function isClear(sim: Simulation): boolean {
 }
 
 /** Drops the packet and, where allowed, returns an error to its sender. */
-function refuse(sim: Simulation): void {
+function reject(sim: Simulation): void {
   const { inPort } = sim.context.frame
-  if (inPort === undefined || !mayRefuse(sim)) sim.drop('rule-reject')
-  else sim.refuse(inPort, 'rule-reject')
+  if (inPort === undefined || !mayReject(sim)) sim.drop('rule-reject')
+  else sim.reject(inPort, 'rule-reject')
 }

@@ -14,7 +14,7 @@
 
 import { vlanTci } from '../packet/key-fields.ts'
 import type { VirtualPort, VirtualRouterPort } from './device/device.ts'
-import type { Way } from './device/remote.ts'
+import type { TunnelPath } from './device/remote.ts'
 import { ref } from './explain/step.ts'
 import type { Simulation } from './walk/simulation.ts'
 
@@ -30,20 +30,20 @@ export function linkMtu({ mtu, peer }: VirtualRouterPort): number {
 
 /**
  * Returns whether the packet fits the link behind `egress`. If not, the caller reports the MTU to the sender.
- * `mayCut` is true if the packet may be fragmented (IPv4 without DF).
+ * `mayFragment` is true if the packet may be fragmented (IPv4 without DF).
  */
 export function fitsLink(
   sim: Simulation,
   ingress: VirtualRouterPort,
   egress: VirtualRouterPort,
-  mayCut: boolean,
+  mayFragment: boolean,
 ): boolean {
   const mtu = linkMtu(egress)
   if (mtu === 0) return true
   const from = linkMtu(ingress)
   if (from !== 0 && from <= mtu) return true
   if (sim.length > mtu) {
-    if (!mayCut) return false
+    if (!mayFragment) return false
     sim.steps?.push({ code: 'fragment', router: ref(egress.router), mtu })
   }
   if (sim.pathMtu === 0 || mtu < sim.pathMtu) sim.pathMtu = mtu
@@ -51,18 +51,18 @@ export function fitsLink(
 }
 
 /** Returns whether the packet fits the tunnel to the host of `port`. If not, the sender gets an ICMP error. */
-export function fitsWay(sim: Simulation, port: VirtualPort, { host, mtu }: Way): boolean {
+export function fitsTunnel(sim: Simulation, port: VirtualPort, { host, mtu }: TunnelPath): boolean {
   const promised = port.kind === 'bridge' ? port.bridge.mtu : port.mtu
   if (mtu === 0 || (promised !== 0 && promised <= mtu - tagSize)) return true
   sim.seeVlan()
   const lengthMax = vlanTci(sim.work) === 0 ? mtu : mtu - tagSize
   if (promised !== 0 && promised <= lengthMax) return true
-  if (sim.length > lengthMax && !sim.mayCut) {
+  if (sim.length > lengthMax && !sim.mayFragment) {
     const { inPort } = sim.context.frame
     const reason = 'tunnel-mtu-exceeded'
     sim.steps?.push({ code: 'path-mtu', host, mtu: lengthMax })
     if (inPort === undefined || sim.consumed) sim.drop(reason)
-    else sim.refuse(inPort, reason, lengthMax)
+    else sim.reject(inPort, reason, lengthMax)
     return false
   }
   if (sim.lengthMax === 0 || lengthMax < sim.lengthMax) sim.lengthMax = lengthMax

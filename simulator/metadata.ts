@@ -41,9 +41,9 @@ export function takesMetadata(sim: Simulation, finder: MetadataFinder, port: Vir
     leaveProxy(sim, finder, proxy)
     return true
   }
-  if (port.machine === undefined || !port.adminUp || !isRequest(sim)) return false
+  if (port.vm === undefined || !port.adminUp || !isRequest(sim)) return false
   sim.seeIpSrc(32)
-  const index = port.machine.addresses.indexOf(ipSrc(sim.work))
+  const index = port.vm.addresses.indexOf(ipSrc(sim.work))
   const tunnelKey = finder.bindings.get(port.id)?.tunnelKey
   if (index < 0 || tunnelKey === undefined) return false
   sim.tag(port.tag)
@@ -85,11 +85,11 @@ function leaveProxy(sim: Simulation, finder: MetadataFinder, proxy: VirtualPort)
   sim.tag(tunnelKeyTag(tunnelKey))
   const port = finder.portOfKey(tunnelKey)
   if (port !== undefined) sim.tag(port.tag)
-  const address = port?.machine?.addresses[index]
-  if (port?.machine === undefined || address === undefined || !port.adminUp)
+  const address = port?.vm?.addresses[index]
+  if (port?.vm === undefined || address === undefined || !port.adminUp)
     return sim.drop('metadata-unknown-alias')
   sim.rewriteIpDst(address)
-  deliver(sim, port, port.machine.mac)
+  deliver(sim, port, port.vm.mac)
   return undefined
 }
 

@@ -58,9 +58,9 @@ function copyOut(sim: Simulation, port: VirtualPort, depth: number): void {
   if (port.output !== undefined) {
     sim.steps?.push({ code: 'mirror-output', port: port.id, vport: port.vport })
     sim.outputCopy(port.output)
-  } else if (port.remote?.way !== undefined && port.remote.tunnel !== undefined) {
+  } else if (port.remote?.path !== undefined && port.remote.tunnel !== undefined) {
     sim.outputCopy(withErrand(port.remote.tunnel, errands.copy))
-    sim.outputCopy(port.remote.way.output)
+    sim.outputCopy(port.remote.path.output)
   } else if (port.vtep !== undefined) {
     sim.outputCopy(port.vtep.tunnel)
     sim.outputCopy(port.vtep.output)

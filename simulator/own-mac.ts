@@ -21,11 +21,12 @@ export function noteOwnMac(
 ): void {
   if (known === undefined || known.mac === mac || mac === 0 || isGroup(mac)) return
   const { bridge } = port
-  if (stationOf(bridge, known.mac)?.port !== port || stationOf(bridge, mac) !== undefined) return
+  if (staticEntryOf(bridge, known.mac)?.port !== port || staticEntryOf(bridge, mac) !== undefined)
+    return
   sim.effects.push({ kind: 'changeMac', change: { port: port.id, from: known.mac, to: mac } })
 }
 
-function stationOf(bridge: VirtualBridge, mac: number) {
+function staticEntryOf(bridge: VirtualBridge, mac: number) {
   const entry = bridge.macs.find(macHigh(mac), macLow(mac))
   return entry?.learned === false ? entry : undefined
 }

@@ -88,7 +88,7 @@ function findViolation(sim: Simulation, port: VirtualBridgePort): Violation | un
 /** Returns the IP addresses that are listed for a MAC address, or undefined if the port may not use it. */
 function sourcesOf(sim: Simulation, port: VirtualBridgePort, mac: number): Sources | undefined {
   const { container } = port
-  const listed = (container?.byMac ?? port.machine?.sources)?.get(mac)
+  const listed = (container?.byMac ?? port.vm?.sources)?.get(mac)
   if (listed !== undefined || container === undefined) return listed
   const owner = ownerOfMac(sim, port.bridge, mac)
   const isFree = owner === undefined && !container.isMember
@@ -125,14 +125,14 @@ function checkIpv6(
 ): Violation | undefined {
   const protocol = protocolOf(sim)
   // A router advertisement can hide behind such headers (RFC 7113 section 3).
-  const isCutOff = protocol === protoNone && ipFrag(sim.work) === fragFirst
-  if (protocol === protoUnreadable || isCutOff) return 'unreadable'
+  const isTruncated = protocol === protoNone && ipFrag(sim.work) === fragFirst
+  if (protocol === protoUnreadable || isTruncated) return 'unreadable'
   if (protocol === protoIcmpv6) sim.seeTpSrc()
   const type = protocol === protoIcmpv6 ? icmpType(sim.work) : 0
-  const isMachine = port.container === undefined
+  const isVm = port.container === undefined
   const isRouting = type === icmp6.routerAdvertisement || type === icmp6.redirect
-  if (isRouting && (isMachine || hasRouter(sim, port.bridge))) return 'server'
-  if (isMachine && isToService(sim, dhcp.client6)) return 'server'
+  if (isRouting && (isVm || hasRouter(sim, port.bridge))) return 'server'
+  if (isVm && isToService(sim, dhcp.client6)) return 'server'
   if (type === icmp6.neighborAdvertisement) {
     const message = sim.context.neighborMessage(sim)
     if (message === undefined || !mayClaim(sim, port, sources, wordsOf6(message.target)))

@@ -3,7 +3,7 @@ import type { VirtualPort } from './device/device.ts'
 import type { RemotePort } from './device/remote.ts'
 import { type Errand, errands } from './device/tunnel-key.ts'
 import { passOut } from './filter.ts'
-import { fitsWay } from './link-mtu.ts'
+import { fitsTunnel } from './link-mtu.ts'
 import { mirrorAt } from './mirror.ts'
 import { leaveVlan } from './vlan.ts'
 import { goesDirectly, sendToVtep } from './vtep.ts'
@@ -47,9 +47,9 @@ export function sendAway(
   errand: Errand,
 ): undefined {
   const { id } = port
-  const { host, key, tunnel, way } = remote
-  if (tunnel === undefined || way === undefined) return sim.drop('no-tunnel')
+  const { host, key, tunnel, path } = remote
+  if (tunnel === undefined || path === undefined) return sim.drop('no-tunnel')
   sim.steps?.push({ code: 'tunnel-output', port: id, host, key })
-  if (fitsWay(sim, port, way)) sim.send(host, tunnel, way.output, errand)
+  if (fitsTunnel(sim, port, path)) sim.send(host, tunnel, path.output, errand)
   return undefined
 }

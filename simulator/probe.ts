@@ -25,7 +25,7 @@ export function isProbed(sim: Simulation, probes: VirtualRouter['probes']): bool
 }
 
 /** Records a SYN-ACK to a router address if it replies to a health check. */
-export function noteAnswer(sim: Simulation, probes: ReadonlyMap<number, Probe>): void {
+export function noteProbeReply(sim: Simulation, probes: ReadonlyMap<number, Probe>): void {
   const { work } = sim
   sim.seeFragment()
   if (ipFrag(work) !== fragNone) return

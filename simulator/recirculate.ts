@@ -25,8 +25,8 @@ export function isInDatapath(sim: Simulation, zone: Zone): boolean {
 
 /** Returns whether the simulation may recirculate. If not, records that flow state substitutes for the datapath. */
 export function mayRecirculate(sim: Simulation): boolean {
-  if (sim.isWhole) sim.standsInForDatapath = true
-  return !sim.isWhole
+  if (sim.simulatesFullPath) sim.substitutesForDatapath = true
+  return !sim.simulatesFullPath
 }
 
 /** Ends this pass. The datapath executes `ct`, and `hash` for a VIP, and the simulation resumes at `step`. */

@@ -17,7 +17,7 @@ import type { Simulation } from './walk/simulation.ts'
 import { isIp } from './walk/walk.ts'
 
 /** Returns false for resets, ICMP errors, non-first fragments and multicast (RFC 1812 4.3.2.7, RFC 4443). */
-export function mayRefuse(sim: Simulation): boolean {
+export function mayReject(sim: Simulation): boolean {
   const { work } = sim
   if (!isIp(sim)) return false
   sim.seeEthDst()

@@ -20,7 +20,7 @@ import type { RouteObserver } from './table/route-table.ts'
 import type { Simulation } from './walk/simulation.ts'
 
 /** Returns the route to use: the return path for a reply, and otherwise `route`, which is the best route. */
-export function wayOf(
+export function routeWithReturnPath(
   sim: Simulation,
   ingress: VirtualRouterPort,
   route: VirtualRoute,
@@ -36,7 +36,7 @@ export function wayOf(
   for (const port of exits.ports.keys()) {
     if (port === route.port || !isKeeper(port)) continue
     sim.tag(port.tag)
-    if (!isAnswer(sim, port)) continue
+    if (!isReply(sim, port)) continue
     const own = routes.lookupBy(port, ipSrc(sim.work), ipDst(sim.work), sim) ?? nextHopOf(sim, port)
     if (own === undefined) continue
     sim.steps?.push({ code: 'return-path', router: ref(ingress.router), port: port.id })
@@ -75,7 +75,7 @@ function remember(sim: Simulation, ingress: VirtualRouterPort): void {
     const { zone, protocol, src, dst, ports } = context
     const key = context.find(sim, keyKinds.track)
     if (key !== undefined) context.use(sim, key, found)
-    else if (zone !== undefined && !zone.state.isFull && isQuestion(sim)) {
+    else if (zone !== undefined && !zone.state.isFull && isRequest(sim)) {
       const there = { kind: keyKinds.track, src, dst, ports }
       const back = { kind: keyKinds.track, src: dst, dst: src, ports: swapPorts(ports) }
       context.add(sim, new StateEntry(zone.number, protocol, there, back))
@@ -87,13 +87,13 @@ function remember(sim: Simulation, ingress: VirtualRouterPort): void {
  * Returns whether the packet opens a connection or belongs to one that the port has translated. Replies to
  * connections that left through another port may arrive anywhere and create no state.
  */
-function isQuestion(sim: Simulation): boolean {
+function isRequest(sim: Simulation): boolean {
   const { protocol, src, dst, ports, preferred } = sim.context
   // The connection of an adopted flow was opened earlier.
-  if (protocol !== protoTcp || preferred !== undefined || sim.isLedIn) return true
+  if (protocol !== protoTcp || preferred !== undefined || sim.hasIngressDnat) return true
   sim.seeBits(flagsWord, tcpSyn | tcpAck)
   if ((tcpFlags(sim.work) & (tcpSyn | tcpAck)) === tcpSyn) return true
-  return sim.context.look(sim, keyKinds.reverseDnat, dst, src, swapPorts(ports)) !== undefined
+  return sim.context.lookup(sim, keyKinds.reverseDnat, dst, src, swapPorts(ports)) !== undefined
 }
 
 /** Returns an observer for a reverse route lookup, which swaps source and destination. */
@@ -107,7 +107,7 @@ function reversed(sim: Simulation): RouteObserver {
 }
 
 /** Returns whether the packet is a reply on a connection that entered through `port`. */
-function isAnswer(sim: Simulation, port: VirtualRouterPort): boolean {
+function isReply(sim: Simulation, port: VirtualRouterPort): boolean {
   const { context, work } = sim
   return within(sim, port, () => {
     const found = context.seeTuple(sim, work, false)

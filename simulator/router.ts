@@ -36,7 +36,7 @@ import {
 } from '../packet/key-fields.ts'
 import { tcpRst } from '../packet/tcp.ts'
 import { noteNeighbor } from './arp.ts'
-import { type BalanceOutcome, balance, leaveBalanced, wayBack } from './balancer.ts'
+import { type BalanceOutcome, balance, leaveBalanced, returnPorts } from './balancer.ts'
 import {
   balanceInDatapath,
   isBalancedInDatapath,
@@ -53,8 +53,8 @@ import type { DropReason } from './explain/reason.ts'
 import { ref, routeStep } from './explain/step.ts'
 import { enterDevice, leaveDevice } from './filter.ts'
 import { fitsLink, linkMtu } from './link-mtu.ts'
-import { isProbed, noteAnswer } from './probe.ts'
-import { wayOf } from './return-path.ts'
+import { isProbed, noteProbeReply } from './probe.ts'
+import { routeWithReturnPath } from './return-path.ts'
 import { simulateIpv6 } from './router6.ts'
 import type { Waypoint } from './state/waypoints.ts'
 import { neighborTag } from './table/tag.ts'
@@ -109,13 +109,13 @@ function simulateArp(sim: Simulation, ingress: VirtualRouterPort): VirtualRouter
   sim.see(fields.ipDst)
   const op = arpOp(work)
   const sender = ipSrc(work)
-  const isOurs = answersFor(ingress, ipDst(work))
-  const isNear = sharesLink(ingress, sender)
-  if (isNear) noteNeighbor(sim, ingress, isOurs)
-  if (!isOurs) return sim.drop('arp-other-target')
+  const isForRouter = repliesFor(ingress, ipDst(work))
+  const isOnLink = sharesLink(ingress, sender)
+  if (isOnLink) noteNeighbor(sim, ingress, isForRouter)
+  if (!isForRouter) return sim.drop('arp-other-target')
   if (op === arpReply) return sim.consume('arp-reply')
   // Sender 0.0.0.0 indicates an ARP probe (RFC 5227).
-  if (op !== arpRequest || !(isNear || sender === 0)) return sim.drop('arp-off-link')
+  if (op !== arpRequest || !(isOnLink || sender === 0)) return sim.drop('arp-off-link')
   sim.steps?.push({ code: 'router-arp', router: ref(ingress.router) })
   sim.rewriteToArpReply(ingress.mac)
   return ingress
@@ -146,7 +146,7 @@ export function resumeRouter(
   waypoint: Waypoint,
 ): VirtualRouterPort | undefined {
   const { balancer, zone } = ingress.router
-  const isKept = zone.isInDatapath || zone.near !== undefined
+  const isKept = zone.isInDatapath || zone.localEndpoints !== undefined
   if (balancer === undefined || !isKept) return sim.drop('balancer-changed')
   sim.seeEthType()
   if (etherType(sim.work) !== etherTypeIpv4) return sim.drop('balancer-not-ipv4')
@@ -164,17 +164,17 @@ function routeIpv4(
   const { router } = ingress
   const { balancer } = router
   if (balanced === 'ended') return undefined
-  if (balanced === 'refused') return refuse(sim, ingress, 'no-healthy-member')
+  if (balanced === 'refused') return reject(sim, ingress, 'no-healthy-member')
   if (balanced === 'none') {
     if (!enterDevice(sim, router)) return undefined
     if (balancer !== undefined && isListening(sim, balancer)) return simulateLocal(sim, ingress)
   }
 
-  const via = wayBack(sim.context.frame.balance)
+  const via = returnPorts(sim.context.frame.balance)
   const entered = sim.work
   const route = router.routes.lookup(ipSrc(entered), ipDst(entered), sim, via)
   if (route === undefined) return unreachable(sim, ingress, icmp.network, 'no-route')
-  if (route.action === 'blackhole' || route.action === 'reject') sim.refusedBy = route
+  if (route.action === 'blackhole' || route.action === 'reject') sim.deniedBy = route
   switch (route.action) {
     case 'blackhole':
       return sim.drop('blackhole-route')
@@ -187,7 +187,7 @@ function routeIpv4(
       return host === undefined ? simulateLocal(sim, ingress) : forwardIpv4(sim, ingress, host)
     }
     case 'port':
-      return forwardIpv4(sim, ingress, wayOf(sim, ingress, route))
+      return forwardIpv4(sim, ingress, routeWithReturnPath(sim, ingress, route))
   }
 }
 
@@ -207,14 +207,14 @@ function forwardIpv4(
   if (ttl <= 1) return icmpError(sim, ingress, icmp.timeExceeded, 0, 'ttl-exceeded')
 
   if (egress === ingress && sim.context.frame.balance === undefined && isOrphan(sim, ingress))
-    return refuse(sim, ingress, 'unknown-connection')
+    return reject(sim, ingress, 'unknown-connection')
 
   const address = route.gateway ?? ipDst(work)
   if (route.gateway === undefined) {
     sim.seeIpDst(32)
     if (isDirectedBroadcast(egress, address)) return sim.drop('directed-broadcast')
   }
-  if (!fitsLink(sim, ingress, egress, sim.mayCut)) return tooBig(sim, ingress, linkMtu(egress))
+  if (!fitsLink(sim, ingress, egress, sim.mayFragment)) return tooBig(sim, ingress, linkMtu(egress))
   if (!leave(sim, ingress, egress)) {
     // Rules may have matched the egress port.
     sim.tag(egress.tag)
@@ -262,8 +262,8 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
   sim.seeFragment()
   const protocol = ipProto(work)
   const { probes } = ingress.router
-  if (probes !== undefined && protocol === protoTcp) noteAnswer(sim, probes)
-  if (protocol !== protoIcmp) return refuse(sim, ingress, 'no-service')
+  if (probes !== undefined && protocol === protoTcp) noteProbeReply(sim, probes)
+  if (protocol !== protoIcmp) return reject(sim, ingress, 'no-service')
   if (ipFrag(work) !== fragNone) return sim.drop('router-fragment')
   sim.seeTpSrc()
   sim.seeTpDst()
@@ -273,13 +273,13 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
 }
 
 /** Rejects a packet that has no service: with a reset for TCP, and otherwise with port or protocol unreachable. */
-function refuse(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
+function reject(sim: Simulation, ingress: VirtualRouterPort, reason: DropReason): undefined {
   const { work } = sim
   const protocol = ipProto(work)
   if (protocol === protoTcp && ipFrag(work) !== fragLater) {
     sim.seeBits(flagsWord, tcpRst)
     if ((tcpFlags(work) & tcpRst) !== 0) return sim.drop('router-reset')
-    return sim.refuse(ingress, reason)
+    return sim.reject(ingress, reason)
   }
   const code = protocol === protoUdp ? icmp.port : icmp.protocol
   return unreachable(sim, ingress, code, reason)
@@ -362,7 +362,7 @@ function isDirectedBroadcast(port: VirtualRouterPort, address: number): boolean 
 }
 
 /** Returns whether a port replies to ARP for an address. That includes VIPs in its subnets. */
-function answersFor(port: VirtualRouterPort, address: number): boolean {
+function repliesFor(port: VirtualRouterPort, address: number): boolean {
   if (hasAddress(port, address)) return true
   return port.router.balancer?.listens(address) === true && sharesLink(port, address)
 }

@@ -81,7 +81,7 @@ export function simulateIpv6(
   }
   const route = router.routes6.lookup(sim.work, sim)
   if (route === undefined) return error(sim, ingress, icmp.unreachable, icmp.noRoute, 'no-route')
-  if (route.action === 'blackhole' || route.action === 'reject') sim.refusedBy = route
+  if (route.action === 'blackhole' || route.action === 'reject') sim.deniedBy = route
   switch (route.action) {
     case 'blackhole':
       return sim.drop('blackhole-route')
@@ -166,7 +166,7 @@ function simulateLocal(sim: Simulation, ingress: VirtualRouterPort): undefined {
     case protoTcp:
       sim.seeBits(flagsWord, tcpRst)
       if ((tcpFlags(work) & tcpRst) !== 0) return sim.drop('router-reset')
-      return sim.refuse(ingress, reason)
+      return sim.reject(ingress, reason)
     case protoUdp:
       return errorFrom(
         sim,

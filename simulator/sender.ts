@@ -21,7 +21,7 @@ export function senderOf(sim: Simulation, port: VirtualPort): number | undefined
   const first = sim.context.firstPort
   if (first === port || port.kind !== 'bridge') return undefined
   if (first?.kind === 'bridge' && first.output !== undefined)
-    return first.hasStations ? first.zone.tracked : undefined
+    return first.hasStaticEntries ? first.zone.tracked : undefined
   if (sim.fromHost === undefined || sim.isFlood) return undefined
   const sender = findSource(sim, port.bridge)
   // A forged source can then use up only the limits of containers on the forger's host.

@@ -26,7 +26,7 @@ import { noteTraces } from './trace.ts'
 import { floodPeers, receiveFromTunnel, type TunnelFinder } from './tunnel.ts'
 import { resumeUplink } from './uplink.ts'
 import { enterVlan, floodScope, isReached } from './vlan.ts'
-import { isForStationsOnly, isServedHere, receiveFromVtep } from './vtep.ts'
+import { isForLocalEndpointsOnly, isServedHere, receiveFromVtep } from './vtep.ts'
 import { limits } from './walk/frame.ts'
 import type { flood, OutcomeKind } from './walk/outcome.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -72,14 +72,14 @@ export function simulateRecirculated(
 
 function resume(sim: Simulation, waypoint: Waypoint): void {
   const { inPort, outPort } = sim.context.frame
-  const [way] = waypoint.step.split(':')
-  if (way === 'out') {
-    const hasPassed = outPort !== undefined && resumeUplink(sim, outPort, way, waypoint)
+  const [direction] = waypoint.step.split(':')
+  if (direction === 'out') {
+    const hasPassed = outPort !== undefined && resumeUplink(sim, outPort, direction, waypoint)
     const next = hasPassed ? exitPort(sim, outPort) : undefined
     if (next !== undefined) walk(sim, next)
-  } else if (way === 'in') {
-    if (inPort === undefined || !resumeUplink(sim, inPort, way, waypoint)) return
-    sim.isLedIn = typeof waypoint.ct.nat === 'object'
+  } else if (direction === 'in') {
+    if (inPort === undefined || !resumeUplink(sim, inPort, direction, waypoint)) return
+    sim.hasIngressDnat = typeof waypoint.ct.nat === 'object'
     sim.devices--
     walk(sim, inPort, true)
   } else if (inPort?.kind === 'router') {
@@ -173,7 +173,7 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
   // A port's tag also covers its device. Linked ports share a tag, so later ingress ports are already tagged.
   sim.tag(port.tag)
   while (port !== undefined) {
-    if (++sim.devices > limits.devices || ++sim.visits > limits.steps) {
+    if (++sim.devices > limits.devices || ++sim.visits > limits.visits) {
       sim.looped = true
       sim.drop('device-loop')
       return
@@ -181,7 +181,7 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
     sim.steps?.push({ code: 'enter', port: port.id, device: port.kind })
     sim.context.enter(sim.devices, port)
     if (!isFiltered && !(serve(sim, port) && filterIn(sim, port))) break
-    if (isFiltered && sim.isLedIn && sim.visits === 1) sim.context.frame.dstRewritten = true
+    if (isFiltered && sim.hasIngressDnat && sim.visits === 1) sim.context.frame.dstRewritten = true
     isFiltered = false
     if (port.mirrors !== undefined && port.adminUp) mirrorAt(sim, port, 'postIn')
     if (port.kind === 'bridge') markIn(sim, port)
@@ -201,7 +201,7 @@ function walk(sim: Simulation, start: VirtualPort, isPast = false): void {
 function filterIn(sim: Simulation, port: VirtualPort): boolean {
   if (!port.adminUp) return true
   if (port.mirrors !== undefined) mirrorAt(sim, port, 'preIn')
-  if (port.kind === 'bridge' && (port.container ?? port.machine?.sources) !== undefined) {
+  if (port.kind === 'bridge' && (port.container ?? port.vm?.sources) !== undefined) {
     sim.seeVlan()
     const isTagged = port.container === undefined && vlanTci(sim.work) !== 0
     // A trunk's chain redirects tagged frames to other ports, which validate them.
@@ -226,9 +226,9 @@ function serve(sim: Simulation, port: VirtualPort): boolean {
   if (port.meter !== undefined) meterIn(sim, port.meter)
   if (port.kind === 'router')
     return port.speaker === undefined || !isForDaemon(sim, port, port.speaker)
-  if (port.peer !== undefined && port.machine === undefined) return true
+  if (port.peer !== undefined && port.vm === undefined) return true
   const { dhcp } = port.bridge
-  return dhcp === undefined || isForStationsOnly(sim, port) || !takesDhcp(sim, port, dhcp)
+  return dhcp === undefined || isForLocalEndpointsOnly(sim, port) || !takesDhcp(sim, port, dhcp)
 }
 
 function enterBridge(sim: Simulation, port: VirtualBridgePort) {
@@ -249,7 +249,7 @@ function enterBridge(sim: Simulation, port: VirtualBridgePort) {
 /** Floods a frame: first to the exterior ports, and then through each interior port in turn. */
 function floodFrom(sim: Simulation, ingress: VirtualBridgePort): void {
   floodExterior(sim, ingress.bridge, ingress, depart)
-  if (isForStationsOnly(sim, ingress)) return
+  if (isForLocalEndpointsOnly(sim, ingress)) return
   floodPeers(sim, ingress)
   if (sim.looped || sim.missing !== undefined) return
   const { devices } = sim

@@ -27,8 +27,8 @@ export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry
   const { work } = sim
   const mac = ownerOf(sim, bridge)
   if (mac === undefined) return undefined
-  const station = bridge.macs.find(macHigh(mac), macLow(mac))
-  if (station === undefined) return undefined
+  const macEntry = bridge.macs.find(macHigh(mac), macLow(mac))
+  if (macEntry === undefined) return undefined
   sim.steps?.push({ code: 'stale-mac', bridge: ref(bridge) })
   const src = ethSrc(work)
   const words = Uint32Array.of(
@@ -38,7 +38,7 @@ export function readdressStale(sim: Simulation, bridge: VirtualBridge): MacEntry
     ethSrcLow(work),
   )
   sim.rewriteEth(Object.freeze({ kind: 'setEth', dst: mac, src }), words)
-  return station
+  return macEntry
 }
 
 /** Returns the MAC address that the topology assigns to the destination IP address. */

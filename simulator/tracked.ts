@@ -15,7 +15,7 @@ import { etherType, flagsWord, ipProto, portsWord, tpSrc } from '../packet/key-f
 import { tcpAck } from '../packet/tcp.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
 import type { ChainSummary, VirtualChain, VirtualPort } from './device/device.ts'
-import { mayRefuse } from './reject.ts'
+import { mayReject } from './reject.ts'
 import { senderOf } from './sender.ts'
 import { echo4, echo6 } from './state/tuple.ts'
 import { hashText } from './table/text-hash.ts'
@@ -71,19 +71,19 @@ export function judgeTracked(
 ): ChainVerdict {
   const { context } = sim
   const forward = judge(sim, chain, 'forward')
-  if (!context.hasAsked || !mayConnect(sim)) return forward
+  if (!context.matchedDirection || !mayConnect(sim)) return forward
   const isAllowed = forward === 'accept'
-  const answer = judge(sim, chain, 'return')
+  const replyVerdict = judge(sim, chain, 'return')
   const { tracked: zone } = port.zone
   // A reply belongs to a connection that the other side has opened.
   const mark = markOf(port, sender === 'peer' ? 'workload' : 'peer')
   for (const one of [port.inbound, port.outbound])
     if (one !== undefined) for (const { tag } of summaryOf(one).chains) sim.tag(tag)
-  if (isAllowed && answer === 'accept') {
+  if (isAllowed && replyVerdict === 'accept') {
     // Observe mode reports only what the group would deny, and the group would not deny a reply.
     if (sim.isObserved) {
       seeOpening(sim)
-      if (sim.answers?.(zone, mark) === true) sim.isObserved = false
+      if (sim.isTrackedReply?.(zone, mark) === true) sim.isObserved = false
     }
     const owner = senderOf(sim, port)
     const track = { kind: 'track', zone, mark: (mark ^ openedBy.mask) >>> 0 } as const
@@ -91,50 +91,50 @@ export function judgeTracked(
     sim.connect(owner === undefined ? track : { ...track, owner })
     return 'accept'
   }
-  if (!isAllowed && answer !== 'accept') return forward
+  if (!isAllowed && replyVerdict !== 'accept') return forward
   if (isAllowed || sim.isFlood) {
     // In a flood, a failed check for one copy must not drop the others, so the agent does the check.
     context.unkeyed = true
-    return sim.answers?.(zone, mark) === true ? answer : forward
+    return sim.isTrackedReply?.(zone, mark) === true ? replyVerdict : forward
   }
   seeOpening(sim)
   const { inPort } = context.frame
-  const isRefused = forward === 'reject' && inPort !== undefined && mayRefuse(sim)
-  if (isRefused) sim.noteRefusal(inPort, 'rule-reject')
+  const isRefused = forward === 'reject' && inPort !== undefined && mayReject(sim)
+  if (isRefused) sim.prepareRejection(inPort, 'rule-reject')
   sim.steps?.push({ code: 'replies-only' })
   sim.connect({ kind: 'checkReply', zone, mark, isRefused })
   return 'accept'
 }
 
 /**
- * Returns whether the current rules would accept the request that `answer` replies to. `hasLeft` is true if
+ * Returns whether the current rules would accept the request that `replyKey` replies to. `hasLeft` is true if
  * that request left through the port, and false if it entered there.
  */
-export function allowsQuestion(
+export function allowsRequest(
   sim: Simulation,
   port: VirtualPort,
-  answer: FlowKey,
+  replyKey: FlowKey,
   hasLeft: boolean,
 ): boolean {
-  const question = questionOf(answer)
+  const request = requestOf(replyKey)
   const chain = hasLeft ? port.outbound : port.inbound
-  if (question === undefined || chain === undefined) return question !== undefined
-  sim.start(question)
+  if (request === undefined || chain === undefined) return request !== undefined
+  sim.start(request)
   const { context } = sim
   context.enter(0, hasLeft ? undefined : port)
   context.frame.outPort = hasLeft ? port : undefined
-  context.begin(port.zone, question)
+  context.begin(port.zone, request)
   return judge(sim, chain, 'forward') === 'accept' && !context.isHidden
 }
 
 /** Returns the key of the request for a reply. Returns undefined for an ICMP error, whose quote is not in the key. */
-function questionOf(answer: FlowKey): FlowKey | undefined {
-  const question = turnKey(answer)
-  const isIpv6 = etherType(answer) === etherTypeIpv6
-  if (ipProto(answer) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return question
+function requestOf(replyKey: FlowKey): FlowKey | undefined {
+  const question = turnKey(replyKey)
+  const isIpv6 = etherType(replyKey) === etherTypeIpv6
+  if (ipProto(replyKey) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return question
   const { request, reply } = isIpv6 ? echo6 : echo4
   question[portsWord] = request
-  return tpSrc(answer) === reply ? question : undefined
+  return tpSrc(replyKey) === reply ? question : undefined
 }
 
 function judge(
@@ -144,7 +144,7 @@ function judge(
 ): ChainVerdict {
   const { context } = sim
   context.assumed = direction
-  context.hasAsked = false
+  context.matchedDirection = false
   const verdict = runChain(sim, chain)
   context.assumed = undefined
   return verdict

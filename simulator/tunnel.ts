@@ -15,7 +15,7 @@ import type { VirtualBridge, VirtualBridgePort, VirtualPort } from './device/dev
 import type { TunnelEnd } from './device/remote.ts'
 import { type Errand, errands, floodBit, keysOf, readKey } from './device/tunnel-key.ts'
 import { ref } from './explain/step.ts'
-import { fitsWay } from './link-mtu.ts'
+import { fitsTunnel } from './link-mtu.ts'
 import { exitPort } from './port.ts'
 import { toDaemon } from './speaker.ts'
 import { tunnelKeyTag, tunnelSourceTag, vniTag, vportTag } from './table/tag.ts'
@@ -44,22 +44,22 @@ export function floodPeers(sim: Simulation, ingress: VirtualBridgePort): void {
   let reached: Set<string> | undefined
   for (const port of bridge.ports) {
     const { remote } = port
-    if (remote?.way === undefined || remote.flood === undefined || remote.tunnel === undefined)
+    if (remote?.path === undefined || remote.flood === undefined || remote.tunnel === undefined)
       continue
     if (!port.adminUp || port.peer !== undefined || !isReached(port, scope)) continue
-    const { host, flood, tunnel, way } = remote
+    const { host, flood, tunnel, path } = remote
     if (host === ingress.remote?.host || isReplicated(sim, ingress)) {
-      if (port === ingress || !isServedHere(sim, ingress, port) || !fitsWay(sim, port, way))
+      if (port === ingress || !isServedHere(sim, ingress, port) || !fitsTunnel(sim, port, path))
         continue
       sim.steps?.push({ code: 'flood-remote-port', bridge: ref(bridge), host, port: port.id })
-      sim.send(host, tunnel, way.output, errands.deliver)
+      sim.send(host, tunnel, path.output, errands.deliver)
       continue
     }
     reached ??= new Set()
     if (reached.has(host)) continue
     reached.add(host)
     sim.steps?.push({ code: 'flood-remote-host', bridge: ref(bridge), host })
-    if (fitsWay(sim, port, way)) sim.send(host, flood, way.output, errands.deliver)
+    if (fitsTunnel(sim, port, path)) sim.send(host, flood, path.output, errands.deliver)
   }
 }
 

@@ -26,7 +26,7 @@ import { type CtZone, ctZoneOf } from './state/zones.ts'
 import type { Simulation } from './walk/simulation.ts'
 import { isIcmp, isIcmpError, mayConnect } from './walk/walk.ts'
 
-type Way = 'in' | 'out'
+type Direction = 'in' | 'out'
 
 const translatedAtAll = ctStates.srcNat | ctStates.dstNat
 
@@ -34,19 +34,19 @@ const translatedAtAll = ctStates.srcNat | ctStates.dstNat
  * Applies one of the uplink's chains. Returns true if the packet passed, and false if it is dropped or
  * recirculated.
  */
-export function passUplink(sim: Simulation, port: VirtualPort, way: Way): boolean {
-  const plan = planBy(sim, port, way, new NatPlan('answer'))
+export function passUplink(sim: Simulation, port: VirtualPort, direction: Direction): boolean {
+  const plan = planBy(sim, port, direction, new NatPlan('answer'))
   if (plan === undefined) return false
   if (!plan.isWanted) return true
-  const ct = lookUp(port, way === 'in' ? 'out' : 'in')
-  return recirculate(sim, port.zone, `${way}:mayAnswer`, ct) ?? false
+  const ct = lookUp(port, direction === 'in' ? 'out' : 'in')
+  return recirculate(sim, port.zone, `${direction}:mayAnswer`, ct) ?? false
 }
 
 /** Continues `passUplink` after a recirculation. */
 export function resumeUplink(
   sim: Simulation,
   port: VirtualPort,
-  way: Way,
+  direction: Direction,
   waypoint: Waypoint,
 ): boolean {
   const { step, ct } = waypoint
@@ -54,65 +54,85 @@ export function resumeUplink(
     sim.drop('uplink-changed')
     return false
   }
-  if (step === `${way}:mayAnswer`) {
+  if (step === `${direction}:mayAnswer`) {
     if (hasState(sim, ctStates.reply))
-      return way === 'in' || (translate(sim, port, way, lookUp(port, 'hairpin')) ?? false)
+      return (
+        direction === 'in' || (translate(sim, port, direction, lookUp(port, 'hairpin')) ?? false)
+      )
     if (hasState(sim, translatedAtAll)) {
       sim.drop('ct-wrong-direction')
       return false
     }
-    return ask(sim, port, way, new NatPlan('question'))
+    return evaluateRequest(sim, port, direction, new NatPlan('question'))
   }
   const range = typeof ct.nat === 'object' ? ct.nat : undefined
   if (range !== undefined && hasState(sim, ctStates.invalid)) {
     sim.drop('ct-invalid')
     return false
   }
-  if (step === `${way}:hairpinned`) return ask(sim, port, way, new NatPlan('hairpin'))
-  if (range?.side !== 'dst' || isLaterFragment(sim) || isLedTo(sim, range)) return true
-  return renew(sim, waypoint, () => translate(sim, port, way, ct)) ?? false
+  if (step === `${direction}:hairpinned`)
+    return evaluateRequest(sim, port, direction, new NatPlan('hairpin'))
+  if (range?.side !== 'dst' || isLaterFragment(sim) || isTranslatedTo(sim, range)) return true
+  return renew(sim, waypoint, () => translate(sim, port, direction, ct)) ?? false
 }
 
 /** Evaluates the rules for a packet that is not a reply. */
-function ask(sim: Simulation, port: VirtualPort, way: Way, begun: NatPlan): boolean {
-  const plan = planBy(sim, port, way, begun)
+function evaluateRequest(
+  sim: Simulation,
+  port: VirtualPort,
+  direction: Direction,
+  begun: NatPlan,
+): boolean {
+  const plan = planBy(sim, port, direction, begun)
   if (plan === undefined) return false
   const { range } = plan
   // The rules for published ports match protocols and ports, which related ICMP errors do not have.
-  const isKept = plan.isWanted || (way === 'in' && (plan.phase === 'hairpin' || isIcmpError(sim)))
+  const isKept =
+    plan.isWanted || (direction === 'in' && (plan.phase === 'hairpin' || isIcmpError(sim)))
   // No rule checks inbound replies on untranslated connections, so those need no tracking.
-  if (!isKept || (way === 'out' && range === undefined)) return true
-  const isHairpin = way === 'in' && range?.side === 'src'
-  const known = lookUp(port, isHairpin ? 'hairpin' : way)
+  if (!isKept || (direction === 'out' && range === undefined)) return true
+  const isHairpin = direction === 'in' && range?.side === 'src'
+  const known = lookUp(port, isHairpin ? 'hairpin' : direction)
   const { nat: _, ...untranslated } = known
   const begins = { ...untranslated, commit: true, ...ownerOf(sim), ...(range && { nat: range }) }
   const ct = sim.context.generated || isIcmpError(sim) ? known : begins
   return (
-    recirculate(sim, port.zone, `${way}:${isHairpin ? 'hairpinned' : 'translated'}`, ct) ?? false
+    recirculate(sim, port.zone, `${direction}:${isHairpin ? 'hairpinned' : 'translated'}`, ct) ??
+    false
   )
 }
 
-function translate(sim: Simulation, port: VirtualPort, way: Way, ct: CtAction): undefined {
-  return recirculate(sim, port.zone, `${way}:translated`, ct)
+function translate(
+  sim: Simulation,
+  port: VirtualPort,
+  direction: Direction,
+  ct: CtAction,
+): undefined {
+  return recirculate(sim, port.zone, `${direction}:translated`, ct)
 }
 
 /**
  * Evaluates the chain to find the NAT that the datapath must apply. Returns undefined if the chain drops the
  * packet.
  */
-function planBy(sim: Simulation, port: VirtualPort, way: Way, plan: NatPlan): NatPlan | undefined {
+function planBy(
+  sim: Simulation,
+  port: VirtualPort,
+  direction: Direction,
+  plan: NatPlan,
+): NatPlan | undefined {
   const { context } = sim
-  const chain: VirtualChain | undefined = way === 'in' ? port.inbound : port.outbound
+  const chain: VirtualChain | undefined = direction === 'in' ? port.inbound : port.outbound
   if (chain === undefined) return plan
   context.begin(port.zone, sim.work)
   context.plan = plan
   context.assumed = 'forward'
-  context.hasAsked = false
+  context.matchedDirection = false
   const verdict = runChain(sim, chain)
   context.plan = undefined
   context.assumed = undefined
   if (verdict !== 'accept') return undefined
-  plan.isWanted ||= context.hasAsked && mayConnect(sim)
+  plan.isWanted ||= context.matchedDirection && mayConnect(sim)
   return plan
 }
 
@@ -121,7 +141,7 @@ function lookUp({ zone }: VirtualPort, which: CtZone): CtAction {
 }
 
 /** Returns whether the packet's destination is in a NAT range. */
-function isLedTo(sim: Simulation, range: NatRange): boolean {
+function isTranslatedTo(sim: Simulation, range: NatRange): boolean {
   const { firstAddress, lastAddress, firstPort, lastPort } = range
   const isIpv6 = typeof firstAddress === 'bigint'
   sim.seeEthType()

@@ -23,7 +23,7 @@ export function receiveFromVtep(sim: Simulation, port: VirtualPort, vtep: VtepEn
 }
 
 /** Returns whether the packet came from a VTEP whose proxy is another host. */
-export function isForStationsOnly(sim: Simulation, ingress: VirtualPort): boolean {
+export function isForLocalEndpointsOnly(sim: Simulation, ingress: VirtualPort): boolean {
   return ingress === sim.vtepPort && ingress.vtep?.isProxy === false
 }
 
@@ -39,7 +39,7 @@ export function isServedHere(
   egress: VirtualBridgePort,
 ): boolean {
   if (ingress === undefined || ingress !== sim.vtepPort) return true
-  if (isForStationsOnly(sim, ingress)) return egress.output !== undefined
+  if (isForLocalEndpointsOnly(sim, ingress)) return egress.output !== undefined
   return !isReplicated(sim, ingress) || egress.remote === undefined || egress.vtep !== undefined
 }
 

@@ -6,7 +6,7 @@ import type { Refusal } from '../../forwarder/observe/denials.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { denyReasonText, findDenyReason, protocolName } from './deny-reason.ts'
-import { EndNames } from './peer-name.ts'
+import { PeerNames } from './peer-name.ts'
 
 const log = createDebug('midonet:flows')
 
@@ -20,7 +20,7 @@ export const limits = {
 } as const
 
 /** A connection that was denied, or would have been outside observe mode. */
-export interface RefusedFlow {
+export interface DeniedFlow {
   /** The container name or the address, or `several` in an aggregated record. */
   readonly from: string
   readonly to: string
@@ -46,46 +46,46 @@ const texts = ['from', 'to', 'src', 'dst', 'protocol', 'verdict', 'cause', 'firs
 const numbers = ['port', 'packets'] as const
 
 /** The dependencies of the history. */
-export interface RefusedTrafficSettings {
+export interface DeniedTrafficSettings {
   readonly file: string
   /** Returns undefined until the store is open. */
   readonly reader: () => Reader | undefined
   /** Returns the container names by endpoint id. */
   readonly names: () => ReadonlyMap<string, string>
   /** Receives each updated record and the number of new packets. */
-  readonly told: (flow: RefusedFlow, packets: number) => void
+  readonly told: (flow: DeniedFlow, packets: number) => void
 }
 
 /** The denied connections of this host. */
 export class RefusedTraffic {
-  readonly #settings: RefusedTrafficSettings
+  readonly #settings: DeniedTrafficSettings
   /** The most recently denied connection comes last. */
-  readonly #flows = new Map<string, RefusedFlow>()
+  readonly #flows = new Map<string, DeniedFlow>()
   #timer: NodeJS.Timeout | undefined
   #problem = ''
 
-  constructor(settings: RefusedTrafficSettings) {
+  constructor(settings: DeniedTrafficSettings) {
     this.#settings = settings
     for (const flow of readFlows(settings.file)) this.#flows.set(nameOf(flow), flow)
   }
 
   /** Returns the flows, latest first, with only the fields that a host report stores. */
-  list(): readonly RefusedFlow[] {
+  list(): readonly DeniedFlow[] {
     return this.listWithCodes().map(({ causeCode: _, ...flow }) => flow)
   }
 
   /** Returns the flows, latest first. */
-  listWithCodes(): readonly RefusedFlow[] {
+  listWithCodes(): readonly DeniedFlow[] {
     const oldest = new Date(Date.now() - limits.keptMs).toISOString()
     return [...this.#flows.values()].filter(({ last }) => last > oldest).reverse()
   }
 
   /** Adds a report from the forwarder. */
-  hear(refusals: readonly Refusal[]): void {
+  hear(denials: readonly Refusal[]): void {
     const reader = this.#settings.reader()
     if (reader === undefined) return
-    const ends = new EndNames(reader, this.#settings.names())
-    for (const refusal of refusals) this.#add(describe(refusal, reader, ends))
+    const ends = new PeerNames(reader, this.#settings.names())
+    for (const denial of denials) this.#add(describe(denial, reader, ends))
     for (const name of this.#flows.keys()) {
       if (this.#flows.size <= limits.kept) break
       this.#flows.delete(name)
@@ -100,7 +100,7 @@ export class RefusedTraffic {
     this.#write()
   }
 
-  #add(flow: RefusedFlow): void {
+  #add(flow: DeniedFlow): void {
     const name = nameOf(flow)
     const before = this.#flows.get(name)
     const now =
@@ -131,7 +131,7 @@ export class RefusedTraffic {
 }
 
 /** Reads the file of the previous agent. Malformed lines are skipped. */
-function readFlows(file: string): readonly RefusedFlow[] {
+function readFlows(file: string): readonly DeniedFlow[] {
   let text: string
   try {
     text = readFileSync(file, 'utf8')
@@ -145,7 +145,7 @@ function readFlows(file: string): readonly RefusedFlow[] {
   })
 }
 
-function readFlow(line: string): RefusedFlow | undefined {
+function readFlow(line: string): DeniedFlow | undefined {
   let value: object
   try {
     value = Object(JSON.parse(line))
@@ -155,20 +155,20 @@ function readFlow(line: string): RefusedFlow | undefined {
   const isText = texts.every((name) => typeof Reflect.get(value, name) === 'string')
   const isWhole = isText && numbers.every((name) => Number.isFinite(Reflect.get(value, name)))
   // The checks above have verified the type of every required field.
-  return isWhole ? (value as RefusedFlow) : undefined
+  return isWhole ? (value as DeniedFlow) : undefined
 }
 
 /** Returns the key under which repeated denials are combined. */
-function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: RefusedFlow): string {
+function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: DeniedFlow): string {
   return [from, to, src, dst, protocol, port, verdict, cause].join('\n')
 }
 
-function describe(refusal: Refusal, reader: Reader, ends: EndNames): RefusedFlow {
-  const { src, dst, protocol, port, reason, by, isObserved } = refusal
+function describe(denial: Refusal, reader: Reader, ends: PeerNames): DeniedFlow {
+  const { src, dst, protocol, port, reason, by, isObserved } = denial
   const cause = findDenyReason(reader, reason, by)
   const [from, to] = [
-    { port: refusal.from, address: src },
-    { port: refusal.to, address: dst },
+    { port: denial.from, address: src },
+    { port: denial.to, address: dst },
   ]
   return {
     from: ends.nameOf(from, to),
@@ -180,8 +180,8 @@ function describe(refusal: Refusal, reader: Reader, ends: EndNames): RefusedFlow
     verdict: isObserved ? 'observed' : 'refused',
     cause: denyReasonText(cause),
     causeCode: cause.code === 'other' ? cause.reason : cause.code,
-    packets: refusal.packets,
-    first: new Date(refusal.firstMs).toISOString(),
-    last: new Date(refusal.lastMs).toISOString(),
+    packets: denial.packets,
+    first: new Date(denial.firstMs).toISOString(),
+    last: new Date(denial.lastMs).toISOString(),
   }
 }

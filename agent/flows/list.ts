@@ -2,16 +2,16 @@
 import type { FlowFilter } from '../../api/api.ts'
 import type { Traffic, TrafficFlow } from '../../forwarder/observe/traffic.ts'
 import type { Reader } from '../../topology/store/store.ts'
-import type { RefusedFlow } from './denied.ts'
+import type { DeniedFlow } from './denied.ts'
 import { protocolName } from './deny-reason.ts'
-import { type End, EndNames } from './peer-name.ts'
+import { type Peer, PeerNames } from './peer-name.ts'
 
 /**
  * A denied or forwarded connection. For forwarded traffic both directions are combined, and the protocol and
  * port are known only if a rule matches them.
  */
-export interface FlowLine extends Omit<RefusedFlow, 'verdict' | 'first'> {
-  readonly verdict: 'passed' | RefusedFlow['verdict']
+export interface FlowLine extends Omit<DeniedFlow, 'verdict' | 'first'> {
+  readonly verdict: 'passed' | DeniedFlow['verdict']
 }
 
 /** Returns the traffic that was forwarded in about the last minute. Older flows have expired. */
@@ -21,7 +21,7 @@ export function passedFlows(
   { flows }: Traffic,
   nowMs: number,
 ): readonly FlowLine[] {
-  const ends = new EndNames(reader, names)
+  const ends = new PeerNames(reader, names)
   const lines = new Map<string, FlowLine>()
   for (const flow of flows) {
     const line = describe(flow, ends, nowMs)
@@ -41,7 +41,7 @@ export function passedFlows(
 /** Returns the flows that match a filter, latest first. */
 export function chooseFlows(
   passed: readonly FlowLine[],
-  refused: readonly RefusedFlow[],
+  refused: readonly DeniedFlow[],
   { from, to, port, dropped }: FlowFilter,
 ): readonly FlowLine[] {
   const isMeant = (wanted: string | undefined, name: string, address: string) =>
@@ -54,20 +54,20 @@ export function chooseFlows(
     .sort((a, b) => (a.last > b.last ? -1 : a.last < b.last ? 1 : 0))
 }
 
-function describe(flow: TrafficFlow, ends: EndNames, nowMs: number): FlowLine {
+function describe(flow: TrafficFlow, ends: PeerNames, nowMs: number): FlowLine {
   const { protocol, srcPort, dstPort, packets, idleMs } = flow
-  const there: End = { port: flow.from, address: flow.src }
-  const back: End = { port: flow.to, address: flow.dst }
+  const there: Peer = { port: flow.from, address: flow.src }
+  const back: Peer = { port: flow.to, address: flow.dst }
   // The lower port is almost always that of the service.
-  const isAnswer = srcPort !== 0 && srcPort < dstPort
-  const [from, to] = isAnswer ? [back, there] : [there, back]
+  const isReply = srcPort !== 0 && srcPort < dstPort
+  const [from, to] = isReply ? [back, there] : [there, back]
   return {
     from: ends.nameOf(from, to),
     to: ends.nameOf(to, from),
     src: from.address,
     dst: to.address,
     protocol: protocol === 0 ? '' : protocolName(protocol),
-    port: isAnswer ? srcPort : dstPort,
+    port: isReply ? srcPort : dstPort,
     verdict: 'passed',
     cause: '',
     packets,

@@ -5,7 +5,7 @@
 
 import { appendFileSync, renameSync, statSync } from 'node:fs'
 import { errorMessage } from '../../text/error.ts'
-import type { RefusedFlow } from './denied.ts'
+import type { DeniedFlow } from './denied.ts'
 
 /** The limits of the flow log. */
 export const limits = {
@@ -19,7 +19,7 @@ export const limits = {
   lines: 200,
 } as const
 
-interface Told {
+interface Logged {
   readonly atMs: number
   /** The packets since the last line. */
   packets: number
@@ -29,7 +29,7 @@ interface Told {
 export class FlowLog {
   readonly #target: string
   readonly #now: () => number
-  readonly #told = new Map<string, Told>()
+  readonly #logged = new Map<string, Logged>()
   #second = 0
   #lines = 0
   #problem = ''
@@ -41,24 +41,24 @@ export class FlowLog {
   }
 
   /** Records further denied packets of a connection. */
-  readonly add = (flow: RefusedFlow, packets: number): void => {
+  readonly add = (flow: DeniedFlow, packets: number): void => {
     const nowMs = this.#now()
     const name = `${flow.from} ${flow.to} ${flow.protocol} ${flow.port} ${flow.cause}`
-    const told = this.#told.get(name)
-    if (told !== undefined && nowMs - told.atMs < limits.againMs) {
-      told.packets += packets
+    const logged = this.#logged.get(name)
+    if (logged !== undefined && nowMs - logged.atMs < limits.againMs) {
+      logged.packets += packets
       return
     }
     if (!this.#mayWrite(nowMs)) return
-    this.#told.delete(name)
-    this.#told.set(name, { atMs: nowMs, packets: 0 })
-    for (const oldest of this.#told.keys()) {
-      if (this.#told.size <= limits.known) break
-      this.#told.delete(oldest)
+    this.#logged.delete(name)
+    this.#logged.set(name, { atMs: nowMs, packets: 0 })
+    for (const oldest of this.#logged.keys()) {
+      if (this.#logged.size <= limits.known) break
+      this.#logged.delete(oldest)
     }
     const { last: time, from, to, src, dst, protocol, port, verdict, cause, causeCode } = flow
     const line = { time, verdict, from, to, src, dst, protocol, port, cause, causeCode }
-    this.#write(`${JSON.stringify({ ...line, packets: packets + (told?.packets ?? 0) })}\n`)
+    this.#write(`${JSON.stringify({ ...line, packets: packets + (logged?.packets ?? 0) })}\n`)
   }
 
   #mayWrite(nowMs: number): boolean {

@@ -3,14 +3,14 @@ import type { Endpoint } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** One peer of a connection. Unknown fields are empty. */
-export interface End {
+export interface Peer {
   /** The id of its port. */
   readonly port: string
   readonly address: string
 }
 
 /** Resolves a peer to its container name, or else its address, or else a description of its port. */
-export class EndNames {
+export class PeerNames {
   readonly #reader: Reader
   readonly #names: ReadonlyMap<string, string>
   /** The endpoints by address. Isolated networks may use the same address. */
@@ -30,7 +30,7 @@ export class EndNames {
   }
 
   /** Returns a peer's name. If several endpoints have its address, the one closest to `other` is chosen. */
-  nameOf({ port, address }: End, other: End): string {
+  nameOf({ port, address }: Peer, other: Peer): string {
     const endpoint = this.#reader.get('endpoint', port) ?? this.#find(address, other)
     if (endpoint !== undefined) return this.#names.get(endpoint.id) ?? endpoint.id.slice(0, 12)
     if (address !== '') return address
@@ -44,7 +44,7 @@ export class EndNames {
     return binding?.interface ?? port.slice(0, 12)
   }
 
-  #find(address: string, { port, address: near }: End): Endpoint | undefined {
+  #find(address: string, { port, address: near }: Peer): Endpoint | undefined {
     const found = this.#byAddress.get(address) ?? []
     if (found.length < 2) return found[0]
     const other = this.#reader.get('endpoint', port) ?? this.#byAddress.get(near)?.[0]

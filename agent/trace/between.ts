@@ -19,7 +19,7 @@ import { adviceFor, findPublished, outside, type PublishedEnd } from './publishe
 import { findDenial, tunnelDownText, type Verdict, verdictOf, verdictText } from './verdict.ts'
 
 /** The response to `POST /path`. */
-export interface PathAnswer extends Conversation, PathView {
+export interface PathResponse extends Conversation, PathView {
   /** The verdict as one sentence. */
   readonly verdict: string
   /** The verdict as a typed value. */
@@ -36,20 +36,20 @@ export async function traceBetween(
   reader: Reader,
   ends: { readonly from: string; readonly to: string },
   names: ContainerNames,
-  converse: (port: string, packet: string) => Promise<Conversation>,
-): Promise<PathAnswer> {
-  const { port, protocol, src, dst, published } = questionOf(reader, ends, names)
+  traceRoundTrip: (port: string, packet: string) => Promise<Conversation>,
+): Promise<PathResponse> {
+  const { port, protocol, src, dst, published } = requestOf(reader, ends, names)
   const packet = tracePacketOf(reader, port, {
     protocol,
     src: { address: src, port: clientPort },
     dst,
   })
-  const conversation = await converse(port, packet)
+  const roundTrip = await traceRoundTrip(port, packet)
   const hosts = reader.list('host').map(({ id, name }) => [id, name] as const)
   const known = new Map([...hosts, ...names])
-  const typedVerdict = verdictOf(reader, conversation)
+  const typedVerdict = verdictOf(reader, roundTrip)
   const verdict = verdictText(typedVerdict, ends, known)
-  const { there, arrival, back } = conversation
+  const { there, arrival, back } = roundTrip
   const linesOf = (trace: TraceResult | undefined) =>
     trace?.typedSteps.map((step) => `  ${stepText(step, known)}`) ?? []
   const text = [
@@ -61,8 +61,8 @@ export async function traceBetween(
     ...linesOf(arrival),
     ...(back === undefined ? [] : ['', 'reply:', ...linesOf(back)]),
   ].join('\n')
-  const ways = directionsOf(reader, ends, conversation, known)
-  return { ...conversation, ways, verdict, typedVerdict, text }
+  const ways = directionsOf(reader, ends, roundTrip, known)
+  return { ...roundTrip, ways, verdict, typedVerdict, text }
 }
 
 function publishedText({ uplink, publication }: PublishedEnd, names: Names): string {
@@ -104,7 +104,7 @@ function hopsOf(steps: readonly TraceStep[], names: Names): readonly PathHop[] {
 }
 
 /** The packet to trace and its ingress port. */
-interface Question {
+interface TraceRequest {
   readonly port: string
   readonly protocol: string
   readonly src: string
@@ -113,23 +113,23 @@ interface Question {
   readonly published?: PublishedEnd
 }
 
-function questionOf(
+function requestOf(
   reader: Reader,
   ends: { readonly from: string; readonly to: string },
   names: ContainerNames,
-): Question {
+): TraceRequest {
   const isOutside = ends.from === outside.name
   const from = isOutside ? undefined : findTraceTarget(reader, ends.from, names)
   const published = findPublished(reader, ends.to)
-  if (published !== undefined) return publishedQuestion(from, published)
+  if (published !== undefined) return publishedRequest(from, published)
   const bare = /^:(\d+)(?:\/(tcp|udp))?$/.exec(ends.to)
   if (bare !== null)
     throw new TracePacketError(
       `no container publishes ${bare[2] ?? 'tcp'} port ${bare[1]}; midonet status lists the published ports`,
     )
   const to = findTraceTarget(reader, ends.to, names)
-  const isFar = from === undefined || from.ends.every(({ port }) => port === undefined)
-  if (isFar) throw new TracePacketError(adviceFor(reader, to))
+  const isExternal = from === undefined || from.ends.every(({ port }) => port === undefined)
+  if (isExternal) throw new TracePacketError(adviceFor(reader, to))
   const pair = chooseEnds(reader, from.ends, to.ends)
   if (pair === undefined) throw new TracePacketError(unjoined(ends))
   return {
@@ -141,7 +141,7 @@ function questionOf(
 }
 
 /** Builds the request to a published port. A container's request reaches the uplink with the host's address. */
-function publishedQuestion(from: TraceTarget | undefined, published: PublishedEnd): Question {
+function publishedRequest(from: TraceTarget | undefined, published: PublishedEnd): TraceRequest {
   const { uplink, publication, dst } = published
   const { protocol } = publication
   const [end] = from?.ends ?? []
@@ -163,13 +163,13 @@ function chooseEnds(reader: Reader, from: readonly TraceEnd[], to: readonly Trac
       b.addresses.flatMap((dst) => {
         const src = a.addresses.find((one) => one.includes(':') === dst.includes(':'))
         if (a.port === undefined || src === undefined || a.port === b.port) return []
-        const isNear = a.network !== undefined && a.network === b.network
+        const isSameNetwork = a.network !== undefined && a.network === b.network
         const isJoined = routerOf(reader, a) === routerOf(reader, b)
-        return [{ port: a.port, src, dst, farness: isNear ? 0 : isJoined ? 1 : 2 }]
+        return [{ port: a.port, src, dst, distance: isSameNetwork ? 0 : isJoined ? 1 : 2 }]
       }),
     ),
   )
-  return pairs.toSorted((a, b) => a.farness - b.farness)[0]
+  return pairs.toSorted((a, b) => a.distance - b.distance)[0]
 }
 
 function routerOf(reader: Reader, { network }: TraceEnd): string | undefined {

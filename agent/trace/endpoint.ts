@@ -121,7 +121,8 @@ function addressesBehind({ stations = [] }: BridgePort): readonly string[] {
 
 function unknown(reader: Reader, name: string, names: ContainerNames): string {
   const all = [...names.values(), ...reader.list('vip').flatMap((vip) => vip.name ?? [])]
-  const near = closest(name, all)
-  const hint = near === undefined ? 'midonet status lists them' : `did you mean ${near}?`
+  const suggestion = closest(name, all)
+  const hint =
+    suggestion === undefined ? 'midonet status lists them' : `did you mean ${suggestion}?`
   return `no container, service, port or address is named ${name}; ${hint}`
 }

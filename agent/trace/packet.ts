@@ -115,14 +115,14 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   const learned = (address: string) =>
     findLearned(reader, address).find(({ bridge }) => bridge === port.bridge)?.mac
   const srcMac =
-    stationMac([port], src) ?? stationMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
+    staticMac([port], src) ?? staticMac(onBridge, src) ?? learned(src) ?? port.stations?.[0]?.mac
   const gateways = onBridge.flatMap((other) => routerPortBehind(reader, other) ?? [])
   const sharesLink = gateways.some((one) => networksOf(one).some((network) => isIn(network, dst)))
   const gateway = gateways[0]
   // The router replies to ARP for its VIPs.
   const isVip = reader.list('vip').some(({ address }) => address === dst)
   const dstMac =
-    stationMac(onBridge, dst) ??
+    staticMac(onBridge, dst) ??
     gateways.find((one) => networksOf(one).some((network) => addressIn(network) === dst))?.mac ??
     (sharesLink && !isVip ? learned(dst) : gateway?.mac)
   if (srcMac === undefined || dstMac === undefined) {
@@ -156,7 +156,7 @@ function isOn(port: Port, bridge: string): port is BridgePort {
   return port.kind === 'bridge' && port.bridge === bridge
 }
 
-function stationMac(ports: readonly BridgePort[], address: string): string | undefined {
+function staticMac(ports: readonly BridgePort[], address: string): string | undefined {
   const text = canonicalAddress(address)
   for (const { stations } of ports)
     for (const { mac, addresses, addresses6 = [] } of stations ?? [])

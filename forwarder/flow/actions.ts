@@ -77,7 +77,7 @@ export function lengthOf(packet: Uint8Array, offload: Offload | undefined): numb
 }
 
 /** Fragments a packet to at most `mtu` bytes. */
-export function cut(
+export function fragmentPacket(
   packet: Uint8Array,
   offload: Offload | undefined,
   mtu: number,

@@ -28,7 +28,7 @@ import type { FlowUse } from '../../simulator/state/flow-state.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import type { Aging } from '../../simulator/walk/outcome.ts'
 import { hasLengthLimit } from './actions.ts'
-import { type Basis, type Flow, FlowTable } from './table.ts'
+import { type Flow, type FlowDependencies, FlowTable } from './table.ts'
 
 /** The timeouts and batch sizes of flow management. */
 export const limits = {
@@ -44,7 +44,7 @@ export const limits = {
 } as const
 
 /** A flow to be installed, with its dependencies. */
-export interface NewFlow extends Basis {
+export interface NewFlow extends FlowDependencies {
   readonly key: FlowKey
   readonly mask: FlowKey
   readonly actions: readonly Action[]
@@ -164,12 +164,12 @@ export class FlowInstaller implements FlowUse {
     const nowMs = this.#now()
     for (const flow of this.table.ended(nowMs)) this.#expire(flow)
     const count = Math.max(limits.flowsPerSweep, Math.ceil(this.table.size / 50))
-    const asked: Flow[] = []
+    const queried: Flow[] = []
     for (const flow of this.table.next(count))
-      if (nowMs - flow.usedMs >= Math.min(limits.freshMs, flow.idleMs)) asked.push(flow)
+      if (nowMs - flow.usedMs >= Math.min(limits.freshMs, flow.idleMs)) queried.push(flow)
       else noteUses(flow)
-    const stats = this.#datapath.statsOf(asked.map(({ id }) => id))
-    for (const [index, flow] of asked.entries()) {
+    const stats = this.#datapath.statsOf(queried.map(({ id }) => id))
+    for (const [index, flow] of queried.entries()) {
       const isThere = noteStats(flow, stats[index], nowMs)
       noteUses(flow)
       if (!isThere || nowMs - flow.usedMs >= flow.idleMs) this.#expire(flow)

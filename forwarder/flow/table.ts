@@ -26,7 +26,7 @@ export interface Flow {
 }
 
 /** The dependencies of a flow. */
-export interface Basis {
+export interface FlowDependencies {
   /** Only the first `tagCount` elements are valid. */
   readonly tags: readonly Tag[]
   readonly tagCount: number
@@ -37,7 +37,7 @@ export interface Basis {
 }
 
 /** Allocated per flow instead of reused, which keeps objects that are used together close in memory. */
-interface Standing extends Flow {
+interface TableFlow extends Flow {
   /** The first link, or 0 for none. */
   links: number
   /** The index in the ring. */
@@ -61,7 +61,7 @@ const noSources: readonly never[] = []
 
 /** The flows by id and by tag. */
 export class FlowTable {
-  readonly #flows: (Standing | undefined)[] = []
+  readonly #flows: (TableFlow | undefined)[] = []
   /** The ids of all flows, for round-robin scans. */
   readonly #ring: FlowId[] = []
   /** The first link of each tag in use. */
@@ -94,7 +94,7 @@ export class FlowTable {
   /** Adds a flow. It replaces a flow with the same id, as in the datapath. */
   add(
     id: FlowId,
-    { tags, tagCount, sources, endsMs }: Basis,
+    { tags, tagCount, sources, endsMs }: FlowDependencies,
     usedMs: number,
     idleMs: number,
   ): void {
@@ -102,7 +102,7 @@ export class FlowTable {
     const place = this.#ring.length
     const source = sources[0]
     const otherSources = sources.length > 1 ? sources.slice(1) : noSources
-    const flow: Standing = {
+    const flow: TableFlow = {
       id,
       source,
       otherSources,

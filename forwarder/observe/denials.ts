@@ -113,7 +113,7 @@ const silent: ReadonlySet<Reason> = new Set([
 ])
 
 /** The recently denied connections and the flows that count them. */
-export class Refusals {
+export class Denials {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
   readonly #flows: FlowTable
@@ -141,7 +141,7 @@ export class Refusals {
     const isAlone = !isFull || this.#known.has(nameOf(key, sim, reason))
     const known = this.#know(key, sim, reason, isAlone, nowMs)
     this.#count(known, 1, nowMs)
-    if (isAlone) seeConversation(key, sim)
+    if (isAlone) seeConnection(key, sim)
     // Replies also match a wide flow with a reply check, unless the flow matches only SYNs.
     const isCounted = isAlone || sim.check === undefined || isTcpOpening(key, sim.mask)
     return { known, endsMs: isAlone ? undefined : nowMs + limits.wideMs, isCounted }
@@ -158,9 +158,9 @@ export class Refusals {
     const isOfOne = ipSrc(mask) === 0xffff_ffff && ipDst(mask) === 0xffff_ffff
     // A flow that replies can also match has no meaningful count.
     const isInPart = (sim.isObserved || sim.check !== undefined) && isTcpOpening(key, mask)
-    const isRefused = sim.outcome === 'drop' || isInPart
+    const isDenied = sim.outcome === 'drop' || isInPart
     const reason = reasonOf(sim)
-    if (flow === undefined || !isOfOne || !isRefused) return
+    if (flow === undefined || !isOfOne || !isDenied) return
     if (!isRemembered(key) || silent.has(reason)) return
     const known = this.#know(key, sim, reason, true, flow.usedMs)
     this.#counted.set(flow.id, { known, flow, packets: stats.packets })
@@ -196,10 +196,10 @@ export class Refusals {
   take(nowMs: number): readonly Refusal[] {
     if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
     this.#nextTakeMs = nowMs + limits.countMs
-    const told = [...this.#changed].map(({ place: _, ...refusal }) => refusal)
+    const report = [...this.#changed].map(({ place: _, ...refusal }) => refusal)
     for (const known of this.#changed) known.packets = 0
     this.#changed.clear()
-    return told
+    return report
   }
 
   #count(known: Known, packets: number, lastMs: number): void {
@@ -211,10 +211,10 @@ export class Refusals {
 
   /** Returns the record of the packet's connection, or the port's aggregate record if `isAlone` is false. */
   #know(key: FlowKey, sim: Simulation, reason: Reason, isAlone: boolean, nowMs: number): Known {
-    const [by, place] = [sim.refusedBy?.id ?? '', placeOf(key)]
+    const [by, place] = [sim.deniedBy?.id ?? '', placeOf(key)]
     const name = isAlone ? nameOf(key, sim, reason) : `${place} ${by} ${reason}`
-    const standing = this.#known.get(name)
-    if (standing !== undefined) return standing
+    const existing = this.#known.get(name)
+    if (existing !== undefined) return existing
     if (this.#known.size >= limits.known) this.#forgetOldest()
     const isIpv6 = etherType(key) === etherTypeIpv6
     const address = (at: 10 | 14) =>
@@ -262,11 +262,11 @@ export class Refusals {
 }
 
 /** Returns the reason for which a packet is denied, or would be outside observe mode. */
-export function reasonOf({ isObserved, outcome, check, refusal, reason }: Simulation): Reason {
+export function reasonOf({ isObserved, outcome, check, rejection, reason }: Simulation): Reason {
   if (outcome !== 'forward') return reason || 'no-egress-port'
   if (isObserved) return 'rule-observed'
   if (check === undefined) return reason || 'no-egress-port'
-  return refusal?.reason ?? 'not-a-reply'
+  return rejection?.reason ?? 'not-a-reply'
 }
 
 /** Returns whether a flow matches only packets that open TCP connections. */
@@ -292,9 +292,9 @@ function placeOf(key: FlowKey): number {
 }
 
 /** Returns the key of a record: the connection and its cause. */
-function nameOf(key: FlowKey, { refusedBy }: Simulation, reason: Reason): string {
+function nameOf(key: FlowKey, { deniedBy }: Simulation, reason: Reason): string {
   const ends = key.subarray(ipSrcWord, portsWord).join('.')
-  const by = refusedBy?.id ?? ''
+  const by = deniedBy?.id ?? ''
   return `${key[inPortWord]} ${key[tunnelIdWord]} ${ipProto(key)} ${ends} ${portOf(key)} ${by} ${reason}`
 }
 
@@ -310,7 +310,7 @@ function hasPorts(key: FlowKey): boolean {
 }
 
 /** Narrows the mask to one connection. TCP SYNs get a separate flow. */
-function seeConversation(key: FlowKey, sim: Simulation): void {
+function seeConnection(key: FlowKey, sim: Simulation): void {
   const protocol = ipProto(key)
   const bits = etherType(key) === etherTypeIpv6 ? 128 : 32
   sim.seeEthType()

@@ -23,7 +23,7 @@ import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
 import type { PathStatus } from '../path-probe.ts'
-import { describeTrace, packetAt, type TraceResult, tellingSimulation, walkIn } from './trace.ts'
+import { describeTrace, packetAt, type TraceResult, tracingSimulation, walkIn } from './trace.ts'
 
 /** The traces of a request and its reply. */
 export interface Conversation {
@@ -45,28 +45,28 @@ export function traceConversation(
   packet: string,
   nowMs: number,
 ): Conversation {
-  const asked = walkIn(topology, id, packetAt(topology, id, packet))
-  const there = judge(describeTrace(id, asked), asked, [])
+  const request = walkIn(topology, id, packetAt(topology, id, packet))
+  const there = judge(describeTrace(id, request), request, [])
   const nowhere = { there, receiver: undefined, arrival: undefined, back: undefined }
   if (there.outcome !== 'forward') return nowhere
-  const delivered = deliveryOf(topology, asked)
+  const delivered = deliveryOf(topology, request)
   if (delivered === undefined) return nowhere
-  const { receiver, frame, key, isAway } = delivered
-  const walks = [asked]
+  const { receiver, frame, key, isAway: isRemote } = delivered
+  const walks = [request]
   let arrival: TraceResult | undefined
   const port = topology.ports.get(receiver)
-  if (isAway && port !== undefined) {
-    const arriving = tellingSimulation(frame)
+  if (isRemote && port !== undefined) {
+    const arriving = tracingSimulation(frame)
     const isLetIn = simulateArrival(port, key, arriving)
     arrival = { ...describeTrace(receiver, arriving), outcome: isLetIn ? 'forward' : 'drop' }
     walks.push(arriving)
     if (!isLetIn) return { there, receiver, arrival, back: undefined }
   }
-  const answer = answerTo(key)
-  if (answer === undefined) return { there, receiver, arrival, back: undefined }
-  const back = remembering(topology, walks.flatMap(entriesLeftBy), nowMs, () => {
-    const answering = walkIn(topology, receiver, answer, frameOf(answer, frame))
-    return judge(describeTrace(receiver, answering), answering, walks)
+  const reply = replyTo(key)
+  if (reply === undefined) return { there, receiver, arrival, back: undefined }
+  const back = withTemporaryState(topology, walks.flatMap(entriesLeftBy), nowMs, () => {
+    const replying = walkIn(topology, receiver, reply, frameOf(reply, frame))
+    return judge(describeTrace(receiver, replying), replying, walks)
   })
   return { there, receiver, arrival, back }
 }
@@ -84,10 +84,10 @@ function judge(
         .flatMap((action) => (action.kind === 'track' ? [action.zone] : [])),
     ),
   )
-  const isAnswer = actions
+  const isReply = actions
     .slice(0, actionCount)
     .every((action) => action.kind !== 'checkReply' || tracked.has(action.zone))
-  if (isAnswer) return result
+  if (isReply) return result
   const reasonCode = 'not-a-reply'
   return { ...result, outcome: 'drop', reason: reasonText(reasonCode), reasonCode }
 }
@@ -118,7 +118,7 @@ function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {
 }
 
 /** Runs `work` with temporary entries in flow state. */
-export function remembering<T>(
+export function withTemporaryState<T>(
   { state }: VirtualTopology,
   entries: readonly StateEntry[],
   nowMs: number,
@@ -138,18 +138,18 @@ export function remembering<T>(
 }
 
 /** Builds a reply frame. An echo reply gets the identifier of the request. */
-function frameOf(answer: FlowKey, asked: Uint8Array): Uint8Array {
-  const frame = composeFrame(answer)
-  const isIpv6 = etherType(answer) === etherTypeIpv6
-  if (ipProto(answer) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return frame
-  const tag = readU16(asked, 12) === etherTypeVlan ? 4 : 0
+function frameOf(reply: FlowKey, request: Uint8Array): Uint8Array {
+  const frame = composeFrame(reply)
+  const isIpv6 = etherType(reply) === etherTypeIpv6
+  if (ipProto(reply) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return frame
+  const tag = readU16(request, 12) === etherTypeVlan ? 4 : 0
   const id = 14 + tag + (isIpv6 ? 40 : 20) + 4
-  writeU16(frame, id, readU16(asked, id))
+  writeU16(frame, id, readU16(request, id))
   return frame
 }
 
 /** Returns the key of the reply to a packet, or undefined if it has none. */
-function answerTo(key: FlowKey): FlowKey | undefined {
+function replyTo(key: FlowKey): FlowKey | undefined {
   const answer = turnKey(key).fill(0, 0, 3)
   const isIpv6 = etherType(key) === etherTypeIpv6
   const isIcmp = ipProto(key) === (isIpv6 ? protoIcmpv6 : protoIcmp)

@@ -65,16 +65,16 @@ export function walkIn(
 ): Simulation {
   const port = portNamed(topology, id)
   key[inPortWord] = port.vport
-  const sim = tellingSimulation(packet)
+  const sim = tracingSimulation(packet)
   simulateAgain(port, false, key, undefined, sim)
   return sim
 }
 
 /** Creates a simulation that records trace steps. */
-export function tellingSimulation(packet: Uint8Array): Simulation {
+export function tracingSimulation(packet: Uint8Array): Simulation {
   const sim = new Simulation()
   sim.steps = []
-  sim.isWhole = true
+  sim.simulatesFullPath = true
   sim.context.packet = packet
   return sim
 }
@@ -86,13 +86,13 @@ export function describeTrace(id: string, sim: Simulation): TraceResult {
 }
 
 /** Returns the text of a simulation that recorded its steps. */
-export function tellStory(sim: Simulation): string {
+export function traceText(sim: Simulation): string {
   return formatTrace({ port: '', ...describeWalk(sim) })
 }
 
 function describeWalk(sim: Simulation): Omit<TraceResult, 'text' | 'port'> {
   const { received: key, mask, outcome } = sim
-  const isTranslated = sim.standsInForDatapath && (sim.sources.length > 0 || sim.context.unkeyed)
+  const isTranslated = sim.substitutesForDatapath && (sim.sources.length > 0 || sim.context.unkeyed)
   const actions: readonly Action[] = outcome === 'drop' ? [] : flowActions(sim)
   const makesFlow =
     (outcome === 'forward' || outcome === 'drop') && !sim.context.unkeyed && !isTranslated
@@ -109,7 +109,7 @@ function describeWalk(sim: Simulation): Omit<TraceResult, 'text' | 'port'> {
     outcome,
     reason: reasonCode === undefined ? '' : reasonText(reasonCode),
     reasonCode,
-    refusedBy: sim.refusedBy?.id ?? '',
+    refusedBy: sim.deniedBy?.id ?? '',
     flow: makesFlow ? formatFlow({ key, mask }, actions) : undefined,
     actions: formatActions(actions),
   }

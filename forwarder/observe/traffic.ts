@@ -108,9 +108,9 @@ function addressOf(key: FlowKey, mask: FlowKey, at: 10 | 14): string {
 
 /** Returns a function that finds the local or remote port that actions deliver to, or empty if there are several. */
 function receivers(topology: VirtualTopology) {
-  const far = new Map<number, string>()
+  const remotePorts = new Map<number, string>()
   for (const { id, remote } of topology.ports.values())
-    if (remote !== undefined) far.set(remote.key, id)
+    if (remote !== undefined) remotePorts.set(remote.key, id)
   const find = (actions: readonly Action[], found: Set<string>) => {
     let receiver = ''
     for (const action of actions) {
@@ -118,7 +118,7 @@ function receivers(topology: VirtualTopology) {
       if (action.kind === 'setTunnel')
         receiver =
           topology.vteps.portAt(action.dst, action.id) ??
-          readKey(action.id, (key) => far.get(key))?.port ??
+          readKey(action.id, (key) => remotePorts.get(key))?.port ??
           ''
       if (action.kind === 'output') found.add(topology.portOf(action.port)?.id ?? receiver)
     }

@@ -38,7 +38,7 @@ export function connectionOf(
 }
 
 /** Builds a packet with the original tuple of an IPv4 entry. */
-export function questionOf({ protocol, forward }: StateEntry): Uint8Array {
+export function requestOf({ protocol, forward }: StateEntry): Uint8Array {
   const key = createKey()
   key.set([etherTypeIpv4, protocol, forward.src], 8)
   key[14] = forward.dst

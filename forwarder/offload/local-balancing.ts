@@ -8,7 +8,7 @@ import type {
   VirtualRouter,
   VirtualRouterPort,
 } from '../../simulator/device/device.ts'
-import { NearEnds } from '../../simulator/state/local-endpoints.ts'
+import { LocalEndpoints } from '../../simulator/state/local-endpoints.ts'
 import { addressTag, type Tag } from '../../simulator/table/tag.ts'
 import { isTracked } from '../../simulator/tracked.ts'
 
@@ -16,7 +16,10 @@ import { isTracked } from '../../simulator/tracked.ts'
 export type IsHere = (port: string) => boolean
 
 /** Returns a router's local clients and pools, or undefined if no pool is entirely local. */
-export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | undefined {
+export function findLocalEndpoints(
+  router: VirtualRouter,
+  isHere: IsHere,
+): LocalEndpoints | undefined {
   const { balancer } = router
   if (balancer?.fitsDatapath !== true) return undefined
   const services = new Map<number, ReadonlySet<string>>()
@@ -24,7 +27,7 @@ export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | unde
     const links = vips.flatMap(({ members }) =>
       members.map(({ address }) => {
         const link = linkTo(router, address)
-        return link !== undefined && isNear(link, address, isHere) ? link.id : ''
+        return link !== undefined && isLocal(link, address, isHere) ? link.id : ''
       }),
     )
     // Replies to the router's address may belong to another host's connections.
@@ -40,38 +43,38 @@ export function findNear(router: VirtualRouter, isHere: IsHere): NearEnds | unde
   for (const link of router.ports) {
     if (link.peer?.kind !== 'bridge') continue
     for (const address of link.peer.bridge.addresses.keys())
-      if (isNear(link, address, isHere) && isClient(link, address >>> 0))
+      if (isLocal(link, address, isHere) && isClient(link, address >>> 0))
         clients.set(address, link.id)
   }
   const networks = [...router.ports].map(({ addresses }) => addresses)
-  return new NearEnds(clients, services, JSON.stringify(networks))
+  return new LocalEndpoints(clients, services, JSON.stringify(networks))
 }
 
 /** Compares two results. Returns the tags to invalidate, and whether connections become or cease to be local. */
-export function compareNear(
+export function compareLocalEndpoints(
   router: VirtualRouter,
-  before: NearEnds | undefined,
-  after: NearEnds | undefined,
+  before: LocalEndpoints | undefined,
+  after: LocalEndpoints | undefined,
 ): { readonly tags: readonly Tag[]; readonly come: boolean; readonly gone: boolean } {
   const tags: Tag[] = []
   if (before === undefined || after === undefined || before.shape !== after.shape) {
     invalidateDevice(router, tags)
     return { tags, come: after !== undefined, gone: before !== undefined }
   }
-  const only = (one: NearEnds, other: NearEnds) =>
+  const only = (one: LocalEndpoints, other: LocalEndpoints) =>
     [...one.clients].flatMap(([address, link]) =>
       other.clients.get(address) === link ? [] : address >>> 0,
     )
   const [come, gone] = [only(after, before), only(before, after)]
   for (const address of [...come, ...gone]) tags.push(addressTag(router.id, address))
   // A deleted port's connections are removed with it, so the table need not be scanned.
-  return { tags, come: come.length > 0, gone: gone.some((one) => stationOf(router, one)) }
+  return { tags, come: come.length > 0, gone: gone.some((one) => endpointPortOf(router, one)) }
 }
 
 /** Returns the port, on any host, of the workload with an address on one of a router's links. */
-export function stationOf(router: VirtualRouter, address: number): VirtualPort | undefined {
+export function endpointPortOf(router: VirtualRouter, address: number): VirtualPort | undefined {
   const link = [...router.ports].find((one) => sharesLink(one, address >>> 0))
-  return link && stationOn(link, address)
+  return link && endpointPortOn(link, address)
 }
 
 function isClient(link: VirtualRouterPort, address: number): boolean {
@@ -116,20 +119,20 @@ function linkTo({ routes }: VirtualRouter, address: number): VirtualRouterPort |
 }
 
 /** Returns the port of a statically known address. A learned address can move without notice. */
-function stationOn({ peer }: VirtualRouterPort, address: number): VirtualPort | undefined {
+function endpointPortOn({ peer }: VirtualRouterPort, address: number): VirtualPort | undefined {
   const bridge = peer?.kind === 'bridge' ? peer.bridge : undefined
   const known = bridge?.addresses.get(address | 0)
   if (bridge === undefined || known?.learned !== false) return undefined
-  const station = bridge.macs.find(macHigh(known.mac), macLow(known.mac))
-  return station?.learned === false ? station.port : undefined
+  const macEntry = bridge.macs.find(macHigh(known.mac), macLow(known.mac))
+  return macEntry?.learned === false ? macEntry.port : undefined
 }
 
 /**
  * Returns whether an address is local. Chains between the router and the port could redirect it through
  * another host.
  */
-function isNear(link: VirtualRouterPort, address: number, isHere: IsHere): boolean {
-  const port = stationOn(link, address)
+function isLocal(link: VirtualRouterPort, address: number, isHere: IsHere): boolean {
+  const port = endpointPortOn(link, address)
   if (port?.kind !== 'bridge' || !isHere(port.id) || !isTracked(port)) return false
   return [link, link.peer, port.bridge].every(
     (one) => (one?.inbound ?? one?.outbound) === undefined,

@@ -15,9 +15,9 @@ import { ctZoneOf, ctZones, type Zone } from '../../simulator/state/zones.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import { markOf } from '../../simulator/tracked.ts'
 import type { Change } from '../../topology/store/store.ts'
-import { connectionOf, endsOfKey, entryOf, originOf, questionOf } from './convert.ts'
-import { compareNear, findNear, stationOf } from './local-balancing.ts'
-import { findHomes, type Homes, sharedTranslators } from './placement.ts'
+import { connectionOf, endsOfKey, entryOf, originOf, requestOf } from './convert.ts'
+import { compareLocalEndpoints, endpointPortOf, findLocalEndpoints } from './local-balancing.ts'
+import { findPlacement, type Placement, sharedTranslators } from './placement.ts'
 import { RemoteSenders } from './remote-senders.ts'
 import { entriesOf, type Placed, translationsOf } from './translation.ts'
 
@@ -28,7 +28,7 @@ export const limits = {
 } as const
 
 /** The dependencies of migration. */
-export interface HandoverWorld {
+export interface MigrationWorld {
   readonly connections: Connections
   /** Whether the datapath supports `ct`. */
   readonly translates: boolean
@@ -53,21 +53,21 @@ export interface PortUse {
 }
 
 /** Keeps each zone's connections in the table that its placement selects. */
-export class Handover {
+export class Migration {
   /** The remote ports that have a limit on this host. */
   readonly senders: RemoteSenders
-  readonly #world: HandoverWorld
+  readonly #world: MigrationWorld
   readonly #portLimit: number
   /** The zones of ports that are no longer bound here. */
   readonly #unbound = new Set<Zone>()
   /** The zones of load balancers that have local endpoints. */
-  readonly #near = new Set<Zone>()
+  readonly #localZones = new Set<Zone>()
   /** The ports that another host has claimed ahead of the store, and the ports whose state is still arriving. */
   readonly #leaving = new Set<string>()
   readonly #arriving = new Set<string>()
-  #homes: Homes = { limited: new Set(), tracked: new Set(), translated: new Set() }
+  #placement: Placement = { limited: new Set(), tracked: new Set(), translated: new Set() }
 
-  constructor(world: HandoverWorld) {
+  constructor(world: MigrationWorld) {
     this.#world = world
     this.#portLimit = world.portLimit ?? limits.ofPort
     this.senders = new RemoteSenders(world.connections, world.topology, this.#portLimit)
@@ -76,15 +76,15 @@ export class Handover {
   /** Recomputes the placement and migrates the affected connections. */
   follow(): void {
     const { connections, topology, translates } = this.#world
-    const [before, homes] = [this.#homes, findHomes(topology, translates)]
-    this.#homes = homes
-    const [come, gone] = [without(homes, before), without(before, homes)]
+    const [before, placement] = [this.#placement, findPlacement(topology, translates)]
+    this.#placement = placement
+    const [come, gone] = [without(placement, before), without(before, placement)]
     this.#retarget(come.translated, true)
     this.#retarget(gone.translated, false)
     const left = [...gone.tracked, ...gone.translated].filter((zone) => this.#isNeeded(zone))
     if (left.length > 0) this.#toFlowState(new Set(left))
     this.#release(gone.limited)
-    this.senders.follow(homes.limited)
+    this.senders.follow(placement.limited)
     for (const zone of gone.translated)
       for (const which of ctZones[zone.kind]) connections.forget(ctZoneOf(zone, which))
     for (const zone of come.limited) connections.limit(zone.tracked, this.#portLimit)
@@ -95,7 +95,7 @@ export class Handover {
   }
 
   /** Recomputes the local clients and members of load balancers. Call it after `follow`. */
-  followNear(changes: readonly Change[] = []): void {
+  followLocalEndpoints(changes: readonly Change[] = []): void {
     const { topology, connections, translates, isShared } = this.#world
     for (const { kind, id } of changes) if (kind === 'binding') this.#leaving.delete(id)
     const isHere = (id: string) =>
@@ -103,24 +103,27 @@ export class Handover {
       !this.#leaving.has(id) &&
       !this.#arriving.has(id) &&
       !isShared(id)
-    for (const zone of this.#near) {
+    for (const zone of this.#localZones) {
       if (topology.zones.at(zone.number) === zone) continue
-      this.#near.delete(zone)
+      this.#localZones.delete(zone)
       connections.forget(ctZoneOf(zone, 'balance'))
     }
     const left = new Set<Zone>()
     let hasGrown = false
     for (const router of translates ? topology.routers.values() : []) {
       const { zone } = router
-      const [before, near] = [zone.near, zone.isInDatapath ? undefined : findNear(router, isHere)]
+      const [before, near] = [
+        zone.localEndpoints,
+        zone.isInDatapath ? undefined : findLocalEndpoints(router, isHere),
+      ]
       if (before === undefined && near === undefined) continue
-      const { tags, come, gone } = compareNear(router, before, near)
-      zone.near = near
+      const { tags, come, gone } = compareLocalEndpoints(router, before, near)
+      zone.localEndpoints = near
       this.#world.invalidate(tags)
       // A pending flush of the zone must not delete the new connections.
       if (before === undefined) connections.limit(ctZoneOf(zone, 'balance'), undefined)
-      if (near === undefined) this.#near.delete(zone)
-      else this.#near.add(zone)
+      if (near === undefined) this.#localZones.delete(zone)
+      else this.#localZones.add(zone)
       hasGrown ||= come
       if (gone && !zone.isInDatapath) left.add(zone)
     }
@@ -132,7 +135,7 @@ export class Handover {
   leave(port: string): void {
     if (!this.#world.topology.bindings.has(port)) return
     this.#leaving.add(port)
-    this.followNear()
+    this.followLocalEndpoints()
   }
 
   /** Marks a port that has moved here. Until `settle`, the datapath would treat its connections as new. */
@@ -144,7 +147,7 @@ export class Handover {
   settle(): void {
     if (this.#arriving.size === 0) return
     this.#arriving.clear()
-    this.followNear()
+    this.followLocalEndpoints()
   }
 
   /** Moves the previous agent's datapath connections to flow state if they now belong there. */
@@ -156,7 +159,7 @@ export class Handover {
 
   /** Returns the ports that have open or dropped connections, with remote ports last. */
   uses(): readonly PortUse[] {
-    return [...this.#homes.limited, ...this.senders.zones].flatMap(({ id, tracked }) => {
+    return [...this.#placement.limited, ...this.senders.zones].flatMap(({ id, tracked }) => {
       const { live = 0, refused = 0 } = this.#world.connections.use(tracked) ?? {}
       return live + refused === 0 ? [] : [{ port: id, open: live, limit: this.#portLimit, refused }]
     })
@@ -164,7 +167,11 @@ export class Handover {
 
   /** Moves all flow state entries of offloaded zones to the datapath. */
   toDatapath(): void {
-    if (this.#homes.tracked.size + this.#homes.translated.size + this.#near.size === 0) return
+    if (
+      this.#placement.tracked.size + this.#placement.translated.size + this.#localZones.size ===
+      0
+    )
+      return
     for (const entry of this.#world.topology.state.snapshot()) this.take(entry)
   }
 
@@ -175,7 +182,7 @@ export class Handover {
     if (zone === undefined || isIcmpProtocol(entry.protocol)) return false
     const port = zone.kind === 'port' ? topology.ports.get(zone.id) : undefined
     const kind = (entry.zone >>> 8) & 7
-    if (this.#homes.tracked.has(zone)) {
+    if (this.#placement.tracked.has(zone)) {
       const ends = kind === keyKinds.track ? endsOfKey(entry.forward) : undefined
       if (port === undefined || ends === undefined) return false
       connections.put({
@@ -185,11 +192,11 @@ export class Handover {
       })
     } else {
       // The entries of a router's chains and those for an uplink's return path stay in flow state.
-      const isNear = zone.near?.has(entry.forward.src, entry.forward.dst) === true
-      if (!(zone.isInDatapath || isNear)) return false
+      const isLocal = zone.localEndpoints?.has(entry.forward.src, entry.forward.dst) === true
+      if (!(zone.isInDatapath || isLocal)) return false
       if (port === undefined && kind !== keyKinds.balance) return false
       // The client's previous host retains a copy and sends it again after each restart of this agent.
-      const isKnown = isNear && connections.find(questionOf(entry), ctZoneOf(zone, 'balance'))
+      const isKnown = isLocal && connections.find(requestOf(entry), ctZoneOf(zone, 'balance'))
       if (!isKnown) for (const one of translationsOf(entry, zone, port, now())) connections.put(one)
       if (kind === keyKinds.track) return false
     }
@@ -199,7 +206,7 @@ export class Handover {
 
   /** Returns the datapath's translations for a packet as flow state entries. */
   entriesFor(frame: Uint8Array): readonly StateEntry[] {
-    const found = [...this.#homes.translated, ...this.#near].flatMap((zone) =>
+    const found = [...this.#placement.translated, ...this.#localZones].flatMap((zone) =>
       ctZones[zone.kind].flatMap((which): Placed[] => {
         const connection = this.#world.connections.find(frame, ctZoneOf(zone, which))
         return connection === undefined ? [] : [{ connection, zone, which }]
@@ -233,7 +240,7 @@ export class Handover {
     for (const zone of this.#unbound) {
       const isGone = topology.zones.at(zone.number) !== zone
       if (isGone) connections.forget(zone.tracked)
-      if (isGone || this.#homes.limited.has(zone)) this.#unbound.delete(zone)
+      if (isGone || this.#placement.limited.has(zone)) this.#unbound.delete(zone)
     }
   }
 
@@ -250,7 +257,7 @@ export class Handover {
       const { zone, which } = topology.zones.ofDatapath(connection.zone) ?? {}
       if (zone === undefined || !left.has(zone)) continue
       const { src, dst } = originOf(connection)
-      if (zone.near?.has(word(src, 0), word(dst, 0)) === true) continue
+      if (zone.localEndpoints?.has(word(src, 0), word(dst, 0)) === true) continue
       moved.push(connection)
       if (isIcmpProtocol(word(connection.key, 0) & 0xff)) continue
       if (which !== undefined) placed.push({ connection, zone, which })
@@ -271,13 +278,16 @@ export class Handover {
     const zone = zones.at(entry.zoneNumber)
     const router = zone?.kind === 'router' ? routers.get(zone.id) : undefined
     if (router === undefined || entry.place < 0) return
-    const portOf = (address: number) => stationOf(router, address)?.id ?? ''
+    const portOf = (address: number) => endpointPortOf(router, address)?.id ?? ''
     this.#world.share(entry, portOf(entry.forward.src), portOf(entry.backward.src))
   }
 }
 
 /** Returns the zones that are in the first placement and not in the second. */
-function without(one: Homes, other: Homes): Readonly<Record<keyof Homes, readonly Zone[]>> {
-  const only = (name: keyof Homes) => [...one[name]].filter((zone) => !other[name].has(zone))
+function without(
+  one: Placement,
+  other: Placement,
+): Readonly<Record<keyof Placement, readonly Zone[]>> {
+  const only = (name: keyof Placement) => [...one[name]].filter((zone) => !other[name].has(zone))
   return { limited: only('limited'), tracked: only('tracked'), translated: only('translated') }
 }

@@ -7,7 +7,7 @@ import { isTracked } from '../../simulator/tracked.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 
 /** The zones that use the datapath's connection table. */
-export interface Homes {
+export interface Placement {
   /** The zones of local bridge ports, each of which has a connection limit. */
   readonly limited: ReadonlySet<Zone>
   /** The subset whose chains use connection tracking in the datapath. */
@@ -17,21 +17,25 @@ export interface Homes {
 }
 
 /** Computes the placement. `translates` is whether the datapath supports NAT. */
-export function findHomes(topology: VirtualTopology, translates: boolean): Homes {
-  const homes = { limited: new Set<Zone>(), tracked: new Set<Zone>(), translated: new Set<Zone>() }
+export function findPlacement(topology: VirtualTopology, translates: boolean): Placement {
+  const placement = {
+    limited: new Set<Zone>(),
+    tracked: new Set<Zone>(),
+    translated: new Set<Zone>(),
+  }
   for (const id of topology.bindings.keys()) {
     const port = topology.ports.get(id)
-    if (port?.kind === 'bridge') homes.limited.add(port.zone)
+    if (port?.kind === 'bridge') placement.limited.add(port.zone)
     if (port === undefined || (port.inbound ?? port.outbound) === undefined) continue
-    if (isTracked(port)) homes.tracked.add(port.zone)
-    else if (translates && isUplink(port) && isPlannable(port)) homes.translated.add(port.zone)
+    if (isTracked(port)) placement.tracked.add(port.zone)
+    else if (translates && isUplink(port) && isPlannable(port)) placement.translated.add(port.zone)
   }
   // In a cluster, a reply is simulated on the host where it enters, and needs the state there.
   if (translates && topology.natShares.isAlone)
     for (const device of sharedTranslators(topology))
       if ('kind' in device ? isPlannable(device) : device.balancer?.fitsDatapath)
-        homes.translated.add(device.zone)
-  return homes
+        placement.translated.add(device.zone)
+  return placement
 }
 
 /** Yields the NAT devices that every host simulates: routers with a load balancer, and tenant links. */

@@ -19,13 +19,13 @@ export function translationsOf(
   port: VirtualPort | undefined,
   nowMs: number,
 ): readonly TrackedConnection[] {
-  const [origin, answers] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
-  if (origin === undefined || answers === undefined) return []
+  const [origin, reply] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
+  if (origin === undefined || reply === undefined) return []
   const one = (which: CtZone, from: Ends, translated: Ends): TrackedConnection => ({
     ...{ zone: ctZoneOf(zone, which), mark: 0, translated },
     ...connectionOf(entry, from, nowMs),
   })
-  const whole = turnEnds(answers)
+  const whole = turnEnds(reply)
   switch ((entry.zone >>> 8) & 7) {
     case keyKinds.snat:
       return [one(isOwn(port, entry, whole.src) ? 'out' : 'hairpin', origin, whole)]
@@ -35,9 +35,9 @@ export function translationsOf(
       return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
     case keyKinds.balance: {
       const ports = ((whole.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
-      const led = { src: origin.src, dst: whole.dst, ports }
-      const balanced = one('balance', origin, led)
-      return isSameEnds(led, whole) ? [balanced] : [balanced, one('source', led, whole)]
+      const afterDnat = { src: origin.src, dst: whole.dst, ports }
+      const balanced = one('balance', origin, afterDnat)
+      return isSameEnds(afterDnat, whole) ? [balanced] : [balanced, one('source', afterDnat, whole)]
     }
     default:
       return []

@@ -11,7 +11,7 @@ import { natShareFormat } from '../../topology/host-format.ts'
 import { chooseBlocks } from '../../topology/nat-share.ts'
 import { countPorts } from '../../topology/port-span.ts'
 import type { Sharing } from '../sharing.ts'
-import { NatReturn } from './release.ts'
+import { NatRelease } from './release.ts'
 
 /** The timers and limits of port blocks. */
 export const limits = {
@@ -44,7 +44,7 @@ export type SharedPortShortage = { readonly zone: string; readonly held: number 
 )
 
 /** A request for more ports. */
-interface Asked {
+interface PortRequest {
   /** False if no ports are available. */
   readonly isPossible: boolean
   readonly firstMs: number
@@ -55,10 +55,10 @@ interface Asked {
 export class NatBlocks {
   readonly #topology: VirtualTopology
   readonly #sharing: Sharing
-  readonly #return: NatReturn
+  readonly #return: NatRelease
   readonly #isExpecting: () => boolean
   /** Any change of a zone's shares creates new `HeldPorts`, which discards the request for the old ones. */
-  readonly #asked = new WeakMap<HeldPorts, Asked>()
+  readonly #requests = new WeakMap<HeldPorts, PortRequest>()
   /** The candidate ports of the last connection that found none free. */
   #short: HeldPorts | undefined
   #renewals: number | undefined
@@ -72,11 +72,11 @@ export class NatBlocks {
     this.#isExpecting = isExpecting
     this.#topology = topology
     this.#sharing = sharing
-    this.#return = new NatReturn(topology, (name, request) => sharing.askForPorts(name, request))
+    this.#return = new NatRelease(topology, (name, request) => sharing.requestPorts(name, request))
   }
 
   /** Requests the ports that a simulation needs. */
-  hear({ effects }: Simulation, nowMs: number): void {
+  requestWanted({ effects }: Simulation, nowMs: number): void {
     for (const effect of effects) if (effect.kind === 'wantPorts') this.#want(effect.held, nowMs)
   }
 
@@ -92,9 +92,9 @@ export class NatBlocks {
   ): number | undefined {
     if (sim.reason !== 'nat-ports-exhausted') return undefined
     this.#short = sim.effects.findLast((effect) => effect.kind === 'wantPorts')?.held
-    const asked = this.#short && this.#asked.get(this.#short)
-    if (!asked?.isPossible || waiting >= limits.packets) return undefined
-    const endMs = Math.min(asked.firstMs + limits.waitMs, limitMs ?? Number.POSITIVE_INFINITY)
+    const request = this.#short && this.#requests.get(this.#short)
+    if (!request?.isPossible || waiting >= limits.packets) return undefined
+    const endMs = Math.min(request.firstMs + limits.waitMs, limitMs ?? Number.POSITIVE_INFINITY)
     return endMs > nowMs ? endMs : undefined
   }
 
@@ -105,7 +105,7 @@ export class NatBlocks {
     const { natShares, host } = this.#topology
     const zone = natZoneName(held.zone)
     const share = { zone, held: held.size }
-    if (this.#asked.get(held)?.isPossible !== false || natShares.isLapsed)
+    if (this.#requests.get(held)?.isPossible !== false || natShares.isLapsed)
       return { code: 'nat-ports-delayed', ...share }
     const { equalHosts } = natShares
     if (equalHosts.length > 0)
@@ -137,13 +137,13 @@ export class NatBlocks {
       // Ports in use are reserved first, because other hosts stop avoiding this host's part once it has a
       // reserve.
       const isFirst = phase !== 'taking' || (before !== undefined && before !== 'taking')
-      this.#return.look(nowMs, isFirst || hasInherited)
+      this.#return.check(nowMs, isFirst || hasInherited)
       // A restarted agent cannot know the age of the existing renewal.
       const isDue = before === undefined || nowMs - this.#renewedMs >= limits.renewMs
       if (phase === 'new' || (phase === 'taking' && isDue))
-        this.#sharing.askForPorts('reserve', { kind: 'renew' })
+        this.#sharing.requestPorts('reserve', { kind: 'renew' })
       if (phase === 'alone' && renewals !== undefined)
-        this.#sharing.askForPorts('reserve', { kind: 'remove', id: host, renewals })
+        this.#sharing.requestPorts('reserve', { kind: 'remove', id: host, renewals })
     }
     return natShares.setLapsed(renewals !== undefined && nowMs - this.#renewedMs >= limits.lapseMs)
   }
@@ -157,15 +157,15 @@ export class NatBlocks {
   }
 
   #want(held: HeldPorts, nowMs: number): void {
-    const known = this.#asked.get(held)
+    const known = this.#requests.get(held)
     if (known !== undefined && nowMs - known.lastMs < limits.lookMs) return
     const { natShares } = this.#topology
     const [zone, wish] = [natZoneName(held.zone), natShares.wishOf(held)]
     const isPossible = chooseBlocks(natShares.zoneShares(zone), wish).length > 0
-    this.#asked.set(held, { isPossible, firstMs: known?.firstMs ?? nowMs, lastMs: nowMs })
+    this.#requests.set(held, { isPossible, firstMs: known?.firstMs ?? nowMs, lastMs: nowMs })
     if (!isPossible || this.#phase !== 'taking') return
     const name = `take ${zone} ${wish.range.first} ${wish.range.last}`
-    this.#sharing.askForPorts(name, { kind: 'take', zone, wish })
+    this.#sharing.requestPorts(name, { kind: 'take', zone, wish })
   }
 
   #list(hosts: readonly string[]): HostList {

@@ -25,9 +25,9 @@ interface Since {
 }
 
 /** Periodically examines the port shares and requests changes. */
-export class NatReturn {
+export class NatRelease {
   readonly #topology: VirtualTopology
-  readonly #ask: (name: string, request: NatRequest) => void
+  readonly #request: (name: string, request: NatRequest) => void
   /** The time since which each block has been idle, keyed by zone and first port. */
   #idle = new Map<string, number>()
   /** This host's blocks by zone at the last check. A restored store may have lost them. */
@@ -37,11 +37,11 @@ export class NatReturn {
 
   constructor(topology: VirtualTopology, ask: (name: string, request: NatRequest) => void) {
     this.#topology = topology
-    this.#ask = ask
+    this.#request = ask
   }
 
   /** Checks the shares. With `isFirst`, connections may use any port, because they predate block allocation. */
-  look(nowMs: number, isFirst: boolean): void {
+  check(nowMs: number, isFirst: boolean): void {
     const { natShares, host } = this.#topology
     const zones = new Set(this.#held.keys())
     for (const [zone, shares] of natShares.shares)
@@ -66,7 +66,7 @@ export class NatReturn {
       })
       const [keptBefore, kept] = [own?.kept ?? [], this.#keptOf(zone, used, everywhere)]
       if (closed.length > 0 || JSON.stringify(kept) !== JSON.stringify(keptBefore))
-        this.#ask(`tidy ${zone}`, { kind: 'tidy', zone, closed, keptBefore, kept })
+        this.#request(`tidy ${zone}`, { kind: 'tidy', zone, closed, keptBefore, kept })
     }
     this.#idle = idle
     this.#held = held
@@ -113,7 +113,7 @@ export class NatReturn {
       if (zone === undefined && !isRemoved) continue
       if (nowMs - since.sinceMs < (isRemoved ? limits.removedMs : limits.silentMs)) continue
       isOurTask ??= this.#topology.isFirstHost
-      if (isOurTask) this.#ask(`remove ${id}`, { kind: 'remove', id, renewals })
+      if (isOurTask) this.#request(`remove ${id}`, { kind: 'remove', id, renewals })
     }
     this.#silent = silent
   }

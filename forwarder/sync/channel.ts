@@ -79,7 +79,7 @@ export class StateChannel {
   #number = 0
   /** Whether records were lost, so that the host has incomplete state. */
   #isBehind = false
-  readonly #heard = new Heard()
+  readonly #received = new Received()
   #acks: number[] = []
 
   constructor(world: ChannelWorld) {
@@ -114,7 +114,7 @@ export class StateChannel {
     while (this.#queue.length > 0 && this.#sent.size < limits.window) {
       const records = takeFitting(this.#queue)
       const number = ++this.#number
-      const bytes = encode(stateMessage, { kind: 'tell', epoch, number, records })
+      const bytes = encode(stateMessage, { kind: 'records', epoch, number, records })
       const waitMs = limits.retryMs
       this.#sent.set(number, { bytes, nextMs: nowMs + waitMs, waitMs, tries: 0 })
       counters.sent++
@@ -123,7 +123,7 @@ export class StateChannel {
     if (this.#acks.length === 0) return
     const numbers = this.#acks
     this.#acks = []
-    const ack = { kind: 'ack', epoch: this.#heard.epoch, numbers } as const
+    const ack = { kind: 'ack', epoch: this.#received.epoch, numbers } as const
     this.#world.send(encode(stateMessage, ack))
   }
 
@@ -134,8 +134,8 @@ export class StateChannel {
       this.#world.counters.malformed++
       return false
     }
-    if (message.kind === 'ack') this.#hearAck(message)
-    else this.#hearTold(message, nowMs)
+    if (message.kind === 'ack') this.#handleAck(message)
+    else this.#handleRecords(message, nowMs)
     return true
   }
 
@@ -168,35 +168,35 @@ export class StateChannel {
     return next
   }
 
-  #hearAck({ epoch, numbers }: Extract<StateMessage, { kind: 'ack' }>): void {
+  #handleAck({ epoch, numbers }: Extract<StateMessage, { kind: 'ack' }>): void {
     // Acknowledgements for another run of this agent are ignored.
     if (epoch !== this.#world.epoch) return
     for (const number of numbers) if (this.#sent.delete(number)) this.#world.counters.acknowledged++
   }
 
-  #hearTold(
-    { epoch, number, records }: Extract<StateMessage, { kind: 'tell' }>,
+  #handleRecords(
+    { epoch, number, records }: Extract<StateMessage, { kind: 'records' }>,
     nowMs: number,
   ): void {
     const { counters, take } = this.#world
-    const heard = this.#heard
-    if (!heard.begin(epoch)) {
+    const received = this.#received
+    if (!received.begin(epoch)) {
       counters.repeated++
       return
     }
-    if (heard.has(number)) counters.repeated++
+    if (received.has(number)) counters.repeated++
     else {
       const isTaken = records.map((record) => take(record, { epoch, number }, nowMs)).every(Boolean)
-      if (!isTaken && heard.offer(number) < limits.offers) return
+      if (!isTaken && received.offer(number) < limits.offers) return
       counters.taken++
-      heard.add(number)
+      received.add(number)
     }
     if (this.#acks.length < messageLimits.numbers) this.#acks.push(number)
   }
 }
 
 /** The messages that were received from the host's current run. */
-class Heard {
+class Received {
   epoch = 0
   /** The previous epoch, whose late messages must not be mistaken for a new run. */
   #before = 0

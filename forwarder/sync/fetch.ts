@@ -26,7 +26,7 @@ export interface FetchWorld {
   hasRoom(host: string): boolean
 }
 
-interface Answer {
+interface Transfer {
   readonly host: string
   readonly entries: readonly StateEntry[]
   readonly request: number | undefined
@@ -37,67 +37,68 @@ interface Answer {
 export class StateFetch {
   readonly #world: FetchWorld
   /** The deadline of each outstanding request. */
-  readonly #asked = new Map<number, number>()
+  readonly #deadlines = new Map<number, number>()
   #next = 1
-  #answers: Answer[] = []
+  #transfers: Transfer[] = []
 
   constructor(world: FetchWorld) {
     this.#world = world
   }
 
   isExpecting(nowMs: number): boolean {
-    for (const endsMs of this.#asked.values()) if (endsMs > nowMs) return true
+    for (const endsMs of this.#deadlines.values()) if (endsMs > nowMs) return true
     return false
   }
 
   /** Requests the state of a port, or all state shared with this host if `port` is empty. */
-  ask(host: string, port: string, nowMs: number): void {
+  request(host: string, port: string, nowMs: number): void {
     const request = this.#next++
-    this.#asked.set(request, nowMs + limits.waitMs)
+    this.#deadlines.set(request, nowMs + limits.waitMs)
     this.#world.add(host, { kind: 'fetch', request, port })
   }
 
   /** Completes a request. Returns whether it was the last one. */
   end(request: number): boolean {
-    return this.#asked.delete(request) && this.#asked.size === 0
+    return this.#deadlines.delete(request) && this.#deadlines.size === 0
   }
 
   /** Expires requests. Returns whether that left none outstanding. */
   tick(nowMs: number): boolean {
-    if (this.#asked.size === 0) return false
-    for (const [request, endsMs] of this.#asked) if (endsMs <= nowMs) this.#asked.delete(request)
-    return this.#asked.size === 0
+    if (this.#deadlines.size === 0) return false
+    for (const [request, endsMs] of this.#deadlines)
+      if (endsMs <= nowMs) this.#deadlines.delete(request)
+    return this.#deadlines.size === 0
   }
 
   nextMs(): number {
-    return Math.min(Number.POSITIVE_INFINITY, ...this.#asked.values())
+    return Math.min(Number.POSITIVE_INFINITY, ...this.#deadlines.values())
   }
 
   /** Returns the latest deadline, or 0 if no request is outstanding. */
   endMs(): number {
-    return Math.max(0, ...this.#asked.values())
+    return Math.max(0, ...this.#deadlines.values())
   }
 
   /** Starts a response, which `pump` sends. */
-  answer(host: string, port: string, request: number | undefined): void {
+  respond(host: string, port: string, request: number | undefined): void {
     const entries = port === '' ? this.#sharedWith(host) : this.#ofPort(port, host)
-    if (port === '') this.#tellSticks(host)
-    if (this.#answers.length >= limits.answers) this.#answers.shift()
-    this.#answers.push({ host, entries, request, at: 0 })
+    if (port === '') this.#sendAffinities(host)
+    if (this.#transfers.length >= limits.answers) this.#transfers.shift()
+    this.#transfers.push({ host, entries, request, at: 0 })
   }
 
   /** Sends as many records as the channels have room for. */
   pump(): void {
-    if (this.#answers.length === 0) return
-    this.#answers = this.#answers.filter((answer) => !this.#goOn(answer))
+    if (this.#transfers.length === 0) return
+    this.#transfers = this.#transfers.filter((transfer) => !this.#continue(transfer))
   }
 
   /** Returns whether everything was sent. */
-  #goOn(answer: Answer): boolean {
-    const { host, entries, request } = answer
-    while (answer.at < entries.length) {
+  #continue(transfer: Transfer): boolean {
+    const { host, entries, request } = transfer
+    while (transfer.at < entries.length) {
       if (!this.#world.hasRoom(host)) return false
-      const entry = entries[answer.at++]
+      const entry = entries[transfer.at++]
       if (entry === undefined || entry.place < 0) continue
       const record = this.#world.recordOf(entry)
       if (record !== undefined) this.#world.add(host, record)
@@ -139,7 +140,7 @@ export class StateFetch {
     return found
   }
 
-  #tellSticks(host: string): void {
+  #sendAffinities(host: string): void {
     for (const vip of this.#world.topology.balancers.vips())
       for (const { client, member } of vip.sticks())
         this.#world.add(host, {

@@ -11,7 +11,7 @@ import type { Action } from '../../packet/action.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { inPort, tunnelId, tunnelSrc } from '../../packet/key-fields.ts'
 import type { Peers } from '../../simulator/compile/peer.ts'
-import type { Way } from '../../simulator/device/remote.ts'
+import type { TunnelPath } from '../../simulator/device/remote.ts'
 import { stateKey } from '../../simulator/device/tunnel-key.ts'
 
 const head = Uint8Array.of(
@@ -35,12 +35,12 @@ export class StateLink {
   }
 
   /** The hosts that are reachable through a tunnel. */
-  get hosts(): ReadonlyMap<string, Way> {
-    return this.#peers.ways
+  get hosts(): ReadonlyMap<string, TunnelPath> {
+    return this.#peers.tunnelPaths
   }
 
   send(host: string, message: Uint8Array): void {
-    const way = this.#peers.ways.get(host)
+    const way = this.#peers.tunnelPaths.get(host)
     if (way === undefined) return
     const frame = new Uint8Array(head.length + message.length)
     frame.set(head)

@@ -46,7 +46,7 @@ export function* statePages(
 function* pagesOf(records: StateRecord[]): IterableIterator<Uint8Array> {
   while (records.length > 0)
     yield encode(stateMessage, {
-      kind: 'tell',
+      kind: 'records',
       epoch: 0,
       number: 0,
       records: takeFitting(records),
@@ -66,7 +66,7 @@ export function recallState(
   const thenMs = nowMs - Math.max(0, agoMs)
   for (const page of pages) {
     const message = decode(stateMessage, page)
-    if (message.kind !== 'tell') continue
+    if (message.kind !== 'records') continue
     for (const record of message.records) {
       if (record.kind === 'stick') mergeStick(record, topology.balancers, thenMs, [])
       if (record.kind !== 'entry') continue

@@ -29,7 +29,7 @@ export const limits = {
 } as const
 
 /** The sender and the identity of a message. */
-export interface Teller {
+export interface Sender {
   readonly from: string
   readonly epoch: number
   readonly number: number
@@ -47,7 +47,7 @@ const ignored: Merge = { kind: 'ignored' }
 export function mergeEntry(
   record: EntryRecord,
   zone: Zone,
-  teller: Teller,
+  sender: Sender,
   nowMs: number,
   tags: Tag[],
 ): Merge {
@@ -60,9 +60,9 @@ export function mergeEntry(
     if (found !== undefined) rivals.add(found.entry)
   }
   for (const one of rivals) {
-    if (isSameEntry(one, remote)) return mergeSame(one, record, teller, seenMs, tags)
+    if (isSameEntry(one, remote)) return mergeSame(one, record, sender, seenMs, tags)
     // The message is outdated, because its sender has since sent a newer one.
-    if (isLate(one, teller)) return ignored
+    if (isLate(one, sender)) return ignored
     if (!yields(one, remote, seenMs)) return { kind: 'kept', entry: one }
   }
   for (const one of rivals) zone.state.remove(one, tags)
@@ -70,14 +70,14 @@ export function mergeEntry(
   // The table is full.
   if (remote.place < 0) return ignored
   if (remote.resetMs !== undefined) remote.resetMs = seenMs
-  share(remote, record, teller)
+  share(remote, record, sender)
   return { kind: 'taken', entry: remote }
 }
 
 function mergeSame(
   entry: StateEntry,
   record: EntryRecord,
-  teller: Teller,
+  sender: Sender,
   seenMs: number,
   tags: Tag[],
 ): Merge {
@@ -87,17 +87,17 @@ function mergeSame(
     setFlags(entry, joinFlags(record.flags, flagsOf(entry)), seenMs)
   entry.version = Math.max(entry.version, record.version)
   entry.lastSeenMs = Math.max(entry.lastSeenMs, seenMs)
-  share(entry, record, teller)
+  share(entry, record, sender)
   if (isClosing(entry) !== wasClosing) tags.push(...closingTags(entry))
   return { kind: 'taken', entry }
 }
 
-function isLate({ share }: StateEntry, { from, epoch, number }: Teller): boolean {
+function isLate({ share }: StateEntry, { from, epoch, number }: Sender): boolean {
   return share?.from === from && share.epoch === epoch && share.number > number
 }
 
 /** Records that the sender has this version of the entry. */
-function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: Teller): void {
+function share(entry: StateEntry, record: EntryRecord, { from, epoch, number }: Sender): void {
   const { share: before } = entry
   const hosts = before?.hosts ?? []
   const isNewest = record.version >= (before?.version ?? 0)

@@ -88,7 +88,7 @@ export type StateRecord = EntryRecord | StickRecord | FetchRecord | DoneRecord
 /** A message of records, or an acknowledgement. */
 export type StateMessage =
   | {
-      readonly kind: 'tell'
+      readonly kind: 'records'
       readonly epoch: number
       readonly number: number
       readonly records: readonly StateRecord[]
@@ -96,13 +96,13 @@ export type StateMessage =
   | { readonly kind: 'ack'; readonly epoch: number; readonly numbers: readonly number[] }
 
 const version = 1
-const kinds = { tell: 1, ack: 2 } as const
+const kinds = { records: 1, ack: 2 } as const
 const recordKinds = { entry: 1, stick: 2, fetch: 3, done: 4 } as const
 const zoneKinds: readonly ZoneKind[] = ['port', 'bridge', 'router']
 const flagIpv6 = 0x80
 const flagsOfEntry = Object.values(entryFlags).reduce((all: number, one) => all | one, 0)
 const headSize = 6
-const tellSize = headSize + 4 + 1 + 1
+const recordsHeaderSize = headSize + 4 + 1 + 1
 
 /** Returns the size of a record without its names. */
 function sizeOf(record: StateRecord): number {
@@ -134,7 +134,7 @@ function namesOf(record: StateRecord): readonly string[] {
 /** Removes and returns the leading records that fit into one message, and at least one. */
 export function takeFitting(records: StateRecord[]): readonly StateRecord[] {
   const names = new Set<string>()
-  let size = tellSize
+  let size = recordsHeaderSize
   let count = 0
   for (const record of records) {
     if (count === limits.records) break
@@ -157,7 +157,7 @@ export const stateMessage: Codec<StateMessage> = {
   size(message) {
     if (message.kind === 'ack') return headSize + 2 + 4 * message.numbers.length
     const names = new Set(message.records.flatMap(namesOf))
-    let size = tellSize
+    let size = recordsHeaderSize
     for (const name of names) size += 1 + name.length
     for (const record of message.records) size += sizeOf(record)
     return size
@@ -169,13 +169,13 @@ export const stateMessage: Codec<StateMessage> = {
     const kind = reader.u8()
     const epoch = reader.u32()
     if (kind === kinds.ack) return { kind: 'ack', epoch, numbers: readNumbers(reader) }
-    if (kind !== kinds.tell) throw new MalformedError(`flow state: unknown message kind ${kind}`)
+    if (kind !== kinds.records) throw new MalformedError(`flow state: unknown message kind ${kind}`)
     const number = reader.u32()
     const names = readNames(reader)
     const count = reader.u8()
     const records: StateRecord[] = []
     for (let left = count; left > 0; left--) records.push(readRecord(reader, names))
-    return { kind: 'tell', epoch, number, records }
+    return { kind: 'records', epoch, number, records }
   },
 
   encode(writer, message) {

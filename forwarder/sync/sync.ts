@@ -36,7 +36,7 @@ export const limits = {
   /** The time that a packet waits for its state. It covers the retransmissions after 50 and 150 ms. */
   waitMs: 250,
   /** The minimum interval at which a winning entry is sent back to the host whose entry lost. */
-  tellBackMs: 1_000,
+  sendBackMs: 1_000,
 } as const
 
 /** The dependencies of replication. */
@@ -54,7 +54,7 @@ export interface SyncWorld {
   arrives?(port: string): void
   /** Invalidates the tags of changed state. */
   follow(tags: readonly Tag[]): void
-  /** Called when no more state is expected. */
+  /** Called when no further state is expected. */
   settled(): void
 }
 
@@ -73,7 +73,7 @@ export class StateSync {
   readonly #fetch: StateFetch
   readonly #met = new Set<string>()
   /** The time at which each winning entry was last sent back. */
-  readonly #toldBack = new WeakMap<StateEntry, number>()
+  readonly #sentBack = new WeakMap<StateEntry, number>()
   /** The channels that may have something to send. */
   readonly #pending = new Set<StateChannel>()
   #fromUnknownHosts = 0
@@ -107,14 +107,14 @@ export class StateSync {
   }
 
   /** Fetches the shared state from each newly reachable host. Call it after local recovery is complete. */
-  meet(): void {
+  fetchFromNewHosts(): void {
     const { hosts } = this.#world.link
     for (const host of this.#met) if (!hosts.has(host)) this.#met.delete(host)
     if (hosts.size === this.#met.size) return
     for (const host of hosts.keys()) {
       if (this.#met.has(host)) continue
       this.#met.add(host)
-      this.#fetch.ask(host, '', this.#world.now())
+      this.#fetch.request(host, '', this.#world.now())
     }
     this.flush()
   }
@@ -124,18 +124,18 @@ export class StateSync {
     const ports = this.#peers.apply(changes)
     for (const [port, from] of ports) {
       if (!this.#world.link.hosts.has(from)) continue
-      this.#fetch.ask(from, port, this.#world.now())
+      this.#fetch.request(from, port, this.#world.now())
       this.#world.arrives?.(port)
     }
     if (ports.length > 0) this.flush()
   }
 
   /** Replicates the entries that a simulation created or used. Call it before the packet is sent. */
-  tell(sim: Simulation, ingress: string): void {
+  replicate(sim: Simulation, ingress: string): void {
     if (sim.sources.length === 0 || !this.isShared) return
     let exits: readonly string[] | undefined
     let hosts: readonly string[] = none
-    let isTold = false
+    let isSent = false
     for (const entry of sim.sources) {
       if (!(entry instanceof StateEntry) || entry.place < 0) continue
       const zone = this.#world.topology.zones.at(entry.zoneNumber)
@@ -144,7 +144,7 @@ export class StateSync {
         exits = this.#exitsOf(sim)
         hosts = this.#peers.of(ingress, exits)
       }
-      if (this.#tellEntry(entry, hosts, ingress, exits[0] ?? '')) isTold = true
+      if (this.#sendEntry(entry, hosts, ingress, exits[0] ?? '')) isSent = true
     }
     for (const effect of sim.effects) {
       if (effect.kind !== 'stick') continue
@@ -153,16 +153,16 @@ export class StateSync {
       const { vip, member, client } = effect
       const stick = { kind: 'stick', vip: vip.id, member, client: client >>> 0, ageMs: 0 } as const
       for (const host of hosts) this.#add(host, stick)
-      isTold = true
+      isSent = true
     }
-    if (isTold) this.flush()
+    if (isSent) this.flush()
   }
 
   /** Replicates an entry that no simulation created. A later host of either port can also fetch it. */
   share(entry: StateEntry, ingress: string, egress: string): void {
     const hosts = this.#peers.of(ingress, [egress])
     entry.share = firstShare(entry, hosts, ingress, egress)
-    this.#tellAll(entry, hosts)
+    this.#sendToAll(entry, hosts)
   }
 
   /** Returns whether the connections that enter through a port are replicated. */
@@ -175,7 +175,7 @@ export class StateSync {
     const { share } = entry
     if (share === undefined) return
     const isDue = entry.lastSeenMs - share.seenMs >= renewalMs(entry)
-    if (isDue || share.version !== entry.version) this.#tellAll(entry, share.hosts)
+    if (isDue || share.version !== entry.version) this.#sendToAll(entry, share.hosts)
   }
 
   /** Returns whether only this host sees the packets of a zone's connections. */
@@ -193,7 +193,7 @@ export class StateSync {
     const { context, check } = sim
     // The connections of a port that has moved here may still be in transit.
     if (check !== undefined && this.isShared && this.#fetch.isExpecting(this.#world.now()))
-      return sim.answers?.(check.zone, check.mark) !== true
+      return sim.isTrackedReply?.(check.zone, check.mark) !== true
     if (context.missed.length === 0 || !this.isShared) return false
     if (sim.sources.some((one) => one instanceof StateEntry && one.place >= 0)) return false
     const isExpecting = this.#fetch.isExpecting(this.#world.now())
@@ -224,7 +224,7 @@ export class StateSync {
     const nowMs = this.#world.now()
     this.#pending.add(channel)
     if (!channel.receive(messageOf(frame), nowMs)) return
-    if (channel.takeBehind()) this.#fetch.answer(host, '', undefined)
+    if (channel.takeBehind()) this.#fetch.respond(host, '', undefined)
     const tags = this.#tags
     if (tags.length === 0) return
     this.#tags = []
@@ -281,7 +281,7 @@ export class StateSync {
   }
 
   /** Returns whether anything was sent. */
-  #tellEntry(
+  #sendEntry(
     entry: StateEntry,
     hosts: readonly string[],
     ingress: string,
@@ -293,31 +293,31 @@ export class StateSync {
       // clients.
       if (hosts.length === 0 && keyKindOf(entry.forward) !== keyKinds.balance) return false
       entry.share = firstShare(entry, hosts, ingress, egress)
-      return hosts.length > 0 && this.#tellAll(entry, hosts)
+      return hosts.length > 0 && this.#sendToAll(entry, hosts)
     }
     share.ingress = ingress
     share.egress = egress
     const fresh = hosts.filter((host) => !share.hosts.includes(host))
     if (fresh.length > 0) share.hosts = [...share.hosts, ...fresh]
-    if (share.version !== entry.version) return this.#tellAll(entry, share.hosts)
-    return fresh.length > 0 && this.#tellAll(entry, fresh)
+    if (share.version !== entry.version) return this.#sendToAll(entry, share.hosts)
+    return fresh.length > 0 && this.#sendToAll(entry, fresh)
   }
 
   /**
    * Sends a winning entry to the host whose entry lost. It is rate-limited, because two hosts whose clocks
    * disagree on a close case could otherwise exchange entries forever.
    */
-  #tellBack(entry: StateEntry, host: string): void {
+  #sendBack(entry: StateEntry, host: string): void {
     const nowMs = this.#world.now()
-    if (nowMs - (this.#toldBack.get(entry) ?? Number.NEGATIVE_INFINITY) < limits.tellBackMs) return
-    this.#toldBack.set(entry, nowMs)
+    if (nowMs - (this.#sentBack.get(entry) ?? Number.NEGATIVE_INFINITY) < limits.sendBackMs) return
+    this.#sentBack.set(entry, nowMs)
     const record = this.#recordOf(entry)
     if (record !== undefined) this.#add(host, record)
     const { share } = entry
     if (share !== undefined && !share.hosts.includes(host)) share.hosts = [...share.hosts, host]
   }
 
-  #tellAll(entry: StateEntry, hosts: readonly string[]): boolean {
+  #sendToAll(entry: StateEntry, hosts: readonly string[]): boolean {
     const record = this.#recordOf(entry)
     if (record === undefined) return false
     for (const host of hosts) this.#add(host, record)
@@ -336,17 +336,17 @@ export class StateSync {
         const merge = mergeEntry(record, zone, { from, ...name }, nowMs, this.#tags)
         if (merge.kind === 'ignored') return true
         const { kind, entry } = merge
-        if (kind === 'kept' || hasMissedEnd(record, entry)) this.#tellBack(entry, from)
+        if (kind === 'kept' || hasMissedEnd(record, entry)) this.#sendBack(entry, from)
         if (kind === 'kept') return true
         if (this.isPrivate(zone)) entry.share = undefined
-        if (this.isPrivate(zone) || zone.near !== undefined) this.#world.taken?.(entry)
+        if (this.isPrivate(zone) || zone.localEndpoints !== undefined) this.#world.taken?.(entry)
         return true
       }
       case 'stick':
         return mergeStick(record, this.#world.topology.balancers, nowMs, this.#tags)
       case 'fetch':
         this.#world.leaves?.(record.port)
-        this.#fetch.answer(from, record.port, record.request)
+        this.#fetch.respond(from, record.port, record.request)
         return true
       case 'done':
         if (this.#fetch.end(record.request)) this.#world.settled()

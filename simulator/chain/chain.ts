@@ -85,7 +85,7 @@ function runRule(sim: Simulation, chain: VirtualChain, rule: VirtualRule, depth:
       return action.kind
     case 'reject':
     case 'drop':
-      sim.refusedBy = rule
+      sim.deniedBy = rule
       if (isOnlyObserved(sim, chain, rule, depth)) return 'accept'
       if (action.kind === 'drop') sim.drop('rule-drop')
       return action.kind

@@ -134,10 +134,10 @@ function translateForward(
   if (key === undefined || isStale) {
     // An echo reply or an error without a known connection creates no entry.
     const type = icmpType(sim.work)
-    const isAnswer =
+    const isReply =
       (context.protocol === protoIcmp && type === echo4.reply) ||
       (context.protocol === protoIcmpv6 && type === echo6.reply)
-    if (found === 'error' || isAnswer || context.generated) return 'skip'
+    if (found === 'error' || isReply || context.generated) return 'skip'
     const entry = allocate(sim, context.zone, kind, targets, key?.entry)
     if (entry === undefined) return 'drop'
     key = entry.forward
@@ -215,9 +215,9 @@ function ownTargets(
 ): readonly NatTarget[] | undefined {
   const port = context.frame.outPort
   if (port?.kind !== 'router') return undefined
-  const near = sourceFor(port, ipDst(work))
-  if (near === undefined) return undefined
-  const { address } = near
+  const source = sourceFor(port, ipDst(work))
+  if (source === undefined) return undefined
+  const { address } = source
   return targets.map((one) => ({ ...one, firstAddress: address, lastAddress: address }))
 }
 
@@ -311,7 +311,7 @@ function searchTarget(
         ? heldPortAt(sim, held, search.hash, at)
         : first + ((offset + jump + at) % count)
       const back = portsBack(kind, protocol, ports, port)
-      const holder = sim.context.look(sim, kindBack, from, to, back)
+      const holder = sim.context.lookup(sim, kindBack, from, to, back)
       if (holder === undefined) return { kind: kindBack, src: from, dst: to, ports: back }
       if (!isSpent(sim, holder.entry)) continue
       if (search.closed === undefined) search.left = Math.min(search.left, limits.probesPastClosed)

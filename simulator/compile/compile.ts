@@ -114,7 +114,7 @@ export function compileBridgePort(
     kind: 'bridge',
     bridge,
     vlan: port.vlan ?? 0,
-    hasStations: false,
+    hasStaticEntries: false,
     container: undefined,
     ...portState(port, zone),
   }
@@ -199,7 +199,7 @@ function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Z
     bound: false,
     remote: undefined,
     vtep: undefined,
-    machine: undefined,
+    vm: undefined,
     vport: 0,
     output: undefined,
     qos: undefined,

@@ -42,7 +42,12 @@ export class Containers {
     const before = this.#endpoints.get(id)
     if (value === undefined) this.#endpoints.delete(id)
     else this.#endpoints.set(id, value)
-    if (before !== undefined && value !== undefined && factsOf(before) === factsOf(value)) return
+    if (
+      before !== undefined &&
+      value !== undefined &&
+      fingerprintOf(before) === fingerprintOf(value)
+    )
+      return
     touched.add(id)
     if (before !== undefined) this.#index(before, -1, touched, tags)
     if (value !== undefined) this.#index(value, 1, touched, tags)
@@ -139,7 +144,7 @@ function sandboxOf({ host, sandbox, cni }: Endpoint): string | undefined {
  * Returns a fingerprint of the inputs to validation. Other changes, such as published ports, must not remove
  * flows.
  */
-function factsOf(endpoint: Endpoint): string {
+function fingerprintOf(endpoint: Endpoint): string {
   const { mac, address, address6, allowedAddresses } = endpoint
   return [mac, address, address6, allowedAddresses, isMember(endpoint), sandboxOf(endpoint)].join()
 }

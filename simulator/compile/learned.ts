@@ -39,7 +39,7 @@ export const limits = {
 } as const
 
 /** Adds a static MAC entry for a port, in the port's VLAN if it has one. */
-export function addStation(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
+export function addStaticMac(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
   const { bridge, vlan } = port
   const high = scopedHigh({ mac, vlan })
   const old = bridge.macs.find(high, macLow(mac))
@@ -62,7 +62,7 @@ export function addStation(port: VirtualBridgePort, mac: number, tags: Tag[]): v
 }
 
 /** Removes a static MAC entry if it still belongs to the port. */
-export function removeStation(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
+export function removeStaticMac(port: VirtualBridgePort, mac: number, tags: Tag[]): void {
   const entry = port.bridge.macs.find(scopedHigh({ mac, vlan: port.vlan }), macLow(mac))
   if (entry?.port === port) forgetMac(entry, tags)
 }
@@ -142,16 +142,16 @@ export function learnAddress(
   mac: number,
   tags: Tag[],
 ): void {
-  const station = bridge.macs.find(scopedHigh({ mac, vlan: 0 }), macLow(mac))
+  const macEntry = bridge.macs.find(scopedHigh({ mac, vlan: 0 }), macLow(mac))
   const old = bridge.addresses.get(address | 0)
   if (old?.learned === false) return
-  if (station === undefined) {
+  if (macEntry === undefined) {
     // The sender is on another host, which has not published its MAC entry yet.
     if (old !== undefined && old.mac !== mac) removeAddress(bridge, address, tags)
     return
   }
   if (old === undefined && bridge.addresses.size >= limits.learnedAddresses) return
-  if (!station.addresses.includes(address)) station.addresses.push(address)
+  if (!macEntry.addresses.includes(address)) macEntry.addresses.push(address)
   addAddress(bridge, address, mac, true, tags)
 }
 
@@ -231,7 +231,7 @@ function introduce(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
   port.bridge.routerPorts.add(peer)
   tags.push(linksTag(peer.router.id))
-  addStation(port, peer.mac, tags)
+  addStaticMac(port, peer.mac, tags)
   // The address table covers only untagged frames, so it must not contain addresses from VLANs.
   if (port.vlan !== 0) return
   for (const { address } of peer.addresses) addAddress(port.bridge, address, peer.mac, false, tags)
@@ -241,7 +241,7 @@ function introduce(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
 
 function retire(port: VirtualPort, peer: VirtualPort, tags: Tag[]): void {
   if (port.kind !== 'bridge' || peer.kind !== 'router') return
-  removeStation(port, peer.mac, tags)
+  removeStaticMac(port, peer.mac, tags)
   port.bridge.routerPorts.delete(peer)
   tags.push(linksTag(peer.router.id))
   if (port.vlan !== 0) return
@@ -275,11 +275,11 @@ export function invalidatePort(port: VirtualPort, tags: Tag[]): void {
 
 /** Installs a port's routes while it is active. They are reinserted if it moves, because local routes rank first. */
 function refreshRoutes(port: VirtualRouterPort, tags: Tag[]): void {
-  const [up, far] = [isActive(port), port.remote !== undefined]
-  if (up === port.routesUp && far === port.routesRemote) return
+  const [up, isRemote] = [isActive(port), port.remote !== undefined]
+  if (up === port.routesUp && isRemote === port.routesRemote) return
   if (port.routesUp) changeRoutes(port, false, tags)
   port.routesUp = up
-  port.routesRemote = far
+  port.routesRemote = isRemote
   if (up) changeRoutes(port, true, tags)
 }
 

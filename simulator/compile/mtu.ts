@@ -33,13 +33,13 @@ export class Mtus {
       const fits = clusterMtu(this.#underlay) ?? ethernetMtu
       const before = this.#tunnelMtu
       this.#tunnelMtu = fits < ethernetMtu ? fits : 0
-      if (this.#tunnelMtu !== before) return this.#tell(bridges.values())
+      if (this.#tunnelMtu !== before) return this.#updateClientMtu(bridges.values())
     }
     const changed = changes.filter(({ kind }) => kind === 'bridge')
-    return this.#tell(changed.flatMap(({ id }) => bridges.get(id) ?? []))
+    return this.#updateClientMtu(changed.flatMap(({ id }) => bridges.get(id) ?? []))
   }
 
-  #tell(bridges: Iterable<VirtualBridge>): readonly VirtualBridge[] {
+  #updateClientMtu(bridges: Iterable<VirtualBridge>): readonly VirtualBridge[] {
     const changed: VirtualBridge[] = []
     for (const bridge of bridges) {
       const mtu = bridge.mtu === 0 ? this.#tunnelMtu : bridge.mtu

@@ -24,7 +24,7 @@ import type { Peers } from './peer.ts'
 const lowPorts = 1024
 
 /** A cached result of `choiceOf`. */
-interface Answer extends PortsAsked {
+interface CachedChoice extends PortsAsked {
   readonly choice: PortChoice
 }
 
@@ -48,7 +48,7 @@ export class NatShares implements PortSource {
   /** Keyed by host. */
   readonly #reserves = new Map<string, NatShare>()
   /** Keyed by zone number. */
-  readonly #answers = new Map<number, { readonly name: string; readonly all: Answer[] }>()
+  readonly #choices = new Map<number, { readonly name: string; readonly all: CachedChoice[] }>()
   #isLapsed = false
 
   constructor(host: string, peers: Peers) {
@@ -95,7 +95,7 @@ export class NatShares implements PortSource {
   setLapsed(isLapsed: boolean): readonly Tag[] {
     if (isLapsed === this.#isLapsed) return []
     this.#isLapsed = isLapsed
-    this.#answers.clear()
+    this.#choices.clear()
     return [natSharesTag]
   }
 
@@ -120,22 +120,22 @@ export class NatShares implements PortSource {
     if (hasHosts) this.#hosts = [...this.#names.keys()].sort()
     if (hasHosts || hasAgents || isAllOther)
       isAllOther = this.#findEqual() || isAllOther || hasHosts
-    const { size } = this.#answers
-    if (isAllOther) this.#answers.clear()
+    const { size } = this.#choices
+    if (isAllOther) this.#choices.clear()
     else for (const zone of zones) this.#forget(zone)
-    if (this.#answers.size !== size) tags.push(natSharesTag)
+    if (this.#choices.size !== size) tags.push(natSharesTag)
   }
 
   choiceOf(zone: NamedZone, asked: Readonly<PortsAsked>): PortChoice | undefined {
     if (this.isAlone) return undefined
-    const known = this.#answers.get(zone.number) ?? { name: natZoneName(zone), all: [] }
+    const known = this.#choices.get(zone.number) ?? { name: natZoneName(zone), all: [] }
     for (const { ruleFirst, ruleLast, first, last, choice } of known.all) {
       const isRule = ruleFirst === asked.ruleFirst && ruleLast === asked.ruleLast
       if (isRule && first === asked.first && last === asked.last) return choice
     }
     const choice = this.#choose(zone, { ...asked })
     known.all.push({ ...asked, choice })
-    this.#answers.set(zone.number, known)
+    this.#choices.set(zone.number, known)
     return choice
   }
 
@@ -226,8 +226,8 @@ export class NatShares implements PortSource {
 
   /** Clears the cached results for a zone and its VLANs. */
   #forget(zone: string): void {
-    for (const [number, { name }] of this.#answers)
-      if (name === zone || name.startsWith(`${zone}/`)) this.#answers.delete(number)
+    for (const [number, { name }] of this.#choices)
+      if (name === zone || name.startsWith(`${zone}/`)) this.#choices.delete(number)
   }
 }
 

@@ -16,7 +16,7 @@ import {
   type RemotePort,
   type TunnelEnd,
   type TunnelNeed,
-  type Way,
+  type TunnelPath,
 } from '../device/remote.ts'
 import { floodBit } from '../device/tunnel-key.ts'
 import { type Tag, tunnelKeyTag, tunnelSourceTag, vportTag } from '../table/tag.ts'
@@ -37,7 +37,7 @@ export const limits = {
    * The time for which a remote interface must be absent before its port counts as inactive. The record also
    * disappears briefly when its host loses the store lease.
    */
-  takenBackMs: 2_000,
+  withdrawnMs: 2_000,
 } as const
 
 interface Zone {
@@ -66,10 +66,10 @@ export class Peers {
   /** The ports whose running agent has withdrawn their interface. */
   readonly #unplugged = new Set<string>()
   /** The recently withdrawn ports, with the time of detection, or 0 before the first check. */
-  readonly #takenBack = new Map<string, number>()
+  readonly #withdrawn = new Map<string, number>()
   /** This host's ports by tunnel key. */
   readonly #keys = new Map<number, string>()
-  readonly #ways = new Map<string, Way>()
+  readonly #tunnelPaths = new Map<string, TunnelPath>()
   /** The underlay path MTUs that the kernel reports. */
   readonly #paths = new Map<string, number>()
   /** The probed tunnel MTUs that are lower than expected. */
@@ -90,8 +90,8 @@ export class Peers {
   }
 
   /** The tunnel path to each reachable host. */
-  get ways(): ReadonlyMap<string, Way> {
-    return this.#ways
+  get tunnelPaths(): ReadonlyMap<string, TunnelPath> {
+    return this.#tunnelPaths
   }
 
   tunnelOf(vport: number): TunnelEnd | undefined {
@@ -114,14 +114,18 @@ export class Peers {
   }
 
   /** Returns whether a host's agent replies to path probes. */
-  answersProbes(host: string): boolean {
+  repliesToProbes(host: string): boolean {
     return this.reads(host, probedFormat)
   }
 
   /** Returns whether a host's running agent supports a format version. */
   reads(host: string, format: number): boolean {
-    const said = this.#formats.get(host)
-    return said !== undefined && said.since === this.#since.get(host) && said.format >= format
+    const announced = this.#formats.get(host)
+    return (
+      announced !== undefined &&
+      announced.since === this.#since.get(host) &&
+      announced.format >= format
+    )
   }
 
   /** Returns whether any port is bound to a host. */
@@ -143,12 +147,12 @@ export class Peers {
     const bound = this.#bound.get(port)
     if (bound === undefined || bound.host === this.#host) return undefined
     const { host, key } = bound
-    const way = key === 0 ? undefined : this.#ways.get(host)
+    const path = key === 0 ? undefined : this.#tunnelPaths.get(host)
     const header = (id: number): Action | undefined =>
-      way && Object.freeze({ kind: 'setTunnel', id, dst: way.dst, src: way.src })
+      path && Object.freeze({ kind: 'setTunnel', id, dst: path.dst, src: path.src })
     const [isAlive, isPlugged] = [this.#alive.has(host), !this.#unplugged.has(port)]
     const tunnels = { tunnel: header(key), flood: header(floodBit | key) }
-    return { host, key, isAlive, isPlugged, way, ...tunnels }
+    return { host, key, isAlive, isPlugged, path, ...tunnels }
   }
 
   /** Applies a batch. Returns the ports whose path has changed. */
@@ -166,7 +170,7 @@ export class Peers {
           else this.#alive.add(change.id)
           put(this.#since, change.id, change.value?.since)
           for (const port of this.#portsOf.get(change.id) ?? []) {
-            if (change.value === undefined) this.#forgive(port)
+            if (change.value === undefined) this.#resetActive(port)
             moved.add(port)
           }
           break
@@ -184,28 +188,31 @@ export class Peers {
         default:
       }
     }
-    for (const change of changes) if (change.kind === 'portActive') this.#heed(change, moved)
+    for (const change of changes) if (change.kind === 'portActive') this.#applyActive(change, moved)
     if (isOther) this.#reconsider(moved, tags)
     return moved
   }
 
   /** Applies a change of a port's interface state. It must follow the other changes of its batch. */
-  #heed({ id, value, before }: Extract<Change, { kind: 'portActive' }>, moved: Set<string>): void {
+  #applyActive(
+    { id, value, before }: Extract<Change, { kind: 'portActive' }>,
+    moved: Set<string>,
+  ): void {
     const host = this.#bound.get(id)?.host
-    this.#takenBack.delete(id)
+    this.#withdrawn.delete(id)
     if (value !== undefined && this.#unplugged.delete(id)) moved.add(id)
     if (value === undefined && before?.host === host && this.#alive.has(host ?? ''))
-      this.#takenBack.set(id, 0)
+      this.#withdrawn.set(id, 0)
   }
 
   /** Periodically marks withdrawn ports as unplugged. Returns the ports whose path has changed. */
   findUnplugged(nowMs: number): ReadonlySet<string> {
-    if (this.#takenBack.size === 0) return none
+    if (this.#withdrawn.size === 0) return none
     const moved = new Set<string>()
-    for (const [port, sinceMs] of this.#takenBack) {
-      if (sinceMs === 0) this.#takenBack.set(port, nowMs)
-      if (sinceMs === 0 || nowMs - sinceMs < limits.takenBackMs) continue
-      this.#takenBack.delete(port)
+    for (const [port, sinceMs] of this.#withdrawn) {
+      if (sinceMs === 0) this.#withdrawn.set(port, nowMs)
+      if (sinceMs === 0 || nowMs - sinceMs < limits.withdrawnMs) continue
+      this.#withdrawn.delete(port)
       this.#unplugged.add(port)
       moved.add(port)
     }
@@ -213,9 +220,9 @@ export class Peers {
   }
 
   /** Resets a port's interface state to unknown. */
-  #forgive(port: string): void {
+  #resetActive(port: string): void {
     this.#unplugged.delete(port)
-    this.#takenBack.delete(port)
+    this.#withdrawn.delete(port)
   }
 
   /** Sets the vport of a tunnel, or 0 for none. Returns the ports whose path has changed. */
@@ -229,7 +236,7 @@ export class Peers {
       this.#ends.set(vport, { name, hosts: tunnel.hosts })
       tags.push(vportTag(vport))
     }
-    this.#findWays(moved)
+    this.#findPaths(moved)
     return moved
   }
 
@@ -239,7 +246,7 @@ export class Peers {
     if ((this.#paths.get(host) ?? 0) === mtu) return moved
     if (mtu === 0) this.#paths.delete(host)
     else this.#paths.set(host, mtu)
-    this.#findWays(moved)
+    this.#findPaths(moved)
     return moved
   }
 
@@ -248,7 +255,7 @@ export class Peers {
     const moved = new Set<string>()
     if ((this.#probed.get(host) ?? 0) === mtu) return moved
     put(this.#probed, host, mtu === 0 ? undefined : mtu)
-    this.#findWays(moved)
+    this.#findPaths(moved)
     return moved
   }
 
@@ -269,7 +276,7 @@ export class Peers {
       if (this.#keys.get(old.key) === port) this.#keys.delete(old.key)
       tags.push(tunnelKeyTag(old.key))
     }
-    this.#forgive(port)
+    this.#resetActive(port)
     if (binding === undefined) return true
     this.#bound.set(port, { host, key })
     const ports = this.#portsOf.get(host) ?? new Set()
@@ -301,17 +308,17 @@ export class Peers {
 
   /** Recomputes the tunnels, their accepted sources and the paths to hosts from the zones. */
   #reconsider(moved: Set<string>, tags: Tag[]): void {
-    const heard = new Map<string, Map<number, string>>()
+    const accepted = new Map<string, Map<number, string>>()
     for (const { need, members } of this.#ownZones()) {
       const name = nameOf(need)
-      const hosts = heard.get(name) ?? new Map()
-      heard.set(name, hosts)
+      const hosts = accepted.get(name) ?? new Map()
+      accepted.set(name, hosts)
       for (const [host, address] of members)
         if (host !== this.#host) hosts.set(tunnelSourceOf(address), host)
       if (!this.#tunnels.has(name)) this.#tunnels.set(name, { need, vport: 0, hosts: new Map() })
     }
     for (const [name, tunnel] of this.#tunnels) {
-      const hosts = heard.get(name)
+      const hosts = accepted.get(name)
       const sources = new Set([...tunnel.hosts.keys(), ...(hosts?.keys() ?? [])])
       for (const source of sources) {
         const host = hosts?.get(source)
@@ -324,7 +331,7 @@ export class Peers {
       if (tunnel.vport !== 0) this.#unplug(tunnel.vport, tags)
       this.#tunnels.delete(name)
     }
-    this.#findWays(moved)
+    this.#findPaths(moved)
   }
 
   /** Returns this host's zones, sorted by id. */
@@ -335,27 +342,27 @@ export class Peers {
       .map(([, zone]) => zone)
   }
 
-  #findWays(moved: Set<string>): void {
-    const ways = new Map<string, Way>()
+  #findPaths(moved: Set<string>): void {
+    const paths = new Map<string, TunnelPath>()
     for (const { need, members } of this.#ownZones()) {
       const vport = this.#tunnels.get(nameOf(need))?.vport ?? 0
       const src = members.get(this.#host)
       if (vport === 0 || src === undefined) continue
       const output = Object.freeze({ kind: 'output', port: vport } as const)
       for (const [host, dst] of members) {
-        if (host === this.#host || ways.has(host)) continue
+        if (host === this.#host || paths.has(host)) continue
         const path = typeof dst === 'bigint' ? (this.#paths.get(host) ?? 0) : 0
         const known = path === 0 ? 0 : path - overhead6[need.kind]
         const probed = this.#probed.get(host) ?? known
         const mtu = known === 0 ? probed : Math.min(known, probed)
-        ways.set(host, { host, src, dst, mtu, output })
+        paths.set(host, { host, src, dst, mtu, output })
       }
     }
-    for (const host of new Set([...ways.keys(), ...this.#ways.keys()])) {
-      const way = ways.get(host)
-      if (isSame(way, this.#ways.get(host))) continue
-      if (way === undefined) this.#ways.delete(host)
-      else this.#ways.set(host, way)
+    for (const host of new Set([...paths.keys(), ...this.#tunnelPaths.keys()])) {
+      const way = paths.get(host)
+      if (isSame(way, this.#tunnelPaths.get(host))) continue
+      if (way === undefined) this.#tunnelPaths.delete(host)
+      else this.#tunnelPaths.set(host, way)
       for (const port of this.#portsOf.get(host) ?? []) moved.add(port)
     }
   }
@@ -373,7 +380,7 @@ export function nameOf({ kind, port }: TunnelNeed): string {
   return `mt-${kind}${port ?? ''}`
 }
 
-function isSame(a: Way | undefined, b: Way | undefined): boolean {
+function isSame(a: TunnelPath | undefined, b: TunnelPath | undefined): boolean {
   if (a === undefined || b === undefined) return a === b
   const isSamePath = a.src === b.src && a.dst === b.dst && a.mtu === b.mtu
   return isSamePath && equalOutputs(a.output, b.output)

@@ -18,12 +18,12 @@ import { scopedHigh } from '../table/mac-table.ts'
 import { neighborTag, type Tag } from '../table/tag.ts'
 import { forgetMac, learnMac, removeAddress } from './learned.ts'
 
-type Fact =
+type LearnedRecord =
   | { readonly kind: 'learnedMac'; readonly value: ObjectOf<'learnedMac'> }
   | { readonly kind: 'learnedNeighbor'; readonly value: ObjectOf<'learnedNeighbor'> }
 
 interface Known {
-  readonly fact: Fact
+  readonly record: LearnedRecord
   /** The bridge's entry, for a MAC address. */
   entry: MacEntry | undefined
 }
@@ -31,19 +31,19 @@ interface Known {
 type Ports = ReadonlyMap<string, VirtualPort>
 
 /** Applies the learned state from the store to this host's devices. */
-export class Foreign {
+export class RemoteLearned {
   readonly #host: string
   readonly #known = new Map<string, Known>()
   /** The names of the records by port. They are applied again when their port is replaced. */
   readonly #byPort = new Map<string, Set<string>>()
-  readonly #own = new Map<string, Fact>()
+  readonly #own = new Map<string, LearnedRecord>()
 
   constructor(host: string) {
     this.#host = host
   }
 
   /** The records that this host has published, possibly before a restart. */
-  get own(): Iterable<Fact> {
+  get own(): Iterable<LearnedRecord> {
     return this.#own.values()
   }
 
@@ -56,11 +56,11 @@ export class Foreign {
       this.#own.delete(name)
       if (change.value === undefined) continue
       // The kind and the value come from the same change, which the type system cannot see.
-      const fact = { kind: change.kind, value: change.value } as Fact
+      const record = { kind: change.kind, value: change.value } as LearnedRecord
       // A VTEP's MAC addresses reach even the controller's host through the store.
-      if (fact.value.host === this.#host && !isVtepPortId(fact.value.port))
-        this.#own.set(name, fact)
-      else this.#add(name, fact, ports, tags)
+      if (record.value.host === this.#host && !isVtepPortId(record.value.port))
+        this.#own.set(name, record)
+      else this.#add(name, record, ports, tags)
     }
     if (this.#known.size === 0) return
     for (const id of renewed) {
@@ -78,12 +78,12 @@ export class Foreign {
     if (this.#known.size === 0) return
     const { routerPorts, macs } = port.bridge
     for (const router of routerPorts)
-      for (const { fact } of this.#at(router.id)) {
-        if (fact.kind !== 'learnedNeighbor' || fact.value.router !== router.router.id) continue
-        const mac = parseMac(fact.value.mac)
-        if (mac === undefined || isKnown(router, fact.value.address)) continue
+      for (const { record } of this.#at(router.id)) {
+        if (record.kind !== 'learnedNeighbor' || record.value.router !== router.router.id) continue
+        const mac = parseMac(record.value.mac)
+        if (mac === undefined || isKnown(router, record.value.address)) continue
         const entry = macs.find(scopedHigh({ mac, vlan: port.vlan }), macLow(mac))
-        if (entry?.port === port) setNeighbor(router, fact.value.address, mac, tags)
+        if (entry?.port === port) setNeighbor(router, record.value.address, mac, tags)
       }
   }
 
@@ -94,10 +94,10 @@ export class Foreign {
     }
   }
 
-  #add(name: string, fact: Fact, ports: Ports, tags: Tag[]): void {
-    const known: Known = { fact, entry: undefined }
+  #add(name: string, record: LearnedRecord, ports: Ports, tags: Tag[]): void {
+    const known: Known = { record, entry: undefined }
     this.#known.set(name, known)
-    const { port } = fact.value
+    const { port } = record.value
     this.#byPort.set(port, (this.#byPort.get(port) ?? new Set()).add(name))
     place(known, ports, tags)
   }
@@ -106,30 +106,30 @@ export class Foreign {
     const known = this.#known.get(name)
     if (known === undefined) return
     this.#known.delete(name)
-    const { fact, entry } = known
-    const names = this.#byPort.get(fact.value.port)
+    const { record, entry } = known
+    const names = this.#byPort.get(record.value.port)
     names?.delete(name)
-    if (names?.size === 0) this.#byPort.delete(fact.value.port)
-    if (fact.kind === 'learnedMac') {
+    if (names?.size === 0) this.#byPort.delete(record.value.port)
+    if (record.kind === 'learnedMac') {
       if (entry !== undefined && isCurrent(entry)) forgetMac(entry, tags)
       return
     }
-    const port = ports.get(fact.value.port)
-    if (port?.kind === 'router') setNeighbor(port, fact.value.address, undefined, tags)
+    const port = ports.get(record.value.port)
+    if (port?.kind === 'router') setNeighbor(port, record.value.address, undefined, tags)
   }
 }
 
 function place(known: Known, ports: Ports, tags: Tag[]): void {
-  const { fact } = known
-  const port = ports.get(fact.value.port)
-  const mac = parseMac(fact.value.mac)
+  const { record } = known
+  const port = ports.get(record.value.port)
+  const mac = parseMac(record.value.mac)
   if (port === undefined || mac === undefined) return
-  if (fact.kind === 'learnedNeighbor') {
-    if (port.kind === 'router' && port.router.id === fact.value.router)
-      setNeighbor(port, fact.value.address, mac, tags)
-  } else if (port.kind === 'bridge' && port.bridge.id === fact.value.bridge) {
+  if (record.kind === 'learnedNeighbor') {
+    if (port.kind === 'router' && port.router.id === record.value.router)
+      setNeighbor(port, record.value.address, mac, tags)
+  } else if (port.kind === 'bridge' && port.bridge.id === record.value.bridge) {
     if (known.entry !== undefined && isCurrent(known.entry)) return
-    known.entry = learnMac(port, { mac, vlan: fact.value.vlan }, 0, tags)
+    known.entry = learnMac(port, { mac, vlan: record.value.vlan }, 0, tags)
   }
 }
 

@@ -24,7 +24,7 @@ export function compileRule(
   const invert = condition?.invert === true
   const fragments = fragmentsOf({ condition })
   const checks = compileChecks(condition ?? {})
-  const isFollowed = !invert && asksPorts(condition) && condition?.fragments === undefined
+  const isFollowed = !invert && matchesPorts(condition) && condition?.fragments === undefined
   return {
     id,
     position,
@@ -181,10 +181,10 @@ export function fragmentsOf({
   readonly condition?: Condition | undefined
 }): VirtualRule['fragments'] {
   if (condition?.fragments !== undefined) return condition.fragments
-  return asksPorts(condition) ? 'header' : 'any'
+  return matchesPorts(condition) ? 'header' : 'any'
 }
 
-function asksPorts(condition: Condition | undefined): boolean {
+function matchesPorts(condition: Condition | undefined): boolean {
   return condition?.srcPorts !== undefined || condition?.dstPorts !== undefined
 }
 

@@ -14,7 +14,7 @@ export const limits = {
 } as const
 
 /** The recorded trace of one packet. */
-export interface Story {
+export interface RecordedTrace {
   /** A sequence number across all traces of this agent, starting at 1. */
   readonly number: number
   readonly request: string
@@ -30,7 +30,7 @@ const kinds: ReadonlySet<string> = new Set(['traceRequest', 'port', 'bridge', 'r
 
 /** Attaches trace requests to devices and stores their results. */
 export class Traces {
-  readonly stories = new Stories()
+  readonly recorded = new RecordedTraces()
   readonly #traces = new Map<string, VirtualTrace>()
   readonly #traced = new Set<Traced>()
 
@@ -49,7 +49,7 @@ export class Traces {
   /** Records the trace of a packet, and detaches the request if it has reached its limit. */
   record(trace: VirtualTrace, text: string, atMs: number, devices: Devices): readonly Tag[] {
     if (trace.left <= 0) return []
-    this.stories.add(trace.id, text, atMs)
+    this.recorded.add(trace.id, text, atMs)
     trace.left--
     if (trace.left > 0) return []
     this.#traces.delete(trace.id)
@@ -59,7 +59,7 @@ export class Traces {
   }
 
   #change(id: string, value: TraceRequest | undefined): void {
-    if (value === undefined) this.stories.forget(id)
+    if (value === undefined) this.recorded.forget(id)
     if (value === undefined || !value.enabled) this.#traces.delete(id)
     else if (JSON.stringify(this.#traces.get(id)?.request) !== JSON.stringify(value))
       this.#traces.set(id, compileTrace(value))
@@ -114,22 +114,22 @@ function compileTrace(request: TraceRequest): VirtualTrace {
 }
 
 /** The recorded traces, oldest first. */
-class Stories {
-  readonly #kept: Story[] = []
+class RecordedTraces {
+  readonly #entries: RecordedTrace[] = []
   #count = 0
 
   add(request: string, text: string, atMs: number): void {
-    this.#kept.push({ number: ++this.#count, request, atMs, text })
-    if (this.#kept.length > limits.stories) this.#kept.shift()
+    this.#entries.push({ number: ++this.#count, request, atMs, text })
+    if (this.#entries.length > limits.stories) this.#entries.shift()
   }
 
-  of(request: string): readonly Story[] {
-    return this.#kept.filter((story) => story.request === request)
+  of(request: string): readonly RecordedTrace[] {
+    return this.#entries.filter((trace) => trace.request === request)
   }
 
   /** Discards the traces of a deleted request. */
   forget(request: string): void {
-    const kept = this.#kept.filter((story) => story.request !== request)
-    this.#kept.splice(0, this.#kept.length, ...kept)
+    const kept = this.#entries.filter((trace) => trace.request !== request)
+    this.#entries.splice(0, this.#entries.length, ...kept)
   }
 }

@@ -45,13 +45,13 @@ import { Mtus } from './mtu.ts'
 import { NatShares } from './nat-share.ts'
 import { Peers } from './peer.ts'
 import { QosPolicies } from './qos.ts'
-import { Foreign } from './remote-learned.ts'
+import { RemoteLearned } from './remote-learned.ts'
 import { PortRoles } from './role.ts'
 import { addLocalRoutes, ConfiguredRoutes, removeRoutes } from './route.ts'
 import { isSpeakerName, nameSpeakers, portNamed, Speakers } from './speaker.ts'
 import { Traces } from './trace.ts'
 import { Vteps } from './vtep.ts'
-import { compileMachine } from './workload.ts'
+import { compileVm } from './workload.ts'
 
 type ChangeOf<K extends Change['kind']> = Extract<Change, { kind: K }>
 
@@ -86,12 +86,12 @@ export class VirtualTopology {
   readonly #speakers = new Speakers()
   readonly vteps = new Vteps()
   readonly peers: Peers
-  readonly foreign: Foreign
+  readonly remoteLearned: RemoteLearned
   readonly natShares: NatShares
   /** The port of this host's metadata proxy. */
   metadataProxy: VirtualPort | undefined
   /** Whether any port has ever belonged to a VM. */
-  servesMachines = false
+  servesVms = false
   readonly #configs = new Map<string, Port>()
   readonly #hosts = new Set<string>()
   readonly #routes = new ConfiguredRoutes()
@@ -102,7 +102,7 @@ export class VirtualTopology {
   constructor(host: string) {
     this.host = host
     this.peers = new Peers(host)
-    this.foreign = new Foreign(host)
+    this.remoteLearned = new RemoteLearned(host)
     this.natShares = new NatShares(host, this.peers)
     this.state.ports = this.natShares
   }
@@ -176,7 +176,7 @@ export class VirtualTopology {
     for (const { id } of renewed) this.#linkPort(id)
     if (renewed.length > 0) this.#findMetadataProxy()
     const ids = renewed.map(({ id }) => id)
-    this.foreign.apply(changes, ids, this.ports, this.#tags)
+    this.remoteLearned.apply(changes, ids, this.ports, this.#tags)
     for (const change of changes)
       if (change.kind === 'route' && change.value !== undefined) this.#addRoute(change.value)
       else if (change.kind === 'learnedRoute' && change.value !== undefined)
@@ -253,7 +253,7 @@ export class VirtualTopology {
       if (port === undefined) continue
       const [wasHere, isBound] = [port.remote === undefined, this.peers.isBound(id)]
       if (port.kind === 'bridge' && port.bound !== isBound)
-        if (isBound) this.foreign.recall(port, this.#tags)
+        if (isBound) this.remoteLearned.recall(port, this.#tags)
         else forgetNeighborsBehind(port, this.#tags)
       port.bound = isBound
       port.remote = this.peers.remoteOf(id)
@@ -277,8 +277,7 @@ export class VirtualTopology {
     const proxy = this.ports.get(metadataPortId(this.host))
     if (proxy === this.metadataProxy) return
     this.metadataProxy = proxy
-    for (const { machine, tag } of this.#byVport.values())
-      if (machine !== undefined) this.#tags.push(tag)
+    for (const { vm, tag } of this.#byVport.values()) if (vm !== undefined) this.#tags.push(tag)
   }
 
   #takeTags(): Tag[] {
@@ -289,9 +288,9 @@ export class VirtualTopology {
 
   #changeBinding({ id, value }: ChangeOf<'binding'>, bindings: string[]): void {
     if (isSpeakerName(id)) return
-    const isOurs = value?.host === this.host
-    if (isOurs || this.bindings.has(id)) bindings.push(id)
-    if (isOurs) this.bindings.set(id, value)
+    const isLocal = value?.host === this.host
+    if (isLocal || this.bindings.has(id)) bindings.push(id)
+    if (isLocal) this.bindings.set(id, value)
     else this.bindings.delete(id)
   }
 
@@ -330,7 +329,7 @@ export class VirtualTopology {
     const port = this.ports.get(id)
     const config = this.#configs.get(id)
     if (port === undefined || config === undefined) return
-    if (port.kind === 'bridge' && config.kind === 'bridge') this.#removeStations(port, config)
+    if (port.kind === 'bridge' && config.kind === 'bridge') this.#removeStaticEntries(port, config)
     if (value !== undefined && isSameDevice(config, value)) return
     if (port.peer !== undefined) facts.unlinkPorts(port, port.peer, this.#tags)
     if (port.kind === 'bridge') leaveBridge(port, this.#tags)
@@ -356,7 +355,7 @@ export class VirtualTopology {
     const port = known ?? this.#makePort(value)
     if (port === undefined) return
     this.#configs.set(value.id, value)
-    if (port.kind === 'bridge' && value.kind === 'bridge') this.#addStations(port, value)
+    if (port.kind === 'bridge' && value.kind === 'bridge') this.#addStaticEntries(port, value)
     if (known !== undefined) {
       this.#refilterPort(known, value)
       return
@@ -397,17 +396,17 @@ export class VirtualTopology {
     if (this.#configs.get(peerId)?.peer === id) facts.linkPorts(port, peer, this.#tags)
   }
 
-  #addStations(port: VirtualBridgePort, config: BridgePort): void {
-    if (port.machine !== undefined || config.machine !== undefined) this.#tags.push(port.tag)
+  #addStaticEntries(port: VirtualBridgePort, config: BridgePort): void {
+    if (port.vm !== undefined || config.machine !== undefined) this.#tags.push(port.tag)
     const hasStations = (config.stations?.length ?? 0) > 0
-    if (hasStations !== port.hasStations && port.vport !== 0) this.#tags.push(port.tag)
-    port.hasStations = hasStations
-    port.machine = compileMachine(config)
-    this.servesMachines ||= port.machine !== undefined
+    if (hasStations !== port.hasStaticEntries && port.vport !== 0) this.#tags.push(port.tag)
+    port.hasStaticEntries = hasStations
+    port.vm = compileVm(config)
+    this.servesVms ||= port.vm !== undefined
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {
       const number = parseMac(mac)
       if (number === undefined) continue
-      facts.addStation(port, number, this.#tags)
+      facts.addStaticMac(port, number, this.#tags)
       // The address table covers only untagged frames, so it must not contain addresses from VLANs.
       if (port.vlan !== 0) continue
       for (const text of addresses) {
@@ -419,10 +418,10 @@ export class VirtualTopology {
     }
   }
 
-  #removeStations(port: VirtualBridgePort, config: BridgePort): void {
+  #removeStaticEntries(port: VirtualBridgePort, config: BridgePort): void {
     for (const { mac, addresses, addresses6 } of config.stations ?? []) {
       const number = parseMac(mac)
-      if (number !== undefined) facts.removeStation(port, number, this.#tags)
+      if (number !== undefined) facts.removeStaticMac(port, number, this.#tags)
       if (port.vlan !== 0) continue
       for (const text of addresses) {
         const address = parseIp(text)

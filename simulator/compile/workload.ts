@@ -6,12 +6,12 @@ import type { BridgePort } from '../../topology/model.ts'
 import type { Sources, VirtualMachine } from '../device/workload.ts'
 
 /** Returns the VM of a port, or undefined if it has none. */
-export function compileMachine(port: BridgePort): VirtualMachine | undefined {
-  return port.machine && new Machine(port)
+export function compileVm(port: BridgePort): VirtualMachine | undefined {
+  return port.machine && new Vm(port)
 }
 
 /** A VM that is compiled on first use. Every host has all VMs, but validates only its local ones. */
-class Machine implements VirtualMachine {
+class Vm implements VirtualMachine {
   readonly #port: BridgePort
   #compiled: VirtualMachine | undefined
 

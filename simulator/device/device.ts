@@ -50,7 +50,7 @@ export interface PortState extends Filtered {
   /** The tunnel of a port that connects a VTEP in one of this host's zones. */
   vtep: VtepEnd | undefined
   /** The VM behind a bridge port. */
-  machine: VirtualMachine | undefined
+  vm: VirtualMachine | undefined
   /** The vport of an exterior port, or 0 if it has none on this host. */
   vport: number
   /** The ids of its port groups. */
@@ -71,7 +71,7 @@ export interface VirtualBridgePort extends PortState {
   /** The VLAN of an access port, or 0 for any other port. */
   readonly vlan: number
   /** Whether the topology lists the addresses behind the port, as it does for containers and VMs. */
-  hasStations: boolean
+  hasStaticEntries: boolean
   /** The container of an endpoint with source validation. */
   container: VirtualContainer | undefined
 }
@@ -298,7 +298,7 @@ export interface Probe {
   deadlineMs: number
   sourcePort: number
   /** Set when the simulator sees the reply. */
-  isAnswered: boolean
+  hasReplied: boolean
   failures: number
   /** The router port through which the member was last probed. */
   port: VirtualRouterPort | undefined
@@ -443,7 +443,7 @@ export function isActive(port: VirtualPort): boolean {
  * A bridge port has no alternative, and its host's kernel may still be forwarding.
  */
 function isReachedRemotely({ kind, remote }: VirtualPort): boolean {
-  return remote?.way !== undefined && remote.isPlugged && (kind === 'bridge' || remote.isAlive)
+  return remote?.path !== undefined && remote.isPlugged && (kind === 'bridge' || remote.isAlive)
 }
 
 /** Returns the tag on which the location of a MAC address depends. */

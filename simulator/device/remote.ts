@@ -11,7 +11,7 @@ export interface TunnelNeed {
 }
 
 /** The tunnel path to another host. */
-export interface Way {
+export interface TunnelPath {
   readonly host: string
   readonly src: UnderlayAddress
   readonly dst: UnderlayAddress
@@ -30,7 +30,7 @@ export interface RemotePort {
   /** False if the host has withdrawn the port's interface. */
   readonly isPlugged: boolean
   /** Undefined while there is no tunnel to the host. */
-  readonly way: Way | undefined
+  readonly path: TunnelPath | undefined
   /** The tunnel headers for this port, and for a flood to all of the host's ports on its bridge. */
   readonly tunnel: Action | undefined
   readonly flood: Action | undefined

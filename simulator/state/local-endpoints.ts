@@ -5,7 +5,7 @@
  */
 
 /** The local clients and services of one router. Addresses are signed numbers, and a link is a router port id. */
-export class NearEnds {
+export class LocalEndpoints {
   /** The link of each client. */
   readonly clients: ReadonlyMap<number, string>
   /** The links of the members, keyed by VIP and member address. */
@@ -14,7 +14,11 @@ export class NearEnds {
   /** A fingerprint of the services and the router's subnets. */
   readonly shape: string
 
-  constructor(clients: NearEnds['clients'], services: NearEnds['services'], networks: string) {
+  constructor(
+    clients: LocalEndpoints['clients'],
+    services: LocalEndpoints['services'],
+    networks: string,
+  ) {
     this.shape = JSON.stringify([networks, [...services].map(([one, links]) => [one, ...links])])
     this.clients = clients
     this.services = services

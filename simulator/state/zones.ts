@@ -7,7 +7,7 @@ import type { Memberships } from '../table/group-table.ts'
 import { hashText } from '../table/text-hash.ts'
 import { zoneIpv6 } from './entry.ts'
 import type { FlowState } from './flow-state.ts'
-import type { NearEnds } from './local-endpoints.ts'
+import type { LocalEndpoints } from './local-endpoints.ts'
 import { Waypoints } from './waypoints.ts'
 
 /** The kind of object that owns a zone. */
@@ -26,7 +26,7 @@ export interface Zone {
   /** Whether the datapath performs the NAT of this uplink or load balancer. */
   isInDatapath: boolean
   /** For a load balancer that uses flow state: the local endpoints whose connections the datapath tracks anyway. */
-  near: NearEnds | undefined
+  localEndpoints: LocalEndpoints | undefined
   readonly state: FlowState
   readonly memberships: Memberships
   readonly zones: Zones
@@ -119,7 +119,7 @@ export class Zones {
       vlan,
       tracked,
       isInDatapath: false,
-      near: undefined,
+      localEndpoints: undefined,
       ...shared,
       vlans: new Map<number, Zone>(),
     }

@@ -51,7 +51,7 @@ export class AddressTable<T> {
 
   /** Returns the slot that holds an address, or the slot where it would be inserted. */
   #slot(a: number, b: number, c: number, d: number): number {
-    let at = home(a, b, c, d) & this.#mask
+    let at = hashAddress(a, b, c, d) & this.#mask
     const words = this.#words
     while (this.#values[at] !== undefined) {
       const from = at * 4
@@ -68,8 +68,8 @@ export class AddressTable<T> {
     for (let at = (gap + 1) & this.#mask; ; at = (at + 1) & this.#mask) {
       const value = this.#values[at]
       if (value === undefined) break
-      const fromHome = (at - this.#homeAt(at)) & this.#mask
-      if (fromHome < ((at - gap) & this.#mask)) continue
+      const distance = (at - this.#initialSlot(at)) & this.#mask
+      if (distance < ((at - gap) & this.#mask)) continue
       this.#words.copyWithin(gap * 4, at * 4, at * 4 + 4)
       this.#values[gap] = value
       gap = at
@@ -77,7 +77,7 @@ export class AddressTable<T> {
     this.#values[gap] = undefined
   }
 
-  #homeAt(at: number): number {
+  #initialSlot(at: number): number {
     const words = this.#words
     const from = at * 4
     const [a = 0, b = 0, c = 0, d = 0] = [
@@ -86,7 +86,7 @@ export class AddressTable<T> {
       words[from + 2],
       words[from + 3],
     ]
-    return home(a, b, c, d) & this.#mask
+    return hashAddress(a, b, c, d) & this.#mask
   }
 
   #grow(): void {
@@ -103,7 +103,7 @@ export class AddressTable<T> {
   }
 }
 
-function home(a: number, b: number, c: number, d: number): number {
+function hashAddress(a: number, b: number, c: number, d: number): number {
   let mixed = Math.imul(a ^ Math.imul(b, 0x9e37_79b1), 0x85eb_ca6b)
   mixed = Math.imul(mixed ^ (mixed >>> 15) ^ c, 0xc2b2_ae35)
   mixed = Math.imul(mixed ^ (mixed >>> 13) ^ d, 0x27d4_eb2f)

@@ -27,12 +27,12 @@ export class Distinguisher {
     }
     // The longest common prefix is with an adjacent element.
     return Math.max(
-      bitsToTell(own, this.#addresses[low]),
-      bitsToTell(own, this.#addresses[low - 1]),
+      distinguishingBits(own, this.#addresses[low]),
+      distinguishingBits(own, this.#addresses[low - 1]),
     )
   }
 }
 
-function bitsToTell(a: number, b: number | undefined): number {
+function distinguishingBits(a: number, b: number | undefined): number {
   return b === undefined ? 0 : Math.min(32, Math.clz32(a ^ b) + 1)
 }

@@ -19,7 +19,7 @@ export class MacTable<T> {
   }
 
   find(high: number, low: number): T | undefined {
-    for (let at = home(high, low) & this.#mask; ; at = (at + 1) & this.#mask) {
+    for (let at = hashMac(high, low) & this.#mask; ; at = (at + 1) & this.#mask) {
       const value = this.#values[at]
       if (value === undefined) return undefined
       if (this.#lows[at] === low && this.#highs[at] === high) return value
@@ -28,7 +28,7 @@ export class MacTable<T> {
 
   set(high: number, low: number, value: T): void {
     if ((this.#size + 1) * 2 > this.#mask + 1) this.#grow()
-    let at = home(high, low) & this.#mask
+    let at = hashMac(high, low) & this.#mask
     while (this.#values[at] !== undefined) {
       if (this.#lows[at] === low && this.#highs[at] === high) {
         this.#values[at] = value
@@ -43,7 +43,7 @@ export class MacTable<T> {
   }
 
   delete(high: number, low: number): boolean {
-    let at = home(high, low) & this.#mask
+    let at = hashMac(high, low) & this.#mask
     while (!(this.#lows[at] === low && this.#highs[at] === high)) {
       if (this.#values[at] === undefined) return false
       at = (at + 1) & this.#mask
@@ -66,8 +66,8 @@ export class MacTable<T> {
       if (value === undefined) break
       const high = this.#highs[at] ?? 0
       const low = this.#lows[at] ?? 0
-      const fromHome = (at - home(high, low)) & this.#mask
-      if (fromHome < ((at - gap) & this.#mask)) continue
+      const distance = (at - hashMac(high, low)) & this.#mask
+      if (distance < ((at - gap) & this.#mask)) continue
       this.#highs[gap] = high
       this.#lows[gap] = low
       this.#values[gap] = value
@@ -91,7 +91,7 @@ export class MacTable<T> {
   }
 }
 
-function home(high: number, low: number): number {
+function hashMac(high: number, low: number): number {
   const mixed = Math.imul(low ^ Math.imul(high, 0x9e37_79b1), 0x85eb_ca6b)
   return (mixed ^ (mixed >>> 15)) >>> 0
 }

@@ -96,7 +96,7 @@ export class ChainContext {
   /** The direction to assume when only the datapath knows the real one. */
   assumed: 'forward' | 'return' | undefined
   /** Whether a rule has matched on the assumed direction. */
-  hasAsked = false
+  matchedDirection = false
   /** Receives the NAT rules if the datapath translates. `takes` returns true to end the chain. */
   plan: { takes(walk: Walk, action: NatAction): boolean } | undefined
   /** Whether the top-level chain has jumped to a chain in observe mode that returned no verdict. */
@@ -240,7 +240,7 @@ export class ChainContext {
   /** Returns whether the packet travels in the original or the reply direction of its connection. */
   direction(walk: Walk): 'forward' | 'return' {
     if (this.assumed !== undefined && !this.generated) {
-      this.hasAsked = true
+      this.matchedDirection = true
       return this.assumed
     }
     this.#direction ??= this.#findDirection(walk)
@@ -357,7 +357,7 @@ export class ChainContext {
   find(walk: Walk, kind: KeyKind): StateKey | undefined {
     const { zone, protocol, src, dst, ports, isIpv6 } = this
     if (zone === undefined) return undefined
-    const found = this.look(walk, kind, src, dst, ports)
+    const found = this.lookup(walk, kind, src, dst, ports)
     if (found === undefined) {
       const zoneNumber = zoneWord(zoneOf(zone.number, isIpv6), kind, protocol)
       const book = isIpv6 ? zone.state.book : undefined
@@ -370,7 +370,7 @@ export class ChainContext {
   }
 
   /** Looks up a tuple in the current zone and protocol. */
-  look(walk: Walk, kind: KeyKind, src: number, dst: number, ports: number): StateKey | undefined {
+  lookup(walk: Walk, kind: KeyKind, src: number, dst: number, ports: number): StateKey | undefined {
     const { zone, protocol } = this
     if (zone === undefined) return undefined
     const number = zoneOf(zone.number, this.isIpv6)

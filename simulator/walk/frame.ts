@@ -11,7 +11,7 @@ export const limits = {
   /** The number of devices on one path, as in Midokura's MidoNet. */
   devices: 12,
   /** The number of devices on all paths of a flood. */
-  steps: 4096,
+  visits: 4096,
   /** The number of tunnels that a packet may cross, not counting a final one that bypasses all chains. */
   tunnels: 2,
 } as const

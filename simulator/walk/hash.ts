@@ -49,10 +49,10 @@ function hashIpv6(walk: Walk): number {
   const { work } = walk
   const protocol = ipProto(work)
   // Non-first fragments have protocol 44, so the protocol is ignored for all fragments.
-  const isCut = ipFrag(work) !== 0
-  let mixed = isCut ? 0 : protocol
+  const isFragment = ipFrag(work) !== 0
+  let mixed = isFragment ? 0 : protocol
   for (let at = ipSrcWord; at < portsWord; at++) mixed = mix(mixed, work[at] ?? 0)
-  if (!isCut && (protocol === protoTcp || protocol === protoUdp || protocol === protoSctp)) {
+  if (!isFragment && (protocol === protoTcp || protocol === protoUdp || protocol === protoSctp)) {
     walk.seeTpSrc()
     walk.seeTpDst()
     mixed = mix(mixed, tpPorts(work))

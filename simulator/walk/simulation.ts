@@ -47,7 +47,7 @@ import { pushDifferences } from './rewrite.ts'
 import { Walk } from './walk.ts'
 
 type ConnectionAction = Extract<Action, { kind: 'track' | 'checkReply' }>
-type Refusal = Extract<Effect, { kind: 'refusal' }>
+type Rejection = Extract<Effect, { kind: 'refusal' }>
 
 /** The reusable state and results of a simulation. */
 export class Simulation extends Walk {
@@ -92,7 +92,7 @@ export class Simulation extends Walk {
    * simulating a flow for all lengths.
    */
   length = 0
-  mayCut = false
+  mayFragment = false
   /** The smallest MTU that the packet may exceed on the current path, and on all paths. 0 if there is none. */
   pathMtu = 0
   lengthMax = 0
@@ -105,7 +105,7 @@ export class Simulation extends Walk {
   /** The last `checkReply` that the packet must pass. */
   check: Extract<ConnectionAction, { kind: 'checkReply' }> | undefined
   /** The error to return to the sender if the packet fails that check. */
-  refusal: Refusal | undefined
+  rejection: Rejection | undefined
   /** Whether the packet passed only because the group that would deny it is in observe mode. */
   isObserved = false
   /** Whether a container sent the packet from an unassigned address that is not listed for its port. */
@@ -113,20 +113,20 @@ export class Simulation extends Walk {
   /** Whether the packet is flooded. */
   isFlood = false
   /** Set by the caller. Returns whether the packet is a reply on a connection that the datapath tracks. */
-  answers: ((zone: number, mark: number) => boolean) | undefined
+  isTrackedReply: ((zone: number, mark: number) => boolean) | undefined
   /** Set by the caller. Gives a remote port a connection limit on this host, and returns whether it has one. */
   admits: ((sender: Zone) => boolean) | undefined
   /**
    * Set by the caller to simulate the complete path, with flow state substituting for NAT in the datapath.
    * Traces need this, and so does adopting the flows of an agent that did not recirculate.
    */
-  isWhole = false
+  simulatesFullPath = false
   /** Whether flow state has substituted for the datapath. */
-  standsInForDatapath = false
+  substitutesForDatapath = false
   /** The router port at which the datapath balanced the packet, and the zones that it used, last first. */
   balancedAt: { readonly port: string; readonly zones: readonly number[] } | undefined
   /** Whether the datapath has applied DNAT at the ingress port. */
-  isLedIn = false
+  hasIngressDnat = false
   #hasRecirculated = false
   /** The trace requests that match the packet. */
   readonly traces: VirtualTrace[] = []
@@ -146,9 +146,9 @@ export class Simulation extends Walk {
     this.key = key
     this.received = key
     this.work = key
-    this.standsInForDatapath = false
+    this.substitutesForDatapath = false
     this.balancedAt = undefined
-    this.isLedIn = false
+    this.hasIngressDnat = false
     this.#hasRecirculated = false
     this.clear()
     this.actionCount = 0
@@ -173,9 +173,9 @@ export class Simulation extends Walk {
     this.isFlood = false
     this.isSourceUnlisted = false
     this.check = undefined
-    this.refusal = undefined
+    this.rejection = undefined
     this.reason = ''
-    this.refusedBy = undefined
+    this.deniedBy = undefined
     this.isObserved = false
     this.missing = undefined
     this.unreachable = undefined
@@ -428,18 +428,18 @@ export class Simulation extends Walk {
   }
 
   /** Drops the packet and returns an error through `port`: "too big" if `mtu` is set, and otherwise a rejection. */
-  refuse(port: VirtualPort, reason: DropReason, mtu = 0): undefined {
+  reject(port: VirtualPort, reason: DropReason, mtu = 0): undefined {
     this.consumed = true
-    this.effects.push(this.#refusalOf(port, reason, mtu))
+    this.effects.push(this.#rejectionOf(port, reason, mtu))
     return this.drop(reason)
   }
 
-  /** Prepares the error of `refuse` in case the packet fails the datapath's reply check. */
-  noteRefusal(port: VirtualPort, reason: DropReason): void {
-    this.refusal = this.#refusalOf(port, reason, 0)
+  /** Prepares the error of `reject` in case the packet fails the datapath's reply check. */
+  prepareRejection(port: VirtualPort, reason: DropReason): void {
+    this.rejection = this.#rejectionOf(port, reason, 0)
   }
 
-  #refusalOf(port: VirtualPort, reason: DropReason, mtu: number): Refusal {
+  #rejectionOf(port: VirtualPort, reason: DropReason, mtu: number): Rejection {
     return { kind: 'refusal', port, changes: this.changes(this.entered), mtu, reason }
   }
 

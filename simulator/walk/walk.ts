@@ -93,7 +93,7 @@ export class Walk {
   /** The VLAN of the port, if `reason` is `tagged-on-access-port`. */
   accessVlan = 0
   /** The rule, route or VIP that last denied the packet. */
-  refusedBy: { readonly id: string } | undefined
+  deniedBy: { readonly id: string } | undefined
   /** The trace steps. Undefined unless a trace is being recorded. */
   steps: TraceStep[] | undefined
   /** Only the first `tagCount` elements are valid. */

@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { limits, type RefusedFlow, RefusedTraffic } from '../../agent/flows/denied.ts'
+import { type DeniedFlow, limits, RefusedTraffic } from '../../agent/flows/denied.ts'
 import { chooseFlows } from '../../agent/flows/list.ts'
 import { FlowLog, limits as logLimits } from '../../agent/flows/log.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
@@ -85,7 +85,7 @@ test('a conversation has a line in the log, and another one each minute', (t) =>
   const file = join(folder(), 'flows.log')
   let nowMs = 0
   const log = new FlowLog(file, () => nowMs)
-  const flow: RefusedFlow = {
+  const flow: DeniedFlow = {
     ...{ from: 'we"b\n', to: 'db', src: '10.0.0.1', dst: '10.0.0.2', protocol: 'tcp', port: 22 },
     ...{ verdict: 'refused', cause: 'security group db accepts nothing', packets: 9 },
     ...{ first: '2026-01-01T00:00:00.000Z', last: '2026-01-01T00:00:01.000Z' },
@@ -123,7 +123,7 @@ test('midonet flows: by name, by address, by port, refused ones alone', (t) => {
         last: '3',
       },
     ],
-  ] as RefusedFlow[]
+  ] as DeniedFlow[]
   const ports = (filter: Parameters<typeof chooseFlows>[2]) =>
     chooseFlows(passed, refused, filter).map(({ port }) => port)
   t.deepEqual(ports({}), [22, 80])

@@ -91,7 +91,10 @@ test('without the store blocks go on, also idle ones and under a new agent', (t)
   made.run(3_000, 50)
   t.is(open(made, 'in1', 20_000, size + 10).length, size)
   made.run(2_500, 50)
-  t.regex(problemOf(made, 'h1'), /dropped \(10 recently.*of router\/r.*check its connection to the store/)
+  t.regex(
+    problemOf(made, 'h1'),
+    /dropped \(10 recently.*of router\/r.*check its connection to the store/,
+  )
   made.reconnect('h1')
   made.run(20)
   t.is(open(made, 'in1', 20_000 + size, 10).length, 10)
@@ -138,7 +141,10 @@ test('a busy host leaves ports to others; when all are taken, status says by who
   made.run(500)
   t.deepEqual([one.length, other.length], [87, 13])
   t.true(isDistinct(one, other))
-  t.regex(problemOf(made, 'h3'), /has 13 of the shared SNAT ports .* to host h1; add ports or addresses/)
+  t.regex(
+    problemOf(made, 'h3'),
+    /has 13 of the shared SNAT ports .* to host h1; add ports or addresses/,
+  )
   close(made, 'in1', 10_000, 87)
   made.run(70_000, 1_000)
   t.is(open(made, 'in4', 10_013, 7).length, 7)

@@ -35,7 +35,7 @@ function pair(way: WayOptions) {
     run(ms: number) {
       for (const endMs = nowMs + ms; nowMs < endMs; nowMs += 50) {
         for (const one of [a, b]) {
-          one.look(nowMs)
+          one.refreshHosts(nowMs)
           one.tick(nowMs)
         }
         for (const deliver of queue.splice(0)) deliver()

@@ -32,7 +32,7 @@ test('an entry of IPv4', (t) => {
   check(
     t,
     stateMessage,
-    { kind: 'tell', epoch: 7, number: 9, records: [snat] },
+    { kind: 'records', epoch: 7, number: 9, records: [snat] },
     ['0101', '00000007', '00000009', '03', '027230', '027031', '027570', '01']
       .concat(['01', '02', '00', '01', '06', '03', '00000002', '000001f4', '01', '02'])
       .concat(['0a000001', 'c0a80001', '0050c000', 'c0a80001', 'cb007101', 'c0010050'])
@@ -45,7 +45,7 @@ test('requests, their end, and acknowledgements', (t) => {
     t,
     stateMessage,
     {
-      kind: 'tell',
+      kind: 'records',
       epoch: 1,
       number: 2,
       records: [
@@ -106,11 +106,11 @@ test('records come out of messages as they went in, and no message is too long',
       const left = [...records]
       const arrived: StateRecord[] = []
       while (left.length > 0) {
-        const message = { kind: 'tell', epoch, number: 1, records: takeFitting(left) } as const
+        const message = { kind: 'records', epoch, number: 1, records: takeFitting(left) } as const
         const bytes = encode(stateMessage, message)
         t.true(bytes.length <= limits.size, `${bytes.length} bytes`)
         const read = decode(stateMessage, bytes)
-        if (read.kind === 'tell') arrived.push(...read.records)
+        if (read.kind === 'records') arrived.push(...read.records)
       }
       t.deepEqual(arrived, records)
     }),
@@ -120,7 +120,7 @@ test('records come out of messages as they went in, and no message is too long',
 
 test('any bytes are taken, and what was read is written alike', (t) => {
   const whole = fc.array(record, { minLength: 1, maxLength: 4 }).map((records): Uint8Array => {
-    const message: StateMessage = { kind: 'tell', epoch: 1, number: 1, records }
+    const message: StateMessage = { kind: 'records', epoch: 1, number: 1, records }
     return encode(stateMessage, message)
   })
   const changed = fc

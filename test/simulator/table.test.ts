@@ -2,7 +2,7 @@
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
-import { type Basis, FlowTable } from '../../forwarder/flow/table.ts'
+import { type FlowDependencies, FlowTable } from '../../forwarder/flow/table.ts'
 import { formatCidr, joinMac, parseCidr, prefixMask } from '../../packet/address.ts'
 import type { VirtualRoute } from '../../simulator/device/device.ts'
 import { MacTable } from '../../simulator/table/mac-table.ts'
@@ -201,7 +201,7 @@ const flowStep = fc.oneof(
   fc.record({ kind: fc.constant('invalidate' as const), tag: tagName }),
 )
 
-const basisOf = (tags: readonly Tag[], endsMs?: number): Basis => ({
+const basisOf = (tags: readonly Tag[], endsMs?: number): FlowDependencies => ({
   tags,
   tagCount: tags.length,
   sources: [],

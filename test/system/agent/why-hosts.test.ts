@@ -100,7 +100,7 @@ test.serial('a firewall in the way of the tunnel: named, with the port', async (
   const rule = ['INPUT', '-p', 'udp', '--dport', '4789', '-j', 'DROP']
   await engine(1).run('iptables', '-I', ...rule)
   await eventually(t, problems, /nothing that is sent to host m2 arrives: .*UDP 4789/, 90_000)
-  await eventually(t, trace, /^c1 cannot reach c2: nothing .* host m2 arrives/)
+  await eventually(t, trace, /^c1 cannot reach c2: the tunnel to host m2 delivers no packets/)
   await engine(1).run('iptables', '-D', ...rule)
   await eventually(t, problems, '', 90_000)
 })

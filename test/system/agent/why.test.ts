@@ -59,7 +59,7 @@ test.serial('a security group: named, with what it accepts', async (t) => {
     'trace web db:5432',
     /^web cannot reach db:5432: security group store accepts only tcp 3306$/,
   )
-  await says(t, 'trace web db:3306', /^web reaches db:3306/)
+  await says(t, 'trace web db:3306', /^web can reach db:3306/)
 })
 
 test.serial('what was refused is remembered, by name, also by the next agent', async (t) => {
@@ -87,7 +87,7 @@ test.serial('a group that only observes lets pass, and says what it would refuse
 
 test.serial('a published port: who has it, and that it is reached from outside', async (t) => {
   await says(t, 'trace outside :8080', /^outside can reach :8080, and replies return$/)
-  await says(t, `trace ${outsideAddress} :8080`, /reaches :8080/)
+  await says(t, `trace ${outsideAddress} :8080`, /can reach :8080/)
   await says(t, 'trace outside :8081', /no container publishes tcp port 8081/)
   await says(
     t,
@@ -101,7 +101,7 @@ test.serial('a wrong route: named', async (t) => {
   await says(
     t,
     'trace web db:3306',
-    /cannot reach db:3306: blackhole route to 10\.32\.0\.0\/25 of router shop$/,
+    /cannot reach db:3306: router shop has a blackhole route to 10\.32\.0\.0\/25$/,
   )
   await cli('router shop delete route dst 10.32.0.0/25')
 })
