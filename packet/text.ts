@@ -72,7 +72,7 @@ export function parseKey(text: string): KeyAndMask {
   return parsed
 }
 
-/** What `formatFlow` prints. @throws TextError */
+/** Parses the output of `formatFlow`. @throws TextError */
 export function parseFlow(text: string): KeyAndMask & { readonly actions: readonly Action[] } {
   const scanner = new Scanner(text)
   const parsed = { key: createKey(), mask: createKey() }

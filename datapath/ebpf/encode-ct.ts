@@ -79,7 +79,9 @@ export function decodeRecirculation(bytes: Uint8Array): readonly Action[] {
   const id = view.getUint16(at + ctSlot.recirculation, true)
   const mark = { value: word(ctSlot.mark), mask: word(ctSlot.markMask) }
   const ct: CtAction = {
-    ...{ kind: 'ct', zone: word(ctSlot.zone), commit: (flags & ctFlags.commit) !== 0 },
+    kind: 'ct',
+    zone: word(ctSlot.zone),
+    commit: (flags & ctFlags.commit) !== 0,
     ...((named & ctPresent.mark) !== 0 && { mark }),
     ...((named & ctPresent.owner) !== 0 && { owner: word(ctSlot.limitZone) }),
     ...((flags & ctFlags.nat) !== 0 && { nat: at === 0 ? 'known' : decodeRange(view, flags) }),

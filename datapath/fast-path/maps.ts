@@ -35,9 +35,13 @@ export class FastMaps {
   /** @throws DatapathError */
   constructor(make: (name: MapName) => BpfMap = (name) => createMap(shapes[name])) {
     this.byName = {
-      ...{ control: make('control'), slots: make('slots'), tuples: make('tuples') },
-      ...{ left: make('left'), fragments: make('fragments') },
-      ...{ ways: make('ways'), published: make('published') },
+      control: make('control'),
+      slots: make('slots'),
+      tuples: make('tuples'),
+      left: make('left'),
+      fragments: make('fragments'),
+      ways: make('ways'),
+      published: make('published'),
     }
     this.#control = this.byName.control.share()
     this.#slots = this.byName.slots.share()

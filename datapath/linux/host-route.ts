@@ -40,7 +40,9 @@ export function listRoutes(
     if (route === undefined) return []
     const { dst, source, hops } = route
     return hops.map(({ gateway, index }) => ({
-      ...{ dst, gateway, interface: names.get(index) },
+      dst,
+      gateway,
+      interface: names.get(index),
       ...(source !== undefined && { source }),
     }))
   })

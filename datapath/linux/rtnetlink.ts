@@ -234,7 +234,7 @@ class RouteLinks implements Links {
   }
 }
 
-/** Disables IPv6 on an interface that only forwards, so that the kernel sends no packets of its own there. */
+/** Disables IPv6 on an interface that only forwards, so that the kernel originates no packets there. */
 export function disableIpv6(name: string): void {
   try {
     writeFileSync(settingFile(`net/ipv6/conf/${name}/disable_ipv6`), '1')

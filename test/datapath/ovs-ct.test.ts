@@ -23,7 +23,7 @@ test('an entry of netfilter is read as it was written, in every state', (t) => {
     for (const flags of [0, replied, finOrigin, finReply, finOrigin | finReply, reset]) {
       const address = (first: number) => Uint32Array.of(first, 0, 0, isIpv6 ? 9 : 0)
       const ends = { src: address(1), dst: address(0xfd00_0000), ports: 0xfffe_0007 }
-      const original = { protocol: 6, isIpv6, ends, isAsking: undefined }
+      const original = { protocol: 6, isIpv6, ends, isRequest: undefined }
       const life = { mark: 0xffff_fff0, flags, leftMs: 5_000, translated: ends }
       const entry: Entry = { zone: 0xeeee, owner: 0xffff_ffff, isOfCt: true, original, ...life }
       const bytes = new Uint8Array(512)

@@ -339,7 +339,7 @@ test.serial('foreign entries are preserved, also in a MidoNet zone and during cl
   const table = new ConntrackTable()
   const key = keyOf(udp(there), 0)
   const ends = { src: key.slice(10, 14), dst: key.slice(14, 18), ports: 0x0007_0007 }
-  const original = { protocol: 17, isIpv6: false, ends, isAsking: undefined }
+  const original = { protocol: 17, isIpv6: false, ends, isRequest: undefined }
   const life = { mark: 0, flags: 0, leftMs: 600_000, owner: undefined, isOfCt: false }
   const zone = zoneRange.first + tracked.zone
   const payload = writeEntry({ zone, original, translated: ends, ...life })

@@ -224,8 +224,8 @@ function tupleOf(key: Uint32Array, isLow: boolean): Tuple {
   const protocol = connectionProtocol(key)
   const isIpv6 = isIpv6Connection(key)
   const asksLow = ((word(key, 0) >>> 16) & 1) !== 0
-  const isAsking = isEcho(protocol, isIpv6) ? asksLow === isLow : undefined
-  return { protocol, isIpv6, ends: endsOf(key, isLow), isAsking }
+  const isRequest = isEcho(protocol, isIpv6) ? asksLow === isLow : undefined
+  return { protocol, isIpv6, ends: endsOf(key, isLow), isRequest }
 }
 
 function originOf({ key, flags }: TrackedConnection): Tuple {
@@ -234,10 +234,19 @@ function originOf({ key, flags }: TrackedConnection): Tuple {
 
 function describe(zone: number, entry: Entry): TrackedConnection {
   const { original, mark, leftMs, translated, owner, isOfCt } = entry
-  const { key, isLow } = keyOf(original.protocol, original.isIpv6, original.ends, original.isAsking)
+  const { key, isLow } = keyOf(
+    original.protocol,
+    original.isIpv6,
+    original.ends,
+    original.isRequest,
+  )
   const flags = entry.flags | (isLow ? connectionFlags.lowBegan : 0)
   return {
-    ...{ zone, key, mark, flags, leftMs },
+    zone,
+    key,
+    mark,
+    flags,
+    leftMs,
     ...(isOfCt ? { translated } : {}),
     ...(owner === undefined ? {} : { owner }),
   }

@@ -21,7 +21,7 @@ export interface Tuple {
   readonly isIpv6: boolean
   readonly ends: Ends
   /** For an ICMP echo, whether this direction carries the requests. Otherwise undefined. */
-  readonly isAsking: boolean | undefined
+  readonly isRequest: boolean | undefined
 }
 
 /** The fields of an entry that the census needs. */
@@ -176,8 +176,13 @@ function readTuple(bytes: Uint8Array, tuple: number, isIpv6: boolean): Tuple {
   const isPing = isEcho(protocol, isIpv6)
   let ports = isPing ? port(of.id) * 0x1_0001 : 0
   if (hasPorts(protocol)) ports = port(protocolAttr.srcPort) + port(protocolAttr.dstPort) * 0x1_0000
-  const isAsking = isPing ? bytes[inside(bytes, above, of.id + 1)] === of.request : undefined
-  return { protocol, isIpv6, ends: { src: address(of.src), dst: address(of.dst), ports }, isAsking }
+  const isRequest = isPing ? bytes[inside(bytes, above, of.id + 1)] === of.request : undefined
+  return {
+    protocol,
+    isIpv6,
+    ends: { src: address(of.src), dst: address(of.dst), ports },
+    isRequest,
+  }
 }
 
 /** Returns whether the protocol is the ICMP of this address family. */
@@ -212,10 +217,13 @@ export function writeLife(entry: Entry): PayloadWriter {
 /** Builds a request that creates an entry. */
 export function writeEntry(entry: Entry): PayloadWriter {
   const { original, owner, isOfCt } = entry
-  const { ends, isAsking } = original
+  const { ends, isRequest } = original
   const payload = writeLife(entry)
   // The kernel applies the NAT to this reply tuple.
-  const reply = { ends: turnEnds(ends), isAsking: isAsking === undefined ? undefined : !isAsking }
+  const reply = {
+    ends: turnEnds(ends),
+    isRequest: isRequest === undefined ? undefined : !isRequest,
+  }
   writeTuple(payload, cta.reply, { ...original, ...reply })
   writeNat(payload, 'src', entry)
   writeNat(payload, 'dst', entry)
@@ -231,7 +239,7 @@ export function labelOf(isOfCt: boolean, owner: number | undefined): number {
 }
 
 function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
-  const { protocol, isIpv6, ends, isAsking } = tuple
+  const { protocol, isIpv6, ends, isRequest } = tuple
   const of = isIpv6 ? ipv6 : ipv4
   payload.nest(type, () => {
     payload.nest(tupleAttr.ip, () => {
@@ -240,14 +248,14 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
     })
     payload.nest(tupleAttr.protocol, () => {
       payload.attribute(protocolAttr.number, Uint8Array.of(protocol))
-      if (isAsking === undefined) {
+      if (isRequest === undefined) {
         payload.attribute(protocolAttr.srcPort, be16(ends.ports))
         payload.attribute(protocolAttr.dstPort, be16(ends.ports >>> 16))
         return
       }
       // The attributes for id, type and code have consecutive numbers.
       payload.attribute(of.id, be16(ends.ports))
-      payload.attribute(of.id + 1, Uint8Array.of(isAsking ? of.request : of.reply))
+      payload.attribute(of.id + 1, Uint8Array.of(isRequest ? of.request : of.reply))
       payload.attribute(of.id + 2, Uint8Array.of(0))
     })
   })
@@ -255,13 +263,13 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
 
 /** Writes a range of one address and one port, if that endpoint is translated. */
 function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): void {
-  const { ends, isIpv6, isAsking } = entry.original
+  const { ends, isIpv6, isRequest } = entry.original
   const { translated } = entry
   const portOf = ({ ports }: Ends): number => (side === 'src' ? ports & 0xffff : ports >>> 16)
   const isMoved = (end: 'src' | 'dst'): boolean =>
     translated[end].some((word, at) => word !== ends[end][at])
   // An echo has one id for both endpoints. It is set together with the address that changes.
-  const hasPort = isAsking === undefined || (side === 'src' && !isMoved('dst'))
+  const hasPort = isRequest === undefined || (side === 'src' && !isMoved('dst'))
   if (!isMoved(side) && (!hasPort || portOf(translated) === portOf(ends))) return
   const of = isIpv6 ? ipv6 : ipv4
   const [address, port] = [addressBytes(translated[side], isIpv6), be16(portOf(translated))]
