@@ -1,4 +1,7 @@
-/** The agent's settings: each from the environment, else /etc/midonet/midonet.json, else its default. */
+/**
+ * The agent's settings. The environment overrides /etc/midonet/midonet.json, which overrides the defaults.
+ * The descriptions also appear in `--help`, plugin.json and the manual; run `npm run docs` after a change.
+ */
 import { readFileSync } from 'node:fs'
 import { z } from 'zod'
 import { damagedLine, decodeText, TextError } from '../text/decode.ts'
@@ -8,8 +11,8 @@ import { isUnderlay } from './host/underlay.ts'
 
 const path = z.string().regex(/^\//, 'must be an absolute path')
 
-/** A whole number; in texts blanks may part the thousands. */
-function whole(min: number, max: number) {
+/** An integer in a range. A string may separate the thousands with spaces. */
+function integer(min: number, max: number) {
   const error = `must be a whole number from ${min} to ${max}`
   const read = (value: unknown) => {
     if (typeof value === 'boolean') return undefined
@@ -21,7 +24,7 @@ function whole(min: number, max: number) {
   )
 }
 
-/** One of some words, in whatever letters. */
+/** One of the given words, in any case. */
 function choice<const T extends readonly [string, ...string[]]>(words: T) {
   const error = `must be ${words.slice(0, -1).join(', ')} or ${words.at(-1)}`
   const read = (value: unknown) => (typeof value === 'string' ? value.toLowerCase() : value)
@@ -34,131 +37,133 @@ const schema = z.strictObject({
     .min(1)
     .default('leveldb:/var/lib/midonet/store')
     .describe(
-      'MIDONET_STORE: where the topology is: leveldb:<dir>, one host; etcd://h1:2379,h2:2379 many',
+      'URL of the topology store: `leveldb:DIR` for one host, or `etcd://h1:2379,h2:2379` for a cluster.',
     ),
   storeCa: path
     .optional()
-    .describe('MIDONET_STORE_CA: PEM file of the authority that etcd is trusted by; makes it TLS'),
-  storeCert: path.optional().describe('MIDONET_STORE_CERT: PEM file of our certificate for etcd'),
-  storeKey: path.optional().describe('MIDONET_STORE_KEY: PEM file of its key'),
-  storeUser: z.string().optional().describe('MIDONET_STORE_USER: user name at etcd'),
-  storePassword: z.string().optional().describe('MIDONET_STORE_PASSWORD: its password'),
+    .describe('CA certificate file (PEM) that verifies etcd. Setting it enables TLS.'),
+  storeCert: path.optional().describe('Client certificate file (PEM) for etcd.'),
+  storeKey: path.optional().describe('Private key file (PEM) of the etcd client certificate.'),
+  storeUser: z.string().optional().describe('User name for etcd authentication.'),
+  storePassword: z.string().optional().describe('Password for etcd authentication.'),
   stateDir: path
     .default('/var/lib/midonet')
-    .describe('MIDONET_STATE_DIR: what must outlive the agent: host id and embedded store'),
+    .describe(
+      'Directory for persistent state: the host ID, and the embedded store or the etcd replica.',
+    ),
   runDir: path
     .default('/run/midonet')
-    .describe('MIDONET_RUN_DIR: agent.pid and agent.sock, the API of `midonet status`'),
+    .describe(
+      'Directory for runtime files, including `agent.pid` and the API socket `agent.sock`.',
+    ),
   pluginSocket: path
     .default('/run/docker/plugins/midonet.sock')
-    .describe(
-      'MIDONET_PLUGIN_SOCKET: where Docker looks for the driver; the file names the driver',
-    ),
+    .describe('Socket on which Docker calls the driver. Its file name is the name of the driver.'),
   managedSocket: path
     .optional()
     .describe(
-      "MIDONET_MANAGED_SOCKET: the managed plugin's own socket, open besides the other; only in a managed plugin",
+      'Second driver socket, which serves the tagged name of the managed plugin. Plugin only.',
     ),
   scope: choice(['global', 'local'])
     .default('global')
     .describe(
-      "MIDONET_SCOPE: whose networks the managed socket makes: global, Swarm's; local, of one host without Swarm",
+      'Scope of networks created with the tagged plugin name: `global` (Swarm) or `local` (one host).',
     ),
   dockerSocket: path
     .default('/var/run/docker.sock')
-    .describe('MIDONET_DOCKER_SOCKET: Docker Engine API, read to reconcile'),
+    .describe('Socket of the Docker Engine API, which the agent reads for reconciliation.'),
   datapath: choice(['keep', 'auto', 'ovs', 'ebpf'])
     .default('ebpf')
     .describe(
-      'MIDONET_DATAPATH: ebpf; ovs (Open vSwitch); auto (ovs if it loads); keep (ovs if already in use, else ebpf)',
+      'Datapath: `ebpf`, `ovs` (Open vSwitch), `auto` (ovs if it loads) or `keep` (ovs if already in use).',
     ),
   fastPath: choice(['off', 'on'])
     .default('off')
     .describe(
-      'MIDONET_FAST_PATH: on: containers reach the outside past the host’s stack while no firewall needs to see them',
+      'Experimental. `on` lets external traffic bypass the network stack and firewall of the host.',
     ),
   underlay: z
     .string()
-    .refine(isUnderlay, 'must be an address, or a network such as 192.0.2.0/24')
+    .refine(isUnderlay, 'must be an address or a subnet such as 192.0.2.0/24')
     .optional()
     .describe(
-      'MIDONET_UNDERLAY: the network between hosts, or this host’s address there; joins zone `default`',
+      'Subnet between the hosts, or the address of this host on it. Joins the tunnel zone `default`.',
     ),
   apiListen: z
     .string()
     .optional()
-    .describe('MIDONET_API_LISTEN: host:port for the API over TLS with tokens; off when empty'),
+    .describe(
+      '`HOST:PORT` on which to serve the API, console and metrics over TLS. Disabled if empty.',
+    ),
   apiCertificate: path
     .default('/etc/midonet/api.crt')
-    .describe('MIDONET_API_CERTIFICATE: its certificate chain, PEM'),
-  apiKey: path.default('/etc/midonet/api.key').describe('MIDONET_API_KEY: its private key, PEM'),
+    .describe('Certificate chain file (PEM) of the TLS API.'),
+  apiKey: path.default('/etc/midonet/api.key').describe('Private key file (PEM) of the TLS API.'),
   apiTokens: path
     .default('/etc/midonet/tokens')
     .describe(
-      'MIDONET_API_TOKENS: lines `read TOKEN` or `write TOKEN`, readable for root only; SIGHUP reads them again',
+      'File of `read TOKEN` and `write TOKEN` lines for the TLS API. Root only; reloaded on SIGHUP.',
     ),
-  bgpRoutes: whole(1, 100_000)
+  bgpRoutes: integer(1, 100_000)
     .default(20_000)
     .describe(
-      'MIDONET_BGP_ROUTES: destinations that each router may learn on this host; more are left out',
+      'Maximum number of prefixes that each router learns by BGP on this host (1 to 100000).',
     ),
   frrDir: path
     .optional()
-    .describe("MIDONET_FRR_DIR: where FRR's zebra, bgpd and bfdd are, if in no usual place"),
-  vtepCa: path
-    .optional()
-    .describe('MIDONET_VTEP_CA: PEM file of the authority that hardware switches are trusted by'),
+    .describe(
+      'Directory of the FRR daemons zebra, bgpd and bfdd, if they are not in a standard location.',
+    ),
+  vtepCa: path.optional().describe('CA certificate file (PEM) that verifies hardware VTEPs.'),
   vtepCert: path
     .optional()
-    .describe('MIDONET_VTEP_CERT: PEM file of our certificate for hardware switches'),
-  vtepKey: path.optional().describe('MIDONET_VTEP_KEY: PEM file of its key'),
+    .describe('Certificate file (PEM) that the agent presents to hardware VTEPs.'),
+  vtepKey: path.optional().describe('Private key file (PEM) of the VTEP certificate.'),
   physicalNetworks: z
     .string()
     .regex(
       /^([^\s:,]+:[^\s:,/]{1,15}(, *(?!$)|$))+$/,
-      'must be NAME:INTERFACE, several with commas',
+      'must be a comma-separated list of NAME:INTERFACE',
     )
     .optional()
     .describe(
-      "MIDONET_PHYSICAL_NETWORKS: interfaces for OpenStack's flat and VLAN networks: physnet1:eth1,…",
+      'Interfaces of OpenStack flat and VLAN networks, such as `physnet1:eth1,physnet2:eth2`.',
     ),
   metadataServer: z
     .string()
     .refine(
       (text) => /^https?:\/\/[^/]+\/?$/.test(text) && URL.canParse(text),
-      'must be such as http://controller:8775',
+      'must be a URL such as http://controller:8775',
     )
     .optional()
-    .describe("MIDONET_METADATA_SERVER: nova's metadata service, for the machines of this host"),
-  metadataSecret: z
-    .string()
-    .optional()
-    .describe("MIDONET_METADATA_SECRET: nova's metadata_proxy_shared_secret"),
+    .describe('URL of the Nova metadata service for the VMs on this host.'),
+  metadataSecret: z.string().optional().describe('The `metadata_proxy_shared_secret` of Nova.'),
   flowLog: z
     .string()
-    .refine((text) => /^(\/.+|journal)$/.test(text), 'must be an absolute path, or journal')
+    .refine((text) => /^(\/.+|journal)$/.test(text), 'must be an absolute path or journal')
     .optional()
     .describe(
-      'MIDONET_FLOW_LOG: file for a line of JSON about each conversation that is refused; journal prints them',
+      'File that receives a JSON line for each denied connection, or `journal` for the agent log.',
     ),
-  flowLimit: whole(1000, 65_000)
+  flowLimit: integer(1000, 65_000)
     .default(65_000)
-    .describe('MIDONET_FLOW_LIMIT: flows kept in the kernel; beyond it the longest idle go'),
-  connectionLimit: whole(1024, 4_194_304)
+    .describe(
+      'Maximum number of kernel flows (1000 to 65000). The longest-idle flows are evicted first.',
+    ),
+  connectionLimit: integer(1024, 4_194_304)
     .default(262_144)
     .describe(
-      'MIDONET_CONNECTION_LIMIT: connections that the ebpf datapath keeps (NAT takes two); then the longest idle go',
+      'Size of the eBPF connection table (1024 to 4194304). A connection with NAT uses two entries.',
     ),
-  portConnectionLimit: whole(64, 4_194_304)
+  portConnectionLimit: integer(64, 4_194_304)
     .default(65_536)
-    .describe(
-      'MIDONET_PORT_CONNECTION_LIMIT: of them the open ones of one container’s port; further ones are refused',
-    ),
+    .describe('Maximum number of open connections per container port (64 to 4194304).'),
 })
 
+/** The validated settings, with defaults filled in. */
 export type Settings = z.infer<typeof schema>
 
-/** A setting is wrong; the message names the variable and what it must be. */
+/** An invalid setting. The message names the variable and the expected value. */
 export class SettingsError extends Error {
   override readonly name = 'SettingsError'
   readonly code = 'INVALID_SETTING'
@@ -168,13 +173,13 @@ type Environment = Readonly<Record<string, string | undefined>>
 
 const settingsFile = '/etc/midonet/midonet.json'
 const keys: readonly string[] = Object.keys(schema.shape)
-/** Values that nobody may see, and that are taken to the letter. */
+/** Settings whose values are never printed and never trimmed. */
 const secrets: readonly string[] = ['storePassword', 'storeUser', 'metadataSecret']
 
 /** Reads all settings. @throws SettingsError */
 export function readSettings(env: Environment, file = settingsFile): Settings {
   const values = { ...readFile(file), ...readEnvironment(env) }
-  // A state directory of its own takes the store along.
+  // The default store is inside the state directory, wherever that is.
   if (values.store === undefined && typeof values.stateDir === 'string')
     values.store = `leveldb:${values.stateDir}/store`
   const result = schema.safeParse(values)
@@ -185,22 +190,28 @@ export function readSettings(env: Environment, file = settingsFile): Settings {
   throw new SettingsError(`setting ${key} (${variableOf(key)}): ${issue?.message}${given}`)
 }
 
-/** Variables that look like a setting's but are none, as sentences. */
+/** Returns a warning for each environment variable that looks like a misspelled setting. */
 export function doubtfulVariables(env: Environment): readonly string[] {
   return Object.keys(env).flatMap((name) => {
     if (!name.startsWith('MIDONET_') || keyOf(name) !== undefined) return []
-    const meant = closest(name, keys.map(variableOf))
-    return meant === undefined ? [] : `${name} is no setting; did you mean ${meant}?`
+    const suggestion = closest(name, keys.map(variableOf))
+    return suggestion === undefined
+      ? []
+      : `${name} is not a known setting; did you mean ${suggestion}?`
   })
 }
 
-/** Every setting as `[variable, meaning, default]`, for help texts. */
-export function describeSettings(): readonly (readonly [string, string, string])[] {
+/** A setting as documented. `key` is its name in the settings file. */
+type SettingRow = readonly [variable: string, description: string, value: string, key: string]
+
+/** Returns every setting with its default value, for help texts and the configuration reference. */
+export function describeSettings(): readonly SettingRow[] {
   const defaults: Record<string, unknown> = schema.parse({})
   return Object.entries(schema.shape).map(([key, field]) => [
     variableOf(key),
-    (field.description ?? '').replace(/^\w+: /, ''),
+    field.description ?? '',
     String(defaults[key] ?? 'empty'),
+    key,
   ])
 }
 
@@ -208,20 +219,20 @@ function variableOf(key: string): string {
   return `MIDONET_${key.replace(/[A-Z]/g, (letter) => `_${letter}`).toUpperCase()}`
 }
 
-/** The setting that a name means: `flowLimit`, `flow_limit` and `MIDONET_FLOW_LIMIT` are one. */
+/** Returns the key for a name. `flowLimit`, `flow_limit` and `MIDONET_FLOW_LIMIT` are equivalent. */
 function keyOf(name: string): string | undefined {
   const bare = (text: string) => text.toLowerCase().replaceAll(/[_\s-]/g, '')
   const wanted = bare(name).replace(/^midonet/, '')
   return keys.find((key) => bare(key) === wanted)
 }
 
-/** Values by key. Empty ones are as if they were not there. */
+/** Returns the values by key. An empty variable counts as unset. */
 function readEnvironment(env: Environment): Record<string, unknown> {
   const values: Record<string, unknown> = {}
   for (const [name, text] of Object.entries(env)) {
     const key = name.startsWith('MIDONET_') ? keyOf(name) : undefined
     if (key === undefined || text === undefined || text === '') continue
-    // One that is spelled as it should be goes before others.
+    // The canonical spelling takes precedence over variants.
     if (values[key] === undefined || name === variableOf(key)) values[key] = clean(key, text)
   }
   return values
@@ -234,11 +245,12 @@ function readFile(file: string): Record<string, unknown> {
   for (const [name, value] of Object.entries(object)) {
     const key = keyOf(name)
     if (key === undefined) {
-      const meant = closest(name, keys)
-      const hint = meant === undefined ? 'midonet --help lists them' : `did you mean ${meant}?`
-      throw new SettingsError(`${file}: there is no setting ${name}; ${hint}`)
+      const suggestion = closest(name, keys)
+      const hint =
+        suggestion === undefined ? 'see midonet agent --help' : `did you mean ${suggestion}?`
+      throw new SettingsError(`${file}: unknown setting ${name}; ${hint}`)
     }
-    if (seen.has(key)) throw new SettingsError(`${file}: ${key} stands there twice; take one away`)
+    if (seen.has(key)) throw new SettingsError(`${file}: ${key} is set twice; remove one entry`)
     seen.add(key)
     if (value !== null && value !== '') values[key] = clean(key, value)
   }
@@ -256,11 +268,11 @@ function parseFile(file: string): object {
     value = parseJson(text, { lenient: true })
   } catch (error) {
     if (!(error instanceof TextError)) throw error
-    const form = 'it is not a JSON object of settings such as { "flowLimit": 20000 }'
-    throw new SettingsError(`${file}: ${error.message}: ${form}`, { cause: error })
+    const form = 'expected a JSON object such as { "flowLimit": 20000 }'
+    throw new SettingsError(`${file}: ${error.message}; ${form}`, { cause: error })
   }
   if (typeof value === 'object' && value !== null && !Array.isArray(value)) return value
-  throw new SettingsError(`${file} is not a JSON object of settings: { "flowLimit": 20000 }`)
+  throw new SettingsError(`${file} is not a JSON object such as { "flowLimit": 20000 }`)
 }
 
 function readText(file: string): string | undefined {
@@ -269,12 +281,12 @@ function readText(file: string): string | undefined {
   } catch (error) {
     const code = error instanceof Error && 'code' in error ? error.code : undefined
     if (code === 'ENOENT') return undefined
-    const remedy = code === 'EACCES' ? 'only root can; try sudo' : String(error)
+    const remedy = code === 'EACCES' ? 'permission denied; try sudo' : String(error)
     throw new SettingsError(`${file} cannot be read: ${remedy}`, { cause: error })
   }
 }
 
-/** Without what was copied along; secrets are taken to the letter. */
+/** Removes the whitespace and invisible characters that copy and paste adds. Secrets are left unchanged. */
 function clean(key: string, value: unknown): unknown {
   if (typeof value !== 'string' || secrets.includes(key)) return value
   return withoutInvisible(value).trim()

@@ -2,16 +2,16 @@
 #
 #   outside ── 8080 ──▶ web (group web) ── shop-front ── router shop ── shop-back ── db (group db)
 #
-# The groups are chains of the topology, made once before the first `docker compose up`:
+# The groups are chains of the topology, which you create before the first `docker compose up`:
 #
 #   midonet cli -e 'chain create name web' -e 'ip-address-group create name web' \
 #               -e 'chain web add rule proto tcp dst-port 80 type accept' \
 #               -e 'chain create name db' \
 #               -e 'chain db add rule ip-address-group-src web proto tcp dst-port 5432 type accept'
 #
-# Groups are given by label, which every Docker Compose knows, 1.29 too; a label filters egress only from a moment
-# after the container's start. With Docker Compose 2.27 or later say it at the service's network instead, and the port is
-# in its groups from the first packet on:
+# This file assigns the groups with labels, which work with every Compose version including 1.29. With a label, egress is
+# unfiltered for a moment after the container starts. With Compose 2.27 or later, use the driver option instead, which
+# applies from the first packet:
 #
 #     networks:
 #       front:

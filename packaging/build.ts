@@ -1,10 +1,11 @@
 /**
- * Builds the managed plugin: `npm run plugin [amd64 | arm64]`; without a name both. Given a reference
- * such as `registry.example/midonet:1.2.3`, it builds one plugin for both and pushes that.
+ * The managed plugin build: `npm run plugin [amd64 | arm64]`. Without an argument it builds both. Given a
+ * reference such as `registry.example/midonet:1.2.3`, it builds one plugin for both architectures and pushes
+ * it.
  *
- *   build/plugin/            config.json and rootfs/ for this machine's architecture
- *   build/plugin-<arch>/     the same for another one
- *   build/plugin-<arch>.tar  either, in one file that is the same every time
+ *    build/plugin/            config.json and rootfs/ for the native architecture
+ *    build/plugin-<arch>/     the same for the other architecture
+ *    build/plugin-<arch>.tar  a reproducible archive of either
  */
 import { createHash } from 'node:crypto'
 import { copyFileSync, mkdirSync, readFileSync, rmSync, utimesSync } from 'node:fs'
@@ -16,7 +17,7 @@ import { openSource, workOf } from './source.ts'
 import { findTarget, nativeTarget, type Target, targets } from './target.ts'
 import { joinPlugins } from './universal.ts'
 
-/** What was built for one architecture. */
+/** The build output for one architecture. */
 export interface BuiltPlugin {
   /** For `docker plugin create NAME <folder>`. */
   readonly folder: string
@@ -33,7 +34,7 @@ export function buildPlugin(target: Target, to: string = built): BuiltPlugin {
   return pack(folder, join(to, `plugin-${target.name}.tar`))
 }
 
-/** Builds one for all architectures, of Debian's packages rather than this machine's files. @throws PackagingError */
+/** Builds one plugin for all architectures, from Debian packages instead of local files. @throws PackagingError */
 export function buildUniversal(): BuiltPlugin {
   const part = (name: Target['name']) => {
     const folder = join(workOf(findTarget(name)), 'plugin')

@@ -1,16 +1,17 @@
-/** Commands that the packaging runs, without a shell; and its own modules as commands. */
+/** Helpers that run external commands without a shell, and run packaging modules as programs. */
 import { spawnSync } from 'node:child_process'
 import { pathToFileURL } from 'node:url'
 import { PackagingError } from './error.ts'
 
+/** Options of `run`. */
 export interface CommandOptions {
   readonly cwd?: string
   readonly env?: Readonly<Record<string, string>>
-  /** Said when it fails. */
+  /** Appended to the error message if the command fails. */
   readonly remedy?: string
 }
 
-/** Runs a command and gives its output. @throws PackagingError code `COMMAND` or `MISSING` */
+/** Runs a command and returns its output. @throws PackagingError code `COMMAND` or `MISSING` */
 export function run(
   command: string,
   args: readonly string[],
@@ -30,13 +31,13 @@ export function run(
   throw new PackagingError('COMMAND', `${command} ${args.slice(0, 3).join(' ')} failed:\n${reason}`)
 }
 
-/** Runs `main` with the arguments, if the module at `url` is what was started. */
+/** Runs `main` with the command-line arguments if the module at `url` is the entry point. */
 export async function runAsProgram(
   url: string,
   main: (words: readonly string[]) => void | Promise<void>,
 ): Promise<void> {
   if (url !== pathToFileURL(process.argv[1] ?? '').href) return
-  // Modes of what tools write end up in archives.
+  // The modes of the files that tools write end up in archives.
   process.umask(0o022)
   try {
     await main(process.argv.slice(2))

@@ -1,4 +1,4 @@
-/** `npm run deb [amd64] [arm64]`: the Debian package, with a Node.js of its own. The same to the bit each time. */
+/** `npm run deb [amd64] [arm64]`: the reproducible Debian package, which bundles Node.js. */
 import { chmodSync, mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { gzipSync } from 'node:zlib'
@@ -17,7 +17,7 @@ const [home, documents, settings] = [
   'etc/midonet/midonet.json',
 ]
 
-/** Files of the project, by their places in the package. */
+/** Project files, keyed by their path in the package. */
 const copied = {
   'DEBIAN/postinst': 'packaging/debian/postinst',
   'DEBIAN/prerm': 'packaging/debian/prerm',
@@ -29,7 +29,7 @@ const copied = {
   [`${documents}/CHANGELOG.md`]: 'CHANGELOG.md',
 }
 
-/** Builds it in the folder `to`, and returns its file. @throws PackagingError */
+/** Builds the package in the folder `to` and returns its path. @throws PackagingError */
 export function buildDeb(target: Target, to: string = built): string {
   const work = workOf(target)
   const root = join(work, 'deb')
@@ -51,7 +51,7 @@ export function buildDeb(target: Target, to: string = built): string {
     root,
     (path) => /^(usr\/bin\/|usr\/lib\/cni\/|DEBIAN\/p)/.test(path) || path === `${home}/node`,
   )
-  // It may hold etcd's password.
+  // The settings may contain the etcd password.
   chmodSync(join(root, settings), 0o600)
   return packDeb(root, join(to, `midonet_${about().version}_${target.name}.deb`))
 }
@@ -67,7 +67,7 @@ function madeFiles(): Readonly<Record<string, string | Buffer>> {
     ),
     'usr/lib/cni/midonet-cni': starter('midonet-cni'),
     'usr/share/bash-completion/completions/midonet': midonet('completion', 'bash'),
-    // Loaded at the first Tab, which is to complete already.
+    // zsh loads the file at the first Tab, which must already complete.
     'usr/share/zsh/vendor-completions/_midonet': `${midonet('completion', 'zsh')}_midonet "$@"\n`,
     'usr/share/fish/vendor_completions.d/midonet.fish': midonet('completion', 'fish'),
     'usr/share/man/man1/midonet.1.gz': gzipSync(

@@ -1,15 +1,16 @@
 /**
- * What the packaging must know of an ELF file (64 bits, little endian; System V ABI, gABI 4.1): the
- * libraries that it needs, its loader, and how much of it is loaded at all.
+ * A minimal reader for 64-bit little-endian ELF files (System V ABI, gABI 4.1). It finds the required
+ * libraries, the loader and the loaded size.
  */
 import { PackagingError } from './error.ts'
 
+/** The properties of an ELF file that packaging needs. */
 export interface Elf {
   /** Names such as `libc.so.6`, in the file's order (DT_NEEDED). */
   readonly needed: readonly string[]
   /** Absolute path of the dynamic loader (PT_INTERP). */
   readonly interpreter: string | undefined
-  /** Bytes up to the end of the last segment; symbols and section headers come behind. */
+  /** Bytes up to the end of the last segment. Symbols and section headers follow it. */
   readonly loadedSize: number
 }
 
@@ -27,14 +28,14 @@ interface Segment {
   readonly fileSize: number
 }
 
-/** Whether the bytes are those of an ELF file of the kind that is read here. */
+/** Returns whether the bytes are an ELF file of the supported class. */
 export function isElf(bytes: Buffer): boolean {
   return bytes.length >= headerSize && bytes.readUInt32BE(0) === 0x7f454c46 && bytes[4] === 2
 }
 
-/** @throws PackagingError code `INVALID` */
+/** Parses an ELF file. @throws PackagingError code `INVALID` */
 export function readElf(bytes: Buffer): Elf {
-  if (!isElf(bytes)) throw new PackagingError('INVALID', 'not an ELF file of 64 bits')
+  if (!isElf(bytes)) throw new PackagingError('INVALID', 'not a 64-bit ELF file')
   const segments = readSegments(bytes)
   const interpreter = segments.find(({ type }) => type === segmentTypes.interpreter)
   const tableEnd = Number(bytes.readBigUInt64LE(32)) + segmentHeaderSize * segments.length
@@ -45,11 +46,11 @@ export function readElf(bytes: Buffer): Elf {
   }
 }
 
-/** The file without what is never loaded: symbols, debugging information, section headers. */
+/** Returns the file without symbols, debugging information and section headers, which are never loaded. */
 export function stripElf(bytes: Buffer): Buffer {
   const { loadedSize } = readElf(bytes)
   const stripped = Buffer.from(bytes.subarray(0, loadedSize))
-  // e_shoff, e_shentsize stays, e_shnum and e_shstrndx: there are no sections any more.
+  // Clears e_shoff, e_shnum and e_shstrndx, because the sections are gone. e_shentsize is unchanged.
   stripped.writeBigUInt64LE(0n, 40)
   stripped.writeUInt32LE(0, 60)
   return stripped

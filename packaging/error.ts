@@ -1,4 +1,4 @@
-/** The plugin cannot be built; the message says what is missing and how to get it. */
+/** A failed package build. The message names what is missing and how to get it. */
 export class PackagingError extends Error {
   override readonly name = 'PackagingError'
   readonly code: 'MISSING' | 'INVALID' | 'COMMAND'

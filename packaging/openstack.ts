@@ -1,4 +1,4 @@
-/** `npm run openstack`: the drivers for Neutron and Octavia, as a wheel and as a Debian package of it. */
+/** `npm run openstack`: the drivers for Neutron and Octavia, as a wheel and as a Debian package. */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -7,13 +7,13 @@ import { maintainer, packDeb } from './dpkg.ts'
 import { about, built, project, sourceDate } from './project.ts'
 import { copyFile, copyTree, normalize } from './tree.ts'
 
-/** Debian's packages that the build needs. */
+/** The Debian packages that the build needs. */
 export const wheelPackages = ['python3-build', 'python3-setuptools', 'python3-wheel'] as const
 
 const python = '/usr/bin/python3'
 const name = 'python3-midonet-openstack'
 
-/** Builds both in the folder `to`, and returns their files. @throws PackagingError */
+/** Builds both packages in the folder `to` and returns their paths. @throws PackagingError */
 export function buildOpenStack(to: string = built): readonly string[] {
   const work = mkdtempSync(join(tmpdir(), 'midonet-openstack-'))
   const [source, root] = [join(work, 'source'), join(work, 'deb')]
@@ -21,7 +21,7 @@ export function buildOpenStack(to: string = built): readonly string[] {
     copyTree(join(project, 'openstack'), source, (path) => /\.(py|toml)$/.test(path))
     copyFile(join(project, 'LICENSE'), join(source, 'LICENSE'))
     normalize(source, () => false)
-    // A zip file knows no time before 1980.
+    // The zip format cannot represent times before 1980.
     const env = { SOURCE_DATE_EPOCH: `${Math.max(sourceDate(), Date.UTC(1980, 0, 2) / 1000)}` }
     const remedy = `it needs: apt-get install ${wheelPackages.join(' ')}`
     run(python, ['-m', 'build', '--wheel', '--no-isolation', '--outdir', to], {
@@ -32,7 +32,10 @@ export function buildOpenStack(to: string = built): readonly string[] {
     const wheel = join(to, `midonet_openstack-${about().version}-py3-none-any.whl`)
     run(python, ['-m', 'zipfile', '--extract', wheel, join(root, 'usr/lib/python3/dist-packages')])
     copyFile(join(project, 'LICENSE'), join(root, 'usr/share/doc', name, 'copyright'))
-    copyFile(join(project, 'docs/openstack.md'), join(root, 'usr/share/doc', name, 'README.md'))
+    copyFile(
+      join(project, 'docs/how-to/openstack.md'),
+      join(root, 'usr/share/doc', name, 'README.md'),
+    )
     mkdirSync(join(root, 'DEBIAN'))
     writeFileSync(join(root, 'DEBIAN/control'), control())
     writeFileSync(join(root, 'DEBIAN/prerm'), `#!/bin/sh\nexec py3clean -p ${name}\n`)
@@ -52,7 +55,7 @@ Depends: python3 (>= 3.9), python3-neutron | python3-octavia
 Section: python
 Priority: optional
 Description: MidoNet's drivers for Neutron and Octavia
- Hands networks, routers, security groups and load balancers to MidoNet's agents.
+ Sends networks, routers, security groups and load balancers to MidoNet agents.
 `
 }
 

@@ -1,11 +1,12 @@
-/** What all packages are made of. */
+/** Paths and metadata of the project, shared by all package builds. */
 import { readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-/** The working tree, and the folder that it is compiled into. */
+/** The root of the working tree. */
 export const project = fileURLToPath(new URL('../..', import.meta.url))
+/** The folder with the compiled code. */
 export const built = fileURLToPath(new URL('..', import.meta.url))
 
 /** Downloads that all checkouts of a user share. Removing the folder is always safe. */
@@ -14,16 +15,16 @@ export const cache = join(process.env.XDG_CACHE_HOME || join(homedir(), '.cache'
 interface About {
   readonly name: string
   readonly version: string
-  /** Files of the programs, by their names. */
+  /** The entry point of each command. */
   readonly bin: Readonly<Record<string, string>>
 }
 
-/** What package.json says now. */
+/** Reads the current package.json. */
 export function about(): About {
   return JSON.parse(readFileSync(join(project, 'package.json'), 'utf8'))
 }
 
-/** The time that all files get, in seconds since 1970. */
+/** Returns the timestamp for all packaged files, in seconds since 1970. */
 export function sourceDate(): number {
   return Number(process.env.SOURCE_DATE_EPOCH ?? 0)
 }

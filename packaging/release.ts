@@ -1,7 +1,7 @@
 /**
  * `npm run release VERSION`: checks that every test shard passed at this commit, writes the version and the
- * changelog's date, commits and tags that, and builds all packages into build/release. At its tag it only
- * builds, the same to the bit. It publishes nothing.
+ * changelog's date, commits and tags, and builds all packages into build/release. At an existing tag it only
+ * rebuilds, reproducibly. It publishes nothing.
  */
 import { createHash } from 'node:crypto'
 import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
@@ -22,7 +22,7 @@ const unreleased = /^## .*unreleased$/im
 
 function release([version = '', ...rest]: readonly string[]): void {
   if (!/^(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}$/.test(version) || rest.length > 0)
-    throw new PackagingError('INVALID', 'give the version: npm run release 1.2.3')
+    throw new PackagingError('INVALID', 'expected a version, as in: npm run release 1.2.3')
   if (git('status', '--porcelain') !== '')
     throw new PackagingError('INVALID', 'the working tree has changes; commit them first')
   const tag = `v${version}`
@@ -30,7 +30,7 @@ function release([version = '', ...rest]: readonly string[]): void {
   else if (git('rev-parse', `${tag}^{commit}`) !== git('rev-parse', 'HEAD'))
     throw new PackagingError(
       'INVALID',
-      `${tag} is another commit; check that out, or give a later version`,
+      `${tag} points to another commit; check it out, or use a later version`,
     )
   process.env.SOURCE_DATE_EPOCH = git('log', '-1', '--format=%ct')
   console.log(buildAll(join(built, 'release')))
@@ -38,14 +38,17 @@ function release([version = '', ...rest]: readonly string[]): void {
 
 function commitVersion(version: string, tag: string): void {
   if (version.localeCompare(about().version, 'en', { numeric: true }) < 0)
-    throw new PackagingError('INVALID', `this is ${about().version} already; give a later version`)
+    throw new PackagingError(
+      'INVALID',
+      `the version is already ${about().version}; use a later one`,
+    )
   if (!unreleased.test(readFileSync(join(project, 'CHANGELOG.md'), 'utf8')))
     throw new PackagingError(
       'INVALID',
-      'say what has changed in CHANGELOG.md, below "## Unreleased"',
+      'CHANGELOG.md has no section "## Unreleased"; describe the changes there',
     )
   requirePasses()
-  // Fails, before anything is written, where git does not know who commits.
+  // Fails before anything is written if Git has no committer identity.
   git('var', 'GIT_COMMITTER_IDENT')
   replace('CHANGELOG.md', unreleased, `## ${version} — ${new Date().toISOString().slice(0, 10)}`)
   replace('openstack/pyproject.toml', /^version = .*/m, `version = "${version}"`)
@@ -72,10 +75,10 @@ function replace(file: string, pattern: RegExp, text: string): void {
   )
 }
 
-/** Returns the checksums. */
+/** Builds all packages and returns their checksums. */
 function buildAll(to: string): string {
   const { version } = about()
-  // What an earlier build has left of files that are gone must not be packed; npm builds anew.
+  // Stale output of deleted source files must not be packed. `npm pack` rebuilds everything.
   for (const name of readdirSync(built))
     if (name !== 'plugin-work') rmSync(join(built, name), { recursive: true })
   mkdirSync(to)

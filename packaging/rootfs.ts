@@ -11,30 +11,31 @@ import type { Source } from './source.ts'
 import type { Target } from './target.ts'
 import { copyFile, copyTree, filesBelow, findIn, normalize } from './tree.ts'
 
+/** The inputs of a root filesystem. */
 export interface RootfsSettings {
   readonly target: Target
   readonly source: Source
   /** The working tree, with package.json and its lock. */
   readonly project: string
-  /** Where the compiled agent is. */
+  /** The folder with the compiled agent. */
   readonly built: string
-  /** Where production packages were installed for the target. */
+  /** The folder with the production packages for the target. */
   readonly modules: string
 }
 
 const home = 'opt/midonet'
 
-/** Programs, each with the names it is called by. */
+/** Programs, each with the names of its links. */
 const programs: Readonly<Record<string, readonly string[]>> = {
   'usr/sbin/nft': [],
   'usr/sbin/xtables-nft-multi': ['iptables', 'ip6tables'],
   'usr/sbin/xtables-legacy-multi': ['iptables-legacy', 'ip6tables-legacy'],
 }
 
-/** Bind mounts of plugin.json and of Docker need their places. */
+/** Mount points for plugin.json and Docker. */
 const folders = ['dev', 'etc', 'host', 'proc', 'run/docker/plugins', 'sys', 'tmp', 'var/lib']
 
-/** Makes the root filesystem at `to` anew. @throws PackagingError */
+/** Replaces the folder `to` with a new root filesystem. @throws PackagingError */
 export function makeRootfs(to: string, settings: RootfsSettings): void {
   rmSync(to, { recursive: true, force: true })
   for (const folder of folders) mkdirSync(join(to, folder), { recursive: true })
@@ -52,7 +53,7 @@ export function makeRootfs(to: string, settings: RootfsSettings): void {
   normalize(to, (path) => isProgram(path))
 }
 
-/** Whether a file of the root filesystem is to be executable. */
+/** Returns whether a file of the root filesystem must be executable. */
 export function isProgram(path: string): boolean {
   return /^usr\/s?bin\/|\/ld-linux[^/]*$/.test(path) || path.endsWith('/cli.js')
 }
@@ -69,7 +70,7 @@ function putPrograms(to: string, { source }: RootfsSettings): void {
 function require(root: string, path: string): string {
   const found = findIn(root, path)
   if (found !== undefined) return found
-  throw new PackagingError('MISSING', `/${path} is not there; install nftables and iptables`)
+  throw new PackagingError('MISSING', `/${path} is missing; install nftables and iptables`)
 }
 
 /** Copies the agent, its console and its packages into the folder `agent`. */
@@ -91,14 +92,14 @@ export function putAgent(
   copyTree(modules, join(agent, 'node_modules'), (path) => isUsed(path, target))
 }
 
-/** The folders that are compiled and belong to the agent. */
+/** Returns the compiled folders that belong to the agent. */
 function sourceFolders(project: string): readonly string[] {
   const { include } = JSON.parse(readFileSync(join(project, 'tsconfig.json'), 'utf8'))
   const others = ['*.ts', 'test', 'packaging']
   return include.filter((folder: string) => !others.includes(folder))
 }
 
-/** Packages hold sources, types, documents, and prebuilt libraries for every system. */
+/** Returns false for the sources, types, documents and foreign binaries in npm packages. */
 function isUsed(path: string, { node }: Target): boolean {
   if (/^(\.|@types\/|undici-types\/)/.test(path) || /^koffi\/(vendor|doc)\//.test(path))
     return false
@@ -115,7 +116,7 @@ function isPrebuiltFor(path: string, node: Target['node']): boolean {
   return !path.startsWith('@koromix/') || path.startsWith(`@koromix/koffi-linux-${node}/linux_`)
 }
 
-/** Copies what the programs and native packages need, and that what these need, and so on. */
+/** Copies the shared libraries that the programs and native packages need, transitively. */
 function putLibraries(to: string, { source, target }: RootfsSettings): void {
   const libraries = `usr/lib/${target.triplet}`
   const extensions = findIn(source.root, `${libraries}/xtables`)
@@ -132,7 +133,7 @@ function putLibraries(to: string, { source, target }: RootfsSettings): void {
   }
   const { interpreter } = readElf(readFileSync(join(to, 'usr/bin/node')))
   if (interpreter === undefined)
-    throw new PackagingError('INVALID', 'node has no loader; give one that is linked dynamically')
+    throw new PackagingError('INVALID', 'node has no loader; use a dynamically linked build')
   const loader = join(to, 'usr', interpreter)
   symlinkSync(`/${libraries}/${basename(interpreter)}`, loader)
 }
@@ -150,10 +151,10 @@ function findLibrary(root: string, { triplet }: Target, name: string): string {
     const found = findIn(root, `${place}/${name}`)
     if (found !== undefined) return found
   }
-  throw new PackagingError('MISSING', `the library ${name} is not there; install its package`)
+  throw new PackagingError('MISSING', `the library ${name} is missing; install its package`)
 }
 
-/** Installs production packages for the target below `folder`; again only when the lock changed. */
+/** Installs the target's production packages below `folder`, unless the lock file is unchanged. */
 export function installModules(project: string, folder: string, { node }: Target): string {
   const lock = readFileSync(join(project, 'package-lock.json'), 'utf8')
   const done = join(folder, 'done')

@@ -1,9 +1,9 @@
-/** The bill of materials of a release, in CycloneDX: npm's packages, Node.js, and what the plugin has of Debian. */
+/** The CycloneDX bill of materials of a release: npm packages, Node.js, and the plugin's Debian packages. */
 import { run } from './command.ts'
 import { about, project, sourceDate } from './project.ts'
 import { nodeRelease } from './source.ts'
 
-/** What Vite bundles into the console is in no list of production packages. */
+/** Vite bundles these into the console, so they are not among the production packages. */
 const bundled = '#preact, [name^="@dagrejs/"]'
 
 interface Package {
@@ -12,7 +12,7 @@ interface Package {
   readonly license?: string
 }
 
-/** `debian` are package URLs. The same text each time. @throws PackagingError */
+/** Returns the reproducible document. `debian` contains package URLs. @throws PackagingError */
 export function describeParts(debian: readonly string[]): string {
   const query = ['query', '--package-lock-only', `.prod:not(:root), ${bundled}`]
   const packages: readonly Package[] = JSON.parse(run('npm', query, { cwd: project }))

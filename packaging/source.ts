@@ -1,6 +1,6 @@
 /**
- * Where the root filesystem's files that are not ours come from: Node from npm; the rest from this machine,
- * or from Debian's packages, unpacked into a folder.
+ * Sources of the third-party files in the root filesystem. Node.js comes from npm. The rest comes from the
+ * build host or from unpacked Debian packages.
  */
 import {
   existsSync,
@@ -17,28 +17,29 @@ import { PackagingError } from './error.ts'
 import { built, cache, project } from './project.ts'
 import type { Target } from './target.ts'
 
+/** The location of the third-party files for one target. */
 export interface Source {
-  /** The folder that stands for `/`. */
+  /** The folder that represents `/`. */
   readonly root: string
   /** The Node runtime. */
   readonly node: string
 }
 
-/** What the agent runs, and what Node is linked with; the rest follows by dependency. */
+/** The programs that the agent runs and the libraries of Node.js. apt adds their dependencies. */
 const debianPackages = ['nftables', 'iptables', 'libstdc++6']
 
-/** Node for the Debian package and the plugin: npm's packages of the official builds, as good as these hashes. */
+/** The bundled Node.js release: npm's packages of the official builds, pinned by hash. */
 export const nodeRelease: {
   readonly version: string
   readonly integrity: Readonly<Record<Target['node'], string>>
 } = JSON.parse(readFileSync(join(project, 'packaging/node.json'), 'utf8'))
 
-/** Where what is fetched for a target is kept. */
+/** Returns the folder for a target's downloads. */
 export function workOf({ name }: Target): string {
   return join(built, 'plugin-work', name)
 }
 
-/** Package URLs of all that a target's programs and libraries are taken from; after `openSource`. */
+/** Returns the package URLs of a target's programs and libraries. Call `openSource` first. */
 export function debianPartsOf(target: Target): readonly string[] {
   const archives = readdirSync(join(workOf(target), 'apt/archives')).filter((name) =>
     name.endsWith('.deb'),
@@ -49,7 +50,7 @@ export function debianPartsOf(target: Target): readonly string[] {
   })
 }
 
-/** Gets everything, with `isLocal` from this machine; `work` keeps what was fetched. @throws PackagingError */
+/** Fetches a target's files into `work`, or uses the build host's if `isLocal`. @throws PackagingError */
 export function openSource(target: Target, work: string, isLocal: boolean): Source {
   mkdirSync(work, { recursive: true })
   return {
@@ -58,7 +59,7 @@ export function openSource(target: Target, work: string, isLocal: boolean): Sour
   }
 }
 
-/** Downloads and unpacks the packages with what they depend on; nothing is installed. */
+/** Downloads and unpacks the packages and their dependencies without installing them. */
 function fetchDebian(target: Target, work: string): string {
   const root = join(work, 'debian')
   if (existsSync(join(root, 'usr/sbin/nft'))) return root
@@ -72,7 +73,7 @@ function fetchDebian(target: Target, work: string): string {
     ['APT::Sandbox::User', 'root'],
     ['Dir::State', state],
     ['Dir::State::lists', join(state, 'lists')],
-    // Nothing is installed as far as this apt knows: all dependencies come.
+    // An empty status file makes apt download all dependencies.
     ['Dir::State::status', '/dev/null'],
     ['Dir::Cache', state],
     ['Dir::Cache::archives', join(state, 'archives')],
@@ -86,7 +87,7 @@ function fetchDebian(target: Target, work: string): string {
   return root
 }
 
-/** The Node program, downloaded once into the cache. @throws PackagingError */
+/** Returns the path of the Node.js binary, which is downloaded once into the cache. @throws PackagingError */
 export function fetchNode(target: Target): string {
   const name = `node-linux-${target.node}@${nodeRelease.version}`
   const folder = join(cache, name)
@@ -98,7 +99,7 @@ export function fetchNode(target: Target): string {
   try {
     const [packed] = JSON.parse(run('npm', ['pack', name, '--json'], { cwd: work }))
     if (packed?.integrity !== nodeRelease.integrity[target.node])
-      throw new PackagingError('INVALID', `${name} is ${packed?.integrity}, not the one known here`)
+      throw new PackagingError('INVALID', `${name} has the unexpected hash ${packed?.integrity}`)
     run('tar', ['-xf', packed.filename, '--no-same-owner'], { cwd: work })
     rmSync(join(work, packed.filename))
     if (!existsSync(node)) renameSync(work, folder)

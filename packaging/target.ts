@@ -1,29 +1,31 @@
-/** The architectures that the plugin is built for, by each naming scheme that matters here. */
+/** The supported architectures. */
 import { PackagingError } from './error.ts'
 
+/** An architecture, with its name in each naming scheme. */
 export interface Target {
   /** Debian's and Docker's name. */
   readonly name: 'amd64' | 'arm64'
   /** Node's and npm's name. */
   readonly node: 'x64' | 'arm64'
-  /** Debian's folder of libraries. */
+  /** Debian's multiarch library folder. */
   readonly triplet: string
 }
 
+/** All architectures that packages are built for. */
 export const targets: readonly Target[] = [
   { name: 'amd64', node: 'x64', triplet: 'x86_64-linux-gnu' },
   { name: 'arm64', node: 'arm64', triplet: 'aarch64-linux-gnu' },
 ]
 
-/** The target of this machine. @throws PackagingError code `INVALID` */
+/** Returns the architecture of the build host. @throws PackagingError code `INVALID` */
 export function nativeTarget(): Target {
   return findTarget(process.arch)
 }
 
-/** By any of its names. @throws PackagingError code `INVALID` */
+/** Finds an architecture by any of its names. @throws PackagingError code `INVALID` */
 export function findTarget(name: string): Target {
   const target = targets.find((one) => one.name === name || one.node === name)
   if (target !== undefined) return target
   const known = targets.map((one) => one.name).join(', ')
-  throw new PackagingError('INVALID', `nothing is built for ${name}; known are ${known}`)
+  throw new PackagingError('INVALID', `unsupported architecture ${name}; use one of ${known}`)
 }

@@ -17,6 +17,7 @@ export const shards = [
   'openstack',
   'install',
 ] as const
+/** The name of a test shard. */
 export type Shard = (typeof shards)[number]
 
 const referenceOf = (shard: Shard, commit: string) => `refs/test-passes/${commit}/${shard}`

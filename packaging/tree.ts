@@ -1,4 +1,4 @@
-/** Files of the root filesystem: found in a source, copied, and made the same every time. */
+/** File tree operations for reproducible packages. */
 import {
   chmodSync,
   copyFileSync,
@@ -18,7 +18,7 @@ import { sourceDate } from './project.ts'
 
 const linksMax = 40
 
-/** The file that `path` names when `root` is `/`; undefined when there is none. */
+/** Resolves `path` with `root` as `/`. Returns undefined if the file does not exist. */
 export function findIn(root: string, path: string): string | undefined {
   let at = resolve('/', path)
   for (let links = 0; links < linksMax; links++) {
@@ -30,7 +30,7 @@ export function findIn(root: string, path: string): string | undefined {
   throw new PackagingError('INVALID', `${path}: too many symbolic links`)
 }
 
-/** The first part of a path that is a symbolic link. */
+/** Returns the shortest prefix of a path that is a symbolic link. */
 function firstLink(root: string, path: string): string | undefined {
   const parts = path.split('/').slice(1)
   for (let count = 1; count <= parts.length; count++) {
@@ -41,7 +41,7 @@ function firstLink(root: string, path: string): string | undefined {
   return undefined
 }
 
-/** Copies a file; of programs and libraries what is loaded. */
+/** Copies a file, and strips it if it is an ELF file. */
 export function copyFile(from: string, to: string): void {
   mkdirSync(dirname(to), { recursive: true })
   const bytes = readFileSync(from)
@@ -49,12 +49,12 @@ export function copyFile(from: string, to: string): void {
   else copyFileSync(from, to)
 }
 
-/** Copies the files below a folder that `keep` (given the path below it) wants. */
+/** Copies the files below a folder whose relative path `keep` accepts. */
 export function copyTree(from: string, to: string, keep: (path: string) => boolean): void {
   for (const path of filesBelow(from)) if (keep(path)) copyFile(join(from, path), join(to, path))
 }
 
-/** Paths of all files and symbolic links below a folder, in order. */
+/** Returns the sorted paths of all files and symbolic links below a folder. */
 export function filesBelow(folder: string): readonly string[] {
   return readdirSync(folder, { recursive: true, withFileTypes: true })
     .filter((entry) => !entry.isDirectory())
@@ -62,7 +62,7 @@ export function filesBelow(folder: string): readonly string[] {
     .sort()
 }
 
-/** Gives everything in a folder, and it, the modes and times that it has every time. */
+/** Sets reproducible modes and timestamps on a folder and its contents. */
 export function normalize(folder: string, isProgram: (path: string) => boolean): void {
   const seconds = sourceDate()
   const visit = (path: string) => {

@@ -11,11 +11,11 @@ import { run } from './command.ts'
 import { isProgram } from './rootfs.ts'
 import { normalize } from './tree.ts'
 
-/** Only x86 has this folder (linux/arch/x86/kernel/ksysfs.c); elsewhere a link through it leads nowhere. */
+/** Only x86 has this folder (linux/arch/x86/kernel/ksysfs.c). Elsewhere, a link through it is dangling. */
 const rootOnX86 = '/sys/kernel/boot_params/../../..'
 const own = '/opt/x86_64'
 
-/** Makes the plugin's folder `to` anew, of those for either architecture. @throws PackagingError */
+/** Replaces the folder `to` with the merged plugins of both architectures. @throws PackagingError */
 export function joinPlugins(
   to: string,
   { amd64, arm64 }: Readonly<Record<'amd64' | 'arm64', string>>,
@@ -25,7 +25,7 @@ export function joinPlugins(
   run('cp', ['-a', amd64, to])
   mkdirSync(join(root, own))
   run('mv', [join(root, 'usr/bin'), join(root, 'usr/sbin'), join(root, own)])
-  // Libraries have a folder for each architecture, and the rest is the same.
+  // Libraries have a folder per architecture, and all other files are identical.
   run('cp', ['-a', '--remove-destination', join(arm64, 'rootfs'), to])
   symlinkSync(`${rootOnX86}${own}`, join(root, 'usr/local'))
   const command = join(root, own, 'bin/midonet')

@@ -1,4 +1,4 @@
-# Alert rules for Prometheus; docs/metrics.md has the scrape job that they expect.
+# Alert rules for Prometheus; docs/how-to/monitoring.md has the scrape job that they expect.
 groups:
   - name: midonet
     rules:
@@ -7,7 +7,7 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: 'The agent on {{ $labels.instance }} does not forward; new kinds of traffic wait for it.'
+          summary: 'The agent on {{ $labels.instance }} is down or not ready, so new flows are not forwarded.'
       - alert: MidonetProblem
         expr: midonet_problems > 0
         for: 10m
@@ -19,19 +19,19 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: '{{ $labels.instance }} has trouble with its store; see midonet status there.'
+          summary: '{{ $labels.instance }} cannot use its store; run midonet status there.'
       - alert: MidonetTunnelDown
         expr: midonet_tunnel_up == 0
         for: 2m
         labels: { severity: critical }
         annotations:
-          summary: 'Nothing from {{ $labels.from }} arrives at {{ $labels.to }}; check firewalls between them.'
+          summary: 'The tunnel from {{ $labels.from }} to {{ $labels.to }} is down; check the firewalls between them.'
       - alert: MidonetFlowsNearLimit
         expr: midonet_flows / midonet_flows_limit > 0.9
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: '{{ $labels.instance }} runs out of flows; midonet flows shows who talks.'
+          summary: '{{ $labels.instance }} is close to its flow limit; midonet flows lists the traffic.'
       - alert: MidonetConnectionsNearLimit
         expr: midonet_connections / midonet_connections_limit > 0.9
         for: 5m
@@ -43,7 +43,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: 'The agent on {{ $labels.instance }} gets more new packets than it can decide.'
+          summary: 'The agent on {{ $labels.instance }} receives more upcalls than it can process.'
       - alert: MidonetSubnetFull
         expr: min by (network, subnet) (midonet_free_addresses) < 3
         for: 10m
@@ -61,10 +61,10 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: 'Pool {{ $labels.pool }} has members that do not answer.'
+          summary: 'Pool {{ $labels.pool }} has members that fail their health check.'
       - alert: MidonetSwitchDisconnected
         expr: max by (switch) (midonet_switch_connected) == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: 'No host controls switch {{ $labels.switch }}; it hears of no new containers.'
+          summary: 'No host controls switch {{ $labels.switch }}, so it is not updated with new containers.'

@@ -1,1 +1,1 @@
-"""MidoNet for OpenStack. Objects are handed on as they are; the agents translate them."""
+"""MidoNet drivers for OpenStack. The agents translate the objects that they send."""

@@ -1,4 +1,4 @@
-"""Calls the API of any agent that answers."""
+"""An HTTP client for the agents' API, with failover between agents."""
 import functools
 import http.client
 import json
@@ -11,24 +11,24 @@ Json = dict[str, Any]
 
 cfg.CONF.register_opts([
     cfg.ListOpt('agents', default=['127.0.0.1:8443'],
-                help='HOST:PORT of agents with MIDONET_API_LISTEN; the first that answers serves.'),
-    cfg.StrOpt('token', secret=True, default='', help='A token of theirs that may write.'),
-    cfg.StrOpt('ca_file', help="Their certificates or authority, PEM. Default: the system's."),
+                help='HOST:PORT of agents with MIDONET_API_LISTEN; they are tried in turn.'),
+    cfg.StrOpt('token', secret=True, default='', help='An API token with write access.'),
+    cfg.StrOpt('ca_file', help="CA certificate file (PEM). Default: the system's CAs."),
 ], group='midonet')
 
 
 class AgentError(Exception):
-    """No agent has done what was asked; the message says why for each."""
+    """A request failed on every agent. The message contains each failure."""
 
 
 class Client:
-    """Keeps no connection, so it may be shared by threads and over forks."""
+    """A client without persistent connections, safe to share between threads and forks."""
 
     def __init__(self) -> None:
         self._last = ''
 
     def call(self, path: str, body: Optional[Json] = None, timeout_s: float = 20) -> Any:
-        """Posts the body, or gets without one. The timeout is each agent's. Raises AgentError."""
+        """Sends a POST, or a GET without a body. The timeout is per agent. Raises AgentError."""
         failures = []
         for agent in sorted(cfg.CONF.midonet.agents, key=lambda one: bool(one != self._last)):
             try:
@@ -38,7 +38,7 @@ class Client:
             else:
                 self._last = agent
                 return answer
-        raise AgentError('; '.join(failures) or 'name an agent in [midonet] agents')
+        raise AgentError('; '.join(failures) or 'no agent is configured; set [midonet] agents')
 
 
 def _ask(agent: str, path: str, body: Optional[Json], timeout_s: float) -> Any:
@@ -46,7 +46,7 @@ def _ask(agent: str, path: str, body: Optional[Json], timeout_s: float) -> Any:
     connection = http.client.HTTPSConnection(
         agent.removeprefix('https://'), timeout=timeout_s, context=_trust(settings.ca_file))
     try:
-        # Neutron leaves addresses and times as objects at places.
+        # Some of Neutron's fields contain address and time objects instead of strings.
         text = None if body is None else json.dumps(body, default=str).encode()
         headers = {'Authorization': f'Bearer {settings.token}'}
         connection.request('GET' if body is None else 'POST', path, text, headers)

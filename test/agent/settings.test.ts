@@ -1,3 +1,4 @@
+/** Precedence and validation of the settings, and the host ID. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -13,7 +14,7 @@ function folder(t: { teardown(clean: () => void): void }): string {
   return dir
 }
 
-test('the environment goes before the file, the file before the defaults', (t) => {
+test('the environment overrides the file, and the file overrides the defaults', (t) => {
   const file = join(folder(t), 'midonet.json')
   writeFileSync(file, '{"flowLimit": 2000, "runDir": "/run/other"}')
   const settings = readSettings({ MIDONET_FLOW_LIMIT: '3000' }, file)
@@ -22,18 +23,18 @@ test('the environment goes before the file, the file before the defaults', (t) =
   t.is(settings.store, 'leveldb:/var/lib/midonet/store')
 })
 
-test('a state directory of its own takes the store along', (t) => {
+test('the default store follows the state directory', (t) => {
   t.is(readSettings({ MIDONET_STATE_DIR: '/srv/m' }, nowhere).store, 'leveldb:/srv/m/store')
 })
 
-test('a wrong setting is named with its variable', (t) => {
+test('the error for an invalid setting names its variable', (t) => {
   const wrong = (env: Record<string, string>) => () => readSettings(env, nowhere)
   t.throws(wrong({ MIDONET_FLOW_LIMIT: 'many' }), { message: /MIDONET_FLOW_LIMIT/ })
   t.throws(wrong({ MIDONET_RUN_DIR: 'run' }), { message: /must be an absolute path/ })
   t.throws(wrong({ MIDONET_DATAPATH: 'magic' }), { code: 'INVALID_SETTING' })
 })
 
-test('a file that is no JSON object is refused', (t) => {
+test('a file that is not a JSON object is rejected', (t) => {
   const file = join(folder(t), 'midonet.json')
   writeFileSync(file, '[1]')
   t.throws(() => readSettings({}, file), { message: /is not a JSON object/ })
@@ -41,14 +42,14 @@ test('a file that is no JSON object is refused', (t) => {
   t.throws(() => readSettings({}, file), { code: 'INVALID_SETTING' })
 })
 
-test('every setting has a variable, a meaning and a default', (t) => {
+test('every setting has a variable, a description and a default', (t) => {
   for (const [variable, meaning, value] of describeSettings()) {
     t.regex(variable, /^MIDONET_[A-Z_]+$/)
     t.true(meaning.length > 10 && value !== 'undefined', variable)
   }
 })
 
-test('the host id is made once and kept', (t) => {
+test('the host id is generated once and persisted', (t) => {
   const dir = folder(t)
   const id = loadHostId(dir)
   t.regex(id, /^[0-9a-f-]{36}$/)
@@ -57,7 +58,7 @@ test('the host id is made once and kept', (t) => {
   t.throws(() => loadHostId(dir), { code: 'INVALID_HOST_ID', message: /restore it, or remove it/ })
 })
 
-test('a state directory that cannot be written is named, with what to do', (t) => {
+test('the error for a read-only state directory names it and a remedy', (t) => {
   t.throws(() => loadHostId('/proc/midonet'), {
     code: 'UNWRITABLE',
     message: /^\/proc\/midonet cannot be written \(.*set MIDONET_STATE_DIR/,

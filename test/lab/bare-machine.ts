@@ -1,6 +1,6 @@
 /**
- * A Debian with little but apt, in a container with a network of its own. While it is online it reaches
- * the package registries by this machine's network, with this machine's settings for them.
+ * A minimal Debian system in a container with a private network. While it is online, it reaches the package
+ * registries through the test host's network and settings.
  */
 
 import assert from 'node:assert/strict'
@@ -14,16 +14,16 @@ import { waitFor } from '../wait.ts'
 import { removeCgroups } from './engine-machine.ts'
 
 const authorities = '/usr/local/share/outer-authorities.pem'
-/** Two systemds in one control group would end each other's services. */
+/** Two systemd instances in one control group would stop each other's services. */
 const inOwnGroup = `for top in $(awk '$3 == "cgroup2" || /name=systemd/ { print $2 }' /proc/mounts); do
   mkdir $top/$0 && echo $$ >$top/$0/cgroup.procs
 done; exec "$@"`
-/** Docker makes control groups, below those of the container. */
+/** Docker creates control groups below those of the container. */
 const forDocker = `for one in $(awk '$3 ~ /^cgroup/ { print $2 }' /proc/mounts); do mount -o remount,bind,rw $one; done
 mkdir -p /run/whole-proc /run/whole-sys; mount -t proc none /run/whole-proc; mount -t sysfs -o ro none /run/whole-sys`
 
 export class BareMachine {
-  /** Its files. */
+  /** The root directory of the container. */
   readonly root = mkdtempSync(join(tmpdir(), 'midonet-bare-'))
   readonly #registry = execFileSync('npm', ['config', 'get', 'registry'], {
     encoding: 'utf8',
@@ -31,7 +31,7 @@ export class BareMachine {
   #container: ChildProcess | undefined
   #network: ChildProcess | undefined
 
-  /** Boots it, online. */
+  /** Boots the container and connects it to the network. */
   async start(suite: Suite, init: 'systemd' | 'none'): Promise<void> {
     execFileSync('cp', [
       '-aT',
@@ -82,13 +82,13 @@ export class BareMachine {
     await waitFor('a route to the registries', () => this.sh('cat /proc/net/route'), /outer0/)
   }
 
-  /** Of its first process. */
+  /** The PID of the container's first process. */
   get pid(): string {
     const pid = this.#container?.pid
     return readFileSync(`/proc/${pid}/task/${pid}/children`, 'utf8').trim()
   }
 
-  /** While it boots, its first process has this machine's files. */
+  /** During boot, the first process still has the test host's root directory. */
   get #isInside(): boolean {
     return (
       /^\d+$/.test(this.pid) &&
@@ -97,7 +97,7 @@ export class BareMachine {
     )
   }
 
-  /** All that a script prints, in /root; ends in `(failed)` when it fails. */
+  /** Runs a script in /root and returns its output, followed by `(failed)` if it fails. */
   sh(script: string): Promise<string> {
     const env = {
       ...{

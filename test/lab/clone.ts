@@ -1,10 +1,10 @@
-/** The working tree as somebody else gets it. */
+/** A fresh clone of the working tree. */
 import { execFileSync } from 'node:child_process'
 import { cpSync } from 'node:fs'
 import { join } from 'node:path'
 import { project } from '../../packaging/project.ts'
 
-/** Runs a command as from a shell: npm tells its children how it was called itself. */
+/** Runs a command without the variables that npm passes to its children. */
 export function run(cwd: string, command: string, ...args: readonly string[]): string {
   const env = Object.fromEntries(
     Object.entries(process.env).filter(([name]) => !/^npm_/i.test(name)),
@@ -12,7 +12,7 @@ export function run(cwd: string, command: string, ...args: readonly string[]): s
   return execFileSync(command, args, { cwd, env, encoding: 'utf8', stdio: ['ignore', 'pipe', 2] })
 }
 
-/** Makes a repository at `to` with one commit: the tree as it is now. */
+/** Creates a repository at `to` with one commit of the current working tree. */
 export function cloneTree(to: string): void {
   const files = run(project, 'git', 'ls-files', '-z', '--cached', '--others', '--exclude-standard')
   for (const name of files.split('\0').filter((name) => name !== ''))

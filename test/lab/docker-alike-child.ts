@@ -1,8 +1,9 @@
 /**
- * Sockets for what is compared with Docker's bridge driver. A server tells each client what it saw:
+ * Client and server for the comparison with Docker's bridge driver. The server replies with the client's
+ * address.
  *
- *   serve NAME PORT…                  TCP and UDP, broadcasts and 239.1.2.3 too
- *   tcp | udp ADDRESS PORT [SOURCE]   from a source port; prints the answer, the error, or `silence`
+ *    serve NAME PORT…                  TCP and UDP, including broadcasts and 239.1.2.3
+ *    tcp | udp ADDRESS PORT [SOURCE]   connects from a source port; prints the reply, the error, or `silence`
  */
 import { createSocket } from 'node:dgram'
 import { connect, createServer } from 'node:net'
@@ -10,7 +11,7 @@ import { connect, createServer } from 'node:net'
 const silenceMs = 1_000 * Number(process.env.T)
 const [what = '', first = '', ...rest] = process.argv.slice(2)
 
-/** A port that was chosen at random tells nothing. */
+/** Formats a client address. An ephemeral port is omitted, because it is random. */
 function saw(address = '', port = 0): string {
   return `${first} saw ${address}${port < 1024 ? `:${port}` : ''}\n`
 }
@@ -30,7 +31,7 @@ function serve(ports: readonly number[]): void {
     udp.on('message', (_, from) => udp.send(saw(from.address, from.port), from.port, from.address))
     udp.on('error', () => undefined)
     udp.bind(port, '0.0.0.0', () => {
-      // Only containers are asked by it; other places may have no route for groups.
+      // Only containers receive multicast. Other namespaces may have no multicast route.
       if (first === 'web') udp.addMembership('239.1.2.3')
       ready()
     })

@@ -3,7 +3,7 @@ import type { Cases } from './docker-alike.ts'
 
 export const out: Cases = {
   'a machine outside answers pings': ['at box pings 192.0.2.2', 'answers'],
-  'packets that are cut reach the outside': ['at box pings 192.0.2.2 3000', 'answers'],
+  'fragmented packets reach the outside': ['at box pings 192.0.2.2 3000', 'answers'],
   'the outside sees the host by TCP': ['at box tcp 192.0.2.2 7000', 'outside saw 192.0.2.1'],
   'the outside sees the host by UDP': ['at box udp 192.0.2.2 7000', 'outside saw 192.0.2.1'],
   'a closed TCP port outside refuses': ['at box tcp 192.0.2.2 7009', 'Connection refused'],
@@ -16,11 +16,11 @@ export const out: Cases = {
     'at box talk udp 192.0.2.2 7000 5$N',
     'outside saw 192.0.2.1:5N',
   ],
-  'the outside is two hops away': [
+  'hop count to an external host': [
     'at box hops 192.0.2.2',
     { theirs: '10.N.0.1\n192.0.2.2', ours: '10.N.0.1\n10.N.0.1\n192.0.2.2' },
   ],
-  'an internal network has no way out': [
+  'egress from an internal network fails': [
     `d network create -d $DRIVER --internal --subnet 10.$N.7.0/24 $SIDE-in >/dev/null
 d run --rm --network $SIDE-in $image ping -c 1 -W 1 192.0.2.2 2>&1 | grep -o 'Network is unreachable\\|[0-9]*% packet loss'
 d network rm $SIDE-in >/dev/null`,
@@ -32,9 +32,15 @@ d network rm $SIDE-in >/dev/null`,
 }
 
 export const published: Cases = {
-  'a published port sees who asks by TCP': ['outside tcp 192.0.2.1 80$N', 'web saw 192.0.2.2'],
-  'a published port sees who asks by UDP': ['outside udp 192.0.2.1 80$N', 'web saw 192.0.2.2'],
-  'a published port that nobody serves refuses': [
+  'a published port sees the client address over TCP': [
+    'outside tcp 192.0.2.1 80$N',
+    'web saw 192.0.2.2',
+  ],
+  'a published port sees the client address over UDP': [
+    'outside udp 192.0.2.1 80$N',
+    'web saw 192.0.2.2',
+  ],
+  'a published port without a listener rejects connections': [
     'outside tcp 192.0.2.1 99$N',
     'Connection refused',
   ],
@@ -45,7 +51,7 @@ export const published: Cases = {
   'a published UDP port answers the host’s loopback': ['udp 127.0.0.1 80$N', 'web saw 10.N.0.1'],
   'a published port answers at the gateway': ['tcp $P.1 80$N', 'web saw 10.N.0.1'],
   'a published port answers a neighbour': ['at box tcp 192.0.2.1 80$N', 'web saw 10.N.0.1'],
-  'a published UDP port answers a neighbour': [
+  'a published UDP port replies to a neighboring container': [
     '[ $SIDE = theirs ] && T=4; at box udp 192.0.2.1 80$N',
     { theirs: { 20: 'silence', 28: 'web saw 10.N.0.1' }, ours: 'web saw 10.N.0.1' },
   ],
@@ -55,11 +61,11 @@ export const published: Cases = {
     'web saw 10.N.0.1',
   ],
   'a port published on loopback answers the host': ['tcp 127.0.0.1 81$N', 'web saw 10.N.0.1'],
-  'a port published on loopback answers nobody else': [
+  'a port published on loopback is closed to other clients': [
     'outside tcp 192.0.2.1 81$N; at box tcp 192.0.2.1 81$N',
     'Connection refused\nConnection refused',
   ],
-  'a broadcast of the LAN reaches a published port': [
+  'a LAN broadcast reaches a published port': [
     'outside talk udp 192.0.2.255 80$N',
     { theirs: { 20: 'web saw 10.N.0.1', 28: 'silence' }, ours: 'web saw 192.0.2.2' },
   ],
@@ -71,9 +77,9 @@ export const published: Cases = {
     'outside tcp 192.0.2.1 22$N; tcp 127.0.0.1 22$N',
     'web saw 192.0.2.2\nConnection refused',
   ],
-  'a port that Docker chooses is told and answers': [
-    `told=$(d port $SIDE-web 80 2>&1 | grep -o '0:[3-6]....$')
-[ -n "$told" ] && outside tcp 192.0.2.1 "\${told#0:}" || echo no port`,
+  'an ephemeral published port is reported and reachable': [
+    `reported=$(d port $SIDE-web 80 2>&1 | grep -o '0:[3-6]....$')
+[ -n "$reported" ] && outside tcp 192.0.2.1 "\${reported#0:}" || echo no port`,
     { theirs: 'web saw 192.0.2.2', ours: 'no port' },
   ],
   'a port is published once': [
@@ -89,7 +95,7 @@ export const published: Cases = {
 run second -p 23$N:80; outside page 192.0.2.1 23$N; gone second`,
     'second',
   ],
-  'host_binding_ipv4 says where ports are published': [
+  'host_binding_ipv4 sets the address of published ports': [
     `d network create -d $DRIVER --subnet 10.$N.8.0/24 \\
   -o com.docker.network.bridge.host_binding_ipv4=127.0.0.1 $SIDE-near >/dev/null
 NET=$SIDE-near run near -p 24$N:80; page 127.0.0.1 24$N; outside page 192.0.2.1 24$N
@@ -106,17 +112,17 @@ NET=$SIDE-six run six -p '[::1]:'25$N:80; usable fd00:$N::1; page ::1 25$N; gone
 
 /** Rules that administrators add to the host's firewall. */
 export const firewall: Cases = {
-  'the host’s rule against a subnet holds': [
+  'the host’s rule against a subnet applies': [
     `rule INPUT -s $P.0/24 -p tcp --dport 5000 -j DROP
 T=1 at box tcp 192.0.2.1 5000; unrule INPUT -s $P.0/24 -p tcp --dport 5000 -j DROP`,
     'silence',
   ],
-  'the host’s rule against one container holds': [
+  'the host’s rule against one container applies': [
     `rule INPUT -s $P.11 -p udp --dport 5000 -j REJECT
 at box udp $P.1 5000; at web udp $P.1 5000; unrule INPUT -s $P.11 -p udp --dport 5000 -j REJECT`,
     'Connection refused\nhost saw 10.N.0.10',
   ],
-  'a machine outside with a route does not get in': [
+  'an external host routes to a container address': [
     `outside ip route add $P.0/24 via 192.0.2.1
 [ $SIDE = ours ] && T=1; outside tcp $P.10 80; T=1 outside tcp $P.11 22; outside ip route del $P.0/24`,
     {
@@ -124,12 +130,12 @@ at box udp $P.1 5000; at web udp $P.1 5000; unrule INPUT -s $P.11 -p udp --dport
       ours: 'silence\nsilence',
     },
   ],
-  'DOCKER-USER closes the way out of a subnet': [
+  'DOCKER-USER blocks the egress of a subnet': [
     `rule DOCKER-USER -s $P.0/24 -d 192.0.2.2 -j DROP
 T=1 at box tcp 192.0.2.2 7000; unrule DOCKER-USER -s $P.0/24 -d 192.0.2.2 -j DROP; at box tcp 192.0.2.2 7000`,
     'silence\noutside saw 192.0.2.1',
   ],
-  'DOCKER-USER closes the way out of one container': [
+  'DOCKER-USER blocks the egress of one container': [
     `rule DOCKER-USER -s $P.11 -p udp --dport 7000 -j DROP
 T=1 at box udp 192.0.2.2 7000; at web udp 192.0.2.2 7000; unrule DOCKER-USER -s $P.11 -p udp --dport 7000 -j DROP`,
     'silence\noutside saw 192.0.2.1',
@@ -163,7 +169,7 @@ listens life; at box page $P.30 80; outside page 192.0.2.1 30$N; gone life`,
 outside page 192.0.2.1 31$N; d start $SIDE-life >/dev/null; listens life; outside page 192.0.2.1 31$N; gone life`,
     'Connection refused\nlife',
   ],
-  'a paused container answers when it goes on': [
+  'a paused container replies after it is resumed': [
     `run life --ip $P.32; d pause $SIDE-life >/dev/null
 T=1 at box page $P.32 80; d unpause $SIDE-life >/dev/null; at box page $P.32 80; gone life`,
     'silence\nlife',
@@ -187,7 +193,7 @@ at life ip -o -4 addr | awk '{ print $2, $4 }' | sort; gone life; d network rm $
   ],
 }
 
-/** What is asked for when containers and networks are made. */
+/** Options for creating containers and networks. */
 export const wishes: Cases = {
   'a container has the MAC address that it is given': [
     `run mac --mac-address 02:42:00:00:$N:01
@@ -207,7 +213,7 @@ inside box nslookup both 127.0.0.11 2>/dev/null | grep -o "$P.4." | sort -u; gon
     `once --link $SIDE-web:db $image ping -c 1 -W $T db | grep -o '. packets received'`,
     '1 packets received',
   ],
-  'a name server is told': [
+  '--dns keeps the embedded DNS server': [
     'once --dns 192.0.2.53 $image cat /etc/resolv.conf | grep -c 127.0.0.11',
     '1',
   ],

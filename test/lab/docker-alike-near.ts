@@ -1,4 +1,4 @@
-/** What containers do within their network, what they see of it, and what the host does with them. */
+/** Cases for traffic within a network, the configuration that containers see, and traffic with the host. */
 import type { Cases } from './docker-alike.ts'
 
 /** Within one network. */
@@ -16,18 +16,21 @@ export const near: Cases = {
     "inside box ping -c 1 -W $T $(d ps -q -f name=$SIDE-web) | grep -o '. packets received'",
     '1 packets received',
   ],
-  'a neighbour sees who asks by TCP': ['at box tcp $P.10 80', 'web saw 10.N.0.11'],
-  'a neighbour sees who asks by UDP': ['at box udp $P.10 80', 'web saw 10.N.0.11'],
+  'a neighbour sees the client address over TCP': ['at box tcp $P.10 80', 'web saw 10.N.0.11'],
+  'a neighbour sees the client address over UDP': ['at box udp $P.10 80', 'web saw 10.N.0.11'],
   'a closed TCP port refuses': ['at box tcp $P.10 81', 'Connection refused'],
   'a closed UDP port refuses': ['at box udp $P.10 81', 'Connection refused'],
-  'an address that nobody has is unreachable': ['at box tcp $P.99 80', 'No route to host'],
-  'packets that are cut reach a neighbour': ['at box pings $P.10 3000', 'answers'],
-  'a neighbour hears broadcasts of the subnet': ['at box talk udp $P.255 80', 'web saw 10.N.0.11'],
-  'a neighbour hears broadcasts to everybody': [
+  'an unassigned address is unreachable': ['at box tcp $P.99 80', 'No route to host'],
+  'fragmented packets reach a neighbour': ['at box pings $P.10 3000', 'answers'],
+  'a neighbour receives broadcasts of the subnet': [
+    'at box talk udp $P.255 80',
+    'web saw 10.N.0.11',
+  ],
+  'a neighbour receives limited broadcasts': [
     'at box talk udp 255.255.255.255 80',
     'web saw 10.N.0.11',
   ],
-  'a neighbour hears multicasts': ['at box talk udp 239.1.2.3 80', 'web saw 10.N.0.11'],
+  'a neighbour receives multicasts': ['at box talk udp 239.1.2.3 80', 'web saw 10.N.0.11'],
   'a neighbour is one hop away': ['at box hops $P.10', '10.N.0.10'],
   'three megabytes arrive whole': [
     `seq 500000 | head -c 3000000 >/run/alike/$SIDE.sent
@@ -57,13 +60,13 @@ at web ip route add 10.$N.77.0/24 via $P.11; at web pings 10.$N.77.1
 at web ip route del 10.$N.77.0/24; at box ip addr del 10.$N.77.1/32 dev lo`,
     'answers',
   ],
-  'the host reaches a subnet behind a container by a route of its own': [
+  'the host routes a subnet through a container': [
     `at box ip addr add 10.$N.78.1/32 dev lo
 ip route add 10.$N.78.0/24 via $P.11 && pings 10.$N.78.1 && ip route del 10.$N.78.0/24
 at box ip addr del 10.$N.78.1/32 dev lo`,
     { theirs: 'answers', ours: 'Error: Nexthop has invalid gateway.' },
   ],
-  'enable_icc=false keeps containers apart': [
+  'enable_icc=false isolates containers': [
     `d network create -d $DRIVER --subnet 10.$N.5.0/24 \\
   -o com.docker.network.bridge.enable_icc=false $SIDE-apart >/dev/null
 for name in one two; do d run -d --name $SIDE-$name --network $SIDE-apart $image sleep 1000 >/dev/null; done
@@ -92,7 +95,7 @@ export const view: Cases = {
     "at box ip route | sed 's/ *$//; s/ linkdown//' | sort",
     '10.N.0.0/24 dev eth0 proto kernel scope link src 10.N.0.11\ndefault via 10.N.0.1 dev eth0',
   ],
-  'a container has no IPv6 that nobody asked for': ['at box ip -6 -o addr show eth0 | wc -l', '0'],
+  'a container has no IPv6 address by default': ['at box ip -6 -o addr show eth0 | wc -l', '0'],
   '/etc/hosts has the container': [
     "inside web grep web /etc/hosts | tr '\\t' ' '",
     '10.N.0.10 web',
@@ -101,22 +104,22 @@ export const view: Cases = {
     'inside box grep ^nameserver /etc/resolv.conf',
     'nameserver 127.0.0.11',
   ],
-  'docker inspect tells address and gateway': [
+  'docker inspect shows address and gateway': [
     `d inspect -f \\
   "{{with index .NetworkSettings.Networks \\"$SIDE\\"}}{{.IPAddress}}/{{.IPPrefixLen}} {{.Gateway}}{{end}}" $SIDE-box`,
     '10.N.0.11/24 10.N.0.1',
   ],
-  'docker inspect tells the MAC address': [
-    `told=$(d inspect -f \\
+  'docker inspect shows the MAC address': [
+    `reported=$(d inspect -f \\
   "{{with index .NetworkSettings.Networks \\"$SIDE\\"}}{{.MacAddress}}{{end}}" $SIDE-box)
-at box ip link show eth0 | grep -c "ether $told "`,
+at box ip link show eth0 | grep -c "ether $reported "`,
     '1',
   ],
   'docker network inspect lists containers': [
     "d network inspect -f '{{range .Containers}}{{println .Name .IPv4Address}}{{end}}' $SIDE | sort",
     'side-box 10.N.0.11/24\nside-web 10.N.0.10/24',
   ],
-  'docker network inspect tells subnet and gateway': [
+  'docker network inspect shows subnet and gateway': [
     "d network inspect -f '{{range .IPAM.Config}}{{.Subnet}} {{.Gateway}}{{end}}' $SIDE",
     '10.N.0.0/24 10.N.0.1',
   ],
@@ -124,11 +127,11 @@ at box ip link show eth0 | grep -c "ether $told "`,
     "d ps -f network=$SIDE --format '{{.Names}}' | sort",
     'side-box\nside-web',
   ],
-  'docker ps shows published ports': [
+  'docker ps lists published ports': [
     `d ps -f name=$SIDE-web --format '{{.Names}} {{.Ports}}' | grep -o "$SIDE-web\\|0.0.0.0:80$N->80/tcp"`,
     { theirs: 'side-web\n0.0.0.0:80N->80/tcp', ours: 'side-web' },
   ],
-  'docker port tells published ports': [
+  'docker port lists published ports': [
     'd port $SIDE-web | grep "udp -> 0" || echo none',
     { theirs: '80/udp -> 0.0.0.0:80N', ours: 'none' },
   ],
@@ -137,25 +140,31 @@ at box ip link show eth0 | grep -c "ether $told "`,
 /** The host and its containers. */
 export const host: Cases = {
   'a container answers the pings of the host': ['pings $P.10', 'answers'],
-  'a container sees the gateway when the host asks by TCP': ['tcp $P.10 80', 'web saw 10.N.0.1'],
-  'a container sees the gateway when the host asks by UDP': ['udp $P.10 80', 'web saw 10.N.0.1'],
+  'a container sees the gateway when the host connects by TCP': [
+    'tcp $P.10 80',
+    'web saw 10.N.0.1',
+  ],
+  'a container sees the gateway when the host connects by UDP': [
+    'udp $P.10 80',
+    'web saw 10.N.0.1',
+  ],
   'a closed port refuses the host': ['tcp $P.10 81', 'Connection refused'],
   'the gateway answers pings': ['at box pings $P.1', 'answers'],
   'the host answers pings': ['at box pings 192.0.2.1', 'answers'],
-  'the host sees the container that asks the gateway by TCP': [
+  'the host sees the container that connects to the gateway by TCP': [
     'at box tcp $P.1 5000',
     'host saw 10.N.0.11',
   ],
-  'the host sees the container that asks the gateway by UDP': [
+  'the host sees the container that connects to the gateway by UDP': [
     'at box udp $P.1 5000',
     'host saw 10.N.0.11',
   ],
-  'the host sees the container that asks it by TCP': [
+  'the host sees the container that connects to it by TCP': [
     'at box tcp 192.0.2.1 5000',
     'host saw 10.N.0.11',
   ],
   // The server replies from the gateway's address, which a connected socket would ignore.
-  'the host sees the container that asks it by UDP': [
+  'the host sees the container that connects to it by UDP': [
     'at box talk udp 192.0.2.1 5000',
     'host saw 10.N.0.11',
   ],

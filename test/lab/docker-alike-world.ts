@@ -1,14 +1,14 @@
 /**
- * One machine with a bridge network and one of ours, alike in all else, and what scripts need to ask the
- * same of either:
+ * One host with a bridge network and an equivalent MidoNet network, and the shell helpers for running a
+ * script on both.
  *
- *   theirs 10.82.0.0/24   ┐  web .10: ports 80, published as 80N (TCP, UDP), on loopback as 81N
- *   ours   10.81.0.0/24   ┘  box .11: asks
+ *    theirs 10.82.0.0/24   ┐  web .10: port 80, published as 80N (TCP, UDP), on loopback as 81N
+ *    ours   10.81.0.0/24   ┘  box .11: the client
  */
 import { once } from 'node:events'
 import { type Engine, EngineError, image } from './engine.ts'
 
-/** `N` is 81 or 82: it stands in each side's subnets, and at the end of its host ports. */
+/** `N` is 81 or 82. It is part of each side's subnets, and the suffix of its host ports. */
 export const sides = [
   { name: 'theirs', driver: 'bridge', n: 82 },
   { name: 'ours', driver: 'midonet', n: 81 },
@@ -17,13 +17,13 @@ export type Side = (typeof sides)[number]
 
 const child = new URL('./docker-alike-child.js', import.meta.url).pathname
 
-/** Small programs in everybody's PATH: each prints an answer, or why there is none. */
+/** Helper programs in the PATH. Each prints the reply or the error. */
 const tools: Readonly<Record<string, string>> = {
-  /** tcp ADDRESS PORT: the line that a server says first. */
+  /** tcp ADDRESS PORT: prints the server's first line. */
   tcp: asks('exec 3<>"/dev/tcp/$0/$1" && read -r -u 3 line && echo "$line"'),
-  /** Read whole: what is left of a datagram is lost. */
+  /** Reads a whole line at once, because the unread rest of a datagram is lost. */
   udp: asks('exec 3<>"/dev/udp/$0/$1" && echo hello >&3 && head -n 1 <&3'),
-  /** page ADDRESS PORT: the last line of what a web server says. */
+  /** page ADDRESS PORT: prints the last line of the HTTP response. */
   page: asks(
     'exec 3<>"/dev/tcp/$0/$1" && printf "GET / HTTP/1.0\\r\\n\\r\\n" >&3 && tail -n 1 <&3',
   ),
@@ -57,14 +57,14 @@ usable() { # usable ADDRESS: waits out duplicate address detection, during which
   timeout 30 sh -c "while ip -6 address show tentative to $1 | grep -q .; do sleep 0.05; done"
 }
 outside() { ip netns exec outside "$@"; }
-run() { # run NAME [OPTION…]: a container whose web server says its name
+run() { # run NAME [OPTION…]: a container whose web server returns its name
   local name=$1
   shift
   d run -d --stop-timeout 0 --name $SIDE-$name --network \${NET:-$SIDE} --cap-add NET_ADMIN "$@" ${image} \\
     sh -c "echo $name >/www/index.html; exec httpd -f -p 80 -h /www" 2>&1 >/dev/null | said | grep . || listens $name
 }
 once() { d run --rm --network $SIDE "$@" 2>&1; } # once [OPTION…] IMAGE COMMAND…
-said() { sed 's/.*Error response from daemon: //; s/remote: midonet: //; s/remote: //; /^See /d; /^Run .docker/d; /^$/d'; } # what Docker says to people
+said() { sed 's/.*Error response from daemon: //; s/remote: midonet: //; s/remote: //; /^See /d; /^Run .docker/d; /^$/d'; } # extracts Docker's error message
 gone() { for name; do d rm -f $SIDE-$name >/dev/null 2>&1; done; }
 rule() { iptables -w -I "$@" || exit; } # without the chain a case tests nothing
 unrule() { iptables -w -D "$@"; }
@@ -93,7 +93,7 @@ export class AlikeWorld {
     return world
   }
 
-  /** What a script prints on a side, with names and numbers that both have in common. */
+  /** Returns the output of a script on one side, with that side's names and numbers normalized. */
   async ask(side: Side, script: string): Promise<string> {
     const text = `${prelude(side)}${script}`
     const { stdout, stderr } = await this.engine.run('bash', '-c', text)

@@ -1,11 +1,11 @@
 /** The cases that run on Docker's bridge driver and on this one: a script and its expected output. */
-import { readFileSync } from 'node:fs'
 import type { Side } from './docker-alike-world.ts'
+import { sectionOf } from './manual.ts'
 
 /** One output, or outputs by the first major version of Docker that prints each. */
 type Output = string | Readonly<Record<number, string>>
 
-/** An intended difference between the drivers. `docs/bridge.md` lists each. */
+/** An intended difference between the drivers. `docs/how-to/migrate-from-bridge.md` lists each. */
 type Difference = Readonly<Record<Side['name'], Output>>
 
 export type Cases = Readonly<
@@ -28,13 +28,10 @@ export function outputOf(
   return Object.entries(output).findLast(([since]) => Number(since) <= version)?.[1]
 }
 
-const page = new URL('../../../docs/bridge.md', import.meta.url).pathname
-
-/** The first column of the table in the docs. */
+/** Returns the scenarios in the manual's table of differences, without code formatting. */
 export function readDifferences(): readonly string[] {
-  const rows = readFileSync(page, 'utf8')
+  const [, ...rows] = sectionOf('docs/how-to/migrate-from-bridge.md', 'Differences')
     .split('\n')
     .filter((line) => line.startsWith('| '))
-  // Of a table the first line names its columns.
-  return rows.slice(1).map((line) => line.split('|')[1]?.trim() ?? '')
+  return rows.map((row) => row.split('|')[1]?.trim().replaceAll('`', '') ?? '')
 }

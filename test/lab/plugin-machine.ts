@@ -133,7 +133,7 @@ export async function upgradePlugin(engine: Engine, reference: string): Promise<
   await engine.mustDocker('plugin', 'upgrade', ...options, pluginName, reference)
 }
 
-/** What a machine loses with its power: processes, links, rules, and all in /run but its outside. */
+/** Simulates a power loss: removes processes, links, rules, and everything in /run except the external namespace. */
 const lose = `
 for folder in /proc/[0-9]*; do
   number=$(basename $folder)
@@ -151,10 +151,10 @@ nft flush ruleset
 echo 0 >/proc/sys/net/ipv4/ip_forward
 `
 
-/** Switches a machine off, and on until Docker answers. */
+/** Reboots a host and waits for Docker. */
 export async function reboot(engine: Engine): Promise<void> {
   await engine.stopDocker('KILL')
   const { code, stderr } = await engine.run('bash', '-c', lose)
-  if (code !== 0) throw new EngineError(`the machine does not go off: ${stderr}`)
+  if (code !== 0) throw new EngineError(`the host did not shut down: ${stderr}`)
   await engine.startDocker()
 }

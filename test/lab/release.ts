@@ -1,7 +1,7 @@
 /**
- * Programs of other Debian releases in a test's machine. `MIDONET_FRR_ROOT` names a root with the agent's
- * routing daemons; the routers around it keep this release's. `MIDONET_FIREWALL_ROOT` names one with nft
- * and iptables.
+ * Programs of other Debian releases on a test host. `MIDONET_FRR_ROOT` names a root folder with the agent's
+ * routing daemons; its peers use the installed FRR. `MIDONET_FIREWALL_ROOT` names a root folder with nft and
+ * iptables.
  */
 
 const frr = process.env.MIDONET_FRR_ROOT ?? ''
@@ -10,13 +10,13 @@ const firewall = process.env.MIDONET_FIREWALL_ROOT ?? ''
 /** Where the agent finds FRR's daemons in the machine. */
 export const frrDir = frr === '' ? '/usr/lib/frr' : '/run/frr-daemons'
 
-/** Scripts that the machine must run first; they print nothing when all is well. */
+/** Scripts that the host must run first. They print nothing on success. */
 export const prepareFrr =
   frr === '' ? 'true' : borrow(frr, frrDir, '/usr/lib/frr', [...['zebra', 'bgpd', 'bfdd']])
 export const prepareFirewall =
   firewall === ''
     ? 'true'
-    : // Before the installed ones in everybody's PATH.
+    : // This folder precedes the installed programs in the PATH.
       borrow(firewall, '/usr/local/sbin', '/usr/sbin', [
         'nft',
         'iptables',
@@ -25,7 +25,7 @@ export const prepareFirewall =
         'ip6tables-legacy',
       ])
 
-/** Has programs of `root` run from there, with this machine's processes and files. */
+/** Returns a script that wraps programs of `root`, so that they run there with the host's processes and files. */
 function borrow(root: string, to: string, from: string, names: readonly string[]): string {
   return String.raw`set -e
 mount --bind ${root} ${root}

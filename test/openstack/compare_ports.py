@@ -1,4 +1,4 @@
-"""Prints how many ports there are, and each field that we read otherwise than Neutron's API."""
+"""Prints the number of ports, and each field that the driver reads differently from the API."""
 import json
 from typing import Any
 
@@ -16,7 +16,7 @@ from midonet_openstack.neutron import objects  # noqa: E402
 
 
 def text_of(value: Any) -> Any:
-    """The order of a list says nothing."""
+    """Sorts lists, because their order is not significant."""
     if isinstance(value, list):
         return sorted(map(text_of, value))
     return json.dumps(value, default=str, sort_keys=True)

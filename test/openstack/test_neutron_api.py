@@ -1,4 +1,4 @@
-"""Neutron's own API tests with our drivers. The agent is a stand-in that takes all."""
+"""Neutron's own API tests with the MidoNet drivers. A stub agent accepts every request."""
 from typing import Any
 from unittest import mock
 

@@ -1,1 +1,1 @@
-"""What Neutron loads: drivers of ML2, QoS and trunks, the L3 plugin, and one worker."""
+"""Neutron components: the ML2, QoS and trunk drivers, the L3 plugin, and the worker."""

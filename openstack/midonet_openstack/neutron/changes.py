@@ -1,4 +1,4 @@
-"""Tells the agents of each change once it is committed. What fails here the worker repairs."""
+"""Change notifications to the agents, sent after each commit. The worker repairs failures."""
 from typing import Any, Callable
 
 import sqlalchemy
@@ -10,7 +10,7 @@ from midonet_openstack.client import AgentError
 from midonet_openstack.neutron import objects
 
 LOG = log.getLogger(__name__)
-# A user's request waits no longer for an agent.
+# The longest time that a user's request waits for an agent.
 TIMEOUT_S = 2
 
 
@@ -22,7 +22,7 @@ def _group_id(payload: Any) -> Any:
     return payload.metadata.get('security_group_id') or payload.latest_state['security_group_id']
 
 
-# What ML2 tells no driver of: the collection that changes, and where the id stands.
+# Events that ML2 does not pass to drivers: the affected collection, and the location of the id.
 EVENTS: dict[str, tuple[str, Callable[[Any], Any]]] = {
     resources.SECURITY_GROUP: ('security_groups', _own_id),
     resources.SECURITY_GROUP_RULE: ('security_groups', _group_id),
@@ -37,7 +37,7 @@ EVENTS: dict[str, tuple[str, Callable[[Any], Any]]] = {
 
 
 def subscribe() -> None:
-    """From now on tells of all that is in EVENTS."""
+    """Subscribes to all EVENTS."""
     for resource in EVENTS:
         for event in (events.AFTER_CREATE, events.AFTER_UPDATE, events.AFTER_DELETE):
             registry.subscribe(_hear, resource, event)
@@ -47,21 +47,21 @@ def _hear(resource: str, event: str, trigger: Any, payload: Any) -> None:
     name, find_id = EVENTS[resource]
     tell(payload.context, name, find_id(payload))
     if resource == 'port_forwarding':
-        # Its revision has risen, too.
+        # The revision of that object has increased too.
         tell(payload.context, 'ports', payload.latest_state.internal_port_id)
 
 
 def tell(context: Any, name: str, object_id: str) -> None:
-    """Sends an object, or that it is gone. Never raises."""
+    """Sends an object or its deletion. Never raises."""
     def send(_session: Any = None) -> None:
         try:
             objects.send([{'resource': name, 'id': object_id}], timeout_s=TIMEOUT_S)
         except AgentError as error:
-            LOG.warning('MidoNet will be told of %s %s later: %s', name, object_id, error)
+            LOG.warning('Cannot send %s %s to MidoNet; will retry: %s', name, object_id, error)
         except Exception:
-            LOG.exception('MidoNet will be told of %s %s later', name, object_id)
+            LOG.exception('Cannot send %s %s to MidoNet; will retry', name, object_id)
 
-    # Some events come within the transaction of another change, which may yet be rolled back.
+    # Some events occur inside the transaction of another change, which may still be rolled back.
     if db_api.is_session_active(context.session):
         sqlalchemy.event.listen(context.session, 'after_commit', send, once=True)
     else:

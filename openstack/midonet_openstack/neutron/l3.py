@@ -1,4 +1,4 @@
-"""Routers and floating IPs: Neutron's tables without L3 agents. Every router is on every host."""
+"""The L3 plugin: distributed routers and floating IPs, without L3 agents."""
 from typing import Any
 
 from neutron.db import dns_db, extraroute_db, l3_gwmode_db
@@ -14,7 +14,7 @@ from midonet_openstack.client import Json
 
 class MidonetL3Plugin(base.ServicePluginBase, extraroute_db.ExtraRoute_dbonly_mixin,
                       l3_gwmode_db.L3_NAT_db_mixin, dns_db.DNSDbMixin):
-    """The mechanism driver hears its events."""
+    """The L3 service plugin. The mechanism driver handles its events."""
 
     supported_extension_aliases = ['router', 'ext-gw-mode', 'extraroute', 'extraroute-atomic']
     __native_pagination_support = __native_sorting_support = __filter_validation_support = True
@@ -31,12 +31,12 @@ class MidonetL3Plugin(base.ServicePluginBase, extraroute_db.ExtraRoute_dbonly_mi
         return "MidoNet's distributed routers"
 
     def create_floatingip(self, context: Any, floatingip: Json) -> Any:
-        """It is ACTIVE once a router has it."""
+        """A floating IP is ACTIVE once it is associated with a router."""
         return super().create_floatingip(context, floatingip, constants.FLOATINGIP_STATUS_DOWN)
 
 
 class MidonetPortForwardingPlugin(pf_plugin.PortForwardingPlugin):
-    """Neutron's own would load Neutron's L3 plugin in place of ours."""
+    """Port forwarding. Neutron's plugin would load Neutron's L3 plugin instead of MidoNet's."""
 
     required_service_plugins: list[str] = []
     _rpc_notifications_required = False

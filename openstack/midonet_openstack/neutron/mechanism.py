@@ -1,4 +1,4 @@
-"""The ML2 mechanism driver, with the drivers that the QoS and trunk plugins need beside it."""
+"""The ML2 mechanism driver, and the drivers for the QoS and trunk plugins."""
 from typing import Any
 
 from neutron.services.trunk.drivers import base as trunk_base
@@ -13,7 +13,7 @@ from neutron_lib.services.trunk import constants as trunk
 
 from midonet_openstack.neutron import changes, worker
 
-# Of the driver, and of the VIF type for which nova calls mm-ctl.
+# The name of the driver, and of the VIF type for which Nova calls mm-ctl.
 NAME = 'midonet'
 NETWORK_TYPES = (NAME, constants.TYPE_FLAT, constants.TYPE_VLAN, constants.TYPE_LOCAL)
 QOS_RULES = {
@@ -26,7 +26,7 @@ QOS_RULES = {
 
 
 class MidonetMechanismDriver(api.MechanismDriver):
-    """Hands networks, subnets and ports on, and binds ports on hosts that have an agent."""
+    """Sends networks, subnets and ports to the agents, and binds ports on their hosts."""
 
     connectivity = portbindings.CONNECTIVITY_L2
 
@@ -42,7 +42,7 @@ class MidonetMechanismDriver(api.MechanismDriver):
         return [worker.MidonetWorker()]
 
     def bind_port(self, context: Any) -> None:
-        """The port stays DOWN until it forwards. An agent that is away just now is no obstacle."""
+        """Binds a port even if the agent is down. The port stays DOWN until it forwards."""
         if context.current[portbindings.VNIC_TYPE] != portbindings.VNIC_NORMAL:
             return
         agents = directory.get_plugin().get_agents(
@@ -61,7 +61,7 @@ class MidonetMechanismDriver(api.MechanismDriver):
 
     def _tell_subnet(self, context: Any) -> None:
         changes.tell(context._plugin_context, 'subnets', context.current['id'])
-        # Its revision has risen, too.
+        # The revision of that object has increased too.
         changes.tell(context._plugin_context, 'networks', context.current['network_id'])
 
     def _tell_port(self, context: Any) -> None:
@@ -74,7 +74,7 @@ class MidonetMechanismDriver(api.MechanismDriver):
 
 
 class QosDriver(qos_base.DriverBase):
-    """Neutron refuses the rules that are not in QOS_RULES for our ports."""
+    """Makes Neutron reject rules that are not in QOS_RULES for MidoNet ports."""
 
     def _tell(self, context: Any, policy: Any) -> None:
         changes.tell(context, 'qos_policies', policy.id)
@@ -83,11 +83,11 @@ class QosDriver(qos_base.DriverBase):
 
 
 class TrunkDriver(trunk_base.DriverBase):
-    """Only says that our ports can be trunks."""
+    """Declares that MidoNet ports can be trunks."""
 
     is_loaded = True
 
 
 def _short(host: str) -> str:
-    """Nova's name of a host may have the domain where the kernel's has not."""
+    """Removes the domain, which Nova's host name may have while the kernel's does not."""
     return host.lower().partition('.')[0]

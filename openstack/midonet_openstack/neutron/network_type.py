@@ -9,7 +9,7 @@ from midonet_openstack.client import Json
 
 
 class MidonetTypeDriver(api.ML2TypeDriver):
-    """There is nothing to allocate, so most of ML2's calls have nothing to do."""
+    """The type has no segments to allocate, so most methods are empty."""
 
     def get_type(self) -> str:
         return 'midonet'

@@ -1,4 +1,4 @@
-"""Reads Neutron's objects as its API shows them, and sends them to the agents."""
+"""Reads Neutron's objects in their API form, and sends them to the agents."""
 import itertools
 from concurrent import futures
 from typing import Any, Iterator, NamedTuple
@@ -25,7 +25,7 @@ IN_FLIGHT = 2
 
 
 class Resource(NamedTuple):
-    """Which plugin lists a collection, by which method, and from which table."""
+    """The plugin, list method and table of a collection."""
 
     plugin: str
     method: str
@@ -46,7 +46,7 @@ RESOURCES = {
 
 
 def read_revisions() -> dict[str, dict[str, int]]:
-    """The revision of every object, by collection and id."""
+    """Returns the revision of every object, by collection and id."""
     admin = context.get_admin_context()
     with db_api.CONTEXT_READER.using(admin):
         return {
@@ -56,14 +56,14 @@ def read_revisions() -> dict[str, dict[str, int]]:
 
 
 def read(name: str, ids: list[str]) -> dict[str, Json]:
-    """Those of the objects that are there, by id."""
+    """Returns the objects that exist, by id."""
     plugin, method, _ = RESOURCES[name]
     admin = context.get_admin_context()
     if name == 'ports':
         return {one['id']: one for one in ports.read_ports(admin, ids)}
     found = getattr(directory.get_plugin(plugin), method)(admin, filters={'id': ids})
     for one in found:
-        # What a floating IP itself tells of them lacks the ranges.
+        # The port forwardings embedded in a floating IP lack the port ranges.
         if one.get('port_forwardings'):
             forwarding = directory.get_plugin(plugins.PORTFORWARDING)
             one['port_forwardings'] = forwarding.get_floatingip_port_forwardings(admin, one['id'])
@@ -71,16 +71,16 @@ def read(name: str, ids: list[str]) -> dict[str, Json]:
 
 
 def send(wanted: list[Json], repair: bool = False, timeout_s: float = 20) -> None:
-    """Sends objects, each named by `resource` and `id`, as they are now. Raises AgentError."""
+    """Sends the current state of the objects named by `resource` and `id`. Raises AgentError."""
     def post(changes: list[Json]) -> None:
         answer = CLIENT.call('/neutron/changes', {'changes': changes, 'repair': repair}, timeout_s)
         for refused, why in answer['refused'].items():
-            LOG.error('MidoNet does not take %s %s: %s', changes[0]['resource'], refused, why)
+            LOG.error('MidoNet rejected %s %s: %s', changes[0]['resource'], refused, why)
 
     if len(wanted) == 1:
         post(next(_read_batches(wanted[0]['resource'], iter(wanted))))
         return
-    # Collections go one after the other, since each rests on those before it.
+    # Collections are sent in order, because each depends on the previous ones.
     for name, group in itertools.groupby(wanted, key=lambda one: str(one['resource'])):
         with futures.ThreadPoolExecutor(max_workers=IN_FLIGHT) as senders:
             sent: list[futures.Future[None]] = []

@@ -1,7 +1,7 @@
-"""Reads ports from Neutron's tables, under the names and in the forms of its API.
+"""Reads ports from Neutron's tables, in the form that its API returns.
 
 `get_ports` builds an object for each row of twenty tables, which takes three times as long. Only
-the fields that agents read are here (driver/neutron): one that they come to need must be added.
+the fields that agents read are here (driver/neutron). Add a field when they need it.
 """
 from typing import Any
 
@@ -32,13 +32,13 @@ FIELDS = {
     'binding:host_id': PortBinding.host,
     'binding:vif_type': PortBinding.vif_type,
 }
-# By the alias of an extension: its field, with the value that a port without a row has.
+# By extension alias: the field, and its value for a port without a row.
 EXTENSIONS = {
     'port-security': ('port_security_enabled', PortSecurityBinding.port_security_enabled, true()),
     'qos': ('qos_policy_id', QosPortPolicyBinding.policy_id, None),
     'dns-integration': ('dns_name', PortDNS.dns_name, ''),
 }
-# Fields that are lists: the table and its columns, which give the order. One column is no object.
+# List fields: the table, and its columns in sort order. A single column yields plain values.
 LISTS: dict[str, tuple[Any, tuple[str, ...]]] = {
     'fixed_ips': (models_v2.IPAllocation, ('ip_address', 'subnet_id')),
     'security_groups': (SecurityGroupPortBinding, ('security_group_id',)),
@@ -49,7 +49,7 @@ LISTS: dict[str, tuple[Any, tuple[str, ...]]] = {
 
 @db_api.retry_if_session_inactive()
 def read_ports(context: Any, ids: list[str]) -> list[Json]:
-    """Those of the ports that are there, all as of one moment."""
+    """Returns the ports that exist, from one consistent snapshot."""
     with db_api.CONTEXT_READER.using(context):
         found = _read_fields(context.session, ids)
         for field, (model, names) in LISTS.items() if found else ():
@@ -62,7 +62,7 @@ def read_ports(context: Any, ids: list[str]) -> list[Json]:
 
 
 def _read_fields(session: Any, ids: list[str]) -> dict[str, Json]:
-    # A machine that migrates has a second binding.
+    # A migrating VM has a second binding.
     is_bound = and_(PortBinding.port_id == Port.id, PortBinding.status == constants.ACTIVE)
     query = (session.query(*FIELDS.values()).select_from(Port)
              .join(StandardAttribute, StandardAttribute.id == Port.standard_attr_id)
@@ -84,5 +84,5 @@ def _read_fields(session: Any, ids: list[str]) -> dict[str, Json]:
 
 
 def _rows(query: Any) -> Any:
-    """Past the ORM, which would build each row a second time."""
+    """Bypasses the ORM, which would build each row a second time."""
     return query.session.connection().execute(query.statement).all()

@@ -1,6 +1,6 @@
-"""Repairs what the agents have missed, and writes their news into Neutron.
+"""The worker that resends missed changes and writes the agents' status reports to Neutron.
 
-One process of each server does so. Servers need not agree: all of it may be done twice.
+It runs in one process of each server. Servers need no coordination, because it is idempotent.
 """
 import gc
 import os
@@ -30,18 +30,18 @@ REPAIR_GC_OBJECTS = 200_000
 
 
 def subscribe() -> None:
-    """Where no service starts the workers of drivers, those of neutron-rpc-server stand in."""
+    """Falls back to the RPC workers if no service starts the workers of drivers."""
     registry.subscribe(_stand_in, resources.PROCESS, events.AFTER_INIT)
 
 
 def _stand_in(resource: str, event: str, trigger: Any, payload: Any = None) -> None:
-    # The worker that starts; in Zed a method of it.
+    # The trigger is the starting worker or, in Zed, one of its methods.
     if type(getattr(trigger, '__self__', trigger)).__name__ == 'RpcWorker':
         MidonetWorker().start_threads()
 
 
 class MidonetWorker(worker.BaseWorker):
-    """Two threads, so that a long repair keeps no machine from booting."""
+    """Runs two threads, so that a long repair does not delay booting VMs."""
 
     def __init__(self) -> None:
         super().__init__(worker_process_count=1)
@@ -55,17 +55,17 @@ class MidonetWorker(worker.BaseWorker):
         self.start_threads()
 
     def start_threads(self) -> None:
-        """They wait while another process of this server does the work."""
+        """Starts the threads. They wait while another process of this server is active."""
         threading.Thread(target=self._run, daemon=True).start()
 
     def stop(self, graceful: bool = True) -> None:
         self._is_stopped = True
 
     def wait(self) -> None:
-        """The threads may end at any point."""
+        """Needs no cleanup, because the threads can end at any point."""
 
     def reset(self) -> None:
-        """Settings are read at each use."""
+        """Needs no reset, because settings are read at each use."""
 
     def _run(self) -> None:
         lock = lockutils.InterProcessLock(os.path.join(cfg.CONF.state_path, 'midonet-worker.lock'))
@@ -79,8 +79,8 @@ class MidonetWorker(worker.BaseWorker):
             try:
                 step()
             except AgentError as error:
-                LOG.warning('No MidoNet agent answers: %s', error)
-                # Changes are being missed just now.
+                LOG.warning('No MidoNet agent is reachable: %s', error)
+                # The agents are missing changes during this outage.
                 self._compare_at = 0
                 time.sleep(RETRY_S)
             except Exception:
@@ -110,16 +110,16 @@ class MidonetWorker(worker.BaseWorker):
 
 
 def repair() -> None:
-    """Sends what the agents have otherwise than Neutron. Raises AgentError."""
-    # Asked first, so that the database is left alone while no agent answers.
+    """Sends the objects that differ between Neutron and the agents. Raises AgentError."""
+    # The agent is queried first, so that an outage causes no database load.
     objects.CLIENT.call('/v1/')
     revisions = objects.read_revisions()
     differences = objects.CLIENT.call('/neutron/compare', {'revisions': revisions})['differences']
     if differences:
         LOG.info('%d objects differ in MidoNet, and are sent again', len(differences))
-    # Subports come and go without a new revision.
+    # Subports are added and removed without a new revision.
     trunks = [{'resource': 'trunks', 'id': one} for one in revisions.get('trunks', ())]
-    # Reading makes so much garbage that the collector would walk all of Neutron again and again,
+    # Reading allocates so much that the garbage collector would repeatedly scan all of Neutron,
     # and each batch several times while it is still in use.
     thresholds = gc.get_threshold()
     gc.freeze()
@@ -132,11 +132,11 @@ def repair() -> None:
 
 
 def _write(action: Callable[[Any, Any], None], item: Any) -> None:
-    """What Neutron refuses, such as of an object that has just gone, holds up nothing else."""
+    """Applies one report. An error, such as for a deleted object, does not block others."""
     try:
         action(context.get_admin_context(), item)
     except exceptions.NeutronException as error:
-        LOG.warning('Neutron does not take %s: %s', item, error)
+        LOG.warning('Neutron rejected %s: %s', item, error)
 
 
 def _report_agent(admin: Any, host: str) -> None:
@@ -148,7 +148,7 @@ def _report_agent(admin: Any, host: str) -> None:
 def _set_status(admin: Any, change: Json) -> None:
     name, object_id, status = change['resource'], change['id'], change['status']
     if name == 'ports':
-        # Neutron tells nova, which lets the machine run; ML2 tells us.
+        # Neutron notifies Nova, which starts the VM, and ML2 notifies this driver.
         directory.get_plugin().update_port_status(admin, object_id, status)
         return
     if name == 'floatingips':

@@ -1,1 +1,1 @@
-"""What Octavia loads: the provider driver and its agent."""
+"""Octavia components: the provider driver and its agent."""

@@ -1,7 +1,7 @@
-"""The provider driver in Octavia's API. It only refuses what we cannot do.
+"""The provider driver in Octavia's API. It only rejects unsupported options.
 
-What it lets pass is pending in Octavia's database, where the worker finds it. So no request fails,
-and none is lost, because an agent is away.
+An accepted change is pending in Octavia's database, where the worker finds it. Therefore no request
+fails or is lost while an agent is down.
 """
 import ipaddress
 from typing import Any
@@ -16,7 +16,7 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
 
     def create_vip_port(self, loadbalancer_id: str, project_id: str, vip_dictionary: Json,
                         *additional_vips: Any) -> Any:
-        """Only this call of a creation has all options of the VIP. Octavia creates the port."""
+        """Validates the VIP, whose options only this call receives. Octavia creates the port."""
         _require_plain_vip(vip_dictionary)
         raise exceptions.NotImplementedError()
 
@@ -36,7 +36,7 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
         _require_one('protocol', listener.protocol, 'TCP', 'UDP')
         _require(not listener.allowed_cidrs, "filter clients by the members' security groups")
         _require((listener.connection_limit or -1) < 0, 'connections cannot be limited')
-        _require(not listener.l7policies, 'there are no L7 policies')
+        _require(not listener.l7policies, 'L7 policies are not supported')
 
     def pool_create(self, pool: Any) -> None:
         _require_one('protocol', pool.protocol, 'TCP', 'UDP')
@@ -49,9 +49,9 @@ class MidonetProviderDriver(provider_base.ProviderDriver):
 
     def member_create(self, member: Any) -> None:
         _require_unicast(member.address)
-        _require(not member.backup, 'there are no backup members')
+        _require(not member.backup, 'backup members are not supported')
         _require(not (member.monitor_address or member.monitor_port),
-                 'a member is monitored where it serves')
+                 'a separate monitor address or port is not supported')
 
     def health_monitor_create(self, healthmonitor: Any) -> None:
         _require_one('monitor type', healthmonitor.type, 'TCP')

@@ -1,4 +1,4 @@
-"""The provider agent: sends load balancers to the agents, and tells Octavia how they stand."""
+"""The provider agent, which sends load balancers to the agents and their status to Octavia."""
 import contextlib
 import threading
 import time
@@ -16,13 +16,13 @@ from midonet_openstack.client import AgentError, Client, Json
 LOG = log.getLogger(__name__)
 CLIENT = Client()
 PENDING_S = 1
-# All are sent so often, which also brings their members' health.
+# The interval of a full resynchronization, which also updates the members' health.
 ALL_S = 20
 GONE = (constants.PENDING_DELETE, constants.DELETED)
 
 
 def run(exit_event: threading.Event) -> None:
-    """Octavia's driver agent runs this in a process of its own, and again when it raises."""
+    """Runs in a separate process. Octavia's driver agent restarts it if it raises."""
     paths = cfg.CONF.driver_agent
     octavia = driver_lib.DriverLibrary(
         paths.status_socket_path, paths.stats_socket_path, paths.get_socket_path)
@@ -35,7 +35,7 @@ def run(exit_event: threading.Event) -> None:
                 if status:
                     octavia.update_loadbalancer_status(status)
         except AgentError as error:
-            LOG.warning('No MidoNet agent answers: %s', error)
+            LOG.warning('No MidoNet agent is reachable: %s', error)
         else:
             all_at = time.monotonic() + ALL_S if is_all else all_at
 
@@ -49,18 +49,18 @@ def _find(pending_only: bool) -> list[str]:
 
 
 def _find_all() -> list[str]:
-    """Also those that only the agents have."""
+    """Returns all load balancer ids, including those that only the agents have."""
     revisions = dict.fromkeys(_find(pending_only=False), 0)
     answer = CLIENT.call('/neutron/compare', {'revisions': {'loadbalancers': revisions}})
     return list(dict.fromkeys([*(one['id'] for one in answer['differences']), *revisions]))
 
 
 def _send(balancer_id: str) -> Optional[Json]:
-    """Returns what of the status is news to Octavia."""
+    """Returns the status changes to report to Octavia."""
     with contextlib.closing(db_api.get_session()) as session:
         balancer = session.get(models.LoadBalancer, balancer_id)
         is_gone = balancer is None or balancer.provisioning_status in GONE
-        # An update does not pass the VIP's security groups to the driver, which would refuse them.
+        # An update bypasses the driver's check of the VIP's security groups.
         has_groups = not is_gone and bool(getattr(balancer.vip, 'sg_ids', None))
         change = {'resource': 'loadbalancers', 'id': balancer_id,
                   'object': None if is_gone or has_groups else _describe(balancer)}
@@ -68,7 +68,7 @@ def _send(balancer_id: str) -> Optional[Json]:
         if has_groups:
             refused = [f'{balancer_id}: a VIP has no security groups; remove them']
         if refused:
-            LOG.error('MidoNet does not take a load balancer: %s', refused)
+            LOG.error('MidoNet rejected a load balancer: %s', refused)
         if balancer is None:
             return None
         status: Json = {}
@@ -81,7 +81,7 @@ def _send(balancer_id: str) -> Optional[Json]:
 
 def _news(balancer: Any, row: Any, operating: str, is_refused: bool) -> Json:
     news = {} if row.operating_status == operating else {'operating_status': operating}
-    # Octavia takes no request while one is pending, so only then is no other change overwritten.
+    # Octavia rejects requests while a change is pending, so this overwrites no other change.
     if not balancer.provisioning_status.startswith('PENDING'):
         return news
     owners = (balancer, getattr(row, 'pool', row), row)
@@ -111,7 +111,7 @@ def _describe(balancer: Any) -> Json:
 
 
 def _judge(balancer: Any) -> Iterator[tuple[str, Any, str]]:
-    """Each part with its collection and its operating status."""
+    """Yields each child object with its collection and operating status."""
     def judged(collection: str, row: Any, status: str) -> tuple[str, Any, str]:
         return collection, row, status if row.enabled else constants.OFFLINE
 

@@ -1,6 +1,6 @@
 /**
- * A small cloud, set up by the commands of docs/openstack.md: a controller, two compute hosts with Docker,
- * and a physical network that both have a cable to.
+ * A small cloud, set up by the commands of docs/how-to/openstack.md: a controller, two compute hosts with Docker,
+ * and a physical network that both are connected to.
  *
  *   controller ── underlay ──┬── compute0 ── eth1 ──┬── switch in namespace hs-wan, 203.0.113.1
  *                            └── compute1 ── eth1 ──┘
@@ -31,7 +31,8 @@ export interface Resource {
 }
 
 /** The commands below a heading of the manual. */
-export const manual = (heading: string): string => commandsOf('docs/openstack.md', heading).join('')
+export const manual = (heading: string): string =>
+  commandsOf('docs/how-to/openstack.md', heading).join('')
 
 export class Cloud {
   readonly controller: Controller
@@ -45,7 +46,7 @@ export class Cloud {
     this.etcd = etcd
   }
 
-  /** Resolves when Neutron knows the hosts. */
+  /** Resolves when Neutron lists the hosts. */
   static async open(hosts = 2): Promise<Cloud> {
     const controller = await Controller.open()
     const etcd = await startStore()
@@ -62,11 +63,13 @@ export class Cloud {
 
   async #start(count: number): Promise<void> {
     const { controller } = this
-    await controller.sh(`echo ${underlayOf(0)} controller >>/etc/hosts; ${manual('The agents')}`)
+    await controller.sh(
+      `echo ${underlayOf(0)} controller >>/etc/hosts; ${manual('Configure the agents')}`,
+    )
     sh(`ip netns add hs-wan; ip -n hs-wan link add eth0 up address 02:00:00:00:00:01 type bridge
 ip -n hs-wan address add 203.0.113.1/24 dev eth0`)
     for (let index = 0; index < count; index++) this.#hosts.push(await this.#startHost(index))
-    await controller.sh(`sh /project/test/openstack/set-up-neutron; ${manual('Neutron')}`)
+    await controller.sh(`sh /project/test/openstack/set-up-neutron; ${manual('Configure Neutron')}`)
     const known = () => this.list('agents').then(({ length }) => length, String)
     await waitFor('Neutron to know the hosts', known, count, 240_000)
   }
@@ -100,7 +103,7 @@ ip -n hs-wan link set compute${index} master eth0 up`)
     return host
   }
 
-  /** Calls Neutron, or for `lbaas/…` Octavia, as the administrator. Rejects with a refusal's words. */
+  /** Calls Neutron, or for `lbaas/…` Octavia, as the administrator. Rejects with the error message. */
   async call(method: string, path: string, body?: object, url = neutronUrl): Promise<unknown> {
     const answer = await fetch(`${path.startsWith('lbaas') ? octaviaUrl : url}/v2.0/${path}`, {
       method,
@@ -124,7 +127,7 @@ ip -n hs-wan link set compute${index} master eth0 up`)
     return this.call('GET', path) as Promise<Resource>
   }
 
-  /** The one of a collection with a name. */
+  /** Returns the object of a collection that has the name. */
   async named(collection: string, name: string): Promise<Resource> {
     const [found] = await this.list(`${collection}?name=${name}`)
     assert(found, `${collection} has ${name}`)

@@ -1,6 +1,6 @@
 /**
- * Debian's OpenStack packages in a root of their own, in the test's network. What is written there, and
- * every process, ends with the test. `MIDONET_TEST_OPENSTACK=trixie` takes another release's.
+ * Debian's OpenStack packages in a separate root, in the test's network namespace. All files and processes
+ * there end with the test. `MIDONET_TEST_OPENSTACK=trixie` selects another release.
  */
 
 import { type ChildProcess, execFile, spawn } from 'node:child_process'
@@ -15,7 +15,7 @@ import { downloaded, type Suite } from '../../downloads/catalog.ts'
 import { servicesUrl } from './services.ts'
 
 export const suite = (process.env.MIDONET_TEST_OPENSTACK ?? 'bookworm') as Suite
-/** The longest that a script may take. */
+/** The timeout of a script. */
 export const commandMs = 90 * 60_000
 
 const env = {
@@ -24,7 +24,7 @@ const env = {
   ...{ OS_PASSWORD: 'any', OS_DEFAULT_DOMAIN: 'default', SERVICES: servicesUrl },
 }
 
-/** The project is at /project there, and this machine's processes at /outer. */
+/** Mounts the project at /project and the host's /proc at /outer. */
 const setUp = String.raw`set -e
 cd $1
 mkdir layer root
@@ -60,7 +60,7 @@ export class Controller {
     this.#pid = readFileSync(`/proc/${first.pid}/task/${first.pid}/children`, 'utf8').trim()
   }
 
-  /** With our package in /root, not yet installed; nothing runs. */
+  /** Creates the controller with the driver package in /root. Nothing is installed or started yet. */
   static async open(): Promise<Controller> {
     const root = downloaded(`openstack-${suite}`)
     const dir = mkdtempSync(join(tmpdir(), 'midonet-controller-'))
@@ -83,12 +83,12 @@ export class Controller {
     return new Controller(dir, first)
   }
 
-  /** Where one of its files is for this process. */
+  /** Returns the path by which this process reaches a file of the controller. */
   file(path: string): string {
     return `/proc/${this.#pid}/root${path}`
   }
 
-  /** What a script prints; it runs in /root, and in the network of process `network`. Rejects when it fails. */
+  /** Runs a script in /root, in the network namespace of the process `network`. Rejects if it fails. */
   async sh(script: string, network = process.pid): Promise<string> {
     const enter = ['-t', this.#pid, '-m', '-p', `--net=/proc/${network}/ns/net`]
     const options = { env, maxBuffer: 1 << 26, timeout: commandMs }
@@ -96,7 +96,7 @@ export class Controller {
     return (await promisify(execFile)('nsenter', words, options)).stdout
   }
 
-  /** What its services have complained of. */
+  /** Returns the errors in the service logs. */
   log(): Promise<string> {
     return this.sh(
       "cat /var/log/*.out /var/log/neutron/* | grep -aE 'ERROR|CRITICAL|Error|WARNING midonet_' | grep -v 'Failed to bind' | tail -n 25 | cut -c 1-300",

@@ -1,4 +1,4 @@
-/** Machines of a cloud: a network namespace each, behind a TAP device that nova's own code plugs. */
+/** Simulated VMs. Each is a network namespace behind a TAP device that Nova's own code plugs. */
 import { type ChildProcess, execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { project } from '../../../packaging/project.ts'
@@ -30,7 +30,7 @@ async function startRelay(...words: readonly string[]): Promise<ChildProcess> {
   return child
 }
 
-/** A network namespace `hs-<name>` that talks. */
+/** A network namespace `hs-<name>` that sends and receives test traffic. */
 export class Station {
   readonly name: string
   readonly #servers: ChildProcess[] = []
@@ -39,7 +39,7 @@ export class Station {
     this.name = `hs-${name}`
   }
 
-  /** All that a script prints. */
+  /** Runs a script and returns its output. */
   async sh(script: string): Promise<string> {
     const { stdout, stderr } = await namespace(this.name).run('sh', '-ec', script)
     return `${stdout}${stderr}`
@@ -74,7 +74,7 @@ ip tuntap add v${vlan} mode tap; ip link set v${vlan} address ${mac} up`)
     this.#servers.push(await startRelay(own, `t${vlan}`, own, `v${vlan}`, `${vlan}`))
   }
 
-  /** The address that a server sees, or what went wrong. */
+  /** Returns the source address that a server sees, or the error. */
   async seenBy(
     address: string,
     port: number,
@@ -112,7 +112,10 @@ ip -n ${this.name} link set wire master eth0 up; ip -n ${this.name} link set lo 
     return `tap${this.port.id.slice(0, 11)}`
   }
 
-  /** Runs on the host of process `pid` from now on, where it is plugged. As libvirt does, it makes its own device. */
+  /**
+   * Moves the VM to the host of process `pid`, where it must be plugged. It creates its TAP device, as
+   * libvirt does.
+   */
   async runOn({ pid }: { readonly pid: number }): Promise<void> {
     if (this.#relay?.kill()) await once(this.#relay, 'exit')
     const script = `ip tuntap add ${this.tap} mode tap; ip link set ${this.tap} up`

@@ -10,7 +10,7 @@ export async function passes(
   command: string,
 ): Promise<void> {
   t.timeout(commandMs)
-  // Interrupted, pytest still tells what has failed.
+  // When interrupted, pytest still reports the failures.
   const said = await controller.sh(
     `timeout -s INT ${commandMs / 1000 - 60} ${command} 2>&1 | tee /root/pytest.log`,
   )

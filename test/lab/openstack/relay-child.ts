@@ -1,6 +1,6 @@
 /**
- * Hands frames between two TAP devices: `relay-child NAMESPACE TAP NAMESPACE TAP [VLAN]`. It stands in
- * for QEMU; with a VLAN, which the first has as a tag, for the devices that not every kernel has.
+ * A frame relay between two TAP devices that replaces QEMU: `relay-child NAMESPACE TAP NAMESPACE TAP [VLAN]`.
+ * With a VLAN, frames on the first device are tagged. That replaces VLAN interfaces, which some kernels lack.
  */
 import { inNamespace } from '../../../datapath/linux/namespace.ts'
 import {
@@ -54,7 +54,7 @@ while (process.ppid === parent) {
   ] as const) {
     const count = read(from, address, size)
     if (count === eAgain) continue
-    // The machine was unplugged.
+    // The VM was unplugged.
     if (count < 0) process.exit()
     const length = vlan === 0 ? count : from === outer ? popTag(count) : pushTag(count)
     if (length > 0) write(to, address, length)

@@ -1,5 +1,5 @@
 /**
- * As much of keystone and nova as the others ask for. Keystone checks no password: a token is
+ * Stubs of the Keystone and Nova calls that Neutron and Octavia need. Keystone checks no password: a token is
  * `USER:PROJECT`, and users whose names begin with `admin` are administrators.
  */
 import { createHmac, randomUUID } from 'node:crypto'
@@ -46,7 +46,7 @@ function describe(token: string): object {
 }
 
 export interface Services {
-  /** What Neutron has told nova: `network-vif-plugged PORT`. */
+  /** The events that Neutron has sent to Nova, such as `network-vif-plugged PORT`. */
   readonly events: readonly string[]
   close(): void
 }

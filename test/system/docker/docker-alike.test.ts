@@ -1,6 +1,6 @@
 /**
  * The same ordinary operations on a network of Docker's bridge driver and on one of this driver. Each
- * side must print its expected output, which is the same unless docs/bridge.md explains the difference.
+ * side must print its expected output, which is the same unless the migration guide explains the difference.
  */
 import test from 'ava'
 import { fixture } from '../../fixture.ts'
@@ -28,11 +28,12 @@ test.after.always('the machine is taken down', async () => {
   await engine?.close()
 })
 
-test('docs/bridge.md lists exactly the cases that differ', (t) => {
+test('the migration guide lists exactly the cases that differ', (t) => {
   const differing = Object.values(groups).flatMap((cases) =>
     Object.entries(cases).flatMap(([name, [, expected]]) => (isDifference(expected) ? name : [])),
   )
-  t.deepEqual(readDifferences().toSorted(), differing.toSorted())
+  const normalize = (names: readonly string[]) => names.map((name) => name.toLowerCase()).sort()
+  t.deepEqual(normalize(readDifferences()), normalize(differing))
 })
 
 for (const [group, cases] of Object.entries(groups))

@@ -7,11 +7,14 @@ import { cloneTree, run } from '../../lab/clone.ts'
 import { commandsOf } from '../../lab/manual.ts'
 import { registry } from '../../lab/plugin-machine.ts'
 
+const installGuide = 'docs/how-to/install.md'
+const upgradeGuide = 'docs/how-to/upgrade.md'
+
 const traces = `find /etc /run /usr /var -xdev -iname '*midonet*'; ls /sys/class/net
 nft list ruleset 2>&1 | grep midonet || true`
 
-/** A way to install, as scripts. */
-type Way = Readonly<Record<'install' | 'upgrade' | 'remove', string | undefined>>
+/** The scripts of an installation method. */
+type Method = Readonly<Record<'install' | 'upgrade' | 'remove', string | undefined>>
 
 async function startMachine(t: ExecutionContext, packages: string): Promise<BareMachine> {
   t.timeout(25 * 60_000)
@@ -25,21 +28,27 @@ tar -C /bin -c busybox | docker import - box`)
   return machine
 }
 
-async function goesAllTheWay(t: ExecutionContext, machine: BareMachine, way: Way): Promise<void> {
+async function testLifecycle(
+  t: ExecutionContext,
+  machine: BareMachine,
+  method: Method,
+): Promise<void> {
   const ready = "timeout 60 sh -c 'until midonet status --ready; do sleep 1; done'"
   const ping = 'docker run --rm --network blue box /busybox ping -c 2 10.2.0.9'
   const before = await machine.sh(traces)
-  const installed = await machine.sh(`${way.install}
+  const installed = await machine.sh(`${method.install}
 ${ready}; docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 9999; ${ping}
 docker run -d --name two --network blue box /busybox ping -i 0.1 10.2.0.9; sleep 2`)
   t.regex(installed, /2 packets received/)
-  t.regex(await machine.sh(`${way.upgrade}\n${ready}; ${ping}`), /2 packets received/)
+  t.regex(await machine.sh(`${method.upgrade}\n${ready}; ${ping}`), /2 packets received/)
   const counts = await machine.sh(
     'docker kill -s INT two; docker wait two; docker logs --tail 3 two',
   )
   t.regex(counts, /^(\d+) packets transmitted, \1 packets received/m)
-  const removed = await machine.sh(`docker rm -f one two; docker network prune -f; ${way.remove}`)
+  const removed = await machine.sh(
+    `docker rm -f one two; docker network prune -f; ${method.remove}`,
+  )
   t.is(await machine.sh(traces), before, removed)
 }
 
@@ -49,8 +58,10 @@ test.serial(
     const machine = await startMachine(t, 'nodejs npm')
     const clone = `${machine.root}/root/tree`
     cloneTree(clone)
-    const [pack, install, upgrade, remove] = commandsOf('docs/install.md', 'The npm package')
-    await goesAllTheWay(t, machine, {
+    const [pack, install] = commandsOf(installGuide, 'npm package')
+    const [upgrade] = commandsOf(upgradeGuide, 'npm package')
+    const [remove] = commandsOf(installGuide, 'Uninstall the npm package')
+    await testLifecycle(t, machine, {
       install: `cd tree; ${pack}${install}`,
       upgrade: `cd tree; ${upgrade}`,
       remove,
@@ -64,12 +75,12 @@ test.serial('the plugin is installed, upgraded under traffic, and leaves nothing
 systemctl restart docker-registry`)
   run(machine.root, 'cp', '-a', builtPlugin(), 'root/build/plugin')
   const next = `${registry}/midonet:0.2.0`
-  const [upgrade = ''] = commandsOf('docs/plugin.md', 'Disabled, upgraded, killed')
-  // Without the lines that build it, and that need a Swarm.
-  const install = commandsOf('README.md', 'Install')[0]?.split('\n').slice(1, 4).join('\n')
-  await goesAllTheWay(t, machine, {
+  const [upgrade = ''] = commandsOf(upgradeGuide, 'Managed plugin')
+  // The first block builds the plugin.
+  const [, install] = commandsOf(installGuide, 'Managed plugin')
+  await testLifecycle(t, machine, {
     install: `docker plugin create ${next} build/plugin; docker plugin push ${next}; docker plugin rm ${next}\n${install}`,
     upgrade: `yes | (${upgrade.replace('REGISTRY', registry)})`,
-    remove: commandsOf('docs/plugin.md', 'Remove')[0],
+    remove: commandsOf(installGuide, 'Uninstall the managed plugin')[0],
   })
 })

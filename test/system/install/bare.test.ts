@@ -3,7 +3,7 @@ import { BareMachine } from '../../lab/bare-machine.ts'
 import { cloneTree } from '../../lab/clone.ts'
 import { commandsOf } from '../../lab/manual.ts'
 
-const [up, down] = commandsOf('README.md', 'Start')[0]?.split('\n') ?? []
+const [up, down] = commandsOf('README.md', 'Quick start')[0]?.split('\n') ?? []
 const traces = `dpkg-query -W -f '\${Package}\\n'; find /etc /run /usr /var -xdev -iname '*midonet*'
 ls -A tree; ls /sys/class/net | grep -v outer0`
 
@@ -27,10 +27,10 @@ for (const [suite, init, bringsNode] of [
         await machine.sh('tail /var/log/midonet-*'),
       )
       t.is(said.includes('Node.js 24'), bringsNode)
-      t.regex(await machine.sh('midonet status'), /all well/)
+      t.regex(await machine.sh('midonet status'), /no problems/)
       await machine.goOffline()
       t.regex(await machine.sh(`docker rm -f midonet-blue1; cd tree; ${up}`), /across the router/)
-      t.regex(await machine.sh(`cd tree; ${down}`), /the machine is as it was/)
+      t.regex(await machine.sh(`cd tree; ${down}`), /the host is restored/)
       t.is(await machine.sh(traces), before)
     },
   )

@@ -61,14 +61,17 @@ ip -n peer address add 192.0.2.1/30 dev eth0; ip -n peer link set eth0 up`)
   )
 })
 
-test.serial('it is the same each time, installs, and starts its agent before Docker', async (t) => {
-  t.true(readFileSync(build()).equals(readFileSync(`${machine.root}/package.deb`)))
-  t.regex(installation, /all well/)
-  t.regex(
-    await sh('systemctl is-enabled midonet; systemctl show -p Before midonet'),
-    /^enabled\n.*docker.service/,
-  )
-})
+test.serial(
+  'the package is reproducible, installs, and starts the agent before Docker',
+  async (t) => {
+    t.true(readFileSync(build()).equals(readFileSync(`${machine.root}/package.deb`)))
+    t.regex(installation, /no problems/)
+    t.regex(
+      await sh('systemctl is-enabled midonet; systemctl show -p Before midonet'),
+      /^enabled\n.*docker.service/,
+    )
+  },
+)
 
 test.serial('it has the console, completion and a manual', async (t) => {
   t.regex(await sh('busybox wget -qO- $(midonet console | cut -d# -f1)'), /<title>MidoNet/)
@@ -85,7 +88,7 @@ zpty -n -w z "$(printf "midonet doc\t")"; zpty -r z said "*tor*"; print -r -- $s
   )
 })
 
-test.serial("hardened, it serves Docker's containers and speaks BGP", async (t) => {
+test.serial('the hardened service connects containers and runs BGP', async (t) => {
   const said = await sh(`tar -C /bin -c busybox | docker import - box
 docker network create -d midonet --subnet 10.2.0.0/24 blue
 docker run -d --name one --network blue --ip 10.2.0.9 box /busybox sleep 999
@@ -94,7 +97,7 @@ docker run --rm --network blue box /busybox ping -c 2 10.2.0.9; docker rm -f one
   await startBgp()
 })
 
-test.serial('installed again under traffic, it loses no packet, session or setting', async (t) => {
+test.serial('a reinstallation under traffic loses no packet, session or setting', async (t) => {
   await startBgp()
   t.teardown(() => sh(`${cni('DEL', 'a')}; ${cni('DEL', 'b')}`))
   for (const name of ['a', 'b'])
@@ -109,7 +112,7 @@ ip netns exec a busybox ping -q -i 0.1 -c 250 10.1.0.3 & sleep 1; dpkg -i /packa
   t.regex(await sh('midonet status --verbose'), /flow limit: 20000/)
 })
 
-test.serial('purged, it leaves nothing', async (t) => {
+test.serial('purging the package leaves nothing behind', async (t) => {
   await startBgp()
   t.regex(await sh('apt-get purge -y midonet'), /Purging/)
   t.is(

@@ -1,6 +1,6 @@
 /**
- * The package as others install it, in an empty folder: from `npm pack` in a clone, and from a git
- * address. Its programs run there, away from the checkout. npm asks its registry.
+ * The npm package as users install it, from `npm pack` in a clone and from a Git URL. Its programs run
+ * outside the checkout. The test uses the npm registry.
  */
 
 import { mkdirSync, mkdtempSync, rmSync } from 'node:fs'
@@ -26,9 +26,9 @@ const pack = fixture(async () => {
 })
 
 test.before(() => cloneTree(clone))
-test.after.always('the folder goes', () => rmSync(folder, { recursive: true, force: true }))
+test.after.always('remove the folder', () => rmSync(folder, { recursive: true, force: true }))
 
-/** Installs the package in an empty folder, and starts its agent on a machine of its own. */
+/** Installs the package in an empty folder, and starts its agent on a separate test host. */
 async function runsWhenInstalled(
   t: ExecutionContext,
   name: string,
@@ -68,9 +68,9 @@ async function runsWhenInstalled(
   }
 }
 
-test.serial('what npm packs in a clone holds the program, and no tests', async (t) => {
+test.serial('the packed file contains the program and no tests', async (t) => {
   t.timeout(600_000)
-  // Libraries that some packages would compile for speed are of no use here.
+  // The optional native builds of some packages are not needed here.
   await runsWhenInstalled(t, 'packed', '--ignore-scripts', await pack())
 })
 
@@ -81,7 +81,7 @@ if (isLong)
   })
 
 if (isLong)
-  test.serial('npm installs either globally', async (t) => {
+  test.serial('npm installs both forms globally', async (t) => {
     t.timeout(900_000)
     await runsWhenInstalled(t, 'global', '--global', await pack())
     await runsWhenInstalled(t, 'global-git', '--global', `git+file://${clone}`)

@@ -1,6 +1,6 @@
 /**
- * `./quickstart` and `--down` on a machine of their own: what it made goes, what users made stays.
- * The packages that it would install are there.
+ * `./quickstart` and `--down` on a separate test host. `--down` removes only what the script created.
+ * The packages that it would install are already present.
  */
 
 import { cpSync, mkdtempSync, rmSync, utimesSync } from 'node:fs'
@@ -9,6 +9,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine } from '../../lab/engine.ts'
+import { commandsOf } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
 
 const checkout = new URL('../../../../', import.meta.url).pathname
@@ -29,7 +30,7 @@ test.before(async () => {
     `mkdir -p /run/bin/upper /run/bin/work /run/log
      mount -t overlay -o lowerdir=/usr/local/bin,upperdir=/run/bin/upper,workdir=/run/bin/work o /usr/local/bin
      mount --bind /run/log /var/log
-     # No registry answers, and that at once.
+     # Registry lookups fail immediately.
      echo nameserver 127.0.0.1 >/run/resolv.conf; mount --bind /run/resolv.conf /etc/resolv.conf`,
   )
 })
@@ -38,14 +39,14 @@ test.after.always('the machine is taken down', async () => {
   rmSync(copy, { recursive: true, force: true })
 })
 
-/** As somebody's shell may have them: none of it is for this machine's Docker, npm or commands. */
+/** Variables that a user's shell may set and that the script must ignore. */
 const variables = [
   ...['DOCKER_HOST=tcp://127.0.0.1:9', 'DOCKER_TLS_VERIFY=1', 'DOCKER_CONTEXT=elsewhere'],
   ...['NODE_ENV=production', 'NODE_OPTIONS=--throw-deprecation', 'CDPATH=/tmp:/usr'],
   ...['LANG=de_DE.UTF-8', 'TMPDIR=/nonexistent', 'PATH=/usr/local/bin:/usr/bin:/bin'],
 ]
 
-/** Runs the script and gives what it says. */
+/** Runs the script and returns its output. */
 async function quickstart(t: ExecutionContext, ...args: string[]): Promise<string> {
   const command = ['env', ...variables, `${copy}/quickstart`, ...args]
   const { code, stdout, stderr } = await engine.run('sh', '-c', 'umask 077; "$@"', 'sh', ...command)
@@ -57,7 +58,7 @@ const names = async (...args: string[]) => (await engine.mustDocker(...args)).sp
 
 /** Takes the rest down, and checks that nothing of Docker or the agent is left. */
 async function removeAll(t: ExecutionContext): Promise<void> {
-  t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+  t.regex(await quickstart(t, '--down'), /the host is restored/)
   const { stdout } = await engine.run(
     'sh',
     '-c',
@@ -67,6 +68,11 @@ async function removeAll(t: ExecutionContext): Promise<void> {
   t.notRegex(stdout, /docker|midonet|mu[0-9a-f]{11}/)
 }
 
+test('the README shows the two commands that are tested here', (t) => {
+  const commands = commandsOf('README.md', 'Quick start').join('').replaceAll(/ *#.*/g, '')
+  t.is(commands, './quickstart\n./quickstart --down\n')
+})
+
 test.serial('up twice makes the same containers, and down removes everything', async (t) => {
   t.regex(await quickstart(t), /across the router: midonet-red1 -> 10\.2\./)
   const before = await names('ps', '--no-trunc', '-q')
@@ -74,20 +80,23 @@ test.serial('up twice makes the same containers, and down removes everything', a
   t.deepEqual(await names('ps', '--no-trunc', '-q'), before)
   t.is(before.length, 3)
   await removeAll(t)
-  t.regex(await quickstart(t, '--down'), /nothing here was made/)
+  t.regex(await quickstart(t, '--down'), /nothing to remove/)
 })
 
 if (isLong) {
   test.serial("down keeps the agent for a user's network or topology", async (t) => {
     await quickstart(t)
     await engine.mustDocker('network', 'create', '--driver', 'midonet', '--internal', 'mine')
-    t.regex(await quickstart(t, '--down'), /the agent goes on: 1 other midonet networks/)
+    t.regex(await quickstart(t, '--down'), /the agent keeps running: 1 other midonet networks/)
     t.deepEqual(await names('network', 'ls', '--format', '{{.Name}}', '--filter', 'type=custom'), [
       'mine',
     ])
     await engine.mustDocker('network', 'rm', 'mine')
     t.is((await engine.midonet('cli', '-e', 'bridge create name lan')).code, 0)
-    t.regex(await quickstart(t, '--down'), /the agent goes on: its topology has more .*bridge: 1/)
+    t.regex(
+      await quickstart(t, '--down'),
+      /the agent keeps running: its topology has more .*bridge: 1/,
+    )
     t.is((await engine.midonet('cli', '-e', 'bridge lan delete')).code, 0)
     await removeAll(t)
   })
@@ -95,17 +104,17 @@ if (isLong) {
   test.serial("down keeps Docker for a user's volume, and removes it the next time", async (t) => {
     await quickstart(t)
     await engine.mustDocker('volume', 'create', 'data')
-    t.regex(await quickstart(t, '--down'), /Docker goes on: .*volumes: 1/)
+    t.regex(await quickstart(t, '--down'), /Docker keeps running: .*volumes: 1/)
     t.deepEqual(await names('volume', 'ls', '-q'), ['data'])
     t.not((await engine.midonet('status')).code, 0)
     await engine.mustDocker('volume', 'rm', 'data')
     await removeAll(t)
   })
 
-  test.serial('down asks Docker, also when Docker has ended', async (t) => {
+  test.serial('down restarts a stopped Docker to check what is in use', async (t) => {
     await quickstart(t)
     await engine.run('sh', '-c', 'kill -KILL $(cat /run/docker.pid); rm /run/docker.pid')
     await eventually(t, async () => (await engine.run('pgrep', '-x', 'dockerd')).stdout, '')
-    t.regex(await quickstart(t, '--down'), /the machine is as it was/)
+    t.regex(await quickstart(t, '--down'), /the host is restored/)
   })
 }

@@ -8,7 +8,7 @@ let cloud: Cloud
 test.before(async (t) => {
   t.timeout(25 * 60_000)
   cloud = await Cloud.open(1)
-  await cloud.controller.sh(manual('Networks'))
+  await cloud.controller.sh(manual('Create networks'))
 })
 
 test.after.always(() => cloud?.close())
@@ -33,7 +33,7 @@ async function restartApi(): Promise<void> {
   await cloud.serves('agents')
 }
 
-test.serial('requests succeed while the agent is away, and their repair is shown', async (t) => {
+test.serial('requests succeed while the agent is down, and the repair is reported', async (t) => {
   const old = await cloud.create('networks', {})
   await cloud.host(0).stopAgent('KILL')
   const { id } = await cloud.create('networks', { mtu: 1400 })
@@ -77,14 +77,14 @@ setsid -f sh -c 'echo $$ >/run/second.session; exec neutron-server --config-file
     ])
     t.is(await mtuOf(id), (await cloud.get(`networks/${id}`)).mtu)
   }
-  // The second one's worker alone.
+  // Only the second server's worker remains.
   await cloud.controller.sh('systemctl kill neutron-rpc-server')
   await cloud.host(0).put(['bridge', { id, adminUp: true, mtu: 999 }])
   await isRepaired(t, id, Number((await cloud.get(`networks/${id}`)).mtu))
   await cloud.controller.sh('systemctl kill second; systemctl restart neutron-rpc-server')
 })
 
-test.serial('a store restored from yesterday gets what has happened since', async (t) => {
+test.serial('a restored store receives the changes since its backup', async (t) => {
   const [kept, deleted] = [await cloud.create('networks', {}), await cloud.create('networks', {})]
   const snapshot = cloud.etcd.save()
   await cloud.update('networks', kept.id, { mtu: 1350 })

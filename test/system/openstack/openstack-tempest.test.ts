@@ -8,7 +8,7 @@ test.serial(
     const cloud = await Cloud.open(1)
     t.teardown(() => cloud.close())
     const { controller } = cloud
-    await controller.sh(manual('Networks'))
+    await controller.sh(manual('Create networks'))
     const { id } = await cloud.named('networks', 'public')
     const extensions = (await cloud.list('extensions')).map(({ alias }) => alias)
     await passes(t, controller, 150, `sh /project/test/openstack/tempest ${id} ${extensions}`)

@@ -20,7 +20,7 @@ const ids = { public: '', red: '', blue: '', edge: '', group: '', floating: '' }
 test.before(async (t) => {
   t.timeout(25 * 60_000)
   cloud = await Cloud.open()
-  await cloud.controller.sh(manual('Networks'))
+  await cloud.controller.sh(manual('Create networks'))
   ids.public = (await cloud.named('networks', 'public')).id
   ids.red = (await cloud.named('networks', 'red')).id
   ids.edge = (await cloud.named('routers', 'edge')).id
@@ -58,7 +58,7 @@ function createPort(name: string, network_id: string, ip_address: string): Promi
   return cloud.create('ports', { name, network_id, fixed_ips: [{ ip_address }] })
 }
 
-/** What nova asks of Neutron for a new machine. */
+/** Makes Nova's requests to Neutron for a new VM. */
 async function schedule(name: string, host: number): Promise<Machine> {
   const { id } = await cloud.named('ports', name)
   const device = { device_id: randomUUID(), device_owner: 'compute:nova' }
@@ -122,7 +122,7 @@ const expose = fixture(async () => {
     await allow({ protocol, port_range_min: 7000, port_range_max: 7010 })
 })
 
-test.serial('a port is ACTIVE, and nova is told, when it is plugged and not before', async (t) => {
+test.serial('a port is ACTIVE, and Nova is notified, only after it is plugged', async (t) => {
   t.like(await cloud.get(`ports/${one.port.id}`), { status: 'DOWN', 'binding:vif_type': 'midonet' })
   t.notRegex(cloud.services.events.join(), /vif-plugged/)
   t.notRegex(await plug(), /ERROR/)
@@ -153,10 +153,10 @@ test.serial('machines get their addresses, and reach each other and the outside'
   // The machine's IPv6 address comes with a router advertisement, which it asks for on its own.
   await eventually(t, () => three.reaches('fd00:2::', 1), true)
   t.regex(await three.sh('ip -6 route'), /^default via fe80/m)
-  t.regex((await cloud.host(0).midonet('trace', '10.1.0.12', '10.1.0.11')).stdout, /^.*reaches/)
+  t.regex((await cloud.host(0).midonet('trace', '10.1.0.12', '10.1.0.11')).stdout, /^.* can reach /)
 })
 
-test.serial('metadata is that of the machine that asks, whatever it says', async (t) => {
+test.serial('metadata is that of the requesting VM, regardless of its headers', async (t) => {
   await boot()
   const ask = `busybox wget -qO- --header 'X-Instance-ID: ${two.port.device_id}' http://169.254.169.254/latest/meta-data/instance-id`
   t.is(await one.sh(`timeout 20 ${ask}`), `${one.port.device_id} admin 10.1.0.11`)
@@ -208,7 +208,7 @@ test.serial('ports and ranges of a floating IP are forwarded', async (t) => {
 })
 
 test.serial(
-  'a pair lets a machine use another MAC and IP address, and a route leads there',
+  'an address pair lets a VM use another MAC and IP address, also as a next hop',
   async (t) => {
     await boot()
     await createPort('reserved', ids.red, '10.1.0.50')
@@ -232,7 +232,7 @@ sysctl -q net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2`)
 )
 
 test.serial(
-  'a stateless group lets answers in only by a rule, here of an address group',
+  'a stateless group accepts replies only by a rule, here for an address group',
   async (t) => {
     await expose()
     const { id } = await cloud.create('security-groups', { name: 'stateless', stateful: false })
@@ -287,7 +287,7 @@ test.serial('a subport has its own DHCP, and reaches a VLAN of the physical netw
 })
 
 test.serial(
-  'a QoS policy limits what a machine sends; a rule that we lack is refused',
+  'a QoS policy limits the egress of a VM, and an unsupported rule is rejected',
   async (t) => {
     await boot()
     const burst = async () =>
@@ -373,7 +373,9 @@ ip -n peer address add 198.18.0.1/30 dev eth0; ip -n peer link set eth0 up`)
     await startRouter({ sh }, 'peer', { asn: 64513, routerId: '198.18.0.1', peers, networks: [] }),
     '',
   )
-  const made = await sh(`NETWORK_ID=${network_id}; ${manual('An external network by BGP')}`)
+  const made = await sh(
+    `NETWORK_ID=${network_id}; ${manual('Advertise an external network with BGP')}`,
+  )
   const ping = `ip netns exec peer busybox ping -c 1 -W 1 ${floating.floating_ip_address}`
   t.log(made)
   await eventually(t, () => sh(ping), /1 packets received/, 60_000)
@@ -381,14 +383,14 @@ ip -n peer address add 198.18.0.1/30 dev eth0; ip -n peer link set eth0 up`)
   await cloud.call('DELETE', `floatingips/${floating.id}`)
 })
 
-test.serial('containers stand beside machines, and no address is given twice', async (t) => {
+test.serial('containers share a network with VMs without address conflicts', async (t) => {
   await expose()
   const host = cloud.host(1)
-  const create = `NETWORK_ID=${ids.red}; ${manual('Containers beside machines')}`
+  const create = `NETWORK_ID=${ids.red}; ${manual('Attach containers to a Neutron network')}`
   t.regex(
     (await host.run('sh', '-c', create.replace('--gateway 10.1.0.1', '--gateway 10.1.0.200')))
       .stderr,
-    /give --gateway 10\.1\.0\.1/,
+    /use --gateway 10\.1\.0\.1/,
   )
   t.is((await host.run('sh', '-c', create)).stderr, '')
   await host.sleeper('box', 'red', '--ip', '10.1.0.130')
@@ -397,7 +399,7 @@ test.serial('containers stand beside machines, and no address is given twice', a
   const refusal = async (...options: string[]) =>
     (await host.docker('run', '--rm', '--network', 'red', ...options, image, 'true')).stderr
   await createPort('outside-the-pool', ids.red, '10.1.0.140')
-  t.regex(await refusal('--ip', '10.1.0.140'), /Neutron has given 10\.1\.0\.140/)
+  t.regex(await refusal('--ip', '10.1.0.140'), /Neutron has assigned 10\.1\.0\.140/)
   t.regex(await refusal('--ip', '10.1.0.100'), /allocation pool.*--ip-range/)
   t.regex(await refusal('-p', '80'), /floating IP/)
   const reserved = () => cloud.list('ports?fixed_ips=ip_address=10.1.0.130')
@@ -426,53 +428,62 @@ async function refusesVipOptions(t: ExecutionContext, path: string, vip_subnet_i
   t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
 }
 
-test.serial("Octavia's load balancers balance, tell their members' health, and go", async (t) => {
-  t.timeout(12 * 60_000)
-  await expose()
-  await cloud.controller.sh(
-    `sh /project/test/openstack/set-up-octavia; ${manual('Load balancers')}`,
-  )
-  await cloud.serves('lbaas/providers')
-  const vip = { vip_subnet_id: (await cloud.named('subnets', 'red')).id, vip_address: '10.1.0.80' }
-  const balancer = await cloud.create('lbaas/loadbalancers', vip)
-  const path = `lbaas/loadbalancers/${balancer.id}`
-  const settled = () => cloud.becomes(path, 'ACTIVE', 'provisioning_status')
-  const add = async (collection: string, fields: object) => {
+test.serial(
+  'Octavia load balancers forward traffic, report member health, and are deleted',
+  async (t) => {
+    t.timeout(12 * 60_000)
+    await expose()
+    await cloud.controller.sh(
+      `sh /project/test/openstack/set-up-octavia; ${manual('Configure Octavia')}`,
+    )
+    await cloud.serves('lbaas/providers')
+    const vip = {
+      vip_subnet_id: (await cloud.named('subnets', 'red')).id,
+      vip_address: '10.1.0.80',
+    }
+    const balancer = await cloud.create('lbaas/loadbalancers', vip)
+    const path = `lbaas/loadbalancers/${balancer.id}`
+    const settled = () => cloud.becomes(path, 'ACTIVE', 'provisioning_status')
+    const add = async (collection: string, fields: object) => {
+      await settled()
+      return (await cloud.create(`lbaas/${collection}`, fields)).id
+    }
+    const listen = { loadbalancer_id: balancer.id, protocol_port: 80 }
+    await t.throwsAsync(add('listeners', { ...listen, protocol: 'HTTP' }), {
+      message: /use TCP or UDP/,
+    })
+    const listener_id = await add('listeners', { ...listen, protocol: 'TCP' })
+    const pool_id = await add('pools', {
+      listener_id,
+      protocol: 'TCP',
+      lb_algorithm: 'SOURCE_IP_PORT',
+    })
+    await add(`pools/${pool_id}/members`, { address: '10.1.0.11', protocol_port: 7000 })
+    const dead = await add(`pools/${pool_id}/members`, {
+      address: '10.1.0.12',
+      protocol_port: 7001,
+    })
+    await add('healthmonitors', { pool_id, type: 'TCP', delay: 2, timeout: 2, max_retries: 2 })
+    await cloud.becomes(path, 'DEGRADED', 'operating_status')
+    await createFloating('203.0.113.80', balancer.vip_port_id)
+    for (let times = 0; times < 4; times++) t.is(await three.seenBy('10.1.0.80', 80), '10.2.0.13')
+    t.is(await two.seenBy('10.1.0.80', 80), '10.1.0.1')
+    t.is(await wan.seenBy('203.0.113.80', 80), '203.0.113.1')
+    await cloud.call('DELETE', `lbaas/pools/${pool_id}/members/${dead}`)
+    await cloud.becomes(path, 'ONLINE', 'operating_status')
     await settled()
-    return (await cloud.create(`lbaas/${collection}`, fields)).id
-  }
-  const listen = { loadbalancer_id: balancer.id, protocol_port: 80 }
-  await t.throwsAsync(add('listeners', { ...listen, protocol: 'HTTP' }), {
-    message: /use TCP or UDP/,
-  })
-  const listener_id = await add('listeners', { ...listen, protocol: 'TCP' })
-  const pool_id = await add('pools', {
-    listener_id,
-    protocol: 'TCP',
-    lb_algorithm: 'SOURCE_IP_PORT',
-  })
-  await add(`pools/${pool_id}/members`, { address: '10.1.0.11', protocol_port: 7000 })
-  const dead = await add(`pools/${pool_id}/members`, { address: '10.1.0.12', protocol_port: 7001 })
-  await add('healthmonitors', { pool_id, type: 'TCP', delay: 2, timeout: 2, max_retries: 2 })
-  await cloud.becomes(path, 'DEGRADED', 'operating_status')
-  await createFloating('203.0.113.80', balancer.vip_port_id)
-  for (let times = 0; times < 4; times++) t.is(await three.seenBy('10.1.0.80', 80), '10.2.0.13')
-  t.is(await two.seenBy('10.1.0.80', 80), '10.1.0.1')
-  t.is(await wan.seenBy('203.0.113.80', 80), '203.0.113.1')
-  await cloud.call('DELETE', `lbaas/pools/${pool_id}/members/${dead}`)
-  await cloud.becomes(path, 'ONLINE', 'operating_status')
-  await settled()
-  await refusesVipOptions(t, path, vip.vip_subnet_id)
-  await cloud.call('DELETE', `${path}?cascade=true`)
-  await eventually(t, () => cloud.list('lbaas/loadbalancers'), [], 60_000)
-  t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
-})
+    await refusesVipOptions(t, path, vip.vip_subnet_id)
+    await cloud.call('DELETE', `${path}?cascade=true`)
+    await eventually(t, () => cloud.list('lbaas/loadbalancers'), [], 60_000)
+    t.deepEqual(await cloud.host(0).objects('loadBalancer'), [])
+  },
+)
 
 test.serial(
   'in a live migration the source serves until the machine runs on the target',
   async (t) => {
     await expose()
-    // Its answers come unasked, and no rule lets them in: the connection must move with the machine.
+    // The server sends first and no rule accepts its packets, so the connection must migrate with the VM.
     const talk = wan.sh(
       `timeout 200 busybox nc -l -p 9000 -e sh -c 'until [ -e /run/netns/moved-${one.tap} ]; do echo; sleep 0.2; done; echo moved'`,
     )

@@ -1,0 +1,17 @@
+/** The generated parts of the manual and of plugin.json match the code. */
+import test from 'ava'
+import { problemCodes } from '../../text/problem/index.ts'
+import { readProjectFile, sectionOf } from '../lab/manual.ts'
+import { generators } from './generated.ts'
+
+for (const [file, generate] of Object.entries(generators))
+  test(`${file} is up to date`, (t) => {
+    const text = readProjectFile(file)
+    t.is(text, generate(text), 'run: npm run docs')
+  })
+
+test('the troubleshooting guide explains exactly the problem codes that exist', (t) => {
+  const table = sectionOf('docs/how-to/troubleshooting.md', 'Problem codes')
+  const firstColumn = table.match(/^\| `.*? \|/gm)?.join() ?? ''
+  t.deepEqual(firstColumn.match(/[a-z-]+/g)?.sort(), [...problemCodes])
+})
