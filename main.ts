@@ -14,9 +14,9 @@ export async function runAgent(): Promise<void> {
   // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
   const path = process.env.MIDONET_MANAGED_SOCKET
-  const waiting = path ? await openWaitingSocket(path) : undefined
+  const earlySocket = path ? await openWaitingSocket(path) : undefined
   const { runAgent: run } = await import('./agent/run.js')
-  await run(waiting)
+  await run(earlySocket)
 }
 
 /** Removes the kernel state that earlier agents created. It fails while an agent is running. */

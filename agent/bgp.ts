@@ -1,4 +1,4 @@
-/** BGP of this host's gateways: the parts of the kernel that it needs, and who else is reachable. */
+/** The connection of the BGP speakers to the kernel, and the check for other reachable hosts. */
 import { writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
@@ -16,17 +16,17 @@ import type { Store } from '../topology/store/store.ts'
 import type { Settings } from './settings.ts'
 
 const limits = {
-  /** Other hosts that are asked at once, and how long they have. */
+  /** The number of hosts to probe, and the time limit of a probe. */
   asked: 8,
-  answerMs: 1_500,
+  probeMs: 1_500,
 } as const
 
-/** Where routing daemons keep what is theirs. */
+/** Returns the runtime directory of the routing daemons. */
 export function bgpFolder(settings: Pick<Settings, 'runDir'>): string {
   return join(settings.runDir, 'bgp')
 }
 
-/** Has a routing daemon speak for each router with an AS number that has a port on this host. */
+/** Starts a routing daemon for each router that has an AS number and a port on this host. */
 export function startSpeakers(
   settings: Settings,
   host: {
@@ -44,12 +44,12 @@ export function startSpeakers(
     runDir: bgpFolder(settings),
     frrDir: settings.frrDir,
     routesMax: settings.bgpRoutes,
-    look: lookInto,
+    look: openNamespaceView,
     reachesOthers: () => reachesOthers(host.store, host.id),
   })
 }
 
-function lookInto(path: string): NamespaceView {
+function openNamespaceView(path: string): NamespaceView {
   const links = inNamespace(path, () => {
     for (const [setting, value] of namespaceSettings) writeSetting(setting, value)
     return openLinks()
@@ -69,34 +69,31 @@ function writeSetting(setting: string, value: string): void {
   try {
     writeFileSync(settingFile(setting), value)
   } catch {
-    // A kernel without IPv6 has fewer of them.
+    // Some settings do not exist on a kernel without IPv6.
   }
 }
 
-/**
- * Whether any other host answers on the underlay: a refused connection is an answer. A host that is
- * alone has nobody to lose.
- */
+/** Returns true if any other host is reachable on the underlay, or if there is no other host. */
 async function reachesOthers(store: Store, host: string): Promise<boolean> {
   const others = store
     .list('zoneMember')
     .filter((member) => member.host !== host)
     .map(({ address }) => address)
-  const asked = [...new Set(others)].slice(0, limits.asked)
-  if (asked.length === 0) return true
-  return (await Promise.all(asked.map(answers))).includes(true)
+  const probed = [...new Set(others)].slice(0, limits.asked)
+  if (probed.length === 0) return true
+  return (await Promise.all(probed.map(isReachable))).includes(true)
 }
 
-/** The port does not matter: nobody listens at TCP port 1. */
-function answers(address: string): Promise<boolean> {
+/** Probes TCP port 1, which is normally closed. A refused connection also proves that the host is reachable. */
+function isReachable(address: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ host: address, port: 1 })
-    const end = (answered: boolean) => {
+    const end = (isUp: boolean) => {
       clearTimeout(timer)
       socket.destroy()
-      resolve(answered)
+      resolve(isUp)
     }
-    const timer = setTimeout(() => end(false), limits.answerMs)
+    const timer = setTimeout(() => end(false), limits.probeMs)
     socket.once('connect', () => end(true))
     socket.once('error', (error) => end('code' in error && error.code === 'ECONNREFUSED'))
   })

@@ -40,30 +40,31 @@ export function diagnosticHandlers({
         .flatMap(({ id, cni }) => (cni === undefined ? [] : [{ id, container: cni.container }]))
       const endpoints = [...(networks?.flatMap((network) => network.endpoints) ?? []), ...attached]
       const id = findTracePort(store, port, endpoints)
-      const result = await forwarding.trace(id, expandTracePacket(store, id, packet))
+      const result = await forwarding.call('trace', id, expandTracePacket(store, id, packet))
       return { ...result, text: replaceIds(result.text, driver.names(networks)) }
     },
     async path(from, to) {
       const { store, forwarding } = await opened
       return traceBetween(store, { from, to }, await currentNames(), (port, packet) =>
-        forwarding.converse(port, packet),
+        forwarding.call('traceRoundTrip', port, packet),
       )
     },
     async flows(filter) {
       const { store, forwarding } = await opened
-      const traffic = await forwarding.traffic()
+      const traffic = await forwarding.call('traffic')
       const passed = passedFlows(store, driver.names(), traffic, Date.now())
       return { flows: chooseFlows(passed, denied.list(), filter), isCut: traffic.isCut }
     },
     async traces(request) {
       const { store, forwarding } = await opened
-      if (request === undefined) return { text: listTraces(store, await forwarding.stories()) }
-      const traces = await forwarding.stories(findTraceRequest(store, request))
+      if (request === undefined)
+        return { text: listTraces(store, await forwarding.call('recordedTraces')) }
+      const traces = await forwarding.call('recordedTraces', findTraceRequest(store, request))
       return { ...traces, text: replaceIds(formatStories(traces), await currentNames()) }
     },
     async dpctl(command, words) {
       const { forwarding, fastPath, store } = await opened
-      const text = await forwarding.dpctl(command, words)
+      const text = await forwarding.call('dpctl', command, words)
       if (command !== 'dump-conntrack') return { text }
       const all = [text, ...listFastConnections(fastPath, store)].join('\n').trimStart()
       return { text: replaceIds(all, await currentNames()) }

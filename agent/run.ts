@@ -1,4 +1,4 @@
-/** The agent of one host: wires driver, topology, gateway and the forwarding worker. */
+/** The agent, which starts and connects the driver, the API, the store, the gateway and the forwarding worker. */
 
 import { mkdirSync, rmSync } from 'node:fs'
 import { connect } from 'node:net'
@@ -31,7 +31,7 @@ import { diagnosticHandlers } from './diagnostics.ts'
 import { RefusedTraffic } from './flows/denied.ts'
 import { FlowLog } from './flows/log.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
-import { offerHostCommand } from './host/host-command.ts'
+import { installHostCommand } from './host/host-command.ts'
 import { knownHostId, loadHostId } from './host/host-id.ts'
 import { removePidFile, runningAgent, writePidFile } from './host/pid-file.ts'
 import { OpenStack } from './openstack/openstack.ts'
@@ -47,12 +47,12 @@ import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
 import { readTimers, type Timers } from './timers.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
-import { Forwarding, type ForwardingListener } from './worker/supervisor.ts'
+import { Forwarding, type WorkerListener } from './worker/supervisor.ts'
 import { removeTunnels } from './worker/tunnel.ts'
 
 const log = createDebug('midonet:main')
 
-/** The agent cannot do this now; the message says why. */
+/** The requested operation conflicts with the state of the agent. */
 export class AgentError extends Error {
   override readonly name = 'AgentError'
   readonly code: 'STARTING' | 'RUNNING'
@@ -63,8 +63,8 @@ export class AgentError extends Error {
   }
 }
 
-/** Runs the agent until SIGTERM or SIGINT; `waiting` is the managed plugin's socket, open already. */
-export async function runAgent(waiting?: WaitingSocket): Promise<void> {
+/** Runs the agent until SIGTERM or SIGINT. `waiting` is the managed plugin's socket, which is already open. */
+export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
   const settings = readSettings(process.env)
   const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
@@ -75,7 +75,7 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   })
   const held = new HeldRemovals()
   const flowLog = settings.flowLog === undefined ? undefined : new FlowLog(settings.flowLog)
-  const refused = new RefusedTraffic({
+  const denied = new RefusedTraffic({
     file: join(settings.stateDir, 'refused-traffic'),
     reader: () => parts.store,
     names: () => parts.driver?.names() ?? new Map(),
@@ -84,13 +84,13 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   const metrics = new Metrics(() => parts)
   let pages: Console | undefined
   const opening = openParts(settings, timers, links, held, {
-    refused(refusals) {
-      refused.hear(refusals)
-      metrics.countRefused(refusals)
+    denied(denials) {
+      denied.hear(denials)
+      metrics.countRefused(denials)
     },
     timed: (seconds) => metrics.timeUpcalls(seconds),
   })
-  // Told to whoever needs it; here it must only not be unhandled before somebody asks.
+  // Each consumer handles the failure. This handler only prevents an unhandled rejection before that.
   opening.catch(() => {})
   let parts: Parts = { settings, docker, held, links }
   const store = opening.then((opened) => opened.store)
@@ -101,10 +101,10 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     await forwarding.settled(Math.max(revision, store.revision))
   }
 
-  // The sockets first: Docker gives a plugin only seconds to answer.
+  // The sockets are opened first, because Docker only waits a few seconds for a plugin.
   const driver = await startDriver({
     socketPath: settings.pluginSocket,
-    managed: managedOf(settings, waiting),
+    managed: managedOf(settings, earlySocket),
     store,
     hostId: opening.then(({ hostId }) => hostId),
     links,
@@ -127,10 +127,10 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     store,
     settled,
     status: () => collectStatus(parts),
-    neutron: async (call, body) => (await opening).openStack.answer(call, body),
+    neutron: async (call, body) => (await opening).openStack.handle(call, body),
     console: () => pages,
     metrics: () => metrics.text(),
-    ...diagnosticHandlers({ opened: opening, driver, denied: refused, dockerNetworks }),
+    ...diagnosticHandlers({ opened: opening, driver, denied: denied, dockerNetworks }),
   }).catch(async (error: unknown) => {
     await driver.close()
     throw error
@@ -139,7 +139,9 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     try {
       api.reload()
     } catch (error) {
-      console.error(`midonet: not read again: ${errorMessage(error)}`)
+      console.error(
+        `midonet: cannot reload the API's certificate and tokens: ${errorMessage(error)}`,
+      )
     }
   })
   writePidFile(settings.runDir)
@@ -159,14 +161,14 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
     await opened?.speakers.close()
     await opened?.gateway.close()
     await opened?.forwarding.close()
-    refused.close()
+    denied.close()
     await opened?.store.close()
     removePidFile(settings.runDir)
   })
   try {
     const all = { ...parts, ...(await opening), driver }
     parts = all
-    pages = new Console(all, refused)
+    pages = new Console(all, denied)
     driver.reconciler.start()
     log('ready')
     events.start(async () => describeReady(await collectStatus(parts)))
@@ -176,14 +178,14 @@ export async function runAgent(waiting?: WaitingSocket): Promise<void> {
   }
 }
 
-function managedOf({ managedSocket: socketPath, scope }: Settings, waiting?: WaitingSocket) {
-  return socketPath === undefined ? undefined : { socketPath, scope, waiting }
+function managedOf({ managedSocket: socketPath, scope }: Settings, earlySocket?: WaitingSocket) {
+  return socketPath === undefined ? undefined : { socketPath, scope, waiting: earlySocket }
 }
 
 function containerAccessOf({
   managedSocket,
 }: Settings): Pick<DriverSettings, 'hostsFiles' | 'sandboxes'> {
-  // Docker gives a managed plugin the host's /run and /var/lib there.
+  // Docker mounts the host's /run and /var/lib under /host in a managed plugin.
   const root = managedSocket === undefined ? '' : '/host'
   return {
     hostsFiles: { root, hold: holdFile },
@@ -221,12 +223,12 @@ async function openParts(
   timers: Timers,
   links: ReturnType<typeof openLinks>,
   held: HeldRemovals,
-  listener: ForwardingListener,
+  listener: WorkerListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
-  if (settings.managedSocket !== undefined) offerHostCommand(settings.stateDir)
+  if (settings.managedSocket !== undefined) installHostCommand(settings.stateDir)
   const store = await openHostStore(settings, hostId, held, timers.lease)
-  // While the store takes no changes the host is what it was; it says so anew when that is over.
+  // If the store is unavailable, the old host record remains until `followHost` can update it.
   const { underlay } = settings
   const describe = () => thisHost(hostId, links)
   const isKnown = await registerHost(store, describe(), underlay).then(
@@ -239,13 +241,18 @@ async function openParts(
   )
   const stopFollowing = followHost(store, { describe, underlay, isKnown })
   const speakers = startSpeakers(settings, { id: hostId, store, links, held })
-  // Flows that rest on routes learned before are kept only when these are there again.
+  // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
   const { flowLimit, connectionLimit, portConnectionLimit, datapath } = settings
   const forwarding = new Forwarding(
     store,
     {
-      ...{ hostId, flowLimit, connectionLimit, portConnectionLimit, datapath, timers },
+      hostId,
+      flowLimit,
+      connectionLimit,
+      portConnectionLimit,
+      datapath,
+      timers,
       stateDir: settings.stateDir,
       stateFile: stateFileOf(settings),
     },
@@ -253,7 +260,11 @@ async function openParts(
   )
   const fastPath = openFastPath()
   const gateway = startGateway({
-    ...{ store, links, hostId, held, connections: openConnections() },
+    store,
+    links,
+    hostId,
+    held,
+    connections: openConnections(),
     checkMs: timers.gatewayCheck,
     fastPath: { path: fastPath, isWanted: settings.fastPath === 'on' },
   })
@@ -267,7 +278,7 @@ function stateFileOf({ runDir }: Pick<Settings, 'runDir'>): string {
   return join(runDir, 'flow-state')
 }
 
-/** Stops once on a signal, within a bound, and exits. */
+/** Installs the signal handlers. The returned function shuts down once and exits within 8 s. */
 function stopper(close: () => Promise<void>): (status: number) => Promise<void> {
   let stopping = false
   const stop = async (status: number) => {
@@ -282,18 +293,18 @@ function stopper(close: () => Promise<void>): (status: number) => Promise<void> 
   return stop
 }
 
-/** Removes what agents before made in the kernel. Refused while one runs. */
+/** Removes the kernel state that earlier agents created. @throws AgentError if an agent is running */
 export async function clean(): Promise<void> {
   const settings = readSettings(process.env)
   const socketPath = join(settings.runDir, 'agent.sock')
   const pid = runningAgent(settings.runDir)
   if (pid !== undefined)
-    throw new AgentError('RUNNING', `an agent runs (pid ${pid}); stop it first: kill ${pid}`)
-  // One in a managed plugin has a number of its own there.
-  if (await isAnswered(socketPath))
+    throw new AgentError('RUNNING', `the agent is running; stop it first: kill ${pid}`)
+  // An agent in a managed plugin has its own PID namespace, so only its socket reveals it.
+  if (await isListening(socketPath))
     throw new AgentError(
       'RUNNING',
-      `an agent runs (it answers at ${socketPath}); stop it first: docker plugin disable --force NAME`,
+      `the agent is listening on ${socketPath}; stop it first: docker plugin disable --force NAME`,
     )
   cleanDatapath(settings.stateDir)
   giveAllBack()
@@ -309,17 +320,17 @@ export async function clean(): Promise<void> {
   const attached = openLinks().list().filter(isContainerLink).length
   if (attached > 0)
     console.error(
-      `midonet: ${attached} links of containers stay; they have no traffic until an agent runs again`,
+      `midonet: ${attached} container interfaces remain; they have no connectivity until the agent starts`,
     )
 }
 
-/** Their containers run: with a container's network namespace its link goes. */
+/** Returns true for the interface of a running container. It disappears with the container's namespace. */
 function isContainerLink({ name, peerElsewhere }: Link): boolean {
   return peerElsewhere && /^mn[0-9a-f]{11}$/.test(name)
 }
 
-/** Whether somebody listens at a unix socket. */
-function isAnswered(socketPath: string): Promise<boolean> {
+/** Returns true if a process is listening on the Unix socket. */
+function isListening(socketPath: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(socketPath)
     const done = (isThere: boolean) => {

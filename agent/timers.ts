@@ -5,6 +5,7 @@
  */
 import { SettingsError } from './settings.ts'
 
+/** The name of the environment variable. */
 export const timersVariable = 'MIDONET_TEST_TIMERS'
 
 const names = [
@@ -37,7 +38,7 @@ export type Timers = { readonly [Name in (typeof names)[number]]?: number }
 
 const limits = { leastMs: 50, mostMs: 3_600_000 } as const
 
-/** @throws SettingsError */
+/** Parses the variable. @throws SettingsError */
 export function readTimers(env: Readonly<Record<string, string | undefined>>): Timers {
   const timers: { -readonly [Name in keyof Timers]: number } = {}
   const text = env[timersVariable] ?? ''

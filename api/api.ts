@@ -1,4 +1,4 @@
-/** The agent's own API on a unix socket for root: status, traces, and the topology. */
+/** The routes of the agent's HTTP API: status, diagnostics, the console and the topology. */
 
 import createDebug from 'debug'
 import type { Express, NextFunction, Request, Response } from 'express'
@@ -18,40 +18,42 @@ import { readRequest, requests } from './request.ts'
 
 const log = createDebug('midonet:driver')
 
+/** The size limits of requests and the time limit of a response. */
 export const limits = {
   bodySizeMax: 1024 * 1024,
-  /** Neutron tells the ids of all its objects at once. */
+  /** Neutron sends the ids of all its objects in one request. */
   neutronSizeMax: 32 * 1024 * 1024,
-  answerMs: 14_000,
+  responseMs: 14_000,
 } as const
 
+/** The handlers of the routes. A route without a handler returns an error. */
 export interface ApiSettings {
   readonly store: Promise<Store>
-  /** Resolves when datapath and gateway reflect a revision. */
+  /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: (revision: Revision) => Promise<void>
   readonly status: () => Promise<unknown>
   readonly trace: (port: string, packet: string) => Promise<unknown>
-  /** The way between two names, and back. */
+  /** Traces a request from a source to a destination, and its reply. */
   readonly path?: ((from: string, to: string) => Promise<unknown>) | undefined
-  /** Who talks to whom on this host, and who is refused. */
+  /** Lists the allowed and denied traffic on this host. */
   readonly flows?: ((filter: FlowFilter) => Promise<unknown>) | undefined
-  /** What trace requests have told: the one named, or how all stand. */
+  /** Returns the traces of one trace request, or lists all trace requests. */
   readonly traces?: ((request: string | undefined) => Promise<unknown>) | undefined
-  /** Does a command of `midonet dpctl`. */
+  /** Runs a command of `midonet dpctl`. */
   readonly dpctl?:
     | ((command: Dpctl['command'], words: readonly string[]) => Promise<unknown>)
     | undefined
-  /** Lets held removals go on, of one source or of all; returns the sources that were held. */
+  /** Confirms the paused deletions of one source or all sources, and returns the affected sources. */
   readonly confirm?: ((source: string | undefined) => readonly string[]) | undefined
-  /** Docker's names of containers and networks, by endpoint's and network's id. */
+  /** Returns the names of containers and networks. */
   readonly names?: (() => ReadonlyMap<string, string>) | undefined
-  /** Answers a call of CNI, in bounded time, refusals included. */
+  /** Handles a CNI call within a time limit. Errors are part of the result. */
   readonly cni?: ((body: unknown) => Promise<unknown>) | undefined
-  /** Answers a call of Neutron's plugin, or of `mm-ctl`. */
+  /** Handles a call from the Neutron plugin or `mm-ctl`. */
   readonly neutron?: ((call: string, body: unknown) => Promise<unknown>) | undefined
-  /** What answers the console's page; undefined while the agent starts. */
+  /** Returns the console's backend, or undefined while the agent is starting. */
   readonly console?: (() => ConsoleSource | undefined) | undefined
-  /** In Prometheus's text format. */
+  /** Returns the metrics in the Prometheus text format. */
   readonly metrics?: (() => Promise<string>) | undefined
 }
 
@@ -60,49 +62,50 @@ interface ConsoleSource {
   preview(operations: readonly Operation[]): Promise<Preview>
 }
 
-const late = 'the agent did not answer in time; see its log'
+const timeoutMessage = 'the agent did not respond in time; check its log'
 
 type Dpctl = ReturnType<typeof requests.dpctl.parse>
-/** What of the traffic is asked for: names, addresses, a port. */
+/** The filter of `GET /flows`. */
 export type FlowFilter = ReturnType<typeof requests.flows.parse>
 
-/** The express application for the agent's socket. */
+/** Creates the express application. */
 export function createApi(settings: ApiSettings): Express {
   const { store, settled, status, confirm, cni, neutron, names } = settings
   const app = express()
   app.disable('x-powered-by')
   app.disable('etag')
-  const answer = async (response: Response, work: Promise<unknown>) => {
-    response.json(await within(limits.answerMs, late, work))
+  const respond = async (response: Response, work: Promise<unknown>) => {
+    response.json(await within(limits.responseMs, timeoutMessage, work))
   }
   app.post('/neutron/:call', ...readJsonBodies(limits.neutronSizeMax), (request, response) => {
-    if (neutron === undefined) throw new ApiError('NOT_FOUND', 'no cloud is served here')
-    return answer(response, neutron(String(request.params.call), request.body))
+    if (neutron === undefined) throw new ApiError('NOT_FOUND', 'the OpenStack API is not available')
+    return respond(response, neutron(String(request.params.call), request.body))
   })
   app.use(...readJsonBodies(limits.bodySizeMax))
-  app.get('/status', (_, response) => answer(response, status()))
-  // All of one revision, secrets too, for `midonet store export` beside a running agent.
+  app.get('/status', (_, response) => respond(response, status()))
+  // This route exports one revision, including secrets, for `midonet store export` while the agent is
+  // running.
   app.get('/topology', (request, response) => {
     if (request.secure)
-      throw new ApiError('FORBIDDEN', 'the whole topology holds secrets; ask on the host itself')
-    return answer(
+      throw new ApiError('FORBIDDEN', "the export contains secrets; run it on the agent's host")
+    return respond(
       response,
       store.then((opened) => ({ text: exportText(opened) })),
     )
   })
-  serveForwarding(app, settings, answer)
-  serveScreens(app, settings, answer)
+  serveForwarding(app, settings, respond)
+  serveMonitoring(app, settings, respond)
   app.post('/repair', (request, response) => {
     const { source } = readRequest('repair', requests.repair, request.body)
     const sources = confirm?.(source) ?? []
-    if (sources.length === 0) throw new ApiError('NOT_FOUND', nothingHeld(source))
-    response.json({ text: `${sources.join(', ')}: what is gone there will be removed` })
+    if (sources.length === 0) throw new ApiError('NOT_FOUND', nothingPaused(source))
+    response.json({ text: `confirmed the deletions for ${sources.join(', ')}` })
   })
   app.get('/names', (_, response) => {
     response.json(Object.fromEntries(names?.() ?? []))
   })
   app.post('/cni', async (request, response) => {
-    if (cni === undefined) throw new ApiError('NOT_FOUND', 'no containers are attached here')
+    if (cni === undefined) throw new ApiError('NOT_FOUND', 'the CNI API is not available')
     response.json(await cni(request.body))
   })
   app.use('/v1', createObjectsRouter({ store, settled }))
@@ -114,7 +117,7 @@ export function createApi(settings: ApiSettings): Express {
     log('api: %s', error)
     if (response.headersSent) return next(error)
     const text = errorMessage(error)
-    // What has no name its client may know by another.
+    // Unknown ids stay complete, so that the client can replace them with its aliases.
     const message = replaceKnownIds(text, names?.() ?? new Map())
     const status = statusOf(error)
     const unnamed = status < 500 ? 'INVALID_REQUEST' : 'INTERNAL'
@@ -125,43 +128,43 @@ export function createApi(settings: ApiSettings): Express {
   return app
 }
 
-/** What the forwarding side is asked. */
+/** Adds the diagnostic routes, which call the forwarding worker. */
 function serveForwarding(
   app: Express,
   { trace, path, flows, traces, dpctl }: ApiSettings,
-  answer: (response: Response, work: Promise<unknown>) => Promise<void>,
+  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
 ): void {
   app.post('/trace', (request, response) => {
     const { port, packet } = readRequest('trace', requests.trace, request.body)
-    return answer(response, refusing(trace(port, packet)))
+    return respond(response, asInvalidRequest(trace(port, packet)))
   })
   app.post('/path', (request, response) => {
     const { from, to } = readRequest('path', requests.path, request.body)
-    if (path === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
-    return answer(response, refusing(path(from, to)))
+    if (path === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
+    return respond(response, asInvalidRequest(path(from, to)))
   })
   app.get('/flows', (request, response) => {
     const filter = readRequest('flows', requests.flows, request.query)
-    if (flows === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
-    return answer(response, flows(filter))
+    if (flows === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
+    return respond(response, flows(filter))
   })
   app.get(['/traces', '/traces/:id'], (request, response) => {
-    if (traces === undefined) throw new ApiError('NOT_FOUND', 'no forwarding runs here')
+    if (traces === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
     const id: unknown = request.params.id
-    return answer(response, refusing(traces(typeof id === 'string' ? id : undefined)))
+    return respond(response, asInvalidRequest(traces(typeof id === 'string' ? id : undefined)))
   })
   app.post('/dpctl', (request, response) => {
     const { command, words } = readRequest('dpctl', requests.dpctl, request.body)
-    if (dpctl === undefined) throw new ApiError('NOT_FOUND', 'no datapath runs here')
-    return answer(response, refusing(dpctl(command, words)))
+    if (dpctl === undefined) throw new ApiError('NOT_FOUND', 'forwarding is not running')
+    return respond(response, asInvalidRequest(dpctl(command, words)))
   })
 }
 
-/** What the console and Prometheus ask. */
-function serveScreens(
+/** Adds the routes for the console and Prometheus. */
+function serveMonitoring(
   app: Express,
   settings: ApiSettings,
-  answer: (response: Response, work: Promise<unknown>) => Promise<void>,
+  respond: (response: Response, work: Promise<unknown>) => Promise<void>,
 ): void {
   const loopback = new LoopbackConsole(app)
   const source = () => {
@@ -170,31 +173,35 @@ function serveScreens(
     return found
   }
   app.post('/console', async (request, response) => {
-    if (request.secure) throw new ApiError('FORBIDDEN', 'the console is at this address already')
+    if (request.secure)
+      throw new ApiError(
+        'FORBIDDEN',
+        'this address already serves the console; open it in a browser',
+      )
     const { port } = readRequest('console', requests.console, request.body)
     response.json({ url: await loopback.open(port) })
   })
   app.get('/console/view', (request, response) =>
-    answer(response, source().view(String(request.query.known))),
+    respond(response, source().view(String(request.query.known))),
   )
   app.post('/console/preview', (request, response) => {
     const body = readRequest('preview', transactionSchema, request.body)
-    return answer(response, source().preview(readOperations(body)))
+    return respond(response, source().preview(readOperations(body)))
   })
   app.get('/metrics', async (_, response) => {
-    if (settings.metrics === undefined) throw new ApiError('NOT_FOUND', 'nothing is measured here')
-    const text = await within(limits.answerMs, late, settings.metrics())
+    if (settings.metrics === undefined) throw new ApiError('NOT_FOUND', 'metrics are not available')
+    const text = await within(limits.responseMs, timeoutMessage, settings.metrics())
     response.type('text/plain; version=0.0.4').send(text)
   })
 }
 
-function nothingHeld(source: string | undefined): string {
-  const whose = source === undefined ? '' : ` of ${source}`
-  return `no removal${whose} waits for a word; midonet status shows those that do`
+function nothingPaused(source: string | undefined): string {
+  const whose = source === undefined ? '' : ` for ${source}`
+  return `no deletion${whose} is awaiting confirmation; see midonet status`
 }
 
-/** Such work is refused for what was asked, not for a fault of ours. */
-async function refusing(work: Promise<unknown>): Promise<unknown> {
+/** Reports any failure of `work` as an invalid request, because these handlers fail on the user's input. */
+async function asInvalidRequest(work: Promise<unknown>): Promise<unknown> {
   try {
     return await work
   } catch (error) {

@@ -5,19 +5,21 @@
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import type { Socket } from 'node:net'
 
+/** The limit on unauthenticated connections. */
 export const limits = {
-  /** Connections that have not presented a token yet. A further one evicts one of the busiest source. */
+  /** The number of connections without a token. Beyond it, the busiest source loses its oldest connection. */
   anonymous: 512,
 } as const
 
+/** Tracks the unauthenticated connections and the authenticated requests. */
 export class ConnectionSlots {
-  /** By source address, then by source port; the oldest first. */
+  /** The sockets by source address and source port, oldest first. */
   readonly #anonymous = new Map<string, Map<number, Socket>>()
   #count = 0
-  /** Requests that have passed the token check and are still being answered. */
+  /** The requests that have passed the token check and are still in progress. */
   readonly #requests = new Set<IncomingMessage>()
 
-  /** Takes a new TCP connection, before its TLS handshake. */
+  /** Registers a new TCP connection before its TLS handshake. */
   accept(socket: Socket): void {
     const { remoteAddress: address = '', remotePort: port = 0 } = socket
     this.#release(address, port)
@@ -29,7 +31,7 @@ export class ConnectionSlots {
     if (this.#count > limits.anonymous) this.#evict()
   }
 
-  /** Notes a request with a valid token. Its connection is not evicted any more. */
+  /** Registers a request with a valid token, which protects its connection from eviction. */
   authenticate(request: IncomingMessage, response: ServerResponse): void {
     // The request has the TLS socket, which only its address and port relate to the TCP socket.
     this.#release(request.socket.remoteAddress ?? '', request.socket.remotePort ?? 0)

@@ -1,4 +1,4 @@
-/** The console on the loopback. Every user of the host can connect there, so it takes a token that root gets. */
+/** The console's loopback listener. Any local user can connect to it, so it requires a token issued to root. */
 import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:http'
@@ -6,13 +6,14 @@ import express, { type Express } from 'express'
 import { servePage } from './console-page.ts'
 import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
-import { answerRefusal, digestOf, requireToken } from './token.ts'
+import { digestOf, requireToken, sendAuthError } from './token.ts'
 
-/** Without a request for so long the port is closed, and its token is void. */
+/** After this time without a request, the port is closed and the token expires. */
 const idleMs = 12 * 3_600_000
-/** All that the page asks for. */
-const asked = ['/console/view', '/console/preview', '/path', '/v1/transaction']
+/** The only API routes that the console uses. */
+const consoleRoutes = ['/console/view', '/console/preview', '/path', '/v1/transaction']
 
+/** Opens the listener on demand. */
 export class LoopbackConsole {
   readonly #api: Express
   #open: { readonly server: Server; readonly url: URL } | undefined
@@ -21,7 +22,7 @@ export class LoopbackConsole {
     this.#api = api
   }
 
-  /** The page's address with its token; port 0 takes a free one. @throws ApiError code `CONFLICT` */
+  /** Returns the console's URL, including the token. Port 0 selects a free port. @throws ApiError code `CONFLICT` */
   async open(port: number): Promise<string> {
     if (this.#open?.server.listening && [0, Number(this.#open.url.port)].includes(port))
       return this.#open.url.href
@@ -42,18 +43,18 @@ export class LoopbackConsole {
     const server = createServer({ headersTimeout, requestTimeout }, app)
     server.maxConnections = socketLimits.connectionsMax
     const idle = setTimeout(() => server.close(), idleMs).unref()
-    const tokens = [{ digest: digestOf(token), right: 'write' as const }]
+    const tokens = [{ digest: digestOf(token), scope: 'write' as const }]
     app.use(
       servePage(),
       requireToken(() => tokens),
     )
     app.use((request, _, next) => {
-      if (!asked.includes(request.path))
+      if (!consoleRoutes.includes(request.path))
         throw new ApiError('FORBIDDEN', 'this port serves the console only')
       idle.refresh()
       next()
     })
-    app.use(this.#api, answerRefusal)
+    app.use(this.#api, sendAuthError)
     return server
   }
 }

@@ -1,14 +1,14 @@
-/** The console's files. They hold nothing of the cluster, so they need no token. */
+/** The console's static files. They contain no cluster data, so they do not require a token. */
 import { fileURLToPath } from 'node:url'
 import express, { type RequestHandler } from 'express'
 
 const policy = "default-src 'self'; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'"
 
-/** Answers what asks for a file of the page, and passes all else on. */
+/** Serves the files and passes on all other requests. */
 export function servePage(): RequestHandler {
   return express.static(fileURLToPath(new URL('../console/', import.meta.url)), {
     redirect: false,
-    // All files of a managed plugin have the same time, in every version.
+    // The files of a managed plugin have the same timestamp in every version, which defeats cache validation.
     etag: false,
     lastModified: false,
     setHeaders(response) {

@@ -1,4 +1,4 @@
-/** What `midonet dpctl` does. */
+/** The subcommands of `midonet dpctl`. */
 export const dpctlCommands = [
   'show',
   'dump-flows',
@@ -12,4 +12,5 @@ export const dpctlCommands = [
   'add-if',
   'del-if',
 ] as const
+/** A subcommand of `midonet dpctl`. */
 export type DpctlCommand = (typeof dpctlCommands)[number]

@@ -1,38 +1,39 @@
 /**
- * A socket that is open before there is anybody to answer at it: who calls waits.
+ * A socket that accepts requests before the agent has loaded, and queues them.
  *
- * Loading an agent takes a second of processor time, on a machine with much else to do many more; what
- * this needs is loaded in a tenth of it.
+ * Loading the agent takes a second of CPU time, and much longer on a busy host. This module loads in a tenth
+ * of that time.
  */
 import type { RequestListener } from 'node:http'
 import { listenOnSocket, type SocketServer } from './socket.ts'
 
+/** A listening socket without a handler. */
 export interface WaitingSocket extends SocketServer {
   readonly path: string
-  /** Answers those who wait and all who come; what becomes of the socket is told to `report`. */
+  /** Passes the queued and all later requests to `handler`. `report` receives repairs of the socket file. */
   serve(handler: RequestListener, report: (what: string) => void): void
 }
 
-/** @throws SocketError */
+/** Opens the socket. @throws SocketError */
 export async function openWaitingSocket(path: string): Promise<WaitingSocket> {
-  // No more than the socket has connections.
+  // The socket's connection limit bounds this queue.
   const waiting: Parameters<RequestListener>[] = []
-  let answer: RequestListener | undefined
-  let tell: ((what: string) => void) | undefined
+  let handle: RequestListener | undefined
+  let onRepair: ((what: string) => void) | undefined
   const server = await listenOnSocket(
     path,
     (request, response) => {
-      if (answer === undefined) waiting.push([request, response])
-      else answer(request, response)
+      if (handle === undefined) waiting.push([request, response])
+      else handle(request, response)
     },
-    (what) => tell?.(what),
+    (what) => onRepair?.(what),
   )
   return {
     path,
     close: () => server.close(),
     serve(handler, report) {
-      answer = handler
-      tell = report
+      handle = handler
+      onRepair = report
       for (const call of waiting.splice(0)) handler(...call)
     },
   }

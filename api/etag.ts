@@ -1,8 +1,8 @@
-/** Entity tags (RFC 9110 section 8.8.3): the same object has the same tag with every agent. */
+/** Entity tags (RFC 9110 section 8.8.3). Every agent computes the same tag for the same object. */
 import { createHash } from 'node:crypto'
 import { ApiError } from './error.ts'
 
-/** A strong tag of an object, quotes included. */
+/** Returns the strong entity tag of an object, including its quotes. */
 export function etagOf(value: object): string {
   const hash = createHash('sha256')
     .update(JSON.stringify(sorted(value)))
@@ -10,38 +10,38 @@ export function etagOf(value: object): string {
   return `"${hash.slice(0, 22)}"`
 }
 
-/** What a request says about the object it is to change; undefined is a header not sent. */
+/** The conditional headers of a request. */
 export interface Precondition {
   readonly ifMatch: string | undefined
   readonly ifNoneMatch: string | undefined
 }
 
 /**
- * Holds a change back when the object is not as its sender saw it.
+ * Rejects a change if the stored object does not satisfy the conditional headers.
  * @throws ApiError code `PRECONDITION_FAILED`
  */
 export function checkPrecondition(
   { ifMatch, ifNoneMatch }: Precondition,
-  standing: object | undefined,
+  current: object | undefined,
 ): void {
-  if (ifMatch !== undefined && !names(ifMatch, standing))
+  if (ifMatch !== undefined && !matchesTags(ifMatch, current))
     throw new ApiError(
       'PRECONDITION_FAILED',
-      'the object has changed or gone since it was read (If-Match); read it again',
+      'the object was changed or deleted after it was read (If-Match); read it again',
     )
-  if (ifNoneMatch !== undefined && names(ifNoneMatch, standing))
-    throw new ApiError('PRECONDITION_FAILED', 'the object is there already (If-None-Match)')
+  if (ifNoneMatch !== undefined && matchesTags(ifNoneMatch, current))
+    throw new ApiError('PRECONDITION_FAILED', 'the object already exists (If-None-Match)')
 }
 
-/** Whether a list of tags, or `*`, names the object. */
-export function names(tags: string, standing: object | undefined): boolean {
-  if (standing === undefined) return false
+/** Returns true if a list of tags, or `*`, matches the object. */
+export function matchesTags(tags: string, current: object | undefined): boolean {
+  if (current === undefined) return false
   if (tags.trim() === '*') return true
-  const tag = etagOf(standing)
+  const tag = etagOf(current)
   return tags.split(',').some((one) => one.trim() === tag)
 }
 
-/** The order of an object's fields says nothing. */
+/** Sorts object keys, so that their order does not affect the tag. */
 function sorted(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(sorted)
   if (typeof value !== 'object' || value === null) return value

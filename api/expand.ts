@@ -1,21 +1,25 @@
-/** Objects as the API tells them: an address group with all its addresses, wherever they are written. */
+/** The API's form of address groups, which includes the addresses that are stored as separate objects. */
 import { wholeGroup } from '../topology/address-group.ts'
 import type { Kind, ObjectOf } from '../topology/model.ts'
 import type { Change, Reader } from '../topology/store/store.ts'
 
-export function getWhole(reader: Reader, kind: Kind, id: string): ObjectOf<Kind> | undefined {
+/** Reads an object. An address group includes all of its addresses. */
+export function getExpanded(reader: Reader, kind: Kind, id: string): ObjectOf<Kind> | undefined {
   if (kind !== 'addressGroup') return reader.get(kind, id)
   const group = reader.get(kind, id)
   return group && wholeGroup(reader, group)
 }
 
-/** A change as it is told to watchers. */
-interface Told extends Pick<Change, 'kind' | 'id'> {
+/** A change in the form that watchers receive. */
+interface VisibleChange extends Pick<Change, 'kind' | 'id'> {
   readonly value: ObjectOf<Kind> | undefined
 }
 
-/** Changes of a transaction; a group whose addresses changed is among them. */
-export function tellChanges(reader: Reader, changes: readonly Change[]): readonly Told[] {
+/** Returns the changes of a transaction, including each group whose addresses changed. */
+export function expandChanges(
+  reader: Reader,
+  changes: readonly Change[],
+): readonly VisibleChange[] {
   const groups = new Set<string>()
   for (const { kind, value, before } of changes)
     if (kind === 'groupedAddress') groups.add((value ?? before)?.group ?? '')
@@ -26,7 +30,7 @@ export function tellChanges(reader: Reader, changes: readonly Change[]): readonl
   return [
     ...changes.filter(({ kind, id }) => kind !== 'addressGroup' || !groups.has(id)),
     ...[...groups].flatMap((id) => {
-      const value = getWhole(reader, 'addressGroup', id)
+      const value = getExpanded(reader, 'addressGroup', id)
       return value === undefined ? [] : { kind: 'addressGroup' as const, id, value }
     }),
   ]

@@ -1,10 +1,10 @@
-/** Bodies of requests as JSON, in whatever encoding they come; what is wrong is told with its line. */
+/** Parsing of JSON request bodies in any supported encoding. A syntax error includes its line number. */
 import express, { type RequestHandler } from 'express'
 import { decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
 import { ApiError } from './error.ts'
 
-/** @throws ApiError code `INVALID_REQUEST`, to the handler of errors */
+/** Returns the middleware. It passes an ApiError with code `INVALID_REQUEST` to the error handler. */
 export function readJsonBodies(sizeMax: number): readonly RequestHandler[] {
   return [
     express.raw({ type: () => true, limit: sizeMax, inflate: false }),
@@ -21,7 +21,7 @@ function parse(body: Buffer): unknown {
     return parseJson(decodeText(body))
   } catch (error) {
     if (!(error instanceof TextError)) throw error
-    const message = `the body is not JSON: ${error.message}`
+    const message = `the body is not valid JSON: ${error.message}`
     throw new ApiError('INVALID_REQUEST', message, { cause: error })
   }
 }

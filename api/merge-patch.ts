@@ -1,8 +1,8 @@
-/** JSON Merge Patch, RFC 7396: null removes, objects merge, everything else replaces. */
+/** JSON Merge Patch (RFC 7396). Null removes a key, objects are merged, and other values replace. */
 
-/** `target` as `patch` says. Neither is changed; keys such as `__proto__` are keys like any. */
+/** Returns the patched value without changing either argument. `__proto__` is treated as an ordinary key. */
 export function mergePatch(target: unknown, patch: unknown, depth = 0): unknown {
-  // Beyond any depth that the model has: the schema then refuses what is left.
+  // No valid object is this deep, so the schema will reject the remainder.
   if (!isObject(patch) || depth > depthMax) return patch
   const merged = new Map(isObject(target) ? Object.entries(target) : [])
   for (const [key, value] of Object.entries(patch)) {

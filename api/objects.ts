@@ -1,17 +1,16 @@
 /**
- * The topology over HTTP: every kind of object is a collection.
+ * The REST API of the topology. Each object kind is a collection.
  *
- *   GET    /v1/KIND?FIELD=VALUE&limit=&after=   a page; the next one is in the header Link
- *   POST   /v1/KIND                             makes one; 201, Location
- *   GET    /v1/KIND/ID                          with its ETag
- *   PUT    /v1/KIND/ID                          replaces or makes it (If-Match, If-None-Match)
- *   PATCH  /v1/KIND/ID                          changes fields (JSON Merge Patch, RFC 7396)
- *   DELETE /v1/KIND/ID?cascade=true             with its parts
- *   GET    /v1/KIND/ID/KIND2                    the objects of KIND2 that name this one
- *   POST   /v1/transaction                      several changes, all or nothing
- *   GET    /v1/watch?kind=A,B&list=true         changes as they happen (server-sent events);
- *                                               applied=true: once the datapath reflects them
- *   GET    /v1/openapi.json                     all this for machines
+ *   GET    /v1/KIND?FIELD=VALUE&limit=&after=   list one page; the Link header points to the next
+ *   POST   /v1/KIND                             create; returns 201 and Location
+ *   GET    /v1/KIND/ID                          read, with an ETag
+ *   PUT    /v1/KIND/ID                          replace or create (If-Match, If-None-Match)
+ *   PATCH  /v1/KIND/ID                          change fields (JSON Merge Patch, RFC 7396)
+ *   DELETE /v1/KIND/ID?cascade=true             delete, optionally with dependent objects
+ *   GET    /v1/KIND/ID/KIND2                    list the objects of KIND2 that refer to this one
+ *   POST   /v1/transaction                      apply several changes atomically
+ *   GET    /v1/watch?kind=A,B&list=true         stream changes (see watch.ts)
+ *   GET    /v1/openapi.json                     return the OpenAPI document
  */
 import { randomUUID } from 'node:crypto'
 import { type Request, type Response, Router } from 'express'
@@ -20,39 +19,40 @@ import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { referencesOf } from '../topology/references.ts'
 import type { Entry, Revision, Store } from '../topology/store/store.ts'
 import { ApiError, within } from './error.ts'
-import { etagOf, names, type Precondition } from './etag.ts'
-import { getWhole } from './expand.ts'
+import { etagOf, matchesTags, type Precondition } from './etag.ts'
+import { getExpanded } from './expand.ts'
 import { describeApi } from './openapi.ts'
 import {
   applyOperations,
-  type Done,
   type Operation,
+  type OperationResult,
   readKind,
   readOperations,
   transactionSchema,
 } from './operation.ts'
 import { pageOf, readListQuery } from './query.ts'
 import { readRequest } from './request.ts'
-import { tellable, tellableAll } from './secret.ts'
+import { redact, redactAll } from './secret.ts'
 import { Watchers } from './watch.ts'
 
+/** The time limits for opening the store and for a commit. */
 export const limits = { readyMs: 5_000, commitMs: 12_000 } as const
 
 interface Settings {
   readonly store: Promise<Store>
-  /** Resolves when datapath and gateway reflect a revision. */
+  /** Resolves when the datapath and the gateway reflect a revision. */
   readonly settled?: ((revision: Revision) => Promise<void>) | undefined
 }
 
-/** What `/v1` of the API answers. */
+/** Creates the router for `/v1`. */
 export function createObjectsRouter({ store, settled }: Settings): Router {
   const router = Router({ caseSensitive: true, strict: true })
   const opened = () => within(limits.readyMs, 'the store is not open yet; try again', store)
   const commit = async (operations: readonly Operation[], caller: Response) => {
-    const late = 'the store took too long; read again whether the change was made'
+    const late = 'the store timed out; read the object to check whether the change was applied'
     const work = applyFor(caller, await opened(), operations)
     const { value, revision } = await within(limits.commitMs, late, work)
-    // The change stands; a datapath that is late will follow.
+    // The change is committed, so a slow datapath is not an error.
     await within(limits.commitMs, late, settled?.(revision) ?? Promise.resolve()).catch(() => {})
     return { done: value, revision }
   }
@@ -75,7 +75,7 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   })
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
-    sendPage(request, response, tellableAll(kind, listWhole(await opened(), kind)))
+    sendPage(request, response, redactAll(kind, listWhole(await opened(), kind)))
   })
   router.post('/:kind', async (request, response) => {
     const value = readBody(request)
@@ -87,7 +87,7 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   router.get('/:kind/:id', async (request, response) => {
     const value = find(await opened(), readKind(request.params.kind), request.params.id)
     response.set('ETag', etagOf(value))
-    if (names(request.headers['if-none-match'] ?? '', value)) response.status(304).end()
+    if (matchesTags(request.headers['if-none-match'] ?? '', value)) response.status(304).end()
     else response.json(value)
   })
   router.get('/:kind/:id/:part', async (request, response) => {
@@ -112,12 +112,12 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   return router
 }
 
-/** Changes the store, unless the caller is answered or has gone before it comes to that. */
+/** Applies the operations, unless the client has disconnected or timed out while the transaction was queued. */
 function applyFor(caller: Response, store: Store, operations: readonly Operation[]) {
   return store.transact((draft) => {
-    // Nobody would expect it any more, and what they have done instead must stand.
+    // The client no longer expects this change, which must not overwrite its later ones.
     if (caller.destroyed || caller.headersSent)
-      throw new ApiError('BUSY', 'its caller has gone before the change was made')
+      throw new ApiError('BUSY', 'the client disconnected before the change was applied')
     return applyOperations(draft, operations)
   })
 }
@@ -136,15 +136,15 @@ function readBody({ body }: Request): object {
 }
 
 function find(store: Store, kind: Kind, id: string): ObjectOf<Kind> {
-  const value = getWhole(store, kind, id)
-  if (value !== undefined) return tellable(kind, value)
-  throw new ApiError('NOT_FOUND', `no ${kind} has the id ${id.slice(0, 192)}`)
+  const value = getExpanded(store, kind, id)
+  if (value !== undefined) return redact(kind, value)
+  throw new ApiError('NOT_FOUND', `${kind} ${id.slice(0, 192)} not found`)
 }
 
-/** The objects of `part` that name object `id` of `kind`. */
+/** Returns the objects of kind `part` that refer to an object. */
 function usersOf(store: Store, kind: Kind, id: string, part: Kind): readonly ObjectOf<Kind>[] {
-  return tellableAll(part, store.list(part)).filter((value) => {
-    // Kind and value come from the same list; the type system cannot see it.
+  return redactAll(part, store.list(part)).filter((value) => {
+    // The type checker cannot see that the kind and the value match.
     const entry = { kind: part, id: value.id, value } as Entry
     return referencesOf(entry).some((reference) => reference.kind === kind && reference.id === id)
   })
@@ -161,8 +161,8 @@ function sendPage(request: Request, response: Response, list: readonly ObjectOf<
   response.json(items)
 }
 
-function sendDone(response: Response, done: Done | undefined): void {
-  if (done?.value === undefined) throw new ApiError('NOT_FOUND', 'the object is gone')
+function sendDone(response: Response, done: OperationResult | undefined): void {
+  if (done?.value === undefined) throw new ApiError('NOT_FOUND', 'the object no longer exists')
   response.set('ETag', etagOf(done.value))
   if (done.created) response.status(201).location(`/v1/${done.kind}/${encodeURIComponent(done.id)}`)
   response.json(done.value)

@@ -1,4 +1,4 @@
-/** The API described for machines: OpenAPI 3.1, made from the same schemas that check requests. */
+/** The OpenAPI 3.1 document, generated from the schemas that validate requests. */
 import { jsonSchemaOf } from '../topology/json-schema.ts'
 import { type Kind, kinds } from '../topology/model.ts'
 import { isWritable, limits as operationLimits } from './operation.ts'
@@ -8,7 +8,7 @@ type Json = Readonly<Record<string, unknown>>
 
 let description: Json | undefined
 
-/** The document, made once. */
+/** Returns the document, which is built on first use. */
 export function describeApi(): Json {
   description ??= {
     openapi: '3.1.0',
@@ -30,9 +30,9 @@ const errorSchema: Json = {
   type: 'object',
   required: ['code', 'message'],
   properties: {
-    code: { type: 'string', description: 'for programs, such as IN_USE' },
-    message: { type: 'string', description: 'for people: what is wrong and what to do' },
-    field: { type: 'string', description: 'of an object that does not fit: where, addresses.0' },
+    code: { type: 'string', description: 'Stable error code, such as IN_USE' },
+    message: { type: 'string', description: 'Description of the problem and its remedy' },
+    field: { type: 'string', description: 'Path of the invalid field, such as addresses.0' },
   },
 }
 
@@ -41,12 +41,12 @@ const string: Json = { type: 'string' }
 function pathsOf(kind: Kind): (readonly [string, Json])[] {
   const writes = isWritable(kind)
   return [
-    [`/v1/${kind}`, { get: listing(kind), ...(writes && { post: making(kind) }) }],
+    [`/v1/${kind}`, { get: listing(kind), ...(writes && { post: creation(kind) }) }],
     [
       `/v1/${kind}/{id}`,
       {
         parameters: [{ name: 'id', in: 'path', required: true, schema: string }],
-        get: { summary: `One ${kind}`, responses: answers(200, refer(kind)) },
+        get: { summary: `Read the ${kind}`, responses: responses(200, refer(kind)) },
         ...(writes && changing(kind)),
       },
     ],
@@ -58,9 +58,9 @@ function pathsOf(kind: Kind): (readonly [string, Json])[] {
           { name: 'part', in: 'path', required: true, schema: { enum: kinds } },
         ],
         get: {
-          summary: `The objects of another kind that name this ${kind}`,
+          summary: `List the objects of another kind that refer to this ${kind}`,
           parameters: pageParameters,
-          responses: answers(200, { type: 'array', items: { type: 'object' } }),
+          responses: responses(200, { type: 'array', items: { type: 'object' } }),
         },
       },
     ],
@@ -80,49 +80,49 @@ const ifMatch: Json = { name: 'If-Match', in: 'header', schema: string }
 
 function listing(kind: Kind): Json {
   return {
-    summary: `A page of ${kind} objects, ordered by id; any field is a filter`,
+    summary: `List ${kind} objects by id; any field can be a filter`,
     parameters: pageParameters,
-    responses: answers(200, { type: 'array', items: refer(kind) }),
+    responses: responses(200, { type: 'array', items: refer(kind) }),
   }
 }
 
-function making(kind: Kind): Json {
+function creation(kind: Kind): Json {
   return {
-    summary: `Makes a ${kind}; without an id it gets one`,
+    summary: `Create the ${kind}; a missing id is generated`,
     requestBody: body(withoutId(kind)),
-    responses: answers(201, refer(kind)),
+    responses: responses(201, refer(kind)),
   }
 }
 
 function changing(kind: Kind): Json {
   return {
     put: {
-      summary: `Replaces or makes the ${kind}`,
+      summary: `Replace or create the ${kind}`,
       parameters: [ifMatch, { name: 'If-None-Match', in: 'header', schema: string }],
       requestBody: body(withoutId(kind)),
-      responses: { ...answers(200, refer(kind)), 201: success(refer(kind)) },
+      responses: { ...responses(200, refer(kind)), 201: success(refer(kind)) },
     },
     patch: {
-      summary: `Changes fields of the ${kind} (RFC 7396)`,
+      summary: `Change fields of the ${kind} (RFC 7396)`,
       parameters: [ifMatch],
       requestBody: body({ type: 'object' }),
-      responses: answers(200, refer(kind)),
+      responses: responses(200, refer(kind)),
     },
     delete: {
-      summary: `Deletes the ${kind}; with cascade, its parts as well`,
+      summary: `Delete the ${kind}; cascade also deletes dependent objects`,
       parameters: [ifMatch, { name: 'cascade', in: 'query', schema: { type: 'boolean' } }],
-      responses: answers(204, undefined),
+      responses: responses(204, undefined),
     },
   }
 }
 
-/** What the path or the agent says, a body may leave out. */
+/** Returns a schema without the required fields that the path or the agent supplies. */
 function withoutId(kind: Kind): Json {
-  const said = kind === 'binding' ? ['id', 'interface'] : ['id']
+  const supplied = kind === 'binding' ? ['id', 'interface'] : ['id']
   const lenient = (schema: Json): Json => ({
     ...schema,
     ...(Array.isArray(schema.required) && {
-      required: schema.required.filter((name) => !said.includes(name)),
+      required: schema.required.filter((name) => !supplied.includes(name)),
     }),
     ...(Array.isArray(schema.oneOf) && { oneOf: schema.oneOf.map(lenient) }),
     ...(Array.isArray(schema.anyOf) && { anyOf: schema.anyOf.map(lenient) }),
@@ -133,7 +133,7 @@ function withoutId(kind: Kind): Json {
 const commonPaths: Json = {
   '/v1/transaction': {
     post: {
-      summary: `Up to ${operationLimits.operationsMax} changes, all or nothing`,
+      summary: `Apply up to ${operationLimits.operationsMax} changes atomically`,
       requestBody: body({
         type: 'object',
         required: ['operations'],
@@ -157,20 +157,20 @@ const commonPaths: Json = {
           },
         },
       }),
-      responses: answers(200, { type: 'object' }),
+      responses: responses(200, { type: 'object' }),
     },
   },
   '/v1/watch': {
     get: {
-      summary: 'Changes as they happen',
+      summary: 'Stream changes',
       parameters: [
-        { name: 'kind', in: 'query', schema: string, description: 'kinds, with commas between' },
+        { name: 'kind', in: 'query', schema: string, description: 'Comma-separated kinds' },
         { name: 'list', in: 'query', schema: { type: 'boolean' } },
         {
           name: 'applied',
           in: 'query',
           schema: { type: 'boolean' },
-          description: 'told once the datapath of the host reflects a change',
+          description: "Send each change after the host's datapath has applied it",
         },
       ],
       responses: {
@@ -190,14 +190,14 @@ function body(schema: Json): Json {
 
 function success(schema: Json | undefined): Json {
   return {
-    description: 'done',
+    description: 'Success',
     ...(schema && { content: { 'application/json': { schema } } }),
   }
 }
 
-function answers(status: number, schema: Json | undefined): Json {
+function responses(status: number, schema: Json | undefined): Json {
   const error = {
-    description: 'refused',
+    description: 'Error',
     content: { 'application/json': { schema: { $ref: '#/components/schemas/Error' } } },
   }
   return { [status]: success(schema), '4XX': error, 503: error }

@@ -1,4 +1,4 @@
-/** One change of one object, as a request asks for it, done on a draft. */
+/** The operations of the API, each of which changes one object in a transaction draft. */
 import { randomUUID } from 'node:crypto'
 import { z } from 'zod'
 import { putGroup } from '../topology/address-group.ts'
@@ -12,28 +12,31 @@ import { bindPort } from '../topology/tunnel.ts'
 import { plugVtep, unplugVteps } from '../topology/vtep.ts'
 import { ApiError } from './error.ts'
 import { checkPrecondition, type Precondition } from './etag.ts'
-import { getWhole } from './expand.ts'
+import { getExpanded } from './expand.ts'
 import { mergePatch } from './merge-patch.ts'
-import { tellable, withStanding } from './secret.ts'
+import { redact, withStoredSecret } from './secret.ts'
 
+/** The size limit of a transaction. */
 export const limits = { operationsMax: 1000 } as const
 
+/** A requested change to one object. */
 export interface Operation {
-  /** `put` replaces or makes, `create` must not find it, `patch` and `delete` must. */
+  /** `put` replaces or creates. `create` requires a new id, and `patch` and `delete` require an existing one. */
   readonly op: 'create' | 'put' | 'patch' | 'delete'
   readonly kind: Kind
   readonly id: string
   /** The object, or the merge patch (RFC 7396). */
   readonly value?: unknown
   readonly precondition: Precondition
-  /** Of `delete`: with all that is part of it. */
+  /** True if `delete` also removes dependent objects. */
   readonly cascade?: boolean
 }
 
-export interface Done {
+/** The result of an operation. */
+export interface OperationResult {
   readonly kind: Kind
   readonly id: string
-  /** Undefined when it is gone. */
+  /** The new value, or undefined after a deletion. */
   readonly value: ObjectOf<Kind> | undefined
   readonly created: boolean
 }
@@ -57,8 +60,8 @@ export const transactionSchema = z.strictObject({
     .max(limits.operationsMax),
 })
 
-/** Kept by the agents themselves, by Docker or by Neutron: to be read only. */
-const kept: ReadonlySet<string> = new Set<Kind>([
+/** The read-only kinds, which the agents, Docker or Neutron manage. */
+const managedKinds: ReadonlySet<string> = new Set<Kind>([
   'host',
   'pool',
   'address',
@@ -73,19 +76,22 @@ const kept: ReadonlySet<string> = new Set<Kind>([
   ...ephemeralKinds,
 ])
 
-/** Whether requests may change objects of this kind. */
+/** Returns true if API clients may change objects of this kind. */
 export function isWritable(kind: Kind): boolean {
-  return !kept.has(kind)
+  return !managedKinds.has(kind)
 }
 
-/** @throws ApiError code `NOT_FOUND` that lists the kinds */
+/** Validates the name of a kind. @throws ApiError code `NOT_FOUND` */
 export function readKind(text: string): Kind {
   const kind = kinds.find((name) => name === text)
   if (kind !== undefined) return kind
-  throw new ApiError('NOT_FOUND', `no kind ${text.slice(0, 40)}; there are ${kinds.join(', ')}`)
+  throw new ApiError(
+    'NOT_FOUND',
+    `unknown object type ${text.slice(0, 40)}; use one of ${kinds.join(', ')}`,
+  )
 }
 
-/** The operations of a transaction's body. @throws ApiError */
+/** Converts the body of a transaction to operations. @throws ApiError */
 export function readOperations({
   operations,
 }: z.infer<typeof transactionSchema>): readonly Operation[] {
@@ -108,50 +114,59 @@ export function readOperations({
   })
 }
 
-/** @throws ApiError, InvalidObjectError; the rules of the topology are checked at the commit. */
-export function applyOperations(draft: Draft, operations: readonly Operation[]): readonly Done[] {
+/** Applies operations to a draft. The commit validates the topology. @throws ApiError, InvalidObjectError */
+export function applyOperations(
+  draft: Draft,
+  operations: readonly Operation[],
+): readonly OperationResult[] {
   const done = operations.map((operation) => applyOperation(draft, operation))
-  // At the end: a switch keeps its port when one binding replaces another.
+  // This runs last, so that a VTEP keeps its port when one binding replaces another.
   if (done.some(({ kind }) => kind === 'vtepBinding' || kind === 'vtep' || kind === 'bridge'))
     unplugVteps(draft)
   return done
 }
 
-function applyOperation(draft: Draft, operation: Operation): Done {
+function applyOperation(draft: Draft, operation: Operation): OperationResult {
   const { op, kind, id: name, value, precondition, cascade } = operation
   if (!isWritable(kind))
-    throw new ApiError('FORBIDDEN', `${kind} objects are kept by the agents; they can be read`)
-  const standing = getWhole(draft, kind, name)
-  checkPrecondition(precondition, standing && tellable(kind, standing))
-  if (op === 'create' && standing !== undefined)
-    throw new ApiError('CONFLICT', `${kind} ${name} is there already; choose another id`)
-  if ((op === 'patch' || op === 'delete') && standing === undefined)
-    throw new ApiError('NOT_FOUND', `no ${kind} has the id ${name}`)
+    throw new ApiError('FORBIDDEN', `${kind} objects are read-only, because the agents manage them`)
+  const current = getExpanded(draft, kind, name)
+  checkPrecondition(precondition, current && redact(kind, current))
+  if (op === 'create' && current !== undefined)
+    throw new ApiError('CONFLICT', `${kind} ${name} already exists; choose another id`)
+  if ((op === 'patch' || op === 'delete') && current === undefined)
+    throw new ApiError('NOT_FOUND', `${kind} ${name} not found`)
   if (op === 'delete') {
-    // Addresses that are written beside a group are no parts to be asked about.
+    // The separately stored addresses of a group are an implementation detail and need no `cascade`.
     if (cascade === true || kind === 'addressGroup') deleteWhole(draft, kind, name)
     else draft.delete(kind, name)
     return { kind, id: name, value: undefined, created: false }
   }
-  const wanted = withStanding(kind, value, standing)
-  return put(draft, kind, name, op === 'patch' ? mergePatch(standing, wanted) : wanted, !standing)
+  const wanted = withStoredSecret(kind, value, current)
+  return put(draft, kind, name, op === 'patch' ? mergePatch(current, wanted) : wanted, !current)
 }
 
-function put(draft: Draft, kind: Kind, id: string, value: unknown, created: boolean): Done {
+function put(
+  draft: Draft,
+  kind: Kind,
+  id: string,
+  value: unknown,
+  created: boolean,
+): OperationResult {
   const inside = fieldOf(value, 'id')
   if (inside !== undefined && inside !== id)
-    throw new ApiError('INVALID_REQUEST', `${kind}: id: must be ${id}, or left out`)
-  const whole = { ...speakerOf(draft, kind, id), ...Object(value), id }
-  if (kind === 'addressGroup') putGroup(draft, parseObject(kind, whole))
-  else draft.put(kind, parseObject(kind, whole))
-  // A port gets its tunnel key when it is bound, by whomever.
+    throw new ApiError('INVALID_REQUEST', `${kind}: id: must be ${id}, or omitted`)
+  const complete = { ...speakerOf(draft, kind, id), ...Object(value), id }
+  if (kind === 'addressGroup') putGroup(draft, parseObject(kind, complete))
+  else draft.put(kind, parseObject(kind, complete))
+  // Every new binding gets a tunnel key.
   if (kind === 'binding') completeBinding(draft, id)
-  if (kind === 'vtepBinding') plugVtep(draft, parseObject(kind, whole))
-  const written = getWhole(draft, kind, id)
-  return { kind, id, value: written && tellable(kind, written), created }
+  if (kind === 'vtepBinding') plugVtep(draft, parseObject(kind, complete))
+  const written = getExpanded(draft, kind, id)
+  return { kind, id, value: written && redact(kind, written), created }
 }
 
-/** A linked port of a router is bound to a host alone: its interface is the link to who speaks BGP. */
+/** Returns the default interface of a binding. A linked router port is bound to the veth of its BGP speaker. */
 function speakerOf(draft: Draft, kind: Kind, id: string): { readonly interface?: string } {
   const port = kind === 'binding' ? draft.get('port', id) : undefined
   const isLinked = port?.kind === 'router' && port.peer !== undefined

@@ -1,20 +1,23 @@
-/** Lists: which objects, how many, and where the next page begins. */
+/** Filtering and pagination of lists. */
 import type { Kind, ObjectOf } from '../topology/model.ts'
 import { ApiError } from './error.ts'
 
+/** The default and maximum page size, and the maximum number of filters. */
 export const limits = { pageDefault: 1000, pageMax: 10_000, filters: 16 } as const
 
+/** The parsed query of a list request. */
 export interface ListQuery {
   readonly limit: number
-  /** The id after which the page begins. */
+  /** The page starts after this id. */
   readonly after: string | undefined
-  /** Field paths such as `bridge` or `action.kind`, and the text their value must have. */
+  /** Field paths, such as `bridge` or `action.kind`, each with its required value. */
   readonly filters: readonly (readonly [path: readonly string[], text: string])[]
 }
 
+/** One page of a list. */
 export interface Page {
   readonly items: readonly ObjectOf<Kind>[]
-  /** The `after` of the next page; undefined on the last. */
+  /** The `after` parameter of the next page, or undefined on the last page. */
   readonly next: string | undefined
 }
 
@@ -23,24 +26,26 @@ export function readListQuery(query: Readonly<Record<string, unknown>>): ListQue
   const { limit, after, ...filters } = query
   const count = limit === undefined ? limits.pageDefault : Number(limit)
   if (!Number.isInteger(count) || count < 1 || count > limits.pageMax)
-    throw invalid(`limit must be a whole number from 1 to ${limits.pageMax}`)
-  if (after !== undefined && typeof after !== 'string') throw invalid('after must be one id')
+    throw invalid(`limit must be an integer from 1 to ${limits.pageMax}`)
+  if (after !== undefined && typeof after !== 'string') throw invalid('after must be a single id')
   const entries = Object.entries(filters)
-  if (entries.length > limits.filters) throw invalid(`more than ${limits.filters} filters`)
+  if (entries.length > limits.filters)
+    throw invalid(`too many filters; use at most ${limits.filters}`)
   return { limit: count, after, filters: entries.map(readFilter) }
 }
 
 function readFilter([path, text]: [string, unknown]): readonly [readonly string[], string] {
-  if (typeof text !== 'string') throw invalid(`filter ${path.slice(0, 40)}: give it once`)
+  if (typeof text !== 'string')
+    throw invalid(`filter ${path.slice(0, 40)} is repeated; specify it once`)
   return [path.split('.'), text]
 }
 
-/** The page of a list (ordered by id) that a query asks for. */
+/** Selects a page from a list that is sorted by id. */
 export function pageOf(list: readonly ObjectOf<Kind>[], query: ListQuery): Page {
   const items: ObjectOf<Kind>[] = []
   for (let at = firstAfter(list, query.after); at < list.length; at++) {
     const value = list[at]
-    if (value === undefined || !query.filters.every((filter) => fits(value, filter))) continue
+    if (value === undefined || !query.filters.every((filter) => matches(value, filter))) continue
     if (items.length === query.limit) return { items, next: items.at(-1)?.id }
     items.push(value)
   }
@@ -59,8 +64,8 @@ function firstAfter(list: readonly ObjectOf<Kind>[], after: string | undefined):
   return low
 }
 
-/** A field fits by its text; one of a list's members is enough; a missing one fits the empty text. */
-function fits(value: unknown, [path, text]: readonly [readonly string[], string]): boolean {
+/** Compares a field as text. A list matches if any element does, and a missing field matches the empty string. */
+function matches(value: unknown, [path, text]: readonly [readonly string[], string]): boolean {
   let part = value
   for (const name of path) {
     if (typeof part !== 'object' || part === null) return text === ''

@@ -1,11 +1,11 @@
-/** Requests of the agent's own API besides objects, and how the bodies of all requests are checked. */
+/** Validation of the API requests that do not concern topology objects. */
 
 import { z } from 'zod'
 import { describeInvalidField } from '../text/error.ts'
 import { dpctlCommands } from './dpctl-command.ts'
 import { ApiError } from './error.ts'
 
-/** Schemas of the requests that need a body. */
+/** The schema of each request. */
 export const requests = {
   trace: z.object({ port: z.string().min(1).max(192), packet: z.string().min(1) }),
   path: z.object({ from: z.string().min(1).max(192), to: z.string().min(1).max(192) }),
@@ -26,7 +26,7 @@ export const requests = {
   repair: z.object({ source: z.string().min(1).max(64).optional() }),
 } as const
 
-/** Checks a body. @throws ApiError code `INVALID_REQUEST` naming call and field */
+/** Validates a request body. @throws ApiError code `INVALID_REQUEST`, which names the call and the field */
 export function readRequest<T>(call: string, schema: z.ZodType<T>, body: unknown): T {
   const result = schema.safeParse(body)
   if (result.success) return result.data

@@ -1,9 +1,9 @@
 /**
- * A unix socket that only root can talk to, kept in place.
+ * A root-only Unix socket that is recreated if its file is deleted.
  *
- * The socket is bound inside a directory that nobody else can enter, made root-only there, and only
- * then moved to its place: there is no moment of wider access, and a stale socket is replaced
- * without a moment of absence. A socket at which somebody listens is left to them.
+ * The socket is bound in a private directory, restricted to root, and only then moved into place. It is
+ * therefore never more widely accessible, and a stale socket is replaced atomically. A socket that has a
+ * listener is never replaced.
  */
 
 import {
@@ -25,10 +25,11 @@ import { errorMessage } from '../text/error.ts'
 
 const log = createDebug('midonet:driver')
 
+/** The limits of the HTTP server. */
 export const limits = {
   headerSizeMax: 16 * 1024,
   headersMs: 5_000,
-  /** For the whole request; the answer has its own deadline. */
+  /** The time limit for receiving a request. The response has a separate deadline. */
   requestMs: 10_000,
   checkMs: 1_000,
   connectionsMax: 1024,
@@ -36,7 +37,7 @@ export const limits = {
   closeMs: 2_000,
 } as const
 
-/** The socket cannot be had; the message says what to do. */
+/** The socket cannot be opened. */
 export class SocketError extends Error {
   override readonly name = 'SocketError'
   readonly code: 'IN_USE' | 'NOT_A_SOCKET' | 'FAILED'
@@ -47,6 +48,7 @@ export class SocketError extends Error {
   }
 }
 
+/** A listening socket. */
 export interface SocketServer {
   close(): Promise<void>
 }
@@ -57,7 +59,7 @@ interface Bound {
 }
 
 /**
- * Listens at `path` until closed; a socket file that vanishes is made again and told to `report`.
+ * Listens on `path` until it is closed. A deleted socket file is recreated, and `report` is called.
  * @throws SocketError
  */
 export async function listenOnSocket(
@@ -74,9 +76,9 @@ export async function listenOnSocket(
     try {
       bound = await bind(path, handler)
       void stop(old.server)
-      report(`the socket ${path} had vanished; it is there again`)
+      report(`recreated the socket ${path}, which had been deleted`)
     } catch (error) {
-      log('%s cannot be made again: %s', path, error)
+      log('cannot recreate %s: %s', path, error)
     } finally {
       busy = false
     }
@@ -116,7 +118,7 @@ async function bind(path: string, handler: RequestListener): Promise<Bound> {
     server.close()
     if (error instanceof SocketError) throw error
     const reason = errorMessage(error)
-    throw new SocketError('FAILED', `cannot listen at ${path}: ${reason}`, { cause: error })
+    throw new SocketError('FAILED', `cannot listen on ${path}: ${reason}`, { cause: error })
   } finally {
     if (staging !== undefined) rmSync(staging, { recursive: true, force: true })
   }
@@ -133,10 +135,10 @@ function listen(server: Server, path: string): Promise<void> {
   })
 }
 
-/** Gives a bound socket its final name, unless somebody listens there. */
+/** Moves a bound socket to its final path, unless another process is listening there. */
 async function place(staged: string, path: string): Promise<void> {
   try {
-    // Fails when the name exists, so that of two agents starting at once one sees the other.
+    // link() fails if the path exists, so only one of two concurrently starting agents succeeds.
     linkSync(staged, path)
     return
   } catch (error) {
@@ -145,7 +147,7 @@ async function place(staged: string, path: string): Promise<void> {
   if (inspect(path)?.isSocket() === false)
     throw new SocketError('NOT_A_SOCKET', `${path} is not a socket; remove it and start again`)
   if (await isAlive(path))
-    throw new SocketError('IN_USE', `another agent listens at ${path}; stop it first`)
+    throw new SocketError('IN_USE', `another agent is listening on ${path}; stop it first`)
   renameSync(staged, path)
 }
 
@@ -157,7 +159,7 @@ function isAlive(path: string): Promise<boolean> {
       resolve(alive)
     }
     probe.once('connect', () => end(true))
-    // A full queue is somebody's, too.
+    // A full backlog also indicates a listener.
     probe.once('error', (error) => end('code' in error && error.code === 'EAGAIN'))
     probe.setTimeout(limits.probeMs, () => end(true))
   })

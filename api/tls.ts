@@ -1,4 +1,4 @@
-/** The API over TCP: only with TLS, and only for who has a token. Off unless it is asked for. */
+/** The API's optional TCP listener, which requires TLS and a token. */
 
 import { readFileSync, statSync } from 'node:fs'
 import { createServer, type Server } from 'node:https'
@@ -10,34 +10,36 @@ import { ConnectionSlots } from './connection-slots.ts'
 import { servePage } from './console-page.ts'
 import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
-import { answerRefusal, readTokens, requireToken, rightOf } from './token.ts'
+import { readTokens, requireToken, rightOf, sendAuthError } from './token.ts'
 
 const log = createDebug('midonet:driver')
 
+/** The address and the files of the listener. */
 export interface TlsSettings {
-  /** `host:port`, with an IPv6 address in brackets; port 0 takes a free one. */
+  /** `host:port`, with an IPv6 address in brackets. Port 0 selects a free port. */
   readonly listen: string
-  /** PEM files, and the file of tokens (token.ts). Read again when asked (`reload`). */
+  /** The paths of the PEM files and the token file (token.ts). `reload` reads them again. */
   readonly certificate: string
   readonly key: string
   readonly tokens: string
 }
 
+/** The running listener. */
 export interface TlsServer {
   readonly port: number
-  /** Reads certificate, key and tokens again; what is wrong with them is thrown, and nothing changes. */
+  /** Reloads the certificate, the key and the tokens. If any is invalid, it throws and changes nothing. */
   reload(): void
   close(): Promise<void>
 }
 
-/** @throws ApiError code `INVALID_OPTION` that says which file or setting is wrong */
+/** Opens the listener. @throws ApiError code `INVALID_OPTION`, which names the invalid file or setting */
 export async function listenOnTls(settings: TlsSettings, api: Express): Promise<TlsServer> {
   const { host, port } = readListen(settings.listen)
   let tokens = readTokens(settings.tokens)
   const app = express()
   app.disable('x-powered-by')
   app.use(servePage())
-  // The api's own handler of errors comes after: a refusal looks like any other.
+  // An error handler below formats authentication errors like all other API errors.
   app.use(requireToken(() => tokens))
   const slots = new ConnectionSlots()
   app.use((request, response, next) => {
@@ -45,7 +47,7 @@ export async function listenOnTls(settings: TlsSettings, api: Express): Promise<
     next()
   })
   app.use(api)
-  app.use(answerRefusal)
+  app.use(sendAuthError)
   const server = createServer({ ...readPair(settings), ...bounds }, app)
   server.maxConnections = socketLimits.connectionsMax
   server.on('connection', (socket: Socket) => slots.accept(socket))
@@ -85,7 +87,7 @@ function readPair({ certificate, key }: TlsSettings): {
   readonly key: Buffer
 } {
   const pair = { cert: read('apiCertificate', certificate), key: read('apiKey', key) }
-  // A group may read it: Debian keeps keys for the group ssl-cert.
+  // Group access is allowed, because Debian assigns keys to the group ssl-cert.
   if ((statSync(key).mode & 0o007) !== 0)
     throw invalid(`apiKey: all users can access ${key}; run chmod o= ${key}`)
   return pair

@@ -1,4 +1,4 @@
-/** Who may do what over TCP: tokens out of a file that only root reads. */
+/** Bearer tokens for the TCP listener, read from a file that only root can read. */
 
 import { createHash, timingSafeEqual } from 'node:crypto'
 import { readFileSync, statSync } from 'node:fs'
@@ -8,29 +8,30 @@ import { errorMessage } from '../text/error.ts'
 import { unquote } from '../text/typing.ts'
 import { ApiError } from './error.ts'
 
-/** `read` may look; `write` may also change. */
-export type Right = 'read' | 'write'
+/** The scope of a token. `write` includes `read`. */
+export type TokenScope = 'read' | 'write'
 
-/** The SHA-256 of a token, and what its bearer may do. The token itself is not kept. */
+/** The SHA-256 digest and the scope of a token. The token itself is not retained. */
 export interface Token {
   readonly digest: Buffer
-  readonly right: Right
+  readonly scope: TokenScope
 }
 
 const limits = { tokens: 1024, lengthMin: 24, lengthMax: 512 } as const
 
 /**
- * Reads a file of lines `read TOKEN` or `write TOKEN`; empty lines and those with # are left out.
- * @throws ApiError code `INVALID_OPTION` when it is not there, others can read it, or a line is none of these;
- * never with a token in the message
+ * Reads a file of `read TOKEN` and `write TOKEN` lines. Empty lines and comments are ignored.
+ * @throws ApiError code `INVALID_OPTION` if the file is missing, malformed or readable by others. The message
+ * never contains a token.
  */
 export function readTokens(path: string): readonly Token[] {
   const mode = modeOf(path) & 0o077
-  if (mode !== 0) throw invalid(path, 'others than its owner can read it; chmod 600 it')
+  if (mode !== 0) throw invalid(path, 'the file is accessible to other users; run chmod 600 on it')
   const tokens = decodeText(readFileSync(path))
     .split(/\r\n?|\n/)
     .flatMap((line, at) => readLine(path, line.trim(), at + 1))
-  if (tokens.length === 0) throw invalid(path, 'it has no token; write a line `write TOKEN`')
+  if (tokens.length === 0)
+    throw invalid(path, 'the file contains no token; add a line `write TOKEN`')
   if (tokens.length > limits.tokens) throw invalid(path, `more than ${limits.tokens} tokens`)
   return tokens
 }
@@ -40,17 +41,17 @@ function modeOf(path: string): number {
     return statSync(path).mode
   } catch (error) {
     const reason = errorMessage(error)
-    throw invalid(path, `${reason}; write it, with a line \`write TOKEN\`, and chmod 600 it`)
+    throw invalid(path, `${reason}; create the file with mode 600 and a line \`write TOKEN\``)
   }
 }
 
 function readLine(path: string, line: string, number: number): Token[] {
   if (line === '' || line.startsWith('#')) return []
   const [word = '', token, ...rest] = line.split(/\s+/)
-  const right = word.toLowerCase()
+  const scope = word.toLowerCase()
   const isComment = rest[0]?.startsWith('#') === true
   if (
-    (right !== 'read' && right !== 'write') ||
+    (scope !== 'read' && scope !== 'write') ||
     token === undefined ||
     (rest.length > 0 && !isComment)
   )
@@ -58,54 +59,58 @@ function readLine(path: string, line: string, number: number): Token[] {
   if (token.length < limits.lengthMin || token.length > limits.lengthMax)
     throw invalid(
       path,
-      `line ${number}: a token has ${limits.lengthMin} to ${limits.lengthMax} characters`,
+      `line ${number}: a token must have ${limits.lengthMin} to ${limits.lengthMax} characters`,
     )
-  // Who put quotes around it may send it without them, or with.
+  // A quoted token is accepted with and without its quotes.
   const forms = new Set([token, unquote(token)])
-  return [...forms].map((one) => ({ digest: digestOf(one), right }))
+  return [...forms].map((one) => ({ digest: digestOf(one), scope: scope }))
 }
 
-/** What the bearer of an `Authorization` header may do; undefined for a stranger. */
-export function rightOf(tokens: readonly Token[], header: string | undefined): Right | undefined {
+/** Returns the scope of the token in an `Authorization` header, or undefined if the token is unknown. */
+export function rightOf(
+  tokens: readonly Token[],
+  header: string | undefined,
+): TokenScope | undefined {
   const token = /^Bearer +([\x21-\x7e]+) *$/i.exec(header ?? '')?.[1]
   if (token === undefined || token.length > limits.lengthMax) return undefined
   const digest = digestOf(token)
-  let right: Right | undefined
-  // All of them, and each in constant time: how long it takes tells nothing.
+  let scope: TokenScope | undefined
+  // Every token is compared in constant time, so the timing reveals nothing.
   for (const one of tokens) {
-    const isIt = timingSafeEqual(one.digest, digest)
-    if (isIt && right !== 'write') right = one.right
+    const isMatch = timingSafeEqual(one.digest, digest)
+    if (isMatch && scope !== 'write') scope = one.scope
   }
-  return right
+  return scope
 }
 
-/** Lets pass who has a token with the right that the method needs (RFC 6750). */
+/** Returns middleware that requires a token with sufficient scope for the request (RFC 6750). */
 export function requireToken(tokens: () => readonly Token[]): RequestHandler {
   return (request, response, next) => {
-    const right = rightOf(tokens(), request.headers.authorization)
-    if (right === undefined) {
+    const scope = rightOf(tokens(), request.headers.authorization)
+    if (scope === undefined) {
       response.set('WWW-Authenticate', 'Bearer realm="midonet"')
       const what =
-        request.headers.authorization === undefined ? 'a token is needed' : 'the token is not known'
-      throw new ApiError('UNAUTHORIZED', `${what}: Authorization: Bearer TOKEN`)
+        request.headers.authorization === undefined ? 'a token is required' : 'invalid token'
+      throw new ApiError('UNAUTHORIZED', `${what}; send the header Authorization: Bearer TOKEN`)
     }
-    // To trace is to look: nothing is sent.
-    const isLook =
+    // Traces and previews use POST but change nothing and send no packets.
+    const isRead =
       ['GET', 'HEAD'].includes(request.method) ||
       /^\/(trace|path|console\/preview)$/.test(request.path)
-    if (right === 'read' && !isLook) throw new ApiError('FORBIDDEN', 'this token may only read')
+    if (scope === 'read' && !isRead)
+      throw new ApiError('FORBIDDEN', 'this token is read-only; use a write token')
     next()
   }
 }
 
-/** Answers what `requireToken` throws. */
-export const answerRefusal: ErrorRequestHandler = (error, _, response, next) => {
+/** Sends the errors of `requireToken` as 401 and 403 responses. */
+export const sendAuthError: ErrorRequestHandler = (error, _, response, next) => {
   if (response.headersSent || !(error instanceof ApiError)) return next(error)
   const status = error.code === 'UNAUTHORIZED' ? 401 : 403
   response.status(status).json({ code: error.code, message: error.message })
 }
 
-/** What is kept of a token. */
+/** Returns the SHA-256 digest of a token. */
 export function digestOf(token: string): Buffer {
   return createHash('sha256').update(token).digest()
 }

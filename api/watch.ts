@@ -1,32 +1,33 @@
 /**
- * Changes as they happen: server-sent events (WHATWG HTML section 9.2).
+ * The stream of topology changes, as server-sent events (WHATWG HTML section 9.2).
  *
  *   id: 17                                             the revision
  *   event: change
  *   data: {"kind":"port","id":"p1","value":{…}}        without value: deleted
  *
- * With `?list=true` all objects come first as changes of the current revision, then an event
- * `listed`. With `?applied=true` a change is told once this host's datapath reflects it. A reader
- * who cannot follow is cut off rather than waited for, and may come again.
+ * With `?list=true`, the stream starts with all current objects, followed by a `listed` event. With
+ * `?applied=true`, each change is sent after this host's datapath has applied it. A client that falls behind
+ * is disconnected and may reconnect.
  */
 import type { Request, Response } from 'express'
 import { listWhole } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { ApiError } from './error.ts'
-import { tellChanges } from './expand.ts'
+import { expandChanges } from './expand.ts'
 import { readKind } from './operation.ts'
-import { tellable } from './secret.ts'
+import { redact } from './secret.ts'
 
+/** The limits of the streams. */
 export const limits = {
   watchersMax: 64,
-  /** Bytes of changes that may wait for a reader. */
+  /** The number of bytes that may be buffered for one client. */
   waitingSizeMax: 8 * 1024 * 1024,
-  /** A comment is sent so often, so that dead connections are found. */
-  beatMs: 15_000,
+  /** The interval of the keepalive comments, which detect dead connections. */
+  keepaliveMs: 15_000,
 } as const
 
-/** The streams of one API; they end with the store. */
+/** The open streams of one API. */
 export class Watchers {
   readonly #store: Promise<Store>
   readonly #settled: ((revision: Revision) => Promise<void>) | undefined
@@ -37,12 +38,15 @@ export class Watchers {
     this.#settled = settled
   }
 
-  /** Answers a request with changes until its sender goes. @throws ApiError */
+  /** Streams changes until the client disconnects. @throws ApiError */
   async serve(request: Request, response: Response): Promise<void> {
     const { kind, list, applied } = request.query
     const wanted = typeof kind === 'string' ? kind.split(',').map(readKind) : undefined
     if (this.#count >= limits.watchersMax)
-      throw new ApiError('BUSY', `${limits.watchersMax} watch already; try again later`)
+      throw new ApiError(
+        'BUSY',
+        `the limit of ${limits.watchersMax} watch streams is reached; try again later`,
+      )
     this.#count++
     try {
       const store = await this.#store
@@ -60,7 +64,7 @@ export class Watchers {
 }
 
 function start(request: Request, response: Response): void {
-  // A stream is no request that takes too long.
+  // The request timeout does not apply to a stream.
   request.socket.setTimeout(0)
   response.writeHead(200, {
     'Content-Type': 'text/event-stream',
@@ -69,60 +73,70 @@ function start(request: Request, response: Response): void {
   response.flushHeaders()
 }
 
-interface Wish {
+interface StreamOptions {
   readonly wanted: ReadonlySet<Kind> | undefined
   readonly list: boolean
-  /** Changes are told when this resolves. */
+  /** Each change is sent when this resolves. */
   readonly settled: ((revision: Revision) => Promise<void>) | undefined
 }
 
-function stream(store: Store, response: Response, { wanted, list, settled }: Wish): Promise<void> {
-  // What stands is sent whole, however much it is; a reader may be behind by that and a bit.
+function stream(
+  store: Store,
+  response: Response,
+  { wanted, list, settled }: StreamOptions,
+): Promise<void> {
+  // The initial listing is exempt from the buffer limit.
   let waitingSizeMax = Number.POSITIVE_INFINITY
   const send = (text: string) => {
     if (response.writableLength > waitingSizeMax) response.destroy()
     else response.write(text)
   }
-  const tell = (revision: number, kind: Kind, id: string, object: ObjectOf<Kind> | undefined) => {
+  const sendChange = (
+    revision: number,
+    kind: Kind,
+    id: string,
+    object: ObjectOf<Kind> | undefined,
+  ) => {
     if (wanted?.has(kind) === false) return
-    const value = object && tellable(kind, object)
+    const value = object && redact(kind, object)
     send(`id: ${revision}\nevent: change\ndata: ${JSON.stringify({ kind, id, value })}\n\n`)
   }
-  // One piece instead of one for each object.
+  // Corking sends the listing in one write.
   response.cork()
   if (list) {
     for (const kind of wanted ?? kinds)
-      for (const value of listWhole(store, kind)) tell(store.revision, kind, value.id, value)
+      for (const value of listWhole(store, kind)) sendChange(store.revision, kind, value.id, value)
     send(`id: ${store.revision}\nevent: listed\ndata: {}\n\n`)
   } else send(`id: ${store.revision}\nevent: ready\ndata: {}\n\n`)
   response.uncork()
   waitingSizeMax = limits.waitingSizeMax + response.writableLength
-  const tellBatch = ({ revision, changes }: ChangeBatch) => {
-    for (const { kind, id, value } of tellChanges(store, changes)) tell(revision, kind, id, value)
+  const sendBatch = ({ revision, changes }: ChangeBatch) => {
+    for (const { kind, id, value } of expandChanges(store, changes))
+      sendChange(revision, kind, id, value)
   }
   let last = Promise.resolve()
   const stop = store.watch((batch) => {
-    if (settled === undefined) return tellBatch(batch)
-    // A datapath that does not take it in time is cut off from its readers, as they are when slow.
+    if (settled === undefined) return sendBatch(batch)
+    // If the datapath does not apply a change in time, the client is disconnected like a slow one.
     const isApplied = settled(batch.revision).then(
       () => true,
       () => false,
     )
     last = last.then(async () => {
-      if (await isApplied) tellBatch(batch)
+      if (await isApplied) sendBatch(batch)
       else response.destroy()
-      // Now, not after what else this moment brings, such as the answer to who made the change.
+      // Flush now, so that the event precedes the response to the request that made the change.
       response.socket?.uncork()
     })
   })
-  const beat = setInterval(() => send(':\n\n'), limits.beatMs)
+  const keepalive = setInterval(() => send(':\n\n'), limits.keepaliveMs)
   return new Promise((resolve) => {
     const end = () => {
       stop()
-      clearInterval(beat)
+      clearInterval(keepalive)
       resolve()
     }
-    // Its reader may have gone before the store was open.
+    // The client may have disconnected before the store was open.
     if (response.closed) end()
     else response.once('close', end)
   })

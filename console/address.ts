@@ -1,8 +1,10 @@
-/** What is shown stands in the address, `#/PAGE?KEY=VALUE`, so that a link shows the same to others. */
+/** The page state, kept in the URL as `#/PAGE?KEY=VALUE` so that links can be shared. */
 import { useLayoutEffect, useState } from 'preact/hooks'
 
+/** The query parameters of a page. */
 export type Query = Readonly<Record<string, string | undefined>>
 
+/** The current page and its parameters. */
 export interface Address {
   readonly page: string
   readonly query: Query
@@ -13,7 +15,7 @@ function read(): Address {
   return { page, query: Object.fromEntries(new URLSearchParams(search)) }
 }
 
-/** The link to a page; the time range and the pause go along. */
+/** Returns the link to a page. It preserves the time range and the pause state. */
 export function linkTo(page: string, query: Query = {}): string {
   const { range, paused } = read().query
   const pairs = Object.entries({ range, paused, ...query }).flatMap(([key, value]) =>
@@ -22,13 +24,14 @@ export function linkTo(page: string, query: Query = {}): string {
   return `#/${page}${pairs.length === 0 ? '' : `?${new URLSearchParams(pairs)}`}`
 }
 
-/** Changes some of the present page's state, without a step in the browser's history. */
+/** Changes parameters of the current page without adding a history entry. */
 export function change(query: Query): void {
   const now = read()
   history.replaceState(null, '', linkTo(now.page, { ...now.query, ...query }))
   dispatchEvent(new Event('hashchange'))
 }
 
+/** Returns the current address and re-renders when it changes. */
 export function useAddress(): Address {
   const [address, setAddress] = useState(read)
   useLayoutEffect(() => {

@@ -1,20 +1,21 @@
-/** Talks to the agent that has served the page. */
+/** The console's API client. */
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ConsoleView, TopologyView } from '../api/console-view.ts'
 import type { Query } from './address.ts'
 
-const limits = { pollMs: 500, answerMs: 20_000 } as const
+const limits = { pollMs: 500, responseMs: 20_000 } as const
 const tokenKey = 'midonet-token'
 
+/** A console view whose topology has been loaded. */
 export type View = ConsoleView & { readonly topology: TopologyView }
 
-/** What each page gets. */
+/** The properties of every page. */
 export interface PageProps {
   readonly view: View
   readonly query: Query
 }
 
-/** The agent has refused, in its own words, or is not there. */
+/** An error response from the agent, or a failed request. */
 export class AgentError extends Error {
   override readonly name = 'AgentError'
   readonly code: string
@@ -25,46 +26,51 @@ export class AgentError extends Error {
   }
 }
 
-/** Empty signs out. */
-export function keepToken(token: string): void {
+/** Stores the API token. An empty token signs out. */
+export function storeToken(token: string): void {
   localStorage.setItem(tokenKey, token)
 }
 
-/** GET, or with a body POST. @throws AgentError */
+/** Returns true if a token is stored. */
+export function hasToken(): boolean {
+  return Boolean(localStorage.getItem(tokenKey))
+}
+
+/** Sends a GET request, or a POST request if there is a body. @throws AgentError */
 export async function ask<T>(path: string, body?: object): Promise<T> {
   const token = localStorage.getItem(tokenKey)
   const response = await fetch(path, {
     ...(body && { method: 'POST', body: JSON.stringify(body) }),
     headers: token ? { authorization: `Bearer ${token}` } : {},
-    signal: AbortSignal.timeout(limits.answerMs),
+    signal: AbortSignal.timeout(limits.responseMs),
   }).catch(() => {
     throw new AgentError(
       'UNREACHABLE',
-      'The agent does not answer. If it was restarted, run midonet console again.',
+      'The agent is not responding. If it was restarted, run midonet console again.',
     )
   })
-  const answer = await response.json()
-  if (response.ok) return answer
-  throw new AgentError(answer.code, answer.message)
+  const result = await response.json()
+  if (response.ok) return result
+  throw new AgentError(result.code, result.message)
 }
 
-/** The cluster as it is; the last that was seen while the page is paused, hidden or without its agent. */
+/** Polls the cluster's state. The last state remains while the page is paused, hidden or disconnected. */
 export function useView(isPaused: boolean): { view?: View; error?: AgentError } {
   const [state, setState] = useState<ReturnType<typeof useView>>({})
   const last = useRef<View>(undefined)
   useEffect(() => {
     let isOver = false
-    const look = async () => {
-      const answer = await ask<ConsoleView>(`console/view?known=${last.current?.stamp}`)
-      const topology = answer.topology ?? last.current?.topology
+    const refresh = async () => {
+      const body = await ask<ConsoleView>(`console/view?known=${last.current?.stamp}`)
+      const topology = body.topology ?? last.current?.topology
       if (isOver || topology === undefined) return
-      last.current = { ...answer, topology }
+      last.current = { ...body, topology }
       setState({ view: last.current })
     }
     const poll = async () => {
       if (isOver) return
       if (last.current === undefined || !(isPaused || document.hidden))
-        await look().catch((error) => setState((before) => ({ ...before, error })))
+        await refresh().catch((error) => setState((before) => ({ ...before, error })))
       setTimeout(poll, limits.pollMs)
     }
     void poll()

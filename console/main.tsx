@@ -1,49 +1,46 @@
-/** The console: the frame around its pages. */
+/** The console's entry point: navigation, sign-in and the current page. */
 import { render } from 'preact'
 import { useEffect } from 'preact/hooks'
 import { change, linkTo, useAddress } from './address.ts'
-import { keepToken, useView } from './agent.ts'
+import { hasToken, storeToken, useView } from './agent.ts'
 import { Balancers } from './page/balancers.tsx'
+import { Denied } from './page/denied.tsx'
 import { Groups } from './page/groups.tsx'
 import { Hosts } from './page/hosts.tsx'
 import { NetworkMap } from './page/map.tsx'
 import { Networks } from './page/networks.tsx'
 import { Overview } from './page/overview.tsx'
-import { Refused } from './page/refused.tsx'
 import { Why } from './page/why.tsx'
 import { Form } from './parts.tsx'
 
-const pages = Object.entries({
-  Overview,
-  Why,
-  Refused,
-  Networks,
-  Map: NetworkMap,
-  Hosts,
-  Groups,
-  Balancers,
-})
+/** The URL name, the title and the component of each page. */
+const pages = [
+  ['overview', 'Overview', Overview],
+  ['why', 'Trace', Why],
+  ['refused', 'Denied', Denied],
+  ['networks', 'Networks', Networks],
+  ['map', 'Map', NetworkMap],
+  ['hosts', 'Hosts', Hosts],
+  ['groups', 'Groups', Groups],
+  ['balancers', 'Balancers', Balancers],
+] as const
 
 function App() {
   const { page, query } = useAddress()
   const isPaused = query.paused !== undefined
   const { view, error } = useView(isPaused)
-  const [title, Page] = pages.find(([name]) => name.toLowerCase() === page) ?? [
-    'Overview',
-    Overview,
-  ]
+  const [, title, Page] = pages.find(([id]) => id === page) ?? pages[0]
   useEffect(() => {
     document.title = `${title} · MidoNet`
   }, [title])
-  if (error?.code === 'UNAUTHORIZED')
-    return <SignIn isWrong={error.message.includes('not known')} />
+  if (error?.code === 'UNAUTHORIZED') return <SignIn isWrong={hasToken()} />
   return (
     <>
       <header>
         <strong>MidoNet</strong>
         <nav>
-          {pages.map(([name]) => (
-            <a key={name} href={linkTo(name.toLowerCase())} aria-current={name === title && 'page'}>
+          {pages.map(([id, name]) => (
+            <a key={id} href={linkTo(id)} aria-current={name === title && 'page'}>
               {name}
             </a>
           ))}
@@ -64,14 +61,14 @@ function App() {
         {view && (isPaused || error) && (
           <p class="notice">Shown as of {new Date(view.now).toLocaleTimeString()}.</p>
         )}
-        {view ? <Page view={view} query={query} /> : <p class="empty">Asking the agent…</p>}
+        {view ? <Page view={view} query={query} /> : <p class="empty">Loading…</p>}
       </main>
     </>
   )
 }
 
 function signIn(token: string): void {
-  keepToken(token)
+  storeToken(token)
   location.reload()
 }
 
@@ -80,12 +77,11 @@ function SignIn({ isWrong }: { isWrong: boolean }) {
     <main class="narrow">
       <h1>Sign in to MidoNet</h1>
       <p>
-        Open the address that <code>midonet console</code> prints on the host, or give a token of
-        the API.
+        Open the URL that <code>midonet console</code> prints on the host, or enter an API token.
       </p>
       {isWrong && (
         <p class="notice bad" role="alert">
-          The agent does not know that token.
+          The token is not valid.
         </p>
       )}
       <Form name="Sign in" submit={(fields) => signIn(fields('token'))}>
@@ -98,11 +94,11 @@ function SignIn({ isWrong }: { isWrong: boolean }) {
   )
 }
 
-/** It must not stay in the address, which people share. */
+/** Moves the token from the URL to local storage, because users share URLs. */
 function takeToken(): void {
   const token = /^#token=([\w-]+)$/.exec(location.hash)?.[1]
   if (token === undefined) return
-  keepToken(token)
+  storeToken(token)
   history.replaceState(null, '', '#/overview')
 }
 

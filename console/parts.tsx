@@ -1,17 +1,17 @@
-/** What several pages are made of. */
+/** The components that several pages share. */
 import type { ComponentChildren } from 'preact'
 import { useState } from 'preact/hooks'
 import { change } from './address.ts'
 
-/** Rows shown at first, and more each time that is asked for. */
+/** The number of rows shown initially and added by "Show more". */
 const pageSize = 50
 
-/** `1 host`, `2 hosts`. */
+/** Formats a count with its noun, as in `1 host` and `2 hosts`. */
 export function counted(count: number, noun: string): string {
   return `${count.toLocaleString('en')} ${noun}${count === 1 ? '' : 's'}`
 }
 
-/** Says whether texts hold every word of a filter, in any case. */
+/** Returns a case-insensitive test for whether the texts contain every word of the filter. */
 export function matcher(filter = ''): (...texts: readonly unknown[]) => boolean {
   const words = filter.toLowerCase().split(/\s+/).filter(Boolean)
   return (...texts) => {
@@ -20,6 +20,7 @@ export function matcher(filter = ''): (...texts: readonly unknown[]) => boolean 
   }
 }
 
+/** A search field that is bound to the `filter` query parameter. */
 export function Filter({ value = '', hint }: { value: string | undefined; hint: string }) {
   return (
     <label class="wide">
@@ -34,6 +35,7 @@ export function Filter({ value = '', hint }: { value: string | undefined; hint: 
   )
 }
 
+/** A colored status label. */
 export function Badge({
   tone,
   children,
@@ -48,11 +50,11 @@ interface TableProps<T> {
   readonly name: string
   readonly rows: readonly T[]
   readonly columns: Readonly<Record<string, (row: T) => ComponentChildren>>
-  /** Why there are no rows. */
+  /** The message to show if there are no rows. */
   readonly empty: ComponentChildren
 }
 
-/** On a narrow screen each row is a card. */
+/** A paginated table. On a narrow screen, each row becomes a card. */
 export function Table<T>({ name, rows, columns, empty }: TableProps<T>) {
   const [shown, setShown] = useState(pageSize)
   if (rows.length === 0) return <p class="empty">{empty}</p>
@@ -87,7 +89,7 @@ export function Table<T>({ name, rows, columns, empty }: TableProps<T>) {
   )
 }
 
-/** A field's text, by its name. */
+/** Returns the value of a form field by name. */
 export type Fields = (name: string) => string
 
 interface FormProps {
@@ -97,7 +99,7 @@ interface FormProps {
   readonly children: ComponentChildren
 }
 
-/** Fields in a row, and one button. */
+/** A row of fields with a submit button. */
 export function Form({ name, button = name, submit, children }: FormProps) {
   return (
     <form
@@ -118,16 +120,17 @@ export function Form({ name, button = name, submit, children }: FormProps) {
 }
 
 interface FieldProps {
-  /** Also its label. */
+  /** The field's name and label. */
   readonly name: string
   readonly hint?: string
   readonly value?: string
   readonly pattern?: string
-  /** Id of a datalist. */
+  /** The id of a datalist with suggestions. */
   readonly list?: string
   readonly isOptional?: boolean
 }
 
+/** A labelled text input. */
 export function Field({ name, hint, value, isOptional, list = '', ...rest }: FieldProps) {
   return (
     <label class="wide">
@@ -147,6 +150,7 @@ export function Field({ name, hint, value, isOptional, list = '', ...rest }: Fie
   )
 }
 
+/** A labelled input for a port number. */
 export function PortField({ name }: { name: string }) {
   return (
     <label>
@@ -156,6 +160,7 @@ export function PortField({ name }: { name: string }) {
   )
 }
 
+/** A labelled drop-down list. */
 export function Choice({ name, options }: { name: string; options: readonly string[] }) {
   return (
     <label>

@@ -1,10 +1,10 @@
-/** No change is made before its maker has seen whom it would cut off. */
+/** The review dialog, which shows the connections that a change would block before it is applied. */
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'
 import type { Preview } from '../api/console-view.ts'
 import { ask } from './agent.ts'
 import { counted, Table } from './parts.tsx'
 
-/** Asks for a change: what it is in words, and the operations of its transaction. */
+/** Proposes a change, given as a title and the operations of a transaction. */
 export type Propose = (title: string, ...operations: readonly object[]) => void
 
 interface Proposal {
@@ -12,7 +12,7 @@ interface Proposal {
   readonly operations: readonly object[]
 }
 
-/** The way to propose changes, and the dialog that a page shows for them. */
+/** Returns the function that proposes a change, and the dialog to render. */
 export function useReview() {
   const [proposal, setProposal] = useState<Proposal>()
   const propose: Propose = (title, ...operations) => setProposal({ title, operations })
@@ -46,7 +46,7 @@ function Review({ title, operations, done }: Proposal & { done: () => void }) {
       ) : preview ? (
         <Effect {...preview} />
       ) : (
-        <p>Looking at who talks now…</p>
+        <p>Checking active connections…</p>
       )}
       <div class="fields end">
         <button type="button" onClick={close}>
@@ -64,19 +64,20 @@ function Effect({ lost, checked, isPartial }: Preview) {
   return (
     <>
       <p class={`notice ${lost.length > 0 ? 'bad' : 'good'}`} role="status">
-        This cuts off {lost.length || 'none'} of {counted(checked, 'conversation')} seen lately.
-        {isPartial && ' There may be more: a host has too many to list, or has not answered.'}
+        This change blocks {lost.length || 'none'} of {counted(checked, 'recent connection')}.
+        {isPartial &&
+          ' The list may be incomplete: a host has too many connections or has not reported.'}
       </p>
       {lost.length > 0 && (
         <Table
-          name="Cut off"
+          name="Blocked connections"
           rows={lost}
           empty=""
           columns={{
             From: (one) => one.from,
             To: (one) => one.to,
             Port: (one) => `${one.protocol} ${one.port}`,
-            Because: (one) => one.cause,
+            Reason: (one) => one.cause,
           }}
         />
       )}

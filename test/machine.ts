@@ -7,7 +7,7 @@ import { fetchDownloads } from './downloads/fetch.ts'
 import { Engine, image } from './lab/engine.ts'
 
 if (process.getuid?.() !== 0) {
-  console.error('the machine is made of namespaces; try: sudo npm run machine')
+  console.error('creating namespaces requires root; run: sudo npm run machine')
   process.exit(1)
 }
 fetchDownloads(['packages'])
@@ -22,7 +22,7 @@ try {
   )
   const given = process.argv.slice(2)
   if (given.length === 0)
-    console.log(`Its network, Docker and topology go with this shell; other files are your machine's. Try:
+    console.log(`This machine's network, Docker and topology are deleted when the shell exits. Other files are shared. Try:
   docker network create -d midonet red
   docker run --rm --network red ${image} ping -c 1 192.0.2.2
   midonet status`)

@@ -1,4 +1,4 @@
-/** Answers what the console's page asks. */
+/** The backend of the web console. */
 
 import { createHash } from 'node:crypto'
 import type { ConsoleView, Preview, TopologyView } from '../../api/console-view.ts'
@@ -14,11 +14,13 @@ import { version } from '../version.ts'
 import { Reports } from './reports.ts'
 import { viewTopology } from './topology-view.ts'
 
-/** Docker's names change without the store: they are looked at so often. */
+/** The lifetime of the cached view. Docker's names can change without a change in the store. */
 const namesMs = 2_000
 
+/** The parts of a started agent. */
 export type ConsoleParts = Parts & { readonly store: Store; readonly hostId: string }
 
+/** Serves the console's view and previews. */
 export class Console {
   readonly #parts: ConsoleParts
   readonly #reports: Reports
@@ -27,18 +29,18 @@ export class Console {
     | { readonly atMs: number; readonly stamp: string; readonly topology: TopologyView }
     | undefined
 
-  constructor(parts: ConsoleParts, refused: Pick<RefusedTraffic, 'list'>) {
+  constructor(parts: ConsoleParts, denied: Pick<RefusedTraffic, 'list'>) {
     this.#parts = parts
-    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, refused))
+    this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, denied))
     this.#stopWatching = parts.store.watch(({ changes }) => {
       if (changes.some(({ kind }) => !isEphemeral(kind))) this.#shown = undefined
     })
   }
 
-  /** All that the pages show; the topology only if its stamp is not `known`. */
+  /** Returns the data of all pages. The topology is omitted if its stamp equals `known`. */
   async view(known: string): Promise<ConsoleView> {
     const { store, vteps } = this.#parts
-    const reports = await this.#reports.ask()
+    const reports = await this.#reports.collect()
     const { stamp, topology } = this.#topology()
     const hosts = store.list('host').map(({ id, name }) => {
       const report = reports.get(id)
@@ -57,21 +59,24 @@ export class Console {
     }
   }
 
-  /** @throws what the transaction itself would be refused with */
+  /** Lists the connections that a transaction would block. It throws the errors that the transaction would. */
   async preview(operations: readonly Operation[]): Promise<Preview> {
     const { store } = this.#parts
-    // The simulator is the worker's: this thread loads it only for this.
+    // The main thread loads the simulator only for previews.
     const { previewChange } = await import('./preview.js')
-    const reports = [...(await this.#reports.ask()).values()]
-    const talks = new Map(
+    const reports = [...(await this.#reports.collect()).values()]
+    const connections = new Map(
       reports
         .flatMap((one) => one.talks)
-        .map((talk) => [[talk.src, talk.dst, talk.protocol, talk.port].join(), talk]),
+        .map((connection) => [
+          [connection.src, connection.dst, connection.protocol, connection.port].join(),
+          connection,
+        ]),
     )
-    const preview = await previewChange(store, this.#names(), [...talks.values()], operations)
-    const isWhole =
+    const preview = await previewChange(store, this.#names(), [...connections.values()], operations)
+    const isComplete =
       reports.length === store.list('host').length && reports.every((one) => !one.hasMoreTalks)
-    return { ...preview, isPartial: preview.isPartial || !isWhole }
+    return { ...preview, isPartial: preview.isPartial || !isComplete }
   }
 
   close(): void {
@@ -96,13 +101,13 @@ export class Console {
 
 async function collectReport(
   parts: ConsoleParts,
-  refused: Pick<RefusedTraffic, 'list'>,
+  denied: Pick<RefusedTraffic, 'list'>,
 ): Promise<HostReport> {
   const { store, hostId: id, forwarding, speakers, settings, driver } = parts
-  // Forwarding that does not run is among the problems.
-  const [status, talks] = await Promise.all([
+  // A stopped worker is reported as a problem below.
+  const [status, connections] = await Promise.all([
     forwarding?.status(),
-    forwarding?.talks().catch(() => undefined),
+    forwarding?.call('connections').catch(() => undefined),
   ])
   const { paths = [], tunnels = [] } = status?.forwarder ?? {}
   return {
@@ -110,7 +115,7 @@ async function collectReport(
     host: id,
     version,
     datapath: status?.datapath?.kind ?? 'none',
-    store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ', with a problem'}`,
+    store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ' (degraded)'}`,
     problems: [
       ...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem)),
       ...tunnels.flatMap((one) =>
@@ -125,9 +130,13 @@ async function collectReport(
       }))
       .sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu),
     sessions: (speakers?.sessions() ?? []).map(({ router, peer, state, received, advertised }) => ({
-      ...{ router, peer, state, received, advertised },
+      router,
+      peer,
+      state,
+      received,
+      advertised,
     })),
-    refused: [...refused.list()],
-    ...(talks ?? { talks: [], hasMoreTalks: true }),
+    refused: [...denied.list()],
+    ...(connections ?? { talks: [], hasMoreTalks: true }),
   }
 }

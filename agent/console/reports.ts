@@ -1,6 +1,7 @@
 /**
- * How a console hears of all hosts: it asks by a fact in the store, and each other agent answers with one.
- * Nothing is written while nobody looks, and no host needs a port or a certificate for it.
+ * The exchange of host reports for the console. An agent whose console is open writes a request to the store,
+ * and every other agent responds with a report. Nothing is written while no console is open, and no host
+ * needs a listening port or a certificate.
  */
 import { isDeepStrictEqual } from 'node:util'
 import createDebug from 'debug'
@@ -10,21 +11,22 @@ import type { Store } from '../../topology/store/store.ts'
 const log = createDebug('midonet:console')
 
 const limits = {
-  lookMs: 500,
-  /** A report is made so often at most. */
+  checkMs: 500,
+  /** The minimum interval between two local reports. */
   freshMs: 2_000,
-  /** A request stands so long after the console's last question. */
+  /** The time that a request remains after the console's last poll. */
   requestMs: 30_000,
-  /** What all hosts write together, in bytes a second: etcd keeps every version until it is compacted. */
+  /** The total write rate of all hosts in bytes per second. etcd retains every version until compaction. */
   rate: 5_000,
 } as const
 
+/** Requests the reports of other hosts, and responds to their requests. */
 export class Reports {
   readonly #store: Store
   readonly #host: string
   readonly #collect: () => Promise<HostReport>
   #own: { readonly atMs: number; readonly report: Promise<HostReport> } | undefined
-  #askedMs = Number.NEGATIVE_INFINITY
+  #requestedMs = Number.NEGATIVE_INFINITY
   #nextWriteMs = 0
   #timer: NodeJS.Timeout | undefined
 
@@ -33,15 +35,15 @@ export class Reports {
     this.#host = host
     this.#collect = collect
     this.#timer = setTimeout(() => {
-      this.#look()
-        .catch((error) => log('no report: %s', error))
+      this.#exchange()
+        .catch((error) => log('cannot exchange reports: %s', error))
         .finally(() => this.#timer?.refresh())
-    }, limits.lookMs).unref()
+    }, limits.checkMs).unref()
   }
 
-  /** By host, of those that have answered; the others are asked. This host's own is not cut. */
-  async ask(): Promise<ReadonlyMap<string, HostReport>> {
-    this.#askedMs = performance.now()
+  /** Returns the available reports by host id, and renews the request. The local report is not truncated. */
+  async collect(): Promise<ReadonlyMap<string, HostReport>> {
+    this.#requestedMs = performance.now()
     const all = [...this.#store.list('hostReport'), await this.#ownReport()]
     return new Map(all.map((report) => [report.id, report]))
   }
@@ -58,28 +60,30 @@ export class Reports {
     return this.#own.report
   }
 
-  async #look(): Promise<void> {
+  async #exchange(): Promise<void> {
     const [store, id, nowMs] = [this.#store, this.#host, performance.now()]
     const hosts = store.list('hostAlive').length
-    const isAsking = hosts > 1 && nowMs - this.#askedMs < limits.requestMs
-    if (isAsking !== (store.get('reportRequest', id) !== undefined))
+    const isRequesting = hosts > 1 && nowMs - this.#requestedMs < limits.requestMs
+    if (isRequesting !== (store.get('reportRequest', id) !== undefined))
       await store.transact((draft) =>
-        isAsking ? draft.put('reportRequest', { id, host: id }) : draft.delete('reportRequest', id),
+        isRequesting
+          ? draft.put('reportRequest', { id, host: id })
+          : draft.delete('reportRequest', id),
       )
-    const standing = store.get('hostReport', id)
+    const stored = store.get('hostReport', id)
     if (store.list('reportRequest').every((request) => request.id === id)) {
-      if (standing !== undefined) await store.transact((draft) => draft.delete('hostReport', id))
+      if (stored !== undefined) await store.transact((draft) => draft.delete('hostReport', id))
       return
     }
-    if (standing !== undefined && nowMs < this.#nextWriteMs) return
-    const report = cut(await this.#ownReport())
-    if (isDeepStrictEqual(report, standing)) return
+    if (stored !== undefined && nowMs < this.#nextWriteMs) return
+    const report = truncate(await this.#ownReport())
+    if (isDeepStrictEqual(report, stored)) return
     this.#nextWriteMs = nowMs + (1000 * JSON.stringify(report).length * hosts) / limits.rate
     await store.transact((draft) => draft.put('hostReport', report))
   }
 }
 
-function cut(report: HostReport): HostReport {
+function truncate(report: HostReport): HostReport {
   return {
     ...report,
     problems: report.problems.slice(0, reportLimits.problems),

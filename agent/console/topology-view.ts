@@ -1,4 +1,4 @@
-/** The topology as the console shows it: by names, and a network of several hosts once. */
+/** The console's view of the topology. It uses names, and shows a multi-host network only once. */
 
 import type {
   ContainerView,
@@ -9,7 +9,7 @@ import type {
 } from '../../api/console-view.ts'
 import { etagOf } from '../../api/etag.ts'
 import { isOfService } from '../../driver/model/service.ts'
-import type { Names } from '../../text/names.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import { groupBy } from '../../topology/group-by.ts'
 import type { Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -19,6 +19,7 @@ import { describeCondition } from '../flows/deny-reason.ts'
 const collator = new Intl.Collator('en', { numeric: true })
 const byName = (a: { name: string }, b: { name: string }) => collator.compare(a.name, b.name)
 
+/** Builds the view. */
 export function viewTopology(reader: Reader, names: Names): TopologyView {
   const networks = viewNetworks(reader, names)
   const balancers = new Map(reader.list('loadBalancer').map(({ router, id }) => [router, id]))
@@ -27,7 +28,7 @@ export function viewTopology(reader: Reader, names: Names): TopologyView {
     containers: viewContainers(reader, names, networks),
     groups: viewGroups(reader),
     pools: viewPools(reader),
-    routers: reader.list('router').map(({ id, name = names.get(id) ?? id.slice(0, 12) }) => ({
+    routers: reader.list('router').map(({ id, name = displayName(id, names) }) => ({
       id,
       name,
       balancer: balancers.get(id),
@@ -41,7 +42,7 @@ function finder<T>(all: readonly T[], keyOf: (one: T) => string): (key: string) 
   return (key) => groups.get(key) ?? []
 }
 
-/** One for each bridge, ordered by name. */
+/** Returns one network for each bridge, sorted by name. */
 export function viewNetworks(reader: Reader, names: Names): readonly NetworkView[] {
   const networksOn = finder(reader.list('network'), ({ bridge }) => bridge)
   const switchesOn = finder(reader.list('vtepPort'), ({ bridge }) => bridge)
@@ -95,7 +96,7 @@ function viewContainers(
   return views.sort((a, b) => a.network - b.network || byName(a, b))
 }
 
-/** Any chain with a name can be a group, unless it is the filter of a device. */
+/** Lists the security groups: every named chain that is not the filter of a device. */
 function viewGroups(reader: Reader): readonly GroupView[] {
   const devices = [...reader.list('port'), ...reader.list('router'), ...reader.list('bridge')]
   const filters = new Set(devices.flatMap((one) => [one.inboundChain, one.outboundChain]))
@@ -120,7 +121,7 @@ function describeRule(reader: Reader, { action, condition = {} }: Rule): string 
   const others = Object.keys(condition).filter((field) => !worded.includes(field))
   const parts = [
     describeCondition(reader, condition),
-    others.length > 0 ? `by ${others.join(', ')}` : '',
+    others.length > 0 ? `matching ${others.join(', ')}` : '',
   ]
   return `${action.kind} ${parts.join(' ').trim() || 'everything'}`
 }

@@ -1,18 +1,18 @@
-/** A managed plugin installs nothing on its host, so its agent leaves the command `midonet` in the state directory. */
+/** Installation of the `midonet` command in the state directory, because a managed plugin cannot install it. */
 import { chmodSync, copyFileSync, renameSync } from 'node:fs'
 import { join } from 'node:path'
 import createDebug from 'debug'
 
 const log = createDebug('midonet:main')
 
-/** The agent runs without it, too: the disk may be full. */
-export function offerHostCommand(stateDir: string): void {
+/** Copies the command. A failure, such as a full disk, does not stop the agent. */
+export function installHostCommand(stateDir: string): void {
   const [file, fresh] = [join(stateDir, 'midonet'), join(stateDir, 'midonet.new')]
   try {
     copyFileSync(new URL('../../../host-command', import.meta.url), fresh)
     chmodSync(fresh, 0o755)
     renameSync(fresh, file)
   } catch (error) {
-    log('the host gets no command: %s', error)
+    log('cannot install the midonet command on the host: %s', error)
   }
 }

@@ -1,11 +1,11 @@
-/** This host's identity in the topology: made once, kept in the state directory. */
+/** The host id, which is generated once and stored in the state directory. */
 
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { errorMessage } from '../../text/error.ts'
 
-/** The host has no id, and can get none; the message says what to do. */
+/** The host id is invalid or cannot be stored. */
 export class HostIdError extends Error {
   override readonly name = 'HostIdError'
   readonly code: 'INVALID_HOST_ID' | 'UNWRITABLE'
@@ -18,7 +18,7 @@ export class HostIdError extends Error {
 
 const form = /^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$/
 
-/** Reads the id, or makes one. @throws HostIdError */
+/** Reads the host id, or generates one. @throws HostIdError */
 export function loadHostId(stateDir: string): string {
   const file = fileOf(stateDir)
   const known = read(file)
@@ -26,7 +26,7 @@ export function loadHostId(stateDir: string): string {
   if (form.test(known)) return known
   throw new HostIdError(
     'INVALID_HOST_ID',
-    `${file} holds no host id; restore it, or remove it to make this a new host`,
+    `${file} does not contain a valid host id; restore the file, or delete it to register as a new host`,
   )
 }
 
@@ -35,7 +35,7 @@ function makeHostId(stateDir: string): string {
   const id = randomUUID()
   try {
     makeFolder(stateDir)
-    // Written aside and renamed, so that a crash leaves no half of an id.
+    // The rename is atomic, so a crash cannot leave a partial id.
     writeFileSync(`${file}.new`, `${id}\n`, { mode: 0o600, flush: true })
     renameSync(`${file}.new`, file)
     return id
@@ -43,20 +43,20 @@ function makeHostId(stateDir: string): string {
     const reason = errorMessage(error)
     throw new HostIdError(
       'UNWRITABLE',
-      `${stateDir} cannot be written (${reason}); make room, let root write there, or set MIDONET_STATE_DIR`,
+      `cannot write to ${stateDir} (${reason}); free disk space, fix the permissions, or set MIDONET_STATE_DIR`,
       { cause: error },
     )
   }
 }
 
-/** With those above it. Node's own way to do so never ends in /proc, which denies that it is there. */
+/** Creates a directory and its parents. The `recursive` option of Node.js loops forever under /proc. */
 function makeFolder(path: string): void {
   if (existsSync(path)) return
   makeFolder(dirname(path))
   mkdirSync(path, { mode: 0o700 })
 }
 
-/** The id that this host has; undefined when it has none yet. @throws HostIdError */
+/** Returns the host id, or undefined if none has been generated. @throws HostIdError */
 export function knownHostId(stateDir: string): string | undefined {
   return existsSync(fileOf(stateDir)) ? loadHostId(stateDir) : undefined
 }

@@ -1,4 +1,4 @@
-/** What this host says of itself in the topology, and opening the store as this host. */
+/** Registration of this host and its interfaces in the topology. */
 
 import { readFileSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
@@ -19,23 +19,23 @@ import { joinDefaultZone } from './underlay.ts'
 
 const log = createDebug('midonet:host')
 
-/** Interfaces that the agent or Docker made: they come and go, and no tunnel runs over them. */
-const madeByUs = /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-.*)$/
+/** The interfaces that the agent or Docker creates. They are transient and never carry tunnels. */
+const managedInterface = /^(lo|m[npub][0-9a-f]{11}|veth.*|docker0|br-[0-9a-f]{12}|midonet.*|mt-.*)$/
 
-/** What the kernel says of each interface, linux/Documentation/ABI/testing/sysfs-class-net. */
+/** The kernel's interface attributes (linux/Documentation/ABI/testing/sysfs-class-net). */
 const interfaceFolder = '/sys/class/net'
 
 const since = new Date(performance.timeOrigin).toISOString()
 
-/** How often the host looks whether it is still what it said. */
-const lookMs = 2_000
+/** The interval between two checks for interface changes. */
+const checkMs = 2_000
 /**
- * At most this part of the time is spent on looking: the kernel lets it wait, and all that this
- * thread does with it, while many links are made.
+ * The largest share of time to spend on these checks. A check blocks the main thread while the kernel is busy
+ * creating links.
  */
-const lookPart = 1 / 50
+const checkShare = 1 / 50
 
-/** Opens the store of the settings for host `host`. @throws StoreError */
+/** Opens the configured store on behalf of `host`. @throws StoreError */
 export function openHostStore(
   settings: Settings,
   host: string | undefined,
@@ -51,7 +51,7 @@ export function openHostStore(
   })
 }
 
-/** How the settings say that etcd is reached. */
+/** Returns the configured TLS files and credentials for etcd. */
 export function etcdAccessOf(settings: Settings): Omit<EtcdAccess, 'endpoints'> {
   return {
     caFile: settings.storeCa,
@@ -62,12 +62,12 @@ export function etcdAccessOf(settings: Settings): Omit<EtcdAccess, 'endpoints'> 
   }
 }
 
-/** The host's own interfaces with their addresses, in order of name. */
+/** Lists the host's interfaces and their addresses, sorted by name. */
 export function interfacesOf(links: Pick<Links, 'list'>): NonNullable<Host['interfaces']> {
   const addresses = networkInterfaces()
   return links
     .list()
-    .filter(({ name }) => !madeByUs.test(name))
+    .filter(({ name }) => !managedInterface.test(name))
     .slice(0, 256)
     .map(({ name, mtu, up, mac }) => ({
       name,
@@ -82,10 +82,7 @@ export function interfacesOf(links: Pick<Links, 'list'>): NonNullable<Host['inte
     .sort((a, b) => (a.name < b.name ? -1 : 1))
 }
 
-/**
- * Writes what the host is, that it is alive, and tunnel keys of its ports that have none. Without
- * the store (its replica is used) it is written when the agent starts the next time.
- */
+/** Writes the host record and its liveness, and assigns tunnel keys to the host's ports that need one. */
 export async function registerHost(store: Store, host: Host, underlay?: string): Promise<void> {
   let problem: string | undefined
   await store.transact((draft) => {
@@ -105,36 +102,36 @@ export async function registerHost(store: Store, host: Host, underlay?: string):
   if (problem !== undefined) console.error(`midonet: ${problem}`)
 }
 
-/** What `followHost` looks at, and how often. */
-export interface HostView {
-  /** The host as it is now. */
+/** The inputs of `followHost`. */
+export interface HostWatchSettings {
+  /** Returns the current host record. */
   readonly describe: () => Host
-  /** Its interfaces as a text to compare; a short look that comes before the whole one. */
-  readonly glance?: () => string
+  /** Returns a cheap fingerprint of the interfaces. `describe` is only called when it changes. */
+  readonly fingerprint?: () => string
   readonly underlay: string | undefined
-  /** The store has what the host is. */
+  /** True if the store already has the current host record. */
   readonly isKnown: boolean
   readonly everyMs?: number
 }
 
 /**
- * Says anew what the host is when its interfaces have changed: that of the underlay may come after
- * the agent, and one that is to be a port has no address at all. Also when the store could not be reached
- * at first. Returns what ends it.
+ * Updates the host record whenever the interfaces change, or if the first registration failed. The underlay
+ * interface may appear after the agent has started, and an interface that will be bound to a port may have no
+ * address. Returns a function that stops the updates.
  */
-export function followHost(store: Store, view: HostView): () => void {
-  const { describe, glance = glanceAtInterfaces, underlay, everyMs = lookMs } = view
-  let known = view.isKnown ? glance() : undefined
+export function followHost(store: Store, view: HostWatchSettings): () => void {
+  const { describe, fingerprint = fingerprintInterfaces, underlay, everyMs = checkMs } = view
+  let known = view.isKnown ? fingerprint() : undefined
   let isWriting = false
-  const look = async () => {
-    const now = glance()
+  const check = async () => {
+    const now = fingerprint()
     if (isWriting || now === known || store.problem !== undefined) return
     isWriting = true
     try {
       await registerHost(store, describe(), underlay)
       known = now
     } catch (error) {
-      log('not written: %s', errorMessage(error))
+      log('cannot update the host record: %s', errorMessage(error))
     } finally {
       isWriting = false
     }
@@ -142,8 +139,8 @@ export function followHost(store: Store, view: HostView): () => void {
   const next = (pauseMs: number) =>
     setTimeout(() => {
       const begun = performance.now()
-      void look()
-      timer = next(Math.max(everyMs, (performance.now() - begun) / lookPart))
+      void check()
+      timer = next(Math.max(everyMs, (performance.now() - begun) / checkShare))
     }, pauseMs)
   let timer = next(everyMs)
   const stopServing = serveEarlierAgents(store, () => describe().id)
@@ -153,14 +150,14 @@ export function followHost(store: Store, view: HostView): () => void {
   }
 }
 
-/** Reads files rather than asking by netlink, which would wait for whoever makes links. */
-function glanceAtInterfaces(): string {
+/** Computes the fingerprint from files, because a netlink dump blocks while another process creates links. */
+function fingerprintInterfaces(): string {
   const addresses = networkInterfaces()
-  // Of this process's own network, which /sys may not be.
+  // This file describes the process's network namespace, whereas /sys may describe another.
   const lines = readFileSync('/proc/self/net/dev', 'utf8').split('\n').slice(2)
   return lines
     .map((line) => line.split(':')[0]?.trim() ?? '')
-    .filter((name) => name !== '' && !madeByUs.test(name))
+    .filter((name) => name !== '' && !managedInterface.test(name))
     .sort()
     .flatMap((name) => [
       name,
@@ -170,7 +167,7 @@ function glanceAtInterfaces(): string {
     .join(' ')
 }
 
-/** Empty when the interface has gone since. */
+/** Reads an attribute. The result is empty if the interface no longer exists. */
 function readAttribute(name: string, file: string): string {
   try {
     return readFileSync(`${interfaceFolder}/${name}/${file}`, 'utf8').trim()
@@ -179,14 +176,14 @@ function readAttribute(name: string, file: string): string {
   }
 }
 
-/** The host as it is now. */
+/** Returns the current record of this host. */
 export function thisHost(id: string, links: Pick<Links, 'list'>): Host {
   return { id, name: hostname(), interfaces: interfacesOf(links) }
 }
 
 /**
- * Keys that earlier versions gave out may have the bit that says of a flood, or differ from another
- * port's of the host in the errand only.
+ * Returns true if the binding's tunnel key is usable. A key from an earlier version may have the flood bit
+ * set, or differ from the key of another local port only in its flag bits.
  */
 function hasKey({ tunnelKey }: Binding, others: ReadonlySet<number>): boolean {
   if (tunnelKey === undefined || !isTunnelKey(tunnelKey)) return false

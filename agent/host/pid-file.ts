@@ -1,4 +1,4 @@
-/** The number of the agent's process, for scripts and for `agent --clean`. */
+/** The agent's PID file, which scripts and `agent --clean` read. */
 
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -6,7 +6,7 @@ import { errorMessage } from '../../text/error.ts'
 
 const fileOf = (runDir: string): string => join(runDir, 'agent.pid')
 
-/** Writes it, and says so when it cannot: the agent works without. */
+/** Writes the PID file. A failure is logged and does not stop the agent. */
 export function writePidFile(runDir: string): void {
   try {
     writeFileSync(fileOf(runDir), `${process.pid}\n`, { mode: 0o644 })
@@ -14,21 +14,22 @@ export function writePidFile(runDir: string): void {
     removePidFile(runDir)
     const reason = errorMessage(error)
     console.error(
-      `midonet: ${fileOf(runDir)} is not written (${reason}); the agent runs without it`,
+      `midonet: cannot write ${fileOf(runDir)} (${reason}); continuing without a PID file`,
     )
   }
 }
 
+/** Removes the PID file if it exists. */
 export function removePidFile(runDir: string): void {
   rmSync(fileOf(runDir), { force: true })
 }
 
-/** The process of an agent that runs; undefined when there is none. */
+/** Returns the PID of the running agent, or undefined if there is none. */
 export function runningAgent(runDir: string): number | undefined {
   try {
     const pid = Number(readFileSync(fileOf(runDir), 'utf8'))
     const command = readFileSync(`/proc/${pid}/cmdline`, 'utf8')
-    // The first process of a container, such as a managed plugin, is another one out here.
+    // An agent in a container, such as a managed plugin, records PID 1, which is another process on the host.
     return pid !== 1 && /(main|cli)\.js|midonet/.test(command) ? pid : undefined
   } catch {
     return undefined

@@ -1,19 +1,19 @@
-/** How a host joins the other hosts on its own: by the tunnel zone that all of them are in. */
+/** Automatic membership in the default tunnel zone, which connects all hosts. */
 import { contains, parseCidr, parseIp, parseIpv6 } from '../../packet/address.ts'
 import { contains6, parseCidr6 } from '../../packet/address6.ts'
 import type { Host } from '../../topology/model.ts'
 import { zoneMemberId } from '../../topology/schema/host.ts'
 import type { Draft } from '../../topology/store/store.ts'
 
-/** Id and name of the zone; made by the first host, and never changed afterwards. */
+/** The id and name of the zone. The first host creates the zone, and no agent changes it afterwards. */
 export const defaultZone = 'default'
 
-/** Whether a text is an address or a network, of either family. */
+/** Returns true if the text is an IPv4 or IPv6 address or network. */
 export function isUnderlay(text: string): boolean {
   return [parseIp, parseIpv6, parseCidr, parseCidr6].some((parse) => parse(text) !== undefined)
 }
 
-/** The address of the host that an underlay names; undefined when it has none such. */
+/** Returns the host's address that matches the underlay setting, or undefined if there is none. */
 export function underlayAddress({ interfaces = [] }: Host, underlay: string): string | undefined {
   const own = interfaces.flatMap(({ addresses }) => addresses).map((cidr) => cidr.split('/')[0])
   return own.find((address) => address !== undefined && isIn(address, underlay))
@@ -28,16 +28,16 @@ function isIn(address: string, underlay: string): boolean {
   return network6 === undefined ? parseIpv6(underlay) === ipv6 : contains6(network6, ipv6)
 }
 
-/** Has the host join the default zone, or says why it cannot. */
+/** Adds the host to the default zone. Returns a description of the problem if that is not possible. */
 export function joinDefaultZone(draft: Draft, host: Host, underlay: string): string | undefined {
   const address = underlayAddress(host, underlay)
   if (address === undefined)
-    return `no interface of this host has an address of ${underlay} (MIDONET_UNDERLAY)`
+    return `no interface has an address in ${underlay}; assign one or change MIDONET_UNDERLAY`
   const zone = draft.get('tunnelZone', defaultZone)
   if (zone === undefined)
     draft.put('tunnelZone', { id: defaultZone, name: defaultZone, encapsulation: 'vxlan' })
   if (zone?.encapsulation === 'gre' && address.includes(':'))
-    return `tunnel zone ${defaultZone} is of GRE, which goes over IPv4 only: ${address} cannot join it`
+    return `tunnel zone ${defaultZone} uses GRE, which requires IPv4, not ${address}; change MIDONET_UNDERLAY`
   const id = zoneMemberId(defaultZone, host.id)
   if (draft.get('zoneMember', id)?.address !== address)
     draft.put('zoneMember', { id, zone: defaultZone, host: host.id, address })

@@ -1,6 +1,6 @@
 /**
- * Where this host's metadata proxy listens: in a network namespace without a name, which holds nothing
- * else and goes with the agent. Machines reach neither the host nor its other services by it.
+ * The network namespace of the metadata proxy. The namespace is anonymous, contains only the proxy, and
+ * disappears with the agent, so VMs cannot use it to reach the host or its other services.
  */
 import { once } from 'node:events'
 import type { ContainerLinks, Links } from '../../datapath/link.ts'
@@ -19,7 +19,7 @@ import { bindPort } from '../../topology/tunnel.ts'
 
 const [outer, inner] = ['midonet-meta', 'eth0']
 
-/** Starts the proxy; returns what ends it. @throws LinkError, SystemCallError */
+/** Starts the proxy and returns a function that stops it. @throws LinkError, SystemCallError */
 export async function openMetadataProxy(
   store: Store,
   links: Links,
@@ -27,7 +27,7 @@ export async function openMetadataProxy(
 ): Promise<() => void> {
   const server = createMetadataProxy(store, nova)
   const namespace = inNewNamespace(() => {
-    // Without an address Node.js opens the socket at once, and so here.
+    // Without an address, Node.js opens the socket synchronously, and therefore in this namespace.
     server.listen(metadataTcpPort)
     return openContainer({ path: '/proc/thread-self/ns/net' })
   })
@@ -56,8 +56,8 @@ function connect(namespace: ContainerLinks): void {
   namespace.addRoute(inner, { dst: '0.0.0.0/0', gw: '169.254.169.253' })
 }
 
-/** Gives the proxy its port in the topology, or takes it away. @throws StoreError */
-export async function tendMetadataPort(
+/** Creates or deletes the proxy's port in the topology. @throws StoreError */
+export async function reconcileMetadataPort(
   store: Store,
   host: string,
   isWanted: boolean,

@@ -1,4 +1,7 @@
-/** OpenStack's side of the agent: answers Neutron's plugin and `mm-ctl`, keeps cables and metadata. */
+/**
+ * The OpenStack integration. It serves the Neutron plugin and `mm-ctl`, and maintains physical networks and
+ * metadata.
+ */
 
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
@@ -17,17 +20,17 @@ import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Settings } from '../settings.ts'
-import { openMetadataProxy, tendMetadataPort } from './metadata.ts'
+import { openMetadataProxy, reconcileMetadataPort } from './metadata.ts'
 
 const log = createDebug('midonet:neutron')
 
 const limits = {
-  tendMs: 1_000,
-  /** How long the plugin is kept waiting for news, and how often they are looked for. */
-  newsMs: 10_000,
-  lookMs: 25,
-  /** At most this part of the time is spent on looking. */
-  lookPart: 1 / 20,
+  reconcileMs: 1_000,
+  /** The duration of the plugin's long poll for status changes, and the interval between checks. */
+  longPollMs: 10_000,
+  checkMs: 25,
+  /** The largest share of time to spend on these checks. */
+  checkShare: 1 / 20,
 } as const
 
 interface Host {
@@ -38,7 +41,7 @@ interface Host {
   readonly forwarding: PluggingHost['forwarding']
 }
 
-/** Costs nothing where no cloud uses it. */
+/** The integration. It is idle unless OpenStack uses this agent. */
 export class OpenStack {
   readonly #host: Host
   readonly #sync: NeutronSync
@@ -51,7 +54,7 @@ export class OpenStack {
     this.#host = host
     this.#sync = new NeutronSync(host.store, host.held)
     this.#plugging = new Plugging({ ...host, received: countReceived })
-    void this.#tend(settings)
+    void this.#reconcile(settings)
   }
 
   get problems(): readonly Problem[] {
@@ -63,8 +66,8 @@ export class OpenStack {
     return this.#sync.repairs
   }
 
-  /** Answers `POST /neutron/CALL`. @throws ApiError, TopologyError, StoreError */
-  async answer(call: string, body: unknown): Promise<object> {
+  /** Handles `POST /neutron/CALL`. @throws ApiError, TopologyError, StoreError */
+  async handle(call: string, body: unknown): Promise<object> {
     switch (call) {
       case 'changes': {
         const { changes, repair } = readRequest(call, requests.changes, body)
@@ -73,11 +76,11 @@ export class OpenStack {
       case 'compare': {
         const { revisions } = readRequest(call, requests.compare, body)
         this.#requireStore()
-        this.#sync.verify().catch((error) => log('not verified: %s', error))
+        this.#sync.verify().catch((error) => log('cannot verify the Neutron objects: %s', error))
         return { differences: this.#sync.compare(revisions) }
       }
       case 'news':
-        return this.#awaitNews(readRequest(call, requests.news, body).known)
+        return this.#awaitStatusReport(readRequest(call, requests.news, body).known)
       case 'plug': {
         const request = readRequest(call, requests.plug, body)
         await this.#plugging.plug(request.port, request.interface)
@@ -89,7 +92,7 @@ export class OpenStack {
       default:
         throw new ApiError(
           'NOT_FOUND',
-          `no such call; there are ${Object.keys(requests).join(', ')}`,
+          `unknown call; use one of ${Object.keys(requests).join(', ')}`,
         )
     }
   }
@@ -101,16 +104,16 @@ export class OpenStack {
     this.#closeProxy?.()
   }
 
-  /** What a host that is cut off knows is old: the plugin is to ask another. */
+  /** Fails while the store is unreachable, because the replica may be stale. The plugin then tries another agent. */
   #requireStore(): void {
     const { problem } = this.#host.store
     if (problem !== undefined) throw new ApiError('BUSY', formatProblem(problem))
   }
 
-  /** Answers when the news are others than those of the digest `known`, or after a while. */
-  async #awaitNews(known: string | undefined): Promise<News & { readonly digest: string }> {
+  /** Returns the status report when its digest differs from `known`, or when the long poll ends. */
+  async #awaitStatusReport(known: string | undefined): Promise<News & { readonly digest: string }> {
     const { store } = this.#host
-    const deadline = performance.now() + limits.newsMs
+    const deadline = performance.now() + limits.longPollMs
     const isOver = () => this.#isClosed || performance.now() > deadline
     for (;;) {
       this.#requireStore()
@@ -118,12 +121,12 @@ export class OpenStack {
       const news = collectNews(store)
       const digest = createHash('sha256').update(JSON.stringify(news)).digest('hex')
       if (digest !== known || isOver()) return { ...news, digest }
-      await sleep(Math.min((performance.now() - begunMs) / limits.lookPart, limits.tendMs))
-      while (store.revision === revision && !isOver()) await sleep(limits.lookMs)
+      await sleep(Math.min((performance.now() - begunMs) / limits.checkShare, limits.reconcileMs))
+      while (store.revision === revision && !isOver()) await sleep(limits.checkMs)
     }
   }
 
-  async #tend({
+  async #reconcile({
     physicalNetworks,
     metadataServer: url,
     metadataSecret: secret = '',
@@ -136,18 +139,18 @@ export class OpenStack {
         await tendCables({ ...this.#host, interfaces })
         if (url !== undefined)
           this.#closeProxy ??= await openMetadataProxy(store, links, { url, secret })
-        await tendMetadataPort(store, hostId, url !== undefined)
+        await reconcileMetadataPort(store, hostId, url !== undefined)
         this.#problem = undefined
         if (url === undefined && interfaces.size === 0) return
       } catch (error) {
         this.#problem = { code: 'openstack-host-failed', reason: errorMessage(error) }
       }
-      await sleep(limits.tendMs, undefined, { ref: false })
+      await sleep(limits.reconcileMs, undefined, { ref: false })
     }
   }
 }
 
-/** Of this process's own network, which /sys may not be; proc_pid_net(5). */
+/** Returns the received packets per interface from proc_pid_net(5), because /sys may be of another namespace. */
 function countReceived(): ReadonlyMap<string, number> {
   const lines = readFileSync('/proc/self/net/dev', 'utf8').matchAll(/^ *(\S+): *\d+ +(\d+)/gm)
   return new Map([...lines].map(([, name = '', frames]) => [name, Number(frames)]))

@@ -1,47 +1,48 @@
 /**
- * How far the forwarding worker has applied the topology, in memory that both threads see: the main
- * thread often finds that a change is applied without waiting for its turn to be told.
+ * The topology revision that the forwarding worker has applied, in shared memory. The main thread can often
+ * see that a change is applied without waiting for a message.
  *
- *   worker: applied := r, then: wished <= applied?  tell        main: wished := w, then: applied >= w?  done
+ *   worker: applied := r; if awaited <= r, notify      main: awaited := w; if applied >= w, done
  *
- * Each writes before it reads, so that one of them sees the other's.
+ * Each thread writes before it reads, so at least one of them sees the other's write.
  */
 import type { Revision } from '../../topology/store/store.ts'
 
-const [appliedAt, wishedAt] = [0, 1]
+const [appliedAt, awaitedAt] = [0, 1]
 const none = 2n ** 63n - 1n
 
+/** The applied and the awaited revision. */
 export class AppliedMark {
   readonly memory: SharedArrayBuffer
   readonly #cells: BigInt64Array
 
-  /** With the memory of another thread's mark, or a new one: nothing applied, nothing wished for. */
+  /** Attaches to the memory of another thread's mark, or allocates a new mark. */
   constructor(memory?: SharedArrayBuffer) {
     this.memory = memory ?? new SharedArrayBuffer(2 * BigInt64Array.BYTES_PER_ELEMENT)
     this.#cells = new BigInt64Array(this.memory)
     if (memory !== undefined) return
     this.#cells[appliedAt] = -1n
-    this.#cells[wishedAt] = none
+    this.#cells[awaitedAt] = none
   }
 
-  /** The last revision that the datapath reflects, -1 before the first. */
+  /** The latest revision that the datapath reflects, or -1 before the first. */
   get applied(): Revision {
     return Number(Atomics.load(this.#cells, appliedAt))
   }
 
-  /** By the worker: says that it is there, and returns whether the main thread wants to be told. */
+  /** Records an applied revision, and returns true if the worker must notify the main thread. */
   reach(revision: Revision): boolean {
     Atomics.store(this.#cells, appliedAt, BigInt(revision))
-    return Atomics.load(this.#cells, wishedAt) <= BigInt(revision)
+    return Atomics.load(this.#cells, awaitedAt) <= BigInt(revision)
   }
 
-  /** Beyond every revision when nobody waits. */
-  get wished(): Revision {
-    return Number(Atomics.load(this.#cells, wishedAt))
+  /** The awaited revision. It exceeds every revision while no caller is waiting. */
+  get awaited(): Revision {
+    return Number(Atomics.load(this.#cells, awaitedAt))
   }
 
-  /** By the main thread: the least revision that somebody waits for; undefined: nobody does. */
-  wish(revision: Revision | undefined): void {
-    Atomics.store(this.#cells, wishedAt, revision === undefined ? none : BigInt(revision))
+  /** Sets the lowest revision that a caller on the main thread is waiting for, or clears it. */
+  setAwaited(revision: Revision | undefined): void {
+    Atomics.store(this.#cells, awaitedAt, revision === undefined ? none : BigInt(revision))
   }
 }

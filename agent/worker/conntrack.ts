@@ -1,6 +1,6 @@
 /**
- * `midonet dpctl dump-conntrack`: the connections that this host remembers, as Open vSwitch lists
- * them, and whose chains asked: the datapath's own, those of flow state, and those of the fast path.
+ * `midonet dpctl dump-conntrack`: the tracked connections of the datapath, the flow state and the fast path.
+ * The format is that of Open vSwitch, followed by the owner and the zone of each connection.
  */
 import type { Datapath, TrackedConnection } from '../../datapath/datapath.ts'
 import type { FastPath, SocketAddress } from '../../datapath/fast-path.ts'
@@ -20,15 +20,15 @@ import {
 import { reportLimits, type Talk, type Talks } from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-interface Way {
+interface Tuple {
   readonly src: string
   readonly dst: string
-  /** Source port, and destination port in the high 16 bits. */
+  /** The source port, with the destination port in the high 16 bits. */
   readonly ports: number
 }
 
-/** Reading connections keeps new packets waiting. */
-const talksReadMax = 5_000
+/** The number of connections to read for the console. The worker handles no upcalls while it reads. */
+const connectionsReadMax = 5_000
 
 const protocols: Readonly<Record<number, string>> = {
   [protoIcmp]: 'icmp',
@@ -38,7 +38,7 @@ const protocols: Readonly<Record<number, string>> = {
   [protoSctp]: 'sctp',
 }
 
-/** One line each, ordered. `nowMs` is the forwarder's clock. */
+/** Lists the connections of the datapath and the flow state as sorted lines. `nowMs` is the forwarder's clock. */
 export function listConnections(
   { connections }: Datapath,
   { zones, state }: VirtualTopology,
@@ -47,68 +47,73 @@ export function listConnections(
   const lines: string[] = []
   for (const one of connections?.list() ?? []) {
     const { zone } = zones.ofDatapath(one.zone) ?? {}
-    // Of ports that are gone nobody asks any more.
+    // Skip the connections of deleted ports.
     if (zone === undefined) continue
     const owner = one.owner === undefined ? undefined : zones.ofDatapath(one.owner)?.zone
     const places = [`${zone.kind}=${zone.id}`, ...(owner ? [`from=${owner.id}`] : [])]
-    lines.push(`${tellTracked(one)},kept=datapath,${places.join()}`)
+    lines.push(`${formatTracked(one)},kept=datapath,${places.join()}`)
   }
   for (const entry of state.entries()) {
     const zone = zones.at(entry.zoneNumber)
     if (zone !== undefined)
-      lines.push(`${tellEntry(entry, nowMs)},kept=agent,${zone.kind}=${zone.id}`)
+      lines.push(`${formatEntry(entry, nowMs)},kept=agent,${zone.kind}=${zone.id}`)
   }
   return lines.sort().join('\n')
 }
 
-/** One line each, ordered; `port` is the container's, where one alone has the address. */
+/** Lists the fast path's connections as sorted lines. `port` is included if the address identifies one container. */
 export function listFastConnections(path: FastPath, store: Reader): readonly string[] {
   const owners = new Map<string | undefined, string | undefined>()
   for (const { id, address } of store.list('endpoint')) {
     const ip = address?.split('/')[0]
     owners.set(ip, owners.has(ip) ? undefined : id)
   }
-  const between = (from: SocketAddress, to: SocketAddress): Way => ({
-    ...{ src: formatIp(from.address), dst: formatIp(to.address) },
+  const between = (from: SocketAddress, to: SocketAddress): Tuple => ({
+    src: formatIp(from.address),
+    dst: formatIp(to.address),
     ports: (from.port | (to.port << 16)) >>> 0,
   })
   return Array.from(
     path.connections(),
     ({ kind, protocol, inside, outside, far, state, leftMs }) => {
-      const [there, back] =
+      const [original, reply] =
         kind === 'published'
           ? [between(far, outside), between(inside, far)]
           : [between(inside, far), between(far, outside)]
       const owner = owners.get(formatIp(inside.address))
       const place = owner === undefined ? '' : `,port=${owner}`
-      return `${tell(protocol, there, back, state, leftMs)},kept=fast-path${place}`
+      return `${formatConnection(protocol, original, reply, state, leftMs)},kept=fast-path${place}`
     },
   ).sort()
 }
 
-/** Who has connections of TCP or UDP to which port, each once and in order; of many only the first. */
-export function listTalks({ connections }: Datapath, { state }: VirtualTopology): Talks {
+/** Lists the distinct (source, destination, protocol, port) of TCP and UDP connections, up to a limit. */
+export function listConnectionSummaries(
+  { connections }: Datapath,
+  { state }: VirtualTopology,
+): Talks {
   let hasMoreTalks = false
   const talks = new Map<string, Talk>()
-  const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Way]) => {
-    let left = talksReadMax
+  const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Tuple]) => {
+    let left = connectionsReadMax
     for (const one of all) {
       if (left-- === 0 || talks.size >= reportLimits.talks) {
         hasMoreTalks = true
         return
       }
       const [number, { src, dst, ports }] = read(one)
-      const talk = { src, dst, protocol: protocols[number] ?? '', port: ports >>> 16 }
-      if (number === protoTcp || number === protoUdp) talks.set(Object.values(talk).join(), talk)
+      const summary = { src, dst, protocol: protocols[number] ?? '', port: ports >>> 16 }
+      if (number === protoTcp || number === protoUdp)
+        talks.set(Object.values(summary).join(), summary)
     }
   }
-  take(connections?.list() ?? [], (one) => [word(one.key, 0) & 0xff, wayOfTracked(one)])
-  take(state.entries(), (entry) => [entry.protocol, wayOf(entry, entry.forward)])
+  take(connections?.list() ?? [], (one) => [word(one.key, 0) & 0xff, tupleOfTracked(one)])
+  take(state.entries(), (entry) => [entry.protocol, tupleOf(entry, entry.forward)])
   return { talks: [...talks.keys()].sort().flatMap((name) => talks.get(name) ?? []), hasMoreTalks }
 }
 
-/** The way of who began it. */
-function wayOfTracked(connection: TrackedConnection, ends = originOf(connection)): Way {
+/** Returns the tuple of the original direction. */
+function tupleOfTracked(connection: TrackedConnection, ends = originOf(connection)): Tuple {
   const isIpv6 = ((word(connection.key, 0) >>> 8) & 0xff) === 6
   const name = (one: Uint32Array) =>
     isIpv6
@@ -117,19 +122,19 @@ function wayOfTracked(connection: TrackedConnection, ends = originOf(connection)
   return { src: name(ends.src), dst: name(ends.dst), ports: ends.ports }
 }
 
-function tellTracked(connection: TrackedConnection): string {
+function formatTracked(connection: TrackedConnection): string {
   const { key, flags, leftMs } = connection
-  const there = wayOfTracked(connection)
-  const back = turned(wayOfTracked(connection, connection.translated))
+  const original = tupleOfTracked(connection)
+  const reply = reversed(tupleOfTracked(connection, connection.translated))
   const protocol = word(key, 0) & 0xff
-  return tell(protocol, there, back, stateOf(protocol, flags), leftMs)
+  return formatConnection(protocol, original, reply, stateOf(protocol, flags), leftMs)
 }
 
 function stateOf(protocol: number, flags: number): string {
   return isOver(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
 }
 
-function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
+function tupleOf({ book }: StateEntry, { src, dst, ports }: StateKey): Tuple {
   const name = (address: number) => {
     const words = book?.wordsOf(address)
     return words === undefined ? formatIp(address >>> 0) : formatWords6(words)
@@ -137,30 +142,36 @@ function wayOf({ book }: StateEntry, { src, dst, ports }: StateKey): Way {
   return { src: name(src), dst: name(dst), ports: ports >>> 0 }
 }
 
-function tellEntry(entry: StateEntry, nowMs: number): string {
+function formatEntry(entry: StateEntry, nowMs: number): string {
   const state = stateOf(entry.protocol, connectionFlagsOf(entry))
   const leftMs = idleLimitMs(entry) - (nowMs - entry.lastSeenMs)
-  return tell(
+  return formatConnection(
     entry.protocol,
-    wayOf(entry, entry.forward),
-    wayOf(entry, entry.backward),
+    tupleOf(entry, entry.forward),
+    tupleOf(entry, entry.backward),
     state,
     leftMs,
   )
 }
 
-function turned({ src, dst, ports }: Way): Way {
+function reversed({ src, dst, ports }: Tuple): Tuple {
   return { src: dst, dst: src, ports: ((ports >>> 16) | (ports << 16)) >>> 0 }
 }
 
-function tell(protocol: number, there: Way, back: Way, state: string, leftMs: number): string {
+function formatConnection(
+  protocol: number,
+  original: Tuple,
+  reply: Tuple,
+  state: string,
+  leftMs: number,
+): string {
   const name = protocols[protocol] ?? String(protocol)
   const timeout = Math.max(0, Math.round(leftMs / 1000))
-  const ways = `orig=(${tellWay(protocol, there)}),reply=(${tellWay(protocol, back)})`
-  return `${name},${ways},state=${state},timeout=${timeout}`
+  const tuples = `orig=(${formatTuple(protocol, original)}),reply=(${formatTuple(protocol, reply)})`
+  return `${name},${tuples},state=${state},timeout=${timeout}`
 }
 
-function tellWay(protocol: number, { src, dst, ports }: Way): string {
+function formatTuple(protocol: number, { src, dst, ports }: Tuple): string {
   const [from, to] = [ports & 0xffff, ports >>> 16]
   const isPing = protocol === protoIcmp || protocol === protoIcmpv6
   const rest = isPing ? `id=${from}` : `sport=${from},dport=${to}`

@@ -1,4 +1,4 @@
-/** `midonet dpctl`: the flows and ports of the datapath, whichever it is, in Open vSwitch's words. */
+/** `midonet dpctl`: the flows, ports and meters of either datapath in Open vSwitch notation. */
 
 import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { Datapath, FlowStats, InstalledFlow } from '../../datapath/datapath.ts'
@@ -9,20 +9,21 @@ import { formatActions, formatKey, parseActions, parseKey } from '../../packet/t
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { listConnections } from './conntrack.ts'
 
-/** What was asked for cannot be done; the message says why. */
+/** A dpctl command has invalid arguments. */
 export class DpctlError extends Error {
   override readonly name = 'DpctlError'
   readonly code = 'DPCTL_REFUSED'
 }
 
+/** The state that dpctl commands operate on. */
 export interface DpctlWorld {
   readonly datapath: Datapath
   readonly topology: VirtualTopology
-  /** The forwarder's clock. */
+  /** The current time of the forwarder's clock. */
   readonly nowMs: number
 }
 
-/** Does a command and says what it has to tell. @throws DpctlError, DatapathError, TextError */
+/** Runs a command and returns its output. @throws DpctlError, DatapathError, TextError */
 export function runDpctl(
   { datapath, topology, nowMs }: DpctlWorld,
   command: DpctlCommand,
@@ -37,7 +38,7 @@ export function runDpctl(
       return [...datapath.flows()].map(formatInstalled).sort().join('\n')
     case 'add-flow':
       if (first === undefined || second === undefined)
-        throw new DpctlError("add-flow takes a flow and its actions: 'in_port(1)' 2")
+        throw new DpctlError("add-flow requires a flow and its actions, such as 'in_port(1)' 2")
       datapath.install(parseKey(first), parseActions(second))
       return ''
     case 'del-flow':
@@ -97,7 +98,7 @@ function addMeter(datapath: Datapath, text: string): void {
   const [, id, rate, burst] = meterForm.exec(text) ?? []
   if (id === undefined || Number(rate) === 0)
     throw new DpctlError(
-      "add-meter takes 'meter=7,kbps,band=type=drop,rate=1000,burst_size=600', the rate above 0",
+      "add-meter requires a rate above 0, as in 'meter=7,kbps,band=type=drop,rate=1000,burst_size=600'",
     )
   datapath.setMeter(readMeterId(id), { kbps: Number(rate), burstKb: Number(burst) })
 }
@@ -105,18 +106,18 @@ function addMeter(datapath: Datapath, text: string): void {
 function readMeterId(text: string): number {
   const id = Number(text.replace(/^meter=/, ''))
   if (text !== '' && Number.isInteger(id) && id >= 0 && id < 0x1_0000) return id
-  throw new DpctlError(`a meter is a number below 65536, not '${text}'`)
+  throw new DpctlError(`invalid meter id '${text}'; use a number below 65536`)
 }
 
 const interfaceForm = /^([^,/\s]{1,15})(?:,type=(vxlan|gre|geneve))?(?:,dst_port=(\d{1,5}))?$/
 
-/** Takes an interface in; of a tunnel's type it is made first, for all peers. */
+/** Attaches an interface to the datapath. A tunnel interface is first created in external mode. */
 function addInterface(datapath: Datapath, text: string): string {
   const [, name, kind, port] = interfaceForm.exec(text) ?? []
   const isPort = port === undefined || (Number(port) > 0 && Number(port) <= 0xffff)
   if (name === undefined || !isPort || (port !== undefined && kind === undefined))
     throw new DpctlError(
-      "add-if takes an interface, or one to be made: 'tun0,type=vxlan|gre|geneve,dst_port=4789'",
+      "add-if requires an interface name, or 'NAME,type=vxlan|gre|geneve,dst_port=4789' for a tunnel",
     )
   const device = tunnelKinds.find((known) => known === kind)
   if (device !== undefined) {
@@ -133,11 +134,11 @@ function addInterface(datapath: Datapath, text: string): string {
 
 const tunnelKinds: readonly TunnelDevice['kind'][] = ['vxlan', 'gre', 'geneve']
 
-/** The interface itself stays. */
+/** Detaches an interface from the datapath without deleting it. */
 function removeInterface(datapath: Datapath, name: string): void {
   const port = datapath.ports().find((known) => known.name === name)
   if (port === undefined)
-    throw new DpctlError(`${name} is no port of the datapath; dump-ports prints those that are`)
+    throw new DpctlError(`${name} is not a datapath port; list the ports with dump-ports`)
   datapath.removePort(port.number)
 }
 
@@ -154,7 +155,8 @@ function formatStats({ packets, bytes, idleMs }: FlowStats): string {
 
 /** Removes the flow that `dump-flows` prints with this key and mask. */
 function remove(datapath: Datapath, text: string | undefined): string {
-  if (text === undefined) throw new DpctlError('del-flow takes a flow, as dump-flows prints it')
+  if (text === undefined)
+    throw new DpctlError('del-flow requires a flow in the format of dump-flows')
   const { key, mask } = parseKey(text)
   const wanted = formatKey(key, mask)
   for (const flow of [...datapath.flows()])
@@ -162,5 +164,5 @@ function remove(datapath: Datapath, text: string | undefined): string {
       datapath.remove(flow.id)
       return ''
     }
-  throw new DpctlError(`there is no flow ${wanted}; dump-flows prints those that are`)
+  throw new DpctlError(`flow ${wanted} not found; list the flows with dump-flows`)
 }

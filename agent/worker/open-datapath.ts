@@ -15,18 +15,20 @@ import { openOvsDatapath } from '../../datapath/ovs/ovs-datapath.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Settings } from '../settings.ts'
 
+/** An open datapath and the reason for choosing it. */
 export interface OpenedDatapath {
   readonly datapath: ReturnType<typeof openEbpfDatapath | typeof openOvsDatapath>
   readonly why: string
 }
 
+/** The settings that determine the datapath. */
 export type DatapathSettings = Pick<Settings, 'datapath' | 'connectionLimit' | 'stateDir'>
 
 const name = 'midonet'
 
 /**
- * Opens the datapath that the settings select, and removes what the other one left in the kernel.
- * @throws DatapathError when the one asked for, or none, can be had
+ * Opens the datapath that the settings select, and removes the kernel state of the other one.
+ * @throws DatapathError if the requested datapath, or any datapath, is unavailable
  */
 export function openDatapath(settings: DatapathSettings): OpenedDatapath {
   const opened = choose(settings)
@@ -55,7 +57,7 @@ function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSetting
   if (choice === 'ovs') return ovs('MIDONET_DATAPATH is ovs')
   if (countPrograms() > 0)
     return ebpf(
-      'an earlier agent used it and its flows still run; `midonet agent --clean` resets the choice',
+      'the previous agent used it and its flows are still active; midonet agent --clean resets the choice',
     )
   if (choice === 'keep' && !hasOvsDatapath() && !existsSync(ovsMarkerOf(stateDir)))
     return ebpf('the default; MIDONET_DATAPATH=ovs selects Open vSwitch')
@@ -63,12 +65,12 @@ function choose({ datapath: choice, connectionLimit, stateDir }: DatapathSetting
     return ovs(
       choice === 'keep'
         ? 'this host already used it; MIDONET_DATAPATH=ebpf selects eBPF'
-        : "the kernel has Open vSwitch's module",
+        : 'the kernel has the Open vSwitch module',
     )
   } catch (error) {
-    // Another agent's datapath is not one to forward beside.
+    // EBUSY means that another agent is running, so falling back would start a second one.
     if (!(error instanceof DatapathError) || error.code === 'EBUSY') throw error
-    return ebpf(`ovs cannot be had: ${error.message}`)
+    return ebpf(`Open vSwitch is unavailable: ${error.message}`)
   }
 }
 
@@ -101,7 +103,7 @@ function recordChoice(stateDir: string, isOvs: boolean): void {
   }
 }
 
-/** Interfaces that still run the eBPF datapath's program: it would have their packets first. */
+/** Counts the interfaces that still run the eBPF program, which would intercept their packets. */
 function countPrograms(): number {
   return withLinks((links) => {
     const { ports, maps } = findLeft(links, name)

@@ -1,7 +1,7 @@
 /**
- * What this agent knows of connections, in a file of the run directory, for the agent after it. The
- * file is made anew when forwarding starts, now and then beside it, a little at a time, and at the
- * end. It takes its place whole; a reboot, which ends all connections, takes it away.
+ * The flow state file, which passes tracked connections to the next agent. It is written when forwarding
+ * starts, periodically in small steps, and at shutdown. Each version replaces the previous one atomically.
+ * The file is in the run directory, so it disappears on a reboot, as the connections do.
  *
  *   "midonet flow state 1\n"   f64 ms of the monotonic clock   { u16 length   message } …
  */
@@ -13,10 +13,11 @@ import { errorMessage } from '../../text/error.ts'
 
 const log = createDebug('midonet:forwarding')
 
+/** The timing of the periodic writes. */
 export const limits = {
-  /** How old the file may be when the agent is killed. */
+  /** The interval between writes, which bounds the state lost when the agent is killed. */
   intervalMs: 10_000,
-  /** Pages written at once, and the pause after them. */
+  /** The number of pages in one step, and the pause after each step. */
   pages: 16,
   pauseMs: 20,
 } as const
@@ -24,24 +25,24 @@ export const limits = {
 const magic = Buffer.from('midonet flow state 1\n')
 const headSize = magic.length + 8
 
-/** A clock that agents of one host share. */
+/** Reads the monotonic clock, which all processes of a host share. */
 function monotonicMs(): number {
   return Number(process.hrtime.bigint()) / 1e6
 }
 
-/** Whose state is kept. */
-export interface Knowing {
+/** The source of the state to save. */
+export interface StateSource {
   readonly hasState: boolean
   statePages(): IterableIterator<Uint8Array>
 }
 
-/** What the agent before this one knew; undefined when there is nothing to be read. */
+/** Reads the state of the previous agent. Returns undefined if the file is missing or invalid. */
 export function readStateFile(path: string): Remembered | undefined {
   let bytes: Buffer
   try {
     bytes = readFileSync(path)
   } catch (error) {
-    if (!isMissing(error)) log('%s cannot be read: %s', path, error)
+    if (!isMissing(error)) log('cannot read %s: %s', path, error)
     return undefined
   }
   if (bytes.length < headSize || !bytes.subarray(0, magic.length).equals(magic)) return undefined
@@ -57,50 +58,50 @@ function* pagesIn(bytes: Buffer): IterableIterator<Uint8Array> {
   }
 }
 
-/** Keeps the file up to date; `tick` is cheap when nothing is due. Nothing of it throws. */
+/** Writes the file periodically. `tick` is cheap when no write is due, and no method throws. */
 export class StateFile {
   readonly #path: string
-  readonly #known: Knowing
+  readonly #source: StateSource
   readonly #intervalMs: number
   #fd: number | undefined
   #pages: Iterator<Uint8Array> | undefined
-  /** At once: what an agent has just read off flows may soon be in none. */
+  /** The first write is immediate, because state recovered from adopted flows is lost when those flows expire. */
   #nextMs = Number.NEGATIVE_INFINITY
   #isEmpty = false
   #problem = ''
 
-  constructor(path: string, known: Knowing, intervalMs: number = limits.intervalMs) {
+  constructor(path: string, source: StateSource, intervalMs: number = limits.intervalMs) {
     this.#intervalMs = intervalMs
     this.#path = path
-    this.#known = known
+    this.#source = source
   }
 
-  /** When there is something to do next. */
+  /** The time at which the next step is due. */
   get nextMs(): number {
     return this.#nextMs
   }
 
-  /** Writes the next pages when it is time. A file that cannot be written is told of once. */
+  /** Writes the next pages if they are due. Each distinct error is logged once. */
   tick(nowMs: number): void {
     if (nowMs < this.#nextMs) return
-    const isDone = this.#attempt(() => this.#goOn(limits.pages))
+    const isDone = this.#attempt(() => this.#writePages(limits.pages))
     this.#nextMs = nowMs + (isDone ? this.#intervalMs : limits.pauseMs)
   }
 
-  /** Writes all that is known now. */
+  /** Writes the complete current state. */
   close(): void {
     this.#abandon()
-    this.#attempt(() => this.#goOn(Number.POSITIVE_INFINITY))
+    this.#attempt(() => this.#writePages(Number.POSITIVE_INFINITY))
   }
 
-  /** Returns whether the file is in its place. */
-  #goOn(count: number): boolean {
+  /** Writes up to `count` pages, and returns true if the file is complete. */
+  #writePages(count: number): boolean {
     if (this.#fd === undefined) {
-      // No connections, as in the file before.
-      if (this.#isEmpty && !this.#known.hasState) return true
-      this.#isEmpty = !this.#known.hasState
+      // The state is still empty, so the existing file is current.
+      if (this.#isEmpty && !this.#source.hasState) return true
+      this.#isEmpty = !this.#source.hasState
       this.#fd = openSync(`${this.#path}.new`, 'w', 0o600)
-      this.#pages = this.#known.statePages()
+      this.#pages = this.#source.statePages()
       const head = Buffer.alloc(headSize)
       head.set(magic)
       head.writeDoubleLE(monotonicMs(), magic.length)
@@ -134,7 +135,7 @@ export class StateFile {
       const problem = errorMessage(error)
       if (problem !== this.#problem)
         console.error(
-          `midonet: connections are not kept for the next agent: ${problem}; let root write there, and make room`,
+          `midonet: cannot save connection state: ${problem}; free space or fix the permissions in the run directory`,
         )
       this.#problem = problem
       return true

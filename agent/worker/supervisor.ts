@@ -1,47 +1,43 @@
 /**
- * The main thread's side of the forwarding worker: feeds it the topology in order, asks it for
- * status and traces, and starts it again when it dies (the kernel goes on forwarding meanwhile).
+ * The supervisor of the forwarding worker, on the main thread. It sends topology changes in order, calls the
+ * worker's methods, and restarts the worker if it fails. The kernel keeps forwarding during a restart.
  */
 
 import { closeSync, writeSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
 import createDebug from 'debug'
-import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
-import type { Conversation } from '../../forwarder/observe/round-trip.ts'
-import type { TraceResult } from '../../forwarder/observe/trace.ts'
-import type { Traffic } from '../../forwarder/observe/traffic.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Kind } from '../../topology/model.ts'
-import type { Talks } from '../../topology/schema/report.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
-import { FactWriter } from '../writeback/learned-state.ts'
+import { LearnedStateWriter } from '../writeback/learned-state.ts'
 import { writeMemberHealth } from '../writeback/member-health.ts'
 import { AppliedMark } from './applied-mark.ts'
 import type {
-  ToldStories,
-  WorkerAnswer,
   WorkerData,
+  WorkerMessage,
+  WorkerMethods,
   WorkerRequest,
   WorkerSettings,
 } from './worker.ts'
 
 const log = createDebug('midonet:forwarding')
 
+/** The supervisor's time limits. */
 export const limits = {
-  /** Waiting for the worker to take a change, or to answer a question. */
-  answerMs: 8_000,
-  /** Until it has written down what it knows and is gone. */
+  /** The time limit for the worker to apply a change or respond to a call. */
+  responseMs: 8_000,
+  /** The time limit for the worker to save its state and exit. */
   closeMs: 4_000,
-  /** Pause before a dead worker is started again; doubles up to the second figure. */
+  /** The initial and the maximum delay before a restart. The delay doubles after each failure. */
   restartMs: 100,
   restartMsMax: 5_000,
-  /** Remembered restarts. */
+  /** The number of restarts to record. */
   repairs: 100,
 } as const
 
-/** The forwarding side did not do what was asked in time, or cannot run at all. */
+/** The forwarding worker timed out, is not running, or rejected a call. */
 export class ForwardingError extends Error {
   override readonly name = 'ForwardingError'
   readonly code: 'TIMEOUT' | 'STOPPED' | 'REFUSED'
@@ -52,7 +48,7 @@ export class ForwardingError extends Error {
   }
 }
 
-/** What the worker needs to know of the topology. */
+/** The object kinds that the worker needs. */
 const kindsForwarded: ReadonlySet<Kind> = new Set([
   'host',
   'bridge',
@@ -91,22 +87,20 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
   'uplink',
 ])
 
-/** Hears what the worker tells unasked. */
-export interface ForwardingListener {
-  refused(refusals: readonly Refusal[]): void
-  /** How long some rounds of upcalls took. */
+/** The receiver of the worker's notifications. */
+export interface WorkerListener {
+  denied(denials: readonly Refusal[]): void
+  /** Receives the sampled durations of upcall rounds. */
   timed(seconds: readonly number[]): void
 }
 
-type Answer = Extract<WorkerAnswer, { request: number }>
-
-interface Waiting {
-  readonly resolve: (answer: Answer | undefined) => void
+interface PendingCall {
+  readonly resolve: (value: unknown) => void
   readonly reject: (error: Error) => void
   readonly timer: NodeJS.Timeout
 }
 
-/** Who waits until a change is applied. */
+/** A caller that is waiting for a revision to be applied. */
 interface Settling {
   readonly revision: Revision
   readonly deadline: number
@@ -114,38 +108,39 @@ interface Settling {
   readonly reject: (error: Error) => void
 }
 
-/** What forwards, and why that. */
+/** The active datapath and the reason for choosing it. */
 export interface DatapathStatus {
   readonly kind: string
   readonly why: string
-  /** What was found out about it when it was opened, in words. */
+  /** The optional kernel features that were detected. */
   readonly features: readonly string[]
 }
 
-/** What `midonet status` says of the forwarding side. */
+/** The forwarding section of `midonet status`. */
 export interface ForwardingStatus {
   readonly running: boolean
   readonly restarts: number
   readonly lastError: string | undefined
   readonly forwarder: ForwarderStatus | undefined
-  /** What forwards and why; undefined while nothing does. */
+  /** Undefined until a datapath has been opened. */
   readonly datapath: DatapathStatus | undefined
 }
 
+/** Owns the worker thread. */
 export class Forwarding {
   readonly #store: Store
   readonly #settings: WorkerSettings
   readonly #stopWatch: () => void
-  readonly #facts: FactWriter
-  readonly #listener: ForwardingListener | undefined
-  readonly #waiting = new Map<number, Waiting>()
-  /** In the order they came. */
+  readonly #writer: LearnedStateWriter
+  readonly #listener: WorkerListener | undefined
+  readonly #calls = new Map<number, PendingCall>()
+  /** The waiting callers in order of arrival. */
   #settling: Settling[] = []
-  /** One for all that wait: a change takes a millisecond, and there are many. */
+  /** One timer serves all waiting callers, because changes are frequent and take about a millisecond. */
   #late: NodeJS.Timeout | undefined
   #worker: Worker | undefined
   #wakeFd: number | undefined
-  /** Of the worker that runs. */
+  /** The mark of the current worker. */
   #mark = new AppliedMark()
   #sent: Revision = -1
   #nextRequest = 1
@@ -156,36 +151,35 @@ export class Forwarding {
   #closed = false
   #datapath: ForwardingStatus['datapath']
 
-  /** `refused` is told what was refused, as it comes. */
-  constructor(store: Store, settings: WorkerSettings, listener?: ForwardingListener) {
+  constructor(store: Store, settings: WorkerSettings, listener?: WorkerListener) {
     this.#listener = listener
     this.#store = store
     this.#settings = settings
-    this.#facts = new FactWriter(store, settings.hostId)
+    this.#writer = new LearnedStateWriter(store, settings.hostId)
     this.#stopWatch = store.watch((batch) => this.#feed(batch))
     this.#start()
   }
 
-  /** Restarts of the worker, oldest first; bounded. */
+  /** The most recent restarts of the worker, oldest first. */
   get repairs(): readonly { readonly time: string; readonly what: string }[] {
     return this.#repairs
   }
 
   /** Resolves when the datapath reflects every change up to `revision`. @throws ForwardingError */
   settled(revision: Revision): Promise<void> {
-    // Commits that hold nothing the worker needs are not sent to it.
+    // Commits without relevant changes are not sent to the worker.
     const needed = Math.min(revision, this.#sent)
     if (this.#mark.applied >= needed) return Promise.resolve()
     return new Promise((resolve, reject) => {
-      const deadline = performance.now() + limits.answerMs
+      const deadline = performance.now() + limits.responseMs
       this.#settling.push({ revision: needed, deadline, resolve, reject })
-      // Else the worker tells of an earlier one first, and then this one is wished for.
-      if (needed < this.#mark.wished) this.#settle()
-      this.#late ??= setTimeout(() => this.#refuseLate(), limits.answerMs)
+      // If an earlier revision is awaited, its notification will register this one.
+      if (needed < this.#mark.awaited) this.#settle()
+      this.#late ??= setTimeout(() => this.#rejectOverdue(), limits.responseMs)
     })
   }
 
-  /** Says that the interface of a binding has come; unsaid, it is found within a second. */
+  /** Notifies the worker that the interface of a binding exists. The worker would otherwise take up to a second. */
   handleNewLink(): void {
     this.#post({ kind: 'newLink' })
   }
@@ -197,9 +191,7 @@ export class Forwarding {
       datapath: this.#datapath,
     }
     try {
-      const answer = await this.#ask({ kind: 'status', request: this.#nextRequest++ })
-      const forwarder = answer?.kind === 'status' ? answer.value : undefined
-      return { running: true, ...base, forwarder }
+      return { running: true, ...base, forwarder: await this.call('status') }
     } catch (error) {
       const message = errorMessage(error)
       return {
@@ -211,61 +203,30 @@ export class Forwarding {
     }
   }
 
-  /** What would happen to a packet (hex bytes or a flow key in text) that came in by `port`. */
-  async trace(port: string, packet: string): Promise<TraceResult> {
-    const request = this.#nextRequest++
-    const answer = await this.#ask({ kind: 'trace', request, port, packet })
-    if (answer?.kind === 'trace') return answer.value
-    throw new ForwardingError('REFUSED', answer?.kind === 'refused' ? answer.error : 'no answer')
-  }
-
-  /** The same, and the way of the answer. */
-  async converse(port: string, packet: string): Promise<Conversation> {
-    const request = this.#nextRequest++
-    const answer = await this.#ask({ kind: 'conversation', request, port, packet })
-    if (answer?.kind === 'conversation') return answer.value
-    throw new ForwardingError('REFUSED', answer?.kind === 'refused' ? answer.error : 'no answer')
-  }
-
-  /** What trace requests have told on this host: of `id`, or only how they stand. */
-  async stories(id?: string): Promise<ToldStories> {
-    const answer = await this.#ask({ kind: 'stories', request: this.#nextRequest++, id })
-    if (answer?.kind === 'stories') return answer.value
-    throw new ForwardingError('REFUSED', answer?.kind === 'refused' ? answer.error : 'no answer')
-  }
-
-  /** Who talks to whom on this host. */
-  async traffic(): Promise<Traffic> {
-    const answer = await this.#ask({ kind: 'traffic', request: this.#nextRequest++ })
-    if (answer?.kind === 'traffic') return answer.value
-    throw new ForwardingError('REFUSED', 'no answer')
-  }
-
-  /** Who has connections to which port, as far as this host remembers them. */
-  async talks(): Promise<Talks> {
-    const answer = await this.#ask({ kind: 'talks', request: this.#nextRequest++ })
-    if (answer?.kind === 'talks') return answer.value
-    throw new ForwardingError('REFUSED', 'no answer')
-  }
-
-  /** Does a command of `midonet dpctl` in the datapath. */
-  async dpctl(command: DpctlCommand, words: readonly string[]): Promise<string> {
-    const answer = await this.#ask({
-      kind: 'dpctl',
-      request: this.#nextRequest++,
-      command,
-      words,
+  /** Calls a method in the worker thread. @throws ForwardingError */
+  call<M extends keyof WorkerMethods>(
+    method: M,
+    ...args: Parameters<WorkerMethods[M]>
+  ): Promise<ReturnType<WorkerMethods[M]>> {
+    return new Promise((resolve, reject) => {
+      if (this.#worker === undefined) throw this.#stopped()
+      const id = this.#nextRequest++
+      const timer = setTimeout(() => {
+        this.#calls.delete(id)
+        reject(this.#timeout(`handle the ${method} request`))
+      }, limits.responseMs)
+      // The result crosses the thread boundary without its type.
+      this.#calls.set(id, { resolve: resolve as (value: unknown) => void, reject, timer })
+      this.#post({ kind: 'call', id, method, args })
     })
-    if (answer?.kind === 'dpctl') return answer.value
-    throw new ForwardingError('REFUSED', answer?.kind === 'refused' ? answer.error : 'no answer')
   }
 
-  /** Stops the worker; flows and ports stay in the kernel. */
+  /** Stops the worker. Its flows and ports remain in the kernel. */
   async close(): Promise<void> {
     if (this.#closed) return
     this.#closed = true
     this.#stopWatch()
-    this.#facts.close()
+    this.#writer.close()
     const worker = this.#worker
     if (worker !== undefined) {
       const gone = new Promise<void>((resolve) => worker.once('exit', () => resolve()))
@@ -283,12 +244,12 @@ export class Forwarding {
     const workerData: WorkerData = { ...this.#settings, mark: this.#mark.memory }
     const worker = new Worker(url, { workerData })
     this.#worker = worker
-    // Who waited for the worker before waits for this one.
+    // Callers that were waiting for the previous worker now wait for this one.
     this.#settle()
-    worker.on('message', (answer: WorkerAnswer) => this.#hear(answer))
+    worker.on('message', (message: WorkerMessage) => this.#handleMessage(message))
     worker.on('error', (error) => {
       this.#lastError = error.message
-      console.error(`midonet: forwarding stopped: ${error.message}`)
+      console.error(`midonet: the forwarding worker failed: ${error.message}`)
     })
     worker.on('exit', () => this.#restart(worker))
     this.#sent = this.#store.revision
@@ -301,9 +262,9 @@ export class Forwarding {
     if (this.#wakeFd !== undefined) closeSync(this.#wakeFd)
     this.#wakeFd = undefined
     if (this.#closed) return
-    this.#failAsked(new ForwardingError('STOPPED', `forwarding stopped: ${this.#lastError}`))
+    this.#failCalls(this.#stopped())
     this.#restarts++
-    const what = `forwarding stopped and was started again: ${this.#lastError}`
+    const what = `restarted the forwarding worker after an error: ${this.#lastError}`
     this.#repairs.push({ time: new Date().toISOString(), what })
     if (this.#repairs.length > limits.repairs) this.#repairs.shift()
     setTimeout(() => {
@@ -324,50 +285,45 @@ export class Forwarding {
     if (this.#wakeFd !== undefined) writeSync(this.#wakeFd, wakeToken)
   }
 
-  #hear(answer: WorkerAnswer): void {
-    switch (answer.kind) {
+  #handleMessage(message: WorkerMessage): void {
+    switch (message.kind) {
       case 'ready':
-        this.#wakeFd = answer.wakeFd
+        this.#wakeFd = message.wakeFd
         this.#restartMs = limits.restartMs
-        this.#datapath = { kind: answer.datapath, why: answer.why, features: answer.features }
-        log('the worker runs on datapath %s', answer.datapath)
-        writeSync(answer.wakeFd, wakeToken)
+        this.#datapath = { kind: message.datapath, why: message.why, features: message.features }
+        log('the worker uses the %s datapath', message.datapath)
+        writeSync(message.wakeFd, wakeToken)
         return
       case 'health':
-        void writeMemberHealth(this.#store, answer.value)
+        void writeMemberHealth(this.#store, message.value)
         return
       case 'facts':
-        this.#facts.add(answer.facts)
+        this.#writer.add(message.facts)
         return
       case 'refusals':
-        this.#listener?.refused(answer.refusals)
+        this.#listener?.denied(message.refusals)
         return
       case 'timed':
-        this.#listener?.timed(answer.seconds)
+        this.#listener?.timed(message.seconds)
         return
       case 'applied':
         this.#settle()
         return
-      case 'status':
-      case 'traffic':
-      case 'talks':
-      case 'trace':
-      case 'conversation':
-      case 'stories':
-      case 'dpctl':
-      case 'refused': {
-        const waiting = this.#waiting.get(answer.request)
-        this.#waiting.delete(answer.request)
-        clearTimeout(waiting?.timer)
-        waiting?.resolve(answer)
+      case 'result':
+      case 'error': {
+        const call = this.#calls.get(message.id)
+        this.#calls.delete(message.id)
+        clearTimeout(call?.timer)
+        if (message.kind === 'result') call?.resolve(message.value)
+        else call?.reject(new ForwardingError('REFUSED', message.message))
       }
     }
   }
 
-  /** Answers those whose change is applied; the worker is to tell when the first of the others is. */
+  /** Resolves the callers whose revision is applied, and registers the lowest remaining revision. */
   #settle(): void {
     const revisions = this.#settling.map(({ revision }) => revision)
-    this.#mark.wish(revisions.length === 0 ? undefined : Math.min(...revisions))
+    this.#mark.setAwaited(revisions.length === 0 ? undefined : Math.min(...revisions))
     const { applied } = this.#mark
     const done = this.#settling.filter(({ revision }) => revision <= applied)
     if (done.length === 0) return
@@ -376,48 +332,43 @@ export class Forwarding {
     this.#settle()
   }
 
-  #refuseLate(): void {
+  #rejectOverdue(): void {
     const now = performance.now()
     const late = this.#settling.filter(({ deadline }) => deadline <= now)
     this.#settling = this.#settling.filter(({ deadline }) => deadline > now)
-    for (const { reject } of late) reject(this.#timeout('the change'))
+    for (const { reject } of late) reject(this.#timeout('apply the change'))
     const [next] = this.#settling
     this.#late =
       next === undefined
         ? undefined
-        : setTimeout(() => this.#refuseLate(), Math.ceil(next.deadline - now))
+        : setTimeout(() => this.#rejectOverdue(), Math.ceil(next.deadline - now))
   }
 
-  #ask(request: Extract<WorkerRequest, { request: number }>): Promise<Answer | undefined> {
-    if (this.#worker === undefined)
-      return Promise.reject(
-        new ForwardingError('STOPPED', `forwarding does not run: ${this.#lastError}`),
-      )
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
-        this.#waiting.delete(request.request)
-        reject(this.#timeout(request.kind))
-      }, limits.answerMs)
-      this.#waiting.set(request.request, { resolve, reject, timer })
-      this.#post(request)
-    })
+  #stopped(): ForwardingError {
+    return new ForwardingError(
+      'STOPPED',
+      `the forwarding worker is not running: ${this.#lastError}`,
+    )
   }
 
   #timeout(what: string): ForwardingError {
-    const reason = this.#lastError === undefined ? 'it is busy' : this.#lastError
-    return new ForwardingError('TIMEOUT', `forwarding did not take ${what} in time: ${reason}`)
+    const reason = this.#lastError ?? 'it is overloaded'
+    return new ForwardingError(
+      'TIMEOUT',
+      `the forwarding worker did not ${what} in time: ${reason}`,
+    )
   }
 
-  #failAsked(error: ForwardingError): void {
-    for (const waiting of this.#waiting.values()) {
-      clearTimeout(waiting.timer)
-      waiting.reject(error)
+  #failCalls(error: ForwardingError): void {
+    for (const call of this.#calls.values()) {
+      clearTimeout(call.timer)
+      call.reject(error)
     }
-    this.#waiting.clear()
+    this.#calls.clear()
   }
 
   #failAll(error: ForwardingError): void {
-    this.#failAsked(error)
+    this.#failCalls(error)
     clearTimeout(this.#late)
     this.#late = undefined
     for (const { reject } of this.#settling.splice(0)) reject(error)
@@ -428,7 +379,7 @@ const wakeToken = new Uint8Array(new BigUint64Array([1n]).buffer)
 
 function snapshotOf(store: Store): ChangeBatch {
   const changes: Change[] = []
-  // Kind and value come from the same list; the type system cannot see it.
+  // The type checker cannot see that the kind and the value match.
   for (const kind of kindsForwarded)
     for (const value of store.list(kind))
       changes.push({ kind, id: value.id, value, before: undefined } as Change)

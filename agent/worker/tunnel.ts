@@ -1,4 +1,4 @@
-/** Tunnel interfaces of this host: one for each kind and UDP port that its zones use. */
+/** The tunnel interfaces of this host. There is one for each encapsulation and UDP port that its zones use. */
 import { type Link, LinkError } from '../../datapath/link.ts'
 import type { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { pathMtu6 } from '../../datapath/linux/path-mtu.ts'
@@ -6,30 +6,30 @@ import { listLinks, openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { ensureTunnelDevice } from '../../datapath/linux/tunnel-device.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 
-/** Whether a tunnel interface is ours, and not somebody else's of such a name. */
-function isOurs({ name, kind }: Link): boolean {
+/** Returns true if both the name and the type identify a tunnel interface of the agent. */
+function isManaged({ name, kind }: Link): boolean {
   const [, tunnel] = /^mt-(vxlan|gre|geneve)\d{0,5}$/.exec(name) ?? []
   return tunnel !== undefined && kind?.startsWith(tunnel) === true
 }
 
-/** The kernel's, over a socket of the calling thread. */
+/** Returns the operations on kernel tunnel interfaces, which use a socket of the calling thread. */
 export function tunnelDevices(links: NetlinkSocket): TunnelDevices {
   return {
     ensure: (name, need) => ensureTunnelDevice(links, { name, ...need }),
     remove: removeTunnel,
     list: () =>
       listLinks(links)
-        .filter(isOurs)
+        .filter(isManaged)
         .map(({ name }) => name),
     pathMtu: (address) => (typeof address === 'bigint' ? pathMtu6(links, address) : 0),
   }
 }
 
-/** Removes what agents before have left. */
+/** Removes the tunnel interfaces of earlier agents. */
 export function removeTunnels(): void {
   const links = openLinks()
   try {
-    for (const link of links.list()) if (isOurs(link)) removeTunnel(link.name)
+    for (const link of links.list()) if (isManaged(link)) removeTunnel(link.name)
   } finally {
     links.close()
   }

@@ -1,6 +1,6 @@
 /**
- * The forwarding worker thread: blocks in the kernel for upcalls, simulates, installs, executes.
- * Everything in it is synchronous; it hears the main thread between two rounds.
+ * The forwarding worker thread. It waits for upcalls, simulates each packet, installs flows and executes
+ * actions. All of its code is synchronous, and it reads messages from the main thread between rounds.
  */
 
 import { randomBytes } from 'node:crypto'
@@ -13,67 +13,52 @@ import type { DpctlCommand } from '../../api/dpctl-command.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
 import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
-import {
-  Forwarder,
-  type ForwarderStatus,
-  type TraceRequestStatus,
-} from '../../forwarder/forwarder.ts'
+import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
-import type { Conversation } from '../../forwarder/observe/round-trip.ts'
-import type { TraceResult } from '../../forwarder/observe/trace.ts'
-import { listTraffic, type Traffic } from '../../forwarder/observe/traffic.ts'
+import { listTraffic } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
 import { errorMessage } from '../../text/error.ts'
-import type { Talks } from '../../topology/schema/report.ts'
 import type { ChangeBatch } from '../../topology/store/store.ts'
 import type { Timers } from '../timers.ts'
 import { AppliedMark } from './applied-mark.ts'
-import { listTalks } from './conntrack.ts'
+import { listConnectionSummaries } from './conntrack.ts'
 import { runDpctl } from './dpctl.ts'
 import { type DatapathSettings, type OpenedDatapath, openDatapath } from './open-datapath.ts'
 import { readStateFile, StateFile } from './state-file.ts'
 import { tunnelDevices } from './tunnel.ts'
 import { UpcallTimer } from './upcall-timer.ts'
 
+/** The settings of the worker. */
 export interface WorkerSettings extends DatapathSettings {
   readonly hostId: string
   readonly flowLimit: number
   readonly portConnectionLimit: number
-  /** Where connections are written down for the next agent. */
+  /** The path of the flow state file. */
   readonly stateFile: string
   readonly timers: Timers
 }
 
-/** What the worker starts with. */
+/** The `workerData` of the thread. */
 export interface WorkerData extends WorkerSettings {
   /** The memory of an `AppliedMark`. */
   readonly mark: SharedArrayBuffer
 }
 
-/** From the main thread. `snapshot` comes first, once. */
+/** A message from the main thread. The first message is the only `snapshot`. */
 export type WorkerRequest =
   | { readonly kind: 'snapshot' | 'batch'; readonly batch: ChangeBatch }
-  | { readonly kind: 'status' | 'traffic' | 'talks'; readonly request: number }
   | { readonly kind: 'newLink' }
   | {
-      readonly kind: 'trace' | 'conversation'
-      readonly request: number
-      readonly port: string
-      readonly packet: string
-    }
-  /** What trace requests have told: of one, or how all stand. */
-  | { readonly kind: 'stories'; readonly request: number; readonly id: string | undefined }
-  | {
-      readonly kind: 'dpctl'
-      readonly request: number
-      readonly command: DpctlCommand
-      readonly words: readonly string[]
+      readonly kind: 'call'
+      readonly id: number
+      readonly method: keyof WorkerMethods
+      readonly args: readonly unknown[]
     }
   | { readonly kind: 'close' }
 
-/** Requests that still want packets, and stories of the one asked for. */
+/** The active trace requests, and the traces that one of them has recorded. */
 export interface ToldStories {
   readonly requests: readonly TraceRequestStatus[]
   readonly stories: readonly {
@@ -83,8 +68,8 @@ export interface ToldStories {
   }[]
 }
 
-/** To the main thread. `wakeFd` ends the worker's wait when 8 bytes are written to it. */
-export type WorkerAnswer =
+/** A message to the main thread. Writing 8 bytes to `wakeFd` interrupts the worker's wait for upcalls. */
+export type WorkerMessage =
   | {
       readonly kind: 'ready'
       readonly wakeFd: number
@@ -92,28 +77,49 @@ export type WorkerAnswer =
       readonly why: string
       readonly features: readonly string[]
     }
-  /** What the main thread waits for is reached: see `AppliedMark`. */
+  /** The awaited revision has been applied. See `AppliedMark`. */
   | { readonly kind: 'applied' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
   | { readonly kind: 'refusals'; readonly refusals: readonly Refusal[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
-  | { readonly kind: 'talks'; readonly request: number; readonly value: Talks }
-  | { readonly kind: 'traffic'; readonly request: number; readonly value: Traffic }
-  | { readonly kind: 'status'; readonly request: number; readonly value: ForwarderStatus }
-  | { readonly kind: 'trace'; readonly request: number; readonly value: TraceResult }
-  | { readonly kind: 'conversation'; readonly request: number; readonly value: Conversation }
-  | { readonly kind: 'stories'; readonly request: number; readonly value: ToldStories }
-  | { readonly kind: 'dpctl'; readonly request: number; readonly value: string }
-  | { readonly kind: 'refused'; readonly request: number; readonly error: string }
+  | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
+  | { readonly kind: 'error'; readonly id: number; readonly message: string }
+
+/** The methods that the main thread can call. Arguments and results are copied between the threads. */
+export type WorkerMethods = ReturnType<typeof createMethods>
+
+function createMethods(forwarder: Forwarder, datapath: Datapath) {
+  return {
+    status: () => forwarder.status(),
+    traffic: () => listTraffic(datapath, forwarder.topology),
+    connections: () => listConnectionSummaries(datapath, forwarder.topology),
+    trace: (port: string, packet: string) => forwarder.trace(port, packet),
+    traceRoundTrip: (port: string, packet: string) => forwarder.traceConversation(port, packet),
+    recordedTraces: (id?: string): ToldStories => ({
+      requests: forwarder.traceRequests(),
+      stories: forwarder.stories(id ?? '').map(({ number, atMs, text }) => ({
+        number,
+        time: new Date(performance.timeOrigin + atMs).toISOString(),
+        text,
+      })),
+    }),
+    dpctl: (command: DpctlCommand, words: readonly string[]) =>
+      runDpctl(
+        { datapath, topology: forwarder.topology, nowMs: performance.now() },
+        command,
+        words,
+      ),
+  }
+}
 
 const limits = {
-  /** Upcalls handled before the main thread is heard again. */
+  /** The number of upcalls to handle before the next check for messages. */
   upcallsPerRound: 256,
   waitMs: 500,
 } as const
 
-// This thread never returns to its event loop, which the usual log needs.
+// This thread never returns to its event loop, which the default logger needs.
 createDebug.log = (...line: unknown[]) => {
   writeSync(2, `${format(...line)}\n`)
 }
@@ -124,13 +130,13 @@ function run(port: MessagePort, settings: WorkerData): void {
   try {
     work(port, { ...settings, tunnels: tunnelDevices(links) }, datapath, why)
   } finally {
-    // Descriptors outlive their thread, and the next worker needs the devices that these hold.
+    // File descriptors outlive their thread, and the next worker needs the devices that they hold open.
     links.close()
     datapath.close()
   }
 }
 
-/** Returns when the main thread says so; an error ends the thread, and another is started. */
+/** Runs until the main thread sends `close`. An error ends the thread, and the supervisor starts another. */
 function work(
   port: MessagePort,
   settings: WorkerData & { readonly tunnels: TunnelDevices },
@@ -147,48 +153,49 @@ function work(
     timers: settings.timers,
     epoch: randomBytes(4).readUInt32LE(),
   })
-  const answer = (message: WorkerAnswer) => port.postMessage(message)
+  const send = (message: WorkerMessage) => port.postMessage(message)
   const { kind, wakeFd, features } = datapath
-  answer({ kind: 'ready', wakeFd, datapath: kind, why, features })
+  send({ kind: 'ready', wakeFd, datapath: kind, why, features })
   const mark = new AppliedMark(settings.mark)
   const file = new StateFile(settings.stateFile, forwarder, settings.timers.stateFile)
-  const timer = new UpcallTimer((seconds) => answer({ kind: 'timed', seconds }))
+  const timer = new UpcallTimer((seconds) => send({ kind: 'timed', seconds }))
+  const methods = createMethods(forwarder, datapath)
   const round = () => forwarder.round(limits.upcallsPerRound)
-  let known = false
+  let hasTopology = false
   for (;;) {
     for (let next = receiveMessageOnPort(port); next; next = receiveMessageOnPort(port)) {
       const request: WorkerRequest = next.message
       if (request.kind === 'close') {
-        if (known) file.close()
+        if (hasTopology) file.close()
         return
       }
-      hear({ forwarder, datapath, stateFile: settings.stateFile, mark }, request, answer)
-      known ||= request.kind === 'snapshot'
+      handleRequest({ forwarder, methods, stateFile: settings.stateFile, mark }, request, send)
+      hasTopology ||= request.kind === 'snapshot'
     }
-    // Before the topology is known every packet would look like one for nobody.
-    const handled = known ? timer.time(round) : 0
-    if (known) {
+    // Without the topology, every packet would be dropped as coming from an unknown port.
+    const handled = hasTopology ? timer.time(round) : 0
+    if (hasTopology) {
       forwarder.tick()
       const nowMs = performance.now()
       file.tick(nowMs)
       timer.tick(nowMs)
     }
-    for (const value of forwarder.takeHealth()) answer({ kind: 'health', value })
+    for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
     const facts = forwarder.takeFacts()
-    if (facts.length > 0) answer({ kind: 'facts', facts })
+    if (facts.length > 0) send({ kind: 'facts', facts })
     const refusals = forwarder.takeRefusals().map(atWallTime)
-    if (refusals.length > 0) answer({ kind: 'refusals', refusals })
-    // Not all that was asked for: nothing is left, and the wait tells what has come since.
+    if (refusals.length > 0) send({ kind: 'refusals', refusals })
+    // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
-      datapath.wait(known ? waitFor(forwarder, file) : limits.waitMs)
+      datapath.wait(hasTopology ? waitFor(forwarder, file) : limits.waitMs)
   }
 }
 
-/** Its times as those of Date. */
-function atWallTime(refusal: Refusal): Refusal {
+/** Converts the timestamps from the monotonic clock to Unix time. */
+function atWallTime(denial: Refusal): Refusal {
   const { timeOrigin } = performance
-  const { firstMs, lastMs } = refusal
-  return { ...refusal, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }
+  const { firstMs, lastMs } = denial
+  return { ...denial, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }
 }
 
 function waitFor(forwarder: Forwarder, file: StateFile): number {
@@ -199,89 +206,39 @@ function waitFor(forwarder: Forwarder, file: StateFile): number {
   )
 }
 
-interface Hearing {
+interface RequestContext {
   readonly forwarder: Forwarder
-  readonly datapath: Datapath
+  readonly methods: WorkerMethods
   readonly stateFile: string
   readonly mark: AppliedMark
 }
 
-function hear(
-  { forwarder, datapath, stateFile, mark }: Hearing,
+function handleRequest(
+  { forwarder, methods, stateFile, mark }: RequestContext,
   request: Exclude<WorkerRequest, { kind: 'close' }>,
-  answer: (message: WorkerAnswer) => void,
+  send: (message: WorkerMessage) => void,
 ): void {
   switch (request.kind) {
     case 'snapshot':
       forwarder.apply(request.batch)
       forwarder.adopt(readStateFile(stateFile))
-      if (mark.reach(request.batch.revision)) answer({ kind: 'applied' })
+      if (mark.reach(request.batch.revision)) send({ kind: 'applied' })
       return
     case 'batch':
       forwarder.apply(request.batch)
-      if (mark.reach(request.batch.revision)) answer({ kind: 'applied' })
-      return
-    case 'status':
-      answer({ kind: 'status', request: request.request, value: forwarder.status() })
-      return
-    case 'traffic':
-      answer({
-        kind: 'traffic',
-        request: request.request,
-        value: listTraffic(datapath, forwarder.topology),
-      })
+      if (mark.reach(request.batch.revision)) send({ kind: 'applied' })
       return
     case 'newLink':
       forwarder.handleNewLink()
       return
-    case 'talks':
-      answer({ ...request, kind: 'talks', value: listTalks(datapath, forwarder.topology) })
-      return
-    case 'trace':
-      orRefuse(request.request, answer, () => {
-        const value = forwarder.trace(request.port, request.packet)
-        answer({ kind: 'trace', request: request.request, value })
-      })
-      return
-    case 'conversation':
-      orRefuse(request.request, answer, () => {
-        const value = forwarder.traceConversation(request.port, request.packet)
-        answer({ kind: 'conversation', request: request.request, value })
-      })
-      return
-    case 'stories':
-      answer({
-        kind: 'stories',
-        request: request.request,
-        value: {
-          requests: forwarder.traceRequests(),
-          stories: forwarder.stories(request.id ?? '').map(({ number, atMs, text }) => ({
-            number,
-            time: new Date(performance.timeOrigin + atMs).toISOString(),
-            text,
-          })),
-        },
-      })
-      return
-    case 'dpctl':
-      orRefuse(request.request, answer, () => {
-        const value = runDpctl(
-          { datapath, topology: forwarder.topology, nowMs: performance.now() },
-          request.command,
-          request.words,
-        )
-        answer({ kind: 'dpctl', request: request.request, value })
-      })
-  }
-}
-
-/** Answers a request that cannot be met with the reason. */
-function orRefuse(request: number, answer: (message: WorkerAnswer) => void, run: () => void): void {
-  try {
-    run()
-  } catch (error) {
-    const text = errorMessage(error)
-    answer({ kind: 'refused', request, error: text })
+    case 'call': {
+      const { id, method, args } = request
+      try {
+        send({ kind: 'result', id, value: Reflect.apply(methods[method], undefined, args) })
+      } catch (error) {
+        send({ kind: 'error', id, message: errorMessage(error) })
+      }
+    }
   }
 }
 

@@ -1,99 +1,87 @@
-/** Writes down for other hosts what the forwarding side has learned, many facts at once. */
+/** Persistence of the state that the forwarding worker learns, so that other hosts can use it. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import createDebug from 'debug'
+import { changeMac } from '../../driver/model/endpoint.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
-import { errorMessage } from '../../text/error.ts'
+import { formatMac } from '../../packet/address.ts'
+import type { ChangedMac } from '../../simulator/walk/effect.ts'
+import { StoreError } from '../../topology/error.ts'
+import { type NatRequest, writeNatRequest } from '../../topology/nat-share.ts'
 import { referencesOf } from '../../topology/references.ts'
 import type { Draft, Entry, Store } from '../../topology/store/store.ts'
-import { MacWriter } from './mac-writer.ts'
-import { NatWriter } from './nat-writer.ts'
+import { WriteQueue } from './write-queue.ts'
 
 const log = createDebug('midonet:facts')
 
-export const limits = {
-  /** Facts in one transaction: etcd compares each and what it names. */
-  batch: 25,
-  /** Pause after the store has refused. */
-  retryMs: 250,
-  /** Facts that wait for the store; the oldest go beyond it, and are learned again if they live. */
-  waiting: 20_000,
-} as const
+/** The pause after writing changed MAC addresses, which limits the load that one container can cause. */
+const macPauseMs = 250
 
-type LearnedFact = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
+type LearnedEntry = Exclude<SharedFact, { readonly kind: 'changedMac' | 'natRequest' }>
 
-export class FactWriter {
-  readonly #store: Store
-  readonly #host: string
-  /** By kind and id: of two about the same the later one counts. */
-  readonly #waiting = new Map<string, LearnedFact>()
-  readonly #macs: MacWriter
-  readonly #nat: NatWriter
-  #isWriting = false
-  #isClosed = false
+/** Routes each update to one of three queues, so that SNAT requests, which packets wait for, are not delayed. */
+export class LearnedStateWriter {
+  readonly #learned: WriteQueue<LearnedEntry>
+  readonly #nat: WriteQueue<NatRequest>
+  readonly #macs: WriteQueue<ChangedMac>
 
-  constructor(store: Store, host: string) {
-    this.#store = store
-    this.#host = host
-    this.#macs = new MacWriter(store)
-    this.#nat = new NatWriter(store, host)
+  constructor(store: Pick<Store, 'transact'>, host: string) {
+    this.#learned = new WriteQueue(
+      (updates) =>
+        store.transact((draft) => {
+          for (const update of updates) writeEntry(draft, update, host)
+        }),
+      () => true,
+    )
+    this.#nat = new WriteQueue(
+      (requests) =>
+        store.transact((draft) => {
+          for (const request of requests) writeNatRequest(draft, host, request)
+        }),
+      // Any other error is permanent, and retrying it would block the remaining requests.
+      (error) => error instanceof StoreError,
+    )
+    this.#macs = new WriteQueue(
+      (changes) => writeMacs(store, changes),
+      () => false,
+    )
   }
 
-  add(facts: readonly SharedFact[]): void {
-    for (const fact of facts) {
-      if (fact.kind === 'changedMac') {
-        this.#macs.add(fact.value)
-        continue
-      }
-      if (fact.kind === 'natRequest') {
-        this.#nat.add(fact.id, fact.value)
-        continue
-      }
-      const name = `${fact.kind} ${fact.id}`
-      this.#waiting.delete(name)
-      this.#waiting.set(name, fact)
-    }
-    for (const name of this.#waiting.keys()) {
-      if (this.#waiting.size <= limits.waiting) break
-      this.#waiting.delete(name)
-    }
-    if (!this.#isWriting && this.#waiting.size > 0) void this.#write()
+  /** Queues updates and starts to write them. */
+  add(updates: readonly SharedFact[]): void {
+    for (const update of updates)
+      if (update.kind === 'changedMac') this.#macs.add(update.value.port, update.value)
+      else if (update.kind === 'natRequest') this.#nat.add(update.id, update.value)
+      else this.#learned.add(`${update.kind} ${update.id}`, update)
+    for (const queue of [this.#nat, this.#macs, this.#learned]) queue.flush()
   }
 
   close(): void {
-    this.#isClosed = true
-    this.#macs.close()
-    this.#nat.close()
-  }
-
-  async #write(): Promise<void> {
-    this.#isWriting = true
-    while (this.#waiting.size > 0 && !this.#isClosed) {
-      const batch = [...this.#waiting].slice(0, limits.batch)
-      try {
-        await this.#store.transact((draft) => {
-          for (const [, fact] of batch) writeFact(draft, fact, this.#host)
-        })
-        for (const [name, fact] of batch)
-          if (this.#waiting.get(name) === fact) this.#waiting.delete(name)
-      } catch (error) {
-        log('%d facts: %s', batch.length, errorMessage(error))
-        await sleep(limits.retryMs)
-      }
-    }
-    this.#isWriting = false
+    for (const queue of [this.#nat, this.#macs, this.#learned]) queue.close()
   }
 }
 
-/** Others' facts are theirs to take back, and what names an object that is gone is of no use. */
-function writeFact(draft: Draft, { kind, id, value }: LearnedFact, host: string): void {
+/** Writes each change separately, because the store rejects a MAC address that belongs to another endpoint. */
+async function writeMacs(
+  store: Pick<Store, 'transact'>,
+  changes: readonly ChangedMac[],
+): Promise<void> {
+  for (const { port, from, to } of changes)
+    await store
+      .transact((draft) => changeMac(draft, port, formatMac(from), formatMac(to)))
+      .catch((error) => log('port %s: cannot change the MAC address: %s', port, error))
+  await sleep(macPauseMs)
+}
+
+/** Writes or deletes an entry. Entries of other hosts are not deleted, and dangling entries are not written. */
+function writeEntry(draft: Draft, { kind, id, value }: LearnedEntry, host: string): void {
   const known = draft.get(kind, id)
   if (value === undefined) {
-    // One that is gone with the host's lease is not to come back.
+    // An entry that expired with the host's lease is deleted too, so that it is not restored.
     if (known === undefined || known.host === host) draft.delete(kind, id)
     return
   }
-  // Kind and value are of one fact; the type system loses that.
+  // The type checker cannot see that the kind and the value match.
   const entry = { kind, id, value } as Entry
   if (referencesOf(entry).some((one) => draft.get(one.kind, one.id) === undefined)) return
   if (JSON.stringify(known) !== JSON.stringify(value)) draft.put(kind, value)

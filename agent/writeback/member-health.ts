@@ -1,4 +1,4 @@
-/** Writes down what the forwarding side has found of members of pools. */
+/** Persistence of the results of health checks. */
 
 import createDebug from 'debug'
 import type { MemberHealth } from '../../forwarder/health.ts'
@@ -7,7 +7,7 @@ import type { Store } from '../../topology/store/store.ts'
 
 const log = createDebug('midonet:health')
 
-/** A member that is gone meanwhile, or was changed by others to the same, is left alone. */
+/** Stores the status of a pool member, unless the member was deleted or already has that status. */
 export async function writeMemberHealth(
   store: Store,
   { member, status }: MemberHealth,
@@ -20,7 +20,7 @@ export async function writeMemberHealth(
     })
     log('member %s is %s', member, status)
   } catch (error) {
-    // It is found again by the next check.
+    // The next health check reports the status again.
     log('member %s: %s', member, errorMessage(error))
   }
 }

@@ -1,9 +1,10 @@
-/** Load balancers, their members, and the ports that hosts publish for them, to be changed. */
+/** The page that edits load balancers, their members and their published ports. */
 import type { PoolView, TopologyView } from '../../api/console-view.ts'
 import type { PageProps } from '../agent.ts'
 import { Badge, Choice, Field, type Fields, Form, PortField } from '../parts.tsx'
 import { type Propose, useReview } from '../review.tsx'
 
+/** Renders the page. */
 export function Balancers({ view: { topology } }: PageProps) {
   const [propose, review] = useReview()
   const { pools, routers } = topology
@@ -11,12 +12,12 @@ export function Balancers({ view: { topology } }: PageProps) {
     <>
       <h1>Load balancers</h1>
       <p>
-        Ports of <code>docker run -p</code> are Docker’s to change. To publish a container that
-        runs, make it a member here.
+        Docker manages the ports of <code>docker run -p</code>. To publish a port of a running
+        container, add the container as a member here.
       </p>
       {pools.length === 0 && (
         <p class="empty">
-          There is no load balancer{routers.length === 0 ? ', and no router to have one' : ''}.
+          No load balancers exist.{routers.length === 0 ? ' Create a network first.' : ''}
         </p>
       )}
       {pools.map((pool) => (
@@ -90,14 +91,14 @@ function Pool({
     <fieldset class="card" aria-label={`Load balancer ${name}`} disabled={isOfSwarm}>
       <div class="row">
         <h2>
-          {name} {isOfSwarm && <Badge tone="plain">changed by docker service update</Badge>}
+          {name} {isOfSwarm && <Badge tone="plain">managed by docker service update</Badge>}
         </h2>
         <button type="button" onClick={() => remove(name, 'balancerPool', id)}>
           Delete
         </button>
       </div>
       <h3>Members</h3>
-      {members.length === 0 && <p>It has none, so connections are refused.</p>}
+      {members.length === 0 && <p>The pool has no members, so connections are rejected.</p>}
       {members.map(({ id, text, state }) => (
         <div class="row" key={id}>
           <span>
@@ -130,11 +131,11 @@ function Vip({
   vip: PoolView['vips'][number]
   propose: Propose
 }) {
-  // The list is written whole, so it must still be the one that was shown.
+  // The patch replaces the whole list, so it is conditional on the version that was displayed.
   const set = (title: string, ports: typeof published) =>
     propose(title, { op: 'patch', kind: 'vip', id, ifMatch: etag, value: { published: ports } })
   const publish = (fields: Fields) => {
-    const hostPort = Number(fields('Port of the hosts'))
+    const hostPort = Number(fields('Host port'))
     set(`Publish port ${hostPort}`, [
       ...published.filter((one) => one.hostPort !== hostPort),
       { hostPort, port: port || hostPort },
@@ -142,10 +143,10 @@ function Vip({
   }
   return (
     <>
-      <h3>Listens at {text}</h3>
+      <h3>VIP {text}</h3>
       {published.map((one) => (
         <div class="row" key={one.hostPort}>
-          <span>Published at port {one.hostPort} of the hosts</span>
+          <span>Published on host port {one.hostPort}</span>
           <button
             type="button"
             onClick={() =>
@@ -160,7 +161,7 @@ function Vip({
         </div>
       ))}
       <Form name={`Publish ${text}`} button="Publish" submit={publish}>
-        <PortField name="Port of the hosts" />
+        <PortField name="Host port" />
       </Form>
     </>
   )

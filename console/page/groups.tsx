@@ -1,4 +1,4 @@
-/** Security groups and their rules, to be changed. */
+/** The page that edits security groups and their rules. */
 import type { GroupView, TopologyView } from '../../api/console-view.ts'
 import type { PageProps } from '../agent.ts'
 import { Badge, Choice, counted, Field, type Fields, Filter, Form, matcher } from '../parts.tsx'
@@ -11,6 +11,7 @@ const protocols: Readonly<Record<string, number | undefined>> = {
   any: undefined,
 }
 
+/** Renders the page. */
 export function Groups({ view: { topology }, query }: PageProps) {
   const [propose, review] = useReview()
   const matches = matcher(query.filter)
@@ -30,9 +31,7 @@ export function Groups({ view: { topology }, query }: PageProps) {
         <Filter value={query.filter} hint="Group, port or address" />
       </div>
       {groups.length === 0 && (
-        <p class="empty">
-          {query.filter ? 'No group matches.' : 'There is no group, so no container is filtered.'}
-        </p>
+        <p class="empty">{query.filter ? 'No group matches.' : 'No security groups exist.'}</p>
       )}
       {groups.map((group) => (
         <Group key={group.id} {...{ group, topology, propose }} />
@@ -72,7 +71,7 @@ function Group({
     }
     propose(`Add a rule to ${name}`, { op: 'create', kind: 'rule', value })
   }
-  const mode = observes ? 'Enforce' : 'Only observe'
+  const mode = observes ? 'Enforce' : 'Observe'
   const toggle = () =>
     propose(`${mode} ${name}`, {
       op: 'patch',
@@ -87,7 +86,7 @@ function Group({
       <div class="row">
         <h2>
           {name} <Badge tone="plain">{counted(members, 'member')}</Badge>{' '}
-          {observes && <Badge tone="bad">refuses nothing</Badge>}
+          {observes && <Badge tone="bad">not enforced</Badge>}
         </h2>
         <button type="button" onClick={toggle}>
           {mode}
@@ -98,7 +97,7 @@ function Group({
           </button>
         )}
       </div>
-      {rules.length === 0 && <p>It has no rules, so only answers pass.</p>}
+      {rules.length === 0 && <p>The group has no rules, so only replies are allowed.</p>}
       {rules.map((rule) => (
         <div class="row" key={rule.id}>
           <span>{rule.text}</span>
@@ -131,7 +130,7 @@ function Group({
   )
 }
 
-/** What makes no sense is for the agent to refuse. */
+/** Builds a rule condition from the form. The agent validates it. */
 function conditionOf(fields: Fields, side: 'From' | 'To', { addressGroups }: TopologyView): object {
   const [protocol, ports, other] = [protocols[fields('Protocol')], fields('Ports'), fields(side)]
   const [first, last = first] = ports.split('-').map(Number)

@@ -1,8 +1,9 @@
-/** Agents and their stores, tunnels, BGP, hardware switches. */
+/** The page that shows agents, tunnels, BGP sessions and hardware VTEPs. */
 import type { PageProps } from '../agent.ts'
 import { Badge, Table } from '../parts.tsx'
-import { Unheard } from './refused.tsx'
+import { MissingReports } from './denied.tsx'
 
+/** Renders the page. */
 export function Hosts({ view }: PageProps) {
   const tunnels = view.hosts.flatMap(({ name, report }) =>
     (report?.tunnels ?? []).map((one) => ({ ...one, from: name })),
@@ -10,15 +11,15 @@ export function Hosts({ view }: PageProps) {
   return (
     <>
       <h1>Hosts</h1>
-      <Unheard view={view} />
+      <MissingReports view={view} />
       <Table
         name="Hosts"
         rows={view.hosts}
-        empty="No host is in the store yet."
+        empty="No hosts are registered."
         columns={{
           Host: ({ name }) => name,
           Agent: ({ isAlive }) => (
-            <Badge tone={isAlive ? 'good' : 'bad'}>{isAlive ? 'running' : 'away'}</Badge>
+            <Badge tone={isAlive ? 'good' : 'bad'}>{isAlive ? 'running' : 'down'}</Badge>
           ),
           Underlay: ({ addresses }) => addresses.join(', '),
           Version: ({ report }) => report?.version,
@@ -30,13 +31,13 @@ export function Hosts({ view }: PageProps) {
       <Table
         name="Tunnels"
         rows={tunnels.sort((a, b) => Number(a.isUp) - Number(b.isUp) || b.mtu - a.mtu)}
-        empty="No two running hosts share a tunnel zone. MIDONET_UNDERLAY joins them."
+        empty="No tunnels exist. Set MIDONET_UNDERLAY on each host to connect the hosts."
         columns={{
           From: ({ from }) => from,
           To: ({ to }) => to,
           State: ({ isUp, mtu }) => (
             <Badge tone={isUp && mtu === 0 ? 'good' : 'bad'}>
-              {!isUp ? 'nothing arrives' : mtu === 0 ? 'up' : `carries only ${mtu} bytes`}
+              {!isUp ? 'down' : mtu === 0 ? 'up' : `path MTU ${mtu}`}
             </Badge>
           ),
         }}
@@ -79,8 +80,8 @@ function Gateways({ view: { hosts, switches } }: Pick<PageProps, 'view'>) {
             </Badge>
           ),
           Bindings: ({ bindings }) => bindings,
-          MACs: ({ localMacs, remoteMacs }) => `${localMacs} learned, ${remoteMacs} told`,
-          Faults: ({ problems }) => problems.join('. ') || 'none',
+          MACs: ({ localMacs, remoteMacs }) => `${localMacs} learned, ${remoteMacs} advertised`,
+          Problems: ({ problems }) => problems.join('. ') || 'none',
         }}
       />
     </>

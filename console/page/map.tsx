@@ -1,4 +1,4 @@
-/** One network or container with what is next to it. Never everything: that is a table's work. */
+/** The page that draws one network or container and its neighbors. The tables show the complete topology. */
 import { graphlib, layout } from '@dagrejs/dagre'
 import { useMemo } from 'preact/hooks'
 import type { TopologyView } from '../../api/console-view.ts'
@@ -6,7 +6,7 @@ import { change, linkTo, type Query } from '../address.ts'
 import type { PageProps } from '../agent.ts'
 
 const box = { width: 190, height: 52, letters: 19 } as const
-/** Neighbours of one kind that are drawn; the rest is one box. */
+/** The number of neighbors of one kind to draw. One more box represents the rest. */
 const drawnMax = 10
 
 interface Box {
@@ -17,6 +17,7 @@ interface Box {
   readonly isChosen?: boolean
 }
 
+/** Renders the page. */
 export function NetworkMap({ view: { topology }, query: { network, container } }: PageProps) {
   const links = useMemo(
     () => linksOf(topology, { network, container }),
@@ -34,7 +35,7 @@ export function NetworkMap({ view: { topology }, query: { network, container } }
               change({ network: currentTarget.value, container: '' })
             }
           >
-            <option value="">{container ? `Those of ${container}` : 'Choose one'}</option>
+            <option value="">{container ? `Networks of ${container}` : 'Select a network'}</option>
             {topology.networks.map(({ id, name }) => (
               <option key={id} value={id}>
                 {name}
@@ -47,22 +48,25 @@ export function NetworkMap({ view: { topology }, query: { network, container } }
         <Drawing links={links} />
       ) : (
         <p class="empty">
-          {network || container ? 'That is gone, or nothing is attached to it. ' : ''}
-          Choose a network here, or a container under <a href={linkTo('networks')}>Networks</a>.
+          {network || container ? 'The selection no longer exists or has nothing attached. ' : ''}
+          Select a network here, or a container under <a href={linkTo('networks')}>Networks</a>.
         </p>
       )}
     </>
   )
 }
 
-/** From left to right: containers, their network, its routers, what else these lead to. */
+/** Returns the edges from left to right: containers, their networks, the routers, and the routers' other networks. */
 function linksOf(
   { networks, containers, routers }: TopologyView,
   chosen: Query,
 ): readonly (readonly [Box, Box])[] {
   const boxOf = ({ id, name, subnets }: (typeof networks)[number]): Box => ({
-    ...{ id, name, note: `network ${subnets[0] ?? ''}` },
-    ...{ link: linkTo('map', { network: id }), isChosen: id === chosen.network },
+    id,
+    name,
+    note: `network ${subnets[0] ?? ''}`,
+    link: linkTo('map', { network: id }),
+    isChosen: id === chosen.network,
   })
   const members = containers.filter(
     ({ name, network }) => name === chosen.container || networks[network]?.id === chosen.network,
@@ -72,18 +76,21 @@ function linksOf(
   )
   const links: [Box, Box][] = []
   for (const network of shown) {
-    const stations = members
+    const endpoints = members
       .filter((one) => networks[one.network] === network)
       .map(({ name, host, addresses }) => ({
-        ...{ id: `container ${host} ${name}`, name, note: `${addresses[0] ?? ''} on ${host}` },
-        ...{ link: linkTo('map', { container: name }), isChosen: name === chosen.container },
+        id: `container ${host} ${name}`,
+        name,
+        note: `${addresses[0] ?? ''} on ${host}`,
+        link: linkTo('map', { container: name }),
+        isChosen: name === chosen.container,
       }))
     const switches = network.switches.map((name) => ({
       id: `switch ${name}`,
       name,
       note: 'hardware switch',
     }))
-    for (const one of [...few(stations, 'containers', network.name), ...switches])
+    for (const one of [...few(endpoints, 'containers', network.name), ...switches])
       links.push([one, boxOf(network)])
     for (const { id, name } of routers.filter(({ id }) => network.routers.includes(id))) {
       const router = { id: `router ${id}`, name, note: 'router' }
@@ -91,7 +98,7 @@ function linksOf(
       links.push([boxOf(network), router])
       for (const one of few(others.map(boxOf), 'networks', name)) links.push([router, one])
       if (network.hasWayOut)
-        links.push([router, { id: 'the outside', name: 'Outside', note: 'by the host' }])
+        links.push([router, { id: 'the outside', name: 'Outside', note: 'through the host' }])
     }
   }
   return links
@@ -108,25 +115,25 @@ function few(boxes: readonly Box[], note: string, filter: string): readonly Box[
 
 function Drawing({ links }: { links: ReturnType<typeof linksOf> }) {
   const graph = useMemo(() => {
-    const made = new graphlib.Graph().setGraph({
+    const result = new graphlib.Graph().setGraph({
       rankdir: 'LR',
       nodesep: 12,
       ranksep: 70,
       marginx: 2,
       marginy: 2,
     })
-    for (const one of links.flat()) made.setNode(one.id, { ...one, ...box })
-    for (const [from, to] of links) made.setEdge(from.id, to.id, {})
-    layout(made, { disableOptimalOrderHeuristic: true })
-    return made
+    for (const one of links.flat()) result.setNode(one.id, { ...one, ...box })
+    for (const [from, to] of links) result.setEdge(from.id, to.id, {})
+    layout(result, { disableOptimalOrderHeuristic: true })
+    return result
   }, [links])
   const { width, height } = graph.graph()
-  const cut = (text: string, most: number) =>
+  const truncate = (text: string, most: number) =>
     text.length > most ? `${text.slice(0, most - 1)}…` : text
   return (
     <div class="card map">
       <svg viewBox={`0 0 ${width} ${height}`} width={width}>
-        <title>What is attached to what</title>
+        <title>Network map</title>
         {graph.edges().map(({ v, w }) => {
           const [a, b] = [graph.node(v), graph.node(w)]
           const [left, middle, right] = [a.x + box.width / 2, (a.x + b.x) / 2, b.x - box.width / 2]
@@ -149,10 +156,10 @@ function Drawing({ links }: { links: ReturnType<typeof linksOf> }) {
               <title>{`${name}, ${note}`}</title>
               <rect width={box.width} height={box.height} rx="8" />
               <text x="12" y="22">
-                {cut(name, box.letters)}
+                {truncate(name, box.letters)}
               </text>
               <text x="12" y="40" class="note">
-                {cut(note, box.letters + 7)}
+                {truncate(note, box.letters + 7)}
               </text>
             </g>
           )

@@ -1,13 +1,14 @@
-/** Networks and their containers on all hosts, as tables. */
+/** The page that lists the networks and containers of all hosts. */
 import { useMemo } from 'preact/hooks'
 import type { TopologyView } from '../../api/console-view.ts'
 import { linkTo } from '../address.ts'
 import type { PageProps } from '../agent.ts'
 import { counted, Filter, matcher, Table } from '../parts.tsx'
 
+/** Renders the page. */
 export function Networks({ view: { topology }, query: { filter } }: PageProps) {
   const { networks, containers } = useMemo(() => choose(topology, filter), [topology, filter])
-  const unmatched = filter && `None matches “${filter}”.`
+  const unmatched = filter && `Nothing matches “${filter}”.`
   return (
     <>
       <h1>Networks</h1>
@@ -21,7 +22,8 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
         empty={
           unmatched || (
             <>
-              There is none yet: <code>docker network create --driver midonet NAME</code>
+              No networks exist. Create one with{' '}
+              <code>docker network create --driver midonet NAME</code>
             </>
           )
         }
@@ -29,7 +31,7 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
           Network: ({ id, name }) => <a href={linkTo('map', { network: id })}>{name}</a>,
           Subnets: ({ subnets }) => subnets.join(', '),
           Router: ({ router }) => router,
-          'Way out': ({ hasWayOut }) => (hasWayOut ? 'yes' : 'no'),
+          Egress: ({ hasWayOut }) => (hasWayOut ? 'yes' : 'no'),
           Containers: ({ count }) => count,
         }}
       />
@@ -51,7 +53,7 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
   )
 }
 
-/** What matches a filter; a network also when one of its containers does. */
+/** Returns the matching containers and networks. A network also matches if one of its containers does. */
 function choose(topology: TopologyView, filter: string | undefined) {
   const matches = matcher(filter)
   const routers = new Map(topology.routers.map(({ id, name }) => [id, name]))

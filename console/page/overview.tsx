@@ -1,13 +1,14 @@
-/** What is wrong, with what to do; then how much there is, and who was refused last. */
+/** The overview page: problems, totals and recently denied traffic. */
 import { linkTo } from '../address.ts'
 import type { PageProps, View } from '../agent.ts'
 import { counted } from '../parts.tsx'
-import { RefusedTable, rangeOf, refusedIn, Unheard } from './refused.tsx'
+import { DeniedTable, deniedIn, MissingReports, rangeOf } from './denied.tsx'
 
+/** Renders the page. */
 export function Overview({ view, query }: PageProps) {
   const { hosts, topology } = view
   const [problems, range] = [problemsOf(view), rangeOf(query)]
-  const refused = refusedIn(view, range)
+  const denied = deniedIn(view, range)
   const figures = [
     [
       'hosts',
@@ -16,14 +17,14 @@ export function Overview({ view, query }: PageProps) {
     ],
     ['networks', topology.networks.length, 'Networks'],
     ['networks', topology.containers.length, 'Containers'],
-    ['refused', refused.length, `Refused in the last ${range.name}`],
+    ['refused', denied.length, `Denied in the last ${range.name}`],
   ] as const
   return (
     <>
       <h1>Overview</h1>
       {problems.length === 0 ? (
         <p class="notice good">
-          <strong>All well.</strong> No host reports a problem.
+          <strong>No problems.</strong> All hosts are healthy.
         </p>
       ) : (
         <section class="notice bad">
@@ -37,7 +38,7 @@ export function Overview({ view, query }: PageProps) {
           </ul>
         </section>
       )}
-      <Unheard view={view} />
+      <MissingReports view={view} />
       <div class="figures">
         {figures.map(([page, figure, name]) => (
           <a key={name} class="card" href={linkTo(page)}>
@@ -45,22 +46,23 @@ export function Overview({ view, query }: PageProps) {
           </a>
         ))}
       </div>
-      <h2>Refused last</h2>
-      <RefusedTable
+      <h2>Recently denied</h2>
+      <DeniedTable
         view={view}
-        rows={refused.slice(0, 5)}
-        empty={`Nothing was refused in the last ${range.name}.`}
+        rows={denied.slice(0, 5)}
+        empty={`Nothing was denied in the last ${range.name}.`}
       />
     </>
   )
 }
 
-/** Each once, with the hosts that have it. */
+/** Returns each distinct problem with the hosts that report it. */
 function problemsOf({ hosts }: View): readonly (readonly [string, readonly string[]])[] {
-  const away = 'the agent does not run, or does not reach the store; see midonet status there'
+  const agentDown =
+    'the agent is not running or cannot reach the store; run midonet status on that host'
   const found = new Map<string, readonly string[]>()
   for (const { name, isAlive, report } of hosts)
-    for (const problem of isAlive ? (report?.problems ?? []) : [away])
+    for (const problem of isAlive ? (report?.problems ?? []) : [agentDown])
       found.set(problem, [...(found.get(problem) ?? []), name])
   return [...found]
 }

@@ -1,4 +1,4 @@
-/** Completion in shells: commands, options, names of containers. */
+/** Tests of shell completion for commands, options and container names. */
 import test from 'ava'
 import {
   type CommandTree,
@@ -36,7 +36,7 @@ for (const [typed, expected] of [
     t.deepEqual(await complete(program, typed.split(' '), client), expected)
   })
 
-test('each shell has its lines, and others are told which there are', (t) => {
+test('each supported shell has a script, and the error for another shell lists them', (t) => {
   for (const shell of shells) t.regex(completionScript(shell), /midonet completion words -- /)
   t.throws(() => completionScript('csh'), { message: /bash, zsh, fish/ })
 })

@@ -1,3 +1,4 @@
+/** Tests of `midonet dpctl dump-conntrack`. */
 import test from 'ava'
 import { listConnections } from '../../agent/worker/conntrack.ts'
 import { put, World } from '../forwarder/world.ts'

@@ -1,4 +1,4 @@
-/** The file of flow state: written a little at a time or at once, read whole, cut or strange. */
+/** Tests of the flow state file: incremental and complete writes, and truncated or foreign files. */
 import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -21,7 +21,7 @@ function read(path: string): number[][] | undefined {
 
 const all = pages.map((page) => [...page])
 
-test('what is written at the end is read, for root only, and how long ago it was', (t) => {
+test('the file written at shutdown is root-only, and is read back with its age', (t) => {
   const path = join(folder, 'end')
   t.is(readStateFile(path), undefined)
   new StateFile(path, knowing(pages)).close()
@@ -31,7 +31,7 @@ test('what is written at the end is read, for root only, and how long ago it was
   t.true(agoMs >= 0 && agoMs < 60_000)
 })
 
-test('it is made beside forwarding, takes its place whole, and is made anew', (t) => {
+test('the file is written in steps, replaced atomically, and rewritten periodically', (t) => {
   const path = join(folder, 'beside')
   const file = new StateFile(path, knowing(pages))
   let nowMs = 1000
@@ -47,7 +47,7 @@ test('it is made beside forwarding, takes its place whole, and is made anew', (t
   t.deepEqual(read(path), all)
 })
 
-test('an end in the middle of it writes all again', (t) => {
+test('a shutdown during a periodic write rewrites the whole file', (t) => {
   const path = join(folder, 'middle')
   const file = new StateFile(path, knowing(pages))
   file.tick(limits.intervalMs)
@@ -57,7 +57,7 @@ test('an end in the middle of it writes all again', (t) => {
   t.false(existsSync(`${path}.new`))
 })
 
-test('with nothing to be kept one empty file is written, and no more', (t) => {
+test('an empty state is written only once', (t) => {
   const path = join(folder, 'empty')
   const file = new StateFile(path, knowing([]))
   file.tick(limits.intervalMs)
@@ -67,7 +67,7 @@ test('with nothing to be kept one empty file is written, and no more', (t) => {
   t.false(existsSync(path))
 })
 
-test('a file that is cut gives what came before; a strange one nothing', (t) => {
+test('a truncated file yields its complete pages, and a foreign file yields nothing', (t) => {
   const path = join(folder, 'cut')
   new StateFile(path, knowing(pages.slice(1, 3))).close()
   const whole = readFileSync(path)
@@ -78,13 +78,13 @@ test('a file that is cut gives what came before; a strange one nothing', (t) => 
   }
   writeFileSync(path, 'something else that is long enough to be a head')
   t.is(readStateFile(path), undefined)
-  // As from a clock that has not come so far: before a reboot.
+  // A timestamp in the future comes from before a reboot.
   whole.writeDoubleLE(Number.MAX_VALUE, whole.indexOf('\n') + 1)
   writeFileSync(path, whole)
   t.is(readStateFile(path), undefined)
 })
 
-test('a folder that is not there is no harm', (t) => {
+test('a missing directory does not cause an exception', (t) => {
   const path = join(folder, 'missing', 'file')
   const file = new StateFile(path, knowing(pages))
   t.notThrows(() => file.tick(limits.intervalMs))

@@ -1,3 +1,4 @@
+/** Tests of the parser of MIDONET_TEST_TIMERS. */
 import test from 'ava'
 import { doubtfulVariables } from '../../agent/settings.ts'
 import { readTimers } from '../../agent/timers.ts'

@@ -1,4 +1,4 @@
-/** How a host finds its address of the underlay, and how hosts are listed. */
+/** Tests of the underlay address, the default tunnel zone and the host list. */
 
 import test from 'ava'
 import { followHost } from '../../agent/host/host.ts'
@@ -24,7 +24,7 @@ test('an underlay is an address or a network of either family', (t) => {
     t.false(isUnderlay(text))
 })
 
-test('the host’s address is the one that is asked for, or the first of the network', (t) => {
+test('the underlay address is the configured address, or the first one in the configured network', (t) => {
   t.is(underlayAddress(host, '192.0.2.0/24'), '192.0.2.7')
   t.is(underlayAddress(host, '198.51.100.7'), '198.51.100.7')
   t.is(underlayAddress(host, '2001:db8::/32'), '2001:db8::7')
@@ -32,7 +32,7 @@ test('the host’s address is the one that is asked for, or the first of the net
   t.is(underlayAddress({ id: 'h2', name: 'two' }, '192.0.2.0/24'), undefined)
 })
 
-test('a host joins the default zone, moves in it, and says why it cannot', async (t) => {
+test('a host joins the default zone, updates its address, and reports why it cannot join', async (t) => {
   const store = await openMemoryStore()
   const join = (underlay: string) =>
     store.transact((draft) => {
@@ -47,19 +47,19 @@ test('a host joins the default zone, moves in it, and says why it cannot', async
   t.deepEqual(store.get('zoneMember', 'default_h1')?.address, '192.0.2.7')
   t.is((await join('198.51.100.0/24')).value, undefined)
   t.is(store.get('zoneMember', 'default_h1')?.address, '198.51.100.7')
-  t.regex(String((await join('203.0.113.0/24')).value), /no interface of this host/)
+  t.regex(String((await join('203.0.113.0/24')).value), /no interface has an address in 203/)
   t.true(store.revision > revision)
   await store.transact((draft) => draft.put('tunnelZone', { id: 'default', encapsulation: 'gre' }))
-  t.regex(String((await join('2001:db8::/32')).value), /GRE, which goes over IPv4 only/)
+  t.regex(String((await join('2001:db8::/32')).value), /GRE, which requires IPv4/)
 })
 
-test('an address of the underlay that comes after the agent is noticed', async (t) => {
+test('an underlay address that appears after the start is registered', async (t) => {
   const store = await openMemoryStore()
   let interfaces: NonNullable<Host['interfaces']> = []
   let glances = 0
   const stop = followHost(store, {
     describe: () => ({ id: 'h1', name: 'one', interfaces }),
-    glance() {
+    fingerprint() {
       glances++
       return JSON.stringify(interfaces)
     },
@@ -82,7 +82,7 @@ test('an address of the underlay that comes after the agent is noticed', async (
   t.is(store.revision, revision, 'once')
 })
 
-test('this host is looked at without asking for links each time', async (t) => {
+test('the check for interface changes does not list the links each time', async (t) => {
   const store = await openMemoryStore()
   let looks = 0
   const describe = () => {
@@ -114,7 +114,7 @@ test('this host is looked at without asking for links each time', async (t) => {
   t.is(looks, 1)
 })
 
-test('hosts are listed with what they have', (t) => {
+test('hosts are listed with their state, ports and zones', (t) => {
   const text = formatHosts({
     hosts: [host, { id: 'h2', name: 'another' }],
     zones: [{ id: 'default', name: 'default', encapsulation: 'vxlan' }],
@@ -126,7 +126,7 @@ test('hosts are listed with what they have', (t) => {
     text,
     [
       'HOST  NAME     AGENT  PORTS  TUNNEL ZONES',
-      'h2    another  away   0      -',
+      'h2    another  down   0      -',
       'h1    one      alive  1      default 192.0.2.7',
     ].join('\n'),
   )

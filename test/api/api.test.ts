@@ -1,8 +1,9 @@
+/** Tests of the API's status, trace and repair routes and its error format. */
 import test from 'ava'
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
 
-test('status and traces are answered by whoever knows', async (t) => {
+test('status and trace requests reach their handlers', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   t.deepEqual(await send(path, 'GET', '/status'), { status: 200, body: { ready: true } })
   const trace = await send(path, 'POST', '/trace', { port: 'p', packet: 'icmp' })
@@ -21,7 +22,7 @@ test('the topology can be read by kind and id', async (t) => {
 
 test('errors are JSON with a code and a message', async (t) => {
   const trace = async () => {
-    throw new RangeError('x is no port; midonet status lists ports')
+    throw new RangeError('port x not found; midonet status lists ports')
   }
   const { apiSocketPath: path } = await startAgent(t, { trace })
   const cases = [
@@ -43,7 +44,7 @@ test('errors are JSON with a code and a message', async (t) => {
   }
 })
 
-test('a status that fails is an error, not a hang', async (t) => {
+test('a failing status handler yields an error response', async (t) => {
   const status = async () => {
     throw new RangeError('no status')
   }
@@ -54,12 +55,12 @@ test('a status that fails is an error, not a hang', async (t) => {
   })
 })
 
-test('a removal that waits for somebody’s word goes on when it comes', async (t) => {
+test('POST /repair confirms a paused deletion', async (t) => {
   const held = new HeldRemovals()
   const { apiSocketPath: path } = await startAgent(t, { held })
   const nothing = await send(path, 'POST', '/repair', {})
   t.is(nothing.status, 404)
-  t.regex(String(nothing.body?.message), /^no removal waits for a word/)
+  t.regex(String(nothing.body?.message), /^no deletion is awaiting confirmation/)
   const most = { gone: 9, all: 10, cause: { code: 'store-endpoints-missing' } } as const
   t.false(held.allows('docker', most))
   t.is((await send(path, 'POST', '/repair', { source: 'store' })).status, 404)

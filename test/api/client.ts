@@ -1,4 +1,4 @@
-/** A client of the API for tests: headers both ways, and streams. */
+/** An API client for tests, with access to headers and event streams. */
 import { type IncomingHttpHeaders, request } from 'node:http'
 
 export interface RestAnswer {
@@ -14,7 +14,7 @@ export interface RestRequest {
   readonly body?: unknown
 }
 
-/** Asks the API on a unix socket. A string body is sent as it is. */
+/** Sends a request to a Unix socket. A string body is sent unchanged. */
 export function rest(
   socketPath: string,
   method: string,
@@ -41,7 +41,7 @@ export function rest(
   })
 }
 
-/** Events of a stream until `until` says so of the end of the text so far. */
+/** Reads an event stream until `until` accepts the text received so far. */
 export function events(
   socketPath: string,
   path: string,

@@ -1,6 +1,6 @@
 /**
- * Requests made from the API's own description of itself, right and nearly right: none is answered
- * with a fault of ours, and one that is refused has changed nothing.
+ * Valid and almost valid requests, generated from the OpenAPI document. No request may cause an internal
+ * error, and a rejected request must change nothing.
  */
 
 import test from 'ava'
@@ -15,8 +15,8 @@ type Json = Readonly<Record<string, unknown>>
 
 const numRuns = scaled(isLong ? 10_000 : 300)
 
-/** Few ids, so that objects find each other. */
-const ids = fc.constantFrom('a', 'b', 'c', 'a', 'b', 'nobody', '../x', '', '__proto__')
+/** The set of ids is small, so that references often resolve. */
+const ids = fc.constantFrom('a', 'b', 'c', 'a', 'b', 'absent', '../x', '', '__proto__')
 const texts = fc.oneof(
   { weight: 8, arbitrary: ids },
   fc.constantFrom('10.1.0.1', '10.1.0.1/24', '10.1.0.0/16', '0.0.0.0/0', '02:00:00:00:00:0a'),
@@ -24,7 +24,7 @@ const texts = fc.oneof(
   fc.string({ maxLength: 8 }),
 )
 
-/** Values of a schema; now and then something else altogether. */
+/** Generates values for a schema, and occasionally a value of another type. */
 function valueFor(schema: Json, depth = 0): fc.Arbitrary<unknown> {
   const odd = fc.constantFrom<unknown>(null, -1, 1e300, '', [], {}, true, [[]])
   if (depth > 6) return odd
@@ -73,7 +73,7 @@ interface Call {
   readonly body: unknown
 }
 
-/** Every operation of the document, with its parameters filled in. */
+/** Generates calls of every operation in the document. */
 function callsOf(document: Json): fc.Arbitrary<Call> {
   const schemas = (document.components as { schemas: Record<string, Json> }).schemas
   const resolve = (schema: Json): Json =>
@@ -119,7 +119,7 @@ function everything(store: Store): string {
   return JSON.stringify(kinds.map((kind) => store.list(kind)))
 }
 
-test(`no request is a fault of ours, and none half done (seed ${seed})`, async (t) => {
+test(`no request causes an internal error or a partial change (seed ${seed})`, async (t) => {
   t.timeout(600_000)
   const { apiSocketPath: path, store } = await startAgent(t)
   const document = (await rest(path, 'GET', '/v1/openapi.json')).body as Json
@@ -142,7 +142,7 @@ test(`no request is a fault of ours, and none half done (seed ${seed})`, async (
   for (const status of [200, 201, 204, 400, 404, 409]) t.true(isOften(counts.get(status) ?? 0, 4))
 })
 
-test('the description names every kind, and its schemas stand', async (t) => {
+test('the OpenAPI document has a valid schema for every kind', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   const { body, status } = await rest(path, 'GET', '/v1/openapi.json')
   t.is(status, 200)

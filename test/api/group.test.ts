@@ -1,4 +1,4 @@
-/** The API tells address groups whole, however their addresses are written. */
+/** Tests that the API returns complete address groups, regardless of how their addresses are stored. */
 import test from 'ava'
 import { startAgent } from '../driver/agent.ts'
 import { events, rest } from './client.ts'
@@ -6,7 +6,7 @@ import { events, rest } from './client.ts'
 const path = '/v1/addressGroup/g'
 const all = Array.from({ length: 50 }, (_, at) => `10.1.0.${at + 1}`)
 
-test('a long group has what was put into it, one by one or at once', async (t) => {
+test('a large group contains all addresses, whether added individually or together', async (t) => {
   const { apiSocketPath: socket, store } = await startAgent(t)
   await rest(socket, 'PUT', path, { body: { name: 'web', addresses: all } })
   const stream = events(socket, '/v1/watch?kind=addressGroup', (text) => text.includes('10.9.9.9'))
@@ -15,7 +15,7 @@ test('a long group has what was put into it, one by one or at once', async (t) =
   const patched = await rest(socket, 'PATCH', path, {
     body: { addresses: [...others, '10.9.9.9'] },
   })
-  t.is(store.list('groupedAddress').length, 2, 'the list is not written anew')
+  t.is(store.list('groupedAddress').length, 2, 'the list is not rewritten')
   const wanted = { id: 'g', name: 'web', addresses: [...others, '10.9.9.9'] }
   t.deepEqual(patched.body, wanted)
   const read = await rest(socket, 'GET', path)

@@ -1,4 +1,4 @@
-/** The topology over HTTP: collections, preconditions, transactions, streams. */
+/** Tests of the REST API: collections, preconditions, transactions and watch streams. */
 
 import { request } from 'node:http'
 import test from 'ava'
@@ -19,7 +19,7 @@ const routerPort = (id: string, address: string) => ({
   addresses: [address],
 })
 
-test('an object is made, read, changed and deleted', async (t) => {
+test('an object is created, read, changed and deleted', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   const made = await rest(path, 'POST', '/v1/router', { body: { name: 'shop', adminUp: true } })
   t.is(made.status, 201)
@@ -41,7 +41,7 @@ test('an object is made, read, changed and deleted', async (t) => {
   t.is((await rest(path, 'PUT', '/v1/router/x', { body: { adminUp: true } })).status, 201)
 })
 
-test('a change that waits is not made once its caller has gone', async (t) => {
+test('a queued change is discarded after its client disconnects', async (t) => {
   const store = await openMemoryStore()
   t.teardown(() => store.close())
   let free = () => {}
@@ -78,7 +78,7 @@ test('a change that waits is not made once its caller has gone', async (t) => {
   )
 })
 
-test('who changes what another has changed meanwhile is held back', async (t) => {
+test('a conditional request fails after a concurrent change', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   const made = await rest(path, 'POST', '/v1/router', { body: router })
   const stale = { 'If-Match': String(made.headers.etag) }
@@ -103,7 +103,7 @@ test('who changes what another has changed meanwhile is held back', async (t) =>
   t.is((await rest(path, 'GET', '/v1/router/r', { headers: unchanged })).status, 304)
 })
 
-test('errors name the field and leave nothing behind', async (t) => {
+test('a validation error names the field and changes nothing', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   await rest(path, 'POST', '/v1/router', { body: router })
   const before = store.revision
@@ -145,7 +145,7 @@ test('errors name the field and leave nothing behind', async (t) => {
   t.is(store.revision, before)
 })
 
-test('lists are filtered and come in pages', async (t) => {
+test('lists are filtered and paginated', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   await rest(path, 'POST', '/v1/router', { body: router })
   const operations = Array.from({ length: 25 }, (_, at) => ({
@@ -183,7 +183,7 @@ test('lists are filtered and come in pages', async (t) => {
   t.is((ofRouter.body as unknown[]).length, 25)
 })
 
-test('a transaction is done whole or not at all', async (t) => {
+test('a transaction is atomic', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   const link = (peer: string) => ({ kind: 'bridge', bridge: 'b', adminUp: true, peer })
   const both = [
@@ -209,7 +209,7 @@ test('a transaction is done whole or not at all', async (t) => {
   t.is(store.list('bridge').length, 1)
 })
 
-test('a stream tells what stands, then each change in order', async (t) => {
+test('a stream sends the current objects, then each change in order', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   await rest(path, 'POST', '/v1/router', { body: router })
   const stream = events(path, '/v1/watch?kind=router,chain&list=true', (text) =>
@@ -234,7 +234,7 @@ test('a stream tells what stands, then each change in order', async (t) => {
   )
 })
 
-test('a stream that ends makes room, and one more than there is room for is refused', async (t) => {
+test('a stream beyond the limit is rejected, and a closed stream frees its slot', async (t) => {
   const { apiSocketPath: path } = await startAgent(t)
   for (let count = 0; count < watchLimits.watchersMax + 5; count++)
     await events(path, '/v1/watch?kind=router', () => true).text
@@ -249,7 +249,7 @@ test('a stream that ends makes room, and one more than there is room for is refu
   await Promise.all(open.map(({ text }) => text))
 })
 
-test('what stands is told whole, also when it is more than may wait of changes', async (t) => {
+test('the initial listing is complete even if it exceeds the buffer limit', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   const count = 20_000
   await store.transact((draft) => {
@@ -265,7 +265,7 @@ test('what stands is told whole, also when it is more than may wait of changes',
   t.is(text.match(/^event: change$/gm)?.length, count)
 })
 
-test('who asks for what is applied is told when the datapath reflects it, in order', async (t) => {
+test('applied=true sends each change in order after the datapath has applied it', async (t) => {
   const waiting: (() => void)[] = []
   const settled = () => new Promise<void>((resolve) => waiting.push(resolve))
   const { apiSocketPath: path, store } = await startAgent(t, { settled })

@@ -1,11 +1,11 @@
-/** Secrets of the topology: taken by the API, told to nobody. */
+/** Tests that the API accepts secrets and never reveals them. */
 import test from 'ava'
 import { startAgent } from '../driver/agent.ts'
 import { events, rest } from './client.ts'
 
 const peer = { id: 'p', router: 'r', asn: 3, address: '10.0.1.2', password: 'open-sesame' }
 
-test('a password is told in no answer, and stays when what was told is written back', async (t) => {
+test('no response contains a password, and writing back the placeholder preserves it', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   await rest(path, 'POST', '/v1/router', { body: { id: 'r', adminUp: true } })
   const watch = '/v1/watch?kind=bgpPeer&list=true'

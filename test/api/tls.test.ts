@@ -1,4 +1,4 @@
-/** The API over TCP: TLS only, and only what a token may. */
+/** Tests of the TCP listener: TLS, tokens and their scopes. */
 
 import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -67,7 +67,7 @@ function ask(port: number, method: string, path: string, token?: string, body?: 
   })
 }
 
-test('a token is needed; one may read, another also write', async (t) => {
+test('a token is required, and its scope limits the methods', async (t) => {
   const { port, tokens, reload } = await serve(t)
   const router = { adminUp: true }
   t.is(await ask(port, 'GET', '/v1/router'), 401)
@@ -140,7 +140,7 @@ test('a body that is too large is an invalid request', async (t) => {
   t.deepEqual([response.statusCode, JSON.parse(body).code], [413, 'INVALID_REQUEST'])
 })
 
-test('without TLS there is no answer', async (t) => {
+test('a request without TLS gets no response', async (t) => {
   const { port } = await serve(t)
   const seen = await new Promise<string>((resolve) => {
     const socket = connect(port, '127.0.0.1', () => socket.write('GET /status HTTP/1.1\r\n\r\n'))
@@ -154,7 +154,7 @@ test('without TLS there is no answer', async (t) => {
   t.notRegex(seen, /200/)
 })
 
-test('tokens that others could read, and lines that are none, are refused without showing them', (t) => {
+test('a readable or malformed token file is rejected without revealing a token', (t) => {
   const dir = folder(t)
   for (const [text, mode] of [
     [`write ${writeToken}\n`, 0o644],
@@ -169,7 +169,7 @@ test('tokens that others could read, and lines that are none, are refused withou
     t.notRegex(error?.message ?? '', /www|short/)
   }
   const missing = t.throws(() => readTokens(join(dir, 'none')), { instanceOf: ApiError })
-  t.regex(missing?.message ?? '', /no such file.*chmod 600/)
+  t.regex(missing?.message ?? '', /no such file.*mode 600/)
   const tokens = readTokens(writeTokenFile(dir, `read ${readToken}\nwrite ${writeToken}\n`))
   t.is(readFileSync(join(dir, 'tokens'), 'utf8').length, 77)
   t.is(rightOf(tokens, `Bearer ${writeToken}`), 'write')

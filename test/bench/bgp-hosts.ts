@@ -1,5 +1,5 @@
 /**
- * The same 10 000 routes, until another host than the gateway uses them: two hosts over one etcd.
+ * The time until a second host uses 10,000 routes that the gateway host has learned. Both share one etcd.
  *
  *   host 2     host 1 (gateway) ─ up1 ═ eth0 in hs-r1 (AS 3)
  */
@@ -33,7 +33,7 @@ export async function benchBgpHosts(): Promise<Row[]> {
   }
 }
 
-/** What is no host's: namespaces that are made in a host's own are not seen by others. */
+/** Runs a script outside the hosts, because a namespace created on one host is invisible to the others. */
 async function sh(script: string): Promise<string> {
   const { code, stdout, stderr } = await guest.run('sh', '-c', script)
   return code === 0 ? stdout : `${stdout}${stderr} (status ${code})`
@@ -65,7 +65,7 @@ ip -n ${router} link set eth0 up`)) +
   await until(async () => (await countLearned(hosts.stage(1))) === 1, 'the session')
 }
 
-/** The network namespace of FRR, which has a name in its agent's mount namespace only. */
+/** Returns FRR's network namespace, whose name exists only in the agent's mount namespace. */
 function namespaceOf({ dir }: Stage): string {
   const [name = ''] = readdirSync(`${dir}/run/bgp`)
   const pid = readFileSync(`${dir}/run/bgp/${name}/zebra.pid`, 'utf8').trim()

@@ -1,4 +1,4 @@
-/** How long it takes until 10 000 routes of a real router are known, by FRR and by an agent. */
+/** The time that FRR and the agent take to learn 10,000 routes from a real router. */
 import { rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,23 +11,23 @@ const rounds = 3
 const many = 10_000
 const limits = { waitMs: 60_000 } as const
 
-/** Something that should have come about did not. */
+/** An expected event did not occur. */
 export class BenchError extends Error {
   override readonly name = 'BenchError'
   readonly code = 'BENCH'
 }
 
 export interface LearningWorld {
-  /** The namespace of the router outside. */
+  /** The namespace of the external router. */
   readonly router: string
-  /** The namespace of our FRR. */
+  /** The namespace of the agent's FRR. */
   readonly path: string
   sh(script: string): Promise<string>
-  /** Learned routes that forwarding has taken in, at the host that matters; one before the first. */
+  /** Returns the number of learned routes in the measured host's worker. It is 1 at the start. */
   count(): Promise<number>
 }
 
-/** From the first route outside to the last one where it is used: our worker, or FRR's kernel. */
+/** Measures from the first external route until the last one is in the worker, or in FRR's kernel table. */
 export async function measureLearning({ router, path, sh, count }: LearningWorld) {
   const monitor = openRouteMonitor(path, bgpProtocol)
   const file = join(tmpdir(), `midonet-routes-${process.pid}`)
@@ -48,7 +48,7 @@ export async function measureLearning({ router, path, sh, count }: LearningWorld
       }
       await until(isLearned, 'FRR to learn all', 5)
       peer.push(performance.now() - start)
-      await until(async () => (await count()) > many, 'all to be told', 20)
+      await until(async () => (await count()) > many, 'the agent to learn all', 20)
       ours.push(performance.now() - start)
       writeFileSync(file, lines('del').join('\n'))
       await sh(`ip -n ${router} -batch ${file}`)
@@ -61,7 +61,7 @@ export async function measureLearning({ router, path, sh, count }: LearningWorld
   return { ours: median(ours), peer: median(peer) }
 }
 
-/** The agent answers after its worker has taken in what came before. */
+/** Counts the learned routes. The agent responds after its worker has applied all earlier changes. */
 export async function countLearned(stage: Stage): Promise<number> {
   const status = await stage.ask('GET', '/status')
   const { store } = { store: undefined, ...Object(status) }
@@ -75,7 +75,7 @@ export async function until(
 ): Promise<void> {
   const end = performance.now() + limits.waitMs
   while (!(await isSo())) {
-    if (performance.now() > end) throw new BenchError(`${what} did not come about`)
+    if (performance.now() > end) throw new BenchError(`timed out waiting for ${what}`)
     await sleep(everyMs)
   }
 }

@@ -1,6 +1,6 @@
 /**
- * BGP in the walk-through's world, against what FRR itself needs there: for a kernel route that is
- * added by hand to be seen at the next router, for 10 000 to be learned; and silent loss with BFD.
+ * BGP compared with plain FRR in the same topology: advertising one route, learning 10,000 routes, and
+ * detecting a silent link failure with BFD.
  */
 
 import { openRouteMonitor } from '../../datapath/linux/route-monitor.ts'
@@ -63,7 +63,7 @@ async function furnish(stage: Stage): Promise<void> {
   await until(() => hasLearned(stage, fromWorld), 'the session')
 }
 
-/** From the request to the kernel of the next router; FRR's: from a kernel route of r2 to there. */
+/** Measures from the API request (for FRR, a kernel route on r2) until the next router's kernel has the route. */
 async function benchAdvertise(stage: Stage, path: string) {
   const monitor = openRouteMonitor(path, bgpProtocol)
   const [ours, peer]: [number[], number[]] = [[], []]
@@ -107,7 +107,7 @@ async function benchFailover(stage: Stage): Promise<number> {
   const took: number[] = []
   for (let round = 0; round < 3; round++) {
     await until(() => hasLearned(stage, fromWorld), 'the session')
-    // BFD is up some time after BGP is.
+    // The BFD session starts after the BGP session.
     await waitFor('BFD', () => sessionsOf(stage), '10.0.1.2 Established up')
     await stage.sh('ip link set tap0 nomaster')
     const start = performance.now()

@@ -1,4 +1,4 @@
-/** What the command line costs beyond Node itself, in turn in one run: start, and 10 000 ports. */
+/** The overhead of `midonet cli` over Node.js itself: startup, and listing 10,000 ports. */
 import { spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -46,7 +46,7 @@ async function fill(store: Store): Promise<void> {
   })
 }
 
-/** Medians, each round one of either. */
+/** Returns the medians of alternating runs. */
 async function inTurn(folder: string, command: readonly string[]) {
   const [ours, peer]: [number[], number[]] = [[], []]
   for (let round = 0; round < rounds; round++) {

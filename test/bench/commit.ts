@@ -1,11 +1,11 @@
 /**
- * From a commit on one host until it is applied on three, topology and datapath, against a bare
- * put in the same etcd until three watches of it, one at each member, tell it:
+ * The time from a commit on one host until three hosts have applied it to their datapaths. The peer is a
+ * plain put in the same etcd, until a watch on each of the three members reports it:
  *
  *   agent 1 ── PUT ─▶ etcd ─▶ agents 1, 2, 3 ─▶ their datapaths ─▶ event of /v1/watch?applied=true
  *   client  ── put ─▶ etcd ─▶ watches 1, 2, 3
  *
- * In turn, so that whatever else the machine does befalls both.
+ * The two alternate, so that background load affects both equally.
  */
 import { Agent, request } from 'node:http'
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
@@ -13,11 +13,11 @@ import { Hosts, HostsError } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
 
 const rounds = 500
-/** Of both alike: it takes so many until what runs in an agent and in this process is compiled. */
+/** The number of rounds after which the JIT compiler has optimized the agents and this process. */
 const warmUp = 1_500
 const patienceMs = 10_000
 
-/** Calls back when all of `count` have told of it. */
+/** Counts the watchers that have reported an event. */
 class Heard {
   readonly #count: number
   #wanted = ''
@@ -28,12 +28,12 @@ class Heard {
     this.#count = count
   }
 
-  /** Resolves when everybody has told of `what`. @throws HostsError */
+  /** Resolves when all watchers have reported `what`. @throws HostsError */
   all(what: string): Promise<void> {
     this.#wanted = what
     this.#by.clear()
     return new Promise((resolve, reject) => {
-      const late = (): void => reject(new HostsError(`${what} was not told in time`))
+      const late = (): void => reject(new HostsError(`${what} was not reported in time`))
       const timer = setTimeout(late, patienceMs)
       this.#done = () => {
         clearTimeout(timer)
@@ -78,7 +78,7 @@ export async function benchCommit(): Promise<Row[]> {
 
 type Act = (mark: string) => Promise<number>
 
-/** The bridge of a bound port is changed: all forwarding sides have to take it. */
+/** Changes the bridge of a bound port, which every worker must apply. */
 async function agents(hosts: Hosts, closing: (() => void)[]): Promise<Act> {
   const heard = new Heard(hosts.stages.length)
   for (const [at, { dir }] of hosts.stages.entries()) {
@@ -114,7 +114,7 @@ async function agents(hosts: Hosts, closing: (() => void)[]): Promise<Act> {
   }
 }
 
-/** A connection of its own for each watch and for the put, as the agents have. */
+/** Like the agents, each watch and the put use a separate connection. */
 async function bare({ etcd }: Hosts, closing: (() => void)[]): Promise<Act> {
   const endpoints = etcd.endpoints.split(',')
   const heard = new Heard(endpoints.length)

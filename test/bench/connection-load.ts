@@ -1,15 +1,15 @@
 /**
- * New TCP connections, one after the other, each for a byte that is asked and one that is answered:
- * what is measured is what the network does for a connection, and little of the tool.
+ * A minimal load generator that opens TCP connections in sequence. Each carries a one-byte request and a
+ * one-byte reply, so the network's cost per connection dominates.
  *
- *     node connection-load.js ask ADDRESS PORT SECONDS      prints how many there were in a second
- *     node connection-load.js open ADDRESS PORT COUNT       so many to that one port; fails when one does
- *     node connection-load.js answer PORT                   takes and ends them, until it is ended
+ *     node connection-load.js ask ADDRESS PORT SECONDS      print the connections per second
+ *     node connection-load.js open ADDRESS PORT COUNT       open COUNT connections to one port, or fail
+ *     node connection-load.js answer PORT                   serve connections until terminated
  *
- * `ask-udp` and `answer-udp` do the same with a datagram each way, from a new port each time.
+ * `ask-udp` and `answer-udp` exchange one datagram in each direction, from a new source port each time.
  *
- * They go to `portCount` ports in turn: a client has 28 000 ports for each, and a tuple is not used
- * again within a round.
+ * Connections rotate over `portCount` ports. A client has 28,000 source ports for each, so no tuple is reused
+ * within a round.
  */
 import koffi from 'koffi'
 import {
@@ -30,7 +30,7 @@ export const portCount = 16
 
 const [afInet, sockStream, sockDgram, pollIn] = [2, 1, 2, 1]
 const [solSocket, soRcvtimeo] = [1, 20]
-/** A datagram that is not answered within this time is lost, and does not count. */
+/** A datagram without a reply within this time is lost and is not counted. */
 const lostUs = 100_000n
 const libc = koffi.load(null)
 const connect = libc.func('int connect(int, const uint8_t *, unsigned int)')
@@ -39,7 +39,7 @@ const accept = libc.func('int accept(int, uintptr_t, uintptr_t)')
 const recvfrom = libc.func('long recvfrom(int, uintptr_t, size_t, int, uintptr_t, uintptr_t)')
 const sendto = libc.func('long sendto(int, uintptr_t, size_t, int, uintptr_t, unsigned int)')
 
-/** The byte; at 16 a client's address, and at 32 its size. */
+/** The payload byte is at offset 0, the client's address at 16, and the address length at 32. */
 const { address: byte, view: memory } = arena(4096)
 /** struct timeval of a 64-bit kernel. */
 const patience = new Uint8Array(new BigInt64Array([0n, lostUs]).buffer)
@@ -49,7 +49,7 @@ function askTcp(target: Uint8Array | undefined): boolean {
   check('connect', connect(fd, target, 16))
   check('write', write(fd, byte, 1))
   if (read(fd, byte, 1) !== 1) throw new Error('no answer')
-  // The server ends first, so that this side's port is free at once.
+  // The server closes first, so that the client's port does not enter TIME_WAIT.
   read(fd, byte, 1)
   close(fd)
   return true
@@ -93,7 +93,7 @@ function answerUdp(fd: number): void {
 }
 
 function answer(once: typeof answerTcp, type: number, firstPort: number): never {
-  // struct pollfd, asm-generic/poll.h: the descriptor, what is waited for, what came.
+  // struct pollfd (asm-generic/poll.h): fd, events, revents.
   const { address, view: polled } = arena(4096)
   for (let at = 0; at < portCount; at++) {
     const fd = check('socket', socket(afInet, type, 0))

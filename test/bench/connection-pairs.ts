@@ -1,15 +1,15 @@
-/** Containers that ask and answer by connection-load.ts, and what stands between them. */
+/** Client and server containers that run connection-load.ts, and the policy between them. */
 import { type Engine, EngineError } from '../lab/engine.ts'
 import { portCount } from './connection-load.ts'
 import { client, type Measure, type Pair } from './docker.ts'
 
-/** The program that makes and takes connections. */
+/** The path of the load generator. */
 export const load = new URL('connection-load.js', import.meta.url).pathname
-/** Of the `portCount` that servers listen on. */
+/** The first of the `portCount` ports that servers listen on. */
 export const firstPort = 7000
 const rules = 100
 
-/** One way that new connections take, and the one of Docker's bridge that it is compared with. */
+/** A path for new connections, and the equivalent path on Docker's bridge. */
 export interface Way {
   readonly name: string
   readonly measure: Measure
@@ -18,7 +18,7 @@ export interface Way {
   readonly goal: number
 }
 
-/** Starts a container; returns its process. `options` are those of `docker run`. */
+/** Starts a container with the `docker run` options, and returns its PID. */
 export async function start(
   engine: Engine,
   name: string,
@@ -29,7 +29,7 @@ export async function start(
   return Number(await engine.mustDocker('inspect', '-f', '{{.State.Pid}}', name))
 }
 
-/** Starts a container that answers. `prefix` is a command that runs its server. */
+/** Starts a server container. `prefix` is a wrapper command for the server. */
 export async function pairTo(
   engine: Engine,
   asks: number,
@@ -48,7 +48,7 @@ export async function pairTo(
   return { name, client: asks, server, address: address.trim() }
 }
 
-/** TCP connections in a second. `prefix` is a command that runs the client. */
+/** Measures TCP connections per second. `prefix` is a wrapper command for the client. */
 export function newConnections(
   engine: Engine,
   seconds = 1,
@@ -60,8 +60,8 @@ export function newConnections(
 }
 
 /**
- * A security group of a hundred rules, whose last lets connections in. Returns what `docker run` takes
- * for the network of a member.
+ * Creates a security group of 100 rules, of which only the last allows the connections. Returns the
+ * `--network` value for a member.
  */
 export async function makeGroup(engine: Engine, network: string): Promise<string> {
   const words = ['chain create name web']
@@ -74,7 +74,7 @@ export async function makeGroup(engine: Engine, network: string): Promise<string
   return `name=${network},driver-opt=org.midonet.security-groups=web`
 }
 
-/** Does lines of `midonet cli`. @throws EngineError */
+/** Runs commands of `midonet cli`. @throws EngineError */
 export async function command(engine: Engine, lines: readonly string[]): Promise<void> {
   const { code, stderr } = await engine.midonet('cli', ...lines.flatMap((one) => ['-e', one]))
   if (code !== 0) throw new EngineError(`midonet cli: ${stderr}`)

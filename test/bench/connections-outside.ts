@@ -1,6 +1,6 @@
 /**
- * Containers and the world outside, through our way out and that of Docker's own bridge: streams, round
- * trips, and new connections, also those that come to published ports.
+ * External traffic compared with Docker's bridge: throughput, round trips, and new connections, both egress
+ * and to published ports.
  */
 import { type Engine, EngineError, hostAddress, outsideAddress } from '../lab/engine.ts'
 import { portCount } from './connection-load.ts'
@@ -10,7 +10,7 @@ import type { Row } from './row.ts'
 
 const seconds = '1'
 
-/** Starts the servers outside. `ours` and `peer` are pairs of containers, whose clients go there. */
+/** Starts the external servers, and returns pairs that connect the clients of `ours` and `peer` to them. */
 export function serveOutside(engine: Engine, ours: Pair, peer: Pair): readonly [Pair, Pair] {
   const away = ['ip', 'netns', 'exec', 'outside'] as const
   engine.spawn(...away, 'iperf3', '-s')
@@ -23,7 +23,7 @@ export function serveOutside(engine: Engine, ours: Pair, peer: Pair): readonly [
   ]
 }
 
-/** What connections that stand get through, of pairs that `serveOutside` has made. */
+/** Measures established connections between the pairs from `serveOutside`. */
 export async function benchStanding(engine: Engine, ours: Pair, peer: Pair): Promise<Row[]> {
   const stream = await compare(tcpStream(engine), [ours, peer])
   const trips = await compare(roundTrips(engine), [ours, peer])
@@ -33,7 +33,7 @@ export async function benchStanding(engine: Engine, ours: Pair, peer: Pair): Pro
   ]
 }
 
-/** The ways of new connections out and in, of pairs that `serveOutside` has made. */
+/** Returns the egress and ingress paths for new connections of the pairs from `serveOutside`. */
 export async function waysOutside(engine: Engine, ours: Pair, peer: Pair): Promise<Way[]> {
   const measure = newConnections(engine)
   const linked = { ...ours, name: 'link', client: await startBehindLink(engine) }
@@ -51,7 +51,7 @@ export async function waysOutside(engine: Engine, ours: Pair, peer: Pair): Promi
   ]
 }
 
-/** A container of a subnet that two routers have, which its uplink therefore translates. */
+/** Starts a container in a subnet that two routers use, so that its uplink performs NAT. */
 async function startBehindLink(engine: Engine): Promise<number> {
   for (const name of ['twin1', 'twin2'])
     await engine.mustDocker(
@@ -67,7 +67,7 @@ function udpQuestions(engine: Engine): Measure {
     Number(await client(engine, pair, ...ask, pair.address, String(firstPort), seconds))
 }
 
-/** A container whose ports the host has from `port` on; the pair's name is that port. */
+/** Starts a container that publishes its ports from `port` upwards. The pair is named after that port. */
 async function publish(engine: Engine, network: string, port: number): Promise<Pair> {
   const last = portCount - 1
   const options = ['-p', `${port}-${port + last}:${firstPort}-${firstPort + last}`]

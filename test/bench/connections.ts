@@ -1,6 +1,6 @@
 /**
- * New connections and what they cost the agent, against Docker's own bridge without any rule: on one
- * network, by a router, into a security group, to a load balancer, and out and in (connections-outside.ts).
+ * The rate of new connections and their upcalls, compared with Docker's bridge without rules: within a
+ * network, through a router, into a security group, to a load balancer, and to and from the outside.
  */
 import { Engine } from '../lab/engine.ts'
 import { command, makeGroup, newConnections, pairTo, start, type Way } from './connection-pairs.ts'
@@ -10,14 +10,14 @@ import type { Row } from './row.ts'
 
 const vip = '203.0.113.7'
 
-/** Measures the rows of `conn` within a host, as an agent comes. */
+/** Measures the single-host rows of `conn` with the default settings. */
 export function benchConnections(): Promise<Row[]> {
   return onEngine({}, async (engine, same, peer) =>
     measureWays(engine, await waysInside(engine, same, peer), 'conn-upcalls'),
   )
 }
 
-/** Measures the rows of the way out and in; those with the fast path end in `-fast`. */
+/** Measures the rows for egress and published ports. The fast path's rows end in `-fast`. */
 export async function benchOutside(fastPath: 'off' | 'on'): Promise<Row[]> {
   const rows = await onEngine({ MIDONET_FAST_PATH: fastPath }, async (engine, same, peer) => {
     const outside = serveOutside(engine, same, peer)
@@ -47,7 +47,7 @@ async function onEngine(
   }
 }
 
-/** A row for each way, and one of that name for the most upcalls that any has cost. */
+/** Returns a row for each path, and a row called `name` for the highest number of upcalls. */
 async function measureWays(engine: Engine, ways: readonly Way[], name: string): Promise<Row[]> {
   const rows: Row[] = []
   const upcalls = new Map<string, number>()
@@ -73,7 +73,7 @@ async function waysInside(engine: Engine, same: Pair, peer: Pair): Promise<Way[]
   ]
 }
 
-/** Every port of the VIP leads to the same port of a member. */
+/** Creates a VIP that forwards every port to the same port of a member. */
 function balance(engine: Engine, members: readonly Pair[]): Promise<void> {
   const create = 'load-balancer front pool all create'
   return command(engine, [
@@ -84,7 +84,7 @@ function balance(engine: Engine, members: readonly Pair[]): Promise<void> {
   ])
 }
 
-/** Packets that the agent sees of ten thousand connections. */
+/** Counts the upcalls that 10,000 connections cause. */
 async function countUpcalls(engine: Engine, { measure, ours }: Way): Promise<number> {
   const upcalls = async () => {
     const { stdout } = await engine.midonet('dpctl', 'show')

@@ -1,4 +1,4 @@
-/** How soon the console shows five thousand containers and answers a key; what a scrape costs traffic. */
+/** The console's load time and input latency with 5,000 containers, and the cost of a metrics scrape. */
 
 import { Console } from '../../agent/console/console.ts'
 import { readSettings } from '../../agent/settings.ts'
@@ -18,7 +18,7 @@ export async function benchConsole(): Promise<Row[]> {
   return [...(await pictures()), await scrapeCost()]
 }
 
-/** From a key in the filter until the frame after it is drawn, in the page's own time. */
+/** Measures in the page, from a keystroke in the filter until the next frame is drawn. */
 const typing = (text: string) => `new Promise((resolve) => {
   const [field, startMs] = [document.querySelector('input'), performance.now()]
   field.value = '${text}'
@@ -43,7 +43,7 @@ async function pictures(): Promise<Row[]> {
   const [first, keys]: [number[], number[]] = [[], []]
   try {
     for (let round = 0; round < rounds; round++) {
-      // Nothing is kept from the round before, by the agent or by the browser.
+      // Neither the agent nor the browser may use a cache from the previous round.
       source = new Console(parts, { list: () => [] })
       const page = await browser.newPage()
       const startMs = performance.now()

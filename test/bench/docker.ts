@@ -1,30 +1,30 @@
 /**
- * Our network against Docker's own bridge network on the same engine, interleaved:
+ * MidoNet compared with Docker's bridge network on the same engine, in alternation:
  *
  *    bench1 ─ a, b        bench2 ─ c        plain (Docker's bridge) ─ p, q
  *        └─── router ───────┘
  *
- * And against the physical line: two namespaces with one veth pair between them, and nothing else (`limit`).
- * In containers of a network Docker's name server turns connection tracking on, which no driver can save: so
- * also against such a pair between a and b themselves (`line`).
+ * The row `limit` compares with two namespaces that are joined by a plain veth pair. Docker's DNS server
+ * enables connection tracking in every container, which no driver can avoid, so the row `line` compares with
+ * a veth pair between a and b themselves.
  *
- * Each figure is the median of eleven, after a warm-up. The tools run in the containers' network
- * namespaces, so that nothing of Docker but its network is measured.
+ * Each figure is the median of eleven rounds after a warm-up. The tools run directly in the containers'
+ * network namespaces, so that only the network is measured.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Engine, EngineError, image } from '../lab/engine.ts'
 import type { Row } from './row.ts'
 
-/** Many and short: what else the machine does meets both sides alike, and a median leaves it out. */
+/** Many short rounds spread background load over both sides, and the median discards it. */
 const rounds = 11
 const seconds = 1
 const attachRounds = 25
 const udpLoad = new URL('udp-load.js', import.meta.url).pathname
 
-/** Both ends of a round trip: where the scheduler puts them would weigh more than the network. */
+/** Both ends of a round trip share a CPU, because scheduler placement would otherwise dominate the result. */
 export const oneCpu = ['taskset', '-c', '0'] as const
 
-/** Two containers that talk, and how. */
+/** A client container and a server container. */
 export interface Pair {
   readonly name: string
   readonly client: number
@@ -34,7 +34,7 @@ export interface Pair {
 
 export type Measure = (pair: Pair) => Promise<number>
 
-/** Measures all rows that need Docker. */
+/** Measures all rows that require Docker. */
 export async function benchDocker(): Promise<Row[]> {
   const engine = await Engine.start()
   try {
@@ -95,7 +95,7 @@ async function makePairs(engine: Engine) {
   } satisfies Record<string, Pair>
 }
 
-/** Joins the networks of two processes by a veth pair. */
+/** Connects the network namespaces of two processes with a veth pair. */
 async function wire(engine: Engine, name: string, asks: number, server: number): Promise<Pair> {
   const pair = { name, client: asks, server, address: '10.4.0.2' }
   const script = `ip link add wire type veth peer name wire netns ${server}
@@ -115,7 +115,7 @@ export async function makeContainer(engine: Engine, name: string, network: strin
   return { pid, address: await engine.address(name, network) }
 }
 
-/** Medians by pair; the pairs take turns, and another goes first in each round. */
+/** Returns the median for each pair. The pairs alternate, and their order rotates. */
 export async function compare(
   measure: Measure,
   pairs: readonly Pair[],
@@ -127,7 +127,7 @@ export async function compare(
       const pair = pairs[(at + round + pairs.length) % pairs.length]
       if (pair === undefined) continue
       const figure = await measure(pair)
-      // The first round warms up: flows, neighbours, caches.
+      // The first round warms up flows, neighbor tables and caches.
       if (round >= 0) figures.get(pair)?.push(figure)
     }
   return new Map([...figures].map(([pair, all]) => [pair, median(all)]))
@@ -149,7 +149,7 @@ export function tcpStream(engine: Engine): Measure {
   }
 }
 
-/** Counted where they are read. */
+/** Measures the rate of small UDP packets at the receiver. */
 function smallUdp(engine: Engine): Measure {
   const received = async (pair: Pair) => {
     const { stdout } = await engine.run('cat', `/proc/${pair.server}/net/snmp`)
@@ -162,7 +162,7 @@ function smallUdp(engine: Engine): Measure {
   }
 }
 
-/** From the median latency of one way: the mean tells more of what else the machine does. */
+/** Derives round trips from the median one-way latency, because background load distorts the mean. */
 export function roundTrips(engine: Engine): Measure {
   return async (pair) => {
     const time = ['-t', String(seconds)]
@@ -181,7 +181,7 @@ export function roundTrips(engine: Engine): Measure {
   }
 }
 
-/** A container's whole life, which is attaching and detaching it and what Docker does besides. */
+/** Measures a container's complete life cycle, including Docker's own work. */
 export async function compareAttach(
   name: string,
   engine: Engine,
@@ -196,7 +196,7 @@ export async function compareAttach(
       const started = performance.now()
       await engine.mustDocker('run', '--rm', '--network', network, image, 'true')
       if (round >= 0) times.get(network)?.push((performance.now() - started) / 1000)
-      // Docker cleans up a moment after the command has ended.
+      // Docker finishes its cleanup shortly after the command exits.
       await sleep(300)
     }
   const of = (network: string) => median(times.get(network) ?? [])

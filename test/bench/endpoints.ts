@@ -1,11 +1,10 @@
 /**
- * 10 000 endpoints, one after the other as Docker makes them: its calls for an address, an endpoint
- * and a join, through the real driver and the real store over an etcd, on four hosts that share one
- * bridge. Each host has a forwarder over a datapath in memory. No link is made: what the kernel
- * takes for one is not ours.
+ * Sequential creation of 10,000 endpoints with Docker's calls (RequestAddress, CreateEndpoint, Join). The
+ * real driver and the etcd store run on four hosts that share one bridge, each with an in-memory datapath. No
+ * interface is created, so the kernel's time is excluded.
  *
- * The row compares the last thousand with the first after a warm-up, in processor time of all four
- * hosts: unlike the time that passes, it does not tell of what else the machine does.
+ * The row compares the last thousand endpoints with the first thousand after a warm-up. It uses the CPU time
+ * of all four hosts, which background load affects less than elapsed time.
  */
 import type { Link, Links } from '../../datapath/link.ts'
 import { type DriverContext, Recent, Turns } from '../../driver/context.ts'
@@ -60,7 +59,7 @@ export async function benchEndpoints(count = 10_000): Promise<Row[]> {
   }
 }
 
-/** A host with its network, whose bridge all share. */
+/** Creates a host with a network on the shared bridge. */
 async function openHost(url: string, at: number): Promise<Host> {
   const id = `host-${at}`
   const store = await openEtcdStore(url, { host: id })
@@ -101,7 +100,7 @@ async function openHost(url: string, at: number): Promise<Host> {
   return { context, network, pool: String(PoolID), close }
 }
 
-/** What Docker calls when a container starts. */
+/** Makes the calls that Docker makes when a container starts. */
 async function attach({ context, network, pool }: Host, id: string): Promise<void> {
   const asked = { PoolID: pool, Address: '', Options: {} }
   const { Address } = await call(context, 'IpamDriver.RequestAddress', asked)
@@ -119,7 +118,7 @@ async function call(
   return { ...(await answer?.(context, body)) }
 }
 
-/** Takes everything, and has nothing. */
+/** An implementation of `Links` that does nothing. */
 class NoLinks implements Links {
   list = (): readonly Link[] => []
   find = (): undefined => undefined

@@ -1,4 +1,4 @@
-/** How long the store takes to refuse a change that etcd cannot take, and to catch up with etcd. */
+/** The time that the store takes to reject a change that etcd cannot commit, and to catch up with etcd. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -17,7 +17,7 @@ import type { Row } from './row.ts'
 
 interface Setup {
   readonly cluster: EtcdCluster
-  /** Has committed once. */
+  /** A store that has already committed a change. */
   readonly store: EtcdStore
   /** Opens another store on the same replica. */
   readonly open: () => Promise<EtcdStore>
@@ -90,7 +90,7 @@ async function timeRefusal(code: string, commit: () => Promise<unknown>): Promis
   return performance.now() - began
 }
 
-/** From opening a store that has missed `revisions` until its first commit. */
+/** Measures from opening a store that has missed `revisions` until its first commit. */
 async function timeCatchUp({ cluster, store, open }: Setup, revisions: number): Promise<number> {
   await store.close()
   await writeRevisions(cluster, revisions)

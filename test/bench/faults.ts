@@ -11,7 +11,7 @@ import type { Row } from './row.ts'
 const seed = 1
 const duration = { peer: null, better: 'lower' } as const
 
-/** From the end of a fault until all agents have etcd's topology and all stations reach each other. */
+/** Measures from the end of a fault until all agents are current and all endpoints reach each other. */
 export async function benchFaults(): Promise<Row[]> {
   const world = await FaultWorld.open({ isSecure: true, hasClocks: true })
   try {

@@ -1,12 +1,11 @@
 /**
- * How long the first packet of a connection is under way, from a station to another one of this
- * machine, whose monotonic clock is the same:
+ * The one-way latency of a connection's first packet between two namespaces, which share a monotonic clock:
  *
- *     node first-packet.js echo ADDRESS…              prints `ready`; answers how long each took
- *     node first-packet.js send FROM COUNT ADDRESS…   to each address in turn, each packet from a
- *                                                     port of its own, the first of them FROM
+ *     node first-packet.js echo ADDRESS…              print `ready`, then reply with each packet's latency
+ *     node first-packet.js send FROM COUNT ADDRESS…   send to the addresses in rotation, each packet from
+ *                                                     a new source port, starting at FROM
  *
- * The sender prints a line a packet: its address, the source that the other end saw, nanoseconds.
+ * The sender prints one line per packet: the destination, the source that the receiver saw, and nanoseconds.
  */
 import { createSocket } from 'node:dgram'
 
@@ -27,7 +26,7 @@ function echo(addresses: readonly string[]): void {
   }
 }
 
-/** What the other end tells of one packet from `from`, or that nothing came. */
+/** Sends one packet from port `from`, and returns the receiver's report or a timeout marker. */
 function send(from: number, address: string): Promise<string> {
   return new Promise((resolve) => {
     const socket = createSocket('udp4')

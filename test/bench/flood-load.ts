@@ -1,12 +1,12 @@
 /**
- * Keeps a processor busy, with or without a flood of SYNs from its own address, each of another pair of ports.
+ * Keeps one CPU busy, either by spinning or with a SYN flood in which each packet has different ports.
  *
- *     node flood-load.js flood SOURCE TARGET PORT COUNT     to COUNT ports from PORT on
- *     node flood-load.js flood SOURCE TARGET 1 65535        a scan of all ports
+ *     node flood-load.js flood SOURCE TARGET PORT COUNT     flood COUNT ports, starting at PORT
+ *     node flood-load.js flood SOURCE TARGET 1 65535        scan all ports
  *     node flood-load.js spin
  *
- * It prints a line when it begins. At the end of its input it prints how many it has sent in a second;
- * after `limitMs` it ends by itself, and fails.
+ * It prints a line when it starts, and its packet rate when its input ends. It exits with an error after
+ * `limitMs`.
  */
 import { randomInt } from 'node:crypto'
 import { writeSync } from 'node:fs'
@@ -16,13 +16,13 @@ import { parseIp } from '../../packet/address.ts'
 import { socketAddress } from './socket-address.ts'
 
 const limitMs = 30_000
-/** Between two looks at the input. */
+/** The number of packets between two checks of the input. */
 const batch = 256
 const [afInet, sockRaw, protoTcp, pollIn] = [2, 3, 6, 1]
 const [headerSize, lowestPort, sourcePorts] = [20, 1024, 64_512]
 const connect = koffi.load(null).func('int connect(int, const uint8_t *, unsigned int)')
 
-/** Returns what sends the next SYN and says whether it went; RFC 9293 section 3.1. */
+/** Returns a function that sends the next SYN (RFC 9293 section 3.1) and returns true on success. */
 function openFlood(source: number, target: number, port: number, count: number): () => boolean {
   const fd = check('socket', socket(afInet, sockRaw, protoTcp))
   check('connect', connect(fd, socketAddress(target, 0), 16))
@@ -32,7 +32,7 @@ function openFlood(source: number, target: number, port: number, count: number):
   view.setUint16(14, window)
   const halves = (ip: number) => (ip >>> 16) + (ip & 0xffff)
   const fixed = halves(source) + halves(target) + protoTcp + headerSize + synFlags + window
-  // Else each flood would repeat the connections of the one before.
+  // A random start prevents a flood from repeating the connections of the previous one.
   let next = randomInt(sourcePorts * count)
   return () => {
     const srcPort = lowestPort + (Math.floor(next / count) % sourcePorts)
@@ -45,7 +45,7 @@ function openFlood(source: number, target: number, port: number, count: number):
 }
 
 function keepBusy(step: () => boolean): void {
-  // struct pollfd, asm-generic/poll.h, of descriptor 0.
+  // struct pollfd (asm-generic/poll.h) for descriptor 0.
   const input = arena(4096)
   input.view.setInt16(4, pollIn, true)
   writeSync(1, 'begun\n')

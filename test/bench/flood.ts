@@ -1,11 +1,12 @@
 /**
- * What one container's flood of SYNs, or its port scan, takes from others. All four are members of one security group:
+ * The effect of one container's SYN flood or port scan on other containers. All four are in one security
+ * group:
  *
  *    processor 0:  a ── connections, round trips ── b
  *    processor 1:  flooder ── SYNs ──> target
  *
- * Without the flood the flooder spins, so that only the network differs. Half of its SYNs are let in, and
- * stay half open; the others the group refuses. The scan goes through all ports, again and again.
+ * In the baseline the flooder spins, so that only the network load differs. The group allows half of the
+ * SYNs, which remain half-open, and denies the rest. The scan cycles through all ports.
  */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
@@ -38,12 +39,12 @@ export async function benchFlood(): Promise<Row[]> {
     const server = ['nsenter', '-t', String(calm.server), '-n', '--'] as const
     engine.spawn(...server, ...oneCpu, 'sockperf', 'server', '-p', '11111')
     const attack = await pairTo(engine, await start(engine, 'flooder', member), 'target', member)
-    // Its kernel would reset what the target answers.
+    // The flooder's kernel would otherwise reset the target's replies.
     await client(engine, attack, 'iptables', '-A', 'INPUT', '-p', 'tcp', '-j', 'DROP')
     const addresses = [await engine.address('flooder', 'one'), attack.address]
     const measure = (name: string, first: number, count: number) =>
       measureBeside(engine, calm, attack.client, name, [...addresses, `${first}`, `${count}`])
-    // The scan first: after the flood the flooder has used up its limit.
+    // The scan runs first, because the flood exhausts the flooder's connection limit.
     const scan = await measure('scan', 1, 65_535)
     return [...(await measure('flood', firstPort, 2 * portCount)), ...scan]
   } finally {
@@ -51,7 +52,7 @@ export async function benchFlood(): Promise<Row[]> {
   }
 }
 
-/** The rows of one kind of load; `flooder` is a process, `words` are for flood-load.ts. */
+/** Measures the rows of one load. `flooder` is a PID, and `words` are the arguments of flood-load.ts. */
 async function measureBeside(
   engine: Engine,
   calm: Pair,
@@ -83,7 +84,7 @@ async function measureBeside(
   ]
 }
 
-/** Runs flood-load.ts in the network of a process. Returns what ends it and tells its rate. */
+/** Runs flood-load.ts in a process's network namespace. The returned function stops it and returns its rate. */
 async function startLoad(
   engine: Engine,
   pid: number,

@@ -1,4 +1,4 @@
-/** What it costs to remove the flows of one tag among a million: as much as they are, no more. */
+/** The cost of invalidating one tag among a million flows, which must depend only on the number of affected flows. */
 import { FlowTable } from '../../forwarder/flow/table.ts'
 import { macTag, neighborTag, portTag, stateTag, type Tag } from '../../simulator/table/tag.ts'
 import type { Row } from './row.ts'
@@ -8,12 +8,11 @@ const few = 10_000
 const rounds = 9
 
 /**
- * `invalidate-1m`: µs for each flow removed by a tag that a thousand flows carry, among a million
- * (ours) and among ten thousand (peer). `invalidate-1m-each`: the same among a million for a tag of
- * a hundred thousand flows (ours) and one of a thousand (peer).
+ * Measures microseconds per removed flow. `invalidate-1m` removes 1,000 flows from a million (ours) and from
+ * 10,000 (peer). `invalidate-1m-each` removes 100,000 flows (ours) and 1,000 flows (peer) from a million.
  */
 export function benchFlows(): Row[] {
-  // So that all is compiled before it is measured.
+  // This run warms up the JIT compiler.
   costEach(fill(few), few, 1000)
   const large = fill(many)
   const [thousand, most] = [1000, 100_000].map((count) => costEach(large, many, count))
@@ -26,10 +25,10 @@ export function benchFlows(): Row[] {
 }
 
 const sources = [] as const
-/** Groups of flows that share one more tag. */
+/** The tags that groups of flows share. */
 const [one, others] = [portTag('one'), portTag('others')]
 
-/** Flows as of routed connections: facts that many share, and one that is its own. */
+/** Fills a table with flows that, like routed connections, have several shared tags and one unique tag. */
 function fill(count: number): FlowTable {
   const table = new FlowTable()
   for (let n = 0; n < count; n++) add(table, n, others)
@@ -49,7 +48,7 @@ function add(table: FlowTable, n: number, group: Tag): void {
   table.add(n, basis, 0, 30_000)
 }
 
-/** The least of several rounds, in µs for each flow; the flows are spread over the table. */
+/** Returns the lowest time per flow of several rounds, in microseconds. The flows are spread over the table. */
 function costEach(table: FlowTable, size: number, count: number): number {
   let least = Number.POSITIVE_INFINITY
   for (let round = 0; round < rounds; round++) {

@@ -1,12 +1,13 @@
 /**
- * What is measured in a guest that counts instructions: a nanosecond there is one, so that figures
- * repeat on any machine. The kernel module's flows against ovs-vswitchd, and simulations alone.
+ * Benchmarks in a QEMU guest that counts one instruction as one nanosecond, so that the figures are
+ * reproducible on any machine. They compare the Open vSwitch datapath with ovs-vswitchd, and measure the
+ * simulator alone.
  */
 import { runInVm } from '../vm/vm.ts'
 import type { Row } from './row.ts'
 import { BenchError } from './sim-world.ts'
 
-/** What flow-load.ts prints, as far as it is a figure here. */
+/** The figures that flow-load.ts prints. */
 interface FlowLoad {
   readonly flowsPerSecond: number
   readonly firstPacketUs: number
@@ -16,7 +17,7 @@ interface FlowLoad {
   readonly adoptMs: number
 }
 
-/** New flows, their first packets, memory and adoption, ours and ovs-vswitchd in one guest. */
+/** Compares flow setup, first-packet latency, memory and adoption with ovs-vswitchd in one guest. */
 export async function benchOvs(): Promise<Row[]> {
   const loads: FlowLoad[] = []
   for (const args of ['ours', 'peer', 'ours acl', 'peer acl', 'ours adopt']) {
@@ -25,7 +26,7 @@ export async function benchOvs(): Promise<Row[]> {
   }
   const [ours, peer, oursAcl, peerAcl, adopt] = loads
   if (!ours || !peer || !oursAcl || !peerAcl || !adopt)
-    throw new BenchError('a guest did not say what it measured')
+    throw new BenchError('a guest printed no result')
   const lower = { peer: null, better: 'lower' } as const
   return [
     versus('ovs-new-flows', 'flows/s', ours.flowsPerSecond, peer.flowsPerSecond, 1.5, 'higher'),
@@ -45,8 +46,8 @@ export async function benchOvs(): Promise<Row[]> {
 }
 
 /**
- * New connections into a security group: ours, ovs-vswitchd's and OVN's, each in a guest. `-conn` are those of
- * real TCP, `-echo` a frame each way.
+ * Compares new connections into a security group with ovs-vswitchd and OVN, each in its own guest. The
+ * `-conn` rows use real TCP, and the `-echo` rows use one frame in each direction.
  */
 export async function benchGroupOnModule(): Promise<Row[]> {
   const lines: unknown[] = []
@@ -60,7 +61,7 @@ export async function benchGroupOnModule(): Promise<Row[]> {
   return [...rows('conn', 'connectionsPerSecond'), ...rows('echo', 'echoesPerSecond')]
 }
 
-/** A TCP stream and round trips whose flows are all there. */
+/** Measures throughput and round trips after all flows are installed. */
 async function benchSteady(): Promise<Row[]> {
   const lines: unknown[] = []
   for (const side of ['ours', 'peer'])
@@ -100,7 +101,7 @@ function readLoad(line: unknown): FlowLoad {
 /** @throws BenchError */
 function numberOf(line: unknown, name: string): number {
   const value: unknown = typeof line === 'object' && line !== null ? Reflect.get(line, name) : line
-  if (typeof value !== 'number') throw new BenchError(`the guest did not say ${name}`)
+  if (typeof value !== 'number') throw new BenchError(`the guest did not report ${name}`)
   return value
 }
 
@@ -113,7 +114,7 @@ const simGoals = {
   'sim-vip': 25_000,
 } as const
 
-/** Instructions of a simulation whose flow goes into the datapath in memory. */
+/** Counts the instructions of one simulation, including the flow's installation in the in-memory datapath. */
 export async function benchSimCost(): Promise<Row[]> {
   const [line] = await jsonLines('node build/test/guest/sim-cost.js')
   const costOf = (name: string): number => numberOf(line, name)
@@ -137,7 +138,7 @@ export async function benchSimCost(): Promise<Row[]> {
   ]
 }
 
-/** Runs a command in a counting guest; its lines of JSON. @throws BenchError */
+/** Runs a command in a counting guest and parses its JSON lines. @throws BenchError */
 async function jsonLines(command: string): Promise<readonly unknown[]> {
   const { status, output } = await runInVm(command, { icount: true, timeoutS: 1800 })
   if (status !== 0) throw new BenchError(`${command} ended with ${status} in the guest: ${output}`)

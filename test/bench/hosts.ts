@@ -1,10 +1,10 @@
 /**
- * Two hosts: our tunnels against the kernel's own bridge and VXLAN, side by side on the same hosts
- * and the same underlay, in turn:
+ * MidoNet's tunnels compared with the kernel's bridge and VXLAN, in alternation on the same two hosts and
+ * underlay:
  *
  *    a ── host 1 ═ our VXLAN ═ host 2 ── b        p ── br-k, vx-k ═ VXLAN ═ vx-k, br-k ── q
  *
- * Each figure is the median of many short slices, after a warm-up.
+ * Each figure is the median of many short slices after a warm-up.
  */
 import { type ChildProcess, type ExecFileException, execFile, spawn } from 'node:child_process'
 import { readdirSync, readFileSync } from 'node:fs'
@@ -14,14 +14,14 @@ import type { Row } from './row.ts'
 
 const rounds = 11
 const seconds = 1
-/** Small packets are counted in shorter ones. */
+/** The number of slices for small packets, which are shorter. */
 const slices = 15
 const sliceSeconds = 0.5
 const mtu = 1450
 const udpLoad = new URL('udp-load.js', import.meta.url).pathname
-/** Both ends of a round trip: where the scheduler puts them would weigh more than the network. */
+/** Both ends of a round trip share a CPU, because scheduler placement would otherwise dominate the result. */
 const oneCpu = ['taskset', '-c', '0'] as const
-/** The same for a flow of small packets, whose receiver must not take the sender's processor. */
+/** The sender and the receiver of small packets are pinned to different CPUs. */
 const [sendCpu, receiveCpu] = ['0', String(Math.min(1, availableParallelism() - 1))]
 
 interface Pair {
@@ -102,7 +102,7 @@ function run(words: readonly string[]): Promise<string> {
 const client = ({ client: name }: Pair, ...command: readonly string[]): Promise<string> =>
   run(['netns', 'exec', `hs-${name}`, ...command])
 
-/** Medians of both; they take turns, and another goes first in each round. */
+/** Returns both medians. The sides alternate, and their order changes in each round. */
 export async function row(
   name: string,
   unit: string,
@@ -114,7 +114,7 @@ export async function row(
   for (let round = -1; round < times; round++)
     for (const isOurs of round % 2 === 0 ? [true, false] : [false, true]) {
       const figure = await measure(isOurs ? ours : peer)
-      // The first round warms up: flows, neighbours, caches.
+      // The first round warms up flows, neighbor tables and caches.
       if (round >= 0) figures[isOurs ? 'ours' : 'peer'].push(figure)
     }
   return {
@@ -132,7 +132,7 @@ export async function tcpStream(pair: Pair): Promise<number> {
   return JSON.parse(await client(pair, ...words)).end.sum_received.bits_per_second / 1e9
 }
 
-/** From the median latency of one way: the mean tells more of what else the machine does. */
+/** Derives round trips from the median one-way latency, because background load distorts the mean. */
 async function roundTrips(pair: Pair): Promise<number> {
   const words = ['sockperf', 'ping-pong', '-i', pair.address, '-t', String(seconds)]
   const text = await client(pair, ...oneCpu, ...words)
@@ -141,9 +141,9 @@ async function roundTrips(pair: Pair): Promise<number> {
 }
 
 /**
- * Counted where the network ends, at the receiver's IP: whether a receiver that others hold up has room
- * for them says nothing of it. Over the time for which the sender had its processor, or the kernel's thread
- * there, which takes over what is left of a sender that has had its turn.
+ * Counts packets at the receiver's IP layer, because a socket overflow does not reflect the network. The rate
+ * refers to the CPU time of the sender plus that of ksoftirqd on its CPU, which finishes the sender's
+ * deferred work.
  */
 async function smallUdp(pair: Pair): Promise<number> {
   const received = async () => {
@@ -158,14 +158,14 @@ async function smallUdp(pair: Pair): Promise<number> {
   return ((await received()) - before) / seconds
 }
 
-/** For how long the thread has run that does network work on the sender's processor; 0: not to be seen. */
+/** Returns the CPU time of ksoftirqd on the sender's CPU, or 0 if that thread is not visible. */
 function threadSeconds(): number {
   for (const pid of readdirSync('/proc').filter((name) => /^\d+$/.test(name))) {
     try {
       if (readFileSync(`/proc/${pid}/comm`, 'utf8') !== `ksoftirqd/${sendCpu}\n`) continue
       return Number(readFileSync(`/proc/${pid}/schedstat`, 'utf8').split(' ')[0]) / 1e9
     } catch {
-      // A process that has ended meanwhile.
+      // The process has exited.
     }
   }
   return 0

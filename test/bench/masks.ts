@@ -1,4 +1,4 @@
-/** The eBPF program's time for one packet: under the last of all masks, against under the only one. */
+/** The eBPF program's time per packet when the last of all masks matches, compared with a single mask. */
 import { testRun } from '../../datapath/ebpf/bpf.ts'
 import { FlowStore } from '../../datapath/ebpf/flow-store.ts'
 import { masksMax } from '../../datapath/ebpf/layout.ts'

@@ -1,4 +1,4 @@
-/** How soon a new port of Neutron's forwards, and how long an agent takes to be told ten thousand. */
+/** The time until a new Neutron port forwards, and the time to synchronize 10,000 ports to an agent. */
 import assert from 'node:assert/strict'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Cloud } from '../lab/openstack/cloud.ts'
@@ -25,7 +25,7 @@ export async function benchOpenStack(): Promise<Row[]> {
   }
 }
 
-/** Ports of ours and ports that no agent hears of take turns: a machine's speed changes by the minute. */
+/** Alternates between synchronized ports and baseline ports, because the machine's speed varies over minutes. */
 async function portBind(cloud: Cloud, network: string): Promise<Row> {
   await muteDriver(cloud)
   const [told, untold]: [number[], number[]] = [[], []]
@@ -38,7 +38,7 @@ async function portBind(cloud: Cloud, network: string): Promise<Row> {
   return { name: 'port-bind', unit: 'ms', ours: all - own, peer: null, goal: 300, better: 'lower' }
 }
 
-/** Milliseconds from the request for a bound port until it forwards; of an untold one, until the answer. */
+/** Measures from the request for a bound port until it forwards, or for a baseline port until the response. */
 async function createPort(cloud: Cloud, network_id: string, isTold: boolean): Promise<number> {
   const startMs = performance.now()
   const { id } = await cloud.create('ports', {
@@ -47,7 +47,7 @@ async function createPort(cloud: Cloud, network_id: string, isTold: boolean): Pr
   })
   if (isTold) await plug(cloud, id)
   const tookMs = performance.now() - startMs
-  // What Neutron still does for this port must not slow the next.
+  // Neutron's remaining work for this port must not slow down the next one.
   if (isTold) assert(await cloud.becomes(`ports/${id}`, 'ACTIVE'))
   await cloud.call('DELETE', `ports/${id}`)
   if (isTold) await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
@@ -56,11 +56,11 @@ async function createPort(cloud: Cloud, network_id: string, isTold: boolean): Pr
 
 const tapOf = (port: string) => `tap${port.slice(0, 11)}`
 
-/** What nova and then libvirt do. It returns when the datapath has the port. */
+/** Does what Nova and libvirt do, and returns when the datapath has the port. */
 async function plug(cloud: Cloud, port: string): Promise<void> {
   const tap = tapOf(port)
   const make = `ip tuntap add ${tap} mode tap; ip link set ${tap} up`
-  // As by sudo. A caller's NODE_EXTRA_CA_CERTS would triple the time that Node.js takes to start.
+  // The environment is cleared as under sudo. NODE_EXTRA_CA_CERTS would triple the startup time of Node.js.
   const script = `${make}; env -i ${process.execPath} ${mmCtl} --bind-port ${port} ${tap}; ${make}`
   assert.equal((await cloud.host(0).run('sh', '-ec', script)).stderr, '')
   const deadline = performance.now() + 10_000
@@ -70,7 +70,7 @@ async function plug(cloud: Cloud, port: string): Promise<void> {
   }
 }
 
-/** From Neutron's database into an etcd of three members. The ports are taken out of Neutron again. */
+/** Measures a full synchronization from Neutron's database to a three-member etcd, then deletes the ports. */
 async function fullSync(cloud: Cloud, network: string, subnet: string): Promise<Row> {
   const group = await cloud.named('security-groups', 'default')
   const said = await cloud.controller.sh(`systemctl kill neutron-rpc-server
@@ -85,7 +85,7 @@ mariadb neutron -e 'delete from standardattributes where id > 1000000'`)
   return { name: 'full-sync', unit: 's', ours, peer: null, goal: 10, better: 'lower' }
 }
 
-/** Neutron's own time is that with a driver which binds, and tells nobody: so it is for ports named `untold`. */
+/** Patches the driver to bind ports named `untold` without notifying an agent, which yields Neutron's baseline. */
 async function muteDriver(cloud: Cloud): Promise<void> {
   await cloud.controller.sh(`cd /usr/lib/python3/dist-packages/midonet_openstack/neutron
 sed -i "/def _tell_port/a\\        if context.current['name'] == 'untold': return" mechanism.py

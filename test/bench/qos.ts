@@ -1,4 +1,4 @@
-/** The throughput that UDP and TCP get under a bandwidth limit, against that limit. */
+/** The UDP and TCP throughput under a bandwidth limit, compared with that limit. */
 import { Engine } from '../lab/engine.ts'
 import { ServiceStage } from '../lab/service-suite.ts'
 import type { Row } from './row.ts'

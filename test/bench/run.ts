@@ -35,7 +35,7 @@ import { benchTrace } from './trace.ts'
 import { benchVtep } from './vtep.ts'
 
 interface Bench {
-  /** Those it is run by, besides by none. */
+  /** The names that select the benchmark. */
   readonly names: readonly string[]
   readonly needs?: readonly Download[]
   readonly run: () => readonly Row[] | Promise<readonly Row[]>
@@ -95,7 +95,7 @@ for (const { names, needs = [], run } of chosen) {
     fetchDownloads(needs)
     rows.push(...(await run()))
   } catch (error) {
-    // What others have measured is not lost with it.
+    // A failure must not discard the results of the other benchmarks.
     console.error(`${names.join(', ')}: not measured:`, error)
     process.exitCode = 1
   }

@@ -1,7 +1,7 @@
 /**
- * A simulated cluster of 1000 hosts and 100 000 ports (test/topology/scale.ts), and 150 hosts that
- * create an endpoint in the same moment. Prints all that was measured, and rows of what must stay
- * small. Takes minutes, and 4 GB of memory.
+ * A simulated cluster of 1,000 hosts and 100,000 ports (test/topology/scale.ts), and 150 hosts that create an
+ * endpoint simultaneously. It prints all measurements and returns rows for those with a goal. It takes
+ * several minutes and 4 GB of memory.
  */
 import { measureContention, measureScale } from '../topology/scale-measure.ts'
 import type { Row } from './row.ts'

@@ -1,8 +1,9 @@
 /**
- * What a scrape of the metrics in every second costs new connections; Prometheus's usual is one in 15.
+ * The effect of one metrics scrape per second on the rate of new connections. Prometheus typically scrapes
+ * every 15 s.
  *
- * Whole seconds differ from each other by far more than the hundredth that is asked about. So one steady load
- * is counted in short spans, every other one with a scrape, and what those lack is taken off a second's count.
+ * The rate varies between seconds by far more than the 1% goal. A steady load is therefore counted in short
+ * spans, every second one with a scrape, and the difference is subtracted from the count of one second.
  */
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
@@ -67,7 +68,7 @@ async function scrape(socketPath: string): Promise<void> {
   assert.match(await text(answer), /^midonet_connections /m)
 }
 
-/** tcpPassiveOpens of RFC 1213, the sixth figure. */
+/** Reads tcpPassiveOpens (RFC 1213), which is the sixth counter. */
 function passiveOpens(file: string): number {
   return Number(/^Tcp:(?: -?\d+){5} (\d+)/m.exec(readFileSync(file, 'utf8'))?.[1])
 }

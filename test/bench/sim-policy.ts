@@ -1,8 +1,8 @@
-/** Topologies of the bench with chains: a routed packet through each of them. */
+/** The chains and load balancers that the simulator benchmark routes packets through. */
 import type { Rule } from '../../topology/model.ts'
 import { type Item, put } from '../forwarder/world.ts'
 
-/** A chain of `count` rules, each about one address group and port; the last lets all pass. */
+/** Returns a chain of `count` rules, each for one address group and port. The last rule accepts everything. */
 export function ruleItems(count: number): Item[] {
   const groups = [...Array(100).keys()].map((n) =>
     put('addressGroup', {
@@ -28,7 +28,7 @@ export function ruleItems(count: number): Item[] {
   ]
 }
 
-/** A chain that lets connections be opened and answered. */
+/** Returns a stateful chain that allows new connections and their replies. */
 export function statefulItems(): Item[] {
   return [
     put('chain', { id: 'c' }),
@@ -41,7 +41,7 @@ export function statefulItems(): Item[] {
   ]
 }
 
-/** A chain that changes each source. */
+/** Returns a chain that applies SNAT to every packet. */
 export function snatItems(): Item[] {
   const ports = { first: 1024, last: 65535 }
   const targets = [{ first: '20.0.0.1', last: '20.0.0.1', ports }]
@@ -51,7 +51,7 @@ export function snatItems(): Item[] {
   ]
 }
 
-/** A load balancer before the second network's stations. */
+/** Returns a load balancer for the endpoints of the second network. */
 export function vipItems(count: number): Item[] {
   return [
     put('loadBalancer', { id: 'lb', router: 'r', adminUp: true }),

@@ -1,4 +1,4 @@
-/** What the bench simulates: two bridges and a router, with chains or without, and packets for them. */
+/** The topologies and packets of the simulator benchmark: two bridges and a router, with or without chains. */
 
 import { commitState } from '../../forwarder/commit.ts'
 import { flowActions } from '../../forwarder/flow/actions.ts'
@@ -15,11 +15,11 @@ import { ruleItems, snatItems, statefulItems, vipAddress, vipItems } from './sim
 
 export const stations = 64
 
-/** One row of the bench: packets by number, each of another flow for 4032 numbers. */
+/** The workload of one row. Its first 4,032 packets belong to distinct flows. */
 export interface SimWorld {
   readonly name: string
   readonly topology: VirtualTopology
-  /** Valid until the next call. */
+  /** Returns a packet, which is valid until the next call. */
   packet(number: number): Uint8Array
   vport(number: number): number
 }
@@ -27,7 +27,7 @@ export interface SimWorld {
 const sim = new Simulation()
 const changed: Tag[] = []
 
-/** Each made when it is its turn, so that nobody pays for what connections others remember. */
+/** Creates each workload on demand, so that the connections of one do not slow down the next. */
 export function* simWorlds(asked: readonly string[]): IterableIterator<SimWorld> {
   for (const [name, make] of Object.entries(worlds))
     if (asked.length === 0 || asked.includes(name)) yield make(name)
@@ -43,7 +43,7 @@ const worlds: Readonly<Record<string, (name: string) => SimWorld>> = {
   'sim-vip': (name) => world(name, true, vipItems(16), vipAddress),
 }
 
-/** Simulates a packet, does what it leads to and installs its flow, as the forwarder does. */
+/** Simulates a packet, applies its effects and installs its flow, as the forwarder does. */
 export function installed({ topology }: SimWorld, key: FlowKey, flows: FlowInstaller): void {
   if (simulate(topology, key, sim) !== 'forward') throw new BenchError(sim.reason)
   if (sim.effects.length > 0) {
@@ -56,7 +56,7 @@ export function installed({ topology }: SimWorld, key: FlowKey, flows: FlowInsta
   flows.install({ key, mask, actions, tags, tagCount, sources, endsMs: undefined })
 }
 
-/** A packet of the bench was not forwarded: what was measured is not what was meant. */
+/** A packet was not forwarded, so the measurement is invalid. */
 export class BenchError extends Error {
   override readonly name = 'BenchError'
   readonly code = 'NOT_FORWARDED'
@@ -83,14 +83,14 @@ function world(
       if (!isRouted) view.setUint8(5, to)
       view.setUint8(29, from + 1)
       if (vip === undefined) view.setUint8(33, to + 1)
-      // As systems choose them: a connection of another round has another one.
+      // The source port is pseudo-random, as an operating system would choose it.
       view.setUint16(34, 32_768 + (Math.imul(number, 0x9e37_79b1) >>> 17))
       return bytes
     },
   }
 }
 
-/** Two bridges of 64 stations each, joined by a router whose way out is filtered by `policy`. */
+/** Builds two bridges with 64 endpoints each, joined by a router whose outbound chain is `policy`. */
 export function twoBridgesAndRouter(policy: readonly Item[] = []): VirtualTopology {
   const chains = policy.some(({ kind }) => kind === 'chain') ? { outboundChain: 'c' } : {}
   const items: Item[] = [...policy, put('router', { id: 'r', adminUp: true, ...chains })]

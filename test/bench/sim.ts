@@ -1,4 +1,4 @@
-/** How fast the simulator is alone, without a kernel: one core, flow keys extracted each time. */
+/** The speed of the simulator on one core without a kernel, including flow key extraction. */
 import { getHeapStatistics } from 'node:v8'
 import { commitState } from '../../forwarder/commit.ts'
 import { extractKey } from '../../packet/extract.ts'
@@ -15,7 +15,7 @@ import { BenchError, ip, mac, packet, stations, twoBridgesAndRouter } from './si
 const rounds = 5
 const perRound = 400_000
 
-/** Simulations per second of bridged and of routed packets, and what each allocates. */
+/** Measures simulations per second and bytes allocated, for bridged and routed packets. */
 export async function benchSim(): Promise<Row[]> {
   const topology = twoBridgesAndRouter()
   const bridged = [...Array(stations).keys()].map((n) => ({
@@ -43,7 +43,7 @@ export async function benchSim(): Promise<Row[]> {
   ]
 }
 
-/** Routed packets through a chain on the router's way out, their connections known. */
+/** Measures routed packets of known connections through the router's outbound chain. */
 function filtered(name: string, policy: readonly Item[], samples: readonly Sample[]): Row[] {
   const topology = twoBridgesAndRouter(policy)
   runner(topology, samples, true)(samples.length)
@@ -101,7 +101,7 @@ function runner(
   }
 }
 
-/** Heap growth per simulation, the least of several runs: a collection in between shows as shrinking. */
+/** Returns the lowest heap growth per simulation of several runs. A garbage collection shows as negative growth. */
 function bytesEach(run: (count: number) => void): number {
   const count = 20_000
   let least = Number.POSITIVE_INFINITY

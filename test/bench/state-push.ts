@@ -1,13 +1,12 @@
 /**
- * What telling another host of its state adds to the first packet of a connection, through kernels:
- * two hosts, each with an agent and a datapath, and packets of new connections by the router on one
- * to the gateway's port on the other, in turn translated (the gateway's host is told, before the
- * packet) and as they are:
+ * The latency that flow state replication adds to a connection's first packet. Two hosts run real agents and
+ * datapaths. New connections go through the router on one host to the gateway port on the other, alternately
+ * with SNAT (the state is sent ahead of the packet) and without:
  *
  *   a ── host 1: red, router ═ tunnel ═ host 2: up ── outside: 198.18.0.1 translated, .2 not
  *
- * A rule looks at ports, so that the first packet of either kind goes by the agent. From sending to
- * arrival; the answer, by the same way back, is waited for, and says that the state was there.
+ * A rule matches on ports, so that both kinds cause an upcall. The time runs from sending to arrival. The
+ * benchmark also waits for the reply, which proves that the state arrived.
  */
 import { Hosts, HostsError } from '../lab/hosts.ts'
 import type { Row } from './row.ts'
@@ -31,12 +30,12 @@ export async function benchStatePush(): Promise<Row[]> {
     const best = { shared: Number.POSITIVE_INFINITY, own: Number.POSITIVE_INFINITY }
     for (let at = 0; at < rounds; at++) {
       const times = await round(hosts, firstPort + at * connections, connections)
-      // What else the machine does only adds: the least disturbed round counts.
+      // Background load only adds latency, so the fastest round counts.
       best.shared = Math.min(best.shared, p99(times.shared))
       best.own = Math.min(best.own, p99(times.own))
     }
     if ((await messages(hosts)) - before < rounds * connections)
-      throw new HostsError('not every connection was told to the other host')
+      throw new HostsError('not every connection was replicated to the other host')
     const ours = Math.max(0, best.shared - best.own)
     return [
       { name: 'state-push', unit: 'ms added, p99', ours, peer: null, goal: 1, better: 'lower' },
@@ -51,7 +50,7 @@ interface Times {
   readonly own: readonly number[]
 }
 
-/** Milliseconds of the first packets of so many connections of each kind. @throws HostsError */
+/** Measures the first packets of `count` connections of each kind, in milliseconds. @throws HostsError */
 async function round(hosts: Hosts, first: number, count: number): Promise<Times> {
   const words = `send ${first} ${count} ${shared} ${own}`
   const text = await hosts.in('a', `${process.execPath} ${child} ${words}`)
@@ -80,7 +79,7 @@ async function furnish(hosts: Hosts): Promise<void> {
     'addr add 203.0.113.2/24 dev eth0',
     ...[shared, own].map((address) => `addr add ${address}/32 dev lo`),
     'route add default via 203.0.113.1',
-    // Who asks with an address that is none of the link's is not answered.
+    // The router ignores ARP requests from addresses outside the link's subnet.
     'neigh add 203.0.113.1 lladdr 02:00:00:00:e1:02 dev eth0 nud permanent',
   ])
   await hosts.put(...topology())
@@ -156,7 +155,7 @@ function topology() {
   ] as const
 }
 
-/** Messages of flow state that the first host has sent. */
+/** Returns the number of flow state messages that the first host has sent. */
 async function messages(hosts: Hosts): Promise<number> {
   const status = Object(await hosts.stage(0).ask('GET', '/status'))
   return Number(Object(status.forwarding?.forwarder?.stateMessages).sent)

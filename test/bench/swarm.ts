@@ -1,10 +1,10 @@
 /**
- * Networks of a Swarm over three engines, with the managed plugin, against Docker's own overlay driver
- * on the same engines and the same underlay, in turn.
+ * Swarm networks with the managed plugin on three engines, compared in alternation with Docker's overlay
+ * driver on the same engines and underlay.
  *
  *    ours ── m1: a ═ our VXLAN ═ m2: b        overlay ── m1: p ═ Docker's VXLAN ═ m2: q
  *
- * Each figure is the median of eleven (of three: convergence), after a warm-up.
+ * Each figure is the median of eleven rounds (three for convergence) after a warm-up.
  */
 
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -28,7 +28,7 @@ import type { Row } from './row.ts'
 
 const rounds = 3
 const tasks = 50
-/** For fifty containers to start, or to end. */
+/** The time limit for 50 containers to start or stop. */
 const patienceMs = 300_000
 const networks = ['ours', 'overlay'] as const
 
@@ -53,7 +53,7 @@ export async function benchSwarm(): Promise<Row[]> {
   }
 }
 
-/** Attaching by the managed plugin on a host of its own, against a bridge network of Docker's. */
+/** Compares the container life cycle on the managed plugin with Docker's bridge, on a single host. */
 export async function benchPlugin(): Promise<Row[]> {
   const engine = await Engine.startBare()
   try {
@@ -67,7 +67,7 @@ export async function benchPlugin(): Promise<Row[]> {
   }
 }
 
-/** Seconds from the loss of a node until its task gets no new connections. Swarm needs three heartbeats of 5 s. */
+/** Measures the seconds from the loss of a node until its task gets no new connections. Swarm needs 15 s. */
 export async function benchNodeLoss(): Promise<Row[]> {
   const swarm = await SwarmMachines.open(builtPlugin())
   try {
@@ -91,13 +91,13 @@ async function makePair(swarm: SwarmMachines, network: string): Promise<Pair> {
   return { name: network, client: client.pid, server: server.pid, address: server.address }
 }
 
-/** From the command until Swarm says that all tasks run. */
+/** Measures from the command until Swarm reports that all tasks are running. */
 async function compareConverge(swarm: SwarmMachines): Promise<Row> {
   const times = { ours: [] as number[], overlay: [] as number[] }
   for (let round = -1; round < rounds; round++)
     for (const network of round % 2 === 0 ? networks : networks.toReversed()) {
       const seconds = await converge(swarm, network)
-      // The first round warms up: what both have made with their first task of a host.
+      // The first round is a warm-up, because both drivers set up each host for its first task.
       if (round >= 0) times[network].push(seconds)
     }
   const [ours, peer] = [median(times.ours), median(times.overlay)]

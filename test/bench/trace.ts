@@ -1,6 +1,6 @@
 /**
- * How soon "why can A not reach B?" is answered where there are ten thousand containers, and what it costs
- * new connections that somebody watches the traffic.
+ * The latency of `midonet trace` among 10,000 containers, and the effect of `midonet flows --follow` on the
+ * rate of new connections.
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -28,7 +28,7 @@ export async function benchTrace(): Promise<Row[]> {
   return [await traceByName(), await flowViewCost()]
 }
 
-/** One watcher that is stopped and continued: what watching costs, not what starting Node does. */
+/** Pauses and resumes a single watcher, so that the startup of Node.js is not measured. */
 async function flowViewCost(): Promise<Row> {
   let watcher: ChildProcess | undefined
   const follow = (runDir: string) => {
@@ -42,7 +42,7 @@ async function flowViewCost(): Promise<Row> {
   return watchedConnections('flow-view-cost', follow).finally(() => watcher?.kill('SIGKILL'))
 }
 
-/** From the command to its first sentence. */
+/** Measures from the start of the command until it prints the verdict. */
 async function traceByName(): Promise<Row> {
   const folder = mkdtempSync(join(tmpdir(), 'midonet-bench-'))
   const store = await openMemoryStore()
@@ -87,7 +87,7 @@ function firstSentence(folder: string): Promise<number> {
   })
 }
 
-/** Containers on networks of a hundred each, behind one router. */
+/** Creates containers on networks of 100 each, behind one router. */
 export async function fill(store: Store, count: number): Promise<void> {
   const mac = (n: number) =>
     `02:00:${n
@@ -137,14 +137,14 @@ function forwarderOf(store: Store): Forwarder {
   const datapath = new MemoryDatapath({ now: () => 0 })
   const forwarder = new Forwarder({ datapath, host, now: () => 0, epoch: 1 })
   const changes = kinds.flatMap((kind) =>
-    // Kind and value come from the same list; the type system cannot see it.
+    // The type checker cannot see that the kind and the value match.
     store.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
   )
   forwarder.apply({ revision: 1, changes })
   return forwarder
 }
 
-/** New connections while somebody watches the agent, and while nobody does, in turn. */
+/** Measures new connections with and without a watcher, in alternation. */
 async function watchedConnections(
   name: string,
   watch: (runDir: string) => () => void,
@@ -165,7 +165,7 @@ async function watchedConnections(
         }
       },
       [watched, pair],
-      // A hundredth is less than what one round differs from the next.
+      // The 1% goal is smaller than the variation between rounds.
       61,
     )
     const figure = (one: Pair) => medians.get(one) ?? Number.NaN

@@ -1,10 +1,9 @@
 /**
- * Small UDP packets as fast as this machine can make and take them, many per system call, so that
- * what is measured is the network and not the tool.
+ * Sends or receives small UDP packets in batches, so that the network rather than the tool limits the rate.
  *
- *     node udp-load.js send ADDRESS SECONDS      prints for how long it had a processor, in seconds
- *     node udp-load.js receive                   takes them until it is ended
- *     node udp-load.js receive awake             the same, and does not sleep between them
+ *     node udp-load.js send ADDRESS SECONDS      send, then print the CPU time in seconds
+ *     node udp-load.js receive                   receive until terminated
+ *     node udp-load.js receive awake             receive with busy polling
  */
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'
@@ -17,11 +16,11 @@ export const port = 5202
 const batch = 64
 /** 18 octets of payload fill the smallest Ethernet frame. */
 const size = 18
-/** struct mmsghdr of a 64-bit kernel, linux/socket.h; its msghdr names its iovec at 16. */
+/** The size of struct mmsghdr on a 64-bit kernel (linux/socket.h). Its iovec pointer is at offset 16. */
 const headerSize = 64
 const [afInet, sockDgram, solSocket, soRcvbufForce] = [2, 2, 1, 33]
 const [dontWait, waitForOne] = [0x40, 0x10000]
-/** What is silent for so long may be over. */
+/** Busy polling stops after this time without a packet. */
 const silenceMs = 50
 
 const libc = koffi.load(null)
@@ -29,7 +28,7 @@ const sendmmsg = libc.func('int sendmmsg(int, uintptr_t, unsigned int, int)')
 const recvmmsg = libc.func('int recvmmsg(int, uintptr_t, unsigned int, int, uintptr_t)')
 const connect = libc.func('int connect(int, const uint8_t *, unsigned int)')
 
-/** One batch of message headers, each with a buffer of its own. */
+/** Allocates one batch of message headers, each with a separate buffer. */
 function messages(): number {
   const memory = arena(16_384)
   for (let at = 0; at < batch; at++) {
@@ -51,15 +50,14 @@ function send(ip: number, seconds: number): number {
   return (performance.now() - start - (waitedMs() - before)) / 1000
 }
 
-/** For how long this process would have run, but others did: proc(5), schedstat. */
+/** Returns the time that this process has waited for a CPU (schedstat in proc(5)). */
 function waitedMs(): number {
   return Number(readFileSync('/proc/self/schedstat', 'utf8').split(' ')[1]) / 1e6
 }
 
 /**
- * A receiver with a processor of its own that is faster than what comes would go to sleep after each
- * few packets, and to wake it would cost their sender more than to send them. How often depends on chance:
- * one that stays awake while packets come leaves that out.
+ * Receives packets forever. A fast receiver would sleep after every few packets, and waking it costs the
+ * sender more than sending does. Busy polling removes that source of variation.
  */
 function receive(staysAwake: boolean): never {
   const fd = check('socket', socket(afInet, sockDgram, 0))

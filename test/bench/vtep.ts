@@ -1,4 +1,4 @@
-/** A stream to a server behind a switch, and how long a switch takes to be told many addresses. */
+/** The throughput to a server behind a VTEP, and the time to write many MAC addresses to the VTEP. */
 
 import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -22,7 +22,7 @@ export async function benchVtep(): Promise<Row[]> {
   return [await stream(), await manyMacs()]
 }
 
-/** Station a by us, station p by the kernel's own bridge and VXLAN device; the far end is the same. */
+/** Compares endpoint a (MidoNet) with endpoint p (the kernel's bridge and VXLAN), both with the same remote end. */
 async function stream(): Promise<Row> {
   const hosts = await Hosts.open({ count: 1 })
   let far: OvsdbServer | undefined
@@ -70,7 +70,7 @@ async function manyMacs(): Promise<Row> {
   }
 }
 
-/** From the controller's start until it says that the switch has them all. */
+/** Measures from the controller's start until it reports that the switch has all addresses. */
 async function byController(managementPort: number): Promise<number> {
   const store = await vtepWorld({ managementPort })
   await addStations(store, 'h1', 1, macCount)
@@ -79,13 +79,13 @@ async function byController(managementPort: number): Promise<number> {
   try {
     for (; performance.now() - startMs < 60_000; await sleep(2))
       if (store.get('vtepState', 'sw')?.remoteMacs === macCount) return performance.now() - startMs
-    throw new HostsError(`the switch is not told: ${controllers.problems.map(formatProblem)}`)
+    throw new HostsError(`the switch was not updated: ${controllers.problems.map(formatProblem)}`)
   } finally {
     await controllers.close()
   }
 }
 
-/** The same rows in transactions that are ready, from a client that monitors nothing. */
+/** Writes the same rows with prepared transactions, from a client without a monitor. */
 async function byBareClient(port: number, server: OvsdbServer): Promise<number> {
   await server.sh('vtep-ctl add-ls red -- add-mcast-remote red unknown-dst 192.0.2.1')
   const only = async (table: string) => [

@@ -1,6 +1,6 @@
 /**
- * What a change of the API's description takes from those who call it as it was: whatever they send
- * must be taken as before, and what they read must be there.
+ * Detection of incompatible changes between two OpenAPI documents. Every request that was valid must remain
+ * valid, and every response field must remain present.
  */
 type Json = Readonly<Record<string, unknown>>
 
@@ -10,15 +10,15 @@ interface Pair {
 }
 
 interface Place {
-  /** Whether callers send it, or read it. */
+  /** True for a request, and false for a response. */
   readonly isSent: boolean
-  /** For people: `post /v1/port: mtu`. */
+  /** The location for messages, such as `post /v1/port: mtu`. */
   readonly where: string
-  /** The documents that references lead into. */
+  /** The documents in which references are resolved. */
   readonly documents: Pair
 }
 
-/** Each break as a sentence; none when all that was offered still is. */
+/** Returns a description of each incompatible change. */
 export function breaksOf(before: Json, now: Json): readonly string[] {
   const documents = { before, now }
   const found = Object.entries(json(before.paths)).flatMap(([path, item]) =>
@@ -34,7 +34,7 @@ export function breaksOf(before: Json, now: Json): readonly string[] {
 
 const methods = ['get', 'put', 'post', 'patch', 'delete']
 
-/** With the parameters that all methods of the path share. */
+/** Returns an operation, including the parameters that all methods of its path share. */
 function operation(document: Json, path: string, method: string): Json {
   const item = at(at(document, 'paths'), path)
   return { ...at(item, method), shared: item.parameters }
@@ -44,7 +44,7 @@ function operationBreaks({ before, now }: Pair, place: Place): readonly string[]
   if (now.responses === undefined) return [`${place.where}: is gone`]
   const answers = Object.entries(at(before, 'responses')).flatMap(([status, answer]) => {
     const other = at(now, 'responses')[status]
-    if (other === undefined) return [`${place.where}: answers ${status} no more`]
+    if (other === undefined) return [`${place.where}: no longer returns ${status}`]
     const where = `${place.where} ${status}`
     return contentBreaks(
       { before: json(answer), now: json(other) },
@@ -91,7 +91,7 @@ function contentBreaks({ before, now }: Pair, place: Place): readonly string[] {
   })
 }
 
-/** Each form that there was must have one today that breaks nothing. */
+/** Checks that each old variant of a schema has a compatible current variant. */
 function schemaBreaks(pair: Pair, place: Place): readonly string[] {
   const forms = formsOf(pair.now, place.documents.now)
   return formsOf(pair.before, place.documents.before).flatMap((before) => {
@@ -120,7 +120,7 @@ function formBreaks(pair: Pair, place: Place): readonly string[] {
   )
   const inside = { before: at(before, 'items'), now: at(now, 'items') }
   return [
-    ...gone.map((value) => `${where}: ${value} is no value any more`),
+    ...gone.map((value) => `${where}: ${value} is no longer a valid value`),
     ...(isSent ? boundBreaks(pair, where) : []),
     ...propertyBreaks(pair, place),
     ...(before.items === undefined ? [] : schemaBreaks(inside, { ...place, where: `${where}[]` })),
@@ -131,7 +131,7 @@ function valuesOf(schema: Json): readonly unknown[] {
   return Array.isArray(schema.enum) ? schema.enum : 'const' in schema ? [schema.const] : []
 }
 
-/** What was taken and is not any more. */
+/** Finds constraints that have become stricter. */
 function boundBreaks({ before, now }: Pair, where: string): readonly string[] {
   const lower = ['minimum', 'minLength', 'minItems']
   const narrower = [...lower, 'maximum', 'maxLength', 'maxItems'].filter((name) => {

@@ -1,4 +1,4 @@
-/** The API offers what released versions described. */
+/** Tests that the API is compatible with the OpenAPI documents of the released versions. */
 
 import { readFileSync } from 'node:fs'
 import { gunzipSync } from 'node:zlib'
@@ -9,11 +9,11 @@ import { fixtureOf, releases } from './releases.ts'
 
 type Json = Record<string, unknown>
 
-/** A copy of today's description, as callers get it. */
+/** Returns a copy of the current document as clients receive it. */
 const today = (): Json => JSON.parse(JSON.stringify(describeApi()))
 
 for (const name of releases)
-  test(`whoever calls the API as ${name} described it can go on`, (t) => {
+  test(`the API is compatible with clients of ${name}`, (t) => {
     const before: Json = JSON.parse(
       gunzipSync(readFileSync(fixtureOf(name, 'openapi.json.gz'))).toString(),
     )
@@ -21,7 +21,7 @@ for (const name of releases)
     t.deepEqual(breaksOf(before, today()), [])
   })
 
-/** The object at a path of names in a description, to be broken. */
+/** Returns the object at a path in a document, so that a test can change it. */
 function inside(document: Json, ...names: readonly string[]): Json {
   return names.reduce<Json>((value, name) => Object(value[name]), document)
 }
@@ -31,7 +31,7 @@ const schemaOf = (document: Json, kind: string, ...names: readonly string[]) =>
 const bodyOf = (document: Json, path: string, method: string) =>
   inside(document, 'paths', path, method, 'requestBody', 'content', 'application/json', 'schema')
 
-/** What breaks a caller, and what of it is told first. */
+/** Incompatible changes, each with the first message that it must cause. */
 const planted: Readonly<
   Record<string, readonly [plant: (document: Json) => void, expected: RegExp]>
 > = {
@@ -47,23 +47,23 @@ const planted: Readonly<
     (one) => (inside(one, 'paths', '/v1/watch', 'get').parameters = []),
     /parameter applied is gone$/,
   ],
-  'a field of answers is gone': [
+  'a response field is gone': [
     (one) => delete schemaOf(one, 'route', 'properties').weight,
     /^get \/v1\/route 200\[\]: weight is gone$/,
   ],
-  'a field of answers may be missing': [
+  'a response field may be missing': [
     (one) => Object.assign(schemaOf(one, 'route'), { required: ['id'] }),
     /^get \/v1\/route 200\[\]: action may be missing now$/,
   ],
   'a value is gone': [
     (one) => Object.assign(schemaOf(one, 'route', 'properties', 'action'), { enum: ['port'] }),
-    /\.action: blackhole is no value any more$/,
+    /\.action: blackhole is no longer a valid value$/,
   ],
   'a request needs a new field': [
     (one) => Object.assign(bodyOf(one, '/v1/chain', 'post'), { required: ['name'] }),
     /^post \/v1\/chain: name is required now$/,
   ],
-  'a type is another': [
+  'a type has changed': [
     (one) =>
       Object.assign(inside(bodyOf(one, '/v1/bridge', 'post'), 'properties', 'mtu'), {
         type: 'string',
@@ -82,12 +82,12 @@ const planted: Readonly<
       Object.assign(schemaOf(one, 'port'), {
         oneOf: [schemaOf(one, 'port').oneOf].flat(1).slice(0, 1),
       }),
-    /^get \/v1\/port 200\[\] \.kind: router is no value any more$|\.router: is gone$/,
+    /^get \/v1\/port 200\[\] \.kind: router is no longer a valid value$|\.router: is gone$/,
   ],
 }
 
 for (const [what, [plant, expected]] of Object.entries(planted))
-  test(`it is told when ${what}`, (t) => {
+  test(`a break is reported when ${what}`, (t) => {
     const now = today()
     plant(now)
     const breaks = breaksOf(today(), now)
@@ -99,7 +99,7 @@ for (const [what, [plant, expected]] of Object.entries(planted))
     t.deepEqual(breaksOf(now, now), [])
   })
 
-test('what is new breaks nobody', (t) => {
+test('additions are compatible', (t) => {
   const now = today()
   Object.assign(inside(now, 'paths'), { '/v1/new': { get: {} } })
   Object.assign(schemaOf(now, 'route', 'properties'), { new: { type: 'string' } })

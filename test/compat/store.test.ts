@@ -1,4 +1,4 @@
-/** What each released version stored is opened whole, in every place where a topology can be. */
+/** Tests that every store backend opens the complete data of each released version. */
 
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
@@ -21,7 +21,7 @@ import { fixtureOf, type Release, releases } from './releases.ts'
 
 const read = (release: Release, name: string) => readFileSync(fixtureOf(release, name), 'utf8')
 
-/** The state directory as the agent left it. */
+/** Unpacks the state directory that the release's agent wrote. */
 function unpack(t: ExecutionContext, release: Release): string {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-compat-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
@@ -30,32 +30,32 @@ function unpack(t: ExecutionContext, release: Release): string {
   return dir
 }
 
-/** The exported text as this version writes it. */
+/** Returns the release's export in the current format. */
 async function expected(release: Release): Promise<string> {
   const store = await openMemoryStore()
   await importText(store, read(release, 'export.jsonl'))
   return exportText(store)
 }
 
-/** All objects of a store, each as a change of its own. */
+/** Returns one change for each object of a store. */
 function changesOf(store: Store): readonly Change[] {
   return kinds.flatMap((kind) =>
     store.list(kind).map((value) => {
       const again = parseObject(kind, JSON.parse(JSON.stringify(value)))
-      // Kind and value belong together; the type system cannot see it.
+      // The type checker cannot see that the kind and the value match.
       return { kind, id: value.id, value: again, before: undefined } as Change
     }),
   )
 }
 
-/** Docker's networks were made beside them, and have some of the other kinds, too. */
+/** The kinds that only the CLI commands created. The fixture's Docker networks share the other kinds. */
 const commanded = [
   ...['rule', 'dhcpSubnet', 'dhcpHost', 'qosPolicy', 'traceRequest', 'loadBalancer', 'vip'],
   ...['balancerPool', 'poolMember', 'healthMonitor', 'mirror', 'bgpPeer', 'bgpNetwork'],
   ...['tunnelZone', 'zoneMember'],
 ]
 
-/** What commands made, without what is another in each run. */
+/** Returns the objects that the commands created, without generated ids. */
 function withoutIds(store: Store): readonly string[] {
   return kinds
     .filter((kind) => commanded.includes(kind))
@@ -65,7 +65,7 @@ function withoutIds(store: Store): readonly string[] {
 }
 
 for (const release of releases) {
-  test(`the store of ${release} is opened whole, and is the same when it is opened again`, async (t) => {
+  test(`the store of ${release} opens completely and is unchanged when reopened`, async (t) => {
     const dir = join(unpack(t, release), 'store')
     const text = await expected(release)
     for (let times = 0; times < 2; times++) {
@@ -88,7 +88,7 @@ for (const release of releases) {
       t.notThrows(() => checkRules([change], objects), `${change.kind} ${change.id}`)
   })
 
-  test(`a replica that ${release} wrote is gone on with`, async (t) => {
+  test(`a replica written by ${release} is resumed`, async (t) => {
     const dir = join(unpack(t, release), 'store')
     const level = await openLevelReplica(dir)
     await level.write(7, [], '{"cluster":"a1","revision":7}')
@@ -99,7 +99,7 @@ for (const release of releases) {
     await file.close()
   })
 
-  test(`the topology of ${release} goes into etcd`, async (t) => {
+  test(`the topology of ${release} can be imported into etcd`, async (t) => {
     const world = new ScaleWorld({ hosts: 1, ports: 0, networkPorts: 1, networkHosts: 1 })
     const { store } = await world.openWhole(0)
     const text = read(release, 'export.jsonl')
@@ -109,7 +109,7 @@ for (const release of releases) {
     await world.close()
   })
 
-  test(`the commands of ${release} make what they made`, async (t) => {
+  test(`the commands of ${release} create the same objects`, async (t) => {
     const bench = await open(t)
     for (const line of read(release, 'topology.cli').split('\n').filter(Boolean))
       t.notRegex(await bench.run(line), /^error/, line)

@@ -1,12 +1,12 @@
 /**
- * Sockets of balanced stations. A server answers whatever it gets by its name:
+ * The servers and clients of the load balancing tests. A server replies to everything with its name.
  *
- *   serve PORT NAME                      TCP and UDP; prints its process's number when it does
- *   poll ADDRESS PORT COUNT              so many TCP connections, one after another: who answered
- *   talk tcp | udp ADDRESS PORT FILE     one socket, a message each 100 ms until the file is there:
- *                                        who answered each, a `-` for nobody, `error CODE` for the end
+ *   serve PORT NAME                      serve TCP and UDP, and print the PID when ready
+ *   poll ADDRESS PORT COUNT              open COUNT TCP connections in sequence, and print who replied
+ *   talk tcp | udp ADDRESS PORT FILE     send on one socket every 100 ms until FILE exists, and print
+ *                                        who replied, `-` for no reply, or `error CODE`
  *
- * What each of the answers was is printed in one line.
+ * All results are printed on one line.
  */
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
@@ -16,9 +16,9 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { slowness } from './slowness.ts'
 
 const patienceMs = 30_000 * slowness
-/** Of an emulated machine a dozen talkers would leave nothing to the agent. */
+/** On an emulated machine, a dozen faster clients would starve the agent. */
 const pauseMs = 100 * slowness
-/** Messages of one socket, so that none talks for ever. */
+/** The maximum number of messages on one socket. */
 const limitTalk = 3_000
 const [what = '', ...rest] = process.argv.slice(2)
 
@@ -62,14 +62,14 @@ async function poll(host: string, port: number, count: number): Promise<void> {
 
 interface Line {
   send(): void
-  /** What has been heard since the last time. */
+  /** Returns the replies received since the previous call. */
   take(): string
 }
 
 async function tcpLine(host: string, port: number): Promise<Line> {
   const socket = await openTcp(host, port)
   let heard = ''
-  // Late answers come together: each name once.
+  // Delayed replies arrive together, so each name is counted once.
   socket.on('data', (chunk) => {
     heard = [...new Set(String(chunk))].join('')
   })

@@ -1,5 +1,5 @@
 /**
- * Load balancing with real sockets: two servers, one of which falls ill and dies.
+ * Load balancing tests with real sockets and two servers, one of which fails.
  *
  *   a, b (servers), d ── bridge red ── router r, VIP 203.0.113.9 ── bridge blue ── c
  */
@@ -33,7 +33,7 @@ export interface BalanceOptions {
 }
 
 class BalanceStage extends Stage {
-  /** Numbers of the servers' processes. */
+  /** The PIDs of the servers. */
   readonly #servers = new Map<string, number>()
   #talks = 0
 
@@ -66,7 +66,7 @@ class BalanceStage extends Stage {
     this.#servers.set(name, Number(said))
   }
 
-  /** A server that vanishes with its network: nobody answers, nobody resets. */
+  /** Disconnects a server, so that it sends neither replies nor resets. */
   async kill(name: string): Promise<void> {
     await this.sh(`ip -n ${name} link set eth0 down`)
     await this.unserve(name)
@@ -96,7 +96,7 @@ class BalanceStage extends Stage {
     return this.ask('PATCH', `/v1/poolMember/${name}`, { status })
   }
 
-  /** Who answered so many connections. */
+  /** Opens `count` connections and returns the server that replied to each. */
   async poll(station: string, count: number): Promise<readonly string[]> {
     const said = await this.in(station, `${process.execPath} ${child} poll ${vip} 80 ${count}`)
     return said.trim().split(/ (?!E)/)
@@ -148,7 +148,7 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
     await stage?.close()
   })
 
-  test.serial('connections are shared out, and members see their client', async (t) => {
+  test.serial('connections are distributed, and members see the client address', async (t) => {
     const answers = await stage.poll('c', 64)
     t.is(countOf(answers, 'a') + countOf(answers, 'b'), 64, answers.join())
     t.true(countOf(answers, 'a') > 8 && countOf(answers, 'b') > 8, answers.join())
@@ -159,7 +159,7 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
       )
   })
 
-  test.serial('a client beside the members, and a member itself', async (t) => {
+  test.serial("a client in the members' subnet and a member itself can use the VIP", async (t) => {
     for (const station of ['d', 'a']) {
       const answers = await stage.poll(station, 12)
       t.is(countOf(answers, 'a') + countOf(answers, 'b'), 12, answers.join())
@@ -174,7 +174,7 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
     t.regex(answers[0] ?? '', /^[ab]$/)
   })
 
-  test.serial('a health monitor finds who serves and who does not', async (t) => {
+  test.serial('a health monitor detects healthy and unhealthy members', async (t) => {
     t.teardown(() => stage.ask('PATCH', '/v1/balancerPool/web', { healthMonitor: null }))
     await stage.monitor({ delaySeconds: 1, timeoutSeconds: 1, maxRetries: 3 })
     const statuses = async () => [await stage.statusOf('a'), await stage.statusOf('b')]
@@ -185,11 +185,9 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
     await eventually(t, statuses, ['active', 'active'])
   })
 
-  test.serial('a member dies: its connections are reset, the others do not notice', (t) =>
-    testDeath(t, stage),
-  )
+  test.serial('when a member fails, only its connections are reset', (t) => testDeath(t, stage))
 
-  test.serial('nobody is left: who asks is refused at once', async (t) => {
+  test.serial('a pool without healthy members rejects connections immediately', async (t) => {
     for (const name of Object.keys(members)) {
       t.teardown(() => stage.status(name, 'active'))
       await stage.status(name, 'inactive')
@@ -201,7 +199,7 @@ export function testBalance(test: TestFn, { datapath, open }: BalanceOptions): v
   })
 }
 
-/** Members that serve at another port meanwhile. */
+/** Runs `work` while the members are configured with another port. */
 async function withPort(stage: Stage, port: number, work: () => Promise<unknown>): Promise<void> {
   for (const name of Object.keys(members))
     await stage.ask('PATCH', `/v1/poolMember/${name}`, { port })

@@ -1,5 +1,5 @@
 /**
- * The walk-through's world: a virtual router with two uplinks to real routers of other networks.
+ * The BGP test topology: a virtual router with two uplinks to real routers in other autonomous systems.
  *
  *   a ── bridge ── router (AS 100) ┬ gns3out ═ gns3in ─ br0 ─ tap0 ═ r1 (AS 3) ┐
  *   172.16.0.2       10.0.1.1, 10.0.2.1 └ up2out ═══════════ up2in ═ r2 (AS 4) ┴ lan ── o
@@ -14,7 +14,7 @@ interface Peer {
   readonly more?: readonly string[]
 }
 
-/** An FRR of a namespace, as somebody else would run it. */
+/** Starts an external FRR router in a namespace. */
 export async function startRouter(
   stage: Pick<Stage, 'sh'>,
   name: string,
@@ -71,7 +71,7 @@ ${start('bfdd', '--bfdctl', `${dir}/bfdd.sock`)} 2>/dev/null
 `)
 }
 
-/** Namespaces and links, without any agent or router. */
+/** Creates the namespaces and links, without an agent or a router. */
 export async function layCables(stage: Stage): Promise<string> {
   return await stage.sh(`set -e
 chmod 711 ${stage.dir}
@@ -106,7 +106,7 @@ ip -n o route add default via 198.51.100.1
 `)
 }
 
-/** What the two real routers are like: each tells the network that both are on. */
+/** Starts the two external routers. Each advertises the network that they share. */
 export async function startRouters(
   stage: Stage,
   more: Readonly<Record<'r1' | 'r2', readonly string[]>> = { r1: [], r2: [] },
@@ -133,7 +133,7 @@ export async function startRouters(
   return r1 + r2
 }
 
-/** The routes that an agent knows of, sorted: `DESTINATION via GATEWAY, …`. */
+/** Returns an agent's learned routes, sorted, as `DESTINATION via GATEWAY, …`. */
 export async function learnedBy(stage: Stage): Promise<string> {
   const routes = await stage.ask('GET', '/v1/learnedRoute')
   if (!Array.isArray(routes)) return JSON.stringify(routes)

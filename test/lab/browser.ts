@@ -1,4 +1,4 @@
-/** The distribution's Chromium, without a window. */
+/** Headless Chromium from the distribution. */
 import { execFileSync } from 'node:child_process'
 import { once } from 'node:events'
 import { connect, createServer, type Server } from 'node:net'
@@ -10,11 +10,12 @@ export function openBrowser(): Promise<Browser> {
   return chromium.launch({ executablePath, args: ['--disable-gpu', '--disable-quic'] })
 }
 
-/** As `ssh -L`: a port of the loopback here leads to the same one in the network of a process. */
+/** Forwards a local loopback port to the same port in a process's network namespace, like `ssh -L`. */
 export async function forwardPort(pid: number, port: number): Promise<Server> {
   const server = createServer((near) => {
     const far = inNamespace(`/proc/${pid}/ns/net`, () =>
-      // With a name Node makes its socket when that is looked up; with an address only later.
+      // With a host name, Node.js creates the socket in the lookup callback. With an address, it does so
+      // later.
       connect({
         port,
         host: 'localhost',

@@ -1,8 +1,8 @@
 /**
- * Many TCP connections to one place:
+ * Many concurrent TCP connections to one destination:
  *
- *   serve PORT                 tells each client the source port that it saw
- *   open ADDRESS PORT COUNT    opens them, 16 at once, and resets them when all stand; prints the ports
+ *   serve PORT                 send each client the source port that the server saw
+ *   open ADDRESS PORT COUNT    connect 16 at a time, reset all when all are open, and print the ports
  */
 import { connect, createServer, type Socket } from 'node:net'
 import { setTimeout as delay } from 'node:timers/promises'
@@ -19,7 +19,7 @@ function serve(port: number): void {
   server.listen(port, () => process.stdout.write('ready\n'))
 }
 
-/** The port that the server saw; undefined when it was not reached. */
+/** Returns the source port that the server saw, or undefined if the connection failed. */
 function ask(socket: Socket): Promise<string | undefined> {
   return new Promise((resolve) => {
     socket.setTimeout(patienceMs, () => resolve(undefined))
@@ -28,7 +28,7 @@ function ask(socket: Socket): Promise<string | undefined> {
   })
 }
 
-/** Ends at the first one that fails. */
+/** Opens the connections, and stops at the first failure. */
 async function open(host: string, port: number, count: number): Promise<void> {
   const [sockets, seen]: [Socket[], string[]] = [[], []]
   const turns = Array.from({ length: atOnce }, async () => {

@@ -1,6 +1,6 @@
 /**
- * An agent of a few lines, for tests that kill it or take its rights away: opens the datapath, takes
- * in the interfaces named, forwards all from the first to the second, says so, and stays.
+ * A minimal agent for tests that kill it or drop its capabilities. It opens the datapath, attaches the named
+ * interfaces, forwards everything from the first to the second, prints a line, and keeps running.
  */
 import { DatapathError } from '../../datapath/datapath.ts'
 import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
@@ -14,7 +14,7 @@ try {
   match.mask[0] = 0xffff_ffff
   match.key[0] = datapath.addPort(from ?? '').number
   datapath.install(match, [{ kind: 'output', port: datapath.addPort(to ?? '').number }])
-  // A port of ours goes over to tcx.
+  // This call moves the attached ports to tcx.
   datapath.wait(0)
   process.stdout.write('ready\n')
   setInterval(() => {}, 60_000)

@@ -1,22 +1,22 @@
-/** The namespaces of a machine for tests: how they are made, and what is left to remove after them. */
+/** Creation and cleanup of the namespaces of a test machine. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { existsSync, openSync, readdirSync, readFileSync, rmdirSync } from 'node:fs'
 
 export const hostAddress = '192.0.2.1'
 export const outsideAddress = '192.0.2.2'
 
-/** The machine did not do what a test needs; the message carries the command's own words. */
+/** A command on the test machine failed. The message includes its output. */
 export class EngineError extends Error {
   override readonly name = 'EngineError'
   readonly code = 'ENGINE'
 }
 
-/** A folder with another release's Docker Engine and all that it needs, to run instead. */
+/** The root directory of another Docker Engine release to run instead of the installed one. */
 const otherRoot = process.env.MIDONET_ENGINE_ROOT ?? ''
-/** Where the managed plugin is, which that engine is to see. */
+/** The build directory, which that engine must see because it contains the managed plugin. */
 const built = new URL('../../', import.meta.url).pathname
 
-/** Runs as the first process: makes the machine, says so, and waits for the end of its input. */
+/** The script of PID 1, which sets up the machine, prints `ready`, and waits for the end of its input. */
 const setUp = String.raw`
 set -e
 dir=$1
@@ -43,7 +43,7 @@ if [ -n "$2" ]; then
   for file in hosts resolv.conf; do [ -e $2/etc/$file ] || touch $2/etc/$file; done
   mkdir -p $2/before
   printf '#!/bin/sh\nexec chroot %s /usr/bin/docker "$@"\n' $2 >$dir/run-docker
-  # What runs containers must not be in a chroot: they would find their way out of it.
+  # The container runtime must not be in a chroot, because containers would escape from it.
   # One mount namespace serves every start of dockerd, because containers outlive it with live-restore.
   holder=$(unshare --mount --propagation unchanged sh -c 'cd $0 && pivot_root . before && cd / &&
     /usr/bin/busybox mount --make-rprivate /before && /usr/bin/busybox umount -l /before &&
@@ -68,7 +68,7 @@ echo ready
 while read -r _; do :; done
 `
 
-/** Starts the first process of a machine, which makes it. @throws EngineError */
+/** Starts PID 1 of a new machine. @throws EngineError */
 export async function startMachine(
   dir: string,
   env: NodeJS.ProcessEnv,
@@ -94,7 +94,7 @@ export async function startMachine(
   return { first, pid: Number(children.trim()) }
 }
 
-/** Containers that were killed leave their control groups behind; false while a task is ending. */
+/** Removes the control groups of killed containers. Returns false while a task is still exiting. */
 export function removeCgroups(name: string): boolean {
   const roots = ['/sys/fs/cgroup', ...foldersIn('/sys/fs/cgroup')]
   return roots.map((root) => removeFolders(`${root}/${name}`)).every((removed) => removed)

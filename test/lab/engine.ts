@@ -1,13 +1,12 @@
 /**
- * A machine for tests: a real Docker Engine and our agent in namespaces of their own.
+ * A test machine: a real Docker Engine and the agent in private namespaces.
  *
  *   ┌ network, mount and process namespaces ──────────────────┐     ┌ network namespace ┐
  *   │ dockerd, containers, agent; /run, /var/lib/… private    │     │ outside           │
  *   │                                    eth0 192.0.2.1 ──────┼─────┼─ 192.0.2.2        │
  *   └─────────────────────────────────────────────────────────┘     └───────────────────┘
  *
- * The namespaces' first process ends when its standard input does: whatever happens to the test,
- * everything inside ends with it.
+ * PID 1 of the namespaces exits when its standard input closes, so all processes inside end with the test.
  */
 import { type ChildProcess, execFile, spawn, spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -35,7 +34,7 @@ export const limits = {
   outputSizeMax: 64 * 1024 * 1024,
 } as const
 
-/** The image's name; it holds busybox. */
+/** The name of the test image, which contains busybox. */
 export const image = 'midonet-test'
 
 export interface Result {
@@ -44,7 +43,7 @@ export interface Result {
   readonly stderr: string
 }
 
-/** What may be left behind; equal before and after, nothing leaked. */
+/** Counts of the resources that could leak. */
 export type Leftovers = Readonly<Record<string, number>>
 
 const docker = '/usr/bin/docker'
@@ -52,9 +51,9 @@ const agentSocket = '/run/midonet/agent.sock'
 const dockerSocket = '/run/docker.sock'
 const env = {
   ...process.env,
-  // Without the folders that npm puts first: a package there has a command named nft, too.
+  // npm's PATH entries are omitted, because a package there also has a command named nft.
   PATH: '/usr/local/sbin:/usr/sbin:/usr/local/bin:/usr/bin:/sbin:/bin',
-  // A first bash whose input is a socket, as Node's are, reads ~/.bashrc, which may take seconds.
+  // A top-level bash whose input is a socket reads ~/.bashrc, which can take seconds.
   SHLVL: '2',
 }
 const main = new URL('../../main.js', import.meta.url).pathname
@@ -95,8 +94,8 @@ export class Engine {
   }
 
   /**
-   * A machine with Docker, our agent and the image; `settings` are the agent's variables. `prepare`
-   * is for what the agent is to find.
+   * Starts a machine with Docker, the agent and the image. `settings` are the agent's environment variables,
+   * and `prepare` runs before the agent starts.
    */
   static start(
     flags: readonly string[] = [],
@@ -111,7 +110,7 @@ export class Engine {
     })
   }
 
-  /** Machines that start side by side. When one does not, the others are closed: they would keep the test alive. */
+  /** Waits for machines that start concurrently. If one fails, the others are closed so that the test can exit. */
   static async all(starting: readonly Promise<Engine>[]): Promise<Engine[]> {
     const results = await Promise.allSettled(starting)
     const started = results.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
@@ -121,7 +120,7 @@ export class Engine {
     throw failed.reason
   }
 
-  /** A machine with Docker and the image: the agent comes as a managed plugin, or not at all. */
+  /** Starts a machine with Docker and the image, but without an agent. */
   static startBare(flags: readonly string[] = []): Promise<Engine> {
     return Engine.#boot((engine) => engine.startDocker(flags))
   }
@@ -139,7 +138,7 @@ export class Engine {
     }
   }
 
-  /** The number of the machine's first process outside: names its network namespace. */
+  /** The outer PID of the machine's first process, which identifies its network namespace. */
   get pid(): number {
     return this.#pid
   }
@@ -159,7 +158,7 @@ export class Engine {
     return this.run('ip', 'netns', 'exec', 'outside', command, ...args)
   }
 
-  /** The last line a web server answers with; `prefix` is a command that runs another. */
+  /** Returns the last line of an HTTP response. `prefix` is a wrapper command. */
   fetch(address: string, port: number, ...prefix: string[]): Promise<Result> {
     return this.fetchWithin(5, address, port, ...prefix)
   }
@@ -174,7 +173,7 @@ export class Engine {
     // A reset that arrives before the request is written would end bash by SIGPIPE without a message.
     const script = `trap '' PIPE; exec 3<>/dev/tcp/${address}/${port} || exit
       printf 'GET / HTTP/1.0\r\n\r\n' >&3; tail -n 1 <&3`
-    // Bash takes Node's pipes for a network's, and would read the user's .bashrc first.
+    // Bash mistakes Node's pipes for a network connection and would read the user's .bashrc.
     const bash = ['timeout', String(seconds), 'bash', '--norc', '-c', script]
     const [command = 'timeout', ...args] = [...prefix, ...bash]
     return this.run(command, ...args)
@@ -184,7 +183,7 @@ export class Engine {
     return this.run(docker, ...args)
   }
 
-  /** Runs docker and gives its output. @throws EngineError when it fails */
+  /** Runs docker and returns its output. @throws EngineError when it fails */
   async mustDocker(...args: string[]): Promise<string> {
     const { code, stdout, stderr } = await this.docker(...args)
     if (code === 0) return stdout.trim()
@@ -215,7 +214,7 @@ export class Engine {
     await this.#end('/run/docker.pid', signal, this.#dockerd)
   }
 
-  /** `umask` is that of whoever starts it, in octal digits; `settings` stay for later ones. */
+  /** Starts the agent with an octal `umask`. The `settings` also apply to later starts. */
   async startAgent(umask = '022', settings = this.#settings): Promise<void> {
     this.#settings = settings
     const script = `umask ${umask}; exec "$0" "$@"`
@@ -229,10 +228,10 @@ export class Engine {
     await this.#end('/run/midonet/agent.pid', signal, this.#agent)
   }
 
-  /** Makes the agent stand still, or go on. */
+  /** Pauses or resumes the agent. */
   async signalAgent(signal: 'STOP' | 'CONT'): Promise<void> {
     await this.run('sh', '-c', `kill -${signal} $(cat /run/midonet/agent.pid)`)
-    // nsenter stops with its child, and would never end.
+    // nsenter stops when its child stops, and must be resumed as well.
     if (signal === 'CONT') this.#agent?.kill('SIGCONT')
   }
 
@@ -290,7 +289,7 @@ export class Engine {
     return String((await this.post('/dpctl', { command, words: [] }))?.text)
   }
 
-  /** Puts objects into the agent's store, by its API. @throws EngineError when it refuses */
+  /** Writes objects through the agent's API. @throws EngineError when the agent rejects them */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
     await this.post('/v1/transaction', { operations })
@@ -371,7 +370,7 @@ export class Engine {
       .join('\n')
   }
 
-  /** How often Docker, since the machine began, has waited for plugins that do not answer for 7 s. */
+  /** The number of times that Docker has waited 7 s for an unresponsive plugin. */
   get waitsForPlugins(): number {
     const text = readFileSync(`${this.#dir}/dockerd.log`, 'utf8')
     return text
@@ -379,7 +378,7 @@ export class Engine {
       .filter((rest) => /^.*retrying in 8s/.test(rest)).length
   }
 
-  /** The control group that goes with the machine. */
+  /** The machine's control group. */
   get cgroup(): string {
     return `/${this.#name()}`
   }
@@ -436,12 +435,12 @@ export class Engine {
     )
   }
 
-  /** The image is a tar made on the spot: no registry is needed. */
+  /** Imports the image from a generated tar file, so that no registry is needed. */
   async #importImage(): Promise<void> {
     const root = `${this.#dir}/image`
     mkdirSync(`${root}/bin`, { recursive: true })
     for (const folder of ['etc', 'tmp', 'www']) mkdirSync(`${root}/${folder}`)
-    // As in images of distributions; glibc alone would ask name servers for localhost.
+    // Without this file, glibc would query DNS for localhost.
     writeFileSync(`${root}/etc/nsswitch.conf`, 'hosts: files dns\n')
     const script = `cp "$(command -v busybox)" ${root}/bin/ && cd ${root}/bin && \
 for name in $(./busybox --list); do [ $name = busybox ] || ln -s busybox $name; done; \

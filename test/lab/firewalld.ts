@@ -1,10 +1,10 @@
-/** A real firewalld of a Debian release in a test's machine, before Docker and the agent. */
+/** A real firewalld from a Debian release, started in a test machine before Docker and the agent. */
 
 import { downloaded, type Suite } from '../downloads/catalog.ts'
 import { waitFor } from '../wait.ts'
 import { type Engine, EngineError } from './engine.ts'
 
-/** Its bus lets everybody talk to everybody. */
+/** A D-Bus configuration that allows all messages. */
 const bus = `<!DOCTYPE busconfig PUBLIC "-//freedesktop//DTD D-Bus Bus Configuration 1.0//EN"
  "http://www.freedesktop.org/standards/dbus/1.0/busconfig.dtd">
 <busconfig><type>system</type><listen>unix:path=/run/dbus/system_bus_socket</listen>
@@ -12,7 +12,7 @@ const bus = `<!DOCTYPE busconfig PUBLIC "-//freedesktop//DTD D-Bus Bus Configura
 <allow send_destination="*" eavesdrop="true"/><allow receive_sender="*"/>
 <allow send_type="method_call"/></policy></busconfig>`
 
-/** Starts firewalld and puts its command where everybody finds it. @throws EngineError */
+/** Starts firewalld and puts firewall-cmd in the PATH. @throws EngineError */
 export async function startFirewalld(machine: Engine, suite: Suite): Promise<void> {
   const root = downloaded(`firewalld-${suite}`)
   const { code, stderr } = await machine.run(
@@ -22,10 +22,10 @@ export async function startFirewalld(machine: Engine, suite: Suite): Promise<voi
     for folder in /proc /sys /dev /run /tmp; do
       mkdir -p ${root}$folder; mount --rbind $folder ${root}$folder
     done
-    # What installing the packages would have made: a bus knows its users by name.
+    # D-Bus resolves users by name, and unpacking the packages does not create these files.
     echo 'root:x:0:0:root:/root:/bin/sh' >${root}/etc/passwd
     echo 'root:x:0:' >${root}/etc/group
-    # What is said for good lasts as long as the machine.
+    # The permanent configuration lasts as long as the machine.
     mkdir -p /run/firewalld /run/dbus /run/firewalld-settings
     cp -a ${root}/etc/firewalld/. /run/firewalld-settings
     mount --bind /run/firewalld-settings ${root}/etc/firewalld
@@ -43,7 +43,7 @@ export async function startFirewalld(machine: Engine, suite: Suite): Promise<voi
   }
   await waitFor('the bus', () => output('ls', '/run/dbus'), /system_bus_socket/)
   daemon('/usr/sbin/firewalld', '--nofork', '--nopid')
-  // Its table first: each call of its command starts Python.
+  // Wait for the table first, because each call of firewall-cmd starts Python.
   await waitFor(
     'the table of firewalld',
     () => output('nft', 'list', 'tables'),

@@ -1,6 +1,6 @@
 /**
- * A host with nothing but a gateway, for gateway.test.ts: a store in memory with two routers.
- * Answers each line of standard input with one of JSON: the uplinks and repairs as they are then.
+ * A host that runs only a gateway, with two routers in an in-memory store, for gateway.test.ts. For each line
+ * of input, it prints the current uplinks and repairs as JSON.
  */
 import { createInterface } from 'node:readline'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'

@@ -1,4 +1,4 @@
-/** What befalls hosts that share a store: each ends with everything running and reachable again. */
+/** The faults of a cluster that shares a store. Each ends with all processes running and reachable again. */
 
 import { spawnSync } from 'node:child_process'
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -11,9 +11,9 @@ import type { Random } from './random.ts'
 import { secondsAhead } from './wall-clock.ts'
 
 export interface HostFault {
-  /** In words that follow `after`. */
+  /** A description that completes a title ending in "after". */
   readonly what: string
-  /** Also in the short run. */
+  /** True if the default run includes the fault. */
   readonly isShort: boolean
   /** In a long outage the host's lease expires, and its learned state must be published again. */
   readonly canExpireLease?: boolean
@@ -32,7 +32,7 @@ export const outages = {
   long: { pauseMs: 30_000, cutMs: 15_000 },
 } as const satisfies Record<string, Outage>
 
-/** How long it goes on beside the fault. */
+/** The duration of the workload beside the fault. */
 const lastMs = 1_000
 
 const hostOf = (world: FaultWorld, random: Random): number => random.below(world.stages.length)
@@ -41,7 +41,7 @@ function pidOf(world: FaultWorld, host: number): number {
   return Number(readFileSync(`${world.hosts.stage(host).dir}/run/agent.pid`, 'utf8'))
 }
 
-/** Packets of a host that match are dropped, both ways. */
+/** Drops the matching inbound and outbound packets of a host. */
 function drop(host: number, inbound: string, outbound: string): void {
   nft(
     host,
@@ -130,7 +130,7 @@ const agentFaults: readonly HostFault[] = [
         const status = async () => (await call(`${dir}/run/agent.sock`, 'GET', '/status')).text
         await waitFor('a report of the full disk', status, /the replica on disk cannot be written/)
       } finally {
-        // What the agent had before it, older than what it wrote meanwhile.
+        // Unmounting exposes the previous replica, which is older than what the agent wrote in the meantime.
         await restartAgent(world, host, () => run('umount', replica))
       }
     },
@@ -151,7 +151,7 @@ const clockFaults: readonly HostFault[] = [
       () => secondsAhead(`${world.hosts.stage(host).dir}/run/agent.sock`),
       (ahead) => Math.abs(ahead - seconds) < 60,
     )
-    // It stays so.
+    // The clock is not set back afterwards.
     await sleep(cutMs / 3)
   },
 }))

@@ -1,10 +1,10 @@
 /**
- * Sockets of stations on several hosts, and packets that no agent has sent:
+ * Sockets for endpoints on several hosts, and forged tunnel packets:
  *
- *   hear PORT GROUP                       answers each datagram; hears the multicast group, too
- *   call ADDRESS PORT COUNT WITNESS…      sends one datagram, waits for COUNT answers, then for each
- *                                         witness to answer a sentinel; prints who answered the datagram
- *   forge ADDRESS KEY MAC                 a broadcast frame in a VXLAN header with that key
+ *   hear PORT GROUP                       reply to each datagram, including those to the multicast group
+ *   call ADDRESS PORT COUNT WITNESS…      send one datagram, wait for COUNT replies and for each witness
+ *                                         to reply to a sentinel, and print who replied to the datagram
+ *   forge ADDRESS KEY MAC                 send a broadcast frame in a VXLAN header with that key
  */
 import { createSocket } from 'node:dgram'
 import { on } from 'node:events'
@@ -45,7 +45,7 @@ async function call(address: string, port: number, count: number, witnesses: rea
   }
 }
 
-/** VXLAN, RFC 7348: flags, key; then Ethernet with an EtherType for experiments (RFC 5342). */
+/** Sends a VXLAN header (RFC 7348), followed by a frame with an experimental EtherType (RFC 5342). */
 function forge(address: string, key: number, mac: string): void {
   const header = Buffer.from([8, 0, 0, 0, key >>> 16, (key >>> 8) & 0xff, key & 0xff, 0])
   const source = Buffer.from(mac.replaceAll(':', ''), 'hex')

@@ -1,11 +1,11 @@
-/** A router with two bridges, and stations of both on three hosts; the topology declares none. */
+/** A router and two bridges with endpoints on three hosts. All MAC addresses must be learned. */
 import { type Hosts, HostsError } from './hosts.ts'
 
 export interface Station {
   readonly name: string
   readonly host: number
   readonly bridge: 'red' | 'blue'
-  /** The last number of its addresses. */
+  /** The last component of the endpoint's addresses. */
   readonly n: number
 }
 
@@ -29,7 +29,7 @@ const netOf = (bridge: Station['bridge']): number => (bridge === 'red' ? 1 : 2)
 export const addressOf = ({ bridge, n }: Station): string => `10.${netOf(bridge)}.0.${n}`
 export const address6Of = ({ bridge, n }: Station): string => `fd00:${netOf(bridge)}::${n}`
 
-/** Makes the stations and their topology. */
+/** Creates the endpoints and their topology. */
 export async function furnishHosts(
   hosts: Hosts,
   mtu: number,

@@ -1,6 +1,6 @@
 /**
- * Several hosts on this machine: a network namespace each, with an agent and a datapath of its own,
- * joined by an underlay and by one store.
+ * A cluster on this machine. Each host is a network namespace with an agent and a datapath, and all share an
+ * underlay and a store.
  *
  *   etcd ── hs-store ═ Linux bridge in namespace hs-net ═ under0 in hs-1, hs-2, hs-3
  *   station a: namespace hs-a, eth0 ═ va in the namespace of its host
@@ -13,40 +13,40 @@ import { type Machine, type Named, Stage } from './stage.ts'
 import { WallClock } from './wall-clock.ts'
 
 export interface HostsOptions {
-  /** Of all hosts; `MIDONET_TEST_DATAPATH` when not said, else eBPF. */
+  /** The datapath of all hosts. The default is `MIDONET_TEST_DATAPATH`, or else eBPF. */
   readonly datapath?: string
   readonly count?: number
-  /** Of the underlay. */
+  /** The MTU of the underlay. */
   readonly mtu?: number
   readonly family?: 4 | 6
   /** Members of etcd. Default 1: only tests of etcd's own faults need more. */
   readonly members?: number
-  /** etcd needs TLS, user and password. */
+  /** True if etcd requires TLS and a password. */
   readonly isSecure?: boolean
-  /** Each agent has a wall clock of its own. */
+  /** True if each agent has a separate wall clock. */
   readonly hasClocks?: boolean
-  /** Of all agents. */
+  /** The settings of all agents. */
   readonly settings?: Readonly<Record<string, string>>
 }
 
-/** What the hosts of a test were to do did not happen. */
+/** An operation on the test hosts failed. */
 export class HostsError extends Error {
   override readonly name = 'HostsError'
   readonly code = 'HOSTS'
 }
 
-/** Where etcd listens. */
+/** The address of etcd. */
 export const storeAddress = '192.168.77.254'
 /** The errors after which an idempotent transaction is sent again. */
 const repeatable = ['UNREACHABLE', 'OUTCOME_UNKNOWN']
 const outputMax = 1 << 24
-/** Not what packages for tests bring: one of them has another `nft`. */
+/** An environment without npm's PATH entries, one of which contains another `nft`. */
 export const env = { ...process.env, PATH: '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin' }
 
 /** The namespace of host `index`, counted from 0. */
 export const hostName = (index: number): string => `hs-${index + 1}`
 
-/** The host's address of the underlay. */
+/** Returns the host's underlay address. */
 export function underlayOf(index: number, family: 4 | 6 = 4): string {
   return family === 4 ? `192.168.77.${index + 1}` : `fd77::${index + 1}`
 }
@@ -81,7 +81,7 @@ export function namespace(name: string): Machine {
 export class Hosts {
   readonly etcd: EtcdCluster
   readonly stages: readonly Stage[]
-  /** Of each host, or none. */
+  /** The clock of each host, if `hasClocks` is set. */
   readonly clocks: readonly WallClock[]
   /** Ids of the hosts in the topology. */
   ids: readonly string[] = []
@@ -93,7 +93,7 @@ export class Hosts {
     this.stages = stages
   }
 
-  /** Makes the namespaces, and starts etcd and the agents. */
+  /** Creates the namespaces, and starts etcd and the agents. */
   static async open(options: HostsOptions = {}): Promise<Hosts> {
     const {
       datapath = process.env.MIDONET_TEST_DATAPATH ?? 'ebpf',
@@ -131,7 +131,7 @@ export class Hosts {
     return this.stage(this.#stations.get(station) ?? -1)
   }
 
-  /** Makes a namespace with an eth0 whose other end is `v-<name>` on a host; `script` is for it. */
+  /** Creates a namespace whose eth0 is paired with `v-<name>` on a host, and runs the `ip` commands in `script`. */
   addStation(name: string, host: number, script: readonly string[], mtu = 1450): void {
     const station = `hs-${name}`
     sh(`ip netns add ${station}
@@ -150,19 +150,19 @@ ip -n ${hostName(host)} link set v-${name} up`)
     this.#stations.set(name, host)
   }
 
-  /** Starts what ends with the test in a station, and waits until it says something. */
+  /** Starts a process in a station until the end of the test, and waits for its first output. */
   async serve(station: string, command: string, ...args: readonly string[]): Promise<void> {
     const child = this.of(station).spawn('ip', 'netns', 'exec', `hs-${station}`, command, ...args)
     if (child.stdout !== null) await once(child.stdout, 'data')
   }
 
-  /** What a station says to a script. */
+  /** Runs a script in a station and returns its output. */
   async in(station: string, script: string): Promise<string> {
     const { code, stdout, stderr } = await namespace(`hs-${station}`).run('sh', '-c', script)
     return code === 0 ? stdout : `${stdout}${stderr} (status ${code})`
   }
 
-  /** Puts objects in one transaction, by the agent of the first host. */
+  /** Writes objects in one transaction through the agent of the first host. */
   async put(...objects: readonly (readonly [kind: string, value: Named])[]): Promise<void> {
     const operations = objects.map(([kind, value]) => ({ op: 'put', kind, id: value.id, value }))
     await this.transact(operations, repeatable)
@@ -186,7 +186,7 @@ ip -n ${hostName(host)} link set v-${name} up`)
     const answer = await waitFor(
       'etcd to take a transaction',
       () => this.stage(host).ask('POST', '/v1/transaction', { operations }),
-      // A machine with much else to do takes no connection at times, an emulated one above all.
+      // A busy machine, especially an emulated one, occasionally fails to accept a connection.
       (one) => !retried.includes(Object(one).code),
     )
     if (typeof answer === 'object' && answer !== null && 'code' in answer)
@@ -206,20 +206,20 @@ ip -n ${hostName(host)} link set v-${name} up`)
   }
 }
 
-/** Makes the network that joins hosts, and etcd at it. */
+/** Creates the underlay network and starts etcd on it. */
 export function startStore(mtu = 1500, isSecure = false, members = 1): Promise<EtcdCluster> {
   removeNamespaces()
   makeCore(mtu)
   return EtcdCluster.start(members, storeAddress, isSecure)
 }
 
-/** Ends what `startStore` made. */
+/** Undoes `startStore`. */
 export async function stopStore(etcd: EtcdCluster): Promise<void> {
   await etcd.stop()
   removeNamespaces()
 }
 
-/** Joins a network namespace (a name, or the number of a process in it) to the underlay. */
+/** Connects a network namespace, given by name or PID, to the underlay. */
 export function joinUnderlay(namespace: string, index: number, mtu = 1500): void {
   const far = `hs-${index + 1}`
   const inside = `ip link set under0 up; ip addr add ${underlayOf(index)}/24 dev under0`

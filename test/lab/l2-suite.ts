@@ -1,12 +1,12 @@
 /**
- * VLANs, mirrors and services on the way with real sockets: an agent on some datapath, Linux network
- * namespaces as stations, a Linux bridge with spanning trees as the switch outside.
+ * Tests of VLANs, mirrors and service insertion with real sockets. Network namespaces are the endpoints, and
+ * a Linux bridge with STP is the external switch.
  *
  *   a, b ── red ── VLAN 7 ┐        ┌ trunk t1 ══ eth1 ┐                 ┌ VLAN 7 ══ x
  *      c ── blue ─ VLAN 8 ┴─ gate ─┴ trunk t2 ══ eth2 ┴ br0 ══ t3 ─ far ┴ VLAN 8 ══ y
  *                                              namespace sw
- *   sink ── tap: gets copies
- *   side: in and out ══ eth0, eth1 of a bridge in namespace fw, which filters what it passes on
+ *   sink ── tap: receives the mirrored packets
+ *   side: in and out ══ eth0, eth1 of a filtering bridge in namespace fw
  */
 
 import type { ExecutionContext, TestFn } from 'ava'
@@ -34,7 +34,7 @@ const world: WorldSpec = {
   chains: { 'from-a': [], 'to-a': [], 'from-in': [], 'from-out': [] },
 }
 
-/** Those that lead to bridges of Linux. */
+/** The ports that are connected to Linux bridges. */
 const outerPorts = {
   t1: { bridge: 'gate' },
   t2: { bridge: 'gate' },
@@ -43,7 +43,7 @@ const outerPorts = {
   out: { bridge: 'side', inboundChain: 'from-out' },
 }
 
-/** A Linux bridge of `ports` in a namespace, the other ends of which are `v` and their names. */
+/** Returns a script that creates a Linux bridge in a namespace. The peer of each port is `v` plus its name. */
 function bridgeScript(name: string, ports: readonly string[], settings: string): string {
   return `set -e
 ip netns exec ${name} sh -c "echo 1 >/proc/sys/net/ipv6/conf/default/disable_ipv6"
@@ -57,9 +57,9 @@ done
 `
 }
 
-/** The shortest times that spanning trees may have. */
+/** The shortest timers that STP allows. */
 const spanning = 'stp_state 1 forward_delay 200 hello_time 100 max_age 600'
-/** What the service lets nobody do. */
+/** The filter of the inserted service. */
 const forbidden = `
 ip netns exec fw nft -f - <<END
 table bridge f {
@@ -80,7 +80,7 @@ class L2Stage extends Stage {
       const said = await this.sh(script)
       if (said !== '') throw new WorldError(`${script}: ${said}`)
     }
-    // The service joins two ports of one bridge: what no rule redirects would go round for ever.
+    // The service connects two ports of one bridge, so a frame that is not redirected would loop.
     for (const chain of ['from-in', 'from-out'])
       await this.rule(chain, 9, { action: { kind: 'drop' } })
     const links = [...this.#link('red', 7), ...this.#link('blue', 8)]
@@ -115,7 +115,7 @@ class L2Stage extends Stage {
     ]
   }
 
-  /** What spanning trees have made of the switch's trunks: `forwarding blocking`. */
+  /** Returns the STP states of the switch's trunks, such as `forwarding blocking`. */
   async states(): Promise<string> {
     const states = await this.sh(
       'for n in 1 2; do ip netns exec sw cat /sys/class/net/t$n/brport/state; done',
@@ -147,7 +147,7 @@ class L2Stage extends Stage {
       await work()
       return await waitFor('the mirrored packets', () => text, last)
     } finally {
-      // What it was started through is not it itself.
+      // Killing the wrapper process would not stop tcpdump.
       await this.sh(`kill $(cat ${pidFile})`)
     }
   }
@@ -193,14 +193,14 @@ export function testL2(test: TestFn, { datapath, open }: L2Options): void {
 
 function testTrunks(test: TestFn, stageOf: () => L2Stage): void {
   test.serial(
-    'the switch sees its own spanning tree by the other trunk, and blocks one',
+    'the switch receives its own BPDUs through the other trunk and blocks one',
     async (t) => {
       const stage = stageOf()
       await stage.converge()
       const frames = async () =>
         Number(await stage.hostOf('vt1').sh('cat /sys/class/net/vt1/statistics/rx_packets'))
       const before = await frames()
-      // Were both to forward, this broadcast would go round while arping waits a second for a reply.
+      // If both trunks forwarded, this broadcast would loop while arping waits for a reply.
       await stage.in('a', 'busybox arping -c 1 -w 1 -I eth0 10.1.0.77')
       t.regex(await ping(stage, 'a', '10.1.0.9'), received)
       const during = (await frames()) - before
@@ -222,24 +222,24 @@ function testTrunks(test: TestFn, stageOf: () => L2Stage): void {
     )
   })
 
-  test.serial('when a trunk goes, traffic goes by the other one', async (t) => {
+  test.serial('when a trunk fails, traffic uses the other one', async (t) => {
     const stage = stageOf()
     await stage.converge()
     const before = await stage.states()
     const used = before.startsWith('forwarding') ? 1 : 2
     await stage.sh(`ip -n sw link set t${used} down`)
-    // Until then its address is taken for being behind the dead trunk: 15 s of silence end that.
+    // The MAC entry points to the failed trunk until it ages out after 15 s.
     await eventually(t, () => ping(stage, 'a', '10.1.0.9', 1), received, 90_000)
     await eventually(t, () => ping(stage, 'c', '10.8.0.9', 1), received, 90_000)
     await stage.sh(`ip -n sw link set t${used} up`)
-    // It takes over again, after a pause: what comes by whichever trunk is learned at once.
+    // The restored trunk takes over after a delay, and addresses are relearned from the first frame.
     await eventually(t, () => stage.states(), before, 60_000)
     await eventually(t, () => ping(stage, 'x', '10.1.0.2', 1), received, 60_000)
   })
 }
 
 function testMirrors(test: TestFn, stageOf: () => L2Stage): void {
-  test.serial('mirrors: before a filter and behind it, with conditions', async (t) => {
+  test.serial('mirrors copy matching packets before and after a filter', async (t) => {
     const stage = stageOf()
     const conditions = [{ protocol: { is: 17 } }]
     const mirror = { id: 'm', device: { kind: 'port', id: 'a' }, conditions, toPort: 'sink' }
@@ -280,7 +280,7 @@ function testMirrors(test: TestFn, stageOf: () => L2Stage): void {
 function testInsertion(test: TestFn, stageOf: () => L2Stage): void {
   const servers = fixture(() => Promise.all([80, 81].map((port) => serve(stageOf(), 'b', port))))
 
-  test.serial('a service on the way sees both directions, and decides', async (t) => {
+  test.serial('an inserted service sees and filters both directions', async (t) => {
     const stage = stageOf()
     await servers()
     await stage.insertService(t)
@@ -295,24 +295,27 @@ function testInsertion(test: TestFn, stageOf: () => L2Stage): void {
     t.regex(await pingBlocked(stage, 'a', '10.1.0.3'), lost)
   })
 
-  test.serial('a service that is gone: open passes, closed drops', async (t) => {
-    const stage = stageOf()
-    await servers()
-    await stage.insertService(t)
-    for (const port of ['in', 'out']) {
-      const host = stage.hostOf(`v${port}`)
-      t.is(await host.sh(`ip link del v${port}`), '')
-      t.teardown(() =>
-        host.sh(`ip link add v${port} up type veth peer name ${port} netns fw
+  test.serial(
+    'without its service, a fail-open rule passes and a fail-closed rule drops',
+    async (t) => {
+      const stage = stageOf()
+      await servers()
+      await stage.insertService(t)
+      for (const port of ['in', 'out']) {
+        const host = stage.hostOf(`v${port}`)
+        t.is(await host.sh(`ip link del v${port}`), '')
+        t.teardown(() =>
+          host.sh(`ip link add v${port} up type veth peer name ${port} netns fw
 ip -n fw link set ${port} master br0 up`),
-      )
-    }
-    await eventually(t, () => ping(stage, 'a', '10.1.0.3', 1), received)
-    t.is(await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:81' }), 'from 10.1.0.2 got 5\n')
-    const closed = { kind: 'redirect', port: 'in', direction: 'out' }
-    await stage.rule('from-a', 2, { action: closed })
-    t.regex(await pingBlocked(stage, 'a', '10.1.0.3'), lost)
-    await stage.ask('DELETE', '/v1/rule/from-a-2')
-    t.regex(await ping(stage, 'a', '10.1.0.3'), received)
-  })
+        )
+      }
+      await eventually(t, () => ping(stage, 'a', '10.1.0.3', 1), received)
+      t.is(await ask(stage, 'a', { over: 'tcp', to: '10.1.0.3:81' }), 'from 10.1.0.2 got 5\n')
+      const closed = { kind: 'redirect', port: 'in', direction: 'out' }
+      await stage.rule('from-a', 2, { action: closed })
+      t.regex(await pingBlocked(stage, 'a', '10.1.0.3'), lost)
+      await stage.ask('DELETE', '/v1/rule/from-a-2')
+      t.regex(await ping(stage, 'a', '10.1.0.3'), received)
+    },
+  )
 }

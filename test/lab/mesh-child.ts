@@ -1,8 +1,8 @@
 /**
- * A station that talks with all others:
+ * An endpoint that probes all other endpoints:
  *
- *   mesh PORT ADDRESS…       echoes datagrams; for each line of input it calls all addresses, and
- *                            prints those that did not answer in time, with spaces between
+ *   mesh PORT ADDRESS…       echo datagrams; for each line of input, probe all addresses and print
+ *                            those that did not reply in time
  */
 import { createSocket } from 'node:dgram'
 import { createInterface } from 'node:readline'
@@ -20,7 +20,7 @@ socket.on('message', (message, from) => {
   if (what === 'ask') socket.send(`answer ${number}`, from.port, from.address)
   else if (Number(number) === round && missing.delete(from.address) && missing.size === 0) finish()
 })
-// A route that is not there, or a neighbour that does not answer, is an answer that does not come.
+// A missing route or an unresolved neighbor counts as a missing reply.
 socket.on('error', () => {})
 
 function call(): Promise<void> {

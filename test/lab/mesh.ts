@@ -1,4 +1,4 @@
-/** Stations of several hosts that talk with each other on demand, each by a process of its own. */
+/** Endpoints on several hosts that probe each other on demand, each in a separate process. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { createInterface } from 'node:readline'
 import { HostsError } from './hosts.ts'
@@ -27,7 +27,7 @@ export class Mesh {
     return mesh
   }
 
-  /** Pairs that do not talk now, as `a>b`; takes up to a quarter of a second. */
+  /** Returns the pairs without connectivity as `a>b`. It takes up to 250 ms. */
   async silent(): Promise<readonly string[]> {
     const found = await Promise.all(
       this.#members.map(async ({ station, process, lines }) => {

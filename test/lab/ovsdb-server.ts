@@ -1,4 +1,4 @@
-/** A switch's database without the switch: Debian's ovsdb-server with the schema `hardware_vtep`. */
+/** The database of a VTEP without a data plane: Debian's ovsdb-server with the `hardware_vtep` schema. */
 import { type ChildProcess, execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -11,17 +11,17 @@ import { env } from './hosts.ts'
 export const ovsShare = '/usr/share/openvswitch'
 
 export interface OvsdbOptions {
-  /** As `--remote` takes it: where it listens, or whom it connects to. */
+  /** The value of `--remote`: an address to listen on or to connect to. */
   readonly remote: string
   readonly tunnelIp: string
   readonly namespace?: string
-  /** More words for the server. */
+  /** Additional arguments for the server. */
   readonly words?: readonly string[]
-  /** With the schema as switches before 2016 have it: no `replication_mode`. */
+  /** True for the schema from before 2016, which lacks `replication_mode`. */
   readonly isOld?: boolean
 }
 
-/** Its switch is called br0, and has the ports swp1 and swp2. */
+/** A server whose switch br0 has the ports swp1 and swp2. */
 export class OvsdbServer {
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-ovsdb-'))
   readonly #env = {
@@ -37,7 +37,7 @@ export class OvsdbServer {
     this.#options = options
   }
 
-  /** With empty databases, each time. */
+  /** Starts the server with empty databases. */
   async start(): Promise<this> {
     const { remote, tunnelIp, words = [], isOld } = this.#options
     const schema = JSON.parse(readFileSync(`${ovsShare}/vtep.ovsschema`, 'utf8'))
@@ -60,7 +60,7 @@ ovsdb-tool create conf.db ${ovsShare}/vswitch.ovsschema`)
     return this
   }
 
-  /** Runs a script where Open vSwitch's commands find this server; rejects when it fails. */
+  /** Runs a script in which the Open vSwitch tools use this server. It rejects if the script fails. */
   async sh(script: string): Promise<string> {
     const options = { env: this.#env, cwd: this.#dir, maxBuffer: 1 << 26 }
     return (
@@ -68,7 +68,7 @@ ovsdb-tool create conf.db ${ovsShare}/vswitch.ovsschema`)
     ).stdout.trim()
   }
 
-  /** Starts what ends with the server. */
+  /** Starts a process that ends with the server. */
   daemon(...words: readonly string[]): void {
     this.#daemons.push(
       spawn('env', this.#inside(...words), { env: this.#env, cwd: this.#dir, stdio: 'ignore' }),

@@ -81,7 +81,7 @@ const world: WorldSpec = {
   },
 }
 
-/** Beyond the datapath: another network, behind a narrower link. */
+/** An external network behind a link with a smaller MTU. */
 const outside = `set -e
 ip link add eth1 netns out mtu 1300 type veth peer name eth0 netns far mtu 1300
 ip -n out addr add 30.0.0.1/24 dev eth1
@@ -112,7 +112,7 @@ export function testPolicy(
   })
 
   test.serial(
-    'stateful firewall: one port is open, and what b itself asks is answered',
+    'a stateful firewall allows one port and the replies to outgoing connections',
     async (t) => {
       t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:80' }), 'from 10.1.0.2 got 5\n')
       t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:81', isBlocked: true }), 'silence\n')
@@ -129,20 +129,26 @@ export function testPolicy(
     t.regex(await ping(stage, 'a', '30.0.0.2'), /3 packets received/)
   })
 
-  test.serial('DNAT: a port of the router is a station that sees its client', async (t) => {
-    t.is(await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8080' }), 'from 30.0.0.2 got 5\n')
-    const refused = await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8081', isBlocked: true })
-    t.regex(refused, /^(silence|error connect E)/)
-  })
+  test.serial(
+    'DNAT: a router port forwards to an endpoint, which sees the client address',
+    async (t) => {
+      t.is(await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8080' }), 'from 30.0.0.2 got 5\n')
+      const refused = await ask(stage, 'far', { over: 'tcp', to: '20.0.0.1:8081', isBlocked: true })
+      t.regex(refused, /^(silence|error connect E)/)
+    },
+  )
 
-  test.serial('a floating address is b, both ways, and behind its firewall', async (t) => {
-    t.is(await ask(stage, 'b', { over: 'tcp', to: '30.0.0.2:80' }), 'from 203.0.113.7 got 5\n')
-    t.is(await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:80' }), 'from 30.0.0.2 got 5\n')
-    t.is(
-      await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:81', isBlocked: true }),
-      'silence\n',
-    )
-  })
+  test.serial(
+    'a floating IP translates in both directions and is subject to the firewall',
+    async (t) => {
+      t.is(await ask(stage, 'b', { over: 'tcp', to: '30.0.0.2:80' }), 'from 203.0.113.7 got 5\n')
+      t.is(await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:80' }), 'from 30.0.0.2 got 5\n')
+      t.is(
+        await ask(stage, 'far', { over: 'tcp', to: '203.0.113.7:81', isBlocked: true }),
+        'silence\n',
+      )
+    },
+  )
 
   test.serial('ICMP errors come back through NAT: traceroute', async (t) => {
     const hops = await traceroute(stage, 'a', '30.0.0.2')
@@ -157,7 +163,7 @@ export function testPolicy(
       bytes: 1400,
       isBlocked: true,
     })
-    t.is(answer, 'silence\n', 'the first is too big, and says so')
+    t.is(answer, 'silence\n', 'the first datagram exceeds the path MTU')
     await eventually(t, () => stage.sh('ip -n a route get 30.0.0.2'), /mtu 1300/)
     t.is(
       await ask(stage, 'a', { over: 'tcp', to: '30.0.0.2:80', bytes }),

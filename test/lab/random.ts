@@ -1,6 +1,6 @@
-/** Random numbers that a seed decides: a failing run can be run again. */
+/** Seeded random numbers, which make a failing run reproducible. */
 export interface Random {
-  /** An integer from 0 up to `bound`, less one. */
+  /** Returns an integer from 0 to `bound - 1`. */
   below(bound: number): number
   pick<T>(from: readonly T[]): T | undefined
 }

@@ -1,6 +1,5 @@
 /**
- * What a bridge and a router do besides forwarding, with real sockets: an agent on some datapath,
- * Linux network namespaces as stations.
+ * Tests of DHCP, path MTU, trace requests and QoS with real sockets. Network namespaces are the endpoints.
  *
  *   a: eth0 ═ va ── bridge red ── router ── bridge blue ── vb ═ eth0 :b
  *                   MTU 1500                MTU 1400
@@ -15,11 +14,11 @@ import { ping } from './station.ts'
 export interface SuiteOptions {
   readonly datapath: string
   readonly open: () => Promise<Machine>
-  /** Whether the datapath has meters, and the machine the time for them. */
+  /** True if the datapath supports meters and the machine is fast enough to test them. */
   readonly meters: boolean
 }
 
-/** What udhcpc runs: sets up the interface as it was told, and says what that was. */
+/** The udhcpc script, which configures the interface and prints the lease. */
 const leaseScript = `#!/bin/sh
 case "$1" in
   deconfig) ip link set "$interface" up ;;
@@ -144,7 +143,7 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
     t.regex(await ping(stage, 'a', '10.2.0.10'), /3 packets received/)
   })
 
-  test.serial('a client that nobody knows gets nothing', async (t) => {
+  test.serial('an unknown client gets no lease', async (t) => {
     await stage.sh('ip -n b link set eth0 address 02:00:00:00:00:77')
     const said = await stage.in('b', 'busybox udhcpc -i eth0 -f -q -n -t 2 -T 1 -s /bin/true')
     t.regex(said, /no lease, failing/)
@@ -152,21 +151,24 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
     t.regex(await stage.lease('b'), /address 10\.2\.0\.10/)
   })
 
-  test.serial('path MTU: TCP learns it, whole datagrams are cut, super-packets pass', async (t) => {
-    await stage.configure()
-    t.teardown(() => stage.in('a', 'echo 0 >/proc/sys/net/ipv4/ip_no_pmtu_disc'))
-    // So that b does not ask for small segments itself.
-    await stage.sh('ip -n b link set eth0 mtu 1500')
-    // However long it takes. What is still in the sender's buffer at the end is not counted.
-    const { bytes } = await stage.transfer('-n 16M')
-    t.true(bytes >= 3_000_000, `${bytes} bytes`)
-    t.regex(await stage.sh('ip -n a route get 10.2.0.10'), /mtu 1400/)
-    await stage.sh('ip -n a route flush cache')
-    await stage.in('a', 'echo 1 >/proc/sys/net/ipv4/ip_no_pmtu_disc')
-    t.regex(await ping(stage, 'a', '10.2.0.10', 1460), /3 packets received/)
-  })
+  test.serial(
+    'path MTU: TCP discovers it, datagrams are fragmented, and GSO packets pass',
+    async (t) => {
+      await stage.configure()
+      t.teardown(() => stage.in('a', 'echo 0 >/proc/sys/net/ipv4/ip_no_pmtu_disc'))
+      // Otherwise b would advertise a small MSS.
+      await stage.sh('ip -n b link set eth0 mtu 1500')
+      // The count excludes the data that is still in the sender's buffer at the end.
+      const { bytes } = await stage.transfer('-n 16M')
+      t.true(bytes >= 3_000_000, `${bytes} bytes`)
+      t.regex(await stage.sh('ip -n a route get 10.2.0.10'), /mtu 1400/)
+      await stage.sh('ip -n a route flush cache')
+      await stage.in('a', 'echo 1 >/proc/sys/net/ipv4/ip_no_pmtu_disc')
+      t.regex(await ping(stage, 'a', '10.2.0.10', 1460), /3 packets received/)
+    },
+  )
 
-  test.serial('a trace request tells what real packets did', async (t) => {
+  test.serial('a trace request records the path of real packets', async (t) => {
     await stage.configure()
     const condition = { protocol: { is: 1 }, dst: { is: '10.2.0.10/32' } }
     const device = { kind: 'router', id: 'r' }
@@ -183,27 +185,30 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
 }
 
 function testLimits(test: TestFn, stageOf: () => ServiceStage): void {
-  test.serial('a limit holds for UDP and TCP, also when the agent was killed', async (t) => {
-    const stage = stageOf()
-    await stage.configure()
-    const [kbps, burstKb] = [10_000, 3_000]
-    t.teardown(() => stage.setQos(undefined))
-    await stage.setQos({ bandwidth: { kbps, burstKb } })
-    // The token bucket's own bound, which load cannot break. The benchmark `qos` has the lower one.
-    const isLimited = async (what: string, options = '') => {
-      const startMs = performance.now()
-      const kb = (8 * (await stage.transfer(`-t 2 ${options}`)).bytes) / 1000
-      const allowedKb = 1.05 * (burstKb + (kbps * (performance.now() - startMs)) / 1000)
-      t.true(kb > 0 && kb < allowedKb, `${what}: ${kb} kbit passed, ${allowedKb} are allowed`)
-    }
-    await isLimited('UDP', '-u -b 50M')
-    await isLimited('TCP')
-    await stage.stopAgent('KILL')
-    await isLimited('TCP without an agent').finally(() => stage.startAgent())
-    await isLimited('TCP with the next agent')
-  })
+  test.serial(
+    'a bandwidth limit applies to UDP and TCP, also after the agent is killed',
+    async (t) => {
+      const stage = stageOf()
+      await stage.configure()
+      const [kbps, burstKb] = [10_000, 3_000]
+      t.teardown(() => stage.setQos(undefined))
+      await stage.setQos({ bandwidth: { kbps, burstKb } })
+      // The token bucket's own bound, which load cannot break. The benchmark `qos` has the lower one.
+      const isLimited = async (what: string, options = '') => {
+        const startMs = performance.now()
+        const kb = (8 * (await stage.transfer(`-t 2 ${options}`)).bytes) / 1000
+        const allowedKb = 1.05 * (burstKb + (kbps * (performance.now() - startMs)) / 1000)
+        t.true(kb > 0 && kb < allowedKb, `${what}: ${kb} kbit passed, ${allowedKb} are allowed`)
+      }
+      await isLimited('UDP', '-u -b 50M')
+      await isLimited('TCP')
+      await stage.stopAgent('KILL')
+      await isLimited('TCP without an agent').finally(() => stage.startAgent())
+      await isLimited('TCP with the next agent')
+    },
+  )
 
-  test.serial('packets are marked on their way in', async (t) => {
+  test.serial('ingress packets get a DSCP mark', async (t) => {
     const stage = stageOf()
     await stage.configure()
     t.teardown(() => stage.setQos(undefined))

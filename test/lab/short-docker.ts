@@ -1,7 +1,7 @@
 /**
- * A Docker that answers with less than it has, run inside a machine: it takes the place of Docker's socket and
- * passes everything on, but of the lists of networks, services and tasks only a part. Programs that name a
- * version of the API, as Docker's own command does, get all. Docker's socket is put back when the input ends.
+ * A proxy for Docker's socket that returns incomplete lists of networks, services and tasks. Clients that
+ * specify an API version, such as Docker's CLI, get the complete lists. The original socket is restored when
+ * the input ends.
  */
 import { renameSync } from 'node:fs'
 import { createServer, type IncomingMessage, request, type ServerResponse } from 'node:http'
@@ -13,7 +13,7 @@ const behind = '/run/docker-whole.sock'
 renameSync(socketPath, behind)
 let lists = 0
 
-/** Every third list is empty, of the others each second entry is missing. */
+/** Empties every third list, and removes every second entry from the others. */
 function shorten(list: readonly unknown[]): readonly unknown[] {
   lists++
   return lists % 3 === 0 ? [] : list.filter((_, index) => index % 2 === lists % 2)

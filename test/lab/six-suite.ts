@@ -2,7 +2,7 @@
  * IPv6 with real sockets: routers, a stateful firewall, NAT66.
  *
  *   a ── bridge red ─┐
- *                    ├─ router r ── out     (knows no way back to fd00:1::/64 but by r's address)
+ *                    ├─ router r ── out     (has no route to fd00:1::/64)
  *   b ── bridge blue ┘
  */
 
@@ -87,17 +87,17 @@ export function testSix(
     await stage?.close()
   })
 
-  test.serial('IPv6 goes by the router, over TCP, UDP and ping', async (t) => {
+  test.serial('a router forwards TCP, UDP and ping over IPv6', async (t) => {
     for (const over of ['tcp', 'udp'] as const)
       t.is(await ask(stage, 'a', { over, to: '[fd00:2::2]:80' }), 'from fd00:1::2 got 5\n')
     t.regex(await ping(stage, 'b', 'fd00:1::2'), /3 packets received/)
   })
 
-  test.serial('a rule of a firewall holds for IPv6', async (t) => {
+  test.serial('a firewall rule applies to IPv6', async (t) => {
     t.is(await ask(stage, 'a', { over: 'tcp', to: '[fd00:2::2]:81', isBlocked: true }), 'silence\n')
   })
 
-  test.serial('a router says what is too big, and TCP follows', async (t) => {
+  test.serial('a router sends Packet Too Big, and TCP adapts', async (t) => {
     const bytes = 300_000
     const answer = await ask(stage, 'a', { over: 'tcp', to: '[fd00:2::2]:80', bytes })
     t.is(answer, `from fd00:1::2 got ${bytes}\n`)
@@ -117,8 +117,11 @@ export function testSix(
     t.is(long, 'from 2001:db8::1 got 5000\n')
   })
 
-  test.serial('a port of the router is a station that sees its client', async (t) => {
-    const answer = await ask(stage, 'out', { over: 'tcp', to: '[2001:db8::1]:8080' })
-    t.is(answer, 'from 2001:db8::2 got 5\n')
-  })
+  test.serial(
+    'DNAT: a router port forwards to an IPv6 endpoint, which sees the client address',
+    async (t) => {
+      const answer = await ask(stage, 'out', { over: 'tcp', to: '[2001:db8::1]:8080' })
+      t.is(answer, 'from 2001:db8::2 got 5\n')
+    },
+  )
 }

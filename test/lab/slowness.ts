@@ -1,2 +1,2 @@
-/** How much longer things take in an emulated machine. */
+/** The factor by which timeouts are extended on an emulated machine. */
 export const slowness = process.env.MIDONET_VM === undefined ? 1 : 6

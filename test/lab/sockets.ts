@@ -1,4 +1,4 @@
-/** Sockets of Node's in network namespaces, for tests that play several machines in one process. */
+/** Node.js sockets in other network namespaces, for tests that act as several machines in one process. */
 import { randomBytes } from 'node:crypto'
 import { createSocket, type Socket as Datagrams } from 'node:dgram'
 import { once } from 'node:events'
@@ -11,7 +11,7 @@ import { socketAddress } from '../bench/socket-address.ts'
 const [afInet, sockStream, sockDgram] = [2, 1, 2]
 const [solSocket, soReuseAddress] = [1, 2]
 
-/** A machine, by the file of its network namespace. What it opens ends with `close`. */
+/** The sockets of one network namespace. `close` closes all of them. */
 export class Sockets {
   readonly #path: string
   readonly #closers: (() => void)[] = []
@@ -20,7 +20,7 @@ export class Sockets {
     this.#path = path
   }
 
-  /** A server that says whom it sees, in one line, and then sends back all that it gets. */
+  /** Starts a server that sends the client's address on one line, and then echoes its input. */
   async serve(port: number): Promise<Server> {
     const server = createServer((client) => {
       this.#keep(client).write(`${client.remoteAddress}:${client.remotePort}\n`)
@@ -31,9 +31,9 @@ export class Sockets {
     return server
   }
 
-  /** Connects to such a server. Rejects when it has said nothing after `withinMs`. */
+  /** Connects to such a server. It rejects if the server sends nothing within `withinMs`. */
   async connect(host: string, port: number, from = 0, withinMs = 30_000): Promise<Talk> {
-    // Node would read at once what it takes for connected.
+    // Node.js would assume that the socket is connected and start reading.
     const options = { fd: this.#open(sockStream, from), manualStart: true }
     const client = this.#keep(new Socket(options)).connect({ host, port })
     try {
@@ -54,7 +54,7 @@ export class Sockets {
     return made
   }
 
-  /** Answers each datagram with whom it sees, in one line, and the datagram. */
+  /** Replies to each datagram with the sender's address on one line, followed by the payload. */
   async serveDatagrams(port: number): Promise<void> {
     const server = await this.datagrams(port)
     server.on('message', (message, from) =>
@@ -90,7 +90,7 @@ export class Talk {
     this.seenAs = seenAs
   }
 
-  /** Whether the bytes come back as they are, in time. */
+  /** Returns true if the bytes are echoed unchanged and in time. */
   echoes(bytes = Buffer.from('still there'), withinMs = 60_000): Promise<boolean> {
     return new Promise((resolve) => {
       const parts: Buffer[] = []
@@ -122,7 +122,7 @@ export async function assertEchoes(t: ExecutionContext, talks: readonly Talk[]):
   t.deepEqual(echoed, new Array(talks.length).fill(true))
 }
 
-/** Asks a server of `serveDatagrams`: how it sees the asker, what comes back, and from which port. */
+/** Queries a server of `serveDatagrams`, and returns the address it saw, the echo, and its source port. */
 export async function askDatagram(
   from: Datagrams,
   host: string,

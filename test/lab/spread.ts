@@ -1,6 +1,6 @@
 /**
- * Three hosts as the machine of a suite that knows of one: its stations are spread over them
- * (`Stage.place`), and all of them have an agent that follows the same store.
+ * An adapter that runs a single-host suite on three hosts. `Stage.place` spreads the endpoints over the
+ * hosts, whose agents share one store.
  */
 import { execFile } from 'node:child_process'
 import { env, hostName, makeHosts, namespace, startStore, stopStore, underlayOf } from './hosts.ts'
@@ -9,7 +9,7 @@ import { type Machine, Stage } from './stage.ts'
 const count = 3
 const outputMax = 1 << 24
 
-/** Sees the interfaces of its namespace in /sys, and shares the names of namespaces with all. */
+/** Remounts /sys for the network namespace, and keeps sharing the named namespaces. */
 const entered = 'mount --make-rprivate /sys; mount -t sysfs sysfs /sys; exec "$@"'
 
 export async function openSpread(datapath: string): Promise<Machine> {
@@ -30,7 +30,7 @@ export async function openSpread(datapath: string): Promise<Machine> {
   return { ...(first ?? hostAt(0)), settings, others, close }
 }
 
-/** Like the host's namespace, but what is run there can make further namespaces. */
+/** Returns a host's namespace in which commands can create further namespaces. */
 function hostAt(index: number): Machine {
   const name = hostName(index)
   return {

@@ -1,36 +1,36 @@
 /**
- * A world in a few declarations: stations on bridges or at router ports, chains of rules. Becomes
- * network namespaces with veths, and one transaction of the topology that takes them in.
+ * A declarative test topology of endpoints, bridges, routers and chains. It is turned into network
+ * namespaces, veth pairs and one transaction.
  */
 import type { Condition, RuleAction } from '../../topology/model.ts'
 import type { Named, Stage } from './stage.ts'
 
 interface Filter {
-  /** Names of chains: from the station or link into the device, and out of the device. */
+  /** The names of the chains for traffic into and out of the device. */
   readonly inbound?: string
   readonly outbound?: string
 }
 
 export interface WorldBridge {
   readonly mtu?: number
-  /** The router on it, and the router's address there with its prefix length. */
+  /** The bridge's router, and the router's address in CIDR notation. */
   readonly router?: string
   readonly address?: string
   readonly address6?: string
 }
 
-/** A namespace whose eth0 the datapath has; its default route is the router's address. */
+/** A namespace whose eth0 is attached to the datapath. Its default route points to the router. */
 export interface WorldStation extends Filter {
   readonly address: string
   readonly mtu?: number
   readonly gateway?: string
   readonly address6?: string
   readonly gateway6?: string
-  /** Where its other end is: a port of this bridge, */
+  /** The bridge that the endpoint is attached to. */
   readonly bridge?: string
-  /** an access port of this VLAN if one is given; */
+  /** The VLAN of the endpoint's access port. */
   readonly vlan?: number
-  /** or of this router, with this address. */
+  /** The router that the endpoint is attached to instead of a bridge, and the router's address. */
   readonly router?: string
   readonly routerAddress?: string
   readonly routerAddress6?: string
@@ -63,7 +63,7 @@ interface Operation {
   readonly value: Named
 }
 
-/** Makes the namespaces, starts the agent and gives it the topology. */
+/** Creates the namespaces, starts the agent and writes the topology. */
 export async function furnishWorld(stage: Stage, spec: WorldSpec): Promise<void> {
   for (const [index, [name, station]] of Object.entries(spec.stations).entries()) {
     await addStation(stage, name, station)
@@ -77,7 +77,7 @@ export async function furnishWorld(stage: Stage, spec: WorldSpec): Promise<void>
   if (failed) throw new WorldError(`the world is refused: ${JSON.stringify(answer)}`)
 }
 
-/** A declaration that the agent does not take, or a script of it that fails. */
+/** The agent rejected the topology, or a setup script failed. */
 export class WorldError extends Error {
   override readonly name = 'WorldError'
 }

@@ -1,6 +1,6 @@
 /**
- * A stage for tests with real sockets: an agent on some datapath, Linux network namespaces as
- * stations. The same on this machine and in a guest.
+ * A test host with an agent on any datapath, and network namespaces as endpoints. It works both on this
+ * machine and in a guest.
  */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
@@ -9,13 +9,13 @@ import { join } from 'node:path'
 import { send } from '../driver/agent.ts'
 import { waitFor } from '../wait.ts'
 
-/** An object of the topology, as the API takes it. */
+/** A topology object in the API's format. */
 export interface Named {
   readonly id: string
   readonly [field: string]: unknown
 }
 
-/** Where it all happens. */
+/** The machine on which a stage runs. */
 export interface Machine {
   run(
     command: string,
@@ -23,15 +23,15 @@ export interface Machine {
   ): Promise<{ readonly code: number; readonly stdout: string; readonly stderr: string }>
   spawn(command: string, ...args: string[]): ChildProcess
   close(): Promise<void>
-  /** Of the network namespace that it is, if it is one. */
+  /** The name of the machine's network namespace, if it is one. */
   readonly name?: string
-  /** What agents on it are to be told. */
+  /** The settings of agents on this machine. */
   readonly settings?: Readonly<Record<string, string>>
-  /** Further hosts of its cluster, whose agents run. */
+  /** The other running hosts of its cluster. */
   readonly others?: readonly Stage[]
 }
 
-/** The machine that this process is on, which is a guest's. */
+/** The machine of this process, for tests that run in a guest. */
 export const guest: Machine = {
   async run(command, ...args) {
     const { status, stdout, stderr } = spawnSync(command, args, { encoding: 'utf8' })
@@ -48,7 +48,7 @@ const saidMax = 1 << 16
 /** Several agents often start at once on a busy machine. */
 const startMs = 90_000
 
-/** What a test needs of its hosts cannot be made. */
+/** The setup of a test host failed. */
 export class StageError extends Error {
   override readonly name = 'StageError'
   readonly code = 'STAGE'
@@ -62,13 +62,13 @@ export class Stage {
   readonly dir = mkdtempSync(join(tmpdir(), 'midonet-stage-'))
   readonly #children: ChildProcess[] = []
   readonly #stations: string[] = []
-  /** Interfaces that other hosts have. */
+  /** The interfaces that were moved to other hosts. */
   readonly #places = new Map<string, Stage>()
   #agent: ChildProcess | undefined
-  /** What the agents here have said in their logs. */
+  /** The log output of this stage's agents. */
   said = ''
 
-  /** `settings` are more of the agent's, such as `{ MIDONET_STORE: … }`. */
+  /** `settings` are additional variables for the agent, such as `{ MIDONET_STORE: … }`. */
   constructor(machine: Machine, datapath: string, settings: Readonly<Record<string, string>> = {}) {
     this.machine = machine
     this.#settings = { ...machine.settings, ...settings }
@@ -85,7 +85,7 @@ export class Stage {
     return this.#places.get(link) ?? this
   }
 
-  /** Moves an interface to the host of a number, as far as there are others. */
+  /** Moves an interface to the host with this index, if the stage has other hosts. */
   async place(link: string, index: number): Promise<void> {
     const host = this.hosts[index % this.hosts.length]
     if (host === undefined || host === this) return
@@ -95,13 +95,13 @@ export class Stage {
     this.#places.set(link, host)
   }
 
-  /** The host's id in the topology; its agent runs. */
+  /** Returns the host id. The agent must be running. */
   async id(): Promise<string> {
     const { host } = Object(await this.ask('GET', '/status'))
     return String(Object(host).id)
   }
 
-  /** Starts what ends with the stage. */
+  /** Starts a process that ends with the stage. */
   spawn(command: string, ...args: string[]): ChildProcess {
     const child = this.machine.spawn(command, ...args)
     this.#children.push(child)
@@ -113,9 +113,9 @@ export class Stage {
     return code === 0 ? stdout : `${stdout}${stderr} (status ${code})`
   }
 
-  /** Makes the namespace of a station, which ends with the stage, or with the next one. */
+  /** Creates the namespace of an endpoint. This stage or the next one removes it. */
   async addStation(name: string): Promise<void> {
-    // Marked as ours: a run that was cut off may have left it.
+    // The marker identifies a namespace that an interrupted run left behind.
     const mark = `/run/midonet-stations/${name}`
     const said = await this.sh(`mkdir -p /run/netns /run/midonet-stations
 if [ -e ${mark} ]; then ip netns del ${name} 2>/dev/null; fi
@@ -158,7 +158,7 @@ ip netns add ${name} && touch ${mark}`)
     })
   }
 
-  /** Removes what agents have made; none may run. */
+  /** Removes the agents' kernel state. No agent may be running. */
   async clean(): Promise<string> {
     const words = [...this.#environment(), process.execPath, main, '--clean']
     const { code, stdout, stderr } = await this.machine.run('env', ...words)
@@ -207,7 +207,7 @@ ip netns add ${name} && touch ${mark}`)
   async close(): Promise<void> {
     for (const child of this.#children) {
       child.kill()
-      // What a shell has started outlives it, and would keep this process waiting for its output.
+      // A shell's children outlive it and would keep these pipes open.
       child.stdout?.destroy()
       child.stderr?.destroy()
     }

@@ -1,8 +1,8 @@
 /**
- * Sockets in a station. A server tells each client the address it saw and how much it got:
+ * Sockets in an endpoint's namespace. The server replies with the client's address and the byte count.
  *
- *   serve PORT                           TCP and UDP
- *   tcp | udp ADDRESS PORT BYTES MS      sends so many bytes, prints the answer, or `silence` after MS
+ *   serve PORT                           serve TCP and UDP
+ *   tcp | udp ADDRESS PORT BYTES MS      send BYTES and print the reply, or `silence` after MS
  */
 import { createSocket, type Socket } from 'node:dgram'
 import { connect, createServer } from 'node:net'
@@ -20,7 +20,7 @@ function serve(port: number): void {
     )
     socket.on('error', () => socket.destroy())
   })
-  // Of both families where the kernel has both.
+  // The socket is dual-stack if the kernel supports IPv6.
   tcp.once('error', () => tcp.listen(port, '0.0.0.0'))
   tcp.listen(port, '::')
   serveUdp(createSocket({ type: 'udp6', ipv6Only: true }), port)

@@ -1,4 +1,4 @@
-/** What stations do: ping, talk over TCP and UDP, trace routes. Each says what was seen. */
+/** Ping, TCP, UDP and traceroute from test endpoints. Each function returns the output. */
 
 import { once } from 'node:events'
 import { slowness } from './slowness.ts'
@@ -21,7 +21,7 @@ export interface Request {
   readonly isBlocked?: boolean
 }
 
-/** Sends so many bytes to a server: `from ADDRESS got BYTES`, `error …` or `silence`. */
+/** Sends bytes to a server, and returns `from ADDRESS got BYTES`, `error …` or `silence`. */
 export function ask(stage: Stage, station: string, how: Request): Promise<string> {
   const timeoutMs = (how.isBlocked ? 2_000 : 30_000) * slowness
   // `10.1.0.2:80` or `[fd00::2]:80`.

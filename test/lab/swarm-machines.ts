@@ -12,7 +12,7 @@ import { Engine, EngineError } from './engine.ts'
 import { pluginName, startPlugin } from './plugin-machine.ts'
 import { SwarmStore } from './swarm-store.ts'
 
-/** Of this process: several worlds stand side by side. */
+/** The name includes the PID, because several Swarms may run concurrently. */
 const namespace = `msw-${process.pid}`
 const center = '10.200.0.254'
 
@@ -55,7 +55,7 @@ export class SwarmMachines {
     }
   }
 
-  /** The first machine: it leads at the beginning. */
+  /** The first machine, which is the initial leader. */
   get leader(): Engine {
     return this.machine(0)
   }
@@ -79,14 +79,14 @@ export class SwarmMachines {
     }
   }
 
-  /** Waits until a service has as many running tasks as it is to have. */
+  /** Waits until a service has its desired number of running tasks. */
   async converged(service: string, manager = this.leader, timeoutMs = swarmMs): Promise<void> {
     const words = ['service', 'ls', '--filter', `name=${service}`, '--format', '{{.Replicas}}']
     const replicas = async () => (await manager.docker(...words)).stdout
     await waitFor(`the tasks of ${service}`, replicas, /^([1-9]\d*)\/\1\s/, timeoutMs)
   }
 
-  /** How many objects of a kind the store holds, asked at a machine. */
+  /** Counts the objects of a kind in one machine's replica. */
   async count(kind: string, index = 0): Promise<number> {
     return (await this.machine(index).objects(kind)).length
   }
@@ -144,7 +144,7 @@ export class SwarmMachines {
   }
 
   async #join(): Promise<void> {
-    // Docker's own VXLAN keeps to another port than the one of our tunnels.
+    // Docker's VXLAN must use a different port from MidoNet's tunnels.
     const ports = ['--data-path-port', '7789']
     await this.leader.mustDocker('swarm', 'init', ...ports, ...addressesOf(0))
     const token = await this.leader.mustDocker('swarm', 'join-token', '-q', 'manager')
@@ -171,8 +171,8 @@ function sh(script: string): void {
 }
 
 /**
- * It refuses each question for a name, however many are asked: the kernel would answer so many a
- * second, and Docker, which looks for a registry with each task, waits five seconds for the others.
+ * Creates the underlay. Its ICMP rate limit is disabled, because Docker queries DNS for a registry with each
+ * task and waits five seconds for every query that gets no ICMP error.
  */
 function makeUnderlay(): void {
   sh(`ip netns add ${namespace}
@@ -183,7 +183,7 @@ ip -n ${namespace} link set under0 up
 ip netns exec ${namespace} sysctl -qw net.ipv4.icmp_ratemask=0`)
 }
 
-/** This one, and those of processes that were killed before they could. */
+/** Removes this process's namespace and those of killed test processes. */
 function removeNamespace(): void {
   const { stdout } = spawnSync('ip', ['netns', 'list'], { encoding: 'utf8' })
   for (const [name, pid] of (stdout ?? '').matchAll(/^msw-(\d+)/gm))
@@ -191,7 +191,7 @@ function removeNamespace(): void {
       spawnSync('ip', ['netns', 'delete', name])
 }
 
-/** Gives a machine its name, its place on the underlay, and a name server that refuses at once. */
+/** Sets a machine's host name, connects it to the underlay, and gives it a DNS server that fails immediately. */
 async function connect(engine: Engine, index: number): Promise<void> {
   const link = `msw-m${index + 1}`
   sh(`ip link add ${link} netns ${engine.pid} type veth peer name ${link} netns ${namespace}

@@ -1,4 +1,4 @@
-/** The etcd that the machines of a Swarm share: one member, in a network namespace of its own. */
+/** The single-member etcd that the nodes of a Swarm share, in a separate network namespace. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
@@ -9,11 +9,11 @@ export class SwarmStore {
   readonly #namespace: string
   readonly #client: string
   readonly #dir: string
-  /** Each restored one has a folder of its own. */
+  /** The number of restores. Each uses a new data directory. */
   #lives = 0
   #child: ChildProcess
 
-  /** `client`: the URL that machines ask at. */
+  /** `client` is the URL that the nodes connect to. */
   constructor(namespace: string, client: string, dir: string) {
     this.#namespace = namespace
     this.#client = client
@@ -28,13 +28,13 @@ export class SwarmStore {
     return file
   }
 
-  /** Loses all that was written since a snapshot. */
+  /** Restores a snapshot, which discards all later writes. */
   async restore(file: string): Promise<void> {
     const ended = once(this.#child, 'exit')
     this.kill()
     await ended
     this.#lives++
-    // From 3.6 on only etcdutl restores.
+    // From etcd 3.6, only etcdutl can restore.
     const tool = existsSync('/usr/bin/etcdutl') ? 'etcdutl' : 'etcdctl'
     this.#run(tool, 'snapshot', 'restore', file, '--data-dir', this.#data)
     this.#child = this.#start()

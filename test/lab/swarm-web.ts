@@ -1,4 +1,4 @@
-/** Services of web servers in a Swarm, and a client that asks them, one connection for each question. */
+/** Web services in a Swarm, and a client that opens one connection per request. */
 import { waitFor } from '../wait.ts'
 import { type Engine, hostAddress, image } from './engine.ts'
 import type { SwarmMachines } from './swarm-machines.ts'
@@ -17,10 +17,10 @@ echo $(hostname) $REMOTE_ADDR
 chmod 755 index.cgi
 exec httpd -f -p 0.0.0.0:80 -h /www`
 
-/** Says who serves, and whose connection it is: the address that the server sees. */
+/** A server that responds with its host name and the client's address. */
 export const mirror = ['sh', '-c', mirrorScript] as const
 
-/** Makes a service of web servers on network `net`; options go before the image. */
+/** Creates a web service on the network `net`. The options precede the image. */
 export async function createWeb(
   swarm: SwarmMachines,
   name: string,
@@ -44,7 +44,7 @@ export async function createService(
   await manager.mustDocker(...words, ...command)
 }
 
-/** What a name resolves to, asked in the container `client` of a machine. */
+/** Resolves a name in the container `client` of a machine. */
 export async function lookUpName(engine: Engine, name: string): Promise<readonly string[]> {
   const { stdout } = await engine.exec('client', 'nslookup', name)
   return [...stdout.matchAll(/Address: (10\.110\.[\d.]+)/g)].map((match) => match[1] ?? '').sort()

@@ -1,8 +1,8 @@
 /**
- * A TCP connection that goes on for a while:
+ * A long-lived TCP connection:
  *
- *   echo PORT [ADDRESS]           says to each client which address it saw, then all that it says
- *   talk ADDRESS PORT SECONDS     a line every 20 ms; prints `from ADDRESS sent N got N longest MS`
+ *   echo PORT [ADDRESS]           send each client its address, then echo its input
+ *   talk ADDRESS PORT SECONDS     send a line every 20 ms; print `from ADDRESS sent N got N longest MS`
  */
 import { connect, createServer } from 'node:net'
 

@@ -1,4 +1,4 @@
-/** TAP devices as a datapath's interfaces: a test writes what they receive and reads what they send. */
+/** TAP devices as datapath ports. A test writes the frames that they receive and reads the frames that they send. */
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
@@ -29,7 +29,7 @@ function scratch(): Arena {
   return memory
 }
 
-/** Moves this thread, and no other, to a network namespace of its own, which ends with it. */
+/** Moves only this thread to a new network namespace, which ends with the thread. */
 export function enterFreshNetwork(): void {
   check('unshare', unshare(newNetwork))
   writeFileSync('/proc/sys/net/ipv6/conf/default/disable_ipv6', '1')
@@ -46,7 +46,7 @@ export class TapPort {
   readonly name: string
   readonly #fd: number
 
-  /** `offloads` are the TUN_F_… bits: what the reader can complete itself. */
+  /** `offloads` are the TUN_F_… flags of the offloads that the reader supports. */
   constructor(name: string, offloads = 0) {
     this.name = name
     this.#fd = check('/dev/net/tun', open('/dev/net/tun', 2 | 0x800 | 0x80000))
@@ -61,7 +61,7 @@ export class TapPort {
     links.close()
   }
 
-  /** As if the interface received this frame, with the work that the header leaves to be done. */
+  /** Injects a received frame. The virtio header describes its pending offloads. */
   send(frame: Uint8Array, header: Uint8Array = new Uint8Array(headerSize)): void {
     const { bytes, address } = scratch()
     bytes.set(header)
@@ -85,7 +85,7 @@ export class TapPort {
     return { frame: bytes.subarray(headerSize), stop: () => worker.terminate() }
   }
 
-  /** What the interface has sent since the last call. */
+  /** Returns the frames that the interface has sent since the previous call. */
   take(): readonly TapFrame[] {
     const { bytes, address, size } = scratch()
     const frames: TapFrame[] = []
@@ -97,10 +97,10 @@ export class TapPort {
     }
   }
 
-  /** Blocks until something is there to take, or the time is over. */
+  /** Blocks until a frame is available or the timeout expires. */
   wait(timeoutMs: number): void {
     const { view, address } = scratch()
-    // struct pollfd: the descriptor, POLLIN, what happened.
+    // struct pollfd: fd, events, revents.
     view.setInt32(0, this.#fd, true)
     view.setUint32(4, 1, true)
     poll(address, 1, timeoutMs)

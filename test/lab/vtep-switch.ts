@@ -1,4 +1,4 @@
-/** Hardware switches without hardware, each in a network namespace. */
+/** Emulated hardware VTEPs, each in a network namespace. */
 import { execFileSync } from 'node:child_process'
 import { waitFor } from '../wait.ts'
 import { joinUnderlay, underlayOf } from './hosts.ts'
@@ -36,7 +36,7 @@ ip addr add ${tunnelIp}/24 dev br-phy; ip link set br-phy up; ip link set lo up`
   return server
 }
 
-/** Where the one server behind `joinFastSwitch` is. */
+/** The addresses of the switch and the server of `joinFastSwitch`. */
 export const fastSwitch = {
   host: '192.168.78.1',
   tunnelIp: '192.168.78.9',
@@ -44,8 +44,8 @@ export const fastSwitch = {
 } as const
 
 /**
- * Binds a switch to bridge red of a stage. A Linux VXLAN device in namespace sw is its data plane and its
- * server: for where the emulator is too slow.
+ * Binds a switch to the bridge red of a stage. A Linux VXLAN device in the namespace sw is both its data
+ * plane and its server, for tests in which the emulator is too slow.
  */
 export async function joinFastSwitch(stage: Stage, netns: string | number): Promise<OvsdbServer> {
   const { host, tunnelIp, server } = fastSwitch

@@ -1,6 +1,6 @@
 /**
- * A wall clock of its own for an agent, which can be set while it runs: libfaketime takes the place of
- * the C library's. The clock that never goes back is left as it is, as on a host whose time is set.
+ * A separate wall clock for an agent, implemented with libfaketime, that can be set at run time. The
+ * monotonic clock is unaffected, as on a real host.
  */
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { request } from 'node:http'
@@ -15,7 +15,7 @@ export class WallClock {
     this.set(0)
   }
 
-  /** What a process whose clock this is needs in its environment. */
+  /** The environment variables that make a process use this clock. */
   get settings(): Readonly<Record<string, string>> {
     return {
       ...preload(),
@@ -25,7 +25,7 @@ export class WallClock {
     }
   }
 
-  /** Seconds that it is ahead of this machine's; within a second. */
+  /** Sets the clock ahead of the machine's by this many seconds. It takes effect within a second. */
   set(seconds: number): void {
     writeFileSync(this.#file, `${seconds < 0 ? '' : '+'}${seconds}\n`)
   }
@@ -35,7 +35,7 @@ export class WallClock {
   }
 }
 
-/** For a command that is to believe that it is so many days ago; without libfaketime it does not. */
+/** Returns the environment that sets a command's clock back by some days. It requires libfaketime. */
 export function daysAgo(days: number): Readonly<Record<string, string>> {
   return { ...preload(), FAKETIME: `-${days}d` }
 }
@@ -47,7 +47,7 @@ function preload(): Readonly<Record<string, string>> {
   return { LD_PRELOAD: `/usr/lib/${triple}/faketime/libfaketimeMT.so.1` }
 }
 
-/** What an agent says of the time, in seconds ahead of this machine. */
+/** Returns how many seconds an agent's clock is ahead of this machine's. */
 export function secondsAhead(socketPath: string): Promise<number> {
   return new Promise((resolve, reject) => {
     request({ socketPath, path: '/v1/host', agent: false }, (answer) => {

@@ -1,4 +1,4 @@
-/** The commands of the original, typed to an agent that forwards packets. */
+/** The commands of Midokura's midonet-cli, run against a real agent. */
 
 import test from 'ava'
 import { Client } from '../../../cli/client.ts'
@@ -15,14 +15,14 @@ test.before(async () => {
 })
 test.after.always(() => stage.close())
 
-test.serial('the commands of the original', async (t) => {
+test.serial("the commands of Midokura's midonet-cli work", async (t) => {
   const client = new Client({ socketPath: `${stage.dir}/run/agent.sock` })
   t.teardown(() => client.close())
   await check(t, openSession(client), readScript('reference'))
   t.notRegex(await stage.cli('status'), /PROBLEM/)
 })
 
-test.serial('interfaces of the host are followed, also without an address', async (t) => {
+test.serial('changes to host interfaces are registered, also without an address', async (t) => {
   const listed = async () => {
     const text = await stage.cli('cli', '-e', 'host', 'host0', 'list', 'interface')
     return text.split('\n').find((one) => / x0 /.test(one))

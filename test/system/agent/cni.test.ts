@@ -1,6 +1,6 @@
 /**
- * The CNI plugin as container runtimes run it, on a machine without Docker: the calls of the
- * specification one by one, podman, and the agent's and the containers' deaths.
+ * The CNI plugin on a machine without Docker: each command of the specification, podman, and crashes of the
+ * agent and the containers.
  */
 
 import { readFileSync } from 'node:fs'
@@ -40,11 +40,11 @@ test.beforeEach(async () => {
   await engine.run('sh', '-c', `for name in ${namespaces}; do ip netns add $name; done`)
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
 
-test.afterEach.always('nothing is left when every container is gone', async (t) => {
+test.afterEach.always('removing all containers leaks nothing', async (t) => {
   if (!t.passed) t.log(engine.log('node'))
   for (const detach of [...attached.values()]) t.like(await detach(), { code: 0 })
   await engine.run('sh', '-c', `for name in ${namespaces}; do ip netns del $name; done`)
@@ -98,7 +98,7 @@ async function addPair(t: ExecutionContext): Promise<void> {
   for (const at of ['a', 'b']) await must(t, 'ADD', at)
 }
 
-test.serial('ADD attaches a container: address, route, way out, neighbours', async (t) => {
+test.serial('ADD provides an address, a route, egress and access to neighbors', async (t) => {
   const added = await must(t, 'ADD', 'a')
   t.is(added.cniVersion, '1.1.0')
   t.like(added, { ips: [{ address: '10.9.0.2/24', gateway: '10.9.0.1', interface: 1 }] })
@@ -108,10 +108,10 @@ test.serial('ADD attaches a container: address, route, way out, neighbours', asy
   t.true(await reaches('a', '10.9.0.3'))
   t.true(await reaches('b', '10.9.0.1'))
   t.true(await reaches('b', outsideAddress))
-  t.deepEqual((await engine.status()).problems, [], 'no Docker is missed where none is')
+  t.deepEqual((await engine.status()).problems, [], 'the absence of Docker is not a problem')
 })
 
-test.serial('CHECK compares with what there is', async (t) => {
+test.serial('CHECK compares the result with the actual state', async (t) => {
   const fresh = { ...net, name: 'red', router: 'r2' }
   const prevResult = await must(t, 'ADD', 'c', fresh)
   await must(t, 'CHECK', 'c', { ...fresh, prevResult })
@@ -122,17 +122,17 @@ test.serial('CHECK compares with what there is', async (t) => {
   t.like(await cni('CHECK', 'd', { ...fresh, prevResult }), { code: 1, json: { code: 3 } })
 })
 
-test.serial('an interface that is there is refused, DEL of what is unknown is not', async (t) => {
+test.serial('ADD of an existing interface fails, and DEL of an unknown one succeeds', async (t) => {
   await addPair(t)
   t.like(await cni('ADD', 'a'), { code: 1, json: { code: 101 } })
   t.true(await reaches('a', '10.9.0.3'), 'and the first one is as it was')
   await must(t, 'DEL', 'd')
   await must(t, 'DEL', 'b')
   await must(t, 'DEL', 'b')
-  t.like(await cni('ADD', 'nobody'), { code: 1, json: { code: 3 } })
+  t.like(await cni('ADD', 'absent'), { code: 1, json: { code: 3 } })
 })
 
-test.serial('runtimes of older versions are answered in their own form', async (t) => {
+test.serial("older runtimes get results in their version's format", async (t) => {
   const older = (cniVersion: string) => ({ ...net, cniVersion })
   const form = async (version: string) => {
     const result = await must(t, 'ADD', 'd', older(version))
@@ -147,7 +147,7 @@ test.serial('runtimes of older versions are answered in their own form', async (
   t.deepEqual([await status('1.1.0'), await status('1.0.0')], [undefined, 1])
 })
 
-test.serial('ports, MAC, address and routes are as the runtime wishes', async (t) => {
+test.serial("ports, MAC address, IP address and routes follow the runtime's request", async (t) => {
   const wishes = {
     ...net,
     routes: [{ dst: '198.51.100.0/24' }],
@@ -173,7 +173,7 @@ test.serial('ports, MAC, address and routes are as the runtime wishes', async (t
   t.is((await engine.fetch(hostAddress, 8080, ...outside)).stdout, '')
 })
 
-test.serial('IPv6, an MTU, and a group that is not there', async (t) => {
+test.serial('IPv6 and the MTU are configured, and an unknown group is rejected', async (t) => {
   const ipv6 = {
     ...{ ...net, name: 'six', router: 'r6', mtu: 1400 },
     ipam: { type: 'midonet', subnet: '10.10.0.0/24', subnet6: 'fd99::/64' },
@@ -183,14 +183,14 @@ test.serial('IPv6, an MTU, and a group that is not there', async (t) => {
   t.true(await reaches('c', 'fd99::3'))
   t.regex((await inside('c', 'ip', 'link', 'show', 'eth0')).stdout, /mtu 1400/)
   for (const at of ['c', 'd']) await must(t, 'DEL', at, ipv6)
-  const groups = { ...net, securityGroups: ['nobody'] }
+  const groups = { ...net, securityGroups: ['absent'] }
   const { json } = await cni('ADD', 'c', groups)
-  t.regex(String(json.msg), /no security group nobody; make its chain/)
+  t.regex(String(json.msg), /no security group absent; make its chain/)
   t.is((await inside('c', 'ip', 'link', 'show', 'eth0')).code, 1, 'nothing is left of it')
   t.like((await cni('ADD', 'c', { ...net, securityGroup: 'web' })).json, { code: 2 })
 })
 
-test.serial('an IPAM plugin gives the addresses', async (t) => {
+test.serial('an IPAM plugin allocates the addresses', async (t) => {
   const ipam = {
     type: 'host-local',
     ranges: [[{ subnet: '10.11.0.0/24' }]],
@@ -211,35 +211,38 @@ test.serial('an IPAM plugin gives the addresses', async (t) => {
   t.notRegex(await held(), /10\.11\.0\.3/)
   t.true(await reaches('c', outsideAddress))
   const taken = { ...config, ipam: { type: 'absent' } }
-  t.regex(String((await cni('ADD', 'd', taken)).json.msg), /no IPAM plugin absent/)
+  t.regex(String((await cni('ADD', 'd', taken)).json.msg), /IPAM plugin absent not found/)
   await must(t, 'DEL', 'c', config)
   t.notRegex(await held(), /10\.11\.0\.2/)
 })
 
-test.serial('attachments outlive the agent; what died with a namespace is removed', async (t) => {
-  await addPair(t)
-  t.true(await reaches('a', '10.9.0.3'))
-  const endpoints = await engine.objects('endpoint')
-  const link = String(endpoints.find(({ address }) => address === '10.9.0.2/24')?.interface)
-  await engine.stopAgent('KILL')
-  t.true(await reaches('a', '10.9.0.3'), 'without an agent')
-  t.like(await cni('ADD', 'c'), { code: 1, json: { code: 11 } })
-  t.like(await cni('STATUS', 'c'), { code: 1, json: { code: 50 } })
-  await engine.run('ip', 'netns', 'del', 'b')
-  await engine.run('ip', 'link', 'set', link, 'netns', 'd')
-  await engine.startAgent()
-  await must(t, 'STATUS', 'c')
-  await must(t, 'ADD', 'c')
-  const containers = async () =>
-    (await engine.objects('endpoint')).map(({ cni }) => Object(cni).container).sort()
-  await eventually(t, containers, ['container-a', 'container-c'])
-  const repairs = async () => JSON.stringify((await engine.status()).repairs)
-  await eventually(t, repairs, /container-b\/eth0 \(10\.9\.0\.3\/24\): its network namespace/)
-  await eventually(t, repairs, /container-a\/eth0 .* was taken out of the host's/)
-  await engine.run('ip', 'netns', 'exec', 'd', 'ip', 'link', 'set', link, 'netns', '1')
-  await engine.run('ip', 'link', 'set', link, 'up')
-  await eventually(t, () => reaches('c', '10.9.0.2', 1), true)
-})
+test.serial(
+  'attachments survive the agent, and those of deleted namespaces are removed',
+  async (t) => {
+    await addPair(t)
+    t.true(await reaches('a', '10.9.0.3'))
+    const endpoints = await engine.objects('endpoint')
+    const link = String(endpoints.find(({ address }) => address === '10.9.0.2/24')?.interface)
+    await engine.stopAgent('KILL')
+    t.true(await reaches('a', '10.9.0.3'), 'without an agent')
+    t.like(await cni('ADD', 'c'), { code: 1, json: { code: 11 } })
+    t.like(await cni('STATUS', 'c'), { code: 1, json: { code: 50 } })
+    await engine.run('ip', 'netns', 'del', 'b')
+    await engine.run('ip', 'link', 'set', link, 'netns', 'd')
+    await engine.startAgent()
+    await must(t, 'STATUS', 'c')
+    await must(t, 'ADD', 'c')
+    const containers = async () =>
+      (await engine.objects('endpoint')).map(({ cni }) => Object(cni).container).sort()
+    await eventually(t, containers, ['container-a', 'container-c'])
+    const repairs = async () => JSON.stringify((await engine.status()).repairs)
+    await eventually(t, repairs, /container-b\/eth0 \(10\.9\.0\.3\/24\): its network namespace/)
+    await eventually(t, repairs, /container-a\/eth0 .* was taken out of the host's/)
+    await engine.run('ip', 'netns', 'exec', 'd', 'ip', 'link', 'set', link, 'netns', '1')
+    await engine.run('ip', 'link', 'set', link, 'up')
+    await eventually(t, () => reaches('c', '10.9.0.2', 1), true)
+  },
+)
 
 function example(name: string) {
   return JSON.parse(
@@ -247,7 +250,7 @@ function example(name: string) {
   )
 }
 
-/** What Mesos' network/cni isolator asks of a configuration, or it leaves the network out. */
+/** Returns true if Mesos' network/cni isolator would accept the configuration. */
 function isForMesos({ name, type, ipam }: Record<string, unknown>): boolean {
   const plugins: unknown[] = ['midonet-cni']
   return (
@@ -257,7 +260,7 @@ function isForMesos({ name, type, ipam }: Record<string, unknown>): boolean {
   )
 }
 
-test.serial('the example of Mesos, called as its isolator calls it', async (t) => {
+test.serial('the Mesos example works when called like the isolator calls it', async (t) => {
   const config = example('mesos.json')
   t.true(isForMesos(config))
   const [network_info] = example('mesos-task.json').container.network_infos
@@ -265,7 +268,7 @@ test.serial('the example of Mesos, called as its isolator calls it', async (t) =
   const [label] = network_info.labels.labels
   const made = await engine.midonet('cli', '-e', `chain create name ${label.value}`)
   t.is(made.code, 0, made.stderr)
-  // Kept, and given again for DEL, which for an orphan knows no namespace.
+  // Mesos stores this configuration for DEL, which has no namespace for an orphan.
   const kept = { ...config, args: { 'org.apache.mesos': { network_info } } }
   const container = '5baff64c-d028-47ba-864e-a5ee679fc069'
   const path = `/run/mesos/isolators/network/cni/${container}/ns`
@@ -289,7 +292,7 @@ test.serial('the example of Mesos, called as its isolator calls it', async (t) =
   t.is(gone.code, 0, gone.stderr)
 })
 
-/** Podman with its networks by CNI, and an image that holds busybox. */
+/** Configures podman for CNI and imports a busybox image. */
 async function preparePodman(t: ExecutionContext): Promise<void> {
   const list = example('podman.conflist')
   list.plugins[0].router = 'r1'

@@ -1,6 +1,6 @@
 /**
- * The console in Chromium, and the metrics in Prometheus, with containers on two hosts. Pictures of all
- * pages are left in the folder that `PICTURES` names.
+ * The console in Chromium and the metrics in Prometheus, with containers on two hosts. Screenshots of all
+ * pages are saved in the directory that `PICTURES` names.
  */
 
 import { spawn, spawnSync } from 'node:child_process'
@@ -25,7 +25,7 @@ const dir = mkdtempSync(join(tmpdir(), 'midonet-console-'))
 const secrets = new Secrets(dir, underlayOf(1))
 const [readToken, markup] = ['r'.repeat(32), '<img src=x>']
 const rack = new OvsdbServer({ remote: `ptcp:6640:${storeAddress}`, tunnelIp: underlayOf(20) })
-/** Origins that the page has asked, and what it has thrown. */
+/** The origins that the page has requested, and its uncaught errors. */
 const [asked, thrown] = [new Set<string>(), new Set<string>()]
 
 let etcd: EtcdCluster
@@ -102,7 +102,7 @@ async function apply(): Promise<void> {
   await page.locator('dialog').waitFor({ state: 'detached' })
 }
 
-/** Presses a button until its preview says so: other hosts tell of their connections every few seconds. */
+/** Presses a button until its preview matches. Other hosts report their connections every few seconds. */
 function previews(t: ExecutionContext, button: string, pattern: RegExp): Promise<string> {
   const preview = async () => {
     if (await page.locator('dialog').isVisible()) await press('Cancel')
@@ -154,21 +154,18 @@ test.after.always(async () => {
   rmSync(dir, { recursive: true })
 })
 
-test.serial(
-  'nothing is told without the token, and no host reports while nobody looks',
-  async (t) => {
-    await page.goto(url.origin)
-    await shows(t, /Sign in/)
-    t.deepEqual(await m1.objects('hostReport'), [])
-    const headers = { authorization: `Bearer ${url.hash.split('=')[1]}` }
-    t.is((await fetch(`${url.origin}/topology`, { headers })).status, 403)
-    await signIn()
-    await shows(t, /All well.*2 of 2.*Nothing was refused in the last hour/s)
-    t.notRegex(page.url(), /token/)
-  },
-)
+test.serial('the console requires a token, and hosts report only while it is open', async (t) => {
+  await page.goto(url.origin)
+  await shows(t, /Sign in/)
+  t.deepEqual(await m1.objects('hostReport'), [])
+  const headers = { authorization: `Bearer ${url.hash.split('=')[1]}` }
+  t.is((await fetch(`${url.origin}/topology`, { headers })).status, 403)
+  await signIn()
+  await shows(t, /No problems.*2 of 2.*Nothing was denied in the last hour/s)
+  t.notRegex(page.url(), /token/)
+})
 
-test.serial('what another host refused is explained by one click from the overview', async (t) => {
+test.serial('a denial on another host is explained with one click from the overview', async (t) => {
   await signIn()
   t.false(await deny())
   await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/)
@@ -183,12 +180,12 @@ test.serial('what another host refused is explained by one click from the overvi
   await shows(t, /is called <img src=x>/)
 })
 
-test.serial('tables are filtered by anything, and lead to the map', async (t) => {
+test.serial('tables filter on any field and link to the map', async (t) => {
   await signIn()
   await go('Refused')
   await page.getByLabel('In the last').selectOption('5m')
   await page.getByLabel('Filter').fill('udp')
-  await shows(t, /Nothing that matches “udp” was refused in the last 5 minutes/)
+  await shows(t, /Nothing that matches “udp” was denied in the last 5 minutes/)
   await go('Networks')
   await shows(t, /2 networks.*2 containers/s)
   for (const [filter, name] of [
@@ -234,7 +231,7 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
   await m2.sleeper('odd', 'front', '--label', `org.midonet.security-groups=${markup}`)
   await go('Hosts')
   await shows(t, /m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
-  await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 told\s+it has no port swp9/)
+  await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 advertised\s+it has no port swp9/)
   await go('Overview')
   await shows(t, /2 problems.*m2: container odd: label/s)
   t.is(await page.locator('img').count(), 0)
@@ -246,7 +243,7 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
 })
 
 test.serial(
-  'a group is changed after a preview of whom that cuts off; bad input is refused',
+  'a group change is previewed before it is applied, and invalid input is rejected',
   async (t) => {
     await signIn()
     await go('Groups')
@@ -257,13 +254,13 @@ test.serial(
     t.true(await page.getByRole('button', { name: 'Apply' }).isDisabled())
     await page.keyboard.press('Escape')
     await submit('Add a rule to store', { From: '10.7.0.10' })
-    await shows(t, /cuts off none/, 'dialog')
+    await shows(t, /blocks none/, 'dialog')
     await apply()
     for (const port of [80, 81]) await eventually(t, () => answers(`10.8.0.10:${port}`), true)
     await previews(
       t,
       'Remove accept tcp 81 from 10.7.0.10/32',
-      /cuts off 1 of 2 .*web\s+db\s+tcp 81/s,
+      /blocks 1 of 2 .*web\s+db\s+tcp 81/s,
     )
     if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/review.png` })
     t.true(await answers('10.8.0.10:81', 10), 'a preview changes nothing')
@@ -273,7 +270,7 @@ test.serial(
   },
 )
 
-test.serial('a load balancer is made and published, with the same preview', async (t) => {
+test.serial('a load balancer is created and published, with the same preview', async (t) => {
   await signIn()
   await go('Balancers')
   await submit('Create', { Name: 'site', Address: '203.0.113.7', Port: '80' })
@@ -283,7 +280,7 @@ test.serial('a load balancer is made and published, with the same preview', asyn
   await eventually(t, () => answers('203.0.113.7'), true)
   await previews(t, 'Remove 10.8.0.10:80', /web\s+203.0.113.7\s+tcp 80/)
   await press('Cancel')
-  await submit('Publish tcp 203.0.113.7:80', { 'Port of the hosts': '8088' })
+  await submit('Publish tcp 203.0.113.7:80', { 'Host port': '8088' })
   await apply()
   const published = () => m2.fetch(hostAddress, 8088, 'ip', 'netns', 'exec', 'outside')
   await eventually(t, async () => (await published()).stdout, /hello/)
@@ -296,7 +293,7 @@ test.serial('a load balancer is made and published, with the same preview', asyn
 })
 
 test.serial(
-  'each page fits three widths and passes axe in both themes; no other host is asked',
+  'each page fits three widths, passes axe in both themes, and requests no other origin',
   async (t) => {
     await signIn()
     const [bridge] = (await m1.objects('bridge')).filter(({ name }) => name === 'front')
@@ -331,18 +328,21 @@ test.serial(
   },
 )
 
-test.serial('over the network it takes TLS and a token; one to read changes nothing', async (t) => {
-  t.teardown(() => page.goto('about:blank'))
-  await page.goto(`https://${underlayOf(1)}:8443/#/groups`)
-  await submit('Sign in', { Token: 'w'.repeat(32) })
-  await shows(t, /does not know that token/)
-  await submit('Sign in', { Token: readToken })
-  await press('Remove accept tcp 80')
-  await press('Apply')
-  await shows(t, /this token may only read/, 'dialog')
-})
+test.serial(
+  'remote access requires TLS and a token, and a read token changes nothing',
+  async (t) => {
+    t.teardown(() => page.goto('about:blank'))
+    await page.goto(`https://${underlayOf(1)}:8443/#/groups`)
+    await submit('Sign in', { Token: 'w'.repeat(32) })
+    await shows(t, /token is not valid/)
+    await submit('Sign in', { Token: readToken })
+    await press('Remove accept tcp 80')
+    await press('Apply')
+    await shows(t, /this token is read-only/, 'dialog')
+  },
+)
 
-test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) => {
+test.serial('Prometheus scrapes the metrics and accepts the example rules', async (t) => {
   await addSwitch()
   await deny()
   const job = {
@@ -398,7 +398,7 @@ test.serial('Prometheus scrapes the metrics, and takes the examples', async (t) 
   await waitFor('the series of the container to go', () => count(ofContainer), 0)
 })
 
-test.serial('reports end when nobody looks any more', async (t) => {
+test.serial('reports stop after the console is closed', async (t) => {
   const tab = await page.context().newPage()
   await tab.goto(url.href)
   await eventually(t, async () => (await m1.objects('hostReport')).length, 2, 60_000)

@@ -1,7 +1,6 @@
 /**
- * What the agent is started with: variables of other programs, another language, a PATH without the
- * system's commands, odd file modes, a full or read-only file system. It does what its own settings
- * say.
+ * Tests that only the agent's own settings affect it: foreign environment variables, another locale, an
+ * incomplete PATH, unusual umasks, and full or read-only file systems.
  */
 
 import test, { type ExecutionContext } from 'ava'
@@ -9,7 +8,7 @@ import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { timers, waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
-/** As people have them in their shells and units. */
+/** Variables that are common in shells and systemd units. */
 const variables = {
   DOCKER_HOST: 'tcp://127.0.0.1:9',
   DOCKER_TLS_VERIFY: '1',
@@ -50,10 +49,10 @@ test.before(async () => {
   )
   await engine.sleeper('one', 'net')
 })
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
-test.afterEach.always('what the agent said', (t) => {
+test.afterEach.always('show the log of the agent', (t) => {
   if (!t.passed) t.log(engine?.log('node'))
 })
 
@@ -91,16 +90,19 @@ for (const mask of ['000', '077'])
     t.true(await engine.reaches('one', outsideAddress))
   })
 
-test.serial('a read-only /etc, and no room in /run/midonet for a while', async (t) => {
-  await engine.stopAgent()
-  await sh(t, 'mount --bind /etc /etc; mount -o remount,bind,ro /etc')
-  const fill = 'dd if=/dev/zero of=/run/midonet/full bs=1k 2>/dev/null || true'
-  await sh(t, `mount -t tmpfs -o size=64k,mode=755 full /run/midonet; ${fill}`)
-  await engine.startAgent()
-  const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.6.0.0/24', 'more']
-  await engine.mustDocker(...create)
-  await engine.sleeper('two', 'more')
-  t.true(await engine.reaches('two', outsideAddress))
-  await sh(t, 'rm /run/midonet/full')
-  t.deepEqual((await engine.status()).problems, [])
-})
+test.serial(
+  'the agent runs with a read-only /etc and a temporarily full /run/midonet',
+  async (t) => {
+    await engine.stopAgent()
+    await sh(t, 'mount --bind /etc /etc; mount -o remount,bind,ro /etc')
+    const fill = 'dd if=/dev/zero of=/run/midonet/full bs=1k 2>/dev/null || true'
+    await sh(t, `mount -t tmpfs -o size=64k,mode=755 full /run/midonet; ${fill}`)
+    await engine.startAgent()
+    const create = ['network', 'create', '--driver', 'midonet', '--subnet', '10.6.0.0/24', 'more']
+    await engine.mustDocker(...create)
+    await engine.sleeper('two', 'more')
+    t.true(await engine.reaches('two', outsideAddress))
+    await sh(t, 'rm /run/midonet/full')
+    t.deepEqual((await engine.status()).problems, [])
+  },
+)

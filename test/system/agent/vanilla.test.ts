@@ -1,6 +1,6 @@
 /**
- * Machines that are no containers: interfaces of the host that become ports, are given back as they
- * were, and a namespace that joins a Docker network by DHCP.
+ * Workloads other than containers: host interfaces that are bound to ports and restored afterwards, and a
+ * namespace that joins a Docker network through DHCP.
  */
 
 import test, { type ExecutionContext } from 'ava'
@@ -17,10 +17,10 @@ test.before(async () => {
   await engine.mustDocker(...made, '--ip-range', '10.5.0.0/25', 'net')
   await engine.sleeper('web', 'net')
 })
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
-test.afterEach.always('what the agent said', (t) => {
+test.afterEach.always('show the log of the agent', (t) => {
   if (!t.passed) t.log(engine?.log('node'))
 })
 
@@ -30,7 +30,7 @@ async function sh(t: ExecutionContext, script: string): Promise<string> {
   return stdout
 }
 
-/** What one command of `midonet cli` prints. */
+/** Runs one command of `midonet cli` and returns its output. */
 async function cli(t: ExecutionContext, command: string): Promise<string> {
   const { code, stdout, stderr } = await engine.midonet('cli', '-e', command)
   t.is(code, 0, `${command}: ${stderr}`)
@@ -55,7 +55,7 @@ ${address === undefined ? '' : `ip -n ${name} addr add ${address} dev eth0`}`
 const pings = (name: string, address: string) =>
   `ip netns exec ${name} busybox ping -c 3 -i 0.1 -W 5 ${address} | grep -o ". packets received"`
 
-test.serial('an interface is taken in, and given back as it was', async (t) => {
+test.serial('an interface is bound, and restored when it is unbound', async (t) => {
   await sh(t, station('s1', 'cable1', '10.5.0.201/24'))
   await sh(t, 'ip link set cable1 alias "to the rack"; ip -6 addr add fd05::1/64 dev cable1 nodad')
   await sh(t, 'ip addr add 192.0.2.9/24 dev cable1')
@@ -114,58 +114,64 @@ END
   t.regex(await sh(t, 'ip -n s3 addr show eth0'), /10\.5\.0\.203\/24/)
   t.regex(await sh(t, 'ip -n s3 route'), /default via 10\.5\.0\.1/)
   t.is(await sh(t, pings('s3', await engine.address('web', 'net'))), '3 packets received\n')
-  // Out of the uplink of the network's router.
+  // This traffic leaves through the uplink of the network's router.
   t.is(await sh(t, pings('s3', '192.0.2.1')), '3 packets received\n')
   const ran = ['run', '--rm', '--network', 'net', image, 'ping', '-c', '1', '-W', '5', '10.5.0.203']
   t.regex(await engine.mustDocker(...ran), /1 packets received/)
 })
 
-test.serial('a container behind a router with BGP, from outside and back by SNAT', async (t) => {
-  const [outside, web] = ['198.51.100.1', await engine.address('web', 'net')]
-  await sh(
-    t,
-    `set -e
+test.serial(
+  'a container behind a BGP router is reachable from outside and has egress through SNAT',
+  async (t) => {
+    const [outside, web] = ['198.51.100.1', await engine.address('web', 'net')]
+    await sh(
+      t,
+      `set -e
      ip netns add r1; ip -n r1 link set lo up; ip -n r1 addr add ${outside}/24 dev lo
      ip link add gns3out type veth peer name eth0 netns r1
      ip -n r1 addr add 10.0.1.2/30 dev eth0; ip -n r1 link set eth0 up`,
-  )
-  const peers = [{ address: '10.0.1.1', asn: 100 }]
-  const settings = { asn: 3, routerId: outside, networks: ['198.51.100.0/24'], peers }
-  await startRouter({ sh: (script) => sh(t, script) }, 'r1', settings)
-  const [network] = await engine.objects('network')
-  const router = `router ${network?.router}`
-  const [host] = await engine.objects('host')
-  const port = await cli(t, `${router} add port address 10.0.1.1 net 10.0.1.0/30`)
-  await cli(t, `host ${host?.id} add binding port ${port} interface gns3out`)
-  await cli(t, `${router} set asn 100`)
-  await cli(t, `${router} add bgp-peer asn 3 address 10.0.1.2 connect-retry 1`)
-  await cli(t, `${router} add bgp-network net 10.5.0.0/24`)
-  const learned = async () => String((await engine.objects('learnedRoute')).length)
-  await eventually(t, learned, '1')
-  const routes = () => sh(t, 'ip -n r1 route')
-  await eventually(t, routes, /10\.5\.0\.0\/24 .*via 10\.0\.1\.1/)
-  t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
-  // The container is nobody outside, but for what SNAT makes of it.
-  const [out, back] = [await cli(t, 'chain create name out'), await cli(t, 'chain create name in')]
-  await cli(t, `chain ${out} add rule pos 1 flow return-flow type accept`)
-  await cli(t, `chain ${out} add rule pos 2 type snat target 10.0.1.1:1024-65535`)
-  await cli(t, `chain ${back} add rule dst 10.0.1.1 type rev_snat`)
-  await cli(t, `${router} port ${port} set outfilter ${out} infilter ${back}`)
-  const seen = sh(t, 'ip netns exec r1 timeout 60 tcpdump -nli eth0 -c 1 icmp 2>/run/tcpdump.log')
-  await eventually(
-    t,
-    async () => (await engine.run('cat', '/run/tcpdump.log')).stdout,
-    /listening on/,
-  )
-  t.true(await engine.reaches('web', outside))
-  t.regex(await seen, /10\.0\.1\.1 > 198\.51\.100\.1/)
-  t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
-  await cli(t, `${router} delete port ${port}`)
-  const left = () => sh(t, 'ls /run/netns | grep midonet-bgp || true')
-  await eventually(t, left, '')
-})
+    )
+    const peers = [{ address: '10.0.1.1', asn: 100 }]
+    const settings = { asn: 3, routerId: outside, networks: ['198.51.100.0/24'], peers }
+    await startRouter({ sh: (script) => sh(t, script) }, 'r1', settings)
+    const [network] = await engine.objects('network')
+    const router = `router ${network?.router}`
+    const [host] = await engine.objects('host')
+    const port = await cli(t, `${router} add port address 10.0.1.1 net 10.0.1.0/30`)
+    await cli(t, `host ${host?.id} add binding port ${port} interface gns3out`)
+    await cli(t, `${router} set asn 100`)
+    await cli(t, `${router} add bgp-peer asn 3 address 10.0.1.2 connect-retry 1`)
+    await cli(t, `${router} add bgp-network net 10.5.0.0/24`)
+    const learned = async () => String((await engine.objects('learnedRoute')).length)
+    await eventually(t, learned, '1')
+    const routes = () => sh(t, 'ip -n r1 route')
+    await eventually(t, routes, /10\.5\.0\.0\/24 .*via 10\.0\.1\.1/)
+    t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
+    // With SNAT, the outside sees only the router's address.
+    const [out, back] = [
+      await cli(t, 'chain create name out'),
+      await cli(t, 'chain create name in'),
+    ]
+    await cli(t, `chain ${out} add rule pos 1 flow return-flow type accept`)
+    await cli(t, `chain ${out} add rule pos 2 type snat target 10.0.1.1:1024-65535`)
+    await cli(t, `chain ${back} add rule dst 10.0.1.1 type rev_snat`)
+    await cli(t, `${router} port ${port} set outfilter ${out} infilter ${back}`)
+    const seen = sh(t, 'ip netns exec r1 timeout 60 tcpdump -nli eth0 -c 1 icmp 2>/run/tcpdump.log')
+    await eventually(
+      t,
+      async () => (await engine.run('cat', '/run/tcpdump.log')).stdout,
+      /listening on/,
+    )
+    t.true(await engine.reaches('web', outside))
+    t.regex(await seen, /10\.0\.1\.1 > 198\.51\.100\.1/)
+    t.is(await sh(t, pings('r1', `-I ${outside} ${web}`)), '3 packets received\n')
+    await cli(t, `${router} delete port ${port}`)
+    const left = () => sh(t, 'ls /run/netns | grep midonet-bgp || true')
+    await eventually(t, left, '')
+  },
+)
 
-test.serial('what is bound is given back by --clean', async (t) => {
+test.serial('--clean restores bound interfaces', async (t) => {
   await sh(t, station('s4', 'cable4', '10.5.0.204/24'))
   const before = await portrait(engine, 'cable4')
   const port = await cli(t, `bridge ${await bridgeOf()} add port`)

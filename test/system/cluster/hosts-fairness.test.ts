@@ -1,5 +1,5 @@
 /**
- * A container opens connections without end to a member of a security group on another host.
+ * A container floods connections to a member of a security group on another host.
  *
  *   target (host 1), beside, beside2 (host 2) ─ red ─ router ─ blue ─ routed, routed2 (host 2)
  */
@@ -69,13 +69,13 @@ async function checkAnswered(t: ExecutionContext, from: Station, to: Station): P
   t.is(said, `from ${ipOf(from)} got 5\n`)
 }
 
-/** Datagrams, each from a new port. Few at a time: the counts of Open vSwitch’s module lag. */
+/** Sends a few datagrams, each from a new port. Batches are small because the counters of Open vSwitch lag. */
 function flood(from: Station): Promise<string> {
   const send = `echo >/dev/udp/${ipOf('target')}/80`
   return hosts.in(from, `bash -c 'for _ in {1..${limit / 5}}; do ${send}; done'`)
 }
 
-/** What the target's host counts against a port. */
+/** Returns the connection counters that the target's host has for a port. */
 async function useOf(port: Station): Promise<{ open: number; refused: number }> {
   const { forwarding } = Object(await hosts.stage(0).ask('GET', '/status'))
   const uses: { port: string; open: number; refused: number }[] =
@@ -83,7 +83,7 @@ async function useOf(port: Station): Promise<{ open: number; refused: number }> 
   return uses.find((one) => one.port === port) ?? { open: 0, refused: 0 }
 }
 
-/** Floods until the flooder has its limit, and more of its connections are refused than were. */
+/** Floods until the flooder has reached its limit and further connections are denied. */
 async function floodToLimit(t: ExecutionContext, flooder: Station): Promise<void> {
   const use = async () => {
     await flood(flooder)
@@ -97,18 +97,18 @@ for (const [flooder, other] of [
   ['beside', 'beside2'],
   ['routed', 'routed2'],
 ] as const)
-  test.serial(`a flooder on another host shuts out only itself: ${flooder}`, async (t) => {
+  test.serial(`a flooder on another host blocks only itself: ${flooder}`, async (t) => {
     await checkAnswered(t, flooder, 'target')
     await floodToLimit(t, flooder)
     await checkAnswered(t, other, 'target')
     await checkAnswered(t, 'target', 'beside2')
   })
 
-test.serial('the next agent holds the flooder to its limit, too', async (t) => {
+test.serial("the next agent also enforces the flooder's limit", async (t) => {
   await floodToLimit(t, 'routed')
   await hosts.stage(0).stopAgent('KILL')
   await hosts.stage(0).startAgent()
-  // Of the datagrams before, any number may have been forgotten meanwhile.
+  // Some of the earlier connections may have expired.
   await floodToLimit(t, 'routed')
   await checkAnswered(t, 'routed2', 'target')
 })

@@ -1,7 +1,6 @@
 /**
- * Three hosts on the eBPF datapath over three members of etcd, which need TLS, user and password,
- * under faults, while writers go on at all of them. The cluster must converge after each fault;
- * `npm run bench faults` measures how fast.
+ * Faults on three eBPF hosts with a three-member etcd that requires TLS and a password, while all hosts keep
+ * writing. The cluster must converge after each fault. `npm run bench faults` measures how long that takes.
  */
 import test from 'ava'
 import { isLong, seed } from '../../effort.ts'

@@ -1,10 +1,10 @@
 /**
- * Two hosts with two routers between them, whose link is narrower than the hosts' own:
+ * Two hosts separated by two routers whose link has a smaller MTU than the hosts:
  *
  *   host 1 ═ 1500 ═ hs-net ═ 1380 ═ hs-mid ═ 1500 ═ host 2
  *
- * Over IPv4 tunnel packets may be cut on their way, over IPv6 their senders hear how large they may
- * be: none is lost for good.
+ * IPv4 tunnel packets are fragmented in transit, and IPv6 senders receive Packet Too Big. Neither causes a
+ * black hole.
  */
 import test, { type ExecutionContext } from 'ava'
 import { fixture } from '../../fixture.ts'
@@ -31,7 +31,7 @@ test.after.always(async () => {
   await hosts?.close()
 })
 
-/** Puts the routers between the hosts; each answers ARP for what is behind it. */
+/** Inserts the routers between the hosts. Each uses proxy ARP for the addresses behind it. */
 function narrow(): void {
   const script = `ip netns add hs-mid
 ip -n hs-net link set hs-2 nomaster netns hs-mid
@@ -89,18 +89,15 @@ async function checkTcp(t: ExecutionContext, address: AddressOf = addressOf): Pr
   }
 }
 
-test.serial(
-  'the largest packets arrive in fragments, on the bridge and by the router',
-  async (t) => {
-    for (const to of [b, e]) {
-      const before = await reassembled()
-      t.regex(await ping(hosts, 'a', addressOf(to), { size: mtu - 28 }), answered)
-      t.true((await reassembled()) > before)
-    }
-  },
-)
+test.serial('the largest packets arrive in fragments, both bridged and routed', async (t) => {
+  for (const to of [b, e]) {
+    const before = await reassembled()
+    t.regex(await ping(hosts, 'a', addressOf(to), { size: mtu - 28 }), answered)
+    t.true((await reassembled()) > before)
+  }
+})
 
-test.serial('TCP both ways loses nothing for good', (t) => checkTcp(t))
+test.serial('TCP transfers complete in both directions', (t) => checkTcp(t))
 
 const underlay6 = fixture(async () => {
   sh(`for in in hs-net hs-mid; do ip netns exec $in sysctl -qw net.ipv6.conf.all.forwarding=1; done
@@ -145,10 +142,10 @@ test.serial('over IPv6, too, the largest packets arrive', async (t) => {
       answered,
     )
   const route = await hosts.stage(0).sh('ip -6 route get fd77:2::1')
-  t.regex(route, /mtu 1380/, 'what host 1 has heard of the way')
+  t.regex(route, /mtu 1380/, 'the path MTU that host 1 has discovered')
 })
 
-test.serial('over IPv6, TCP of both families loses nothing for good', async (t) => {
+test.serial('over IPv6, TCP transfers of both families complete', async (t) => {
   await overIpv6(t)
   await checkTcp(t)
   await checkTcp(t, address6Of)

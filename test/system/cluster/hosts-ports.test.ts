@@ -1,5 +1,5 @@
 /**
- * Two of a hundred hosts translate to one address, and take its ports in blocks from a real etcd:
+ * Two of a hundred hosts use SNAT to one address, and allocate its ports in blocks from a real etcd:
  *
  *   a (host 1), b (host 3) ─ red ─ router ─ up (host 2) ─ outside
  */
@@ -16,7 +16,7 @@ const stations = [
   { id: 'a', host: 0, mac: '02:00:00:00:e1:0a', address: '10.1.0.2' },
   { id: 'b', host: 2, mac: '02:00:00:00:e1:0b', address: '10.1.0.3' },
 ] as const
-/** Connections of one host. An equal part of the ports would be 645. */
+/** The number of connections from one host. An equal share of the ports would be 645. */
 const crowd = isLong ? 3_000 : 800
 let hosts: Hosts
 
@@ -83,7 +83,7 @@ function topology() {
   ] as const
 }
 
-/** Has that many connections open at once; returns the ports that the server saw. */
+/** Opens `count` concurrent connections and returns the source ports that the server saw. */
 async function open(station: string, count: number): Promise<readonly string[]> {
   const command = `${process.execPath} ${crowdChild} open ${outside} 7000 ${count}`
   return (await hosts.in(station, command)).split(' ').filter((word) => /^\d+$/.test(word))
@@ -94,7 +94,7 @@ async function checkReset(t: ExecutionContext): Promise<void> {
   await eventually(t, () => hosts.in('up', 'ss -Htn state established'), '')
 }
 
-/** The hosts that have blocks, reserves left out. */
+/** Returns the hosts that hold blocks in addition to their reserve. */
 async function holders(): Promise<readonly string[]> {
   const shares: { host: string; zone?: string }[] = Object(
     await hosts.stage(1).ask('GET', '/v1/natShare'),
@@ -109,15 +109,18 @@ async function takeBlocks(t: ExecutionContext): Promise<void> {
   await checkReset(t)
 }
 
-test.serial('two hosts open many connections to one place, no two from one port', async (t) => {
-  const [one, other] = await Promise.all([open('a', crowd), open('b', crowd)])
-  t.deepEqual([one.length, other.length], [crowd, crowd])
-  t.is(new Set([...one, ...other]).size, 2 * crowd)
-  await eventually(t, holders, stations.map(({ host }) => hosts.ids[host] ?? '').sort())
-  await checkReset(t)
-})
+test.serial(
+  'two hosts open many connections to one destination with distinct source ports',
+  async (t) => {
+    const [one, other] = await Promise.all([open('a', crowd), open('b', crowd)])
+    t.deepEqual([one.length, other.length], [crowd, crowd])
+    t.is(new Set([...one, ...other]).size, 2 * crowd)
+    await eventually(t, holders, stations.map(({ host }) => hosts.ids[host] ?? '').sort())
+    await checkReset(t)
+  },
+)
 
-test.serial('new connections go on without etcd, also under a new agent', async (t) => {
+test.serial('new connections succeed without etcd, also after an agent restart', async (t) => {
   await takeBlocks(t)
   hosts.etcd.signal(0, 'SIGSTOP')
   t.teardown(async () => {
@@ -132,7 +135,7 @@ test.serial('new connections go on without etcd, also under a new agent', async 
 
 // Connections linger after their end, and a block must then be idle for 30 s.
 if (isLong)
-  test.serial('blocks come back when their connections are over', async (t) => {
+  test.serial('blocks are released after their connections have ended', async (t) => {
     await takeBlocks(t)
     await eventually(t, holders, [], 300_000)
   })

@@ -1,5 +1,5 @@
 /**
- * Connections of real sockets whose answers come back by another gateway than the one they left by:
+ * Asymmetric routing: replies return through a different gateway from the one that the request used.
  *
  *   a (host 1) ─ red ─ router ─┬─ up1 (host 2) ─▶ outside    packets from inside
  *                              └─ up2 (host 3) ◀─ outside    packets from outside
@@ -10,7 +10,7 @@ import { EchoStream } from '../../lab/hosts-traffic.ts'
 
 const talkChild = new URL('../../lab/talk-child.js', import.meta.url).pathname
 const outside = '198.18.0.1'
-/** The source of what the outside begins. */
+/** The source address of connections from the outside. */
 const client = '203.0.114.2'
 const publicAddress = '192.0.2.1'
 const vip = '192.0.2.80'
@@ -38,7 +38,7 @@ test.before(async () => {
 
 test.after.always(() => hosts?.close())
 
-/** A namespace with a link to each gateway: what comes in by the first goes back by the second. */
+/** Creates a namespace with a link to each gateway. It receives on the first and replies on the second. */
 function addOutside(): void {
   hosts.addStation('out', 1, ['addr add 203.0.113.2/24 dev eth0', `addr add ${outside}/32 dev lo`])
   const script = `ip -n ${hostName(1)} link set v-out down
@@ -151,7 +151,7 @@ async function messages(index: number): Promise<Record<string, number>> {
   return Object(status.forwarding?.forwarder?.stateMessages)
 }
 
-test.serial('a translation is undone by the gateway that the answer comes by', async (t) => {
+test.serial('the gateway that receives the reply reverses the SNAT', async (t) => {
   await connect(t, 'outbound')
   const [one, two, three] = await Promise.all([0, 1, 2].map(messages))
   t.log({ one, two, three })
@@ -160,11 +160,11 @@ test.serial('a translation is undone by the gateway that the answer comes by', a
   t.is(one?.givenUp, 0)
 })
 
-test.serial('a VIP answers by another gateway than it was asked by', async (t) => {
+test.serial("a VIP replies through a different gateway from the request's", async (t) => {
   await connect(t, 'inbound')
 })
 
-test.serial('connections outlive the agents that made them', async (t) => {
+test.serial('connections survive a restart of the agents', async (t) => {
   const streams = [await connect(t, 'outbound'), await connect(t, 'inbound')]
   for (const index of [0, 2, 1]) {
     await hosts.stage(index).stopAgent('KILL')
@@ -180,7 +180,7 @@ async function moveTo(host: number): Promise<void> {
   await hosts.synchronize()
 }
 
-test.serial('connections go on when their port moves to another host', async (t) => {
+test.serial('connections survive the move of their port to another host', async (t) => {
   const streams = [await connect(t, 'outbound'), await connect(t, 'inbound')]
   t.teardown(() => moveTo(0))
   await moveTo(2)

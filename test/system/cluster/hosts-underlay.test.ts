@@ -1,4 +1,4 @@
-/** Two hosts that reach each other over IPv6, by packets of up to 9000 bytes. */
+/** Two hosts on an IPv6 underlay with an MTU of 9000. */
 import test from 'ava'
 import { Hosts } from '../../lab/hosts.ts'
 import { answered, ping, sendTcp, serveTcp } from '../../lab/hosts-traffic.ts'
@@ -20,13 +20,13 @@ test.after.always(async () => {
   await hosts?.close()
 })
 
-test.serial('the members of the zone have addresses of IPv6', async (t) => {
+test.serial("the zone's members have IPv6 addresses", async (t) => {
   const said = JSON.stringify(await hosts.stage(0).ask('GET', '/v1/zoneMember'))
   t.regex(said, /"address":"fd77::1"/)
   t.regex(said, /"address":"fd77::2"/)
 })
 
-test.serial('stations reach each other, also by the largest packets that fit', async (t) => {
+test.serial('endpoints reach each other with packets up to the MTU', async (t) => {
   for (const to of [b, e])
     for (const [address, header] of [
       [addressOf(to), 28],
@@ -36,7 +36,7 @@ test.serial('stations reach each other, also by the largest packets that fit', a
         t.regex(await ping(hosts, 'a', address, { size }), answered, `${size} bytes to ${address}`)
 })
 
-test.serial('TCP both ways', async (t) => {
+test.serial('TCP works in both directions', async (t) => {
   for (const { name } of [a, e]) await serveTcp(hosts, name)
   for (const [from, to] of [
     [a, e],

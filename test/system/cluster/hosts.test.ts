@@ -1,4 +1,4 @@
-/** Three hosts, each with an agent and a datapath, one etcd, stations on all of them. */
+/** Three hosts that share one etcd, each with an agent, a datapath and endpoints. */
 import test from 'ava'
 import { events } from '../../api/client.ts'
 import { Hosts, hostName, namespace, sh, underlayOf } from '../../lab/hosts.ts'
@@ -47,7 +47,7 @@ async function learnAddresses(): Promise<void> {
   }
 }
 
-test.serial('all stations reach each other, on one bridge and by the router', async (t) => {
+test.serial('all endpoints reach each other, both bridged and routed', async (t) => {
   const addresses = stations.flatMap((to) => [addressOf(to), address6Of(to)])
   for (const { name } of stations)
     await Promise.all(
@@ -57,7 +57,7 @@ test.serial('all stations reach each other, on one bridge and by the router', as
     )
 })
 
-test.serial('packets of full size go whole', async (t) => {
+test.serial('full-size packets are not fragmented', async (t) => {
   for (const [from, to] of [
     ['a', 'b'],
     ['c', 'd'],
@@ -68,7 +68,7 @@ test.serial('packets of full size go whole', async (t) => {
   }
 })
 
-test.serial('TCP both ways', async (t) => {
+test.serial('TCP works in both directions', async (t) => {
   for (const { name } of stations) await serveTcp(hosts, name)
   for (const [from, to] of [
     ['a', 'b'],
@@ -91,10 +91,10 @@ test.serial('TCP both ways', async (t) => {
   }
 })
 
-test.serial('broadcast and multicast reach all of the bridge, and nobody else', async (t) => {
+test.serial('broadcast and multicast reach exactly the endpoints of the bridge', async (t) => {
   for (const { name } of stations)
     await hosts.serve(name, process.execPath, child, 'hear', '7777', group)
-  // Linux hears its own broadcasts and multicasts.
+  // Linux receives its own broadcasts and multicasts.
   const others = ['a', 'b', 'c'].map((name) => addressOf(stationOf(name))).join(' ')
   const witnesses = ['d', 'e', 'f'].map((name) => addressOf(stationOf(name))).join(' ')
   const call = (address: string) =>
@@ -103,7 +103,7 @@ test.serial('broadcast and multicast reach all of the bridge, and nobody else', 
   t.is(await call(group), `${others}\n`)
 })
 
-test.serial('a trace tells which host a packet goes to, and by which key', async (t) => {
+test.serial('a trace shows the destination host and the tunnel key', async (t) => {
   await learnAddresses()
   const eth = `eth(src=${await macOf('a')},dst=${await macOf('b')})`
   const words = `trace --in a --packet '${eth},eth_type(0x0800),ipv4(src=10.1.0.2,dst=10.1.0.3)'`
@@ -111,7 +111,7 @@ test.serial('a trace tells which host a packet goes to, and by which key', async
   t.regex(said, new RegExp(`out to host ${hosts.ids[1]?.slice(0, 12)} by tunnel key \\d+`))
 })
 
-test.serial('a trace request tells each host’s part of a packet’s way', async (t) => {
+test.serial("a trace request records each host's part of the path", async (t) => {
   const condition = { protocol: { is: 1 } }
   const device = { kind: 'bridge', id: 'red' }
   await learnAddresses()
@@ -134,7 +134,7 @@ test.serial('a trace request tells each host’s part of a packet’s way', asyn
   t.notRegex(await shown(2), /: for port /)
 })
 
-test.serial('what is changed by one agent’s API is told by another’s, in order', async (t) => {
+test.serial("changes through one agent's API are streamed in order by another agent", async (t) => {
   const socket = `${hosts.stage(1).dir}/run/agent.sock`
   const isLast = (text: string) => text.includes('"id":"last"')
   const stream = events(socket, '/v1/watch?kind=chain&list=true', isLast)
@@ -145,7 +145,7 @@ test.serial('what is changed by one agent’s API is told by another’s, in ord
   for (const id of ['c1', 'c2', 'c3']) {
     await ask('POST', '', { id })
     await ask('PATCH', `/${id}`, { name: `name-${id}` })
-    // At once or a moment later, never something else.
+    // The second agent may lag briefly, but must never return another value.
     const url = `/v1/chain/${id}`
     await eventually(t, () => named(url), `name-${id}`)
     await ask('DELETE', `/${id}`)
@@ -164,7 +164,7 @@ async function named(path: string): Promise<unknown> {
   return Object(await hosts.stage(1).ask('GET', path)).name
 }
 
-test.serial('what comes from no member, or for no port, is dropped', async (t) => {
+test.serial('tunnel packets from a non-member or for an unknown port are dropped', async (t) => {
   const key = Number(Object(await hosts.stage(0).ask('GET', '/v1/binding/b')).tunnelKey)
   t.true(key > 0)
   sh('ip -n hs-net addr add 192.168.77.200/24 dev br0')
@@ -218,30 +218,33 @@ test.serial('a port moves to another host under load, and its traffic follows', 
   await t.notThrowsAsync(load.progress())
 })
 
-test.serial('a dead agent’s host goes on, and the next one takes its tunnels over', async (t) => {
-  // Resolving a neighbour may need the agent, so the stations must not probe during the outage.
-  for (const [station, address, peer] of [
-    ['a', '10.1.0.3', 'b'],
-    ['b', '10.1.0.2', 'a'],
-  ] as const) {
-    sh(`ip -n hs-${station} neigh replace ${address} lladdr ${await macOf(peer)} dev eth0`)
-    t.teardown(() => sh(`ip -n hs-${station} neigh del ${address} dev eth0`))
-  }
-  await learnAddresses()
-  const load = new PingStream('a', '10.1.0.3')
-  t.teardown(() => load.close())
-  await load.progress()
-  await hosts.stage(1).stopAgent('KILL')
-  try {
+test.serial(
+  'a host keeps forwarding without its agent, and the next agent adopts the tunnels',
+  async (t) => {
+    // Resolving a neighbour may need the agent, so the stations must not probe during the outage.
+    for (const [station, address, peer] of [
+      ['a', '10.1.0.3', 'b'],
+      ['b', '10.1.0.2', 'a'],
+    ] as const) {
+      sh(`ip -n hs-${station} neigh replace ${address} lladdr ${await macOf(peer)} dev eth0`)
+      t.teardown(() => sh(`ip -n hs-${station} neigh del ${address} dev eth0`))
+    }
+    await learnAddresses()
+    const load = new PingStream('a', '10.1.0.3')
+    t.teardown(() => load.close())
     await load.progress()
-  } finally {
-    await hosts.stage(1).startAgent()
-  }
-  await hosts.synchronize()
-  await load.progress()
-  await eventually(t, () => load.lost, [])
-  t.regex(await ping(hosts, 'd', '10.1.0.3'), answered)
-})
+    await hosts.stage(1).stopAgent('KILL')
+    try {
+      await load.progress()
+    } finally {
+      await hosts.stage(1).startAgent()
+    }
+    await hosts.synchronize()
+    await load.progress()
+    await eventually(t, () => load.lost, [])
+    t.regex(await ping(hosts, 'd', '10.1.0.3'), answered)
+  },
+)
 
 test.serial('a host has tunnels only while it is a member of a zone', async (t) => {
   const tunnels = () => hosts.stage(2).sh('ip -o link show type vxlan')

@@ -1,3 +1,4 @@
+/** The VLAN, mirror and service insertion suite on three hosts. */
 import test from 'ava'
 import { testL2 } from '../../lab/l2-suite.ts'
 import { openSpread } from '../../lab/spread.ts'

@@ -1,3 +1,4 @@
+/** The DHCP, MTU and QoS suite on three hosts. */
 import test from 'ava'
 import { testServices } from '../../lab/service-suite.ts'
 import { openSpread } from '../../lab/spread.ts'

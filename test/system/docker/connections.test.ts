@@ -1,6 +1,6 @@
 /**
- * Connections that the datapath keeps, with a real Docker Engine: a tenant's, whose subnet a second one has
- * too, so that its uplink translates. Its client is in a security group.
+ * Connection tracking in the datapath, with a real Docker Engine. Two tenants use the same subnet, so the
+ * uplink performs NAT. The client is in a security group.
  */
 
 import test, { type ExecutionContext } from 'ava'
@@ -43,15 +43,15 @@ test.before(async (t) => {
     await eventually(t, () => opens(address, 300), true, 60_000)
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
 
-test.afterEach.always('what the agent said', (t) => {
+test.afterEach.always('show the log of the agent', (t) => {
   if (!t.passed) t.log(engine?.log('node'))
 })
 
-/** Whether so many connections in a row to one port are all answered. */
+/** Returns true if `count` consecutive connections to one port all succeed. */
 async function opens(address: string, count: number): Promise<boolean> {
   return (
     (await engine.run('nsenter', ...client, load, 'open', address, port, `${count}`)).code === 0
@@ -75,17 +75,20 @@ async function connectOut(t: ExecutionContext, container: string, serverPort: nu
   return inside.connect(outsideAddress, serverPort)
 }
 
-test.serial(`${inARow} connections in a row to one server: none is refused or seen`, async (t) => {
-  t.timeout(900_000)
-  const before = await upcalls()
-  for (let left = inARow; left > 0; left -= 10_000) t.true(await opens(outsideAddress, 10_000))
-  t.true(await opens(vip, 5_000))
-  const seen = (await upcalls()) - before
-  t.true(seen <= (20 * inARow) / 10_000, `${seen} upcalls`)
-})
+test.serial(
+  `${inARow} consecutive connections to one server succeed without upcalls`,
+  async (t) => {
+    t.timeout(900_000)
+    const before = await upcalls()
+    for (let left = inARow; left > 0; left -= 10_000) t.true(await opens(outsideAddress, 10_000))
+    t.true(await opens(vip, 5_000))
+    const seen = (await upcalls()) - before
+    t.true(seen <= (20 * inARow) / 10_000, `${seen} upcalls`)
+  },
+)
 
 test.serial(
-  'a connection stands through the agent’s death, and new ones need no agent',
+  'a connection survives the death of the agent, and new connections need no agent',
   async (t) => {
     const talk = await connectOut(t, 'client', 7100)
     t.true(await talk.echoes())
@@ -104,7 +107,7 @@ test.serial(
   },
 )
 
-test.serial('a container that is removed takes its connections along', async (t) => {
+test.serial('removing a container removes its tracked connections', async (t) => {
   await engine.sleeper('leaver', 'red')
   t.true(await (await connectOut(t, 'leaver', 7101)).echoes())
   await eventually(t, listed, /dport=7101/)

@@ -1,4 +1,4 @@
-/** Two Docker Engines that share a store: the same networks on both, containers on either. */
+/** Two Docker Engines that share a store and have the same networks. */
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { Engine, image } from '../../lab/engine.ts'
@@ -38,7 +38,7 @@ test.after.always(async () => {
   if (etcd !== undefined) await stopStore(etcd)
 })
 
-test.afterEach.always('what the agents said', (t) => {
+test.afterEach.always('show the logs of the agents', (t) => {
   if (!t.passed) for (const one of engines) t.log(one.log('node'))
 })
 
@@ -71,22 +71,25 @@ async function guest(
 
 const addressOn = (index: number, on: string) => engine(index).address(`${on}${index}`, on)
 
-test.serial('no address is given twice, and the MTU leaves room for the tunnel', async (t) => {
-  const all = await Promise.all(
-    [0, 1].flatMap((index) => ['shop', 'back'].map((on) => addressOn(index, on))),
-  )
-  t.is(new Set(all).size, 4, all.join(' '))
-  const shown = (await engine(0).exec('shop0', 'ip', 'link', 'show', 'eth0')).stdout
-  t.regex(shown, /mtu 1450/)
-})
+test.serial(
+  'addresses are unique across hosts, and the MTU leaves room for the tunnel',
+  async (t) => {
+    const all = await Promise.all(
+      [0, 1].flatMap((index) => ['shop', 'back'].map((on) => addressOn(index, on))),
+    )
+    t.is(new Set(all).size, 4, all.join(' '))
+    const shown = (await engine(0).exec('shop0', 'ip', 'link', 'show', 'eth0')).stdout
+    t.regex(shown, /mtu 1450/)
+  },
+)
 
-test.serial('containers of one network reach each other over engines', async (t) => {
+test.serial('containers of one network reach each other across engines', async (t) => {
   const [one, two] = [await addressOn(0, 'shop'), await addressOn(1, 'shop')]
   t.true(await engine(0).reaches('shop0', two))
   t.true(await engine(1).reaches('shop1', one))
 })
 
-test.serial('no container sends to a tunnel, or from its port', async (t) => {
+test.serial('a container cannot send to or from the tunnel port', async (t) => {
   const other = underlayOf(1)
   // Counts what arrives at the other host with this payload, before the tunnel takes it.
   const probe = `add table ip probe; add chain ip probe in { type filter hook prerouting priority -500; }
@@ -137,7 +140,7 @@ const having = (name: string) => (names: string[]) => names.includes(name)
 const lacking = (name: string) => (names: string[]) =>
   names.includes('localhost') && !names.includes(name)
 
-test.serial('and by their names, from their first process on', async (t) => {
+test.serial('containers resolve remote names from their first process onwards', async (t) => {
   for (const name of ['shop1', 'db1', 'db'])
     await eventually(t, () => namesOf(0, 'shop0'), having(name))
   t.true(await engine(0).reaches('shop0', 'shop1'))
@@ -150,7 +153,7 @@ test.serial('and by their names, from their first process on', async (t) => {
   t.false(names.includes('db'), 'it is on another network')
 })
 
-/** The addresses that a container's name server tells, whatever its hosts file has. */
+/** Queries a container's DNS server and ignores its hosts file. */
 async function lookUp(from: string, name: string, type = 'a'): Promise<string> {
   const { stdout } = await engine(0).exec(
     from,
@@ -166,7 +169,7 @@ async function lookUp(from: string, name: string, type = 'a'): Promise<string> {
     .join()
 }
 
-test.serial('who asks the name server finds them, too: by name, alias and network', async (t) => {
+test.serial('DNS resolves remote containers by name, alias and network', async (t) => {
   const long = 'a-project-with-a-long-name-database'
   const one = await engine(1).address('db1', 'shop')
   const two = await guest(t, 1, `${long}-1`, 'shop', '--network-alias', 'db')
@@ -183,30 +186,33 @@ test.serial('who asks the name server finds them, too: by name, alias and networ
   t.is(await lookUp('shop0', `${long}-1`), '')
 })
 
-test.serial('in both families; with the last name the server goes', async (t) => {
-  for (const [index, one] of engines.entries()) {
-    await network(one, 'dual', '10.9.0.0/24', '--ipv6', '--subnet', 'fd00:9::/64')
-    await guest(t, index, `dual${index}`, 'dual', '--ip6', `fd00:9::1${index}`)
-  }
-  await eventually(t, () => lookUp('dual0', 'dual1', 'aaaa'), 'fd00:9::11')
-  await eventually(t, () => lookUp('dual0', 'dual1'), await addressOn(1, 'dual'))
-  const enter = ['-t', await engine(0).pidOf('dual0'), '-n']
-  const traces = async () => {
-    const { stdout } = await engine(0).run(
-      'nsenter',
-      ...enter,
-      'sh',
-      '-c',
-      'nft list tables; ss -Hlunp',
-    )
-    return [...(stdout.match(/midonet|"node"/g) ?? [])]
-  }
-  t.deepEqual(await traces(), ['midonet', '"node"'])
-  await engine(1).mustDocker('rm', '-f', 'dual1')
-  await eventually(t, traces, [])
-})
+test.serial(
+  'DNS resolves both families, and the server stops with the last remote name',
+  async (t) => {
+    for (const [index, one] of engines.entries()) {
+      await network(one, 'dual', '10.9.0.0/24', '--ipv6', '--subnet', 'fd00:9::/64')
+      await guest(t, index, `dual${index}`, 'dual', '--ip6', `fd00:9::1${index}`)
+    }
+    await eventually(t, () => lookUp('dual0', 'dual1', 'aaaa'), 'fd00:9::11')
+    await eventually(t, () => lookUp('dual0', 'dual1'), await addressOn(1, 'dual'))
+    const enter = ['-t', await engine(0).pidOf('dual0'), '-n']
+    const traces = async () => {
+      const { stdout } = await engine(0).run(
+        'nsenter',
+        ...enter,
+        'sh',
+        '-c',
+        'nft list tables; ss -Hlunp',
+      )
+      return [...(stdout.match(/midonet|"node"/g) ?? [])]
+    }
+    t.deepEqual(await traces(), ['midonet', '"node"'])
+    await engine(1).mustDocker('rm', '-f', 'dual1')
+    await eventually(t, traces, [])
+  },
+)
 
-test.serial('names stay right whatever Docker writes beside them', async (t) => {
+test.serial('names stay correct when Docker rewrites the hosts file', async (t) => {
   const one = engine(0)
   const names = () => namesOf(0, 'mover')
   const pingsDb = async () => {
@@ -222,7 +228,7 @@ test.serial('names stay right whatever Docker writes beside them', async (t) => 
   await one.mustDocker('restart', '-t', '0', 'mover')
   await pingsDb()
   await eventually(t, () => lookUp('mover', 'db'), await engine(1).address('db1', 'shop'))
-  // What this engine has itself goes before what others have.
+  // A local container takes precedence over a remote one.
   const own = await guest(t, 0, 'own', 'shop', '--network-alias', 'db')
   await eventually(t, names, lacking('db'))
   // The agent updates the container's name server after its hosts file.
@@ -230,7 +236,7 @@ test.serial('names stay right whatever Docker writes beside them', async (t) => 
   await eventually(t, ping, ({ code, stdout }) => code === 0 && stdout.includes(`(${own})`))
 })
 
-test.serial('names need no agent, and go with their containers', async (t) => {
+test.serial('names resolve without an agent, and are removed with their containers', async (t) => {
   const local = await guest(t, 0, 'local', 'shop')
   await guest(t, 1, 'remote', 'shop')
   await eventually(t, () => namesOf(0, 'shop0'), having('remote'))
@@ -249,13 +255,16 @@ test.serial('names need no agent, and go with their containers', async (t) => {
   await eventually(t, () => lookUp('shop0', 'shop1'), await addressOn(1, 'shop'))
 })
 
-test.serial('containers of two networks on one router reach each other over engines', async (t) => {
-  const [one, two] = [await addressOn(0, 'shop'), await addressOn(1, 'back')]
-  t.true(await engine(0).reaches('shop0', two))
-  t.true(await engine(1).reaches('back1', one))
-})
+test.serial(
+  'containers of two networks on one router reach each other across engines',
+  async (t) => {
+    const [one, two] = [await addressOn(0, 'shop'), await addressOn(1, 'back')]
+    t.true(await engine(0).reaches('shop0', two))
+    t.true(await engine(1).reaches('back1', one))
+  },
+)
 
-test.serial('a web server is asked from the other engine', async (t) => {
+test.serial('a web server is reachable from the other engine', async (t) => {
   const script = 'head -c 2000000 /dev/zero >/www/big; httpd -p 80 -h /www'
   const address = await guest(t, 1, 'web', 'shop')
   t.is((await engine(1).exec('web', 'sh', '-c', script)).code, 0)
@@ -267,7 +276,7 @@ test.serial('a web server is asked from the other engine', async (t) => {
   }
 })
 
-test.serial('each engine has a way out of its own', async (t) => {
+test.serial('each engine has its own egress', async (t) => {
   for (const index of [0, 1]) t.true(await engine(index).reaches(`shop${index}`, '192.0.2.2'))
 })
 
@@ -276,7 +285,7 @@ test.serial('hosts are listed', async (t) => {
   t.is([...stdout.matchAll(/alive .* default 192\.168\.77\.\d/g)].length, 2, stdout)
 })
 
-test.serial('what one engine removes stays with the other', async (t) => {
+test.serial('removing a network on one engine does not affect the other', async (t) => {
   for (const one of engines) await network(one, 'both', '10.10.0.0/24')
   await guest(t, 0, 'stays', 'both')
   await guest(t, 1, 'leaves', 'both')

@@ -1,4 +1,4 @@
-/** What a Docker user gets, with a real Docker Engine and the real datapath. */
+/** The behavior that Docker users see, with a real Docker Engine and the real datapath. */
 import { hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import {
   engine,
@@ -50,16 +50,19 @@ scenario('networks without a common router do not reach each other', async (t) =
   t.true(await engine.isBlocked('alone1', await engine.address('red1', 'red')))
 })
 
-scenario("Docker's own bridge networks and ours do not reach each other", async (t) => {
-  await engine.mustDocker('network', 'create', 'plain')
-  await engine.sleeper('plain1', 'plain')
-  // First, because a new bridge must be closed before the agent's next check of the host.
-  t.true(await engine.isBlocked('red1', await engine.address('plain1', 'plain')))
-  t.true(await engine.isBlocked('plain1', await engine.address('red1', 'red')))
-})
+scenario(
+  "Docker's bridge networks and MidoNet networks are isolated from each other",
+  async (t) => {
+    await engine.mustDocker('network', 'create', 'plain')
+    await engine.sleeper('plain1', 'plain')
+    // First, because a new bridge must be closed before the agent's next check of the host.
+    t.true(await engine.isBlocked('red1', await engine.address('plain1', 'plain')))
+    t.true(await engine.isBlocked('plain1', await engine.address('red1', 'red')))
+  },
+)
 
-scenario('containers reach the outside, under the address of the host', async (t) => {
-  // Outside knows no way back to container addresses, so an answer proves the translation.
+scenario("egress traffic is masqueraded to the host's address", async (t) => {
+  // The outside has no route to the containers, so a reply proves the translation.
   t.true(await engine.reaches('red1', outsideAddress))
   t.true(await engine.reaches('alone1', outsideAddress))
 })
@@ -69,7 +72,7 @@ scenario('the host reaches its containers', async (t) => {
   t.is((await engine.run('busybox', 'ping', '-c', '1', '-W', '10', address)).code, 0)
 })
 
-scenario('an internal network has no way out and is not reached from the host', async (t) => {
+scenario('an internal network has no egress and is unreachable from the host', async (t) => {
   await network('cellar', '--subnet', '10.4.0.0/24', '--internal')
   await engine.sleeper('cellar1', 'cellar')
   await engine.sleeper('cellar2', 'cellar')
@@ -109,7 +112,7 @@ scenario('a published port is reached from outside, the host, and containers', a
   t.is(await fetchFrom('host', await engine.address('web', 'red')), 'web')
 })
 
-scenario('a port that is not published is not reached, even by who knows the way', async (t) => {
+scenario('an unpublished port is unreachable even with a route to the container', async (t) => {
   await webServer('web', 'red', '-p', '8080:80')
   const address = await engine.address('web', 'red')
   await shell(`ip -n outside route add 10.0.0.0/8 via ${hostAddress}`)
@@ -118,13 +121,13 @@ scenario('a port that is not published is not reached, even by who knows the way
   t.is(await tryFrom('outside', address), 'timeout')
 })
 
-scenario('a port published on one address is not reached by another', async (t) => {
+scenario('a port published on one address is unreachable on another', async (t) => {
   await webServer('local', 'red', '-p', '127.0.0.1:8081:80')
   t.is(await fetchFrom('host', '127.0.0.1', 8081), 'local')
   t.is(await fetchFrom('outside', hostAddress, 8081), 'refused')
 })
 
-scenario("options that protect on Docker's bridge protect here", async (t) => {
+scenario("the isolation options of Docker's bridge have the same effect", async (t) => {
   const bridge = 'com.docker.network.bridge'
   const options = [
     '-o',
@@ -143,23 +146,20 @@ scenario("options that protect on Docker's bridge protect here", async (t) => {
   t.true(await engine.reaches('guarded2', outsideAddress))
 })
 
-scenario(
-  'a container that gives its interface another MAC address is reached as before',
-  async (t) => {
-    await webServer('changing', 'red', '-p', '8082:80')
-    const address = await engine.address('changing', 'red')
-    t.true(await engine.reaches('red2', address), 'so its neighbour knows the first one')
-    const pid = await engine.pidOf('changing')
-    const script =
-      'ip link set eth0 down; ip link set eth0 address 02:aa:00:00:00:07; ip link set eth0 up; ' +
-      'ip route add default via 10.1.0.1'
-    t.is((await engine.run('nsenter', '-t', pid, '-n', 'sh', '-c', script)).code, 0)
-    // The new address takes effect through the store, so the first reply may go to the old one.
-    await eventually(t, () => engine.reaches('changing', outsideAddress, 1), true)
-    await eventually(t, () => engine.reaches('red2', address, 1), true)
-    t.is(await fetchFrom('outside', hostAddress, 8082), 'changing')
-  },
-)
+scenario('a container stays reachable after it changes its MAC address', async (t) => {
+  await webServer('changing', 'red', '-p', '8082:80')
+  const address = await engine.address('changing', 'red')
+  t.true(await engine.reaches('red2', address), 'so its neighbour knows the first one')
+  const pid = await engine.pidOf('changing')
+  const script =
+    'ip link set eth0 down; ip link set eth0 address 02:aa:00:00:00:07; ip link set eth0 up; ' +
+    'ip route add default via 10.1.0.1'
+  t.is((await engine.run('nsenter', '-t', pid, '-n', 'sh', '-c', script)).code, 0)
+  // The new address takes effect through the store, so the first reply may go to the old one.
+  await eventually(t, () => engine.reaches('changing', outsideAddress, 1), true)
+  await eventually(t, () => engine.reaches('red2', address, 1), true)
+  t.is(await fetchFrom('outside', hostAddress, 8082), 'changing')
+})
 
 scenario('a host port is published once, and free again afterwards', async (t) => {
   await webServer('web', 'red', '-p', '8080:80')
@@ -175,8 +175,8 @@ scenario('a host port is published once, and free again afterwards', async (t) =
   t.is(await fetchFrom('outside', hostAddress, 8080), 'web')
 })
 
-scenario('UDP ports are published too, also to a client that never pauses', async (t) => {
-  // One socket, so one connection to the host's connection tracking, that is never idle.
+scenario('a published UDP port works for a client that never pauses', async (t) => {
+  // A single socket keeps one entry in the host's conntrack table permanently active.
   const client = `const socket = require('node:dgram').createSocket('udp4').bind(5555, () => console.log('ready'))
     setInterval(() => socket.send('x', 9000, '${hostAddress}', () => {}), 50)
     socket.on('error', () => {}).on('message', (text) => console.log(String(text)))`
@@ -242,7 +242,7 @@ scenario('packets of the full MTU pass, within a network and across the router',
   t.is((await ping(outsideAddress)).code, 0)
 })
 
-scenario('IPv6 crosses bridge and router, and goes out under an address of the host', async (t) => {
+scenario('IPv6 is bridged, routed and masqueraded', async (t) => {
   const router = ['-o', 'org.midonet.router=six']
   await network('six', '--subnet', '10.7.0.0/24', '--ipv6', '--subnet', 'fd00:7::/64', ...router)
   await network(
@@ -283,7 +283,7 @@ scenario('IPv6 crosses bridge and router, and goes out under an address of the h
   t.is(await fetchFrom('six1', hostAddress6, 8066), 'web6', 'behind the same uplink')
 })
 
-scenario("with gateway=docker the way out and ports are Docker's", async (t) => {
+scenario('with gateway=docker, Docker provides egress and published ports', async (t) => {
   await network(
     ...(['theirs', '--subnet', '10.8.0.0/24', '-o', 'org.midonet.gateway=docker'] as const),
     ...['-o', 'org.midonet.router=shared'],
@@ -295,7 +295,7 @@ scenario("with gateway=docker the way out and ports are Docker's", async (t) => 
   t.true(await engine.reaches('shown', await engine.address('red1', 'red')))
 })
 
-scenario('our IPAM driver gives addresses, also without a subnet', async (t) => {
+scenario('the IPAM driver allocates addresses, also without a subnet', async (t) => {
   const ipam = ['--driver', 'midonet', '--ipam-driver', 'midonet']
   await engine.mustDocker('network', 'create', ...ipam, 'pooled')
   await engine.sleeper('pooled1', 'pooled')
@@ -310,7 +310,7 @@ scenario('our IPAM driver gives addresses, also without a subnet', async (t) => 
   t.deepEqual(await engine.objects('pool'), [])
 })
 
-scenario('what cannot work is refused with a sentence', async (t) => {
+scenario('an invalid configuration is rejected with an explanation', async (t) => {
   const refused = async (...args: string[]) => {
     const result = await engine.docker('network', 'create', '--driver', 'midonet', ...args, 'no')
     t.not(result.code, 0, args.join(' '))
@@ -326,7 +326,7 @@ scenario('what cannot work is refused with a sentence', async (t) => {
   )
 })
 
-scenario('inspect and status tell the same endpoints', async (t) => {
+scenario('docker inspect and midonet status list the same endpoints', async (t) => {
   const inspected: unknown = JSON.parse(await engine.mustDocker('network', 'inspect', 'red'))
   const text = JSON.stringify(inspected)
   const endpoints = await engine.objects('endpoint')
@@ -336,7 +336,7 @@ scenario('inspect and status tell the same endpoints', async (t) => {
   t.regex((await engine.midonet('status')).stdout, /ebpf/)
 })
 
-scenario('trace tells the way of a packet', async (t) => {
+scenario('trace shows the path of a packet', async (t) => {
   const format = '{{.NetworkSettings.Networks.red.EndpointID}}'
   const port = await engine.mustDocker('inspect', '-f', format, 'red1')
   const addresses = [await engine.address('red1', 'red'), await engine.address('blue1', 'blue')]
@@ -346,9 +346,9 @@ scenario('trace tells the way of a packet', async (t) => {
   t.regex(stdout, /router/)
 })
 
-scenario('nothing is left when all is removed', async (t) => {
+scenario('removing everything leaks nothing', async (t) => {
   await removeAll()
-  // Docker is answered before the host's side is gone.
+  // Docker gets its response before the host's cleanup has finished.
   const rest = async () => [
     ...Object.entries(await engine.leftovers()).filter(([, count]) => count > 0),
     ...(await engine.run('nft', 'list', 'tables')).stdout.matchAll(/midonet/g),

@@ -1,6 +1,6 @@
 /**
- * What a host and its containers see of each other, and what an administrator's firewall does to them:
- * on a network of ours as on one of Docker's own, on one engine.
+ * Source addresses between a host and its containers, and the effect of an administrator's firewall. Each
+ * test compares a MidoNet network with Docker's bridge on the same engine.
  */
 import { hostAddress, outsideAddress } from '../../lab/engine.ts'
 import {
@@ -58,26 +58,32 @@ async function routerId(): Promise<string> {
   return String((await engine.objects('network'))[0]?.router)
 }
 
-scenario('the host serves its containers by the gateway’s address, and sees theirs', async (t) => {
-  await startScript(t, 'host', addressServer('0.0.0.0', 5432))
-  for (const name of both) {
-    const own = await engine.address(name, name)
-    for (const address of [networks[name].gateway, hostAddress])
-      t.is(await seenAs(name, address, 5432), own, `${name} by ${address}`)
-    t.true(await engine.reaches(name, networks[name].gateway))
-  }
-})
+scenario(
+  'containers reach the host at the gateway address, with their source address preserved',
+  async (t) => {
+    await startScript(t, 'host', addressServer('0.0.0.0', 5432))
+    for (const name of both) {
+      const own = await engine.address(name, name)
+      for (const address of [networks[name].gateway, hostAddress])
+        t.is(await seenAs(name, address, 5432), own, `${name} by ${address}`)
+      t.true(await engine.reaches(name, networks[name].gateway))
+    }
+  },
+)
 
-scenario('containers see the host as their gateway, and others as they are', async (t) => {
-  for (const name of both) {
-    const { gateway, port } = networks[name]
-    t.is(await fetchFrom('host', await engine.address(name, name)), `${name} sees ${gateway}`)
-    t.is(await fetchFrom('host', '127.0.0.1', port), `${name} sees ${gateway}`)
-    t.is(await fetchFrom('outside', hostAddress, port), `${name} sees ${outsideAddress}`)
-  }
-})
+scenario(
+  'containers see the host as their gateway, and other clients with their real address',
+  async (t) => {
+    for (const name of both) {
+      const { gateway, port } = networks[name]
+      t.is(await fetchFrom('host', await engine.address(name, name)), `${name} sees ${gateway}`)
+      t.is(await fetchFrom('host', '127.0.0.1', port), `${name} sees ${gateway}`)
+      t.is(await fetchFrom('outside', hostAddress, port), `${name} sees ${outsideAddress}`)
+    }
+  },
+)
 
-scenario('by IPv6 they see each other as they are, too', async (t) => {
+scenario('source addresses are preserved over IPv6', async (t) => {
   await startScript(t, 'host', addressServer('::', 5433))
   await startScript(t, 'outside', addressServer('::', 5434))
   // Docker's bridge cannot use its gateway address until duplicate address detection has ended.
@@ -96,7 +102,7 @@ scenario('by IPv6 they see each other as they are, too', async (t) => {
   t.is(await fetchFrom('ours', hostAddress6, port), `ours sees ${gateway6}`)
 })
 
-scenario('an administrator’s rules close ports, by where from, subnet and port', async (t) => {
+scenario("an administrator's rules block ports by interface, subnet and port", async (t) => {
   const responses = (request: typeof tryFrom) =>
     Promise.all(both.map((name) => request('outside', hostAddress, networks[name].port)))
   const reset = () => shell('iptables -w -F DOCKER-USER; iptables -w -A DOCKER-USER -j RETURN')
@@ -119,7 +125,7 @@ scenario('an administrator’s rules close ports, by where from, subnet and port
   )
 })
 
-scenario('low source ports, long pings and others’ translations are as they were', async (t) => {
+scenario('low source ports, large pings and foreign NAT rules work as on the bridge', async (t) => {
   await startScript(
     t,
     'outside',
@@ -138,7 +144,7 @@ scenario('low source ports, long pings and others’ translations are as they we
     const ping = ['ping', '-c', '1', '-W', '10', '-s', '8000', outsideAddress]
     t.is((await engine.exec(name, ...ping)).code, 0, name)
   }
-  // As CNI's portmap publishes.
+  // This is the rule that CNI's portmap plugin writes.
   const rule = `PREROUTING -p tcp --dport 18080 -j DNAT --to ${await engine.address('ours', 'ours')}:80`
   const policy = await shell('iptables -w -S FORWARD | grep -e ^-P')
   await shell(`iptables -w -t nat -I ${rule}; iptables -w -P FORWARD ACCEPT`)
@@ -146,34 +152,40 @@ scenario('low source ports, long pings and others’ translations are as they we
   t.is(await fetchFrom('outside', hostAddress, 18_080), `ours sees ${outsideAddress}`)
 })
 
-scenario('a published UDP port hears broadcasts, and answers from the host', async (t) => {
-  for (const name of both) {
-    const { port } = networks[name]
-    await startScript(
-      t,
-      name,
-      `const s = require('node:dgram').createSocket('udp4').bind(9000, () => console.log('ready'))
+scenario(
+  "a published UDP port receives broadcasts and replies from the host's address",
+  async (t) => {
+    for (const name of both) {
+      const { port } = networks[name]
+      await startScript(
+        t,
+        name,
+        `const s = require('node:dgram').createSocket('udp4').bind(9000, () => console.log('ready'))
        s.on('message', (text, { port, address }) => s.send(text, port, address))`,
-    )
-    const ask = `const s = require('node:dgram').createSocket('udp4').bind(0, () => {
+      )
+      const ask = `const s = require('node:dgram').createSocket('udp4').bind(0, () => {
         s.setBroadcast(true); s.send('x', ${port}, '192.0.2.255') })
       s.on('message', (_, { port, address }) => { console.log(address + ':' + port); process.exit() })
       setTimeout(() => process.exit(), 15000)`
-    t.is(await runScript('outside', ask), `${hostAddress}:${port}`, name)
-  }
-})
+      t.is(await runScript('outside', ask), `${hostAddress}:${port}`, name)
+    }
+  },
+)
 
-scenario('the host reaches what is behind a container when the router has the route', async (t) => {
-  await engine.exec('ours', 'ip', 'address', 'add', '10.8.0.1/32', 'dev', 'lo')
-  const [port = ''] = /\S+:router/.exec(await cli('router ours list port')) ?? []
-  const gateway = await engine.address('ours', 'ours')
-  await cli(`router ours add route dst 10.8.0.0/24 port ${port} gw ${gateway}`)
-  const route = (await engine.objects('route')).find(({ dst }) => dst === '10.8.0.0/24')
-  t.teardown(() => removeObject('route', String(route?.id)))
-  await eventually(t, () => tryFrom('host', '10.8.0.1'), `ours sees ${networks.ours.gateway}`)
-})
+scenario(
+  'the host reaches a network behind a container if the router has a route to it',
+  async (t) => {
+    await engine.exec('ours', 'ip', 'address', 'add', '10.8.0.1/32', 'dev', 'lo')
+    const [port = ''] = /\S+:router/.exec(await cli('router ours list port')) ?? []
+    const gateway = await engine.address('ours', 'ours')
+    await cli(`router ours add route dst 10.8.0.0/24 port ${port} gw ${gateway}`)
+    const route = (await engine.objects('route')).find(({ dst }) => dst === '10.8.0.0/24')
+    t.teardown(() => removeObject('route', String(route?.id)))
+    await eventually(t, () => tryFrom('host', '10.8.0.1'), `ours sees ${networks.ours.gateway}`)
+  },
+)
 
-scenario('a VIP that the host publishes answers the outside, which it sees as it is', async (t) => {
+scenario('a published VIP serves external clients and preserves their address', async (t) => {
   const address = await engine.address('ours', 'ours')
   const vip = { loadBalancer: 'lb', pool: 'web', address: '10.1.0.99', protocol: 'tcp', port: 80 }
   await engine.put(
@@ -192,7 +204,7 @@ scenario('a VIP that the host publishes answers the outside, which it sees as it
   await eventually(t, () => tryFrom('outside', hostAddress, 8070), `ours sees ${outsideAddress}`)
 })
 
-scenario('answers go back by the host when the router has another way out', async (t) => {
+scenario('replies return through the host when the router has another default route', async (t) => {
   await shell(`ip netns add isp; ip link add up0 type veth peer name eth0 netns isp; ip link set up0 up
     ip -n isp address add 172.19.0.1/30 dev eth0; ip -n isp link set eth0 up`)
   t.teardown(() => shell('ip link del up0; ip netns del isp'))

@@ -1,4 +1,4 @@
-/** The fast path on an engine: what takes it, and that it gives way to whatever needs to see packets. */
+/** The fast path with a real engine: the traffic that uses it, and the host rules that disable it. */
 import test, { type ExecutionContext } from 'ava'
 import { Engine, EngineError, hostAddress, outsideAddress } from '../../lab/engine.ts'
 import { askDatagram, Sockets, type Talk } from '../../lab/sockets.ts'
@@ -31,7 +31,7 @@ async function statusLine(): Promise<string | undefined> {
   return /^fast path.*/m.exec((await engine.midonet('status')).stdout)?.[0]
 }
 
-/** The host's NAT keeps a source port; the fast path has its own. */
+/** Identifies the path of a new connection. The host's NAT preserves the source port, and the fast path does not. */
 async function wayOfNew(from = web): Promise<'fast' | 'host'> {
   const talk = await from.connect(outsideAddress, 443)
   const isKept = talk.seenAs === `${hostAddress}:${talk.socket.localPort}`
@@ -58,7 +58,7 @@ test.before(async () => {
   engine = await Engine.start([], settings)
   await engine.mustDocker('network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'ours')
   await engine.sleeper('web', 'ours', '-p', '8080:80', '-p', '5353:53/udp')
-  // Docker's own rules are no obstacle.
+  // Docker's own rules do not disable the fast path.
   await engine.sleeper('theirs', 'bridge', '-p', '8081:80')
   web = await socketsOf('web')
   outside = await socketsOf('outside')
@@ -74,36 +74,45 @@ test.beforeEach(async () => {
   await waitFor('the fast path to open', state, 'by eth0')
 })
 
-test.serial('connections out and to published ports take it, and are listed by name', async (t) => {
-  t.regex((await statusLine()) ?? '', /^fast path by eth0/)
-  const talks = await establish(t)
-  t.regex(talks[1]?.seenAs ?? '', /^192\.0\.2\.2:/)
-  t.true(await allEcho(talks))
-  const { stdout } = await engine.midonet('dpctl', 'dump-conntrack')
-  t.regex(stdout, /orig=\(src=10\.1\.0\.2,.*dport=443\).*established.*kept=fast-path,port=web$/m)
-  t.regex(stdout, /orig=\(src=192\.0\.2\.2,.*dport=8080\).*established.*kept=fast-path,port=web$/m)
-  t.like(await askDatagram(await outside.datagrams(), hostAddress, 5353), { port: 5353 })
-  const theirs = await socketsOf('theirs')
-  t.is(await wayOfNew(theirs), 'host')
-  theirs.close()
-})
-
-test.serial('a rule in DOCKER-USER is heeded, and established connections continue', async (t) => {
-  const talks = await establish(t)
-  const rule = 'DOCKER-USER -p tcp --dport 443 -j REJECT --reject-with tcp-reset'
-  await onHost(`iptables -w -I ${rule}`)
-  try {
-    await eventually(t, state, /^iptables has the rule .* DOCKER-USER/)
-    await t.throwsAsync(web.connect(outsideAddress, 443), { code: 'ECONNREFUSED' })
+test.serial(
+  'egress and published connections use the fast path and are listed by name',
+  async (t) => {
+    t.regex((await statusLine()) ?? '', /^fast path by eth0/)
+    const talks = await establish(t)
+    t.regex(talks[1]?.seenAs ?? '', /^192\.0\.2\.2:/)
     t.true(await allEcho(talks))
-  } finally {
-    await onHost(`iptables -w -D ${rule}`)
-  }
-  await eventually(t, state, 'by eth0')
-  t.is(await wayOfNew(), 'fast')
-})
+    const { stdout } = await engine.midonet('dpctl', 'dump-conntrack')
+    t.regex(stdout, /orig=\(src=10\.1\.0\.2,.*dport=443\).*established.*kept=fast-path,port=web$/m)
+    t.regex(
+      stdout,
+      /orig=\(src=192\.0\.2\.2,.*dport=8080\).*established.*kept=fast-path,port=web$/m,
+    )
+    t.like(await askDatagram(await outside.datagrams(), hostAddress, 5353), { port: 5353 })
+    const theirs = await socketsOf('theirs')
+    t.is(await wayOfNew(theirs), 'host')
+    theirs.close()
+  },
+)
 
-test.serial('a table of nftables is heeded', async (t) => {
+test.serial(
+  'a DOCKER-USER rule disables the fast path, and established connections continue',
+  async (t) => {
+    const talks = await establish(t)
+    const rule = 'DOCKER-USER -p tcp --dport 443 -j REJECT --reject-with tcp-reset'
+    await onHost(`iptables -w -I ${rule}`)
+    try {
+      await eventually(t, state, /^iptables has the rule .* DOCKER-USER/)
+      await t.throwsAsync(web.connect(outsideAddress, 443), { code: 'ECONNREFUSED' })
+      t.true(await allEcho(talks))
+    } finally {
+      await onHost(`iptables -w -D ${rule}`)
+    }
+    await eventually(t, state, 'by eth0')
+    t.is(await wayOfNew(), 'fast')
+  },
+)
+
+test.serial('a foreign nftables table disables the fast path', async (t) => {
   await onHost(`nft 'add table inet mine; add chain inet mine through { type filter hook forward priority 5; }
     add rule inet mine through counter'`)
   t.teardown(() => onHost('nft delete table inet mine'))
@@ -111,14 +120,14 @@ test.serial('a table of nftables is heeded', async (t) => {
   t.is(await wayOfNew(), 'host')
 })
 
-test.serial('policy routing is heeded', async (t) => {
+test.serial('policy routing disables the fast path', async (t) => {
   await onHost('ip rule add from 10.1.0.0/24 table 7')
   t.teardown(() => onHost('ip rule delete table 7'))
   await eventually(t, state, /the host routes by policy/)
   t.is(await wayOfNew(), 'host')
 })
 
-test.serial('what the host does not route there does not leave by it', async (t) => {
+test.serial("the fast path follows the host's routes", async (t) => {
   await onHost(`ip netns exec outside ip address add 198.51.100.9/32 dev lo
     ip route add prohibit 198.51.100.0/24`)
   await engine.sleeper('other', 'ours', '-p', '8082:80')
@@ -126,29 +135,32 @@ test.serial('what the host does not route there does not leave by it', async (t)
   t.is(await state(), 'by eth0')
   await t.throwsAsync(web.connect('198.51.100.9', 443), { code: 'EHOSTUNREACH' })
   await engine.mustDocker('rm', '-f', 'other')
-  // Docker does not wait for that; the fast path is told before nftables.
+  // Docker does not wait for the removal. The fast path is updated before nftables.
   const rules = () => onHost('nft list table inet midonet')
   await eventually(t, rules, (text) => !text.includes('dport 8082'))
   await t.throwsAsync(outside.connect(hostAddress, 8082), { code: 'ECONNREFUSED' })
 })
 
-test.serial('without an agent its connections go on, and new ones go the host’s way', async (t) => {
-  const talks = await establish(t)
-  t.is(await wayOfNew(), 'fast')
-  await engine.stopAgent('KILL')
-  try {
-    // The datapath closes the fast path by itself when no agent has renewed it for ten seconds.
-    await eventually(t, wayOfNew, 'host', 60_000)
+test.serial(
+  "without an agent, fast path connections continue and new ones use the host's NAT",
+  async (t) => {
+    const talks = await establish(t)
+    t.is(await wayOfNew(), 'fast')
+    await engine.stopAgent('KILL')
+    try {
+      // The datapath closes the fast path by itself when no agent has renewed it for ten seconds.
+      await eventually(t, wayOfNew, 'host', 60_000)
+      t.true(await allEcho(talks))
+    } finally {
+      await engine.startAgent()
+    }
+    await eventually(t, state, 'by eth0')
     t.true(await allEcho(talks))
-  } finally {
-    await engine.startAgent()
-  }
-  await eventually(t, state, 'by eth0')
-  t.true(await allEcho(talks))
-  t.is(await wayOfNew(), 'fast')
-})
+    t.is(await wayOfNew(), 'fast')
+  },
+)
 
-test.serial('turned off, it goes with its last connection', async (t) => {
+test.serial('a disabled fast path is removed with its last connection', async (t) => {
   const restart = async (MIDONET_FAST_PATH: string) => {
     await engine.stopAgent()
     await engine.startAgent('022', { ...settings, MIDONET_FAST_PATH })

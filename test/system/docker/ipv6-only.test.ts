@@ -16,7 +16,7 @@ const scenario = withSetup(async () => {
   await network('six', '--ipv4=false', '--ipv6', '--subnet', 'fd00:6::/64')
 })
 
-scenario('a network without IPv4 has a way out and publishes ports', async (t) => {
+scenario('a network without IPv4 has egress and published ports', async (t) => {
   await webServer('solo', 'six', '-p', '18086:80')
   t.is(await fetchFrom('outside', hostAddress6, 18086), 'solo')
   t.is(await fetchFrom('host', '::1', 18086), 'solo')

@@ -18,7 +18,7 @@ const scenario = withSetup(async () => {
   await network('dual', '--subnet', '10.3.0.0/24', '--ipv6', '--subnet', 'fd00:3::/64')
 })
 
-scenario('a port that we publish is taken for Docker’s own networks, too', async (t) => {
+scenario("a published port is also unavailable to Docker's own networks", async (t) => {
   await webServer('ours', 'four', '-p', '18080:80')
   const { code, stderr } = await engine.docker('run', '-d', '-p', '18080:80', image, 'sleep', '9')
   t.not(code, 0)
@@ -29,7 +29,7 @@ scenario('a port that we publish is taken for Docker’s own networks, too', asy
   t.is(await fetchFrom('outside', hostAddress, 18080), 'theirs')
 })
 
-scenario('by [::1] a published port is heard, also by a container without IPv6', async (t) => {
+scenario('a published port is reachable at [::1], also for a container without IPv6', async (t) => {
   await webServer('both', 'dual', '-p', '18081:80')
   t.is(await fetchFrom('host', '::1', 18081), 'both')
   t.is(await fetchFrom('host', '127.0.0.1', 18081), 'both')
@@ -50,7 +50,7 @@ scenario('a port is published on one IPv6 address', async (t) => {
 })
 
 scenario('UDP clients that never pause reach a port that is published later', async (t) => {
-  // One socket each, so one entry in the host's connection tracking: from before, it leads to the host.
+  // Each socket has one conntrack entry, which predates the mapping and points to the host.
   const client = (type: string, address: string) => `
     const ${type} = require('node:dgram').createSocket('${type}')
     setInterval(() => ${type}.send('x', 9000, '${address}', () => console.log('${type} sent')), 50)

@@ -49,14 +49,14 @@ async function addRule(
   return remove
 }
 
-scenario('containers in security groups are reached by whom a group lets in', async (t) => {
+scenario('members of a security group accept only the traffic that it allows', async (t) => {
   t.is(await fetchFrom('red1', '10.1.0.30'), 'front sees 10.1.0.10')
   t.true(await engine.isBlocked('red1', '10.1.0.30'), 'a port is open, nothing else')
   t.is(await fetchFrom('outside', hostAddress, 8085), `front sees ${outsideAddress}`)
   t.is(await fetchFrom('front', '10.1.0.31'), 'back sees 10.1.0.30', 'a member of web')
   t.is(await fetchFrom('both', '10.1.0.31'), 'back sees 10.1.0.32', 'a member of both')
   t.is(await tryFrom('red1', '10.1.0.31'), 'timeout', 'no member')
-  t.true(await engine.reaches('back', outsideAddress), 'what it asks itself is answered')
+  t.true(await engine.reaches('back', outsideAddress), 'replies are allowed')
 })
 
 scenario('trace names the security group that denies a connection', async (t) => {
@@ -91,7 +91,7 @@ scenario('a running container joins and leaves groups by reconnecting', async (t
   t.true(await engine.reaches('front', '10.1.0.11'))
 })
 
-scenario('a member sends under no address but its own', async (t) => {
+scenario('a member cannot spoof its source address', async (t) => {
   await engine.sleeper('free', 'red', '--ip', '10.1.0.12')
   const spoof = async (from: string, address: string, waitS: number) => {
     const script = `ip addr add ${address}/32 dev eth0; ping -c 1 -W ${waitS} -I ${address} 10.1.0.10
@@ -99,10 +99,14 @@ scenario('a member sends under no address but its own', async (t) => {
     return (await engine.exec(from, 'sh', '-c', script)).stdout
   }
   t.regex(await spoof('front', '10.1.0.40', 1), / 0 packets received/)
-  t.regex(await spoof('free', '10.1.0.41', 10), / 1 packets received/, 'who is in no group may')
+  t.regex(
+    await spoof('free', '10.1.0.41', 10),
+    / 1 packets received/,
+    'a container without a group is not restricted',
+  )
 })
 
-scenario('a rule that comes or goes is in force at once', async (t) => {
+scenario('adding or removing a rule takes effect immediately', async (t) => {
   const removeRule = await addRule(t, 'web', 'proto icmp type accept')
   t.true(await engine.reaches('red1', '10.1.0.30'))
   await removeRule()
@@ -112,7 +116,7 @@ scenario('a rule that comes or goes is in force at once', async (t) => {
   t.is(await fetchFrom('red1', '10.1.0.30'), 'front sees 10.1.0.10', 'only what the rule says')
 })
 
-scenario('a container’s label puts it into groups, and its name is known', async (t) => {
+scenario('a label puts a container into groups, and diagnostics show its name', async (t) => {
   const labelled = (groups: string) => ['--label', `org.midonet.security-groups=${groups}`]
   await witness('labelled', 'red', '--ip', '10.1.0.33', ...labelled('db'))
   const labels = async () =>
@@ -121,13 +125,13 @@ scenario('a container’s label puts it into groups, and its name is known', asy
   t.is(await fetchFrom('front', '10.1.0.33'), 'labelled sees 10.1.0.30', 'a member of web')
   t.is(await tryFrom('red1', '10.1.0.33'), 'timeout', 'no member')
 
-  await witness('alone', 'red', '--ip', '10.1.0.34', ...labelled('nobody'))
-  await eventually(t, labels, ['db', 'nobody'])
+  await witness('alone', 'red', '--ip', '10.1.0.34', ...labelled('absent'))
+  await eventually(t, labels, ['db', 'absent'])
   t.is(await tryFrom('front', '10.1.0.34'), 'timeout')
   t.true(await engine.isBlocked('alone', outsideAddress))
   const problems = async () => (await engine.status()).problems.join('\n')
-  await eventually(t, problems, /container alone: .* no security group nobody/)
-  await cli('chain create name nobody', 'chain nobody add rule proto tcp type accept')
+  await eventually(t, problems, /container alone: .* no security group absent/)
+  await cli('chain create name absent', 'chain absent add rule proto tcp type accept')
   await eventually(t, () => tryFrom('front', '10.1.0.34'), 'alone sees 10.1.0.30')
   await eventually(t, problems, '')
 
@@ -140,10 +144,10 @@ scenario('a container’s label puts it into groups, and its name is known', asy
   const status = (await engine.midonet('status', '--verbose')).stdout
   t.regex(status, / labelled +red .* db \(label db; egress unfiltered during start\)/)
   await engine.mustDocker('rm', '-f', 'labelled', 'alone')
-  await cli('chain nobody delete')
+  await cli('chain absent delete')
 })
 
-scenario('a group that is not there is refused, and nothing is left of groups', async (t) => {
+scenario('an unknown group is rejected, and removed members leak nothing', async (t) => {
   const missing = 'name=red,driver-opt=org.midonet.security-groups=wbe'
   const { code, stderr } = await engine.docker('run', '--rm', '--network', missing, image, 'true')
   t.not(code, 0)

@@ -31,11 +31,11 @@ test.before(async () => {
   await engine.mustDocker(...create, '--subnet', '10.4.0.0/24', ...docker, 'theirs')
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
 
-/** What an operation does; refusals are part of life, faults of ours show in what is left. */
+/** The operations. They are allowed to fail, because a bug in the driver shows as a leak. */
 const kinds: readonly ((random: Random, name: string) => string[])[] = [
   ...Array(6).fill(run),
   (_, name) => ['rm', '-f', name],
@@ -66,7 +66,7 @@ async function operate(random: Random): Promise<Told> {
   const name = random.pick(names) ?? ''
   const args = random.pick(kinds)?.(random, name) ?? []
   const { code, stderr } = await engine.docker(...args)
-  // Docker removes by force what is not there without complaint.
+  // Docker's forced removal succeeds for a missing object.
   const done = code === 0 && !stderr.includes('No such')
   return { done, line: `docker ${args.join(' ')}: ${code} ${stderr.trim()}` }
 }
@@ -81,7 +81,7 @@ async function restartDocker(): Promise<void> {
   await engine.startDocker()
 }
 
-test(`nothing is left of random operations (seed ${seed})`, async (t) => {
+test(`random operations leak nothing (seed ${seed})`, async (t) => {
   t.timeout(soakMs + 10 * 60_000)
   const before = await engine.leftovers()
   const random = randomOf(seed)
@@ -91,7 +91,7 @@ test(`nothing is left of random operations (seed ${seed})`, async (t) => {
   const isDue = (round: number) =>
     performance.now() < end || (done < operations && round < operations)
   for (let round = 1; isDue(round); round++) {
-    // A plan made before its operations run is the same for the same seed.
+    // The seeds are drawn before the operations run, so that a run is reproducible.
     const seeds = Array.from({ length: width }, () => random.below(2 ** 31))
     const results = await Promise.all(seeds.map((each) => operate(randomOf(each))))
     reports.push(...results)
@@ -101,7 +101,7 @@ test(`nothing is left of random operations (seed ${seed})`, async (t) => {
   }
   t.true(done >= operations, `${done} of ${reports.length} operations succeeded`)
   await Promise.all(names.map((name) => engine.docker('rm', '-f', name)))
-  // Docker lets two callers at once make two networks of one name: removed by id.
+  // Concurrent callers can create two networks of one name, so they are removed by id.
   const extras = await engine.mustDocker('network', 'ls', '-q', '-f', 'name=extra')
   if (extras !== '') await engine.mustDocker('network', 'rm', ...extras.split('\n'))
   const lines = reports.map(({ line }) => line)

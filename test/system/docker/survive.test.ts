@@ -1,4 +1,7 @@
-/** Death and rebirth of agent, Docker and containers: what goes on, what comes back, what is left. */
+/**
+ * Crashes and restarts of the agent, Docker and containers: traffic must continue or recover, and nothing may
+ * leak.
+ */
 import type { Socket } from 'node:net'
 import test, { type ExecutionContext } from 'ava'
 import { isHoldChain } from '../../../driver/model/label-hold.ts'
@@ -26,11 +29,11 @@ test.before(async () => {
   await engine.sleeper('blue1', 'blue', ...options)
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('close the machine', async () => {
   await engine?.close()
 })
 
-test.afterEach.always('what the agent said', (t) => {
+test.afterEach.always('show the log of the agent', (t) => {
   if (!t.passed) t.log(engine?.log('node'))
 })
 
@@ -94,15 +97,15 @@ async function startStream(t: ExecutionContext, from: string, to: string, addres
   }
 }
 
-/** Nothing more is left than before, after the grace that the reconciler gives. */
+/** Asserts that nothing has leaked once the reconciler's grace period has passed. */
 async function nothingLeft(t: ExecutionContext, before: Leftovers): Promise<void> {
   await eventually(t, () => engine.leftovers(), before, 120_000)
 }
 
 /**
- * Removes a network whose containers are gone. Docker counts endpoints beside keeping them, and its
- * count can stay too high when many come and go at once, with its own bridge driver too; it is set
- * right when Docker starts. Nothing of ours may be left then, and a restart must do.
+ * Removes a network whose containers are gone. Docker's endpoint counter can stay too high after many
+ * concurrent operations, also with its own bridge driver, until Docker restarts. In that case the driver must
+ * have no endpoint left, and a restart must fix it.
  */
 async function removeNetwork(t: ExecutionContext, name: string): Promise<void> {
   const { code, stderr } = await engine.docker('network', 'rm', name)
@@ -176,7 +179,7 @@ test.serial(
 )
 
 test.serial(
-  `${sizes.deaths} deaths in a row change nothing, and new containers meet the old ones`,
+  `${sizes.deaths} consecutive agent crashes change nothing, and new containers reach the old ones`,
   async (t) => {
     const before = await engine.leftovers()
     const stream = await startStream(t, 'red1', 'red2', await engine.address('red2', 'red'))
@@ -194,42 +197,39 @@ test.serial(
   },
 )
 
-test.serial(
-  'a connection to the outside that was silent for long outlives the agents',
-  async (t) => {
-    // The group admits nothing, so the server's packets pass only while the connection is tracked.
-    await engine.put(['chain', { id: 'closed', name: 'closed' }])
-    await engine.sleeper(
-      'silent',
-      'name=red,driver-opt=org.midonet.security-groups=closed',
-      '--ip',
-      '10.1.0.50',
-    )
-    t.teardown(() => engine.mustDocker('rm', '-f', 'silent'))
-    const server = await (await socketsOf(t, 'outside')).serve(7300)
-    const accepted = new Promise<Socket>((resolve) => server.once('connection', resolve))
-    const { socket } = await (await socketsOf(t, 'silent')).connect(outsideAddress, 7300)
-    let received = ''
-    socket.on('data', (text) => {
-      received += text
-    })
-    const flows = async () =>
-      (await engine.dpctl('dump-flows'))
-        .split('\n')
-        .filter((line) => /ipv4\([^)]*10\.1\.0\.50,/.test(line))
-    t.notDeepEqual(await flows(), [])
-    await eventually(t, flows, [], 90_000)
-    for (const signal of ['KILL', 'TERM'] as const) {
-      await restartAgent(signal)
-      ;(await accepted).write(signal)
-      await eventually(t, () => received, new RegExp(`${signal}$`))
-    }
-  },
-)
+test.serial('a long-idle egress connection survives agent restarts', async (t) => {
+  // The group admits nothing, so the server's packets pass only while the connection is tracked.
+  await engine.put(['chain', { id: 'closed', name: 'closed' }])
+  await engine.sleeper(
+    'silent',
+    'name=red,driver-opt=org.midonet.security-groups=closed',
+    '--ip',
+    '10.1.0.50',
+  )
+  t.teardown(() => engine.mustDocker('rm', '-f', 'silent'))
+  const server = await (await socketsOf(t, 'outside')).serve(7300)
+  const accepted = new Promise<Socket>((resolve) => server.once('connection', resolve))
+  const { socket } = await (await socketsOf(t, 'silent')).connect(outsideAddress, 7300)
+  let received = ''
+  socket.on('data', (text) => {
+    received += text
+  })
+  const flows = async () =>
+    (await engine.dpctl('dump-flows'))
+      .split('\n')
+      .filter((line) => /ipv4\([^)]*10\.1\.0\.50,/.test(line))
+  t.notDeepEqual(await flows(), [])
+  await eventually(t, flows, [], 90_000)
+  for (const signal of ['KILL', 'TERM'] as const) {
+    await restartAgent(signal)
+    ;(await accepted).write(signal)
+    await eventually(t, () => received, new RegExp(`${signal}$`))
+  }
+})
 
-test.serial('who asks whether a neighbour lives is answered while no agent runs', async (t) => {
+test.serial('neighbor probes are answered while no agent is running', async (t) => {
   await engine.sleeper('asker', 'red')
-  // Both are asked for by broadcast once, as whatever a container does first brings about.
+  // Both addresses are first resolved by broadcast, as a container's first traffic would do.
   const neighbours = ['10.1.0.1', await engine.address('red2', 'red')]
   for (const address of neighbours) t.true(await engine.reaches('asker', address))
   const enter = ['-t', await engine.pidOf('asker'), '-n', '--']
@@ -288,11 +288,11 @@ test.serial('Docker and the agent killed together', async (t) => {
 
 // Docker spends about a minute retrying its calls.
 if (isLong)
-  test.serial('a container removed while the agent is away leaves nothing behind', async (t) => {
+  test.serial('a container removed while the agent is down leaks nothing', async (t) => {
     const before = await engine.leftovers()
     await engine.sleeper('gone', 'red')
     await engine.stopAgent()
-    // Docker asks for a while, then removes the container without us.
+    // Docker retries for a while, then removes the container without the driver.
     await engine.mustDocker('rm', '-f', 'gone')
     await engine.startAgent()
     await nothingLeft(t, before)
@@ -302,7 +302,7 @@ if (isLong)
   })
 
 test.serial(
-  `${sizes.crowd} containers at once are all reached, each at its own address`,
+  `${sizes.crowd} concurrently started containers are each reachable at a unique address`,
   async (t) => {
     const before = await engine.leftovers()
     await network('crowd', '10.9.0.0/24')
@@ -340,7 +340,7 @@ test.serial(`the IPAM driver gives ${sizes.callers} callers different addresses`
 })
 
 // Last, because Docker keeps running with live-restore.
-test.serial('with live-restore traffic goes on while Docker restarts', async (t) => {
+test.serial('with live-restore, traffic continues while Docker restarts', async (t) => {
   const before = await engine.leftovers()
   await engine.stopDocker()
   await engine.startDocker(['--live-restore'])

@@ -84,12 +84,12 @@ scenario('published ports are reached from behind the same uplink, and another',
   t.regex(await fetchFrom('host', '127.0.0.1', 8081), /^blue-web sees 169\.254\./)
 })
 
-scenario('addresses that mean two things mean nothing to the host', async (t) => {
+scenario('the host has no route to an overlapping subnet', async (t) => {
   t.is(await tryFrom('host', '10.1.0.20'), 'timeout')
   t.is(await shell(`ip route show ${subnet}`), '')
 })
 
-scenario('one port of two addresses of the host are two services', async (t) => {
+scenario('the same port on two host addresses serves two containers', async (t) => {
   await witness('near', 'red', '-p', '127.0.0.1:8090:80')
   await witness('far', 'red', '-p', `${hostAddress}:8090:80`)
   t.regex(await fetchFrom('host', '127.0.0.1', 8090), /^near/)
@@ -104,7 +104,7 @@ scenario('long datagrams and pings go out in fragments and come back', async (t)
   t.is((await engine.exec('blue1', ...ping)).code, 0)
 })
 
-scenario('a connection goes on while the agent is replaced', async (t) => {
+scenario('a connection survives an agent restart', async (t) => {
   await (await socketsOf(t, 'outside')).serve(7200)
   const talk = await (await socketsOf(t, 'red1')).connect(outsideAddress, 7200)
   t.true(await talk.echoes())
@@ -153,7 +153,7 @@ scenario('tenants behind a provider’s router share its uplink', async (t) => {
   t.regex(hops.stdout, /1 +10\.1\.0\.1 [\s\S]* 2 +169\.254\.[\s\S]* 4 +192\.0\.2\.2 /)
 })
 
-scenario('a tenant with a subnet of its own and its host see each other as they are', async (t) => {
+scenario('a tenant with a unique subnet is routed without NAT', async (t) => {
   await addProvider()
   await addRoutedTenant()
   t.is(await fetchFrom('host', '10.7.0.20'), 'bronze-web sees 10.7.0.1')

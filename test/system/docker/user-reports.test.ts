@@ -1,3 +1,4 @@
+/** Failures that users commonly report for Docker networks, reproduced on two hosts. */
 import { text } from 'node:stream/consumers'
 import test from 'ava'
 import { Engine, image } from '../../lab/engine.ts'
@@ -37,7 +38,7 @@ test.after.always(async () => {
   if (etcd !== undefined) await stopStore(etcd)
 })
 
-test.afterEach.always('what the agents said', (t) => {
+test.afterEach.always('show the logs of the agents', (t) => {
   if (!t.passed) for (const one of engines) t.log(one.log('node'))
 })
 
@@ -99,7 +100,7 @@ test.serial(
     await one.mustDocker('network', 'rm', 'crash')
     const rest = () => one.objects('network').then((all) => all.filter(isOf('10.11.0.0/24')))
     await eventually(t, rest, [])
-    // Nobody starts it again.
+    // Nothing else restarts this container.
     await one.mustDocker('start', 'shop0')
   },
 )
@@ -121,7 +122,7 @@ test.serial(
     await Promise.all([start(0, 300), engine(1).startDocker()])
     await Promise.all([start(0, 400), start(1, 500)])
     await engine(1).mustDocker('start', 'shop1')
-    // What containers have, and not only what the store says.
+    // Check the containers' actual addresses in addition to the store.
     const format = '{{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}'
     const given: string[] = []
     for (const one of engines) {
@@ -155,7 +156,7 @@ test.serial(
       ...['-o', 'org.midonet.router=shared', 'wide'],
     )
     t.regex(refused.stderr, /10\.7\.0\.0\/16 overlaps 10\.7\.0\.0\/24 of network/)
-    // A VPN, and somebody's link.
+    // These simulate a VPN and another program's interface.
     await one.run('ip', 'route', 'add', '172.16.0.0/12', 'via', '192.0.2.2')
     const vpn = ['network', 'create', '--driver', 'midonet', '--subnet', '172.20.0.0/16', 'vpn']
     t.regex((await one.docker(...vpn)).stderr, /overlaps 172\.16\.0\.0\/12 of this host's route/)
@@ -195,7 +196,7 @@ test.serial(
     const near = await engine(1).address('shop8', 'shop')
     await eventually(t, () => inside(1, 'shop8', 'netstat -ltn'), /:80 /)
     t.is((await pull(0, 'shop0', near)).trim(), '2000000')
-    // From a network of a larger MTU: its senders must be told by the router.
+    // From a network with a larger MTU, the router must send ICMP errors to the senders.
     for (const one of engines)
       await network(one, 'jumbo', '10.12.0.0/24', '-o', 'com.docker.network.driver.mtu=1500')
     await engine(0).mustDocker(
@@ -218,7 +219,7 @@ test.serial(
       [0, '02:42:0a:07:00:aa'],
       [1, '02:42:0a:07:00:bb'],
       [0, '02:42:0a:07:00:cc'],
-      // On the same host, and with the MAC address that it gets from us.
+      // This case stays on the same host and uses the MAC address that the driver derives.
       [0, '02:42:0a:07:00:dd'],
       [1, undefined],
       [0, undefined],
@@ -226,7 +227,7 @@ test.serial(
     for (const [at, mac] of moves) {
       const more = mac === undefined ? [] : ['--mac-address', mac]
       await engine(at).sleeper('moved', 'shop', '--stop-timeout', '1', ...where, ...more)
-      // Each has its address from before in its table, and tries it first.
+      // Each sender still has the old MAC address in its ARP cache.
       for (const from of [0, 1]) {
         const ping =
           'for n in 1 2 3 4 5; do ping -c 1 -W 1 10.7.0.77 >/dev/null && break; done; echo $n'
@@ -239,10 +240,10 @@ test.serial(
   },
 )
 
-/** Says what it hears, to each connection alone. */
+/** An echo server with one process per connection. */
 const echo = 'exec nc -llp 7000 -e cat'
 
-test.serial('15 idle minutes behind a VIP: a connection goes on', async (t) => {
+test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
   t.timeout(20 * 60_000)
   const idleMs = Number(process.env.MIDONET_IDLE_S ?? 905) * 1000
   const members: string[] = []
@@ -262,7 +263,7 @@ test.serial('15 idle minutes behind a VIP: a connection goes on', async (t) => {
   ]
   const made = await engine(0).midonet('cli', ...words.flatMap((line) => ['-e', line]))
   t.is(made.code, 0, made.stderr)
-  // Some to a member on their own host, and some to the one on the other.
+  // Some connections reach the local member, and some the remote one.
   const talks = Array.from({ length: 12 }, (_, number) => ({ at: number % 2, number }))
   const script = `(echo one; sleep ${idleMs / 1000}; echo two; sleep 5) | nc 10.99.0.1 80`
   const heard = await Promise.all(talks.map(({ at }) => inside(at, `shop${at}`, script)))

@@ -1,7 +1,6 @@
 /**
- * Random operations on a Swarm of three engines with the managed plugin, for the duration of a soak,
- * while its daemons and agents die: at the end services work as at the beginning, and when all is
- * removed nothing is left. Part of the long run.
+ * A soak test of random operations on a three-node Swarm with the managed plugin, while its daemons and
+ * agents crash. Afterwards services must still work, and removing everything must leak nothing.
  */
 
 import { once } from 'node:events'
@@ -18,16 +17,16 @@ import { eventually, waitFor } from '../../wait.ts'
 
 /** Operations under way at one time. */
 const width = 8
-/** Rounds from one death to the next. */
+/** The number of rounds between two faults. */
 const disturbEvery = 6
 /** Docker takes 20 seconds until it answers without a leader. */
 const leaderlessMs = 35_000
-/** Time in which things are made that the snapshot does not have, and to see that they are gone. */
+/** The time for creating objects that the snapshot lacks, and for the agents to notice their loss. */
 const restoredMs = 5_000
-/** Time for some looks at each list. */
+/** The time for several reads of each list. */
 const shortMs = 15_000
 const shortDocker = new URL('../../lab/short-docker.js', import.meta.url).pathname
-/** For all that was asked for to happen, when nobody asks any more. */
+/** The time limit for all pending operations to complete. */
 const settledMs = 240_000
 
 const networks = ['net0', 'net1', 'net2', 'net3']
@@ -51,7 +50,7 @@ const network = (random: Random) => random.pick(networks) ?? ''
 const service = (random: Random) => random.pick(services) ?? ''
 const container = (random: Random) => random.pick(containers) ?? ''
 
-/** Each on any of the machines. Refusals are part of life; what we forget shows in what is left. */
+/** The operations, each run on a random node. They are allowed to fail, because a bug shows as a leak. */
 const kinds: readonly Operation[] = [
   createNetwork,
   createNetwork,
@@ -81,7 +80,7 @@ const unseen = ['--detach', '--quiet', '--no-resolve-image'] as const
 const availability = ['active', 'active', 'drain'] as const
 const node = (random: Random) => `m${1 + random.below(3)}`
 
-/** One is internal, and one has the subnet that Swarm gives it. */
+/** Creates a network. One variant is internal, and one gets its subnet from Swarm. */
 function createNetwork(random: Random): readonly string[] {
   const name = network(random)
   const number = networks.indexOf(name)
@@ -115,7 +114,7 @@ const port = (random: Random) => 8100 + random.below(3)
 interface Told {
   readonly done: boolean
   readonly line: string
-  /** What Docker said. */
+  /** Docker's error output. */
   readonly error: string
 }
 
@@ -123,13 +122,13 @@ async function operate(random: Random): Promise<Told> {
   const index = random.below(3)
   const args = random.pick(kinds)?.(random) ?? []
   const { code, stderr } = await swarm.machine(index).docker(...args)
-  // Docker removes by force what is not there without complaint.
+  // Docker's forced removal succeeds for a missing object.
   const done = code === 0 && !stderr.includes('No such')
   const error = stderr.trim()
   return { done, line: `m${index + 1}: docker ${args.join(' ')}: ${code} ${error}`, error }
 }
 
-/** What happens to a machine while the others, and Swarm, go on. Each sleep is the duration of a fault. */
+/** The faults of one node while the others keep running. Each sleep is the duration of a fault. */
 const deaths = {
   async 'the agent is killed'(engine: Engine) {
     const id = await engine.mustDocker('plugin', 'inspect', '-f', '{{.Id}}', pluginName)
@@ -160,11 +159,11 @@ const deaths = {
     const file = swarm.store.save()
     await sleep(restoredMs)
     await swarm.store.restore(file)
-    // Where it has lost so much that agents ask, it is as it should be.
+    // The agents may pause a large deletion, which is then confirmed.
     await sleep(restoredMs)
     await Promise.all(swarm.engines.map((one) => one.midonet('repair', '--confirm')))
   },
-  async 'Docker tells the agent less than it has'(engine: Engine) {
+  async 'Docker returns incomplete lists'(engine: Engine) {
     const short = engine.spawn(process.execPath, shortDocker)
     const ended = once(short, 'exit')
     await Promise.race([once(short.stdout ?? short, 'data'), ended])
@@ -200,7 +199,7 @@ async function waitUntilHealthy(index: number, when: string): Promise<void> {
 async function churn(random: Random, reports: Told[]): Promise<void> {
   const end = performance.now() + soakMs
   for (let round = 1; round <= disturbEvery || performance.now() < end; round++) {
-    // A plan made before its operations run is the same for the same seed.
+    // The seeds are drawn before the operations run, so that a run is reproducible.
     const seeds = Array.from({ length: width }, () => randomOf(random.below(2 ** 31)))
     const death = round % disturbEvery === 0 ? [disturb(randomOf(random.below(2 ** 31)))] : []
     reports.push(...(await Promise.all([...seeds.map(operate), ...death])))

@@ -24,7 +24,7 @@ import { eventually, waitFor } from '../../wait.ts'
 
 const nodes = isLong ? ['m1', 'm2', 'm3'] : ['m1', 'm2']
 const update = ['service', 'update', '--detach', '--quiet', '--no-resolve-image']
-/** The web server ignores SIGTERM, so a task serves for this long after Swarm has told it to stop. */
+/** The web server ignores SIGTERM, so a task keeps serving for this long after Swarm stops it. */
 const longGrace = ['--stop-grace-period', '10s']
 
 let swarm: SwarmMachines

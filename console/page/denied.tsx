@@ -1,4 +1,4 @@
-/** Who was refused by what, on all hosts. */
+/** The page that lists the denied traffic of all hosts. */
 import { change, linkTo, type Query } from '../address.ts'
 import type { PageProps, View } from '../agent.ts'
 import { Badge, Filter, matcher, Table } from '../parts.tsx'
@@ -11,12 +11,13 @@ const ranges = [
   { id: '7d', name: '7 days', minutes: 7 * 24 * 60 },
 ]
 
+/** Returns the time range that the query selects. */
 export function rangeOf({ range }: Query): typeof hour {
   return ranges.find(({ id }) => id === range) ?? hour
 }
 
-/** Conversations that were refused within a time, the latest first. */
-export function refusedIn({ hosts, now }: View, { minutes }: typeof hour) {
+/** Returns the connections that were denied within a time range, most recent first. */
+export function deniedIn({ hosts, now }: View, { minutes }: typeof hour) {
   const since = new Date(Date.parse(now) - minutes * 60_000).toISOString()
   return hosts
     .flatMap(({ name, report }) => (report?.refused ?? []).map((flow) => ({ ...flow, host: name })))
@@ -24,16 +25,16 @@ export function refusedIn({ hosts, now }: View, { minutes }: typeof hour) {
     .sort((a, b) => (a.last < b.last ? 1 : -1))
 }
 
-export function Refused({ view, query }: PageProps) {
+/** Renders the page. */
+export function Denied({ view, query }: PageProps) {
   const [range, matches] = [rangeOf(query), matcher(query.filter)]
-  const rows = refusedIn(view, range).filter(
-    ({ from, to, src, dst, protocol, port, cause, host }) =>
-      matches(from, to, src, dst, protocol, port, cause, host),
+  const rows = deniedIn(view, range).filter(({ from, to, src, dst, protocol, port, cause, host }) =>
+    matches(from, to, src, dst, protocol, port, cause, host),
   )
   const what = query.filter ? `Nothing that matches “${query.filter}”` : 'Nothing'
   return (
     <>
-      <h1>Refused traffic</h1>
+      <h1>Denied traffic</h1>
       <div class="fields">
         <Filter value={query.filter} hint="Name, address, port, group or host" />
         <label>
@@ -50,42 +51,44 @@ export function Refused({ view, query }: PageProps) {
           </select>
         </label>
       </div>
-      <Unheard view={view} />
-      <RefusedTable
+      <MissingReports view={view} />
+      <DeniedTable
         view={view}
         rows={rows}
-        empty={`${what} was refused in the last ${range.name}.`}
+        empty={`${what} was denied in the last ${range.name}.`}
       />
     </>
   )
 }
 
-/** Names the hosts that the page knows nothing of. */
-export function Unheard({ view }: { view: View }) {
+/** Shows a notice for the running hosts that have not sent a report. */
+export function MissingReports({ view }: { view: View }) {
   const names = view.hosts
     .filter(({ isAlive, report }) => isAlive && !report)
     .map(({ name }) => name)
   if (names.length === 0) return null
   return (
     <p class="notice">
-      No report yet from {names.join(', ')}. Agents of an earlier version send none.
+      No report yet from {names.join(', ')}. An agent that is too old for the console never sends
+      one.
     </p>
   )
 }
 
-export function RefusedTable({
+/** Renders a table of denied connections. */
+export function DeniedTable({
   view,
   rows,
   empty,
 }: {
   view: View
-  rows: ReturnType<typeof refusedIn>
+  rows: ReturnType<typeof deniedIn>
   empty: string
 }) {
   const ago = (time: string) => agoText((Date.parse(view.now) - Date.parse(time)) / 1000)
   return (
     <Table
-      name="Refused traffic"
+      name="Denied traffic"
       rows={rows}
       empty={empty}
       columns={{
@@ -102,9 +105,9 @@ export function RefusedTable({
           </>
         ),
         Port: ({ protocol, port }) => `${protocol} ${port || ''}`,
-        Because: ({ cause, verdict, host }) => (
+        Reason: ({ cause, verdict, host }) => (
           <>
-            {verdict === 'observed' && <Badge tone="plain">only observed</Badge>} {cause}
+            {verdict === 'observed' && <Badge tone="plain">not enforced</Badge>} {cause}
             <small>on {host}</small>
           </>
         ),
@@ -118,7 +121,7 @@ export function RefusedTable({
         Path: ({ from, to, src, protocol, port }) => {
           const end = to.includes(':') ? `[${to}]` : to
           const target = port === 0 ? to : `${end}:${port}${protocol === 'udp' ? '/udp' : ''}`
-          return src !== '' && <a href={linkTo('why', { from, to: target })}>Why?</a>
+          return src !== '' && <a href={linkTo('why', { from, to: target })}>Trace</a>
         },
       }}
     />
