@@ -53,7 +53,7 @@ export function diagnosticHandlers({
       const { store, forwarding } = await opened
       const traffic = await forwarding.call('traffic')
       const passed = passedFlows(store, driver.names(), traffic, Date.now())
-      return { flows: chooseFlows(passed, denied.list(), filter), isCut: traffic.isCut }
+      return { flows: chooseFlows(passed, denied.listWithCodes(), filter), isCut: traffic.isCut }
     },
     async traces(request) {
       const { store, forwarding } = await opened

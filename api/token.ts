@@ -63,7 +63,7 @@ function readLine(path: string, line: string, number: number): Token[] {
     )
   // A quoted token is accepted with and without its quotes.
   const forms = new Set([token, unquote(token)])
-  return [...forms].map((one) => ({ digest: digestOf(one), scope: scope }))
+  return [...forms].map((one) => ({ digest: digestOf(one), scope }))
 }
 
 /** Returns the scope of the token in an `Authorization` header, or undefined if the token is unknown. */

@@ -138,7 +138,7 @@ ip netns add ${name} && touch ${mark}`)
     if (!this.#isAgentRunning) {
       // Like a service manager, restart an agent that gave up on etcd, which is slow in a guest.
       const lastLine = this.said.trimEnd().split('\n').at(-1) ?? ''
-      if (!lastLine.includes('the store cannot be reached'))
+      if (!lastLine.includes('the store is unreachable'))
         throw new StageError(`the agent exited:\n${this.said}`)
       this.#spawnAgent()
     }
