@@ -45,13 +45,13 @@ def subscribe() -> None:
 
 def _hear(resource: str, event: str, trigger: Any, payload: Any) -> None:
     name, find_id = EVENTS[resource]
-    tell(payload.context, name, find_id(payload))
+    notify(payload.context, name, find_id(payload))
     if resource == 'port_forwarding':
         # The revision of that object has increased too.
-        tell(payload.context, 'ports', payload.latest_state.internal_port_id)
+        notify(payload.context, 'ports', payload.latest_state.internal_port_id)
 
 
-def tell(context: Any, name: str, object_id: str) -> None:
+def notify(context: Any, name: str, object_id: str) -> None:
     """Sends an object or its deletion. Never raises."""
     def send(_session: Any = None) -> None:
         try:

@@ -57,15 +57,15 @@ class MidonetMechanismDriver(api.MechanismDriver):
                 return
 
     def _tell_network(self, context: Any) -> None:
-        changes.tell(context._plugin_context, 'networks', context.current['id'])
+        changes.notify(context._plugin_context, 'networks', context.current['id'])
 
     def _tell_subnet(self, context: Any) -> None:
-        changes.tell(context._plugin_context, 'subnets', context.current['id'])
+        changes.notify(context._plugin_context, 'subnets', context.current['id'])
         # The revision of that object has increased too.
-        changes.tell(context._plugin_context, 'networks', context.current['network_id'])
+        changes.notify(context._plugin_context, 'networks', context.current['network_id'])
 
     def _tell_port(self, context: Any) -> None:
-        changes.tell(context._plugin_context, 'ports', context.current['id'])
+        changes.notify(context._plugin_context, 'ports', context.current['id'])
 
     create_network_postcommit = update_network_postcommit = _tell_network
     delete_network_postcommit = _tell_network
@@ -77,7 +77,7 @@ class QosDriver(qos_base.DriverBase):
     """Makes Neutron reject rules that are not in QOS_RULES for MidoNet ports."""
 
     def _tell(self, context: Any, policy: Any) -> None:
-        changes.tell(context, 'qos_policies', policy.id)
+        changes.notify(context, 'qos_policies', policy.id)
 
     create_policy = update_policy = delete_policy = _tell
 

@@ -74,9 +74,9 @@ export async function startServices(): Promise<Services> {
     response.json({ version, versions: { values: [version] }, domains: [domain] })
   })
   app.post('/compute/os-server-external-events', ({ body }, response) => {
-    const told: { name: string; tag: string }[] = body.events
-    events.push(...told.map(({ name, tag }) => `${name} ${tag}`))
-    response.json({ events: told.map((one) => ({ ...one, code: 200 })) })
+    const received: { name: string; tag: string }[] = body.events
+    events.push(...received.map(({ name, tag }) => `${name} ${tag}`))
+    response.json({ events: received.map((one) => ({ ...one, code: 200 })) })
   })
   app.get('/latest/meta-data/instance-id', (request, response) => {
     const [instance = '', ...rest] = ['Instance-ID', 'Tenant-ID', 'Forwarded-For'].map((name) =>

@@ -45,7 +45,7 @@ test.serial('requests succeed while the agent is down, and the repair is reporte
   await isRepaired(t, old.id, undefined)
   t.regex(
     (await cloud.host(0).midonet('status', '--verbose')).stdout,
-    /OpenStack's networks:.* differed/,
+    /OpenStack object .* was out of sync/,
   )
 })
 

@@ -133,12 +133,12 @@ test.serial('a port is ACTIVE, and Nova is notified, only after it is plugged', 
   )
   t.deepEqual(await cloud.list(`ports?device_id=${ids.edge}&status=DOWN`), [])
   t.regex((await cloud.host(0).run('ip', 'link', 'show', one.tap)).stdout, /mtu 1450/)
-  const astray = await cloud.create('ports', {
+  const unbound = await cloud.create('ports', {
     network_id: ids.red,
     fixed_ips: [],
     'binding:host_id': 'without-agent',
   })
-  t.is(astray['binding:vif_type'], 'binding_failed')
+  t.is(unbound['binding:vif_type'], 'binding_failed')
 })
 
 test.serial('machines get their addresses, and reach each other and the outside', async (t) => {
@@ -488,7 +488,7 @@ test.serial(
       `timeout 200 busybox nc -l -p 9000 -e sh -c 'until [ -e /run/netns/moved-${one.tap} ]; do echo; sleep 0.2; done; echo moved'`,
     )
     await eventually(t, () => wan.sh('ss -ltn'), /:9000 /)
-    const heard = one.sh("timeout 200 bash --norc -c 'cat </dev/tcp/203.0.113.1/9000'")
+    const received = one.sh("timeout 200 bash --norc -c 'cat </dev/tcp/203.0.113.1/9000'")
     await eventually(t, () => one.sh('ss -tn state established'), /:9000/)
     t.notRegex(await nova(cloud, 1, 'plug', one.port), /ERROR/)
     t.true(await two.reaches('10.1.0.11'))
@@ -497,7 +497,7 @@ test.serial(
     await one.sh('busybox arping -U -c 1 -I eth0 10.1.0.11')
     t.true(await two.reaches('10.1.0.11'))
     await wan.sh(`touch /run/netns/moved-${one.tap}`)
-    t.regex(await heard, /moved/, await talk)
+    t.regex(await received, /moved/, await talk)
     await wan.sh(`rm /run/netns/moved-${one.tap}`)
     t.notRegex(await nova(cloud, 0, 'unplug', one.port), /ERROR/)
     await cloud.update('ports', one.port.id, { 'binding:host_id': 'compute1' })
