@@ -98,7 +98,7 @@ test.serial(
     const status = await engine.run('/var/lib/midonet/midonet', 'status', '--verbose')
     t.regex(status.stdout, /Node\.js 24\..*plain1/s, status.stderr)
     const cleaned = await engine.midonet('agent', '--clean')
-    t.regex(cleaned.stderr, /an agent runs .* docker plugin disable/)
+    t.regex(cleaned.stderr, /the agent is listening on .* docker plugin disable/)
 
     await engine.mustDocker('rm', '-f', 'web', ...containers)
     await engine.mustDocker('network', 'rm', 'plain', 'tag')
