@@ -9,6 +9,7 @@ import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
 import { errorMessage } from '../../text/error.ts'
+import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../../topology/store/store.ts'
 import { LearnedStateWriter } from '../writeback/learned-state.ts'
@@ -144,7 +145,7 @@ export class Forwarding {
   #mark = new AppliedMark()
   #sent: Revision = -1
   #nextRequest = 1
-  readonly #repairs: { readonly time: string; readonly what: string }[] = []
+  readonly #repairs: Repair[] = []
   #restarts = 0
   #restartMs: number = limits.restartMs
   #lastError: string | undefined
@@ -161,7 +162,7 @@ export class Forwarding {
   }
 
   /** The most recent restarts of the worker, oldest first. */
-  get repairs(): readonly { readonly time: string; readonly what: string }[] {
+  get repairs(): readonly Repair[] {
     return this.#repairs
   }
 
@@ -265,8 +266,7 @@ export class Forwarding {
     this.#failCalls(this.#stopped())
     this.#restarts++
     const what = `restarted the forwarding worker after an error: ${this.#lastError}`
-    this.#repairs.push({ time: new Date().toISOString(), what })
-    if (this.#repairs.length > limits.repairs) this.#repairs.shift()
+    recordRepair(this.#repairs, limits.repairs, what)
     setTimeout(() => {
       if (!this.#closed) this.#start()
     }, this.#restartMs)

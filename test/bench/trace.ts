@@ -80,7 +80,7 @@ function firstSentence(folder: string): Promise<number> {
   return new Promise((resolve, reject) => {
     child.stdout.once('data', (text: Buffer) => {
       const took = performance.now() - startMs
-      if (/^c17 reaches c\d+:5432, and answers come back/.test(String(text))) resolve(took)
+      if (/^c17 can reach c\d+:5432, and replies return/.test(String(text))) resolve(took)
       else reject(new RangeError(String(text)))
     })
     child.once('error', reject)

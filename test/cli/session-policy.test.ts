@@ -41,7 +41,7 @@ test('rules support positions, negation and NAT', async (t) => {
     > chain chain1 add rule type snat target 192.0.2.1
     chain1:rule1
     > delete chain chain0
-    error 1: chain chain0 is in use by router router0; delete or change that first
+    error 1: chain chain0 is in use by router router0; delete or change that object first
     `,
   )
 })
@@ -113,11 +113,11 @@ test('an invalid prefix translation is rejected and creates nothing', async (t) 
     ['type prefix_snat from !fd00:1::/64', `${syntax} !fd00:1::/64`],
     [
       'type prefix_snat from fd00:1::/64 target 2001:db8:1::/48',
-      /^error 1: rule .*: fd00:1::\/64 and 2001:db8:1::\/48 differ in length; give equal ones$/,
+      /^error 1: rule .*: fd00:1::\/64 and 2001:db8:1::\/48 differ in length; use equal prefix lengths$/,
     ],
     [
       'type prefix_dnat from fd00::/80 target 2001:db8::/80',
-      /^error 1: rule .*: fd00::\/80 is longer than 64 bits; give 64 at most$/,
+      /^error 1: rule .*: fd00::\/80 is longer than 64 bits; use at most 64$/,
     ],
     [
       'type prefix_snat from fd00:1::1/64 target 2001:db8:1::/64',
@@ -210,7 +210,7 @@ test('VLANs and mirrors', async (t) => {
     > mirror m show
     mirror mirror0 name m bridge bridge0 point out to-port bridge0:port1
     > bridge bridge0 delete port port1
-    error 1: port bridge0:port1 is in use by mirror mirror0; delete or change that first
+    error 1: port bridge0:port1 is in use by mirror mirror0; delete or change that object first
     > mirror m delete
     > bridge lan port port0 clear vlan
     > bridge lan port port0 show
@@ -240,7 +240,7 @@ test('rules that redirect', async (t) => {
     > chain svc list rule
     rule rule0 pos 1 type redirect target-port bridge0:port0 ingress true fail-open true pop-vlan true
     > bridge bridge0 delete port port0
-    error 1: port bridge0:port0 is in use by rule chain0:rule0; delete or change that first
+    error 1: port bridge0:port0 is in use by rule chain0:rule0; delete or change that object first
     > chain svc rule rule0 set type drop
     > chain svc list rule
     rule rule0 pos 1 type drop

@@ -78,7 +78,7 @@ test('DHCP, QoS, trace requests and tunnel zones', async (t) => {
     tunnel-zone tzone0 host host0 address 192.0.2.1
     > tunnel-zone z delete member host host0
     > delete bridge lan
-    error 1: bridge bridge0 is in use by traceRequest tr0; delete or change that first
+    error 1: bridge bridge0 is in use by traceRequest tr0; delete or change that object first
     `,
   )
 })

@@ -87,7 +87,7 @@ if (isLong)
     t.regex(dpctl('dump-ports'), /^port \d+: tun0$/m)
     t.is(dpctl('del-if', 'tun0'), '')
     t.notRegex(dpctl('dump-ports'), /tun0/)
-    t.regex(dpctl('add-if', 'tun0,type=ipip'), /add-if takes an interface/)
+    t.regex(dpctl('add-if', 'tun0,type=ipip'), /add-if requires an interface/)
   })
 
 if (isLong)

@@ -30,7 +30,7 @@ test.afterEach.always('print the agent log', (t) => {
 
 test.serial('Docker’s containers are ports of the kernel module', async (t) => {
   const { stdout } = await engine.midonet('status', '--verbose')
-  t.regex(stdout, /^datapath ovs: the kernel has Open vSwitch's module$/m)
+  t.regex(stdout, /^datapath ovs: the kernel has the Open vSwitch module$/m)
   const ports = (await engine.midonet('dpctl', 'dump-ports')).stdout
   t.true((ports.match(/: mn/g) ?? []).length >= 3, ports)
 })

@@ -112,7 +112,7 @@ const agentFaults: readonly HostFault[] = [
           writeFileSync(`${replica}/${name}`, 'damaged on purpose')
       })
       const log = () => world.hosts.stage(host).said
-      await waitFor('a report of the damage', log, /damaged.*the replica is made again from etcd/)
+      await waitFor('a report of the damage', log, /damaged.*the replica will be rebuilt from etcd/)
       rmSync(`${replica}.damaged`, { recursive: true })
     },
   },

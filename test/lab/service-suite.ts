@@ -177,7 +177,7 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
     t.regex(await stage.cli('trace', '--list'), /pings: router r, 1 left of 1/)
     await stage.in('a', 'busybox ping -c 1 -W 30 10.2.0.10')
     const story = await stage.cli('trace', '--show', 'pings')
-    t.regex(story, /router r: destination is on the link, out of port r-blue/)
+    t.regex(story, /router r: connected route via port r-blue/)
     t.regex(await stage.cli('trace', '--list'), /at its limit of 1/)
   })
 

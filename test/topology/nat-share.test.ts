@@ -1,7 +1,7 @@
-/** Sets of ports, and what the store makes of hosts' requests for them. */
+/** Tests of port ranges, and of the hosts' requests for SNAT ports in the store. */
 
 import test from 'ava'
-import { NatWriter } from '../../agent/writeback/nat-writer.ts'
+import { LearnedStateWriter } from '../../agent/writeback/learned-state.ts'
 import { StoreError } from '../../topology/error.ts'
 import { type NatRequest, natShareId, writeNatRequest } from '../../topology/nat-share.ts'
 import { countPorts, covering, joined, type Span, without } from '../../topology/port-span.ts'
@@ -35,7 +35,7 @@ function take(count: number): NatRequest {
   return { kind: 'take', zone, wish: { range: { first: 1024, last: 65_535 }, count, avoided: [] } }
 }
 
-test('spans are cut and covered as the sets of their ports are', (t) => {
+test('range operations agree with the same operations on sets of ports', (t) => {
   const span = fc.tuple(fc.integer({ min: 1, max: 80 }), fc.nat(6))
   const spans = fc.array(span.map(([first, more]) => ({ first, last: first + more })))
   const property = fc.property(
@@ -55,7 +55,7 @@ test('spans are cut and covered as the sets of their ports are', (t) => {
   t.notThrows(() => fc.assert(property))
 })
 
-test('a wish that is written twice gets its ports once', async (t) => {
+test('a request that is written twice allocates its ports once', async (t) => {
   const store = await storeOf(2)
   for (const host of ['h0', 'h1', 'h0']) await ask(store, host, take(300))
   t.deepEqual(store.get('natShare', natShareId('h0', zone))?.blocks, [
@@ -65,7 +65,7 @@ test('a wish that is written twice gets its ports once', async (t) => {
   t.is(store.get('natShare', natShareId('h1', zone))?.blocks[0]?.first, 1324)
 })
 
-test('each of a thousand hosts has a reserve of its own', async (t) => {
+test('each of a thousand hosts has a distinct reserve', async (t) => {
   const store = await storeOf(1000)
   await store.transact((draft) => {
     for (const { id } of draft.list('host')) writeNatRequest(draft, id, { kind: 'renew' })
@@ -73,7 +73,7 @@ test('each of a thousand hosts has a reserve of its own', async (t) => {
   t.is(countPorts(joined(store.list('natShare').flatMap(({ blocks }) => blocks))), 8000)
 })
 
-test('the share of a host that has renewed meanwhile is not removed', async (t) => {
+test('the share of a host that has renewed it is not removed', async (t) => {
   const store = await storeOf(2)
   const id = natShareId('h1', zone)
   for (const request of [take(1), { kind: 'renew' }, { kind: 'renew' }] as const)
@@ -84,7 +84,7 @@ test('the share of a host that has renewed meanwhile is not removed', async (t) 
   t.is(store.get('natShare', id), undefined)
 })
 
-test('shares are not exported, and keep no host from being removed', async (t) => {
+test('shares are not exported and do not prevent the removal of a host', async (t) => {
   const store = await storeOf(2)
   const before = exportText(store)
   await ask(store, 'h1', take(1))
@@ -92,15 +92,15 @@ test('shares are not exported, and keep no host from being removed', async (t) =
   await t.notThrowsAsync(store.transact((draft) => draft.delete('host', 'h1')))
 })
 
-test('a request for ports is written when the store is back', async (t) => {
+test('a request for ports is written when the store recovers', async (t) => {
   const store = await storeOf(2)
   let refusals = 1
   const transact: Store['transact'] = (work) =>
     refusals-- > 0 ? Promise.reject(new StoreError('UNREACHABLE', 'away')) : store.transact(work)
-  const writer = new NatWriter({ transact }, 'h0')
+  const writer = new LearnedStateWriter({ transact }, 'h0')
   t.teardown(() => writer.close())
-  writer.add('take', take(5))
-  writer.add('take', take(7))
+  writer.add([{ kind: 'natRequest', id: 'take', value: take(5) }])
+  writer.add([{ kind: 'natRequest', id: 'take', value: take(7) }])
   const [share] = await eventually(
     t,
     () => store.list('natShare'),

@@ -118,7 +118,7 @@ test.serial('CHECK compares the result with the actual state', async (t) => {
   await inside('c', 'ip', 'address', 'del', '10.9.0.2/24', 'dev', 'eth0')
   const { code, json } = await cni('CHECK', 'c', { ...fresh, prevResult })
   t.is(code, 1)
-  t.like(json, { code: 102, msg: 'interface eth0 has not the address 10.9.0.2/24' })
+  t.like(json, { code: 102, msg: 'interface eth0 does not have the address 10.9.0.2/24' })
   t.like(await cni('CHECK', 'd', { ...fresh, prevResult }), { code: 1, json: { code: 3 } })
 })
 
@@ -185,7 +185,7 @@ test.serial('IPv6 and the MTU are configured, and an unknown group is rejected',
   for (const at of ['c', 'd']) await must(t, 'DEL', at, ipv6)
   const groups = { ...net, securityGroups: ['absent'] }
   const { json } = await cni('ADD', 'c', groups)
-  t.regex(String(json.msg), /no security group absent; make its chain/)
+  t.regex(String(json.msg), /security group absent does not exist; /)
   t.is((await inside('c', 'ip', 'link', 'show', 'eth0')).code, 1, 'nothing is left of it')
   t.like((await cni('ADD', 'c', { ...net, securityGroup: 'web' })).json, { code: 2 })
 })
@@ -237,7 +237,7 @@ test.serial(
     await eventually(t, containers, ['container-a', 'container-c'])
     const repairs = async () => JSON.stringify((await engine.status()).repairs)
     await eventually(t, repairs, /container-b\/eth0 \(10\.9\.0\.3\/24\): its network namespace/)
-    await eventually(t, repairs, /container-a\/eth0 .* was taken out of the host's/)
+    await eventually(t, repairs, /container-a\/eth0 .* was moved out of the host's/)
     await engine.run('ip', 'netns', 'exec', 'd', 'ip', 'link', 'set', link, 'netns', '1')
     await engine.run('ip', 'link', 'set', link, 'up')
     await eventually(t, () => reaches('c', '10.9.0.2', 1), true)

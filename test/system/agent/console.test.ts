@@ -175,9 +175,9 @@ test.serial('a denial on another host is explained with one click from the overv
   await shows(t, /front.*shop.*back.*m2.*not reached/s, '.path')
   await shows(t, /security group store accepts only tcp 80/, '.path .bad')
   await submit('Trace', { To: 'db:80' })
-  await shows(t, /answers come back.*The way back/s)
+  await shows(t, /replies return.*Reply/s)
   await submit('Trace', { To: markup })
-  await shows(t, /is called <img src=x>/)
+  await shows(t, /is named <img src=x>/)
 })
 
 test.serial('tables filter on any field and link to the map', async (t) => {
@@ -233,7 +233,7 @@ test.serial('hosts, tunnels and switches; problems come first, and names stay te
   await shows(t, /m2\s+running\s+192.168.77.2\s+\S+\s+ebpf\s+etcd.*m2\s+m1\s+up/s)
   await shows(t, /rack1\s+connected to m\d\s+1\s+0 learned, 3 advertised\s+it has no port swp9/)
   await go('Overview')
-  await shows(t, /2 problems.*m2: container odd: label/s)
+  await shows(t, /2 problems.*m2: container odd: .*label/s)
   t.is(await page.locator('img').count(), 0)
   const port = (await cli('bridge back add port')).stdout.trim()
   await m2.midonet('ctl', '--bind-port', port, '<img>')

@@ -57,6 +57,6 @@ test.serial('a wrong password is reported, and is not in the log', async (t) => 
   }
   const words = Object.entries(settings).map(([name, value]) => `${name}=${value}`)
   const said = await stage.sh(`env ${words.join(' ')} timeout 90 ${process.execPath} ${main} 2>&1`)
-  t.regex(said, /etcd at .* (refuses the user|wants user and password)/)
+  t.regex(said, /etcd at .* (rejected the user|requires a user and password)/)
   t.notRegex(said, /wrong-horse|token [A-Za-z]{16}\./)
 })

@@ -108,7 +108,7 @@ test.serial('a trace shows the destination host and the tunnel key', async (t) =
   const eth = `eth(src=${await macOf('a')},dst=${await macOf('b')})`
   const words = `trace --in a --packet '${eth},eth_type(0x0800),ipv4(src=10.1.0.2,dst=10.1.0.3)'`
   const said = await hosts.stage(0).cli(words)
-  t.regex(said, new RegExp(`out to host ${hosts.ids[1]?.slice(0, 12)} by tunnel key \\d+`))
+  t.regex(said, new RegExp(`tunneled to host ${hosts.ids[1]?.slice(0, 12)} with key \\d+`))
 })
 
 test.serial("a trace request records each host's part of the path", async (t) => {
@@ -122,16 +122,16 @@ test.serial("a trace request records each host's part of the path", async (t) =>
   const shown = async (index: number): Promise<string> =>
     Object(await hosts.stage(index).ask('GET', '/traces/live')).text
   const traces = [
-    { index: 0, what: `out to host ${hosts.ids[1]?.slice(0, 12)}\\S* by tunnel key \\d+` },
+    { index: 0, what: `tunneled to host ${hosts.ids[1]?.slice(0, 12)}\\S* with key \\d+` },
     {
       index: 1,
-      what: `from host ${hosts.ids[0]?.slice(0, 12)}\\S* by tunnel key \\d+: for port b`,
+      what: `from host ${hosts.ids[0]?.slice(0, 12)}\\S* with tunnel key \\d+ for port b`,
     },
   ]
   for (const { index, what } of traces) await eventually(t, () => shown(index), new RegExp(what))
-  t.regex(await hosts.stage(1).cli('trace', '--show', 'live'), /: for port b/)
+  t.regex(await hosts.stage(1).cli('trace', '--show', 'live'), /key \d+ for port b/)
   // A flood reaches all hosts: the address may have been forgotten on a slow machine.
-  t.notRegex(await shown(2), /: for port /)
+  t.notRegex(await shown(2), /key \d+ for port /)
 })
 
 test.serial("changes through one agent's API are streamed in order by another agent", async (t) => {

@@ -77,7 +77,7 @@ test.beforeEach(async () => {
 test.serial(
   'egress and published connections use the fast path and are listed by name',
   async (t) => {
-    t.regex((await statusLine()) ?? '', /^fast path by eth0/)
+    t.regex((await statusLine()) ?? '', /^fast path \(experimental\) active on eth0/)
     const talks = await establish(t)
     t.regex(talks[1]?.seenAs ?? '', /^192\.0\.2\.2:/)
     t.true(await allEcho(talks))
@@ -123,7 +123,7 @@ test.serial('a foreign nftables table disables the fast path', async (t) => {
 test.serial('policy routing disables the fast path', async (t) => {
   await onHost('ip rule add from 10.1.0.0/24 table 7')
   t.teardown(() => onHost('ip rule delete table 7'))
-  await eventually(t, state, /the host routes by policy/)
+  await eventually(t, state, /the host uses policy routing/)
   t.is(await wayOfNew(), 'host')
 })
 
@@ -170,7 +170,10 @@ test.serial('a disabled fast path is removed with its last connection', async (t
   await restart('off')
   const off = { devices: [], obstacle: 'it is turned off', connections: 2 }
   await eventually(t, async () => (await engine.status()).fastPath, off)
-  t.is(await statusLine(), 'fast path takes no new connections: it is turned off (2 open)')
+  t.is(
+    await statusLine(),
+    `fast path (experimental) disabled for new connections: ${off.obstacle} (2 open)`,
+  )
   t.is(await wayOfNew(), 'host')
   t.true(await allEcho(talks))
   await endAll(talks)

@@ -64,16 +64,16 @@ scenario('trace names the security group that denies a connection', async (t) =>
     const { stdout, stderr } = await engine.midonet('trace', from, to)
     return stdout.split('\n')[0] || stderr
   }
-  const [is, isNot] = ['red1 reaches', 'red1 cannot reach'] as const
-  t.is(await verdict('red1', 'front:80'), `${is} front:80, and answers come back`)
+  const [is, isNot] = ['red1 can reach', 'red1 cannot reach'] as const
+  t.is(await verdict('red1', 'front:80'), `${is} front:80, and replies return`)
   const only = 'accepts only tcp 80'
   t.is(await verdict('red1', 'front:81'), `${isNot} front:81: security group web ${only}`)
   const members = `security group db ${only} from group web`
   t.is(await verdict('red1', 'back:80'), `${isNot} back:80: ${members}`)
-  t.is(await verdict('front', 'back:80'), 'front reaches back:80, and answers come back')
+  t.is(await verdict('front', 'back:80'), 'front can reach back:80, and replies return')
   t.is(
     await verdict('back', outsideAddress),
-    `back reaches ${outsideAddress}, and answers come back`,
+    `back can reach ${outsideAddress}, and replies return`,
   )
 })
 
@@ -130,7 +130,7 @@ scenario('a label puts a container into groups, and diagnostics show its name', 
   t.is(await tryFrom('front', '10.1.0.34'), 'timeout')
   t.true(await engine.isBlocked('alone', outsideAddress))
   const problems = async () => (await engine.status()).problems.join('\n')
-  await eventually(t, problems, /container alone: .* no security group absent/)
+  await eventually(t, problems, /container alone: security group absent .* does not exist/)
   await cli('chain create name absent', 'chain absent add rule proto tcp type accept')
   await eventually(t, () => tryFrom('front', '10.1.0.34'), 'alone sees 10.1.0.30')
   await eventually(t, problems, '')
@@ -151,7 +151,7 @@ scenario('an unknown group is rejected, and removed members leak nothing', async
   const missing = 'name=red,driver-opt=org.midonet.security-groups=wbe'
   const { code, stderr } = await engine.docker('run', '--rm', '--network', missing, image, 'true')
   t.not(code, 0)
-  t.regex(stderr, /no security group wbe; make its chain/)
+  t.regex(stderr, /security group wbe does not exist; /)
   // An egress chain outlives the last member only when it has rules.
   await cli('chain web-out add rule proto icmp type drop')
   await removeAll()

@@ -112,7 +112,7 @@ test.serial('networks and VIPs survive the loss of the quorum', async (t) => {
   await assertServes(t, swarm, 'kept', 2)
   const { stdout } = await survivor.midonet('status', '--verbose')
   t.regex(stdout, /10\.110\.0\.0\/24/)
-  t.notRegex(stdout, /network .*Docker has it no more/)
+  t.notRegex(stdout, /network .*it no longer exists in Docker/)
   const known = new Set((await survivor.objects('endpoint')).map(({ id }) => id))
   const running = (await Promise.all(lost.map(endpointsOn))).flat()
   t.true(running.length >= 3, `expected the client and two tasks: ${running}`)
