@@ -1,9 +1,9 @@
-/** What the console's page is told. Page and agent are of one version, so this is no promise to others. */
+/** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
 import type { HostReport, Talk } from '../topology/schema/report.ts'
 
-/** `GET /console/view?known=STAMP`. */
+/** The response to `GET /console/view?known=STAMP`. */
 export interface ConsoleView {
-  /** Changes with `topology`, which is left out when the page has it. */
+  /** The version of `topology`. The topology is omitted if the page already has this version. */
   readonly stamp: string
   readonly topology?: TopologyView
   /** The agent's clock, ISO 8601. */
@@ -12,6 +12,7 @@ export interface ConsoleView {
   readonly switches: readonly SwitchView[]
 }
 
+/** The topology objects that the console shows. */
 export interface TopologyView {
   readonly networks: readonly NetworkView[]
   readonly containers: readonly ContainerView[]
@@ -25,15 +26,17 @@ export interface TopologyView {
   readonly addressGroups: readonly { readonly id: string; readonly name: string }[]
 }
 
+/** A host and its latest report. */
 export interface HostView {
   readonly id: string
   readonly name: string
   readonly isAlive: boolean
   readonly addresses: readonly string[]
-  /** Undefined until the host has answered. */
+  /** Undefined until the host has responded. */
   readonly report: Omit<HostReport, 'talks'> | undefined
 }
 
+/** A hardware VTEP. */
 export interface SwitchView {
   readonly name: string
   readonly controller: string | undefined
@@ -43,22 +46,22 @@ export interface SwitchView {
   readonly problems: readonly string[]
 }
 
-/** A bridge, under the name that Docker has for it. */
+/** A bridge, under the name of its Docker network. */
 export interface NetworkView {
   readonly id: string
   readonly name: string
   readonly subnets: readonly string[]
-  /** Ids. */
+  /** The ids of the attached routers. */
   readonly routers: readonly string[]
   readonly hasWayOut: boolean
-  /** Names of hardware switches. */
+  /** The names of the attached hardware switches. */
   readonly switches: readonly string[]
 }
 
-/** A container on one network, or an interface of a host that is bound to it. */
+/** A container on one network, or a host interface that is bound to the network. */
 export interface ContainerView {
   readonly name: string
-  /** Its place in `networks`. */
+  /** An index into `networks`. */
   readonly network: number
   readonly host: string
   readonly addresses: readonly string[]
@@ -66,6 +69,7 @@ export interface ContainerView {
   readonly groups: readonly string[]
 }
 
+/** A security group and its rules. */
 export interface GroupView {
   readonly id: string
   readonly name: string
@@ -78,11 +82,11 @@ export interface GroupView {
   }[]
 }
 
-/** A load balancer's pool, with the addresses that lead to it. */
+/** A load balancer pool with its members and VIPs. */
 export interface PoolView {
   readonly id: string
   readonly name: string
-  /** Swarm would undo any change. */
+  /** Whether Swarm manages the pool and would revert any change. */
   readonly isOfSwarm: boolean
   readonly members: readonly {
     readonly id: string
@@ -98,10 +102,10 @@ export interface PoolView {
   }[]
 }
 
-/** `POST /console/preview` with the body of a transaction: what it would do to today's connections. */
+/** The response to `POST /console/preview`: the effect of a transaction on the current connections. */
 export interface Preview {
   readonly checked: number
-  /** Some host has more conversations than were looked at, or has not answered. */
+  /** Whether a host has more connections than were checked, or has not responded. */
   readonly isPartial: boolean
   readonly lost: readonly (Talk & {
     readonly from: string

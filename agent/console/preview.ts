@@ -1,6 +1,6 @@
 /**
- * Who talks now and could not after a change. The simulator itself says so: on a copy of the topology in
- * which all ports are one host's, each conversation is traced before the change and after it.
+ * Change preview: finds the current connections that a transaction would break. Each connection is simulated
+ * before and after the change, on a copy of the topology in which all ports are local.
  */
 import { setImmediate } from 'node:timers/promises'
 import type { Preview } from '../../api/console-view.ts'
@@ -21,7 +21,10 @@ import { findDenial } from '../trace/verdict.ts'
 const host = 'preview'
 const limits = { talks: 1_000, clientPort: 32_768 } as const
 
-/** @throws what the transaction itself would be refused with */
+/**
+ * Returns the connections among `talks` that the operations would break.
+ * @throws the error with which the store would reject the transaction
+ */
 export async function previewChange(
   reader: Reader,
   names: Names,
@@ -40,7 +43,7 @@ export async function previewChange(
     for (const { port, packet } of packetsOf(objects, owners, talk)) {
       const trace = () => traceConversation(topology, port, packet, 0)
       const before = trace()
-      if (refusalOf(objects, before) === undefined) passing.push({ talk, trace, before })
+      if (denyReasonOf(objects, before) === undefined) passing.push({ talk, trace, before })
     }
     await setImmediate()
   }
@@ -50,9 +53,9 @@ export async function previewChange(
   const lost = passing.flatMap(({ talk, trace, before }) => {
     const after = trace()
     const cause =
-      refusalOf(draft, after) ??
+      denyReasonOf(draft, after) ??
       (isContainer(before) && !isContainer(after)
-        ? 'nothing has that address any more'
+        ? 'no container has that address any longer'
         : undefined) ??
       (owners.has(talk.src) ? undefined : findUnpublished(changes, talk))
     return cause === undefined
@@ -64,7 +67,7 @@ export async function previewChange(
 
 function copyOf(reader: Reader): { objects: Objects; topology: VirtualTopology } {
   const changes = kinds.flatMap((kind) =>
-    // Kind and value come from the same list; the type system cannot see it.
+    // The value always matches its kind, but the type system cannot express that.
     reader.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
   )
   const [objects, topology] = [new Objects(), new VirtualTopology(host)]
@@ -77,7 +80,7 @@ function copyOf(reader: Reader): { objects: Objects; topology: VirtualTopology }
   return { objects, topology }
 }
 
-/** By address; tenants may have the same one. */
+/** Indexes the endpoints by address. Different tenants may use the same address. */
 function ownersOf(reader: Reader): ReadonlyMap<string, readonly Endpoint[]> {
   const owners = new Map<string, Endpoint[]>()
   for (const endpoint of reader.list('endpoint'))
@@ -88,7 +91,7 @@ function ownersOf(reader: Reader): ReadonlyMap<string, readonly Endpoint[]> {
   return owners
 }
 
-/** A conversation's first packet, at its container's port, or else at the way in to its destination. */
+/** Builds a connection's first packet, at the source container's port or else at the destination's uplink. */
 function packetsOf(
   reader: Reader,
   owners: ReturnType<typeof ownersOf>,
@@ -118,20 +121,22 @@ function packetsOf(
   })
 }
 
-function refusalOf(reader: Reader, { there }: Conversation): string | undefined {
+function denyReasonOf(reader: Reader, { there }: Conversation): string | undefined {
   const cause = findDenial(reader, there)
   return cause && denyReasonText(cause)
 }
 
-/** The host's own half of a published port is not the simulator's. */
+/** Detects a removed port mapping. The host implements part of it, so the simulation does not show the loss. */
 function findUnpublished(
   changes: readonly Change[],
   { dst, port, protocol }: Talk,
 ): string | undefined {
   for (const { kind, before, value } of changes) {
     if (kind !== 'vip' || before?.address !== dst || before.protocol !== protocol) continue
-    const kept = value?.published?.map(({ hostPort }) => hostPort) ?? []
-    const gone = before.published?.find((one) => one.port === port && !kept.includes(one.hostPort))
+    const remaining = value?.published?.map(({ hostPort }) => hostPort) ?? []
+    const gone = before.published?.find(
+      (one) => one.port === port && !remaining.includes(one.hostPort),
+    )
     if (gone !== undefined) return `port ${gone.hostPort} is no longer published`
   }
   return undefined

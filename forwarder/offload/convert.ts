@@ -1,10 +1,18 @@
 /** Conversion between flow state entries and datapath connections. */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
-import { type Ends, endsOf, keyOf, turnEnds } from '../../packet/connection.ts'
+import {
+  connectionProtocol,
+  type Ends,
+  endsOf,
+  isIpv6Connection,
+  keyOf,
+  turnEnds,
+} from '../../packet/connection.ts'
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
 import { etherTypeIpv4, protoTcp } from '../../packet/extract.ts'
-import { createKey, word } from '../../packet/flow-key.ts'
+import { createKey, word, writeField } from '../../packet/flow-key.ts'
+import { ipDstWord, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
 import {
   connectionFlagsOf,
   type KeyKind,
@@ -40,9 +48,11 @@ export function connectionOf(
 /** Builds a packet with the original tuple of an IPv4 entry. */
 export function requestOf({ protocol, forward }: StateEntry): Uint8Array {
   const key = createKey()
-  key.set([etherTypeIpv4, protocol, forward.src], 8)
-  key[14] = forward.dst
-  key[18] = forward.ports
+  writeField(key, 'ethType', etherTypeIpv4)
+  writeField(key, 'ipProto', protocol)
+  key[ipSrcWord] = forward.src
+  key[ipDstWord] = forward.dst
+  key[portsWord] = forward.ports
   return composeFrame(key)
 }
 
@@ -60,13 +70,15 @@ export function entryOf(
   translated = connection.translated ?? originOf(connection),
 ): StateEntry {
   const { key, flags, leftMs } = connection
-  const protocol = word(key, 0) & 0xff
-  const book = ((word(key, 0) >>> 8) & 0xff) === 6 ? zone.state.book : undefined
+  const protocol = connectionProtocol(key)
+  const book = isIpv6Connection(key) ? zone.state.book : undefined
   const numberOf = (one: Uint32Array) =>
     book?.numberOf(word(one, 0), word(one, 1), word(one, 2), word(one, 3)) ?? word(one, 0)
   const sideOf = (kind: KeyKind, { src, dst, ports }: Ends): Side => ({
-    ...{ kind, ports },
-    ...{ src: numberOf(src), dst: numberOf(dst) },
+    kind,
+    ports,
+    src: numberOf(src),
+    dst: numberOf(dst),
   })
   const entry = new StateEntry(
     zoneOf(zone.number, book !== undefined),

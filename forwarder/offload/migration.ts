@@ -6,6 +6,7 @@
  * ICMP echo connections are too short-lived to be worth migrating.
  */
 import type { Connections, TrackedConnection } from '../../datapath/datapath.ts'
+import { connectionProtocol } from '../../packet/connection.ts'
 import { word } from '../../packet/flow-key.ts'
 import { invalidateDevice } from '../../simulator/compile/learned.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -259,7 +260,7 @@ export class Migration {
       const { src, dst } = originOf(connection)
       if (zone.localEndpoints?.has(word(src, 0), word(dst, 0)) === true) continue
       moved.push(connection)
-      if (isIcmpProtocol(word(connection.key, 0) & 0xff)) continue
+      if (isIcmpProtocol(connectionProtocol(connection.key))) continue
       if (which !== undefined) placed.push({ connection, zone, which })
       else entries.push(entryOf(connection, zone, [keyKinds.track, keyKinds.track], now()))
     }

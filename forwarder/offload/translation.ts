@@ -3,7 +3,7 @@
  * with several kinds of entries. The datapath has a zone for each kind, and translates one side in each.
  */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
-import { type Ends, turnEnds } from '../../packet/connection.ts'
+import { connectionProtocol, type Ends, turnEnds } from '../../packet/connection.ts'
 import { word } from '../../packet/flow-key.ts'
 import { isSameAddress } from '../../packet/translate.ts'
 import { hasAddress, hasAddress6, sharesLink } from '../../simulator/device/address.ts'
@@ -22,22 +22,26 @@ export function translationsOf(
   const [origin, reply] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
   if (origin === undefined || reply === undefined) return []
   const one = (which: CtZone, from: Ends, translated: Ends): TrackedConnection => ({
-    ...{ zone: ctZoneOf(zone, which), mark: 0, translated },
+    zone: ctZoneOf(zone, which),
+    mark: 0,
+    translated,
     ...connectionOf(entry, from, nowMs),
   })
-  const whole = turnEnds(reply)
+  const afterNat = turnEnds(reply)
   switch ((entry.zone >>> 8) & 7) {
     case keyKinds.snat:
-      return [one(isOwn(port, entry, whole.src) ? 'out' : 'hairpin', origin, whole)]
+      return [one(isOwn(port, entry, afterNat.src) ? 'out' : 'hairpin', origin, afterNat)]
     case keyKinds.dnat:
-      return [one('in', origin, whole)]
+      return [one('in', origin, afterNat)]
     case keyKinds.track:
       return isNeighbor(port, entry, origin.src) ? [one('in', origin, origin)] : []
     case keyKinds.balance: {
-      const ports = ((whole.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
-      const afterDnat = { src: origin.src, dst: whole.dst, ports }
+      const ports = ((afterNat.ports & 0xffff_0000) | (origin.ports & 0xffff)) >>> 0
+      const afterDnat = { src: origin.src, dst: afterNat.dst, ports }
       const balanced = one('balance', origin, afterDnat)
-      return isSameEnds(afterDnat, whole) ? [balanced] : [balanced, one('source', afterDnat, whole)]
+      return isSameEnds(afterDnat, afterNat)
+        ? [balanced]
+        : [balanced, one('source', afterDnat, afterNat)]
     }
     default:
       return []
@@ -54,7 +58,7 @@ export interface Placed {
 /** Converts datapath connections to entries. */
 export function entriesOf(all: readonly Placed[], nowMs: number): readonly StateEntry[] {
   const nameOf = ({ zone, connection }: Placed, { src, dst, ports }: Ends) =>
-    `${zone.number} ${word(connection.key, 0) & 0xff} ${src} ${dst} ${ports}`
+    `${zone.number} ${connectionProtocol(connection.key)} ${src} ${dst} ${ports}`
   const sources = new Map(
     all
       .filter(({ which }) => which === 'source')
@@ -64,9 +68,9 @@ export function entriesOf(all: readonly Placed[], nowMs: number): readonly State
     const { connection, zone, which } = one
     const { translated = originOf(connection) } = connection
     if (which === 'source') return []
-    const whole = which === 'balance' ? sources.get(nameOf(one, translated)) : undefined
+    const afterNat = which === 'balance' ? sources.get(nameOf(one, translated)) : undefined
     const kinds = kindsOf(which, isSameEnds(originOf(connection), translated))
-    return [entryOf(connection, zone, kinds, nowMs, whole ?? translated)]
+    return [entryOf(connection, zone, kinds, nowMs, afterNat ?? translated)]
   })
 }
 
@@ -88,7 +92,7 @@ function isOwn(port: VirtualPort | undefined, { book }: StateEntry, address: Uin
   return book === undefined ? hasAddress(port, a) : hasAddress6(port, [a, b, c, d])
 }
 
-/** Returns whether an address is on the far side of the link. The rules track its connections to containers. */
+/** Returns whether an address is on the remote side of the link. The rules track its connections to containers. */
 function isNeighbor(
   port: VirtualPort | undefined,
   entry: StateEntry,

@@ -1,4 +1,4 @@
-/** The same over two machines with Docker that share a store: what is lost between them is found and told. */
+/** Diagnostics on two Docker hosts that share a store: packet loss in the underlay is detected and reported. */
 
 import { spawnSync } from 'node:child_process'
 import test from 'ava'
@@ -53,9 +53,9 @@ async function midonet(index: number, ...args: string[]): Promise<string> {
   return `${stdout}${stderr}`.trim()
 }
 
-/** The MTU of the switch's port to a machine: what is longer, it drops in silence. */
+/** Sets the MTU of the switch port of a host. The switch silently drops longer packets. */
 function setSwitchMtu(index: number, mtu: number): void {
-  // Where the kernel filters what bridges carry, it would cut such packets.
+  // With bridge netfilter enabled, the kernel would fragment such packets.
   const script = `ip -n hs-net link set hs-${index + 1} mtu ${mtu}
 for one in iptables ip6tables; do
   file=/proc/sys/net/bridge/bridge-nf-call-$one
@@ -68,20 +68,18 @@ done`
 const trace = () => midonet(0, 'trace', 'c1', 'c2')
 const problems = async () => (await engine(0).status()).problems.join('\n')
 
-test.serial('a container of another host is found by name, both ways', async (t) => {
-  await eventually(t, trace, /^c1 can reach c2, and replies return$/m)
-})
+test.serial(
+  'trace resolves a container on another host by name and follows both directions',
+  async (t) => {
+    await eventually(t, trace, /^c1 can reach c2, and replies return$/m)
+  },
+)
 
 test.serial(
   'a switch that drops full-size packets is detected, reported and tolerated',
   async (t) => {
     setSwitchMtu(1, 1400)
-    await eventually(
-      t,
-      problems,
-      /packets of up to 135\d bytes arrive at host m2, not of 1450/,
-      90_000,
-    )
+    await eventually(t, problems, /the path MTU to host m2 is 135\d bytes instead of 1450/, 90_000)
     await eventually(
       t,
       trace,
@@ -96,10 +94,10 @@ test.serial(
   },
 )
 
-test.serial('a firewall in the way of the tunnel: named, with the port', async (t) => {
+test.serial('a firewall that blocks the tunnel is reported with the UDP port', async (t) => {
   const rule = ['INPUT', '-p', 'udp', '--dport', '4789', '-j', 'DROP']
   await engine(1).run('iptables', '-I', ...rule)
-  await eventually(t, problems, /nothing that is sent to host m2 arrives: .*UDP 4789/, 90_000)
+  await eventually(t, problems, /host m2 is unreachable through the tunnel; .*UDP 4789/, 90_000)
   await eventually(t, trace, /^c1 cannot reach c2: the tunnel to host m2 delivers no packets/)
   await engine(1).run('iptables', '-D', ...rule)
   await eventually(t, problems, '', 90_000)
