@@ -18,7 +18,7 @@ const warmUp = 1_500
 const patienceMs = 10_000
 
 /** Counts the watchers that have reported an event. */
-class Heard {
+class Arrivals {
   readonly #count: number
   #wanted = ''
   readonly #by = new Set<number>()
@@ -42,7 +42,7 @@ class Heard {
     })
   }
 
-  tell(by: number, text: string): void {
+  record(by: number, text: string): void {
     if (!text.includes(this.#wanted)) return
     this.#by.add(by)
     if (this.#by.size === this.#count) this.#done()
@@ -80,13 +80,13 @@ type Act = (mark: string) => Promise<number>
 
 /** Changes the bridge of a bound port, which every worker must apply. */
 async function agents(hosts: Hosts, closing: (() => void)[]): Promise<Act> {
-  const heard = new Heard(hosts.stages.length)
+  const arrivals = new Arrivals(hosts.stages.length)
   for (const [at, { dir }] of hosts.stages.entries()) {
     const socketPath = `${dir}/run/agent.sock`
     await new Promise<void>((resolve, reject) => {
       const path = '/v1/watch?kind=bridge&applied=true'
       const outgoing = request({ socketPath, path, agent: false }, (incoming) => {
-        incoming.setEncoding('utf8').on('data', (text) => heard.tell(at, text))
+        incoming.setEncoding('utf8').on('data', (text) => arrivals.record(at, text))
         resolve()
       })
       outgoing.on('error', reject).end()
@@ -104,7 +104,7 @@ async function agents(hosts: Hosts, closing: (() => void)[]): Promise<Act> {
         .end(JSON.stringify(body))
     })
   return async (name) => {
-    const all = heard.all(name)
+    const all = arrivals.all(name)
     const began = performance.now()
     const answered = put({ name, adminUp: true })
     await all
@@ -117,7 +117,7 @@ async function agents(hosts: Hosts, closing: (() => void)[]): Promise<Act> {
 /** Like the agents, each watch and the put use a separate connection. */
 async function bare({ etcd }: Hosts, closing: (() => void)[]): Promise<Act> {
   const endpoints = etcd.endpoints.split(',')
-  const heard = new Heard(endpoints.length)
+  const arrivals = new Arrivals(endpoints.length)
   const connect = (endpoint: string): EtcdClient => {
     const client = new EtcdClient({ endpoints: [endpoint] })
     closing.push(() => client.close())
@@ -132,7 +132,7 @@ async function bare({ etcd }: Hosts, closing: (() => void)[]): Promise<Act> {
           readonly events: readonly { readonly value: string | undefined }[]
         }) => {
           resolve()
-          for (const { value } of events) heard.tell(at, value ?? '')
+          for (const { value } of events) arrivals.record(at, value ?? '')
         },
         ended: reject,
       }
@@ -140,7 +140,7 @@ async function bare({ etcd }: Hosts, closing: (() => void)[]): Promise<Act> {
     })
   const client = connect(endpoints[0] ?? '')
   return async (mark) => {
-    const all = heard.all(mark)
+    const all = arrivals.all(mark)
     const began = performance.now()
     const answered = client.txn([], [{ put: '/bare', value: mark }])
     await all

@@ -28,29 +28,29 @@ export async function benchOpenStack(): Promise<Row[]> {
 /** Alternates between synchronized ports and baseline ports, because the machine's speed varies over minutes. */
 async function portBind(cloud: Cloud, network: string): Promise<Row> {
   await muteDriver(cloud)
-  const [told, untold]: [number[], number[]] = [[], []]
+  const [synced, baseline]: [number[], number[]] = [[], []]
   for (let round = 0; round < rounds; round++) {
-    untold.push(await createPort(cloud, network, false))
-    told.push(await createPort(cloud, network, true))
+    baseline.push(await createPort(cloud, network, false))
+    synced.push(await createPort(cloud, network, true))
   }
-  const [all, own] = [median(told), median(untold)]
+  const [all, own] = [median(synced), median(baseline)]
   console.log(`port-bind: ${all.toFixed()} ms, of which Neutron's own are ${own.toFixed()}`)
   return { name: 'port-bind', unit: 'ms', ours: all - own, peer: null, goal: 300, better: 'lower' }
 }
 
 /** Measures from the request for a bound port until it forwards, or for a baseline port until the response. */
-async function createPort(cloud: Cloud, network_id: string, isTold: boolean): Promise<number> {
+async function createPort(cloud: Cloud, network_id: string, isSynced: boolean): Promise<number> {
   const startMs = performance.now()
   const { id } = await cloud.create('ports', {
-    ...{ network_id, name: isTold ? 'told' : 'untold' },
+    ...{ network_id, name: isSynced ? 'synced' : 'baseline' },
     ...{ device_owner: 'compute:nova', 'binding:host_id': 'compute0' },
   })
-  if (isTold) await plug(cloud, id)
+  if (isSynced) await plug(cloud, id)
   const tookMs = performance.now() - startMs
   // Neutron's remaining work for this port must not slow down the next one.
-  if (isTold) assert(await cloud.becomes(`ports/${id}`, 'ACTIVE'))
+  if (isSynced) assert(await cloud.becomes(`ports/${id}`, 'ACTIVE'))
   await cloud.call('DELETE', `ports/${id}`)
-  if (isTold) await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
+  if (isSynced) await cloud.host(0).run('ip', 'link', 'delete', tapOf(id))
   return tookMs
 }
 
@@ -85,11 +85,11 @@ mariadb neutron -e 'delete from standardattributes where id > 1000000'`)
   return { name: 'full-sync', unit: 's', ours, peer: null, goal: 10, better: 'lower' }
 }
 
-/** Patches the driver to bind ports named `untold` without notifying an agent, which yields Neutron's baseline. */
+/** Patches the driver to bind ports named `baseline` without notifying an agent, which yields Neutron's baseline. */
 async function muteDriver(cloud: Cloud): Promise<void> {
   await cloud.controller.sh(`cd /usr/lib/python3/dist-packages/midonet_openstack/neutron
-sed -i "/def _tell_port/a\\        if context.current['name'] == 'untold': return" mechanism.py
-grep -q untold mechanism.py
+sed -i "/def _tell_port/a\\        if context.current['name'] == 'baseline': return" mechanism.py
+grep -q baseline mechanism.py
 systemctl restart neutron-api`)
   await cloud.serves('agents')
 }

@@ -54,15 +54,15 @@ async function call(command: string, input: object | string, env: object = {}): 
 interface FakeAgent {
   readonly env: { readonly MIDONET_RUN_DIR: string }
   readonly dir: string
-  readonly heard: Record<string, unknown>[]
+  readonly received: Record<string, unknown>[]
 }
 
 /** Starts a fake agent that returns the same response to every request. */
 async function agent(t: ExecutionContext, answer: object): Promise<FakeAgent> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-cni-'))
-  const heard: Record<string, unknown>[] = []
+  const received: Record<string, unknown>[] = []
   const server = createServer(async (incoming, response) => {
-    heard.push(JSON.parse(await text(incoming)))
+    received.push(JSON.parse(await text(incoming)))
     response.end(JSON.stringify(answer))
   })
   await new Promise<void>((resolve) => server.listen(join(dir, 'agent.sock'), resolve))
@@ -70,7 +70,7 @@ async function agent(t: ExecutionContext, answer: object): Promise<FakeAgent> {
     server.close()
     rmSync(dir, { recursive: true, force: true })
   })
-  return { env: { MIDONET_RUN_DIR: dir }, dir, heard }
+  return { env: { MIDONET_RUN_DIR: dir }, dir, received }
 }
 
 /** Writes an IPAM plugin as a shell script, which reads its command from $CNI_COMMAND. */
@@ -156,23 +156,23 @@ test('a result survives conversion to each version and back', (t) => {
 })
 
 test("the agent receives the runtime's request, and its error is returned", async (t) => {
-  const { env, heard } = await agent(t, { result })
+  const { env, received } = await agent(t, { result })
   const dns = { nameservers: ['10.9.0.1'] }
   const { status, out } = await call('ADD', { ...config, dns }, { ...env, CNI_ARGS: 'IP=10.9.0.2' })
   t.is(status, 0)
   t.like(out, { cniVersion: '1.1.0', dns, interfaces: result.interfaces })
-  t.like(heard[0], { command: 'ADD', network: 'blue', container: 'c1', args: 'IP=10.9.0.2' })
-  t.like(heard[0]?.netns, { path: '/proc/self/ns/net', pid: process.pid })
+  t.like(received[0], { command: 'ADD', network: 'blue', container: 'c1', args: 'IP=10.9.0.2' })
+  t.like(received[0]?.netns, { path: '/proc/self/ns/net', pid: process.pid })
   const refusing = await agent(t, { error: { code: 101, msg: 'it is there' } })
   const refused = await call('ADD', config, refusing.env)
   t.deepEqual(refused, { status: 1, out: { cniVersion: '1.1.0', code: 101, msg: 'it is there' } })
 })
 
 test('DEL needs no namespace', async (t) => {
-  const { env, heard } = await agent(t, {})
+  const { env, received } = await agent(t, {})
   const done = await call('DEL', config, { ...env, CNI_NETNS: '' })
   t.deepEqual(done, { status: 0, out: {} })
-  t.false('netns' in (heard[0] ?? {}))
+  t.false('netns' in (received[0] ?? {}))
 })
 
 test('an IPAM plugin allocates the addresses, and releases them if the agent fails', async (t) => {
@@ -183,12 +183,12 @@ test('an IPAM plugin allocates the addresses, and releases them if the agent fai
   const own = { ...refusing.env, CNI_PATH: `/nonexistent:${dir}` }
   const { out } = await call('ADD', { ...config, ipam: { type: 'pool' } }, own)
   t.is(out.code, 103)
-  t.like(refusing.heard[0]?.ipam, { ips: [{ address: '10.1.0.5/24', gateway: '10.1.0.1' }] })
+  t.like(refusing.received[0]?.ipam, { ips: [{ address: '10.1.0.5/24', gateway: '10.1.0.1' }] })
   t.deepEqual(readFileSync(`${dir}/log`, 'utf8').trim().split('\n'), ['ADD c1', 'DEL c1'])
 })
 
 test('an older IPAM plugin is called with its own version, and its errors are quoted', async (t) => {
-  const { env, dir, heard } = await agent(t, { result })
+  const { env, dir, received } = await agent(t, { result })
   const own = { ...env, CNI_PATH: dir }
   plugin(
     dir,
@@ -199,7 +199,7 @@ VERSION*) echo '{"supportedVersions":["0.3.1","0.4.0"]}';;
 *) echo '{"code":1,"msg":"too new"}'; exit 1;; esac`,
   )
   t.is((await call('ADD', { ...config, ipam: { type: 'old' } }, own)).status, 0)
-  t.like(heard[0]?.ipam, { ips: [{ address: '10.1.0.6/24' }] })
+  t.like(received[0]?.ipam, { ips: [{ address: '10.1.0.6/24' }] })
   plugin(dir, 'full', `echo '{"code":104,"msg":"no address","details":"all taken"}'; exit 1`)
   const { out } = await call('ADD', { ...config, ipam: { type: 'full' } }, own)
   t.like(out, { code: 104, msg: 'IPAM plugin full: no address: all taken' })
@@ -225,11 +225,11 @@ test('GC sends DEL for each stale attachment to an IPAM plugin without GC suppor
 })
 
 test('GC accepts a null or missing attachment list', async (t) => {
-  const { env, heard } = await agent(t, { removed: [] })
+  const { env, received } = await agent(t, { removed: [] })
   for (const values of [{ 'cni.dev/valid-attachments': null }, {}])
     t.deepEqual(await call('GC', { ...config, ...values }, env), { status: 0, out: {} })
   t.deepEqual(
-    heard.map(({ attachments }) => attachments),
+    received.map(({ attachments }) => attachments),
     [[], []],
   )
 })
@@ -250,7 +250,7 @@ test('GC sends DEL to an IPAM plugin that ignores GC, and continues after a fail
 })
 
 test('an IPAM plugin receives DEL after its ADD fails', async (t) => {
-  const { env, dir, heard } = await agent(t, { result })
+  const { env, dir, received } = await agent(t, { result })
   const script = `echo $CNI_COMMAND >>${dir}/log; [ $CNI_COMMAND = DEL ] || exit 1`
   plugin(dir, 'half', script)
   const { out } = await call(
@@ -260,7 +260,7 @@ test('an IPAM plugin receives DEL after its ADD fails', async (t) => {
   )
   t.like(out, { code: 11, msg: 'IPAM plugin half: exited with status 1' })
   t.deepEqual(readFileSync(`${dir}/log`, 'utf8').trim().split('\n'), ['ADD', 'DEL'])
-  t.deepEqual(heard, [])
+  t.deepEqual(received, [])
 })
 
 test(`any input yields one JSON object with a code (seed ${seed})`, async (t) => {

@@ -68,19 +68,19 @@ interface Line {
 
 async function tcpLine(host: string, port: number): Promise<Line> {
   const socket = await openTcp(host, port)
-  let heard = ''
+  let received = ''
   // Delayed replies arrive together, so each name is counted once.
   socket.on('data', (chunk) => {
-    heard = [...new Set(String(chunk))].join('')
+    received = [...new Set(String(chunk))].join('')
   })
   socket.on('error', (error) => {
-    heard = codeOf(error)
+    received = codeOf(error)
   })
   return lineOf(
     () => socket.write('x'),
-    () => heard.slice(),
+    () => received.slice(),
     () => {
-      heard = '-'
+      received = '-'
     },
   )
 }
@@ -89,27 +89,27 @@ async function udpLine(host: string, port: number): Promise<Line> {
   const socket = createSocket('udp4')
   socket.connect(port, host)
   await once(socket, 'connect')
-  let heard = ''
+  let received = ''
   socket.on('message', (message) => {
-    heard = String(message)
+    received = String(message)
   })
   socket.on('error', (error) => {
-    heard = codeOf(error)
+    received = codeOf(error)
   })
   return lineOf(
     () => socket.send('x'),
-    () => heard.slice(),
+    () => received.slice(),
     () => {
-      heard = '-'
+      received = '-'
     },
   )
 }
 
-function lineOf(send: () => unknown, heard: () => string, forget: () => void): Line {
+function lineOf(send: () => unknown, received: () => string, forget: () => void): Line {
   return {
     send: () => void send(),
     take() {
-      const text = heard()
+      const text = received()
       forget()
       return text === '' ? '-' : text
     },
@@ -120,9 +120,9 @@ async function talk(line: Line, stopFile: string): Promise<void> {
   for (let left = limitTalk; left > 0 && !existsSync(stopFile); left--) {
     line.send()
     await sleep(pauseMs)
-    const heard = line.take()
-    process.stdout.write(`${heard} `)
-    if (heard.startsWith('error')) break
+    const received = line.take()
+    process.stdout.write(`${received} `)
+    if (received.startsWith('error')) break
   }
   process.stdout.write('\n')
   process.exit(0)

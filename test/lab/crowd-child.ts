@@ -35,9 +35,9 @@ async function open(host: string, port: number, count: number): Promise<void> {
     while (sockets.length < count) {
       const socket = connect({ host, port })
       sockets.push(socket)
-      const told = await ask(socket)
-      if (told === undefined) return
-      seen.push(told)
+      const reply = await ask(socket)
+      if (reply === undefined) return
+      seen.push(reply)
     }
   })
   await Promise.all(turns)

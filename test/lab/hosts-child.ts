@@ -1,7 +1,7 @@
 /**
  * Sockets for endpoints on several hosts, and forged tunnel packets:
  *
- *   hear PORT GROUP                       reply to each datagram, including those to the multicast group
+ *   serve PORT GROUP                      reply to each datagram, including those to the multicast group
  *   call ADDRESS PORT COUNT WITNESS…      send one datagram, wait for COUNT replies and for each witness
  *                                         to reply to a sentinel, and print who replied to the datagram
  *   forge ADDRESS KEY MAC                 send a broadcast frame in a VXLAN header with that key
@@ -13,7 +13,7 @@ import { slowness } from './slowness.ts'
 const [what = '', ...rest] = process.argv.slice(2)
 const ready = (): boolean => process.stdout.write('ready\n')
 
-function hear(port: number, group: string): void {
+function serve(port: number, group: string): void {
   const socket = createSocket({ type: 'udp4', reuseAddr: true })
   socket.on('message', (message, { address, port: from }) => socket.send(message, from, address))
   socket.bind(port, () => {
@@ -24,7 +24,7 @@ function hear(port: number, group: string): void {
 
 async function call(address: string, port: number, count: number, witnesses: readonly string[]) {
   const socket = createSocket('udp4')
-  const [heard, awaited] = [new Set<string>(), new Set(witnesses)]
+  const [received, awaited] = [new Set<string>(), new Set(witnesses)]
   socket.bind(0, () => {
     socket.setBroadcast(true)
     socket.setMulticastTTL(4)
@@ -35,12 +35,12 @@ async function call(address: string, port: number, count: number, witnesses: rea
     for await (const [message, from] of on(socket, 'message', { signal })) {
       if (String(message) === 'sentinel') awaited.delete(from.address)
       // A witness that received the datagram answers it before it answers the sentinel.
-      else if (heard.add(from.address).size === count)
+      else if (received.add(from.address).size === count)
         for (const witness of witnesses) socket.send('sentinel', port, witness)
       if (awaited.size === 0) break
     }
   } finally {
-    process.stdout.write(`${[...heard].sort().join(' ')}\n`)
+    process.stdout.write(`${[...received].sort().join(' ')}\n`)
     socket.close()
   }
 }
@@ -55,6 +55,6 @@ function forge(address: string, key: number, mac: string): void {
   socket.send(Buffer.concat([header, frame]), 4789, address, () => socket.close())
 }
 
-if (what === 'hear') hear(Number(rest[0]), rest[1] ?? '')
+if (what === 'serve') serve(Number(rest[0]), rest[1] ?? '')
 else if (what === 'call') await call(rest[0] ?? '', Number(rest[1]), Number(rest[2]), rest.slice(3))
 else forge(rest[0] ?? '', Number(rest[1]), rest[2] ?? '')

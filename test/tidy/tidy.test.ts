@@ -1,4 +1,4 @@
-/** The house rules that a machine can check: who may import whom, and what no file may hold. */
+/** The project rules that can be checked mechanically: layering, banned constructs and size limits. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, relative } from 'node:path'
 import test from 'ava'
@@ -25,7 +25,7 @@ const client = ['text', 'cli'] as const
  * The layers from the bottom up: a folder or a file, followed by the lower layers that it may import. A
  * subfolder belongs to the layer of its parent unless it is listed. Files at the root may import anything.
  */
-const floors: readonly (readonly [folder: string, ...below: readonly string[]])[] = [
+const layers: readonly (readonly [folder: string, ...below: readonly string[]])[] = [
   ['packet'],
   ['text'],
   ['topology', 'packet', 'text'],
@@ -83,9 +83,9 @@ const floors: readonly (readonly [folder: string, ...below: readonly string[]])[
   ],
   ['cli/midonet', ...client, 'topology', 'datapath/linux', 'api', 'agent'],
 ]
-const folders = floors.map(([folder]) => folder)
+const folders = layers.map(([folder]) => folder)
 
-/** Packages, and the one place that may import each. */
+/** The third-party packages, each with the files or folders that may import it. */
 const packages: Record<string, readonly string[]> = {
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
@@ -140,19 +140,19 @@ function read(path: string): Source {
   return { path, text, imports }
 }
 
-/** The file that an import names. */
+/** Resolves an import to a file. */
 function resolve(path: string, target: string): string {
   return relative(root, join(root, dirname(path), target))
 }
 
-/** The floor that a file is on; empty for files at the root. */
+/** Returns the layer of a file, or an empty string for a file at the root. */
 function folderOf(path: string): string {
   for (let folder = path; folder !== '.'; folder = dirname(folder))
     if (folders.includes(folder)) return folder
   return ''
 }
 
-/** Every import that goes up, or past what a folder may see, as `file imports target`. */
+/** Lists the imports that violate the layering, as `file imports target`. */
 function wrongImports(all: readonly Source[]): string[] {
   return all.flatMap(({ path, imports }) =>
     imports.filter((target) => !isAllowed(path, target)).map((t) => `${path} imports ${t}`),
@@ -168,21 +168,21 @@ function isAllowed(path: string, target: string): boolean {
   }
   const to = resolve(path, target)
   if (folder === '' || folderOf(to) === folder) return true
-  const [, ...below] = floors[folders.indexOf(folder)] ?? ['']
+  const [, ...below] = layers[folders.indexOf(folder)] ?? ['']
   return below.includes(to) || below.includes(folderOf(to))
 }
 
-test('each floor rests on floors below it', (t) => {
-  for (const [at, [folder, ...below]] of floors.entries())
+test('each layer lists only lower layers', (t) => {
+  for (const [at, [folder, ...below]] of layers.entries())
     for (const one of below)
       t.true(folders.slice(0, at).includes(folderOf(one)), `${folder} imports ${one}`)
 })
 
-test('imports go down', (t) => {
+test('all imports follow the layering', (t) => {
   t.deepEqual(wrongImports(sources), [])
 })
 
-test('a wrong import is found', (t) => {
+test('a layering violation is detected', (t) => {
   const bad = (path: string, target: string) =>
     wrongImports([{ path, text: '', imports: [target] }])
   t.is(bad('packet/arp.ts', '../topology/model.ts').length, 1)
@@ -199,46 +199,46 @@ test('a wrong import is found', (t) => {
   t.is(bad('forwarder/forwarder.ts', './sync/sync.ts').length, 0)
 })
 
-/** The shortest circle of files that import each other, types included; undefined when there is none. */
-function findCircle(all: readonly Source[]): readonly string[] | undefined {
+/** Returns the shortest import cycle, including type imports, or undefined if there is none. */
+function findCycle(all: readonly Source[]): readonly string[] | undefined {
   const imports = new Map(all.map((one) => [one.path, ownImports(one)]))
   let shortest: readonly string[] | undefined
   for (const start of imports.keys()) {
-    const ways = [[start]]
+    const paths = [[start]]
     const seen = new Set<string>()
-    for (let way = ways.shift(); way !== undefined; way = ways.shift()) {
-      if (shortest !== undefined && way.length + 1 >= shortest.length) break
-      for (const next of imports.get(way.at(-1) ?? '') ?? []) {
+    for (let path = paths.shift(); path !== undefined; path = paths.shift()) {
+      if (shortest !== undefined && path.length + 1 >= shortest.length) break
+      for (const next of imports.get(path.at(-1) ?? '') ?? []) {
         if (next === start) {
-          shortest = [...way, start]
+          shortest = [...path, start]
           break
         }
         if (seen.has(next)) continue
         seen.add(next)
-        ways.push([...way, next])
+        paths.push([...path, next])
       }
     }
   }
   return shortest
 }
 
-/** The files of ours that a file imports. */
+/** Returns the project files that a file imports. */
 function ownImports({ path, imports }: Source): readonly string[] {
   return imports.filter((target) => target.startsWith('.')).map((target) => resolve(path, target))
 }
 
-test('no files import each other in a circle', (t) => {
-  t.is(findCircle(sources)?.join(' -> '), undefined)
+test('there are no import cycles', (t) => {
+  t.is(findCycle(sources)?.join(' -> '), undefined)
 })
 
-test('the shortest circle is found', (t) => {
+test('the shortest cycle is detected', (t) => {
   const file = (path: string, ...imports: readonly string[]) => ({ path, text: '', imports })
   const long = [file('a/a.ts', './b.ts'), file('a/b.ts', '../c/c.ts'), file('c/c.ts', '../a/a.ts')]
-  t.deepEqual(findCircle(long), ['a/a.ts', 'a/b.ts', 'c/c.ts', 'a/a.ts'])
+  t.deepEqual(findCycle(long), ['a/a.ts', 'a/b.ts', 'c/c.ts', 'a/a.ts'])
   const short = [file('d.ts', './e.ts', './a/a.ts'), file('e.ts', './d.ts')]
-  t.deepEqual(findCircle([...long, ...short]), ['d.ts', 'e.ts', 'd.ts'])
+  t.deepEqual(findCycle([...long, ...short]), ['d.ts', 'e.ts', 'd.ts'])
   t.is(
-    findCircle([file('a.ts', './b.ts', './c.ts'), file('b.ts', './c.ts'), file('c.ts')]),
+    findCycle([file('a.ts', './b.ts', './c.ts'), file('b.ts', './c.ts'), file('c.ts')]),
     undefined,
   )
 })
@@ -246,16 +246,16 @@ test('the shortest circle is found', (t) => {
 const banned: readonly (readonly [RegExp, string, (path: string) => boolean])[] = [
   [/throw new (Type|Range)?Error\(/, 'a bare error: give it a class with a code', () => true],
   [/@ts-(ignore|expect-error)/, 'an escape from the type system', () => true],
-  [/\b(TODO|FIXME|XXX|HACK)\b/, 'a left-over', () => true],
+  [/\b(TODO|FIXME|XXX|HACK)\b/, 'an unfinished-work marker', () => true],
   [/(?<!\.)\bexec(Sync)?\(|shell: true/, 'a shell', () => true],
   [
     /\b(Date\.now|new Date|Math\.random|performance\.now|await |async )/,
-    'a clock, dice or waiting',
+    'a clock, randomness or asynchrony in pure code',
     isPure,
   ],
 ]
 
-/** What takes time and dice as values: the same input has the same outcome. */
+/** Returns true for code that must be deterministic, and so receives time and randomness as arguments. */
 function isPure(path: string): boolean {
   return (
     /^(packet|simulator|forwarder|driver\/neutron\/translate)\//.test(path) ||
@@ -263,7 +263,7 @@ function isPure(path: string): boolean {
   )
 }
 
-test('no file holds what is banned', (t) => {
+test('no file uses a banned construct', (t) => {
   const found = sources.flatMap(({ path, text }) =>
     banned
       .filter(([, , applies]) => applies(path))
@@ -278,7 +278,7 @@ test('no file holds what is banned', (t) => {
   t.deepEqual(found, [])
 })
 
-test('a managed plugin’s socket is open before much is loaded', (t) => {
+test('a managed plugin opens its socket before loading the agent', (t) => {
   const loaded = new Set(['main.ts'])
   const packagesLoaded = new Set<string>()
   for (const path of loaded)
@@ -300,7 +300,7 @@ function isCode(line: string): boolean {
 
 const limits = { fileLines: 600, functionLines: 70, columns: 120 } as const
 
-/** Longer functions that are one table: a case or an instruction a line. */
+/** The long functions that are essentially tables, with one case or step per line. */
 const tables: ReadonlySet<string> = new Set([
   'agent/run.ts runAgent',
   'driver/driver.ts startDriver',
@@ -311,7 +311,7 @@ const tables: ReadonlySet<string> = new Set([
   'datapath/ovs/plain-key.ts readPlainKey',
 ])
 
-test('files, functions and lines can be taken in', (t) => {
+test('files, functions and lines are within the size limits', (t) => {
   const long = sources.flatMap(({ path, text }) => {
     const lines = text.trimEnd().split('\n')
     const wide = lines.filter((line) => line.length > limits.columns)
@@ -333,7 +333,7 @@ test('a long function is found', (t) => {
   t.deepEqual(longFunctions(['export function go() {', ...body.slice(2), '}']), [])
 })
 
-/** Functions and methods by name: formatted, each ends with a brace below its first letter. */
+/** Finds long functions and methods. In formatted code, each ends with a brace at its own indentation. */
 function longFunctions(lines: readonly string[]): string[] {
   return lines.flatMap((line, at) => {
     const head =

@@ -93,7 +93,7 @@ test.serial('TCP works in both directions', async (t) => {
 
 test.serial('broadcast and multicast reach exactly the endpoints of the bridge', async (t) => {
   for (const { name } of stations)
-    await hosts.serve(name, process.execPath, child, 'hear', '7777', group)
+    await hosts.serve(name, process.execPath, child, 'serve', '7777', group)
   // Linux receives its own broadcasts and multicasts.
   const others = ['a', 'b', 'c'].map((name) => addressOf(stationOf(name))).join(' ')
   const witnesses = ['d', 'e', 'f'].map((name) => addressOf(stationOf(name))).join(' ')

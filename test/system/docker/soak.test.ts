@@ -57,12 +57,12 @@ function run(random: Random, name: string): string[] {
   return ['run', '-d', ...options, image, 'sleep', random.below(5) === 0 ? '0.3' : '100000']
 }
 
-interface Told {
+interface Report {
   readonly done: boolean
   readonly line: string
 }
 
-async function operate(random: Random): Promise<Told> {
+async function operate(random: Random): Promise<Report> {
   const name = random.pick(names) ?? ''
   const args = random.pick(kinds)?.(random, name) ?? []
   const { code, stderr } = await engine.docker(...args)
@@ -85,7 +85,7 @@ test(`random operations leak nothing (seed ${seed})`, async (t) => {
   t.timeout(soakMs + 10 * 60_000)
   const before = await engine.leftovers()
   const random = randomOf(seed)
-  const reports: Told[] = []
+  const reports: Report[] = []
   let done = 0
   const end = performance.now() + (isLong ? soakMs : 0)
   const isDue = (round: number) =>

@@ -266,8 +266,8 @@ test.serial('a connection to a VIP survives 15 idle minutes', async (t) => {
   // Some connections reach the local member, and some the remote one.
   const talks = Array.from({ length: 12 }, (_, number) => ({ at: number % 2, number }))
   const script = `(echo one; sleep ${idleMs / 1000}; echo two; sleep 5) | nc 10.99.0.1 80`
-  const heard = await Promise.all(talks.map(({ at }) => inside(at, `shop${at}`, script)))
-  for (const [index, text] of heard.entries())
+  const received = await Promise.all(talks.map(({ at }) => inside(at, `shop${at}`, script)))
+  for (const [index, text] of received.entries())
     t.is(text, 'one\ntwo\n', JSON.stringify(talks[index]))
   const removed = await engine(0).midonet('cli', '-e', 'load-balancer idle delete')
   t.is(removed.code, 0, removed.stderr)

@@ -549,11 +549,14 @@ test.serial('mm-ctl may be called twice, and waits for an agent that restarts', 
   )
 })
 
-test.serial('unplugged, a port is DOWN and its TAP is gone; all is well', async (t) => {
-  await plug()
-  t.notRegex(await nova(cloud, 1, 'unplug', two.port), /ERROR/)
-  t.not((await cloud.host(1).run('ip', 'link', 'show', two.tap)).code, 0)
-  await cloud.becomes(`ports/${two.port.id}`, 'DOWN')
-  t.deepEqual((await cloud.host(0).status()).problems, [])
-  t.notRegex(await cloud.controller.log(), /ERROR midonet/)
-})
+test.serial(
+  'an unplugged port is DOWN, its TAP is removed, and there are no problems',
+  async (t) => {
+    await plug()
+    t.notRegex(await nova(cloud, 1, 'unplug', two.port), /ERROR/)
+    t.not((await cloud.host(1).run('ip', 'link', 'show', two.tap)).code, 0)
+    await cloud.becomes(`ports/${two.port.id}`, 'DOWN')
+    t.deepEqual((await cloud.host(0).status()).problems, [])
+    t.notRegex(await cloud.controller.log(), /ERROR midonet/)
+  },
+)

@@ -111,14 +111,14 @@ function createService(random: Random): readonly string[] {
 
 const port = (random: Random) => 8100 + random.below(3)
 
-interface Told {
+interface Report {
   readonly done: boolean
   readonly line: string
   /** Docker's error output. */
   readonly error: string
 }
 
-async function operate(random: Random): Promise<Told> {
+async function operate(random: Random): Promise<Report> {
   const index = random.below(3)
   const args = random.pick(kinds)?.(random) ?? []
   const { code, stderr } = await swarm.machine(index).docker(...args)
@@ -173,7 +173,7 @@ const deaths = {
   },
 } as const
 
-async function disturb(random: Random): Promise<Told> {
+async function disturb(random: Random): Promise<Report> {
   const index = random.below(3)
   const [what, happen] = random.pick(Object.entries(deaths)) ?? ['', async () => undefined]
   await happen(swarm.machine(index))
@@ -196,7 +196,7 @@ async function waitUntilHealthy(index: number, when: string): Promise<void> {
 }
 
 /** Runs rounds of operations for the duration of a soak, and at least until the first fault. */
-async function churn(random: Random, reports: Told[]): Promise<void> {
+async function churn(random: Random, reports: Report[]): Promise<void> {
   const end = performance.now() + soakMs
   for (let round = 1; round <= disturbEvery || performance.now() < end; round++) {
     // The seeds are drawn before the operations run, so that a run is reproducible.
@@ -237,7 +237,7 @@ async function assertServes(t: ExecutionContext): Promise<void> {
 
 test.serial(`nothing is left after random operations and faults (seed ${seed})`, async (t) => {
   t.timeout(soakMs + 20 * 60_000)
-  const reports: Told[] = []
+  const reports: Report[] = []
   t.teardown(() => {
     if (!t.passed) t.log(reports.map(({ line }) => line).join('\n'), swarm.log())
   })
