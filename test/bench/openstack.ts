@@ -88,7 +88,7 @@ mariadb neutron -e 'delete from standardattributes where id > 1000000'`)
 /** Patches the driver to bind ports named `baseline` without notifying an agent, which yields Neutron's baseline. */
 async function muteDriver(cloud: Cloud): Promise<void> {
   await cloud.controller.sh(`cd /usr/lib/python3/dist-packages/midonet_openstack/neutron
-sed -i "/def _tell_port/a\\        if context.current['name'] == 'baseline': return" mechanism.py
+sed -i "/def _notify_port/a\\        if context.current['name'] == 'baseline': return" mechanism.py
 grep -q baseline mechanism.py
 systemctl restart neutron-api`)
   await cloud.serves('agents')

@@ -64,13 +64,13 @@ class MidonetMechanismDriver(api.MechanismDriver):
         # The revision of that object has increased too.
         changes.notify(context._plugin_context, 'networks', context.current['network_id'])
 
-    def _tell_port(self, context: Any) -> None:
+    def _notify_port(self, context: Any) -> None:
         changes.notify(context._plugin_context, 'ports', context.current['id'])
 
     create_network_postcommit = update_network_postcommit = _tell_network
     delete_network_postcommit = _tell_network
     create_subnet_postcommit = update_subnet_postcommit = delete_subnet_postcommit = _tell_subnet
-    create_port_postcommit = update_port_postcommit = delete_port_postcommit = _tell_port
+    create_port_postcommit = update_port_postcommit = delete_port_postcommit = _notify_port
 
 
 class QosDriver(qos_base.DriverBase):
