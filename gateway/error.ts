@@ -24,7 +24,7 @@ export function stopped(): GatewayError {
   return new GatewayError('STOPPED', 'the agent is stopping')
 }
 
-/** Any fault as one of the gateway, with the first one as its cause. */
+/** Converts any error to a `GatewayError`, with the original error as its cause. */
 export function asGatewayError(error: unknown): GatewayError {
   if (error instanceof GatewayError) return error
   const message = errorMessage(error)

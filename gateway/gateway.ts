@@ -42,32 +42,38 @@ import { missingUplinks, needsPlan, planUplinks, subnetsReached } from './uplink
 
 const log = createDebug('midonet:gateway')
 
+/** The timeouts and limits of the gateway. */
 export const limits = {
   /** The time after which a caller that waits for a change gets an error. */
   settledMs: 15_000,
-  /** Between two looks at links, routes and rules without a change. */
+  /** The interval for checking links, routes and rules while the store does not change. */
   checkMs: 3_000,
   repairs: 1_000,
   waiting: 4_096,
 } as const
 
+/** The settings and dependencies of the gateway. */
 export interface GatewaySettings {
   readonly store: Store
   readonly links: Links
   readonly hostId: string
-  /** Without it, UDP clients of a published port that never pause stay with who had it before. */
+  /**
+   * The kernel's conntrack table. Without it, a continuously sending UDP client stays with a port's previous
+   * target.
+   */
   readonly connections?: Connections
   readonly fastPath?: FastPathParts
-  /** Where removals wait that are more than usual. */
+  /** The guard that holds back unusually large removals. */
   readonly held?: HeldRemovals
-  /** Replaces `limits.checkMs`; for tests. */
+  /** Overrides `limits.checkMs` in tests. */
   readonly checkMs?: number | undefined
-  /** How commands are run; for tests. */
+  /** Overrides how commands are run in tests. */
   readonly run?: Run
-  /** Where kernel settings are; for tests. */
+  /** Overrides the kernel settings in tests. */
   readonly settings?: Settings
 }
 
+/** The uplinks, the number of port mappings and the problems of the gateway. */
 export interface GatewayStatus {
   readonly uplinks: readonly {
     readonly router: string
@@ -76,10 +82,11 @@ export interface GatewayStatus {
     readonly subnets: readonly string[]
   }[]
   readonly publications: number
-  /** What does not work now, in sentences; empty when all is well. */
+  /** The current problems. */
   readonly problems: readonly Problem[]
 }
 
+/** A running gateway. */
 export interface Gateway {
   /** Resolves when the host reflects every change up to `revision`. @throws GatewayError */
   settled(revision: Revision): Promise<void>
@@ -87,10 +94,10 @@ export interface Gateway {
   readonly repairs: readonly Repair[]
   /** The number of completed comparisons of the host with the store. */
   readonly passes: number
-  /** Where this host's rules lead a TCP port that is published on [::1]. */
+  /** Returns the target of a TCP port that is published on [::1]. */
   wayTo(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
-  /** Undefined where it is off. Counts its connections, which takes milliseconds. */
+  /** Undefined if the fast path is off. Reading this counts the connections, which takes milliseconds. */
   readonly fastPath: FastPathStatus | undefined
   /** Stops watching and repairing. Links and rules stay in place and keep working. */
   close(): Promise<void>
@@ -127,7 +134,7 @@ class HostGateway implements Gateway {
   readonly #settings: Settings
   readonly #connections: Connections | undefined
   readonly #departures: UplinkCollector
-  /** UDP ports whose connections must be forgotten once the new rules are in force. */
+  /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
   readonly #moved = new Set<number>()
   readonly #nftables: Nftables
   readonly #firewalls: Firewalls
@@ -136,11 +143,11 @@ class HostGateway implements Gateway {
   readonly #repairs: Repair[] = []
   readonly #waiting = new Set<Waiting>()
   #state: DesiredState = { uplinks: [], publications: [] }
-  /** The newest revision with a change that matters here, and the newest the host reflects. */
+  /** The latest revision with a relevant change. `#applied` is the latest revision that the host reflects. */
   #relevant: Revision
   #applied: Revision = -1
   #problem: string | undefined
-  /** Subnets that the host has its own networks for, with their interfaces. */
+  /** The subnets that conflict with a network of the host, each with that network's interface. */
   #contested: ReadonlyMap<string, string> = new Map()
   #working: Promise<void> | undefined
   #again = false
@@ -242,7 +249,7 @@ class HostGateway implements Gateway {
     this.#wake()
   }
 
-  /** Whether a change can alter what the host should look like. */
+  /** Returns whether a change can affect the desired state of the host. */
   #matters(change: Change): boolean {
     switch (change.kind) {
       case 'network':
@@ -270,7 +277,7 @@ class HostGateway implements Gateway {
         return isOthersRoute(change.value) || isOthersRoute(change.before)
       case 'port':
       case 'binding':
-        // Taken away from under an uplink.
+        // The port or binding of an uplink was deleted.
         return change.value === undefined && this.#state.uplinks.some(({ id }) => id === change.id)
       case 'host':
       case 'bridge':
@@ -308,7 +315,7 @@ class HostGateway implements Gateway {
     }
   }
 
-  /** Whether an endpoint has published ports, or ways of its own on this host. */
+  /** Returns whether an endpoint has published ports, or needs individual routes or rules on this host. */
   #isServed(endpoint: Endpoint | undefined): boolean {
     if (endpoint === undefined) return false
     if (endpoint.publications.length > 0) return true
@@ -317,7 +324,7 @@ class HostGateway implements Gateway {
     return uplinks.some(({ isShared, own }) => isShared || own.kept.length > 0)
   }
 
-  /** One at a time; what comes meanwhile is done in one more round. */
+  /** Requests a reconciliation. Requests that arrive while one is running are coalesced into one more. */
   #wake(): void {
     if (this.#closed) return
     this.#again = true
@@ -326,7 +333,7 @@ class HostGateway implements Gateway {
 
   async #work(): Promise<void> {
     clearTimeout(this.#timer)
-    // Not at once: changes of one moment are taken together.
+    // Yielding first batches the changes of the same tick.
     await Promise.resolve()
     while (this.#again && !this.#closed) {
       this.#again = false
@@ -340,7 +347,7 @@ class HostGateway implements Gateway {
   }
 
   async #round(): Promise<void> {
-    // Without a change since the last round everything that is not as it should be is a repair.
+    // If the store has not changed since the last reconciliation, every difference is a repair.
     const settled = this.#applied >= this.#relevant
     const { revision } = this.#store
     try {
@@ -359,7 +366,7 @@ class HostGateway implements Gateway {
     }
   }
 
-  /** Brings the store's uplinks in line with its networks; says whether it had to. */
+  /** Updates the uplinks in the store to match its networks. Returns whether anything had to change. */
   async #plan(kept: ReadonlySet<string>): Promise<boolean> {
     this.#contested = contestedSubnets(this.#links, subnetsReached(this.#store, this.#host))
     const around = { kept, foreign: new Set(this.#contested.keys()) }
@@ -368,7 +375,8 @@ class HostGateway implements Gateway {
     for (const pair of missingUplinks(this.#store, this.#host)) ensurePair(this.#links, pair)
     const held = this.#links.addresses().map(({ cidr }) => cidr)
     const routed = this.#links.routes().map(({ dst }) => dst)
-    // Also a host with a route to all of 169.254.0.0/16 (Zeroconf) has room for a /30 of ours.
+    // Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the
+    // pool.
     const taken = [...held, ...routed].filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
     await this.#store.transact((draft) => planUplinks(draft, this.#host, taken.map(toCidr), around))
     return true
@@ -384,7 +392,7 @@ class HostGateway implements Gateway {
       log('%s', what)
       if (repairing) this.#repaired(what)
     }
-    // Rules of an agent before this one are all that is known of these.
+    // The rules of the previous agent are the only record of the retained uplinks, so they are left in place.
     if (state.uplinks.length === 0 && kept.size > 0) return
     const needed = state.uplinks.length > 0
     const speaks6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
@@ -394,7 +402,7 @@ class HostGateway implements Gateway {
     }
     noted(await this.#firewalls.look(families, checking))
     const { surroundings } = this.#firewalls
-    // First: it must know of a published UDP port before the host leads questions there.
+    // The fast path must know a published UDP port before the host forwards requests to it.
     await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
     // Containers on Docker's own bridges must not reach the tunnels either.
     const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && surroundings.closed.length > 0
@@ -405,7 +413,8 @@ class HostGateway implements Gateway {
     this.#moved.clear()
     if (checking && (await this.#nftables.repair()))
       this.#repaired('nftables: table inet midonet restored')
-    // What our table closes is closed before others let all through to it.
+    // The table is applied first, because it must filter the traffic that the other firewalls then let
+    // through.
     noted(await this.#firewalls.open(families))
   }
 
@@ -413,7 +422,7 @@ class HostGateway implements Gateway {
     recordRepair(this.#repairs, limits.repairs, what)
   }
 
-  /** Answers those who wait for `revision` or an earlier one. */
+  /** Resolves or rejects the callers that wait for `revision` or an earlier revision. */
   #endWaiting(revision: Revision, error?: GatewayError): void {
     for (const waiting of this.#waiting) {
       if (waiting.revision > revision) continue
@@ -425,7 +434,7 @@ class HostGateway implements Gateway {
   }
 }
 
-/** One that is not written for uplinks alone: a default, or to what is behind a container. */
+/** Returns whether a route affects uplinks: a default route, or a route to a subnet behind a container. */
 function isOthersRoute(route: Route | undefined): boolean {
   if (route === undefined) return false
   return route.dst.endsWith('/0') || (route.gateway !== undefined && !isUplinkRoute(route))

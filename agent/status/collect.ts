@@ -6,12 +6,14 @@ import { basename } from 'node:path'
 import type { Links } from '../../datapath/link.ts'
 import type { Driver } from '../../driver/driver.ts'
 import type { DockerNetwork, DockerView } from '../../driver/engine/docker.ts'
+import { collectNames } from '../../driver/engine/names.ts'
 import { type TakenSpace, takenByHost } from '../../driver/model/subnet.ts'
 import { findDisconnected } from '../../driver/reconcile/diagnostics.ts'
 import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
 import type { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
@@ -23,7 +25,7 @@ import type { Forwarding, ForwardingStatus } from '../worker/supervisor.ts'
 import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 
-/** The agent's parts, filled in as they start. */
+/** The components of the agent. Each is set as soon as it has started. */
 export interface Parts {
   readonly settings: Settings
   readonly docker: DockerView
@@ -39,7 +41,7 @@ export interface Parts {
   readonly driver?: Driver
 }
 
-/** A host without Docker has no socket of it, and nothing in the store that Docker has asked for. */
+/** Returns whether Docker is expected on this host: its socket exists, or the store has objects that it created. */
 function expectsDocker({ settings, store, hostId }: Parts): boolean {
   if (existsSync(settings.dockerSocket)) return true
   const endpoints = store?.list('endpoint') ?? []
@@ -49,9 +51,10 @@ function expectsDocker({ settings, store, hostId }: Parts): boolean {
   return endpoints.some(isOfDocker) || networks.some(isOfDocker)
 }
 
-/** Docker is asked for names; without an answer in time they are left out. */
+/** The timeout for querying Docker. After it, the last known names are used. */
 const dockerMs = 1_500
 
+/** Returns the current status of the agent. */
 export async function collectStatus(parts: Parts): Promise<Status> {
   const { store, settings } = parts
   const [forwarding, current] = await Promise.all([parts.forwarding?.status(), queryDocker(parts)])
@@ -64,6 +67,8 @@ export async function collectStatus(parts: Parts): Promise<Status> {
   )
     problems.push({ code: 'docker-not-responding' })
   const problemDetails = describeProblems(problems)
+  // This is the table of `Driver.names`, which lacks the store's names until the driver has started.
+  const names = collectNames({ store, networks: seen, containers: parts.driver?.containers.names })
   return {
     version,
     host: { id: parts.hostId ?? '', name: hostname() },
@@ -83,8 +88,8 @@ export async function collectStatus(parts: Parts): Promise<Status> {
       revision: store?.revision ?? 0,
       objects: Object.fromEntries(kinds.map((kind) => [kind, store?.list(kind).length ?? 0])),
     },
-    networks: networksOf(store, seen, parts.hostId),
-    endpoints: endpointsOf(store, seen, parts.driver?.containers.names),
+    networks: networksOf(store, names, parts.hostId),
+    endpoints: endpointsOf(store, names),
     uplinks: uplinksOf(store),
     fastPath: parts.gateway?.fastPath,
     sessions: parts.speakers?.sessions() ?? [],
@@ -98,13 +103,13 @@ export async function collectStatus(parts: Parts): Promise<Status> {
   }
 }
 
-/** What keeps the agent or containers from working now, without asking Docker. */
+/** Returns the current problems of the agent and its containers, without querying Docker. */
 export async function findProblems(parts: Parts): Promise<readonly Problem[]> {
   const forwarding = await parts.forwarding?.status()
   return problemsOf(parts, forwarding, parts.driver?.reconciler.known)
 }
 
-/** Oldest first. */
+/** Returns the recent repairs of all components, oldest first. */
 export function repairsOf({
   driver,
   forwarding,
@@ -121,12 +126,12 @@ export function repairsOf({
   ].toSorted((a, b) => (a.time < b.time ? -1 : 1))
 }
 
-/** The host's own addresses and routes, asked of the kernel: that takes longer with each container. */
+/** Reads the host's addresses and routes from the kernel. The cost grows with the number of containers. */
 export function spacesOfHost({ links }: Parts): readonly TakenSpace[] {
   return links === undefined ? [] : takenByHost(links)
 }
 
-/** The same as `findProblems` for who has asked the forwarding side already; one may stand twice. */
+/** Like `findProblems`, for a caller that already has the forwarding status. The result may contain duplicates. */
 export function problemsOf(
   parts: Parts,
   forwarding: ForwardingStatus | undefined,
@@ -134,17 +139,15 @@ export function problemsOf(
   taken = spacesOfHost(parts),
 ): Problem[] {
   const { store, driver } = parts
-  const { connectionProblem, paths = [] } = forwarding?.forwarder ?? {}
+  const forwarder = forwarding?.forwarder
   const problems: (Problem | undefined)[] = [
     store === undefined ? { code: 'agent-starting' } : store.problem,
     ...(parts.held?.problems ?? []),
     forwarding === undefined || forwarding.running
       ? undefined
       : { code: 'forwarding-stopped', reason: String(forwarding.lastError) },
-    connectionProblem === undefined
-      ? undefined
-      : { code: 'connections-dropped', reason: connectionProblem },
-    ...(store === undefined ? [] : findPathProblems(store, paths)),
+    ...(forwarder?.problems ?? []),
+    ...(store === undefined ? [] : findPathProblems(store, forwarder?.paths ?? [])),
     ...(parts.gateway?.status().problems ?? []),
     ...(parts.speakers?.problems ?? []),
     ...(parts.vteps?.problems ?? []),
@@ -159,7 +162,7 @@ export function problemsOf(
   return problems.filter((problem) => problem !== undefined)
 }
 
-/** What keeps networks and containers of this host from working, in names that `midonet cli` takes, too. */
+/** Returns the problems of this host's networks and containers, with names that `midonet cli` also accepts. */
 function localProblems(
   { store, hostId, driver, settings }: Parts,
   seen: readonly DockerNetwork[] | undefined,
@@ -174,14 +177,14 @@ function localProblems(
   ]
 }
 
-/** Docker's networks and their endpoints: as it says now, else as it said last. */
+/** Returns Docker's networks and their endpoints, or the last known list if Docker does not respond. */
 export async function listDockerNetworks(
   parts: Pick<Parts, 'docker' | 'settings' | 'driver'>,
 ): Promise<readonly DockerNetwork[] | undefined> {
   return (await queryDocker(parts)) ?? parts.driver?.reconciler.known
 }
 
-/** Undefined when Docker does not answer in time. */
+/** Returns Docker's networks, or undefined if Docker does not respond in time. */
 async function queryDocker({
   docker,
   settings,
@@ -200,21 +203,7 @@ function routerName(store: Store | undefined, id: string | undefined): string | 
   return id === undefined ? undefined : (store?.get('router', id)?.name ?? id.slice(0, 12))
 }
 
-/** As this host's Docker calls it, or another's that has it. */
-function nameOfNetwork(
-  store: Store | undefined,
-  seen: readonly DockerNetwork[] | undefined,
-  id: string,
-): string | undefined {
-  const own = store?.get('network', id)?.cni?.name ?? seen?.find((one) => one.id === id)?.name
-  return own ?? store?.get('dockerName', id)?.names[0]
-}
-
-function networksOf(
-  store: Store | undefined,
-  seen: readonly DockerNetwork[] | undefined,
-  hostId = '',
-): NetworkStatus[] {
+function networksOf(store: Store | undefined, names: Names, hostId = ''): NetworkStatus[] {
   if (store === undefined) return []
   const egressOf = networkEgress(store, hostId)
   const counts = new Map<string, number>()
@@ -222,7 +211,7 @@ function networksOf(
     counts.set(network, (counts.get(network) ?? 0) + 1)
   return store.list('network').map((network) => ({
     id: network.id,
-    name: nameOfNetwork(store, seen, network.id),
+    name: names.get(network.id),
     bridge: network.bridge,
     subnets: [...network.subnets, ...network.subnets6].map(({ subnet }) => subnet),
     router: routerName(store, network.router),
@@ -235,26 +224,12 @@ function networksOf(
   }))
 }
 
-function endpointsOf(
-  store: Store | undefined,
-  seen: readonly DockerNetwork[] | undefined,
-  names: ReadonlyMap<string, string> | undefined,
-): EndpointStatus[] {
-  const containers = new Map([
-    ...(seen ?? []).flatMap(({ endpoints }) =>
-      endpoints.map(({ id, container }) => [id, container] as const),
-    ),
-    ...(names ?? []),
-  ])
-  const nameElsewhere = (id: string) => store?.get('dockerName', id)?.names[0]
+function endpointsOf(store: Store | undefined, names: Names): EndpointStatus[] {
   return (store?.list('endpoint') ?? []).map((endpoint) => ({
     id: endpoint.id,
-    network: nameOfNetwork(store, seen, endpoint.network) ?? endpoint.network.slice(0, 12),
+    network: displayName(endpoint.network, names),
     host: store?.get('host', endpoint.host)?.name ?? endpoint.host,
-    container:
-      endpoint.cni?.container.slice(0, 24) ??
-      containers.get(endpoint.id) ??
-      nameElsewhere(endpoint.id),
+    container: endpoint.cni?.container.slice(0, 24) ?? names.get(endpoint.id),
     address: endpoint.address,
     mac: endpoint.mac,
     interface: endpoint.interface,

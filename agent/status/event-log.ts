@@ -7,26 +7,28 @@ import { formatProblem, type Problem } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
 import type { Status } from './status.ts'
 
+/** The intervals and the output limit of the event log. */
 export const limits = {
   lookMs: 5_000,
-  /** A look that takes long is followed by so many times that: the kernel lets it wait while links are made. */
+  /** The minimum pause after a check, as a multiple of its duration. Checks block while the kernel creates links. */
   pause: 50,
-  /** Until the agent is ready. */
+  /** The polling interval until the agent is ready. */
   readyMs: 200,
-  /** Lines about one look; what is more is counted. */
+  /** The maximum number of lines for one check. Further lines are only counted. */
   lines: 20,
 } as const
 
-/** What the log is about. */
+/** The sources and the output of the event log. */
 export interface Events {
   readonly problems: () => Promise<readonly Problem[]>
-  /** Oldest first. */
+  /** Returns the recent repairs, oldest first. */
   readonly repairs: () => readonly Repair[]
   readonly print?: (line: string) => void
-  /** Replaces `limits.lookMs`; for tests. */
+  /** Overrides the check interval in tests. */
   readonly lookMs?: number | undefined
 }
 
+/** Checks periodically for problems and repairs, and logs the changes. */
 export class EventLog {
   readonly #events: Events
   readonly #print: (line: string) => void
@@ -42,7 +44,7 @@ export class EventLog {
     this.#print = events.print ?? ((line) => console.error(`midonet: ${line}`))
   }
 
-  /** Says that the agent is ready, as soon as `ready` has a line for that, and what is found from then on. */
+  /** Polls `ready` until it returns a line, logs that line, and then starts the periodic checks. */
   start(ready: () => Promise<string | undefined>): void {
     if (this.#isClosed) return
     const next = (line: string | undefined) => {
@@ -58,7 +60,7 @@ export class EventLog {
     clearTimeout(this.#timer)
   }
 
-  /** Looks once. */
+  /** Runs one check and logs what has changed. */
   async check(): Promise<void> {
     const messages = (await this.#events.problems()).map(formatProblem)
     const problems = new Map(messages.map((message) => [keyOf(message), message]))
@@ -100,7 +102,7 @@ function keyOf(problem: string): string {
   return problem.replaceAll(/\d+/g, '#')
 }
 
-/** The first line of a start; undefined before. */
+/** Returns the line that announces readiness, or undefined if the agent is not ready yet. */
 export function describeReady({
   ready,
   version,

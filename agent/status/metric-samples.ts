@@ -2,12 +2,13 @@
 
 import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { PortUse } from '../../forwarder/offload/migration.ts'
-import type { Names } from '../../text/names.ts'
+import { displayName, type Names } from '../../text/names.ts'
 import { blockHas, parseAddress, parseBlock } from '../../topology/cidr.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { version } from '../version.ts'
 import { type Parts, problemsOf } from './collect.ts'
 
+/** One value of a metric, with its labels. */
 export type Sample = readonly [labels: Readonly<Record<string, string>>, value: number]
 
 /**
@@ -20,7 +21,7 @@ export type Measured = readonly [
   value: number | readonly Sample[] | undefined,
 ]
 
-/** `taken` is what the host has of addresses and routes. */
+/** Samples all metrics. `taken` contains the host's addresses and routes. */
 export async function measure(
   parts: Parts,
   taken: readonly TakenSpace[],
@@ -28,6 +29,7 @@ export async function measure(
   const { store, settings, driver, hostId = '' } = parts
   const status = await parts.forwarding?.status()
   const { forwarder } = status ?? {}
+  const names: Names = driver?.names() ?? new Map()
   const hostName = (id: string) => store?.get('host', id)?.name ?? id
   const tunnels = forwarder?.paths.map(
     ({ host, isSilent }): Sample => [
@@ -38,7 +40,7 @@ export async function measure(
   return [
     [
       'build_info',
-      'Version and datapath.',
+      'Version of the agent and kind of its datapath.',
       [[{ version, datapath: forwarder?.datapath ?? 'none' }, 1]],
     ],
     [
@@ -48,10 +50,10 @@ export async function measure(
     ],
     [
       'problems',
-      'Problems that midonet status lists.',
+      'Number of problems reported by midonet status.',
       new Set(problemsOf(parts, status, driver?.reconciler.known, taken)).size,
     ],
-    ['tunnel_up', 'Whether probes reach another host.', tunnels],
+    ['tunnel_up', 'Whether tunnel probes reach the remote host.', tunnels],
     ['flows', 'Flows in the datapath.', forwarder?.flows],
     ['flows_limit', 'Maximum number of flows in the datapath.', forwarder?.flowLimit],
     ['connections', 'Connections tracked on this host.', forwarder?.connections],
@@ -63,7 +65,7 @@ export async function measure(
     [
       'container_limited_connections_total',
       'New connections rejected by the per-port connection limit.',
-      measureLimited(forwarder?.portConnections ?? [], driver?.names()),
+      measureLimited(forwarder?.portConnections ?? [], names),
     ],
     ['upcalls_total', 'Packets sent from the datapath to the agent.', forwarder?.upcalls],
     ['upcalls_lost_total', 'Upcalls lost before they reached the agent.', forwarder?.lost],
@@ -74,17 +76,14 @@ export async function measure(
     ],
     ['store_revision', 'Store revision on this host.', store?.revision],
     ...measureGateways(parts),
-    ...(store === undefined ? [] : measureTopology(store, driver?.names() ?? new Map(), hostId)),
+    ...(store === undefined ? [] : measureTopology(store, names, hostId)),
   ]
 }
 
-function measureLimited(
-  uses: readonly PortUse[],
-  names: ReadonlyMap<string, string> | undefined,
-): readonly Sample[] {
+function measureLimited(uses: readonly PortUse[], names: Names): readonly Sample[] {
   return uses
     .filter(({ refused }) => refused > 0)
-    .map(({ port, refused }) => [{ container: names?.get(port) ?? port.slice(0, 12) }, refused])
+    .map(({ port, refused }) => [{ container: displayName(port, names) }, refused])
 }
 
 function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {
@@ -97,11 +96,15 @@ function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {
   return [
     [
       'bgp_session_up',
-      'Whether a session is established.',
+      'Whether the BGP session is established.',
       bySession(({ state }) => Number(/^established$/i.test(state))),
     ],
-    ['bgp_received_routes', 'Routes received from a peer.', bySession(({ received }) => received)],
-    ['switch_connected', 'Whether a host controls a hardware switch.', switches],
+    [
+      'bgp_received_routes',
+      'Routes received from the BGP peer.',
+      bySession(({ received }) => received),
+    ],
+    ['switch_connected', 'Whether a controller is connected to the hardware switch.', switches],
   ]
 }
 
@@ -129,7 +132,7 @@ function measureTopology(reader: Reader, names: Names, host: string): readonly M
   )
   return [
     ['pool_members', 'Load balancer pool members, by health.', health],
-    ['containers', 'Containers of this host on a network.', containers],
+    ['containers', 'Local containers attached to the network.', containers],
     ['free_addresses', 'Free IPv4 addresses in a subnet.', freeAddresses(reader, names, host)],
   ]
 }
@@ -148,7 +151,7 @@ function freeAddresses(reader: Reader, names: Names, host: string): readonly Sam
       const addresses = [gateway, ...(taken.get(bridge) ?? [])].flatMap(
         (cidr) => parseAddress(cidr.split('/')[0] ?? '') ?? [],
       )
-      // Less those of the network itself and of its broadcasts.
+      // The network and broadcast addresses are not assignable.
       const free =
         Number(block.last - block.first) -
         1 -
@@ -158,11 +161,8 @@ function freeAddresses(reader: Reader, names: Names, host: string): readonly Sam
   )
 }
 
-/** As Docker calls a network, else as its bridge is called. */
+/** Returns the Docker name of a network, or else the name of its bridge. */
 export function networkNameOf(reader: Reader, names: Names, id: string): string {
-  return (
-    names.get(id) ??
-    reader.get('bridge', reader.get('network', id)?.bridge ?? '')?.name ??
-    id.slice(0, 12)
-  )
+  const bridge = reader.get('bridge', reader.get('network', id)?.bridge ?? '')
+  return names.get(id) ?? bridge?.name ?? displayName(id, names)
 }

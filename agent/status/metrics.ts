@@ -2,14 +2,15 @@
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { TakenSpace } from '../../driver/model/subnet.ts'
 import type { Refusal } from '../../forwarder/observe/denials.ts'
+import { displayName } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
 import { type Parts, repairsOf, spacesOfHost } from './collect.ts'
 import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
 
-/** Of one metric; further ones are left out. */
+/** The maximum number of series of one metric. Further series are omitted. */
 const seriesMax = 2_000
-/** How long the host's addresses and routes are taken to be as they were; they only add to `problems`. */
+/** How long the host's addresses and routes are cached. They affect only the `problems` metric. */
 const spacesMs = 60_000
 
 /** The denied packets of one series. Ids are resolved to names at scrape time. */
@@ -20,6 +21,7 @@ interface Tally {
   packets: number
 }
 
+/** The metrics registry of the agent. */
 export class Metrics {
   readonly #parts: () => Parts
   readonly #byGroup = new Map<string, Tally>()
@@ -31,7 +33,7 @@ export class Metrics {
   #lastRepair = ''
   readonly #repairs = new Counter({
     name: 'midonet_repairs_total',
-    help: 'Repairs that the agent has made.',
+    help: 'Repairs made by the agent.',
     registers: [this.#registry],
   })
   readonly #upcalls = new Histogram({
@@ -76,7 +78,7 @@ export class Metrics {
     }
   }
 
-  /** In Prometheus's text format, version 0.0.4. */
+  /** Returns all metrics in the Prometheus text format, version 0.0.4. */
   async text(): Promise<string> {
     const parts = this.#parts()
     const repairs = repairsOf(parts).filter(({ time }) => time > this.#lastRepair)
@@ -130,8 +132,7 @@ export class Metrics {
     this.#forgetGone(store)
     const names = driver?.names() ?? new Map()
     return [...tallies.values()].map(({ network, endpoint, labels, packets }) => {
-      const container =
-        endpoint === '' ? {} : { container: names.get(endpoint) ?? endpoint.slice(0, 12) }
+      const container = endpoint === '' ? {} : { container: displayName(endpoint, names) }
       return [{ ...container, network: networkNameOf(store, names, network), ...labels }, packets]
     })
   }

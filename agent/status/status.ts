@@ -8,11 +8,12 @@ import type { Repair } from '../../text/repair.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { DatapathStatus, ForwardingStatus } from '../worker/supervisor.ts'
 
+/** A network's entry in the status. */
 export interface NetworkStatus {
   readonly id: string
-  /** Docker's name for it; undefined while Docker does not answer. */
+  /** The Docker name of the network, or undefined while Docker does not respond. */
   readonly name: string | undefined
-  /** The virtual bridge; that of several hosts' networks is one. */
+  /** The id of the virtual bridge. Networks of several hosts may share a bridge. */
   readonly bridge: string
   readonly subnets: readonly string[]
   readonly router: string | undefined
@@ -22,14 +23,15 @@ export interface NetworkStatus {
   readonly egress?: readonly { readonly subnet: string; readonly mode: EgressMode }[]
   readonly mtu: number
   readonly endpoints: number
-  /** The id of the host whose Docker has it; undefined when it is all hosts'. */
+  /** The id of the host that owns the network, or undefined for a cluster-wide network. */
   readonly host: string | undefined
 }
 
+/** An endpoint's entry in the status. */
 export interface EndpointStatus {
   readonly id: string
   readonly network: string
-  /** The host's name. */
+  /** The name of the endpoint's host. */
   readonly host: string
   readonly container: string | undefined
   readonly address: string | undefined
@@ -37,17 +39,18 @@ export interface EndpointStatus {
   readonly interface: string | undefined
   readonly published: readonly string[]
   readonly groups: readonly string[]
-  /** The container's label that puts it into them, as it is given. */
+  /** The verbatim value of the container label that assigns the security groups. */
   readonly groupsLabel: string | undefined
 }
 
+/** The status document, as `midonet status --json` prints it. */
 export interface Status {
   readonly version: string
   readonly host: { readonly id: string; readonly name: string }
   readonly pid: number
   readonly upS: number
   readonly versions: { readonly node: string; readonly kernel: string }
-  /** Docker's calls can be served. */
+  /** Whether the agent can serve Docker's requests. */
   readonly ready: boolean
   /** The messages of `problemDetails`. */
   readonly problems: readonly string[]
@@ -66,9 +69,9 @@ export interface Status {
     readonly interface: string
     readonly address: string
   }[]
-  /** Where it is on, or has connections left. */
+  /** Present while the fast path is enabled or still has connections. */
   readonly fastPath?: FastPathStatus | undefined
-  /** Of BGP. */
+  /** The BGP sessions of this host. */
   readonly sessions: readonly SessionStatus[]
   /** Hardware switches. Agents of earlier versions omit this field. */
   readonly vteps?: readonly VtepStatus[]
@@ -78,7 +81,7 @@ export interface Status {
   readonly passes?: { readonly reconciler: number; readonly gateway: number }
 }
 
-/** For people: problems first, then networks, endpoints, counters, the last repairs. */
+/** Formats the full status: problems first, then networks, endpoints, counters and recent repairs. */
 export function formatStatus(status: Status): string {
   const { host, datapath, store, forwarding } = status
   const forwarder = forwarding?.forwarder
@@ -134,7 +137,7 @@ export function formatStatus(status: Status): string {
   ].join('\n')
 }
 
-/** One for each network, whatever engines it is on, with all the names that these have for it. */
+/** Returns one table row per network. Networks that several Docker engines share get one row with all their names. */
 export function networkRows(networks: readonly NetworkStatus[]): readonly (readonly string[])[] {
   const rows = new Map<
     string,
@@ -165,7 +168,7 @@ function egressText({ internal, gateway, egress }: NetworkStatus): string {
   return [...new Set(egress.map(({ mode }) => mode))].join(', ') || 'none'
 }
 
-/** A line; none where it is off. */
+/** Formats the state of the fast path as one line, or as no line if the fast path is off. */
 export function formatFastPath({ fastPath }: Status): readonly string[] {
   if (fastPath === undefined) return []
   const { devices, obstacle, connections } = fastPath
@@ -176,7 +179,7 @@ export function formatFastPath({ fastPath }: Status): readonly string[] {
   return [`fast path (experimental) ${state} (${connections} open)`]
 }
 
-/** A table of BGP's sessions, after an empty line; nothing without any. */
+/** Formats the BGP sessions as a table after an empty line. Returns no lines if there are no sessions. */
 export function formatSessions(sessions: readonly SessionStatus[]): readonly string[] {
   if (sessions.length === 0) return []
   return [
@@ -198,7 +201,7 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
   ]
 }
 
-/** A table of the ports that have connections in the datapath, after an empty line; nothing without any. */
+/** Formats the tracked connections of each port as a table after an empty line, if there are any. */
 function formatConnections({ forwarding, endpoints }: Status): readonly string[] {
   const names = new Map(endpoints.map(({ id, container }) => [id, container]))
   const rows = (forwarding?.forwarder?.portConnections ?? []).map(
@@ -212,7 +215,7 @@ function formatConnections({ forwarding, endpoints }: Status): readonly string[]
     : ['', ...table(['CONNECTIONS OF', 'OPEN', 'LIMIT', 'REFUSED'], rows)]
 }
 
-/** A table of hardware switches, after an empty line; nothing without any. */
+/** Formats the hardware switches as a table after an empty line. Returns no lines if there are no switches. */
 export function formatVteps(vteps: readonly VtepStatus[] = []): readonly string[] {
   if (vteps.length === 0) return []
   const rows = vteps.map((one) => [
@@ -247,12 +250,12 @@ function figure(value: unknown): string {
     .join(', ')
 }
 
-/** `icmpSent` is `icmp sent`. */
+/** Splits a camel-case name into words: `icmpSent` becomes `icmp sent`. */
 function words(name: string): string {
   return name.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)
 }
 
-/** Columns are as wide as their widest cell. */
+/** Formats a table in which each column is as wide as its widest cell. */
 export function table(head: readonly string[], rows: readonly (readonly string[])[]): string[] {
   const all = [head, ...rows]
   const widths = head.map((_, column) => Math.max(...all.map((row) => row[column]?.length ?? 0)))
@@ -268,7 +271,7 @@ function short(id: string): string {
   return id.length > 12 && /^[0-9a-f]+$/.test(id) ? id.slice(0, 12) : id
 }
 
-/** In seconds, minutes or hours. */
+/** Formats a duration in seconds, minutes or hours. */
 export function duration(seconds: number): string {
   if (seconds < 120) return `${Math.floor(seconds)} s`
   if (seconds < 7200) return `${Math.floor(seconds / 60)} min`

@@ -1,5 +1,6 @@
 /** The interface to the routing daemon that runs BGP for a router on this host. */
 
+/** The settings of one BGP peer. Times are in seconds. */
 export interface PeerConfig {
   readonly address: string
   readonly asn: number
@@ -10,22 +11,24 @@ export interface PeerConfig {
   readonly bfd: boolean
 }
 
+/** The configuration of a BGP speaker. */
 export interface SpeakerConfig {
   readonly asn: number
   readonly routerId: string
   readonly peers: readonly PeerConfig[]
   /** The networks advertised to every peer. Learned routes are never re-advertised. */
   readonly networks: readonly string[]
-  /** Routes of one peer beyond which its session is ended. */
+  /** The maximum number of prefixes from one peer. The session is closed if the peer exceeds it. */
   readonly prefixesMax: number
 }
 
+/** The state of one BGP session. */
 export interface Session {
   readonly peer: string
   readonly asn: number
-  /** Of RFC 4271 section 8.2.2, such as `Established`. */
+  /** A state from RFC 4271, section 8.2.2, such as `Established`. */
   readonly state: string
-  /** How long it has stood, or has been down. */
+  /** How long the session has been up or down. */
   readonly forMs: number
   readonly received: number
   readonly advertised: number
@@ -35,19 +38,19 @@ export interface Session {
 
 /** A routing daemon in a network namespace. It outlives the agent. */
 export interface RoutingDaemon {
-  /** The number of a process of it that runs; undefined when none does. */
+  /** The pid of one of the daemon's running processes, or undefined if none is running. */
   readonly process: number | undefined
-  /** Runs as configured when this resolves; sessions come later. @throws RoutingDaemonError */
+  /** Starts or reconfigures the daemon, without waiting for sessions. @throws RoutingDaemonError */
   apply(config: SpeakerConfig): Promise<void>
-  /** Starts again what has died; says what it did. @throws RoutingDaemonError */
+  /** Restarts processes that have exited, and returns a note for each restart. @throws RoutingDaemonError */
   supervise(): Promise<readonly string[]>
-  /** @throws RoutingDaemonError */
+  /** Returns the current sessions. @throws RoutingDaemonError */
   sessions(): Promise<readonly Session[]>
-  /** Ends the daemon and removes what it kept. */
+  /** Stops the daemon and removes its files. */
   stop(): Promise<void>
 }
 
-/** The daemon is not there, or refused; the message says what to do. */
+/** The routing daemon is unavailable or rejected a command. The message includes the remedy. */
 export class RoutingDaemonError extends Error {
   override readonly name = 'RoutingDaemonError'
   readonly code: 'NOT_INSTALLED' | 'NOT_STARTED' | 'NO_ANSWER' | 'REFUSED'

@@ -4,23 +4,23 @@
  */
 import type { PeerConfig, SpeakerConfig } from './daemon.ts'
 
-/** Where in the configuration a statement stands. */
+/** The configuration section that contains a statement. */
 type Place = 'top' | 'router' | 'family'
 
 interface Statement {
   readonly place: Place
-  /** What it says something about: one statement for each. */
+  /** Identifies the setting. A configuration has one statement per key. */
   readonly key: string
   readonly set: string
   readonly unset: string
-  /** The peer that it is about. */
+  /** The peer that the statement applies to. */
   readonly peer?: string
 }
 
-/** Of as-path access lists and BFD profiles. */
+/** The name of the AS path access list and of the BFD profile. */
 const name = 'midonet'
 
-/** What bfdd starts with: a peer is gone when it is silent for 600 ms. */
+/** The startup configuration of bfdd. A peer is declared down after 600 ms of silence. */
 export const bfddFile = [
   'bfd',
   ` profile ${name}`,
@@ -32,7 +32,7 @@ export const bfddFile = [
   '',
 ].join('\n')
 
-/** What bgpd starts with. It may hold passwords. */
+/** Returns the startup configuration of bgpd. It may contain passwords. */
 export function renderFile(config: SpeakerConfig): string {
   const statements = statementsOf(config)
   const at = (place: Place) => statements.filter((one) => one.place === place)
@@ -49,8 +49,8 @@ export function renderFile(config: SpeakerConfig): string {
 }
 
 /**
- * The commands that turn `have` into `want`, from `configure terminal` to `end`; none when there is
- * nothing to do, undefined when only a new start helps.
+ * Returns the commands that change `have` into `want`, from `configure terminal` to `end`. The list is empty
+ * if nothing differs. Returns undefined if the change requires a restart.
  */
 export function changesBetween(
   have: SpeakerConfig,
@@ -92,7 +92,7 @@ export function changesBetween(
 
 function statementsOf(config: SpeakerConfig): readonly Statement[] {
   return [
-    // Paths that begin here: what one peer says is not passed on to another.
+    // Only locally originated paths are advertised, so the router provides no transit between peers.
     always('top', `bgp as-path access-list ${name} seq 5 permit ^$`),
     plain('router', 'router-id', `bgp router-id ${config.routerId}`, 'no bgp router-id'),
     always('router', 'no bgp ebgp-requires-policy'),
@@ -125,7 +125,7 @@ function peerStatements(peer: PeerConfig, { prefixesMax }: SpeakerConfig): reado
     ...(bfd ? [about('router', 'bfd', ''), about('router', 'bfd profile', name)] : []),
     about('family', 'activate', ''),
     about('family', `filter-list ${name} out`, ''),
-    // A session that was ended by that is tried again after a minute.
+    // A session that exceeds the limit is restarted after one minute.
     about('family', 'maximum-prefix', `${prefixesMax} restart 1`),
   ]
 }

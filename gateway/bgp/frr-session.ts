@@ -3,13 +3,13 @@ import type { Session } from './daemon.ts'
 
 type Json = Readonly<Record<string, unknown>>
 
-/** Sessions by peer; what is not as expected is left out. */
+/** Returns one session per peer. Malformed input is ignored. */
 export function readSessions(summary: string, bfd: string): readonly Session[] {
   const watched = new Map(
     list(parse(bfd)).map((one) => [String(one.peer), String(one.status ?? 'unknown')]),
   )
   const answer = object(parse(summary))
-  // With the family named it is the answer itself, without it is a part.
+  // The peers are at the top level if the command names an address family, and nested otherwise.
   const peers = object(answer.peers ?? object(answer.ipv4Unicast).peers)
   return Object.entries(peers).map(([peer, value]) => {
     const one = object(value)

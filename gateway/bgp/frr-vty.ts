@@ -5,26 +5,28 @@
 import { connect, type Socket } from 'node:net'
 import { RoutingDaemonError } from './daemon.ts'
 
+/** The timeout and the maximum size of a response. */
 export const limits = { answerMs: 5_000, answerSizeMax: 64 * 1024 * 1024 } as const
 
+/** The response to one command. */
 export interface VtyAnswer {
   readonly text: string
   /** 0 is CMD_SUCCESS of lib/command.h, 1 is CMD_WARNING. */
   readonly status: number
 }
 
-/** Takes answers apart as their bytes come. */
+/** An incremental parser for responses. */
 export class VtyReader {
   #parts: Buffer[] = []
   #size = 0
 
-  /** The answers that are whole now. @throws RoutingDaemonError when one is too long */
+  /** Returns the responses that these bytes complete. @throws RoutingDaemonError if a response is too long */
   push(bytes: Buffer): readonly VtyAnswer[] {
     this.#parts.push(bytes)
     this.#size += bytes.length
     if (this.#size > limits.answerSizeMax)
       throw new RoutingDaemonError('NO_ANSWER', "the routing daemon's response is too long")
-    // Zeros come at the end only: text holds none.
+    // Zero bytes occur only in the terminator, never in the text.
     if (bytes.lastIndexOf(0) < 0 && this.#parts.length > 1 && !this.#mayEnd()) return []
     let all = this.#parts.length === 1 ? bytes : Buffer.concat(this.#parts)
     const answers: VtyAnswer[] = []
@@ -39,7 +41,7 @@ export class VtyReader {
     return answers
   }
 
-  /** Whether only the status was missing from what came before. */
+  /** Returns whether the previous chunk ended in a zero byte, so that only the status byte may be missing. */
   #mayEnd(): boolean {
     return this.#parts.at(-2)?.at(-1) === 0
   }
@@ -47,7 +49,7 @@ export class VtyReader {
 
 const ending = Buffer.from([0, 0, 0])
 
-/** An open conversation; one command at a time. */
+/** An open vty connection. It runs one command at a time. */
 export class Vty {
   readonly #socket: Socket
   readonly #reader = new VtyReader()
@@ -83,11 +85,11 @@ export class Vty {
     })
   }
 
-  /** The answer to a command. @throws RoutingDaemonError code `REFUSED` without the command's text */
+  /** Runs a command and returns its output. @throws RoutingDaemonError code `REFUSED`, with passwords redacted */
   async ask(command: string): Promise<string> {
     const { text, status } = await this.#say(command)
     if (status <= 1) return text
-    // A password must not get into a log by way of an error.
+    // Error messages are logged, so they must not contain a password.
     const said = /password/.test(command) ? 'neighbor … password …' : command
     throw new RoutingDaemonError('REFUSED', `the routing daemon rejected "${said}"`)
   }

@@ -30,7 +30,7 @@ import { bfddFile, changesBetween, renderFile } from './frr-config.ts'
 import { readSessions } from './frr-session.ts'
 import { Vty } from './frr-vty.ts'
 
-/** Where distributions put the daemons. */
+/** The directories in which distributions install the daemons. */
 const folders = ['/usr/lib/frr', '/usr/libexec/frr']
 const names = ['zebra', 'bgpd', 'bfdd'] as const
 /** The size of zebra's netlink buffer, as in Debian. A large buffer overruns less often in a flood of routes. */
@@ -40,24 +40,26 @@ type Name = (typeof names)[number]
 /** The format of `applied.json`. If the file has another format, bgpd is restarted. */
 const version = 1
 
+/** The timeouts for starting and stopping a daemon. */
 export const limits = {
-  /** How long a daemon has to open its socket, or to end. */
+  /** The time that a daemon has to open its socket. */
   startMs: 5_000,
   stopMs: 2_000,
 } as const
 
+/** The locations that one FRR instance uses. */
 export interface FrrSettings {
-  /** The file of the network namespace. */
+  /** The path of the network namespace. */
   readonly namespace: string
-  /** What belongs to these daemons alone; frr's user must be able to go there. */
+  /** The private directory of this instance. The user frr must be able to reach it. */
   readonly folder: string
-  /** Where the daemons themselves are, when not where distributions put them. */
+  /** The directory of the executables, if it is not one of the default directories. */
   readonly binaries?: string | undefined
-  /** How they are started; for tests. */
+  /** Overrides how the daemons are started in tests. */
   readonly start?: Run
 }
 
-/** Where FRR is on this host, `folder` or where distributions put it. @throws RoutingDaemonError */
+/** Returns the directory of FRR's executables: `folder`, or else a default one. @throws RoutingDaemonError */
 export function findFrr(folder?: string): string {
   const places = folder === undefined ? folders : [folder]
   const found = places.find((place) => names.every((name) => existsSync(`${place}/${name}`)))
@@ -69,7 +71,7 @@ export function findFrr(folder?: string): string {
   throw new RoutingDaemonError('NOT_INSTALLED', message)
 }
 
-/** FRR's daemons, run from where `findFrr` found them; nothing is started yet. */
+/** Returns a handle for an FRR instance without starting it. */
 export function openFrr(settings: FrrSettings): RoutingDaemon {
   return new Frr(settings)
 }
@@ -77,7 +79,7 @@ export function openFrr(settings: FrrSettings): RoutingDaemon {
 class Frr implements RoutingDaemon {
   readonly #settings: FrrSettings
   #applied: SpeakerConfig | undefined
-  /** What has happened since `supervise` was last asked. */
+  /** The restarts since the last call of `supervise`. */
   #notes: string[] = []
 
   constructor(settings: FrrSettings) {
@@ -125,7 +127,7 @@ class Frr implements RoutingDaemon {
     this.#applied = undefined
   }
 
-  /** Whether the running daemon could be brought there. */
+  /** Reconfigures the running bgpd. Returns false if it must be restarted instead. */
   async #change(have: SpeakerConfig, want: SpeakerConfig): Promise<boolean> {
     const commands = changesBetween(have, want)
     if (commands === undefined) return false
@@ -160,7 +162,7 @@ class Frr implements RoutingDaemon {
     }
   }
 
-  /** Starts what does not run; `keeps` leaves zebra and bfdd alone where they run. */
+  /** Restarts the daemons. With `onlyBgpd`, zebra and bfdd are left alone if they are running. */
   async #restart(keeps: boolean): Promise<void> {
     const binaries = findFrr(this.#settings.binaries)
     this.#checkWay()
@@ -182,7 +184,8 @@ class Frr implements RoutingDaemon {
     ]
     const launch = (...more: readonly string[]) =>
       start('nsenter', [`--net=${namespace}`, program, ...words, ...more])
-    // Up to FRR 10.1 each bfdd of a host needs a control socket of its own; later ones have none.
+    // Up to FRR 10.1, each bfdd on a host needs a separate control socket. Later versions have no such
+    // socket.
     const own = name === 'bfdd' ? ['--bfdctl', this.#path('bfdd.sock')] : []
     const first = await launch(...own)
     const isRefused = first.code !== 0 && own.length > 0 && /option.*bfdctl/.test(first.stderr)
@@ -191,7 +194,7 @@ class Frr implements RoutingDaemon {
     throw new RoutingDaemonError('NOT_STARTED', `${name} failed to start: ${reasonOf(stderr)}`)
   }
 
-  /** FRR's daemons drop their privileges, and then still open files here. @throws RoutingDaemonError */
+  /** Checks that the daemons can reach their directory after dropping privileges. @throws RoutingDaemonError */
   #checkWay(): void {
     const closed = closedFolder(dirname(this.#settings.folder), frrUser())
     if (closed === undefined) return
@@ -202,7 +205,7 @@ class Frr implements RoutingDaemon {
   #write(config: SpeakerConfig, applied?: SpeakerConfig): void {
     const { folder } = this.#settings
     const { uid, gid } = frrUser()
-    // frr's user goes through what is above it.
+    // The user frr must be able to traverse the parent directory.
     mkdirSync(dirname(folder), { recursive: true, mode: 0o711 })
     mkdirSync(folder, { recursive: true, mode: 0o750 })
     chownSync(folder, uid, gid)
@@ -228,12 +231,12 @@ class Frr implements RoutingDaemon {
     renameSync(`${path}.new`, path)
   }
 
-  /** Ours, and whole, or nothing. */
+  /** Returns the last applied configuration, or undefined if the file is missing, invalid or of another format. */
   #readApplied(): SpeakerConfig | undefined {
     try {
       const read = JSON.parse(readFileSync(this.#path('applied.json'), 'utf8'))
       if (read.version !== version) return undefined
-      // Written by this very version's #writeApplied, and renamed when it was whole.
+      // No validation is needed, because `#writeApplied` wrote the file atomically in this format.
       const config: SpeakerConfig = {
         ...read.config,
         peers: read.config.peers.map((peer: object) => ({ password: undefined, ...peer })),
@@ -248,7 +251,7 @@ class Frr implements RoutingDaemon {
     return `${this.#settings.folder}/${file}`
   }
 
-  /** Of a daemon that runs and is ours. */
+  /** Returns the pid of a daemon if it is running and belongs to this instance. */
   #pid(name: Name): number | undefined {
     try {
       const file = this.#path(`${name}.pid`)
@@ -282,7 +285,7 @@ function frrUser(): { readonly uid: number; readonly gid: number } {
   throw new RoutingDaemonError('NOT_INSTALLED', message)
 }
 
-/** The first folder on the way to `path` that a user may not go through. */
+/** Returns the first directory in `path` that a user cannot traverse. */
 export function closedFolder(
   path: string,
   user: { readonly uid: number; readonly gid: number },
@@ -294,7 +297,7 @@ export function closedFolder(
   return (mode & bit) === 0 ? path : undefined
 }
 
-/** The line that says why: the last one, or the first before a description of all options. */
+/** Returns the line that explains a failure: the last line, or the first if a usage text follows. */
 function reasonOf(said: string): string {
   const lines = said.trim().split('\n')
   const line = said.includes('\nUsage:') ? lines[0] : lines.at(-1)

@@ -18,26 +18,28 @@ import {
 } from './namespace.ts'
 import type { SpeakingRouter } from './plan.ts'
 
-/** What of the kernel lies in a namespace, once that is there. */
+/** Access to the links and routes of an existing namespace. */
 export interface NamespaceView {
   readonly links: Links
   readonly monitor: RouteMonitor
   close(): void
 }
 
+/** The dependencies of a speaker instance. */
 export interface InstanceSettings {
   readonly store: Store
   readonly host: string
   readonly outer: Links
   readonly run: Run
-  /** Opens a namespace that is there, and puts its kernel settings in place. */
+  /** Opens an existing namespace and applies its kernel settings. */
   readonly look: (path: string) => NamespaceView
-  /** Of `speakerName`, and the namespace of that name. */
+  /** Opens the daemon for a name from `speakerName` and the path of its namespace. */
   readonly openDaemon: (name: string, namespace: string) => RoutingDaemon
-  /** Destinations of one router on this host. */
+  /** The maximum number of learned destinations per router on this host. */
   readonly routesMax: number
 }
 
+/** Manages the namespace, links and daemon of one router, and stores the routes that the daemon learns. */
 export class Instance {
   readonly #settings: InstanceSettings
   readonly #path: string
@@ -61,12 +63,12 @@ export class Instance {
     return this.#router
   }
 
-  /** As last asked. */
+  /** The sessions as of the last refresh. */
   get sessions(): readonly Session[] {
     return this.#sessions
   }
 
-  /** What does not work, in sentences. */
+  /** The current problems of this speaker. */
   get problems(): readonly Problem[] {
     if (this.#refused === 0) return []
     const [router, limit] = [this.#router.name, this.#settings.routesMax]
@@ -74,7 +76,7 @@ export class Instance {
   }
 
   /**
-   * Takes over what an agent before has left, without changing any of it; whether there was any.
+   * Adopts the namespace of a previous agent without changing it. Returns false if there is none.
    * @throws GatewayError
    */
   async adopt(): Promise<boolean> {
@@ -83,7 +85,7 @@ export class Instance {
     return true
   }
 
-  /** Makes it what it should be; says what had to be done. @throws GatewayError, RoutingDaemonError */
+  /** Reconciles the namespace, links and daemon, and returns the changes. @throws GatewayError, RoutingDaemonError */
   async apply(router: SpeakingRouter, withdrawn: boolean): Promise<readonly string[]> {
     const { run, outer } = this.#settings
     this.#router = router
@@ -101,7 +103,7 @@ export class Instance {
     return notes.map((what) => `BGP of router ${router.name}: ${what}`)
   }
 
-  /** Sees to it that the daemon runs. @throws RoutingDaemonError */
+  /** Restarts the daemon's processes if they have exited. @throws RoutingDaemonError */
   async supervise(): Promise<readonly string[]> {
     const notes = await this.#daemon.supervise()
     return notes.map((what) => `BGP of router ${this.#router.name}: ${what}`)
@@ -111,12 +113,12 @@ export class Instance {
     this.#sessions = await this.#daemon.sessions()
   }
 
-  /** Takes in what the kernel says of routes and links; quick. */
+  /** Processes pending route and link notifications from the kernel. This is cheap. */
   look(): void {
     if (this.#view?.monitor.poll() === true) this.#isDirty = true
   }
 
-  /** Sets the links as their ports' interfaces are. */
+  /** Copies the state of each port's interface to the port's link. */
   followLinks(): void {
     if (followCarrier(this.#settings.outer, this.#router.ports)) this.readAll()
   }
@@ -127,7 +129,7 @@ export class Instance {
     this.#isDirty = true
   }
 
-  /** Writes what was learned since. @throws StoreError, TopologyError */
+  /** Stores the learned routes if they have changed. @throws StoreError, TopologyError */
   async publish(): Promise<void> {
     if (!this.#isDirty || this.#view === undefined) return
     this.#isDirty = false
@@ -140,7 +142,7 @@ export class Instance {
     }
   }
 
-  /** Ends the daemon and removes all of it; the routes too. */
+  /** Stops the daemon and removes its namespace, links and learned routes. */
   async remove(): Promise<void> {
     const { run, outer, store, host } = this.#settings
     await this.#daemon.stop()
@@ -203,7 +205,7 @@ function configOf(
     asn,
     routerId,
     networks: withdrawn ? [] : networks,
-    // What is far more than is used costs only memory, but that of the host.
+    // Prefixes beyond `routesMax` only cost memory, but the host's memory needs a bound too.
     prefixesMax: routesMax * 4,
     peers: ports
       .flatMap(({ peers }) => peers)

@@ -1,27 +1,29 @@
-/** Publication of learned routes in the store. Each next hop in the daemon's namespace becomes one object. */
+/** Storage of learned routes. Each next hop in the daemon's namespace becomes one object in the store. */
 import type { KernelRoute } from '../../datapath/link.ts'
 import { learnedWeights, shortHash } from '../../topology/bgp.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { SpeakingRouter } from './plan.ts'
 
-/** rtm_protocol of routes that zebra writes for bgpd: RTPROT_BGP of linux/rtnetlink.h. */
+/** The rtm_protocol of the routes that zebra installs for bgpd: RTPROT_BGP in linux/rtnetlink.h. */
 export const bgpProtocol = 186
 
+/** The limits for writing learned routes. */
 export const limits = {
-  /** Objects written in one transaction. */
+  /** The maximum number of objects in one transaction. */
   batch: 500,
 } as const
 
+/** The learned routes of a router, by id. */
 export interface Learned {
   readonly routes: ReadonlyMap<string, LearnedRoute>
-  /** Destinations left out because there are more than may be. */
+  /** The number of destinations that were ignored because of the limit. */
   readonly refused: number
 }
 
 /**
- * The learned routes of a router on a host. `portOf` names the port of an interface's index. Beyond
- * `max` destinations those that come last in the kernel's order are left out.
+ * Converts kernel routes to the learned routes of a router on a host. `portOf` maps an interface index to a
+ * port id. Only the first `max` destinations in the kernel's order are used.
  */
 export function learnedRoutes(
   router: SpeakingRouter,
@@ -56,7 +58,7 @@ export function learnedRoutes(
   return { routes, refused }
 }
 
-/** Brings the store to hold just these of a router on a host; says how many it changed. */
+/** Replaces the stored routes of a router on a host with `wanted`. Returns the number of changes. */
 export async function writeLearned(
   store: Store,
   router: string,
@@ -73,7 +75,7 @@ export async function writeLearned(
   const come = [...wanted.values()].filter((one) => !isSame(one, standing.get(one.id)))
   const total = gone.length + come.length
   while (gone.length + come.length > 0) {
-    // What goes goes first: its packets are lost while it stands.
+    // Deletions come first, because a withdrawn route drops packets until it is deleted.
     const removed = gone.splice(0, limits.batch)
     const added = come.splice(0, limits.batch - removed.length)
     await store.transact((draft) => {

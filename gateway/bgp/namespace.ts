@@ -15,28 +15,28 @@ import type { SpeakingPort } from './plan.ts'
 const folder = '/run/netns'
 const prefix = 'midonet-bgp-'
 const ownDaemon = /^[0-9a-f]{6}-[0-9a-f]{11}$/
-/** NSFS_MAGIC of linux/magic.h. */
+/** NSFS_MAGIC in linux/magic.h. */
 const namespaceFileSystem = 0x6e736673
-/** Of links of ports that are linked to other devices: what fits into tunnels between hosts. */
+/** The link MTU for a port that is linked to another device. Packets of this size fit into any tunnel. */
 const linkedMtu = 1280
 const ownName = /^mb[0-9a-f]{11}$/
 
 /**
- * The name of what belongs to the daemon of a router on a host. Agents of several hosts may share
- * one folder of namespaces, and each then has one for the same router.
+ * Returns the name for the namespace and directory of a router's daemon. The name includes the host, because
+ * the agents of several hosts may share one namespace directory.
  */
 export function speakerName(host: string, router: string): string {
   return `${hostPart(host)}${shortHash(router)}`
 }
 
-/** The file that names a daemon's namespace. */
+/** Returns the path of a daemon's namespace. */
 export function namespaceOf(name: string): string {
   return `${folder}/${prefix}${name}`
 }
 
 /**
- * Names of daemons of which something is left: namespaces of `host`, and those with a folder in
- * `runDir`, from when the host had another id.
+ * Returns the names of all existing daemons: those with a namespace of `host`, and those with a directory in
+ * `runDir`. The directories also cover daemons that were started under a previous host id.
  */
 export function namesLeft(host: string | undefined, runDir: string): readonly string[] {
   const inFolder = filesOf(runDir).filter((name) => ownDaemon.test(name))
@@ -55,14 +55,14 @@ function filesOf(path: string): readonly string[] {
   return existsSync(path) ? readdirSync(path) : []
 }
 
-/** Whether an interface of the host is the datapath's end of a link to a daemon. */
+/** Returns whether an interface is the datapath end of a link to a daemon. */
 export function isSpeakerLink({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
   return kind === 'veth' && ownName.test(name)
 }
 
 /**
- * Whether the namespace can be entered. Its name may be a mere file: a mount is not seen in other
- * mount namespaces, such as that of an agent before; then the daemon's process leads there.
+ * Returns whether the namespace can be entered. A mount that a previous agent made in another mount namespace
+ * appears here as a plain file. The namespace is then attached again through the daemon's process.
  * @throws GatewayError
  */
 export async function reachNamespace(
@@ -78,31 +78,31 @@ export async function reachNamespace(
   return true
 }
 
-/** Makes the namespace. @throws GatewayError */
+/** Creates the namespace. @throws GatewayError */
 export async function makeNamespace(run: Run, path: string): Promise<void> {
   await ip(run, 'netns', 'add', nameOf(path))
   await ip(run, '-n', nameOf(path), 'link', 'set', 'lo', 'up')
 }
 
-/** Removes it, and the links that lead into it. @throws GatewayError */
+/** Removes the namespace, and with it its links. @throws GatewayError */
 export async function removeNamespace(run: Run, path: string): Promise<void> {
   if (existsSync(path)) await ip(run, 'netns', 'del', nameOf(path))
 }
 
-/** Kernel settings of the namespace: it is a host that forwards nothing and speaks IPv4 only. */
+/** The kernel settings of the namespace. It acts as an IPv4-only host that does not forward. */
 export const namespaceSettings: readonly (readonly [string, string])[] = [
   ['net/ipv4/ip_forward', '0'],
-  // The answer to a peer may leave by another port than the question came by.
+  // Routing to a peer may be asymmetric.
   ['net/ipv4/conf/all/rp_filter', '0'],
   ['net/ipv4/conf/default/rp_filter', '0'],
-  // Ports' networks may be alike: each address belongs to its own link.
+  // The subnets of ports may overlap, so ARP uses each address only on the link that has it.
   ['net/ipv4/conf/all/arp_ignore', '1'],
   ['net/ipv4/conf/all/arp_announce', '2'],
   ['net/ipv6/conf/all/disable_ipv6', '1'],
   ['net/ipv6/conf/default/disable_ipv6', '1'],
 ]
 
-/** Both sides of the links, as they are seen from either namespace. */
+/** Access to both ends of the links: `outer` in the host's namespace, and `inner` in the daemon's. */
 export interface Sides {
   readonly run: Run
   readonly outer: Links
@@ -110,7 +110,7 @@ export interface Sides {
   readonly path: string
 }
 
-/** Makes the link of each port what it should be, and removes others; says what it did. */
+/** Creates or repairs the link of each port and removes obsolete links. Returns the changes. */
 export async function ensureLinks(
   sides: Sides,
   ports: readonly SpeakingPort[],
@@ -124,7 +124,7 @@ export async function ensureLinks(
   return notes
 }
 
-/** Sets each link up or down as its port's interface is; says whether any changed. */
+/** Sets each link up or down to match its port's interface. Returns whether any link changed. */
 export function followCarrier(outer: Links, ports: readonly SpeakingPort[]): boolean {
   let changed = false
   for (const { interface: name, link } of ports) {

@@ -6,12 +6,12 @@ import { isSpeakerBinding, peersAt, shortHash, speakerInterface } from '../../to
 import type { BgpPeer, Router, RouterPort } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** A router port with a peer on its network. */
+/** A router port that has a BGP peer in its subnet. */
 export interface SpeakingPort {
   readonly id: string
-  /** What the port is bound to; undefined when it is linked to another device. */
+  /** The interface that the port is bound to, or undefined if the port is linked to another device. */
   readonly interface: string | undefined
-  /** The datapath's end of the link to the daemon, and the daemon's. */
+  /** The datapath end of the link to the daemon. `inner` is the daemon's end. */
   readonly link: string
   readonly inner: string
   readonly mac: string
@@ -22,16 +22,16 @@ export interface SpeakingPort {
 /** A router with a daemon on this host. */
 export interface SpeakingRouter {
   readonly id: string
-  /** Its name, or its id when it has none. */
+  /** The router's name, or its id if it has no name. */
   readonly name: string
   readonly asn: number
-  /** Four octets that no other speaker of the AS should have: the lowest address of its ports. */
+  /** The BGP identifier, which must be unique in the AS. It is the lowest address of the ports. */
   readonly routerId: string
   readonly ports: readonly SpeakingPort[]
   readonly networks: readonly string[]
 }
 
-/** The routers that speak BGP on `host`, in order of their ids. */
+/** Returns the routers that run BGP on `host`, sorted by id. */
 export function planRouters(reader: Reader, host: string): readonly SpeakingRouter[] {
   const peers = reader.list('bgpPeer')
   if (peers.length === 0) return []
@@ -39,7 +39,7 @@ export function planRouters(reader: Reader, host: string): readonly SpeakingRout
   return routers.toSorted((a, b) => (a.id < b.id ? -1 : 1))
 }
 
-/** Peers that no host speaks to: a sentence for each that says why. */
+/** Returns a problem for each peer that no host can open a session with. */
 export function findPeerProblems(reader: Reader): readonly Problem[] {
   const ports = reader.list('port').filter((port) => port.kind === 'router')
   return reader.list('bgpPeer').flatMap((peer): readonly Problem[] => {
@@ -55,7 +55,7 @@ export function findPeerProblems(reader: Reader): readonly Problem[] {
   })
 }
 
-/** By which host a port speaks, and by which interface if it is bound to one. */
+/** Returns the host that runs BGP for a port, and the port's interface if it is bound to one. */
 function speakerOf(
   reader: Reader,
   { id, peer }: RouterPort,
@@ -93,7 +93,7 @@ function describe(
   ]
 }
 
-/** Whether the other end of a link is up, if there is one. */
+/** Returns false if the port is linked to a port or device that is administratively down. */
 function leadsOn(reader: Reader, { peer }: RouterPort): boolean {
   const end = peer === undefined ? undefined : reader.get('port', peer)
   if (end === undefined) return true

@@ -19,24 +19,25 @@ import { findPeerProblems, planRouters, type SpeakingRouter } from './plan.ts'
 
 const log = createDebug('midonet:bgp')
 
+/** The intervals and limits of the speakers. */
 export const limits = {
-  /** Between two looks at what daemons have learned. */
+  /** The interval for polling learned routes. */
   lookMs: 25,
-  /** Between two looks at ports' interfaces. */
+  /** The interval for checking the interfaces of ports. */
   linksMs: 200,
-  /** Between two looks at daemons, and all else. */
+  /** The interval for supervising the daemons and for all other checks. */
   checkMs: 1_000,
-  /** Between two readings of all routes. */
+  /** The interval for rereading all routes. */
   readAllMs: 10_000,
-  /** Before what failed is tried again; doubles up to the second. */
+  /** The delay before a retry. It doubles up to `retryMsMax`. */
   retryMs: 1_000,
   retryMsMax: 30_000,
-  /** How long the store may be away, and no other host be reached, until networks are withdrawn. */
+  /** Networks are withdrawn if the store has been unreachable for this long and no other host responds. */
   isolatedMs: 10_000,
   repairs: 100,
 } as const
 
-/** Whose changes may change what daemons are to do. */
+/** The kinds of objects that determine the daemons' configuration. */
 const kindsUsed: ReadonlySet<Kind> = new Set([
   'bridge',
   'router',
@@ -46,23 +47,25 @@ const kindsUsed: ReadonlySet<Kind> = new Set([
   'bgpNetwork',
 ])
 
+/** The settings and dependencies of the speakers. */
 export interface SpeakersSettings {
   readonly store: Store
   readonly links: Links
   readonly hostId: string
-  /** Where daemons keep what is theirs, a folder for each. */
+  /** The directory that contains one subdirectory per daemon. */
   readonly runDir: string
-  /** Where FRR's daemons are, when not where distributions put them. */
+  /** The directory of FRR's executables, if it is not one of the default directories. */
   readonly frrDir?: string | undefined
   readonly routesMax: number
-  /** Where removals wait that are more than usual. */
+  /** The guard that holds back unusually large removals. */
   readonly held?: HeldRemovals
   readonly look: InstanceSettings['look']
-  /** Whether any other host of the cluster can be reached; asked only while the store cannot. */
+  /** Returns whether any other host is reachable. It is called only while the store is unreachable. */
   readonly reachesOthers?: () => Promise<boolean>
   readonly run?: Run
 }
 
+/** A BGP session's entry in `midonet status`. */
 export interface SessionStatus {
   readonly router: string
   readonly asn: number
@@ -75,6 +78,7 @@ export interface SessionStatus {
   readonly bfd: string | undefined
 }
 
+/** Runs one speaker instance for each router that uses BGP on this host. */
 export class Speakers {
   readonly #settings: SpeakersSettings
   readonly #store: Store
@@ -82,7 +86,7 @@ export class Speakers {
   readonly #instances = new Map<string, Instance>()
   readonly #stopWatch: () => void
   readonly repairs: Repair[] = []
-  /** Resolves when routes that daemons before had learned are in the store again. */
+  /** Resolves when the routes that already running daemons have learned are in the store again. */
   readonly adopted: Promise<void>
   #failure: string | undefined
   #again = false
@@ -90,7 +94,7 @@ export class Speakers {
   #timer: NodeJS.Timeout | undefined
   #closed = false
   #retryMs: number = limits.retryMs
-  /** Whether daemons that agents before have left were looked for. */
+  /** Whether the daemons that previous agents left behind have been cleaned up. */
   #isTidy = false
   #due = { links: 0, check: 0, readAll: 0, publish: 0, retry: Number.POSITIVE_INFINITY }
   #lostAt: number | undefined
@@ -121,7 +125,7 @@ export class Speakers {
     )
   }
 
-  /** What does not work now, in sentences. */
+  /** The current BGP problems. */
   get problems(): readonly Problem[] {
     const reason = this.#failure
     return [
@@ -219,7 +223,7 @@ export class Speakers {
     if (check) await this.#check(now)
   }
 
-  /** A store that is away is not asked all the time. */
+  /** Stores the learned routes, and backs off while the store is unavailable. */
   async #publish(instance: Instance, now: number): Promise<void> {
     try {
       await instance.publish()
@@ -313,7 +317,7 @@ export class Speakers {
 /** Removes daemons, namespaces and links from the host. */
 export async function removeSpeakers(settings: {
   readonly links: Links
-  /** Undefined when this host has no id yet. */
+  /** Undefined if this host has no id yet. */
   readonly hostId: string | undefined
   readonly runDir: string
   readonly run?: Run

@@ -13,26 +13,26 @@ import { servedNetworks } from '../uplink/link.ts'
 import { findWatcher, type Host } from './foreign-rules.ts'
 import { devicesOf, planFastPath } from './plan.ts'
 
-/** Changes of the store may come faster than firewalls should be listed. */
+/** The minimum interval for listing firewall rules. The store may change much more often. */
 const lookAgainMs = 2_000
 
 /** The fast path's entry in `midonet status`. `connections` counts the open connections. */
 export interface FastPathStatus {
-  /** Interfaces by which new connections take it; none when they go the host's way. */
+  /** The interfaces on which new connections use the fast path. Empty if they use the host's stack. */
   readonly devices: readonly string[]
-  /** Why they do. */
+  /** The reason why new connections use the host's stack. */
   readonly obstacle: string | undefined
   readonly connections: number
 }
 
-/** What the agent gives its gateway for it. */
+/** The fast path and its setting, which the agent passes to the gateway. */
 export interface FastPathParts {
   readonly path: FastPath
-  /** Whether the operator has turned it on. */
+  /** Whether the operator has enabled the fast path. */
   readonly isWanted: boolean
 }
 
-/** Opens, shuts and removes the fast path; `follow` is called in each of the gateway's rounds. */
+/** Enables, disables and removes the fast path. The gateway calls `follow` in each reconciliation. */
 export class FastPathKeeper {
   readonly #path: FastPath
   readonly #isWanted: boolean
@@ -51,14 +51,14 @@ export class FastPathKeeper {
     if (!isWanted) path.shut()
   }
 
-  /** Undefined where it is off and has nothing left. */
+  /** The status, or undefined if the fast path is off and no longer installed. */
   get status(): FastPathStatus | undefined {
     if (!this.#isWanted && !this.#path.isInstalled) return undefined
     const [obstacle, connections] = [this.#obstacle, this.#path.countConnections()]
     return { devices: obstacle === undefined ? this.#devices : [], obstacle, connections }
   }
 
-  /** Never rejects: what goes wrong is an obstacle, and the host's way is there. */
+  /** Updates the fast path. Never rejects: an error becomes the obstacle, and traffic uses the host's stack. */
   async follow(state: DesiredState, host: Host): Promise<void> {
     if (!this.#isWanted && !this.#path.isInstalled) return
     try {
@@ -77,7 +77,7 @@ export class FastPathKeeper {
     this.#lookedAtMs = performance.now()
   }
 
-  /** Says what keeps new connections from it. */
+  /** Installs, updates or removes the programs. Returns the reason why new connections cannot use them, if any. */
   #arrange(state: DesiredState): string | undefined {
     const { routes, hasRules, hasIpsec } = this.#path.readRouting()
     const host = { links: this.#links.list(), addresses: this.#links.addresses(), routes }
@@ -107,7 +107,8 @@ export class FastPathKeeper {
     this.#devices = devices.map(({ name }) => name)
     const isNeeded =
       obstacle === undefined || (state.uplinks.length > 0 && this.#path.countConnections() > 0)
-    // A default route that is gone for a moment comes back, and the connections are still there.
+    // The plan is not updated without a default route, so that connections survive a brief loss of that
+    // route.
     const isRouted = routes.some(({ dst }) => dst.prefixLength === 0)
     if (!isNeeded && this.#path.isInstalled) this.#path.remove()
     if (isNeeded && isRouted && !isTooLarge(plan)) this.#path.install(plan)

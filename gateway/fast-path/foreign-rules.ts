@@ -10,14 +10,14 @@ const hooks = /^type \S+ hook (prerouting|forward|postrouting|ingress|egress)\b/
 const ownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
 const ofIptables = /^ip (raw|mangle|nat|filter|security) (PREROUTING|FORWARD|POSTROUTING)$/
 
-/** How the host is asked, and which of its networks are Docker's. */
+/** Access to the host's commands and kernel settings, and the list of Docker's networks. */
 export interface Host {
   readonly run: Run
   readonly settings: Settings
   readonly surroundings: Surroundings
 }
 
-/** The first one that is found, as a sentence. */
+/** Returns a description of the first third-party rule, or undefined if there is none. */
 export async function findWatcher(host: Host): Promise<string | undefined> {
   const { code, stdout } = await host.run('nft', ['-s', '-t', 'list', 'ruleset'])
   if (code !== 0) return 'nft cannot list the rules of this host'
@@ -41,7 +41,7 @@ export async function findWatcher(host: Host): Promise<string | undefined> {
   return undefined
 }
 
-/** Others' base chains that forwarded IPv4 passes and that do something, as `FAMILY TABLE CHAIN`. */
+/** Returns the non-trivial third-party base chains that forwarded IPv4 traverses, as `FAMILY TABLE CHAIN`. */
 function busyChains(ruleset: string): readonly string[] {
   return ruleset.split(/^table /m).flatMap((text) => {
     const table = /^\S+ \S+/.exec(text)?.[0] ?? ''
@@ -58,10 +58,10 @@ function busyChains(ruleset: string): readonly string[] {
   })
 }
 
-/** Whether a line of `iptables -S` may do something to a packet between an uplink and the outside. */
+/** Returns whether a line of `iptables -S` may affect packets between an uplink and external networks. */
 function watches(line: string, table: string, around: Surroundings): boolean {
   const policy = /^-P (PREROUTING|FORWARD|POSTROUTING) DROP$/.test(line)
-  // Rules of ours let uplinks through that of the filter table.
+  // MidoNet's rules exempt uplinks from the policy of the filter table.
   if (policy) return table !== 'filter'
   if (line.startsWith('-A DOCKER-USER ')) return line !== '-A DOCKER-USER -j RETURN'
   if (!/^-A (PREROUTING|FORWARD|POSTROUTING) /.test(line)) return false
@@ -73,7 +73,7 @@ function watches(line: string, table: string, around: Surroundings): boolean {
     [...closedSubnets, '127.0.0.0/8'].some(
       (one) => cidrsOverlap(one, subnet) && lengthOf(one) <= lengthOf(subnet),
     )
-  // One for Docker's own networks alone.
+  // A rule that matches only Docker's bridge networks does not count.
   return ![...rule.matchAll(/(?<!!) -([iosd]) (\S+)/g)].some(([, option, value = '']) =>
     option === 'i' || option === 'o'
       ? closed.includes(value)

@@ -9,26 +9,26 @@ import type { DesiredState, DesiredUplink } from '../host/desired.ts'
 import { macOf } from '../uplink/addressing.ts'
 import { toCidr } from '../uplink/link.ts'
 
-/** Ethernet that has no rules or ports of its own below it; a network card has no kind. */
+/** The kinds of Ethernet devices that have no internal filtering or ports. A physical NIC has no kind. */
 const deviceKinds: readonly (string | undefined)[] = [undefined, 'veth', 'bond', 'vlan', 'macvlan']
-/** RFC 1812, section 5.3.7: no router forwards to these. */
+/** Destinations that a router must not forward to (RFC 1812, section 5.3.7). */
 const martians = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3'].map(toCidr)
 
-/** The host's links, addresses and routes, as the kernel has just listed them. */
+/** A snapshot of the host's links, addresses and routes. */
 export interface HostNow {
   readonly links: readonly Link[]
-  /** Of IPv4, each interface's first one first. */
+  /** The IPv4 addresses. The primary address of each interface precedes its other addresses. */
   readonly addresses: readonly { readonly interface: string; readonly cidr: string }[]
   readonly routes: readonly RouteInUse[]
 }
 
-/** An interface that the fast path may send by, with its IPv4 addresses. */
+/** An interface that the fast path may transmit on, with its IPv4 addresses. */
 export interface Device {
   readonly link: Link
   readonly addresses: readonly Cidr[]
 }
 
-/** Where default routes lead. */
+/** Returns the supported interfaces that have a default route. */
 export function devicesOf({ links, addresses, routes }: HostNow): readonly Device[] {
   return links.flatMap((link) => {
     const isWayOut = routes.some(
@@ -40,7 +40,7 @@ export function devicesOf({ links, addresses, routes }: HostNow): readonly Devic
   })
 }
 
-/** Of two ways to one prefix the first counts: martians, then uplinks, then the host's routes. */
+/** Plans the fast path. For equal prefixes, martians take precedence over uplinks, and uplinks over host routes. */
 export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
   const devices = devicesOf(host)
   const ways = new Map<string, Way>()
@@ -59,7 +59,7 @@ export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
   return { ways: withAstray([...ways.values()], state), published, answering, tunnelPorts }
 }
 
-/** Clients whom a router takes for its own need the gateway's address, which only the host gives them. */
+/** Marks the routes to hairpin clients. These clients need SNAT to the gateway address, which only the host does. */
 function withAstray(ways: readonly Way[], { uplinks, publications }: DesiredState): readonly Way[] {
   const publishing = new Set(publications.map((one) => one.interface))
   const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.hairpin : []))
@@ -79,7 +79,7 @@ function withAstray(ways: readonly Way[], { uplinks, publications }: DesiredStat
   )
 }
 
-/** What the host's guard lets come from an uplink, and masquerades. */
+/** Returns routes for the sources that the host accepts from an uplink and masquerades. */
 function waysInto(uplink: DesiredUplink, links: readonly Link[]): readonly Way[] {
   const link = links.find(({ name }) => name === uplink.datapathInterface)?.index
   if (link === undefined) return []
@@ -89,8 +89,11 @@ function waysInto(uplink: DesiredUplink, links: readonly Link[]): readonly Way[]
   }
   const subnets = uplink.subnets.flatMap(({ subnet }) => (isIpv6(subnet) ? [] : [subnet]))
   return [...subnets, hostCidr(uplink.routerAddress)].map((subnet) => ({
-    ...{ dst: toCidr(subnet), kind: 'uplink' as const },
-    ...{ link, mtu: uplink.mtu, ...macs },
+    dst: toCidr(subnet),
+    kind: 'uplink' as const,
+    link,
+    mtu: uplink.mtu,
+    ...macs,
   }))
 }
 
@@ -103,16 +106,17 @@ function wayOf(
   const device = devices.find(({ link }) => link.index === index)
   if (device === undefined) {
     const name = links.find((link) => link.index === index)?.name
-    // Our own, to single containers of a subnet that is planned.
+    // The routes through an uplink are already covered by the uplink's subnets.
     return uplinks.some((uplink) => uplink.interface === name) ? [] : [{ dst, kind: 'host' }]
   }
-  // As `masquerade` chooses: the address on the next hop's network, else the first.
+  // The source is chosen as `masquerade` does: the address in the next hop's subnet, or else the primary
+  // address.
   const { link, addresses } = device
   const source = addresses.find((one) => contains(one, gateway ?? dst.address)) ?? addresses[0]
   return [{ dst, kind: 'device', link: link.index, mtu: link.mtu, source: source?.address ?? 0 }]
 }
 
-/** The first publication that has an address and a port takes it, as in the host's chain. */
+/** Returns the published TCP ports. As in the host's chain, the first mapping for an address and port wins. */
 function publishedOn(devices: readonly Device[], state: DesiredState): FastPlan['published'] {
   const all = devices.flatMap(({ addresses }) => addresses.map(({ address }) => address))
   const seen = new Set<string>()

@@ -29,7 +29,7 @@ import { link6Of } from '../uplink/uplink6.ts'
 /** One router's link to this host. */
 export interface DesiredUplink {
   readonly id: string
-  /** The router's name, or its id when it has none. */
+  /** The router's name, or its id if it has no name. */
   readonly router: string
   readonly interface: string
   readonly datapathInterface: string
@@ -38,31 +38,31 @@ export interface DesiredUplink {
   readonly hostMac: string
   readonly routerAddress: string
   readonly mtu: number
-  /** Addresses of IPv6, when something behind it speaks that. */
+  /** The IPv6 addresses of the link, if a network behind it has IPv6. */
   readonly link6?: LinkAddresses | undefined
   readonly own: RoutedAddresses
-  /** What keeps its own addresses on the host, in order, and the host's among them. */
+  /** The ranges that are routed without NAT, sorted, each with the host's address in it. */
   readonly subnets: readonly RoutedSubnet[]
-  /** The host's routes to it, each with the host's address towards it. */
+  /** The host's routes through the uplink, each with its preferred source address. */
   readonly routes: readonly { readonly dst: string; readonly source: string | undefined }[]
-  /** Whether other hosts have the router, too: they would take the gateway's address for theirs. */
+  /** Whether other hosts have an uplink of the router too. The gateway address is then local to each host. */
   readonly isShared: boolean
-  /** Clients whose answers the router would send another way than by the host. */
+  /** The client subnets that need hairpin NAT, because the router's replies would bypass the host. */
   readonly hairpin: readonly string[]
 }
 
-/** One published port: traffic to the host that goes to an uplink's address instead. */
+/** A port mapping on the host: DNAT from a host port to an address behind an uplink. */
 export interface DesiredPublication {
   readonly endpoint: string
-  /** The host's end of the uplink that it leads to. */
+  /** The host end of the uplink that the traffic is forwarded to. */
   readonly interface: string
   readonly protocol: Publication['protocol']
-  /** As the publication says it; undefined: every address of the host. */
+  /** The host address of the mapping, or undefined for all addresses. */
   readonly hostAddress: string | undefined
   readonly hostPort: number
-  /** For clients of IPv4. */
+  /** The target for IPv4 clients. */
   readonly address?: string | undefined
-  /** For clients of IPv6. */
+  /** The target for IPv6 clients. */
   readonly address6?: string | undefined
   readonly port: number
 }
@@ -74,13 +74,14 @@ export interface DesiredTunnel {
   readonly udpPort: number | undefined
 }
 
+/** The tunnels, uplinks and port mappings that a host should have. */
 export interface DesiredState {
   readonly tunnels?: readonly DesiredTunnel[] | undefined
   readonly uplinks: readonly DesiredUplink[]
   readonly publications: readonly DesiredPublication[]
 }
 
-/** What host `host` should have, in an order that does not depend on how it came about. */
+/** Returns the desired state of `host`. The order is deterministic. */
 export function desiredState(store: Reader, host: string): DesiredState {
   const uplinks = store
     .list('uplink')
@@ -155,8 +156,9 @@ function routeTo({ subnet, gateway }: RoutedSubnet): DesiredUplink['routes'][num
 }
 
 /**
- * The gateway's address is that of each container's own host. So only those of this host see it under
- * that; others' answers find it by the address of its link.
+ * Returns the host's routes to a router that several hosts share. Each container reaches its local host at
+ * the gateway address, so only routes to local containers use it as the source. Routes to remote containers
+ * use the link address, so that replies return to this host.
  */
 function sharedRoutes(
   store: Reader,
@@ -169,7 +171,7 @@ function sharedRoutes(
       const found = subnets.find(({ subnet }) => isWithin(own, subnet))
       return found === undefined ? [] : [routeTo({ ...found, subnet: hostCidr(own) })]
     })
-  // IPv6 would choose the gateway's address, which is nearest to the container's.
+  // IPv6 source address selection would pick the gateway address, which has the longest matching prefix.
   const source = link6Of(store, uplink)?.outside
   const remote = subnets.map(({ subnet: dst }) => ({
     dst,
@@ -180,8 +182,9 @@ function sharedRoutes(
 }
 
 /**
- * Own addresses the host leads to itself. The uplink's own NAT, which serves all others, knows TCP and
- * UDP; other protocols the host gives to the container.
+ * Returns the host's mappings for a published port. The host forwards directly to a routed address. Other
+ * addresses are reached through the uplink's NAT, which supports only TCP and UDP, so SCTP needs a routed
+ * subnet.
  */
 function describePublication(
   store: Reader,
@@ -211,7 +214,7 @@ function describePublication(
   ]
 }
 
-/** A port published on one address is looked for before one published on all of them. */
+/** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: DesiredPublication, b: DesiredPublication): number {
   return (
     compareReach(a.hostAddress, b.hostAddress) ||
@@ -222,8 +225,8 @@ function bySpecificAddress(a: DesiredPublication, b: DesiredPublication): number
 }
 
 /**
- * What the host should have while uplinks stay that the store has nothing of: what they were, as far
- * as that is known, and `now` for all others.
+ * Returns the state `now`, plus the last known state of the uplinks that are retained although the store
+ * lacks them.
  */
 export function withKept(
   now: DesiredState,
@@ -245,7 +248,7 @@ export function withKept(
   }
 }
 
-/** UDP ports of the host that lead elsewhere than before, or are new or gone. */
+/** Returns the host's UDP ports whose mapping was added, removed or changed. */
 export function changedUdpPorts(before: DesiredState, after: DesiredState): readonly number[] {
   const targets = ({ publications }: DesiredState) =>
     new Map(
@@ -264,7 +267,7 @@ export function changedUdpPorts(before: DesiredState, after: DesiredState): read
   return differing.map(([, port]) => port)
 }
 
-/** Where a TCP port leads that is published on the host's [::1]. */
+/** Returns the target of a TCP port that is published on the host's [::1]. */
 export function loopbackTarget(
   { publications }: DesiredState,
   hostPort: number,

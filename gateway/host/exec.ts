@@ -3,39 +3,41 @@ import { execFile, spawn } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { settingFile } from '../../datapath/linux/sysctl.ts'
 
+/** The time and output limits of commands. */
 export const limits = {
   commandMs: 10_000,
   outputSizeMax: 16 * 1024 * 1024,
-  /** Of what a daemon says that does not start, and how long after its end it may be on its way. */
+  /** The limit on the stderr of a daemon that fails to start. `stderrDrainMs` is the wait for it after the exit. */
   saidSizeMax: 65_536,
   lastWordsMs: 500,
 } as const
 
 const systemPath = '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin'
 
+/** The exit status and output of a command. */
 export interface CommandResult {
-  /** The exit status; undefined when the command does not exist on this host. */
+  /** The exit status, or undefined if the command does not exist on this host. */
   readonly code: number | undefined
   readonly stdout: string
   readonly stderr: string
 }
 
-/** Runs a command without a shell, `input` on its standard input. Never rejects. */
+/** Runs a command without a shell, with `input` on its standard input. Never rejects. */
 export type Run = (
   command: string,
   args: readonly string[],
   input?: string,
 ) => Promise<CommandResult>
 
-/** Kernel settings below /proc/sys. Reading one that is not there gives undefined. */
+/** The kernel settings under /proc/sys. Reading a missing setting returns undefined. */
 export interface Settings {
   read(path: string): string | undefined
   write(path: string, value: string): void
-  /** Tables of iptables' older kind in the kernel, of the file `ip_tables_names` or its like. */
+  /** Returns the legacy iptables tables that the kernel lists in a file such as `ip_tables_names`. */
   tables(file: string): readonly string[]
 }
 
-/** Commands of this host, ended when they take too long. */
+/** Runs a command on this host, and kills it after a timeout. */
 export const runCommand: Run = (command, args, input) =>
   new Promise((resolve) => {
     const child = execFile(
@@ -51,14 +53,14 @@ export const runCommand: Run = (command, args, input) =>
         }
       },
     )
-    // A command that ends before it has read its input is judged by its status.
+    // A command may exit without reading its input. Only its exit status matters.
     child.stdin?.on('error', () => undefined)
     child.stdin?.end(input ?? '')
   })
 
 /**
- * Starts a program that puts itself into the background: done when the command has ended, whoever
- * keeps its output open. What it says is only read when it fails. Never rejects.
+ * Starts a program that daemonizes itself. Resolves when the foreground process exits, even if the daemon
+ * holds the output open. The output is used only on failure. Never rejects.
  */
 export const startDaemon: Run = (command, args) =>
   new Promise((resolve) => {
@@ -86,12 +88,12 @@ export const startDaemon: Run = (command, args) =>
     child.once('close', (code) => end(code ?? 1))
   })
 
-/** The system's commands before all others: npm puts packages' commands first, one is named nft. */
+/** Puts the system directories first in PATH. npm prepends the commands of packages, and one is named nft. */
 function commandEnvironment(): NodeJS.ProcessEnv {
   return { ...process.env, PATH: `${systemPath}:${process.env.PATH ?? ''}`, LC_ALL: 'C' }
 }
 
-/** The kernel's own settings, of the network namespace this process is in. */
+/** The kernel settings of this process's network namespace. */
 export const kernelSettings: Settings = {
   read(path) {
     try {

@@ -22,14 +22,15 @@ import {
 import type { LanAddress, Surroundings } from './nftables.ts'
 import { dockerBridgePrefix } from './nftables.ts'
 
+/** Inspects the host's other firewalls and opens them for uplinks. */
 export class Firewalls {
   readonly #run: Run
   readonly #settings: Settings
   readonly #links: Links
-  /** Families that uplinks get through in; undefined before the first look. */
+  /** The address families that are open for uplinks, or undefined before the first check. */
   #opened: readonly Family[] | undefined
   #tables: ReadonlyMap<Family, readonly FilterTable[]> = new Map()
-  /** Of networks that others close to everybody. */
+  /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
   #problem: Problem | undefined
 
@@ -39,7 +40,7 @@ export class Firewalls {
     this.#links = links
   }
 
-  /** What our own rules heed of this host. */
+  /** The properties of this host that MidoNet's rules depend on. */
   get surroundings(): Surroundings {
     const closed = closedLinks(this.#links, this.#closed)
     const held = this.#links.addresses().filter((one) => closed.includes(one.interface))
@@ -57,8 +58,8 @@ export class Firewalls {
   }
 
   /**
-   * Turns forwarding on, and looks at what others do to it; again only when it is `checking`. Says
-   * what it did. Nothing gets through that did not before: `open` comes once `closed` is heeded.
+   * Enables forwarding, reads the filter tables, and returns the changes. Known families are read again only
+   * if `checking` is set. This allows no new traffic: call `open` after the isolated networks are protected.
    */
   async look(families: readonly Family[], checking: boolean): Promise<readonly string[]> {
     const isNew = families.some((family) => !this.#opened?.includes(family))
@@ -77,7 +78,7 @@ export class Firewalls {
     return notes
   }
 
-  /** Lets uplinks through where `look` has found that they are not; says what it did. */
+  /** Allows uplink traffic through the firewalls that `inspect` found to block it. Returns the changes. */
   async open(families: readonly Family[]): Promise<readonly string[]> {
     if (families.length === 0 && this.#opened?.length !== 0) {
       await closeForward(this.#run, this.#settings)
@@ -98,7 +99,7 @@ export class Firewalls {
   }
 }
 
-/** Addresses by which the host is on networks with others. */
+/** Returns the host's addresses on broadcast networks. */
 function lanAddresses(links: Links, closed: readonly string[]): readonly LanAddress[] {
   return links.addresses().flatMap(({ interface: name, cidr }) => {
     const network = parseCidr(cidr)

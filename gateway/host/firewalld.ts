@@ -7,13 +7,13 @@ import type { Problem } from '../../text/problem/index.ts'
 import { GatewayError } from '../error.ts'
 import type { Run } from './exec.ts'
 
-/** Every uplink's host end, as firewalld writes it and as its rules have it. */
+/** The pattern for the host ends of all uplinks, in firewall-cmd syntax and as it appears in nftables. */
 const uplinks = { named: 'mu+', matched: '"mu*"' } as const
 
-/** What came of letting uplinks out. */
+/** The result of opening firewalld for uplinks. */
 export interface Opened {
   readonly changed: boolean
-  /** A sentence that says what to do where only the host's own command can. */
+  /** Set if the operator has to run firewall-cmd on the host. */
   readonly problem?: Problem
 }
 
@@ -22,7 +22,7 @@ export async function openFirewalld(run: Run): Promise<Opened> {
   const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
   if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
   const zones = await run('firewall-cmd', ['--get-zones'])
-  // The managed plugin has only commands of its own.
+  // The managed plugin cannot run the host's commands.
   if (zones.code === undefined)
     return {
       changed: false,
@@ -35,7 +35,7 @@ export async function openFirewalld(run: Run): Promise<Opened> {
   throw new GatewayError('COMMAND_FAILED', `cannot add uplinks to a firewalld zone: ${reason}`)
 }
 
-/** Takes uplinks out of their zone, unless an administrator has put them there for good. */
+/** Removes uplinks from their zone, unless an administrator has added them permanently. */
 export async function closeFirewalld(run: Run): Promise<void> {
   const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
   if (code !== 0 || !stdout.includes(uplinks.matched)) return

@@ -10,10 +10,11 @@ import { isServed } from '../uplink/link.ts'
 import { interfaceFor, routersServed } from '../uplink/uplink.ts'
 import { isUplinkEnd } from './interface.ts'
 
+/** Decides which unused uplinks may be removed. */
 export class UplinkCollector {
   readonly #host: string
   readonly #held: HeldRemovals
-  /** Host ends of those whose networks were seen to go. */
+  /** The host ends of the uplinks whose networks were observed to be deleted. */
   readonly #removed = new Set<string>()
 
   constructor(host: string, held: HeldRemovals) {
@@ -21,7 +22,7 @@ export class UplinkCollector {
     this.#held = held
   }
 
-  /** Notes what a commit takes the reason for an uplink from. */
+  /** Records the uplinks that a commit may have made obsolete. */
   onChange({ changes }: ChangeBatch): void {
     // If this host's record disappears too, the store was lost and the networks were not deleted on purpose.
     const isLost = ({ kind, id, value }: ChangeBatch['changes'][number]) =>
@@ -38,7 +39,7 @@ export class UplinkCollector {
     }
   }
 
-  /** Host ends of uplinks that nothing needs, as far as is known, and that stay all the same. */
+  /** Returns the host ends of the uplinks that appear unused but must be retained until an operator confirms. */
   kept(reader: Reader, links: Links): ReadonlySet<string> {
     const needed = new Set(
       [...routersServed(reader)].map((router) => interfaceFor(this.#host, router)),

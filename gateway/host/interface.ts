@@ -12,8 +12,8 @@ export function isUplinkEnd({ name, kind }: Pick<Link, 'name' | 'kind'>): boolea
 }
 
 /**
- * Makes the kernel's links, addresses and routes what they should be; says what it changed. Of
- * uplinks that the state has not, those in `kept` stay as they are.
+ * Reconciles the kernel's links, addresses and routes with `state`, and returns the changes. Uplinks that are
+ * not in `state` are removed unless they are retained.
  */
 export function ensureInterfaces(
   links: Links,
@@ -32,15 +32,15 @@ export function ensureInterfaces(
 }
 
 /**
- * Subnets that the host has a network of its own for, each with that network's interface: a route to
- * the containers there would cut off whatever the host reaches by it.
+ * Returns the subnets that conflict with a network of the host, each with that network's interface. A route
+ * to the containers in such a subnet would disconnect the host from that network.
  */
 export function contestedSubnets(
   links: Links,
   uplinks: readonly { readonly interface: string; readonly subnets: readonly string[] }[],
 ): ReadonlyMap<string, string> {
   const speaks6 = uplinks.some(({ subnets }) => subnets.some(isIpv6))
-  // What leads to all that has no better way names no network: ::/0 and 2000::/3, 0.0.0.0/1 of VPNs.
+  // Catch-all routes do not identify a network. Examples are ::/0, 2000::/3, and the 0.0.0.0/1 of a VPN.
   const routes = [...links.routes(), ...(speaks6 ? links.routes6() : [])].filter(
     ({ dst }) => !/\/[01]$|:\/3$/.test(dst),
   )
@@ -48,7 +48,7 @@ export function contestedSubnets(
   const contested = new Map<string, string>()
   for (const { interface: own, subnets } of uplinks)
     for (const subnet of subnets) {
-      // Ours was there first.
+      // An existing route through the uplink takes precedence.
       if (routes.some((route) => route.interface === own && route.dst === subnet)) continue
       const other = others.find(
         ({ dst, gateway }) =>
@@ -59,7 +59,7 @@ export function contestedSubnets(
   return contested
 }
 
-/** Removes every uplink from the kernel, with addresses and routes. */
+/** Removes all uplinks from the kernel, with their addresses and routes. */
 export function removeInterfaces(links: Links): void {
   for (const link of links.list()) if (isUplinkEnd(link)) links.remove(link.name)
 }
@@ -67,7 +67,7 @@ export function removeInterfaces(links: Links): void {
 /** The part of an uplink that must exist before the datapath sees the uplink. */
 type Pair = Pick<DesiredUplink, 'interface' | 'datapathInterface' | 'hostMac' | 'mtu'>
 
-/** Makes the veth pair when it is not there, or not whole; says whether it had to. */
+/** Creates the veth pair if it is missing or incomplete. Returns whether it did. */
 export function ensurePair(links: Links, pair: Pair): boolean {
   const found = links.find(pair.interface)
   const other = links.find(pair.datapathInterface)
@@ -90,7 +90,7 @@ function ensureUplink(links: Links, settings: Settings, uplink: DesiredUplink): 
   const note = (what: string): void => {
     changes.push(`${name} of router ${uplink.router}: ${what}`)
   }
-  if (ensurePair(links, uplink)) note('made')
+  if (ensurePair(links, uplink)) note('created')
   ensureMtu(links, uplink, note)
   for (const [setting, value] of interfaceSettings(uplink, settings))
     changes.push(...ensureSetting(settings, setting, value))
@@ -104,7 +104,7 @@ function ensureUplink(links: Links, settings: Settings, uplink: DesiredUplink): 
   return changes
 }
 
-/** The link's address comes first: the kernel takes it where nothing names another. */
+/** Reconciles an uplink's addresses. The link address comes first, because it is the default source address. */
 function ensureAddresses(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
   const { link6 } = uplink
   const gateways = uplink.subnets.flatMap(({ gateway }) =>
@@ -148,7 +148,7 @@ function ensureRoutes(links: Links, uplink: DesiredUplink, note: (what: string) 
     note(`route to ${dst} set`)
   }
   for (const route of held) {
-    // Those by another gateway are not ours, or the kernel's own, of the link's address.
+    // Routes with another gateway or none belong to other software or to the kernel.
     if (route.gateway === undefined || route.gateway !== gatewayTo(route.dst)) continue
     if (uplink.routes.some(({ dst }) => dst === route.dst)) continue
     links.removeRoute(route)
@@ -161,19 +161,19 @@ function interfaceSettings(
   settings: Settings,
 ): readonly (readonly [string, string])[] {
   const filterOf = (what: string) => `net/ipv4/conf/${what}/rp_filter`
-  // The kernel takes the higher of the two.
+  // The kernel uses the higher of the two values.
   const isFiltered = ['all', name].some((what) => settings.read(filterOf(what)) !== '0')
   return [
-    // Loose, if at all: answers may leave by another interface than the one the question came by. Even that
-    // costs each packet a look at the routes, and adds nothing to the table's guard.
+    // Routing may be asymmetric, so the filter is loose at most. Off is preferred: a loose filter costs a
+    // route lookup per packet and adds nothing to the table's guard chain.
     [filterOf(name), isFiltered ? '2' : '0'],
-    // For 127.0.0.1 on a published port; the table's guard keeps containers from the host's loopback.
+    // Needed for ports published on 127.0.0.1. The guard chain blocks containers from the host's loopback.
     [`net/ipv4/conf/${name}/route_localnet`, '1'],
     // The router replies only to ARP requests whose sender address is on the link.
     [`net/ipv4/conf/${name}/arp_announce`, '2'],
-    // A container that asks for its own published port gets no advice to go another way.
+    // A container that connects to a port published by itself must not receive ICMP redirects.
     [`net/ipv4/conf/${name}/send_redirects`, '0'],
-    // No neighbour or router solicitations into a link that has no IPv6.
+    // An IPv4-only link must not carry neighbour or router solicitations.
     [`net/ipv6/conf/${name}/disable_ipv6`, link6 === undefined ? '1' : '0'],
     // The host must not accept configuration from an uplink.
     [`net/ipv6/conf/${name}/accept_ra`, '0'],

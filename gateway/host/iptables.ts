@@ -23,34 +23,38 @@ const families = {
     forwarding: 'net/ipv6/conf/all/forwarding',
   },
 } as const
+/** An IP version. */
 export type Family = keyof typeof families
 
-/** One kernel table named filter, as the command that writes it lists it. */
+/** A filter table, with the command that manages it and that command's listing. */
 export interface FilterTable {
   readonly command: string
   readonly lines: readonly string[]
 }
 
-/** In every rule of ours that accepts. */
+/** The comment that marks MidoNet's accept rules. */
 const comment = ['-m', 'comment', '--comment', 'midonet']
-/** A rule that does nothing: it says that the policy DROP is ours, for whoever looks, us included. */
+/**
+ * The comment of a no-op rule that records, for administrators and later agents, that MidoNet set the DROP
+ * policy.
+ */
 const policyComment = 'midonet turned forwarding on for itself'
 const policyMark = `-A FORWARD -m comment --comment "${policyComment}"`
 
-/** The tables that there are. Without the command there are no rules of Docker's either. */
+/** Lists the existing filter tables. If iptables is not installed, Docker has no rules there either. */
 export async function listFilters(
   run: Run,
   settings: Settings,
   family: Family,
 ): Promise<readonly FilterTable[]> {
   const { command, legacy } = families[family]
-  // Asking for a table of the old kind would make it.
+  // Listing a legacy table that does not exist would create it.
   const hasLegacy = settings.tables(legacy).includes('filter')
   const tables: FilterTable[] = []
   for (const name of hasLegacy ? [command, `${command}-legacy`] : [command]) {
     const { code, stdout } = await run(name, ['-w', '5', '-S'])
     const lines = code === 0 ? stdout.trim().split('\n') : []
-    // `iptables` itself may be of the old kind.
+    // `iptables` itself may be the legacy variant.
     if (code === 0 && !tables.some((table) => table.lines.join() === lines.join()))
       tables.push({ command: name, lines })
   }
@@ -58,23 +62,23 @@ export async function listFilters(
 }
 
 /**
- * Interfaces of networks that Docker or libvirt close to everybody outside. Their rules come after
- * ours, which would open them.
+ * Returns the interfaces of the networks that Docker or libvirt isolate from external traffic. MidoNet's
+ * accept rules precede theirs and would otherwise open these networks.
  */
 export function closedInterfaces(tables: readonly FilterTable[]): readonly string[] {
   const lines = tables.flatMap((table) => table.lines)
   const closing =
     /^-A (?:DOCKER(?!-USER )\S*|LIBVIRT_FWI) (?:! -i \S+ )?-o (\S+) -j (?:DROP|REJECT)/
   const names = lines.flatMap((line) => closing.exec(line)?.[1] ?? [])
-  // libvirt's routed networks are open to all.
+  // The routed networks of libvirt accept all traffic.
   const isOpen = (name: string) =>
     lines.some((line) => /^-A LIBVIRT_FWI -d \S+ -o (\S+) -j ACCEPT$/.exec(line)?.[1] === name)
   return [...new Set(names)].filter((name) => !isOpen(name)).sort()
 }
 
 /**
- * Bridges of other container networks: what is behind them is published by their owner, or not at
- * all. Docker's have names of its choice or those that its rules name.
+ * Returns the bridges of other container networks, which must be reachable only through published ports. A
+ * bridge qualifies if it has one of Docker's default names or appears in `named`.
  */
 export function closedLinks(links: Links, named: readonly string[]): readonly string[] {
   const bridges = links.list().flatMap(({ kind, name }) => (kind === 'bridge' ? [name] : []))
@@ -86,18 +90,18 @@ export function closedLinks(links: Links, named: readonly string[]): readonly st
   return bridges.filter((name) => isDocker(name) || (named.includes(name) && !out.has(name))).sort()
 }
 
-/** Rules of ours that a table should have, as it lists them. `others` are Docker's bridges. */
+/** Returns MidoNet's rules for a table, in the format of its listing. `others` are Docker's bridges. */
 function wantedRules({ lines }: FilterTable, others: readonly string[]): readonly string[] {
   if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => refusesRest(line, lines)))
     return []
-  // Docker guards its bridges in another table, and would not know of a policy that is ours.
+  // If Docker filters its bridges in another table, it adds no exceptions to a DROP policy that MidoNet set.
   const guarded = lines.includes(policyMark) ? others : []
   return ['mu+', ...guarded].flatMap((name) =>
     ['-i', '-o'].map((way) => `-A FORWARD ${way} ${name} ${comment.join(' ')} -j ACCEPT`),
   )
 }
 
-/** Whether nothing gets past a rule of FORWARD; ufw has such a one in a chain of its own. */
+/** Returns whether a FORWARD rule rejects all remaining traffic. ufw does that in a separate chain. */
 function refusesRest(line: string, lines: readonly string[]): boolean {
   if (/^-A FORWARD -j (DROP|REJECT)\b/.test(line)) return true
   const isReached = lines.some((one) => one.startsWith('-A ufw-reject-forward -j '))
@@ -105,8 +109,8 @@ function refusesRest(line: string, lines: readonly string[]): boolean {
 }
 
 /**
- * Lets the kernel forward; says whether it had to. Whoever turns forwarding on closes it for all
- * others, as Docker does, or this host would become a router for its neighbours.
+ * Enables forwarding and returns whether it was off. Like Docker, this first sets the FORWARD policy to DROP.
+ * Otherwise the host would become a router for its neighbours.
  */
 export async function enableForwarding(
   run: Run,
@@ -136,7 +140,7 @@ function keepAdvertised(settings: Settings, interfaces: readonly string[]): void
   }
 }
 
-/** Gives tables the rules of ours that they should have, and no others; says whether it had to. */
+/** Reconciles MidoNet's rules in the filter tables. Returns whether anything changed. */
 export async function openForward(
   run: Run,
   family: Family,
@@ -152,7 +156,7 @@ export async function openForward(
   return hasChanged
 }
 
-/** Puts our rules last, or before the one that refuses the rest; says whether they were not there. */
+/** Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether anything changed. */
 async function arrange(run: Run, table: FilterTable, wanted: readonly string[]): Promise<boolean> {
   const { lines } = table
   const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
@@ -161,7 +165,7 @@ async function arrange(run: Run, table: FilterTable, wanted: readonly string[]):
   const found = ownRules(table)
   const placed = forward.slice(Math.max(0, end - wanted.length), end)
   if (found.length === wanted.length && wanted.every((rule) => placed.includes(rule))) return false
-  // Where they do nothing they go first: what is removed is the first of two that are alike.
+  // Unreachable rules are deleted before the insertion, because `-D` deletes the first of two equal rules.
   const isVain = (rule: string) => last >= 0 && forward.indexOf(rule) > last
   const vain = found.filter(isVain)
   for (const rule of vain) await change(run, table, '-D', rule)
@@ -170,7 +174,7 @@ async function arrange(run: Run, table: FilterTable, wanted: readonly string[]):
   return true
 }
 
-/** Removes our rules wherever they are. Forwarding stays as it is, and with it its policy. */
+/** Removes MidoNet's rules from all tables. Forwarding and the FORWARD policy are left unchanged. */
 export async function closeForward(run: Run, settings: Settings): Promise<void> {
   for (const family of [4, 6] as const)
     for (const table of await listFilters(run, settings, family))
@@ -184,7 +188,7 @@ function ownRules({ lines }: FilterTable): readonly string[] {
   )
 }
 
-/** With `firewall-backend: nftables` (29.0) Docker has tables of its own, each bridge in a map. */
+/** Returns the bridges in the map that Docker 29 creates with `firewall-backend: nftables`. */
 async function bridgesInNftables(run: Run, family: Family): Promise<readonly string[]> {
   const table = [family === 4 ? 'ip' : 'ip6', 'docker-bridges', 'filter-forward-in-jumps']
   const { code, stdout } = await run('nft', ['list', 'map', ...table])
@@ -192,7 +196,7 @@ async function bridgesInNftables(run: Run, family: Family): Promise<readonly str
   return [...stdout.matchAll(/"([^"]+)" : jump/g)].flatMap(([, name]) => name ?? []).sort()
 }
 
-/** Puts a rule into its chain as number `place`, or removes it. @throws GatewayError */
+/** Inserts a rule at a position in its chain, or deletes it. @throws GatewayError */
 async function change(
   run: Run,
   { command }: FilterTable,

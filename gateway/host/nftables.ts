@@ -10,30 +10,30 @@ import { GatewayError } from '../error.ts'
 import type { DesiredPublication, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import type { CommandResult, Run } from './exec.ts'
 
-/** Every uplink's host end, as nft matches it. */
+/** The nft pattern for the host ends of all uplinks. */
 const anyUplink = '"mu*"'
-/** Of one field in one rule; beyond that a set. */
+/** The maximum number of comparisons of one field in a rule. More values use a set. */
 const comparisonsMax = 4
 
-/** An address of the host on a network where others broadcast. */
+/** An address of the host on a broadcast network. */
 export interface LanAddress {
   readonly interface: string
   readonly address: string
   readonly broadcast: string
 }
 
-/** What the rules heed of the host besides uplinks. */
+/** The properties of the host, other than its uplinks, that the rules depend on. */
 export interface Surroundings {
-  /** Links of other container networks. */
+  /** The interfaces of other container networks. */
   readonly closed: readonly string[]
-  /** Interfaces that have the prefix of Docker's bridges, but are not closed. */
+  /** The interfaces that have the name prefix of Docker's bridges but are not in `closed`. */
   readonly lookalikes?: readonly string[]
-  /** Their subnets. */
+  /** The subnets of the interfaces in `closed`. */
   readonly closedSubnets?: readonly string[]
   readonly lan: readonly LanAddress[]
 }
 
-/** The table as text for `nft -f -`. */
+/** Returns the table as input for `nft -f -`. */
 export function renderRuleset(
   state: DesiredState,
   { closed, lookalikes = [], closedSubnets = [], lan }: Surroundings,
@@ -49,14 +49,15 @@ export function renderRuleset(
       chain(`from_${uplink.interface}`, undefined, guardRules(uplink)),
     ),
     ...tunnelChains(tunnels, closed, lookalikes),
-    // Before Docker's, which would give published ports of Swarm's services to its own balancer.
+    // This runs before Docker's chain, which would send the published ports of Swarm services to its load
+    // balancer.
     chain('prerouting', 'type nat hook prerouting priority dstnat - 10', [
       // DNAT runs before the kernel drops martians. WSL2 delivers Windows' loopback traffic by that link.
       'iifname != "loopback0" ip daddr 127.0.0.0/8 return',
       'fib daddr type local jump publish',
     ]),
     chain('output', 'type nat hook output priority -110', [
-      // The kernel takes no answer for ::1 from a link.
+      // The kernel drops replies to ::1 that arrive on a link.
       `ip6 daddr ${loopback6} return`,
       'fib daddr type local jump publish',
     ]),
@@ -78,7 +79,7 @@ function chain(name: string, hook: string | undefined, rules: readonly string[])
   return `\tchain ${name} {\n${lines.map((line) => `\t\t${line}\n`).join('')}\t}\n`
 }
 
-/** All of the host's traffic comes by here: one look-up finds an uplink's chain, however many there are. */
+/** Returns a verdict map that jumps to each uplink's chain. It costs one lookup, and all host traffic passes it. */
 function byUplink(
   match: 'iifname' | 'oifname',
   chainPrefix: 'from' | 'to' | 'neighbors',
@@ -95,7 +96,7 @@ function byUplink(
 function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): readonly string[] {
   const [ipv4, ipv6] = byFamily(subnets.map(({ subnet }) => subnet))
   const sources = [...ipv4, routerAddress]
-  // For each packet: a few comparisons cost less than a look-up in a set of ranges.
+  // This runs for every packet, and a few comparisons are cheaper than a lookup in an interval set.
   const isForeign =
     sources.length <= comparisonsMax
       ? sources.map((one) => `ip saddr != ${one}`).join(' ')
@@ -111,8 +112,9 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
 }
 
 /**
- * Devices of a LAN look for services by broadcasts. To a published port such a one is for the host's own
- * address there; answers then come from that, and from the published port.
+ * Returns the rules that redirect LAN broadcasts to published UDP ports, for service discovery. The
+ * destination is rewritten to the host's address on that LAN, so replies come from that address and the
+ * published port.
  */
 function broadcastRules(
   publications: readonly DesiredPublication[],
@@ -132,11 +134,11 @@ function broadcastRules(
 
 function publicationRules(publication: DesiredPublication): readonly string[] {
   const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = publication
-  // Of the host's loopback the agent hands connections on itself: nothing answers to ::1 from outside.
+  // The agent proxies connections to ::1 itself, because replies to ::1 cannot arrive from a link.
   if (hostAddress === loopback6) return []
   const one = reachOf(hostAddress ?? everyAddress).address
   const name = comment(`endpoint ${endpoint.slice(0, 12)}`)
-  // "Every address" is one family here; without the match the other would be refused as a wrong one.
+  // Each rule must match one address family, because its DNAT target is invalid for the other.
   const ipv4 = one === undefined ? 'meta nfproto ipv4' : `ip daddr ${one}`
   const ipv6 = one === undefined ? 'meta nfproto ipv6' : `ip6 daddr ${one}`
   const to = `${protocol} dport ${hostPort} counter dnat`
@@ -146,6 +148,7 @@ function publicationRules(publication: DesiredPublication): readonly string[] {
   ]
 }
 
+/** The name prefix of the bridges that Docker creates for user-defined networks. */
 export const dockerBridgePrefix = 'br-'
 
 function setOf(names: readonly string[]): string {
@@ -158,7 +161,10 @@ function newBridges(match: 'iifname' | 'oifname', lookalikes: readonly string[])
   return `${match} "${dockerBridgePrefix}*"${kept}`
 }
 
-/** What a tunnel's packets match; with `sport`, what would take them for its replies. */
+/**
+ * Returns the match for a tunnel's packets. With `sport`, it matches packets whose replies would be tunnel
+ * packets.
+ */
 function tunnelMatch({ udpPort }: DesiredTunnel, port: 'dport' | 'sport'): string {
   return udpPort === undefined ? 'meta l4proto gre' : `udp ${port} ${udpPort}`
 }
@@ -169,8 +175,9 @@ function tunnelJumps(tunnels: readonly DesiredTunnel[]): readonly string[] {
 }
 
 /**
- * Hosts trust a tunnel packet because of its source address. So a container must neither forge that of a
- * host, nor get this host's by NAT. With the tunnel's port as its source, it would receive tunnel packets.
+ * Returns the chains that protect the tunnels. Hosts trust a tunnel packet because of its source address, so
+ * a container must neither spoof a host's address nor obtain this host's address through NAT. It must not use
+ * the tunnel port as its source port either, because it would then receive tunnel packets.
  */
 function tunnelChains(
   tunnels: readonly DesiredTunnel[],
@@ -218,7 +225,7 @@ function forwardRules(closed: readonly string[], lookalikes: readonly string[]):
   ]
 }
 
-/** Containers leave by an address of the host: only it knows by which. One rule serves all routers. */
+/** Returns the rules that masquerade egress traffic. One rule per address family covers all routers. */
 function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
   const all = uplinks.flatMap(({ subnets, routerAddress, link6 }) => [
     ...subnets.map(({ subnet }) => subnet),
@@ -233,8 +240,8 @@ function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
 }
 
 /**
- * For what goes into an uplink. Where the host's own address would not do for a container, it takes that of
- * the gateway, or of the link for what the link translates.
+ * Returns the rules for traffic into an uplink. Source addresses that a container could not reply to are
+ * translated to the gateway address, or to the link address for destinations behind the link's NAT.
  */
 function hostRules(uplink: DesiredUplink): readonly string[] {
   const { link6, isShared, hairpin } = uplink
@@ -242,7 +249,7 @@ function hostRules(uplink: DesiredUplink): readonly string[] {
   return [
     ...underGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
     ...(isShared ? directly(uplink) : []),
-    // Answers would go past the host, which led the question in.
+    // Hairpin NAT: replies must return through the host, which applied DNAT to the request.
     ...(hairpin4.length === 0
       ? []
       : underGateway(uplink, 4, `ct status dnat ip saddr { ${hairpin4.join(', ')} }`)),
@@ -253,8 +260,8 @@ function hostRules(uplink: DesiredUplink): readonly string[] {
 }
 
 /**
- * Containers of Docker's other networks ask for published ports: before their own network's NAT, which
- * would give them the link's address.
+ * Returns the chains for containers on Docker's other networks that connect to published ports. They run
+ * before the masquerading of those networks, which would use the link address.
  */
 function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly string[]): string[] {
   const asked = `ct status dnat ip saddr { ${byFamily(subnets)[0].join(', ')} }`
@@ -267,7 +274,10 @@ function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly str
   ]
 }
 
-/** Gives what meets a condition the gateway's address towards own addresses, else the link's. */
+/**
+ * Returns SNAT rules for a condition: to the gateway address for routed subnets, and otherwise to the link
+ * address.
+ */
 function underGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): readonly string[] {
   const { router, subnets } = uplink
   const word = family === 4 ? 'ip' : 'ip6'
@@ -279,15 +289,15 @@ function underGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): 
   return [...rules, `${condition} ${underLink(uplink, family)}`]
 }
 
-/** Of IPv6 the kernel would take the address that is nearest to the container's: the gateway's. */
+/** Returns the SNAT action for the link address. For IPv6, `masquerade` would pick the gateway address instead. */
 function underLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
   const action = family === 4 ? 'masquerade' : `snat ip6 to ${link6?.outside}`
   return `counter ${action} ${comment(`host to ${router}`)}`
 }
 
 /**
- * What the host asks of containers itself, under another address than its routes say: one on another
- * host would answer that host.
+ * Returns SNAT rules for the host's connections to containers from a source address other than that of its
+ * routes. Without them, a container on another host would send its replies to that other host.
  */
 function directly(uplink: DesiredUplink): readonly string[] {
   const { subnets, link6 } = uplink
@@ -304,10 +314,10 @@ function directly(uplink: DesiredUplink): readonly string[] {
   })
 }
 
-/** Networks of IPv4, and those of IPv6, as sets take them: none twice, and none within another. */
+/** Splits subnets into IPv4 and IPv6, and removes duplicate and nested subnets, which an nftables set rejects. */
 function byFamily(all: readonly string[]): readonly [readonly string[], readonly string[]] {
   const networks = new Set(all.map(subnetOf))
-  // There may be thousands, but of few lengths.
+  // There may be thousands of subnets, but they have few distinct prefix lengths.
   const lengths = [...new Set(all.map(lengthOf))]
   const isInner = (one: string): boolean =>
     lengths.some(
@@ -317,28 +327,28 @@ function byFamily(all: readonly string[]): readonly [readonly string[], readonly
   return [outermost.filter((one) => !isIpv6(one)), outermost.filter(isIpv6)]
 }
 
-/** Names hold no quotes; nft allows 128 characters. */
+/** Returns a comment clause, without quotes in the text and within the 128 characters that nft allows. */
 function comment(text: string): string {
   return `comment "${text.replace(/[^\w .:-]/g, '').slice(0, 120)}"`
 }
 
-/** Keeps the kernel's table equal to a text. */
+/** Applies a ruleset to the kernel's table and restores it when it is modified. */
 export class Nftables {
   readonly #run: Run
   #applied: string | undefined
-  /** What nft lists when our text is in force, without counters. */
+  /** The listing of the applied ruleset, without counters. */
   #listed: string | undefined
 
   constructor(run: Run) {
     this.#run = run
   }
 
-  /** Puts `text` in force, or with undefined removes the table. Does nothing when it is in force. */
+  /** Applies a ruleset unless it is already applied. Undefined removes the table. */
   async apply(text: string | undefined): Promise<void> {
     if (text === this.#applied && this.#listed !== undefined) return
     const found = await this.#list()
     if (this.#listed === undefined && text !== undefined && isEqual(text, found)) {
-      // An agent before this one made it.
+      // A previous agent applied the same ruleset.
       this.#remember(text, found)
       return
     }
@@ -346,14 +356,14 @@ export class Nftables {
     else await this.#replace(text)
   }
 
-  /** Removes the table. Also where there is none, and no nft. */
+  /** Removes the table. Succeeds if the table does not exist or nft is not installed. */
   async remove(): Promise<void> {
     if ((await this.#list()) !== '') await this.#replace(undefined)
   }
 
-  /** Compares the kernel's table with what was applied and puts it right; says whether it had to. */
+  /** Restores the table if it differs from the applied ruleset. Returns whether it did. */
   async repair(): Promise<boolean> {
-    // Where no table is wanted none is looked for: that would be a command each few seconds for nothing.
+    // If no table is needed, the check is skipped to avoid running a command every few seconds.
     if (this.#applied === undefined || this.#listed === undefined) return false
     if ((await this.#list()) === this.#listed) return false
     await this.#replace(this.#applied)
@@ -385,7 +395,7 @@ export class Nftables {
     if (result.code === undefined)
       throw new GatewayError(
         'COMMAND_MISSING',
-        'the command nft is not there; install nftables (on Debian: apt-get install nftables)',
+        'the command nft was not found; install nftables (on Debian: apt-get install nftables)',
       )
     const reason = result.stderr.trim().split('\n').slice(0, 3).join(' ')
     throw new GatewayError(
@@ -395,7 +405,7 @@ export class Nftables {
   }
 }
 
-/** Whether a listing is our text as far as can be seen: nft may print a rule otherwise than it read it. */
+/** Compares a ruleset with a listing by digest and line count, because nft may print a rule in another form. */
 function isEqual(text: string, listing: string): boolean {
   const digest = /comment "[0-9a-f]{32}"/
   return (

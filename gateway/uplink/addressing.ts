@@ -5,18 +5,20 @@ import type { Network } from '../../topology/model.ts'
 import { GatewayError } from '../error.ts'
 import { toCidr } from './link.ts'
 
+/** The size of the pool of link subnets. */
 export const limits = {
-  /** Link-local /30s: 169.254.0.0 to 169.254.255.255, less what is reserved. */
+  /** The number of /30 subnets in 169.254.0.0/16, including the reserved ranges. */
   pool: 16_384,
 } as const
 
-/** An operator's default route has any weight below this and so goes first. */
+/** The weight of an uplink's default route. An operator's route with a lower weight takes precedence. */
 export const defaultWeight = 1000
+/** The IPv4 default prefix. */
 export const anywhere = '0.0.0.0/0'
-/** RFC 3927 reserves the first and last 256 addresses; clouds answer metadata at 169.254.169.254. */
+/** RFC 3927 reserves the first and last 256 addresses. Clouds serve instance metadata at 169.254.169.254. */
 const reserved = ['169.254.0.0/24', '169.254.169.0/24', '169.254.255.0/24'].map(toCidr)
 
-/** The first free /30 of 169.254.0.0/16, from a place that the id decides. */
+/** Returns the first free /30 in 169.254.0.0/16. The search starts at an offset derived from the id. */
 export function chooseNetwork(id: string, taken: readonly Cidr[]): number {
   const base = networkOf(toCidr('169.254.0.0/16'))
   const start = Number.parseInt(id.slice(0, 8), 16)
@@ -31,12 +33,12 @@ export function chooseNetwork(id: string, taken: readonly Cidr[]): number {
   )
 }
 
-/** The smallest of the networks': the host answers larger packets with "fragmentation needed". */
+/** Returns the smallest MTU of the networks. The host replies to larger packets with "fragmentation needed". */
 export function smallestMtu(networks: readonly Network[]): number {
   return Math.min(65_535, ...networks.map(({ mtu }) => mtu))
 }
 
-/** A locally administered MAC address made from an id. */
+/** Returns a locally administered MAC address derived from an id. */
 export function macOf(id: string, end: number): string {
   const digits = createHash('sha256').update(`${id}/${end}`).digest('hex')
   return `02${[0, 2, 4, 6, 8].map((at) => `:${digits.slice(at, at + 2)}`).join('')}`

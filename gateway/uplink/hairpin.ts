@@ -10,7 +10,10 @@ import type { Reader } from '../../topology/store/store.ts'
 import type { RoutedAddresses } from './egress.ts'
 import { servedNetworks } from './link.ts'
 
-/** The networks of such clients, in order. `routed` is what the host's uplinks pass without NAT. */
+/**
+ * Returns the sorted client subnets that need hairpin NAT. `routed` has the routed addresses of all local
+ * uplinks.
+ */
 export function hairpinClients(
   reader: Reader,
   { router }: Uplink,
@@ -25,8 +28,8 @@ export function hairpinClients(
 }
 
 /**
- * Routed containers whose addresses also belong to a tenant behind this provider router. The tenant's
- * server would take such a client for a neighbour on its own network.
+ * Returns the routed ranges that overlap a tenant subnet behind this provider router. A server of that tenant
+ * would treat a client in such a range as on-link.
  */
 function inTenantSubnets(
   reader: Reader,

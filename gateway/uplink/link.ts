@@ -4,26 +4,26 @@ import type { Network, Uplink } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { GatewayError } from '../error.ts'
 
-/** Networks that may leave through our uplink of a router: its own, and those of its tenants. */
+/** Returns the networks that may use a router's uplink: the networks of the router and of its tenants. */
 export function servedNetworks(reader: Reader, router: string): readonly Network[] {
   return reader
     .list('network')
     .filter((one) => isServed(one) && (one.provider === router || one.router === router))
 }
 
-/** Whether a network leaves through an uplink. Tenants do by IPv4, or by that, too. */
+/** Returns whether a network uses an uplink. A tenant network needs an IPv4 subnet for that. */
 export function isServed(network: Network): boolean {
   if (network.internal || network.gatewayMode !== 'virtual') return false
   const leavesBy6 = network.subnets6.some(({ gateway }) => gateway !== undefined)
   return network.subnets.length > 0 || (leavesBy6 && network.provider === undefined)
 }
 
-/** The host's address on the link. */
+/** Returns the host's address on the link. */
 export function hostIp(uplink: Uplink): string {
   return formatIp(toCidr(uplink.hostAddress).address)
 }
 
-/** The router's address on the link: the /30's other host. */
+/** Returns the router's address on the link, which is the second host address of the /30. */
 export function routerAddressOf(uplink: Uplink): string {
   return formatIp(networkOf(toCidr(uplink.hostAddress)) + 2)
 }

@@ -15,19 +15,19 @@ import { uplinkRouters } from './select.ts'
 import { tenantAddressOf } from './tenant-address.ts'
 
 /**
- * One published port. The host gives it to the uplink's address at `linkPort`, with the client's
- * own address left as it is; from there on it is the uplink's to give it to the container.
+ * A port mapping on a link. The host forwards the port to `linkPort` of the link address and preserves the
+ * client's source address. The link then forwards it to the container.
  */
 export interface LinkPublication {
   readonly endpoint: string
   readonly protocol: Publication['protocol']
-  /** As the publication says it; undefined: every address of the host. */
+  /** The host address of the mapping, or undefined for all addresses. */
   readonly hostAddress: string | undefined
   readonly hostPort: number
   readonly linkPort: number
-  /** The container's, or its tenant's link's, for clients of IPv4; undefined when it serves none. */
+  /** The IPv4 target, which is the container or its tenant link. Undefined if the mapping is IPv6-only. */
   readonly address: string | undefined
-  /** The same for clients of IPv6. */
+  /** The IPv6 target. */
   readonly address6?: string | undefined
   readonly port: number
 }
@@ -37,7 +37,7 @@ interface Unplaced extends Omit<LinkPublication, 'linkPort'> {
   readonly router: string
 }
 
-/** What containers on an uplink's host publish through it, in an order that does not change. */
+/** Returns the port mappings of the local containers that use an uplink, in a stable order. */
 export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPublication[] {
   const uplinkOf = uplinkRouters(reader)
   const networks = new Set(
@@ -51,7 +51,7 @@ export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPub
   )
   return placed.flatMap((one): LinkPublication[] => {
     if (one.router === uplink.router) return [one]
-    // Two steps, where the container is a tenant's.
+    // A tenant's container is reached through a second DNAT, on the tenant link.
     const address = tenantAddressOf(reader, one.router)
     const next = tenantPublicationsOf(reader, one.router).find((other) => isSame(one, other))
     if (address === undefined || next === undefined || one.address === undefined) return []
@@ -59,7 +59,7 @@ export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPub
   })
 }
 
-/** What the router's load balancer publishes on each host: to its own VIPs. */
+/** Returns the port mappings for the VIPs of the router's load balancer. They exist on every host. */
 function balancedBy(reader: Reader, { router, host }: Uplink): readonly Unplaced[] {
   const balancer = reader.list('loadBalancer').find((one) => one.router === router && one.adminUp)
   if (balancer === undefined) return []
@@ -81,12 +81,12 @@ function balancedBy(reader: Reader, { router, host }: Uplink): readonly Unplaced
     .sort((a, b) => a.protocol.localeCompare(b.protocol) || a.hostPort - b.hostPort)
 }
 
-/** What containers of a tenant's router publish, on whatever host. */
+/** Returns the port mappings of a tenant router's containers on all hosts. */
 export function tenantPublicationsOf(reader: Reader, router: string): readonly Placed[] {
   const networks = reader.list('network').filter((one) => isServed(one) && one.router === router)
   const ids = new Set(networks.map(({ id }) => id))
   const isFour = ({ hostAddress = everyAddress }: Unplaced) => reachOf(hostAddress).ipv4
-  // All hosts share the link, so a port says where it was published.
+  // All hosts share the link, so the link port is derived from the host too.
   return place(
     describeAll(reader, ids, undefined).filter(isFour),
     ({ host, hostAddress, hostPort }) => hashedPort(`${host} ${hostAddress} ${hostPort}`),
@@ -124,13 +124,13 @@ function describeAll(
     .sort(bySpecificAddress)
 }
 
-/** What an endpoint serves of a publication; undefined for nothing. */
+/** Returns the addresses of an endpoint that a port mapping targets, or undefined if no address family matches. */
 function serve(
   { hostAddress }: Publication,
   addresses: Pick<Endpoint, 'address' | 'address6'>,
 ): Pick<Unplaced, 'hostAddress' | 'address' | 'address6'> | undefined {
   const reach = reachOf(hostAddress)
-  // To its own loopback the host hands connections on itself, by whichever family there is.
+  // The agent proxies connections to ::1 itself, so the target may be of either family.
   const isFour = reach.ipv4 || hostAddress === loopback6
   const address = isFour && addresses.address ? addressOf(addresses.address) : undefined
   const address6 = reach.ipv6 ? addresses.address6?.split('/')[0] : undefined
@@ -144,13 +144,13 @@ function serve(
 }
 
 /**
- * The same port of two addresses of the host needs two ports of a link. Each follows from the
- * publication alone unless two happen to meet, so that it stays when others come and go.
+ * Assigns link ports. The same port on two host addresses needs two link ports. Except after a collision, a
+ * link port depends only on its mapping, so it stays the same when other mappings are added or removed.
  */
 function place(wanted: readonly Unplaced[], prefer: (one: Unplaced) => number): readonly Placed[] {
   const taken = new Set<string>()
   const ports = new Map<Unplaced, number>()
-  // First those on every address: each keeps its port.
+  // Mappings for all addresses are assigned first, so that their link port equals their host port.
   for (const one of [...wanted].reverse()) {
     let port = prefer(one)
     while (taken.has(`${one.protocol} ${port}`)) port = (port % 65_535) + 1
@@ -164,7 +164,7 @@ function hashedPort(text: string): number {
   return 1 + (createHash('sha256').update(text).digest().readUInt16BE(0) % 65_535)
 }
 
-/** A port published on one address is looked for before one published on all of them. */
+/** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: Unplaced, b: Unplaced): number {
   return (
     compareReach(a.hostAddress, b.hostAddress) ||

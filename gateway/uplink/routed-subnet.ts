@@ -23,12 +23,16 @@ import { currentModes, type EndpointEgress, type RoutedAddresses } from './egres
 import { egressSubnets, isServed } from './link.ts'
 import { uplinkRouters } from './select.ts'
 
+/** The limits of an uplink's egress state. */
 export const limits = {
-  /** More endpoints than a host has; their rules have places of their own. */
+  /**
+   * The maximum number of endpoints with an individual mode. It exceeds a host's capacity and bounds rule
+   * positions.
+   */
   kept: 8_000,
 } as const
 
-/** Addresses behind a router with the one that its host has among them: the gateway's. */
+/** A routed range behind a router, with its gateway address, which is assigned to the host. */
 export interface RoutedSubnet {
   readonly subnet: string
   readonly gateway: string | undefined
@@ -37,8 +41,8 @@ export interface RoutedSubnet {
 type Subnet = Network['subnets'][number]
 
 /**
- * Subnets of a router, and behind its containers, that no other router has as well, in order. What leaves
- * by its provider's is behind NAT.
+ * Returns the sorted subnets of a router that overlap no subnet of another router, including subnets behind
+ * its containers. Networks that use a provider's uplink are behind NAT and do not count.
  */
 export function unsharedSubnets(reader: Reader, router: string): readonly string[] {
   const uplinkOf = uplinkRouters(reader)
@@ -54,7 +58,7 @@ export function unsharedSubnets(reader: Reader, router: string): readonly string
     list.some((other) => cidrsOverlap(subnet, other.subnet))
   const unshared = [
     ...own.filter(({ subnet }) => !overlapsAny(others, subnet)),
-    // A network stands before a route to what contains it.
+    // A network takes precedence over a route that overlaps it.
     ...routed.filter(
       ({ router: whose, subnet }) =>
         whose === router && !overlapsAny(all, subnet) && !overlapsAny(othersRouted, subnet),
@@ -68,8 +72,8 @@ interface RoutersSubnet extends Subnet {
 }
 
 /**
- * What is behind containers, such as the clients of a VPN: routes of routers by an address of one of
- * their networks, whose gateway serves them, too.
+ * Returns the subnets behind containers, such as the clients of a VPN server. They are the destinations of
+ * routes whose next hop is in a network of the router, and they use that network's gateway.
  */
 function routedSubnets(
   reader: Reader,
@@ -88,7 +92,7 @@ function routedSubnets(
   })
 }
 
-/** What an uplink should pass as it is. `foreign` are subnets that the host has its own way to. */
+/** Returns the addresses that an uplink should route without NAT. `foreign` subnets conflict with host routes. */
 export function planRouted(
   reader: Reader,
   uplink: Uplink,
@@ -113,7 +117,7 @@ export function planRouted(
   return { subnets, kept: kept.slice(0, limits.kept) }
 }
 
-/** Whether the host sees an endpoint's address as it is. A VIP's it does not. */
+/** Returns whether the host reaches an endpoint's address without NAT. This is never true for a VIP. */
 export function isRouted(
   reader: Reader,
   own: RoutedAddresses,
@@ -149,7 +153,7 @@ export function routedRanges(
   })
 }
 
-/** Endpoints of the uplink's host on networks that leave by it. */
+/** Returns the endpoints on the uplink's host that are attached to networks of the uplink's router. */
 export function endpointsOf(reader: Reader, { router, host }: Uplink): readonly Endpoint[] {
   const networks = new Set(
     reader
@@ -162,7 +166,7 @@ export function endpointsOf(reader: Reader, { router, host }: Uplink): readonly 
     .filter(({ network, host: own }) => own === host && networks.has(network))
 }
 
-/** An endpoint's addresses, of one or both families. */
+/** Returns the IPv4 and IPv6 addresses of an endpoint. */
 export function addressesOf({ address, address6 }: Endpoint): readonly string[] {
   return [address, address6].flatMap((text) => (text === undefined ? [] : [addressOf(text)]))
 }

@@ -9,7 +9,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import { isUplinkRoute } from '../../topology/uplink.ts'
 import { isServed } from './link.ts'
 
-/** Says which router's uplinks lead the host to a network's containers, and back. */
+/** Returns a function that maps a network to the router whose uplinks connect it to the host. */
 export function uplinkRouters(reader: Reader): (network: Network) => string | undefined {
   const known = new Map<string, boolean>()
   return ({ router, provider }) => {
@@ -21,8 +21,9 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
 }
 
 /**
- * Once it has one it keeps to it. None comes while containers are there that have begun behind their
- * provider's: their connections would break.
+ * Returns whether a tenant router needs uplinks. A router that has an uplink continues to use it. A router
+ * gets no uplink while it has containers that started behind the provider, because their connections would
+ * break.
  */
 function needsOwnUplinks(reader: Reader, tenant: string): boolean {
   if (reader.list('uplink').some(({ router }) => router === tenant)) return true
@@ -46,10 +47,10 @@ export function leavesByProvider(reader: Reader, router: string): boolean {
   return network?.provider !== undefined && !isPassThrough(reader, network.provider)
 }
 
-/** Whether a provider's router does nothing but lead to the host: no ways, filters or services of its own. */
+/** Returns whether a provider router only forwards to the host, with no additional routes, filters or services. */
 function isPassThrough(reader: Reader, provider: string): boolean {
   const router = reader.get('router', provider)
-  // One that is down keeps its tenants in.
+  // A provider that is down must block the egress of its tenants.
   if (router?.adminUp !== true) return false
   if (router.inboundChain !== undefined || router.outboundChain !== undefined) return false
   const networks = reader.list('network')

@@ -7,19 +7,19 @@ import type { Reader } from '../../topology/store/store.ts'
 import { tenantLink } from '../../topology/uplink.ts'
 import { toCidr } from './link.ts'
 
-/** The end of a tenant's link that translates; undefined when it has none. */
+/** Returns the tenant's end of its link to the provider, which applies NAT, or undefined if there is no link. */
 export function tenantPortOf(reader: Reader, router: string): RouterPort | undefined {
   const port = reader.get('port', tenantLink(router).id)
   return port?.kind === 'router' ? port : undefined
 }
 
-/** The address behind which all of a tenant is. */
+/** Returns the SNAT address of a tenant. */
 export function tenantAddressOf(reader: Reader, router: string): string | undefined {
   const [cidr] = tenantPortOf(reader, router)?.addresses ?? []
   return cidr === undefined ? undefined : addressOf(cidr)
 }
 
-/** The provider's address on the same /30. */
+/** Returns the provider's address in the /30 of a tenant's port. */
 export function providerAddressOf({ addresses }: RouterPort): string {
   return formatIp(networkOf(toCidr(addresses[0] ?? '')) + 1)
 }

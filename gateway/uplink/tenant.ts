@@ -15,7 +15,7 @@ import { leavesByProvider, uplinkRouters } from './select.ts'
 import { providerAddressOf, tenantAddressOf, tenantPortOf } from './tenant-address.ts'
 import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
 
-/** Tenants' routers with their networks that lead out, by router. */
+/** Returns the networks that need egress, by the id of their tenant router. */
 function tenantsOf(reader: Reader): ReadonlyMap<string, readonly Network[]> {
   const tenants = new Map<string, Network[]>()
   for (const network of reader.list('network')) {
@@ -28,7 +28,7 @@ function tenantsOf(reader: Reader): ReadonlyMap<string, readonly Network[]> {
   return tenants
 }
 
-/** Whether `planTenants` would write anything. */
+/** Returns whether `planTenants` would write anything. */
 export function needsTenants(reader: Reader): boolean {
   const tenants = tenantsOf(reader)
   if (staleLinks(reader, tenants).length > 0) return true
@@ -36,7 +36,7 @@ export function needsTenants(reader: Reader): boolean {
   return false
 }
 
-/** Makes and removes tenants' links in `draft`; new ones avoid the networks `taken`. */
+/** Creates and removes tenant links in `draft`. New links avoid the subnets in `taken`. */
 export function planTenants(draft: Draft, taken: readonly Cidr[]): void {
   const tenants = tenantsOf(draft)
   for (const router of staleLinks(draft, tenants)) removeTenantLink(draft, router)
@@ -46,14 +46,14 @@ export function planTenants(draft: Draft, taken: readonly Cidr[]): void {
   }
 }
 
-/** The networks of all tenants' links. */
+/** Returns the subnets of all tenant links. */
 export function tenantLinks(reader: Reader): readonly Cidr[] {
   return reader
     .list('router')
     .flatMap(({ id }) => tenantPortOf(reader, id)?.addresses.map(toCidr) ?? [])
 }
 
-/** Routers with a link that need none, or one to another provider. */
+/** Returns the routers whose link is no longer needed or connects to the wrong provider. */
 function staleLinks(
   reader: Reader,
   tenants: ReadonlyMap<string, readonly Network[]>,
@@ -101,12 +101,20 @@ function makeLink(
   const [near, far] = [formatIp(network + 2), formatIp(network + 1)]
   const common = { kind: 'router', adminUp: true, mtu: smallestMtu(networks) } as const
   draft.put('port', {
-    ...{ ...common, id: peer, router: provider, peer: id },
-    ...{ mac: macOf(id, 2), addresses: [`${far}/30`] },
+    ...common,
+    id: peer,
+    router: provider,
+    peer: id,
+    mac: macOf(id, 2),
+    addresses: [`${far}/30`],
   })
   draft.put('port', {
-    ...{ ...common, id, router, peer },
-    ...{ mac: macOf(id, 1), addresses: [`${near}/30`] },
+    ...common,
+    id,
+    router,
+    peer,
+    mac: macOf(id, 1),
+    addresses: [`${near}/30`],
   })
 }
 
@@ -125,12 +133,18 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
   if (others && ours) draft.delete('route', route)
   if (others || ours) return
   draft.put('route', {
-    ...{ id: route, router, src: anywhere, dst: anywhere, action: 'port' },
-    ...{ port: link.id, gateway: link.outside, weight: defaultWeight },
+    id: route,
+    router,
+    src: anywhere,
+    dst: anywhere,
+    action: 'port',
+    port: link.id,
+    gateway: link.outside,
+    weight: defaultWeight,
   })
 }
 
-/** Whether the tenant leaves by another way: an operator's, or uplinks of its own. */
+/** Returns whether the tenant has another default route, from an operator or through its uplinks. */
 function hasOtherDefault(reader: Reader, networks: readonly Network[]): boolean {
   const router = networks[0]?.router ?? ''
   if (hasUplinks(reader, networks) && !leavesByProvider(reader, router)) return true
@@ -139,12 +153,12 @@ function hasOtherDefault(reader: Reader, networks: readonly Network[]): boolean 
       route.router === router &&
       route.dst === anywhere &&
       route.src === anywhere &&
-      // Ours are named after their port, and leave by it.
+      // A managed default route has an id that is derived from its port.
       (route.port === undefined || route.id !== uplinkRoute(route.port)),
   )
 }
 
-/** Of networks on one router. */
+/** Returns whether the router that these networks share has uplinks. */
 function hasUplinks(reader: Reader, [network]: readonly Network[]): boolean {
   return network !== undefined && uplinkRouters(reader)(network) === network.router
 }

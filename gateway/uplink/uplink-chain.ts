@@ -10,14 +10,14 @@ import type { RoutedSubnet } from './routed-subnet.ts'
 import { allPorts, type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts'
 import { uplinkRules6 } from './uplink6.ts'
 
-/** A link whose one port translates. */
+/** A link that applies NAT on one of its ports. */
 export interface TranslatingLink extends LinkEnds {
   readonly publications: readonly LinkPublication[]
-  /** What passes it as it is, and the host's addresses among that. */
+  /** The addresses that bypass NAT, and their ranges with gateway addresses. Undefined for a tenant link. */
   readonly own?: { readonly addresses: RoutedAddresses; readonly subnets: readonly RoutedSubnet[] }
 }
 
-/** Whether the link's port has its chains, and they hold just what they should. */
+/** Returns whether the link's port has its chains and they contain exactly the desired rules. */
 export function hasItsRules(reader: Reader, link: TranslatingLink): boolean {
   const chains = uplinkChains(link.id)
   const port = reader.get('port', link.id)
@@ -29,7 +29,7 @@ export function hasItsRules(reader: Reader, link: TranslatingLink): boolean {
   )
 }
 
-/** Writes the link's chains. The port must be there. */
+/** Writes the link's chains. The port must exist. */
 export function completeRules(draft: Draft, link: TranslatingLink): void {
   if (hasItsRules(draft, link)) return
   const chains = uplinkChains(link.id)
@@ -50,7 +50,7 @@ export function completeRules(draft: Draft, link: TranslatingLink): void {
 }
 
 function wantedRules(link: TranslatingLink): readonly Rule[] {
-  // All hosts write a tenant's link, and earlier versions would change other ports back.
+  // Every host writes a tenant link's rules, and agents of earlier versions would revert another port range.
   const sourcePorts = link.own === undefined ? undefined : allPorts
   return [
     ...uplinkRules(link, link.publications, sourcePorts),

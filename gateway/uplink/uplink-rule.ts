@@ -20,30 +20,32 @@ export interface LinkAddresses {
   readonly outside: string
 }
 
+/** The port id and the addresses of a link. */
 export interface LinkEnds extends LinkAddresses {
   readonly id: string
-  /** Undefined while nothing behind the link has IPv6. */
+  /** Undefined if no network behind the link has IPv6. */
   readonly link6?: LinkAddresses | undefined
 }
 
+/** An inclusive range of transport ports. */
 export interface PortRange {
   readonly first: number
   readonly last: number
 }
 
-/** Below them are the ports of services, which published ports often have. */
+/** The default SNAT port range. It excludes the well-known ports, which are often published. */
 const ports: PortRange = { first: 1024, last: 65_535 }
 /** With these, a privileged source port stays privileged, as NFS exports with `secure` require. */
 export const allPorts: PortRange = { first: 1, last: 65_535 }
 const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: protoIcmpv6 } as const
-/** Positions of own addresses are below it; of all else, of either family, above. */
+/** The position of the first NAT rule of either family. The rules for routed addresses have lower positions. */
 export const translated = 100_000
 const places = { vip: 500, kept: 1_000, ofOneKept: 8, single: 80_000, subnet: 90_000 } as const
-/** Types of ICMP, RFC 792, and of ICMPv6, RFC 4443. */
+/** The echo types of ICMP (RFC 792) and ICMPv6 (RFC 4443). */
 const echoTypes = { echo: 8, 'echo-reply': 0 } as const
 const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
 
-/** All rules of an uplink's chains. */
+/** Returns the IPv4 NAT rules of a link's chains. */
 export function uplinkRules(
   ends: LinkEnds,
   publications: readonly LinkPublication[],
@@ -56,7 +58,7 @@ export function uplinkRules(
   ]
 }
 
-/** Lets own addresses pass as they are: for the host's own NAT beyond, and for whom it knows. */
+/** Returns the rules that exempt routed addresses from NAT. The host masquerades their external traffic. */
 export function ownRules(
   ends: LinkEnds,
   { subnets, kept }: RoutedAddresses,
@@ -70,7 +72,7 @@ export function ownRules(
     outbound(name, position, { src: { is: address } }, { kind: 'accept' }),
   ]
   const textOf = (subnet: string) => subnet.replace('/', '-')
-  // Published by the link although their subnet passes: VIPs. What they answer is the link's to give back.
+  // A VIP is a DNAT target of the link even in a routed subnet, so its replies need reverse DNAT.
   const published = new Set(publications.flatMap(({ address }) => address ?? []))
   const vips = [...published].filter(
     (address) =>
@@ -147,9 +149,10 @@ function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
   const toLink = { dst: { is: `${inside}/32` } }
   return [
     rule('answers', translated + 1, undefined, { kind: 'reverseSnat', verdict: 'accept' }),
-    // A container asks for what its own router publishes: the answer must come by the link.
+    // Hairpin NAT: when a container connects to a port published by its router, the reply must cross the
+    // link.
     rule('hairpin', translated + 2, { src: { is: `${inside}/32` } }, snatTo(outside, 'continue')),
-    // Without ports they meet none of the rules behind.
+    // Non-first fragments have no ports and would match none of the following rules.
     rule(
       'fragments',
       translated + 3,
@@ -158,7 +161,7 @@ function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
     ),
     // A separate chain keeps egress flows from depending on the port mappings.
     rule('published', translated + 4, toLink, { kind: 'jump', chain: chains.published }),
-    // Remembered, so that the answers are known for what they are.
+    // The flow condition tracks the connection, so that its replies are recognized.
     rule(
       'host',
       translated + 5,
@@ -204,22 +207,22 @@ const forward = { is: 'forward' } as const
 
 type Verdict = 'accept' | 'continue'
 
-/** What packets to a published port are. */
+/** Returns the condition that matches packets to a published port. */
 export function portCondition(protocol: 'tcp' | 'udp', port: number): Condition {
   return { protocol: { is: protocols[protocol] }, dstPorts: { is: { first: port, last: port } } }
 }
 
-/** Where the rule of a published port stands. */
+/** Returns the position of the rule for a published port. */
 export function portPosition(protocol: 'tcp' | 'udp', port: number): number {
   return (protocol === 'udp' ? 0x1_0000 : 0) + port
 }
 
-/** Gives connections an address and a port of it. */
+/** Returns an SNAT action to an address and a port range. */
 export function snatTo(address: string, verdict: Verdict, range = ports): RuleAction {
   return { kind: 'snat', targets: [{ first: address, last: address, ports: range }], verdict }
 }
 
-/** Leads connections to an address, at a port. */
+/** Returns a DNAT action to an address and, optionally, a port. */
 export function dnatTo(address: string, port: number | undefined): RuleAction {
   const target = { first: address, last: address }
   const targets =
@@ -227,7 +230,7 @@ export function dnatTo(address: string, port: number | undefined): RuleAction {
   return { kind: 'dnat', targets, verdict: 'accept' }
 }
 
-/** Makes rules of a chain. */
+/** Returns a function that creates rules for a chain. */
 export function ruleFactory(chain: string) {
   return (
     name: string,

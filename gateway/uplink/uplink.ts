@@ -21,7 +21,7 @@ import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
 import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
 import { completeRoute6, hasItsRoute6, link6Of, withLink6 } from './uplink6.ts'
 
-/** What of an uplink follows from host and router alone. */
+/** The properties of an uplink that are derived from its host and router. */
 interface Names {
   readonly id: string
   readonly router: string
@@ -30,7 +30,7 @@ interface Names {
   readonly hostMac: string
 }
 
-/** Ids of all routers that need an uplink. */
+/** Returns the ids of all routers that need an uplink. */
 export function routersServed(reader: Reader): ReadonlySet<string> {
   const uplinkOf = uplinkRouters(reader)
   const served = reader
@@ -40,17 +40,17 @@ export function routersServed(reader: Reader): ReadonlySet<string> {
   return new Set(served)
 }
 
-/** What the host has that the store does not say. */
+/** The state of the host that is not in the store. */
 export interface HostState {
-  /** Host ends of uplinks that stay although nothing needs them. */
+  /** The host ends of the uplinks that are retained although they appear unused. */
   readonly kept: ReadonlySet<string>
-  /** Subnets of routers that it has a way of its own to. */
+  /** The router subnets that conflict with a route of the host. */
   readonly foreign: ReadonlySet<string>
 }
 
 const nothing: HostState = { kept: new Set(), foreign: new Set() }
 
-/** Whether `planUplinks` would write anything: most changes need no transaction. */
+/** Returns whether `planUplinks` would write anything. Most changes need no transaction. */
 export function needsPlan(reader: Reader, host: string, around = nothing): boolean {
   const { kept, foreign } = around
   if (needsTenants(reader) || unreadableUplinks(reader).length > 0) return true
@@ -61,7 +61,7 @@ export function needsPlan(reader: Reader, host: string, around = nothing): boole
   return routersWithout(reader, host).length > 0
 }
 
-/** Routers that need an uplink on `host` and have none, each with the names its uplink will have. */
+/** Returns the names and the MTU of each uplink that `host` needs and does not have yet. */
 export function missingUplinks(
   reader: Reader,
   host: string,
@@ -72,7 +72,7 @@ export function missingUplinks(
   }))
 }
 
-/** Host ends of uplinks with what the host would reach by each. */
+/** Returns the host end of each uplink, with the subnets that the host would route through it. */
 export function subnetsReached(
   reader: Reader,
   host: string,
@@ -105,7 +105,7 @@ function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign'
   return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
 }
 
-/** Makes and removes uplinks of `host` in `draft`; new ones avoid the networks `taken`. */
+/** Creates and removes the uplinks of `host` in `draft`. New uplinks avoid the subnets in `taken`. */
 export function planUplinks(
   draft: Draft,
   host: string,
@@ -114,7 +114,7 @@ export function planUplinks(
 ): void {
   const { kept, foreign } = around
   const served = routersServed(draft)
-  // First the links that uplinks lead to.
+  // Tenant links come first, because the port mappings of uplinks refer to them.
   planTenants(draft, taken)
   for (const uplink of unreadableUplinks(draft)) draft.put('uplink', withoutEgress(uplink))
   for (const uplink of uplinksOf(draft, host)) {
@@ -132,12 +132,12 @@ function newUplink(draft: Draft, host: string, router: string, taken: readonly C
   return { id, router, host, interface: name, hostMac, hostAddress: `${formatIp(network + 1)}/30` }
 }
 
-/** What the host calls its end of a router's uplink. */
+/** Returns the name of the host end of a router's uplink. */
 export function interfaceFor(host: string, router: string): string {
   return namesFor(host, router).interface
 }
 
-/** The same host and router give the same names, so that a second try finds the first one's links. */
+/** Derives the names deterministically, so that a retry finds the links of an earlier attempt. */
 function namesFor(host: string, router: string): Names {
   const id = createHash('sha256').update(`${host}/${router}`).digest('hex').slice(0, 32)
   return {
@@ -204,16 +204,21 @@ function describe(
   return { ...ends, publications, own: { addresses, subnets }, link6: link6Of(reader, uplink) }
 }
 
-/** What a subnet asks of its gateway is the host's to answer; other subnets have gateways of their own. */
+/** Returns the routes that send each subnet's traffic for its gateway address to the host. */
 function gatewayRoutes(uplink: Uplink, { own, link6 }: TranslatingLink): readonly Route[] {
   return (own?.subnets ?? []).flatMap(({ subnet, gateway }): readonly Route[] => {
     const host = isIpv6(subnet) ? link6?.outside : hostIp(uplink)
     if (gateway === undefined || host === undefined) return []
     return [
       {
-        ...{ id: `${uplinkRoute(uplink.id)}-${subnet.replace('/', '-')}`, action: 'port' },
-        ...{ router: uplink.router, src: subnet, dst: hostCidr(gateway) },
-        ...{ port: uplink.id, gateway: host, weight: 0 },
+        id: `${uplinkRoute(uplink.id)}-${subnet.replace('/', '-')}`,
+        action: 'port',
+        router: uplink.router,
+        src: subnet,
+        dst: hostCidr(gateway),
+        port: uplink.id,
+        gateway: host,
+        weight: 0,
       },
     ]
   })
@@ -247,18 +252,18 @@ function defaultRoute(uplink: Uplink): Route {
   }
 }
 
-/** Whether the router has another default route. Other hosts' uplinks are not another. */
+/** Returns whether the router has another default route. The uplinks of other hosts do not count. */
 function hasOtherDefault(reader: Reader, uplink: Uplink): boolean {
   const isOther = (route: Route) =>
     route.router === uplink.router &&
     route.dst === anywhere &&
     route.src === anywhere &&
-    // Ours are named after their port, and leave by it.
+    // A managed default route has an id that is derived from its port.
     (route.port === undefined || route.id !== uplinkRoute(route.port))
   return leavesByProvider(reader, uplink.router) || reader.list('route').some(isOther)
 }
 
-/** The end of the veth pair that the datapath takes. */
+/** Returns the name of the datapath end of the veth pair. */
 export function datapathInterface(uplink: { readonly id: string }): string {
   return `mn${uplink.id.slice(0, 11)}`
 }

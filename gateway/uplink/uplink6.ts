@@ -22,12 +22,12 @@ import {
   translated,
 } from './uplink-rule.ts'
 
-/** A unique local prefix (RFC 4193) that Docker's own choice of pools does not use. */
+/** A unique local prefix (RFC 4193) that Docker's default address pools do not use. */
 const prefix = 0xfd6d_6964_6fffn << 80n
 const prefixLength = 126
 const anywhere6 = '::/0'
 
-/** The link's addresses; undefined when nothing behind the uplink has IPv6. */
+/** Returns the link's IPv6 addresses, or undefined if no network behind the uplink has IPv6. */
 export function link6Of(reader: Reader, uplink: Uplink): LinkAddresses | undefined {
   const networks = servedNetworks(reader, uplink.router)
   const speaks = networks.some(
@@ -38,7 +38,7 @@ export function link6Of(reader: Reader, uplink: Uplink): LinkAddresses | undefin
   return { inside: embed(routerAddressOf(uplink)), outside: embed(hostIp(uplink)) }
 }
 
-/** An address of the host with the link's prefix length. */
+/** Returns an address with the prefix length of the link. */
 export function cidr6Of(address: string): string {
   return `${address}/${prefixLength}`
 }
@@ -47,7 +47,7 @@ function embed(address: string): string {
   return formatIpv6(prefix | BigInt(parseIp(address) ?? 0))
 }
 
-/** The router's end as it should be. */
+/** Returns the router's port with the link's IPv6 configuration, or without any if `link` is undefined. */
 export function withLink6(
   port: RouterPort,
   uplink: Uplink,
@@ -62,7 +62,7 @@ export function withLink6(
   }
 }
 
-/** What the chains have besides for IPv6; the rules that give addresses back serve both families. */
+/** Returns the additional rules for IPv6. The reverse NAT rules of `uplinkRules` cover both families. */
 export function uplinkRules6(
   id: string,
   link: LinkAddresses | undefined,
@@ -106,7 +106,7 @@ function publishedRule6(
 
 const behindIpv4 = 0x2_0000
 
-/** Whether the default route of IPv6 is as it should be. */
+/** Returns whether the IPv6 default route is in the desired state. */
 export function hasItsRoute6(
   reader: Reader,
   uplink: Uplink,
@@ -116,7 +116,7 @@ export function hasItsRoute6(
   return ours === (link !== undefined && !hasOtherDefault6(reader, uplink))
 }
 
-/** Writes or removes the default route of IPv6. */
+/** Creates or removes the IPv6 default route. */
 export function completeRoute6(
   draft: Draft,
   uplink: Uplink,
@@ -128,8 +128,14 @@ export function completeRoute6(
     return
   }
   draft.put('route', {
-    ...{ id: routeId(uplink), router: uplink.router, src: anywhere6, dst: anywhere6 },
-    ...{ action: 'port', port: uplink.id, gateway: link.outside, weight: defaultWeight },
+    id: routeId(uplink),
+    router: uplink.router,
+    src: anywhere6,
+    dst: anywhere6,
+    action: 'port',
+    port: uplink.id,
+    gateway: link.outside,
+    weight: defaultWeight,
   })
 }
 

@@ -14,26 +14,28 @@ import type { Transport } from './transport.ts'
 const log = createDebug('midonet:vtep')
 
 const limits = {
-  /** Before the next connection; doubles after each failure. */
+  /** The delay before reconnecting. It doubles after each failure. */
   retryMs: 250,
   retryMaxMs: 4_000,
-  /** Between rounds without a change, for what the switch has refused. */
+  /** The synchronization interval while nothing changes. It retries changes that the switch rejected. */
   roundMs: 10_000,
-  /** After a round: so many times as long as it took, within a bound. */
+  /** The pause after a synchronization, as a multiple of its duration. The next value is the maximum pause. */
   restTimes: 4,
   restMaxMs: 500,
 } as const
 
+/** The dependencies of a controller. */
 export interface ControllerSettings {
   readonly store: Store
   readonly host: string
   readonly transport: Transport
 }
 
+/** Maintains the OVSDB session with one switch. */
 export class Controller {
-  /** As it was when the controller began. */
+  /** The switch's configuration at the time that the controller started. */
   readonly vtep: Vtep
-  /** Resolves when it has stopped. */
+  /** Resolves when the controller has stopped. */
   readonly ended: Promise<void>
   readonly #settings: ControllerSettings
   readonly #stop = new AbortController()
@@ -58,17 +60,17 @@ export class Controller {
     return this.#session?.isOwner === true
   }
 
-  /** Why this host is not the owner, with what to do. */
+  /** The reason why this host does not control the switch. */
   get problem(): Problem {
     return this.#problem
   }
 
-  /** The topology has changed. */
+  /** Requests a synchronization after a topology change. */
   wake(): void {
     this.#wake()
   }
 
-  /** Ends the connection; the switch keeps its tables. */
+  /** Closes the connection. The switch retains its tables. */
   stop(): void {
     this.#stop.abort()
     this.#session?.ovsdb.close()
@@ -90,7 +92,7 @@ export class Controller {
 
   async #connect(): Promise<void> {
     const { store, host, transport } = this.#settings
-    // A host that may be behind leaves the switch to the others.
+    // A host whose topology may be stale leaves the switch to the other hosts.
     if (store.problem !== undefined) {
       this.#problem = { code: 'vtep-paused', vtep: vtepName(this.vtep) }
       return
@@ -110,7 +112,7 @@ export class Controller {
     }
   }
 
-  /** Resolves when the next one is due. */
+  /** Synchronizes once, and resolves when the next synchronization is due. */
   async #round(session: Session, vtep: Vtep): Promise<void> {
     const woken = new Promise<void>((resolve) => {
       this.#wake = resolve
@@ -125,7 +127,7 @@ export class Controller {
     clearTimeout(timer)
   }
 
-  /** Ends early when the controller is stopped. */
+  /** Sleeps, but returns early if the controller is stopped. */
   #rest(ms: number): Promise<void> {
     return sleep(ms, undefined, { signal: this.#stop.signal }).catch(() => {})
   }

@@ -15,11 +15,11 @@ const log = createDebug('midonet:vtep')
 
 const limits = {
   sweepMs: 1_000,
-  /** What a switch has learned stands so long for its next owner; then frames for it are flooded. */
+  /** How long a switch's learned MAC addresses are retained for its next owner. After that, frames are flooded. */
   handoverMs: 10_000,
 } as const
 
-/** What the tables and the state of switches are made of. */
+/** The kinds of objects that determine the tables and the state of switches. */
 const kindsRead: ReadonlySet<Kind> = new Set([
   ...(['vtep', 'vtepBinding', 'vtepPort', 'vtepState', 'bridge', 'port', 'binding'] as const),
   ...(['learnedMac', 'host', 'hostAlive', 'zoneMember'] as const),
@@ -28,7 +28,7 @@ const kindsRead: ReadonlySet<Kind> = new Set([
 /** A switch's entry in `midonet status`. */
 export interface VtepStatus {
   readonly name: string
-  /** The name of the host that controls it; undefined while none is connected. */
+  /** The name of the controlling host, or undefined while no host is connected. */
   readonly controller: string | undefined
   readonly tunnelIp: string | undefined
   readonly bindings: number
@@ -37,15 +37,16 @@ export interface VtepStatus {
   readonly problems: readonly string[]
 }
 
+/** Runs one controller for each switch in this host's tunnel zones. */
 export class VtepControllers {
   readonly #settings: ControllerSettings
   readonly #controllers = new Map<string, Controller>()
-  /** When this host was last seen to own a switch, or began to ask for it. */
+  /** When this host last owned each switch, or first tried to own it. */
   readonly #ownedMs = new WeakMap<Controller, number>()
   readonly #stopWatching: () => void
   readonly #timer: NodeJS.Timeout
   #sweeping: Promise<void> | undefined
-  /** Whether the store may have facts of this host about switches. */
+  /** Whether the store may contain switch state that this host wrote. */
   #hasFacts = true
 
   constructor(store: Store, host: string, keys?: VtepKeys) {
@@ -63,7 +64,7 @@ export class VtepControllers {
     this.#follow()
   }
 
-  /** Of all switches, whichever hosts control them. */
+  /** Returns the status of all switches, including those that other hosts control. */
   status(): readonly VtepStatus[] {
     const { store } = this.#settings
     return store.list('vtep').map((vtep) => {
@@ -112,7 +113,7 @@ export class VtepControllers {
       if (vtep !== undefined && isOurs(vtep) && accessOf(vtep) === accessOf(controller.vtep))
         continue
       this.#controllers.delete(id)
-      // The owner of a switch that was deleted clears its tables, and ends by itself.
+      // The owner of a deleted switch clears the switch's tables and then stops by itself.
       if (vtep !== undefined || !controller.isOwner) controller.stop()
     }
     for (const vtep of store.list('vtep')) {
@@ -122,7 +123,7 @@ export class VtepControllers {
     }
   }
 
-  /** Takes back what this host has said of switches that it no longer owns. */
+  /** Withdraws this host's state for the switches that it no longer owns. */
   async #sweep(): Promise<void> {
     if (!this.#hasFacts) return
     const { store, host } = this.#settings
@@ -144,7 +145,7 @@ export class VtepControllers {
   }
 }
 
-/** What takes a new connection when it changes. */
+/** Returns a key of the settings whose change requires a new connection. */
 function accessOf({ managementIp, managementPort, connect, tls }: Vtep): string {
   return [managementIp, managementPort, connect, tls].join()
 }

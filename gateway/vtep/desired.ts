@@ -5,15 +5,15 @@ import type { BridgePort, Vtep, VtepBinding, VtepPort } from '../../topology/mod
 import type { Replication } from '../../topology/schema/vtep.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
-/** A bridge as a switch knows it. */
+/** The representation of a bridge on a switch. */
 export interface LogicalSwitch {
   readonly name: string
-  /** The switch's port on the bridge, with the tunnel that hosts are to use. */
+  /** The switch's port on the bridge, with the tunnel that hosts must use. */
   readonly port: VtepPort & { readonly tunnel: NonNullable<VtepPort['tunnel']> }
   readonly bindings: readonly Pick<VtepBinding, 'physicalPort' | 'vlan'>[]
-  /** Tunnel addresses by MAC address. */
+  /** The tunnel address for each MAC address. */
   readonly macs: ReadonlyMap<string, string>
-  /** Tunnel addresses that get broadcasts, multicasts and unknown unicasts; sorted. */
+  /** The sorted tunnel addresses that receive broadcast, multicast and unknown unicast frames. */
   readonly floodTo: readonly string[]
 }
 
@@ -23,7 +23,7 @@ export interface SwitchTraits {
   readonly hasReplicationMode: boolean
 }
 
-/** The logical switches of a VTEP whose zone has a host. */
+/** Returns the logical switches of a VTEP. Its tunnel zone must contain a host. */
 export function wantedSwitches(
   reader: Reader,
   vtep: Vtep,
@@ -71,7 +71,10 @@ function byBridge<T extends { readonly bridge: string }>(objects: readonly T[]) 
   return groupBy(objects, ({ bridge }) => bridge)
 }
 
-/** Ids of ports by MAC address, in the VLAN of the switch's port. The topology knows better than packets. */
+/**
+ * Returns the port id of each MAC address in the VLAN of the switch's port. Static entries override learned
+ * entries.
+ */
 function placesOf(
   reader: Reader,
   own: VtepPort,

@@ -8,27 +8,31 @@ import type { JsonObject } from './json-stream.ts'
 import type { Operation } from './ovsdb.ts'
 import type { SwitchTables } from './tables.ts'
 
-/** A switch's time for a transaction grows faster than its size. */
+/** The maximum size of a transaction. A switch's processing time grows faster than the size. */
 export const operationsMax = 1_000
 
 const unknownDst = 'unknown-dst'
 const macTables = ['Ucast_Macs_Local', 'Ucast_Macs_Remote', 'Mcast_Macs_Local', 'Mcast_Macs_Remote']
 
-/** A row, or one that the same transaction inserts. */
+/** A reference to an existing row, or to a row that the same transaction inserts. */
 type Reference = readonly ['uuid' | 'named-uuid', string]
 
+/** The next changes to a switch's tables. */
 export interface Difference {
-  /** None when all is as it can be. */
+  /** Empty if nothing more can be changed. */
   readonly transactions: readonly (readonly Operation[])[]
-  /** They are several, and bring all remote MAC addresses to what they are to be. */
+  /** Whether there are several transactions that together update all remote MAC addresses. */
   readonly isBulk: boolean
-  /** What cannot be as it is wanted, with what to do; complete when there are no transactions. */
+  /**
+   * The conflicts that prevent the desired state, with remedies. The list is complete if there are no
+   * transactions.
+   */
   readonly problems: readonly string[]
-  /** Those that the switch has, by their UUIDs. */
+  /** The desired logical switches that exist on the switch, by UUID. */
   readonly existing: ReadonlyMap<string, LogicalSwitch>
 }
 
-/** To be asked again after its transactions, until there is nothing to do. `hasMacs` skips remote MACs. */
+/** Returns the next changes. Call it again after applying them, until none are left. `hasMacs` skips remote MACs. */
 export function differenceOf(
   tables: SwitchTables,
   vtep: Pick<Vtep, 'id' | 'managementIp'>,
@@ -52,14 +56,14 @@ class Plan implements Difference {
   isBulk = false
   readonly problems: string[] = []
   readonly existing = new Map<string, LogicalSwitch>()
-  /** Transactions that are full, and the one that is being made. */
+  /** The transactions that are full. `#operations` is the transaction under construction. */
   readonly #closed: Operation[][] = []
   #operations: Operation[] = []
   #hasNamedRows = false
   readonly #tables: SwitchTables
   readonly #managementIp: string
   readonly #description: string
-  /** By address. A second row for one is refused, and one that nothing names goes by itself. */
+  /** The locators by address. OVSDB rejects duplicates and garbage-collects unreferenced locators. */
   readonly #locators = new Map<string, Reference>()
 
   constructor(tables: SwitchTables, { id, managementIp }: Pick<Vtep, 'id' | 'managementIp'>) {
@@ -81,7 +85,7 @@ class Plan implements Difference {
       for (const [port, { vlan_bindings }] of this.#tables.rows('Physical_Port'))
         for (const [vlan, bound] of vlan_bindings)
           if (bound === uuid) this.#mutateVlan(port, 'delete', vlan, uuid)
-      // What the switch has learned would keep it from going.
+      // MAC rows refer to the logical switch and would block its deletion.
       const where = [['logical_switch', '==', ['uuid', uuid]]]
       for (const table of macTables) this.#operations.push({ op: 'delete', table, where })
       this.#delete('Logical_Switch', uuid)
@@ -182,7 +186,7 @@ class Plan implements Difference {
       )
   }
 
-  /** Begins the next transaction when one is full. False if that must wait for the UUIDs of new rows. */
+  /** Starts a new transaction if the current one is full. Returns false if the UUIDs of new rows are needed first. */
   #makeRoom(): boolean {
     if (this.#operations.length < operationsMax) return true
     if (this.#hasNamedRows) return false

@@ -3,28 +3,33 @@ import { VtepError } from './error.ts'
 
 const [quote, backslash, open, close, space] = [0x22, 0x5c, 0x7b, 0x7d, 0x20]
 
+/** A parsed JSON object. */
 export type JsonObject = Readonly<Record<string, unknown>>
 
-/** The value if it is an object, else an empty one. */
+/** Returns the value if it is an object, and an empty object otherwise. */
 export function objectOf(value: unknown): JsonObject {
   return typeof value === 'object' && value !== null ? Object(value) : {}
 }
 
+/** Splits a byte stream into JSON objects. */
 export class JsonStream {
   readonly #sizeMax: number
-  /** Of the object that has begun. */
+  /** The chunks of the incomplete object. */
   #parts: Uint8Array[] = []
   #size = 0
   #depth = 0
   #isInString = false
   #isEscaped = false
 
-  /** `sizeMax` is the size of the largest object, in bytes. */
+  /** `sizeMax` is the maximum size of an object, in bytes. */
   constructor(sizeMax: number) {
     this.#sizeMax = sizeMax
   }
 
-  /** The objects that end in this chunk. @throws VtepError code `PROTOCOL`; the stream is lost then */
+  /**
+   * Returns the objects that end in this chunk. @throws VtepError code `PROTOCOL`, after which the stream is
+   * unusable
+   */
   take(chunk: Uint8Array): JsonObject[] {
     const objects: JsonObject[] = []
     let start = 0
@@ -38,7 +43,7 @@ export class JsonStream {
     return objects
   }
 
-  /** Whether a byte ends an object. No byte of a longer UTF-8 character looks like ASCII. */
+  /** Returns whether a byte ends an object. The bytes of a multi-byte UTF-8 character never look like ASCII. */
   #ends(byte: number): boolean {
     if (this.#isEscaped) this.#isEscaped = false
     else if (this.#isInString) {

@@ -1,4 +1,4 @@
-/** Publication of the MAC addresses that a switch has learned, as entries on the switch's port in the store. */
+/** Storage of the MAC addresses that a switch has learned, as entries on the switch's port in the store. */
 import type { ObjectOf } from '../../topology/model.ts'
 import { macSchema } from '../../topology/schema/field.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'
@@ -7,18 +7,19 @@ import type { LogicalSwitch } from './desired.ts'
 import type { SwitchTables } from './tables.ts'
 
 const limits = {
-  /** Facts in one transaction: etcd compares each and what it names. */
+  /** The maximum number of entries in one transaction. etcd compares each entry and the objects that it refers to. */
   batch: 25,
-  /** Of one switch; frames to further ones are flooded. */
+  /** The maximum number of MAC addresses per switch. Frames to further addresses are flooded. */
   macs: 20_000,
 } as const
 
 type Fact = ObjectOf<'learnedMac'>
 
+/** Copies the local MAC addresses of one switch to the store. */
 export class LocalMacs {
   readonly #store: Store
   readonly #host: string
-  /** The rows that were there the last time; undefined before the first. */
+  /** The row UUIDs of the previous call, or undefined before the first call. */
   #seen: ReadonlySet<string> | undefined
 
   constructor(store: Store, host: string) {
@@ -27,8 +28,8 @@ export class LocalMacs {
   }
 
   /**
-   * Writes what has changed, and says how many addresses there are. A switch remembers a station long
-   * after it has left, so only a new row counts against a fact that has it elsewhere.
+   * Stores the changes and returns the number of addresses. A switch retains a MAC address long after the
+   * device has moved, so only a new row overrides an entry on another port.
    */
   async share(tables: SwitchTables, standing: ReadonlyMap<string, LogicalSwitch>): Promise<number> {
     const [store, host] = [this.#store, this.#host]
@@ -56,7 +57,7 @@ export class LocalMacs {
   }
 }
 
-/** Takes back facts of this host. Those of others are theirs, and go with their leases. */
+/** Deletes the matching entries of this host. The entries of other hosts expire with their leases. */
 export function withdrawMacs(
   store: Store,
   host: string,

@@ -5,18 +5,19 @@ import { errorMessage } from '../../text/error.ts'
 import { VtepError } from './error.ts'
 import { type JsonObject, JsonStream, objectOf } from './json-stream.ts'
 
+/** The timeouts and the size limit of a connection. */
 export interface OvsdbLimits {
-  /** After so much silence the server is asked whether it is there. */
+  /** The idle time after which an echo request is sent. */
   readonly idleMs: number
-  /** An answer that takes longer ends the connection. */
+  /** The response timeout. The connection is closed when it expires. */
   readonly answerMs: number
-  /** Of one message, and of all that waits to be sent; in bytes. */
+  /** The maximum size of a message and of the send queue, in bytes. */
   readonly sizeMax: number
 }
 
 const usualLimits: OvsdbLimits = { idleMs: 5_000, answerMs: 20_000, sizeMax: 64 << 20 }
 
-/** One step of a transaction, section 5.2. */
+/** One operation of a transaction (RFC 7047, section 5.2). */
 export interface Operation extends JsonObject {
   readonly op: 'insert' | 'update' | 'mutate' | 'delete' | 'assert'
 }
@@ -30,6 +31,7 @@ interface Call {
   readonly timer: NodeJS.Timeout
 }
 
+/** An OVSDB connection. */
 export class Ovsdb {
   /** Resolves with the reason when the connection has ended. */
   readonly ended: Promise<VtepError>
@@ -70,8 +72,8 @@ export class Ovsdb {
   }
 
   /**
-   * Sends a request. Unlike the promise, `onResult` runs before any later message is read. @throws VtepError
-   * code `REFUSED` with the server's error text, or `CONNECTION`
+   * Sends a request. Unlike the promise, `onResult` runs before any later message is read.
+   * @throws VtepError code `REFUSED` with the server's error text, or `CONNECTION`
    */
   call(
     method: string,
@@ -95,12 +97,12 @@ export class Ovsdb {
   async transact(database: string, operations: readonly Operation[]): Promise<void> {
     const results = await this.call('transact', [database, ...operations])
     if (!Array.isArray(results)) throw new VtepError('PROTOCOL', 'a transaction has no results')
-    // That of the commit stands behind those of the operations (4.1.3).
+    // A commit error follows the results of the operations (RFC 7047, section 4.1.3).
     const failure = results.find((result) => objectOf(result).error !== undefined)
     if (failure !== undefined) throw refusalOf(failure)
   }
 
-  /** Ends the connection, and with it all calls and the lock. */
+  /** Closes the connection, which rejects all pending calls and releases the lock. */
   close(why = 'the connection is no longer needed'): void {
     if (this.#reason !== undefined) return
     this.#reason = new VtepError('CONNECTION', why)

@@ -17,25 +17,27 @@ import { database, SwitchTables } from './tables.ts'
 
 const lock = 'midonet'
 const limits = {
-  /** In one round: an end for a switch that keeps nothing. */
+  /** The maximum number of diffs per synchronization, in case a switch does not retain changes. */
   differences: 100,
-  /** A row may go between our look and our transaction. */
+  /** The maximum number of rejections. A row may disappear between reading it and the transaction. */
   refusals: 3,
 } as const
 
+/** The dependencies of a session. */
 export interface SessionSettings {
   readonly store: Store
   readonly host: string
-  /** Something has happened that asks for a round. */
+  /** Requests a synchronization. */
   readonly wake: () => void
 }
 
+/** Synchronizes one switch with the store while this host holds the lock. */
 export class Session {
   readonly ovsdb: Ovsdb
   readonly #settings: SessionSettings
   readonly #localMacs: LocalMacs
   #lock: 'unasked' | 'waiting' | 'held' | 'unsupported' = 'unasked'
-  /** Of the owner. */
+  /** The switch's tables. Only the owner has them. */
   #tables: SwitchTables | undefined
   #monitorsMacs = false
 
@@ -55,7 +57,7 @@ export class Session {
     return this.#tables !== undefined && this.ovsdb.isOpen
   }
 
-  /** Makes switch and store agree, if this host is the owner. @throws VtepError, StoreError */
+  /** Synchronizes the switch and the store if this host is the owner. @throws VtepError, StoreError */
   async round(vtep: Vtep): Promise<void> {
     const { store, host } = this.#settings
     if (!(await this.#mayOwn(vtep))) return
@@ -68,7 +70,7 @@ export class Session {
     await this.#writeState(describeSwitch(store, vtep, tables, { host, ...found }))
   }
 
-  /** Takes all that is ours out of the switch, if this host is the owner. @throws VtepError */
+  /** Removes MidoNet's configuration from the switch if this host is the owner. @throws VtepError */
   async clear(vtep: Vtep): Promise<void> {
     if (this.#tables !== undefined) await this.#converge(vtep, this.#tables, [])
   }
@@ -76,7 +78,7 @@ export class Session {
   async #mayOwn({ id }: Vtep): Promise<boolean> {
     if (this.#lock === 'unasked') await this.#askForLock()
     if (this.#lock !== 'unsupported') return this.#lock === 'held'
-    // Without locks the owner is the host whose state the store has.
+    // If the switch does not support locks, the owner is the host that wrote the switch's state to the store.
     const { store, host } = this.#settings
     const nothing = { name: '', description: '', ports: [], localMacs: 0, remoteMacs: 0 }
     if (store.get('vtepState', id) === undefined)
@@ -125,7 +127,10 @@ export class Session {
     if (!this.ovsdb.isOpen) throw await this.ovsdb.ended
   }
 
-  /** A switch that echoes each row takes much longer to have them all. The next round reads them back. */
+  /**
+   * Pauses the monitor, because echoing each row slows a bulk write. The next synchronization reads the rows
+   * back.
+   */
   async #stopMonitoringMacs(): Promise<void> {
     await this.ovsdb.call('monitor_cancel', ['remoteMacs'])
     this.#monitorsMacs = false
@@ -176,7 +181,7 @@ export class Session {
     throw new VtepError('PROTOCOL', 'the switch does not retain its configuration')
   }
 
-  /** Two are under way at a time, so that the switch works while its answer is read. */
+  /** Commits with two transactions in flight, so that the switch works while a response is being read. */
   async #commit(transactions: Difference['transactions']): Promise<void> {
     const guard: readonly Operation[] = this.#lock === 'held' ? [{ op: 'assert', lock }] : []
     const waiting = transactions.values()

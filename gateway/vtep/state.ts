@@ -6,7 +6,7 @@ import type { Reader } from '../../topology/store/store.ts'
 import { findMtuProblem } from '../../topology/vtep.ts'
 import type { SwitchTables } from './tables.ts'
 
-/** The switch's end of tunnels, or why it has none that hosts can use. */
+/** Returns the switch's tunnel address, or the reason why it has no usable address. */
 export function findTunnelIp(
   reader: Reader,
   { id, managementIp }: Vtep,
@@ -29,7 +29,7 @@ export function findTunnelIp(
   }
 }
 
-/** Adds the switch's own words and faults to what its controller has found. */
+/** Returns the state to store: the controller's results plus the switch's name, ports and faults. */
 export function describeSwitch(
   reader: Reader,
   { id, managementIp }: Vtep,
@@ -67,7 +67,7 @@ export function describeSwitch(
   }
 }
 
-/** A switch's words end up on terminals and in logs. */
+/** Truncates text from a switch and removes control characters, because it appears on terminals and in logs. */
 export function printable(text: string): string {
   return text.slice(0, vtepLimits.text).replaceAll(/\p{C}/gu, ' ').trim()
 }

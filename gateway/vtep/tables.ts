@@ -2,17 +2,18 @@
 import { VtepError } from './error.ts'
 import { type JsonObject, objectOf } from './json-stream.ts'
 
+/** The name of the OVSDB database of a hardware VTEP. */
 export const database = 'hardware_vtep'
-/** Of one table. */
+/** The maximum number of rows in one table. */
 const rowsMax = 500_000
 
-/** Values as RFC 7047, 5.1 writes them; a UUID is read as its text. */
+/** Reads an atom in the notation of RFC 7047, section 5.1. A UUID is returned as text. */
 function text(value: unknown): string {
   const atom = Array.isArray(value) && value[0] === 'uuid' ? value[1] : value
   return typeof atom === 'string' || typeof atom === 'number' ? String(atom) : ''
 }
 
-/** A set of one element may be written as that element. */
+/** Reads a set. A set with one element may be encoded as that element. */
 function set(value: unknown): readonly string[] {
   return value === undefined ? [] : (elementsOf('set', value) ?? [value]).map(text)
 }
@@ -34,7 +35,7 @@ function elementsOf(kind: 'set' | 'map', value: unknown): readonly unknown[] | u
   return Array.isArray(value) && value[0] === kind && Array.isArray(value[1]) ? value[1] : undefined
 }
 
-/** The columns that matter, and how each is read. */
+/** The monitored columns of each table, with their parsers. */
 const readers = {
   Physical_Switch: {
     name: text,
@@ -58,9 +59,11 @@ const readers = {
   Mcast_Macs_Remote: { MAC: mac, logical_switch: text, locator_set: text },
 } as const
 
-/** Remote MAC addresses have a monitor of their own, which is ended while many are written. */
+/** The id of a monitor. Remote MAC addresses have a separate monitor, which is cancelled during bulk writes. */
 export type Monitor = 'remoteMacs' | 'others'
+/** The name of a monitored table. */
 export type Table = keyof typeof readers
+/** A parsed row of a table. */
 export type Row<T extends Table> = {
   readonly [C in keyof (typeof readers)[T]]: (typeof readers)[T][C] extends (
     value: unknown,
@@ -69,13 +72,14 @@ export type Row<T extends Table> = {
     : never
 }
 
+/** The cached rows of one switch. */
 export class SwitchTables {
   readonly #schema: JsonObject
   readonly #rows = new Map(
     Object.keys(readers).map((table) => [table, new Map<string, JsonObject>()]),
   )
 
-  /** `schema` is the answer to `get_schema`: its versions differ in their columns. */
+  /** `schema` is the response to `get_schema`. The available columns depend on the schema version. */
   constructor(schema: unknown) {
     this.#schema = objectOf(objectOf(schema).tables)
   }
@@ -85,7 +89,7 @@ export class SwitchTables {
     return this.#has('Logical_Switch', 'replication_mode')
   }
 
-  /** What `monitor` is to ask for. */
+  /** Returns the tables and columns for a `monitor` request. */
   monitorRequests(monitor: Monitor): JsonObject {
     return Object.fromEntries(
       Object.entries(readers)
@@ -102,13 +106,13 @@ export class SwitchTables {
     this.#rows.get('Ucast_Macs_Remote')?.clear()
   }
 
-  /** By UUID. */
+  /** Returns the rows of a table by UUID. */
   rows<T extends Table>(table: T): ReadonlyMap<string, Row<T>> {
-    // Rows are made by their table's readers; the type system cannot see it.
+    // The table's parsers created these rows, but the type system cannot express that.
     return this.#rows.get(table) as Map<string, Row<T>>
   }
 
-  /** Takes <table-updates>, RFC 7047, 4.1.6. @throws VtepError code `PROTOCOL` */
+  /** Applies <table-updates> (RFC 7047, section 4.1.6). @throws VtepError code `PROTOCOL` */
   update(updates: unknown): void {
     for (const [table, columns] of Object.entries(readers)) {
       const rows = this.#rows.get(table) ?? new Map()
@@ -127,13 +131,13 @@ export class SwitchTables {
     }
   }
 
-  /** The switch with this management address; the only one, if the database has no other. */
+  /** Returns the physical switch with this management address, or the only switch if the database has just one. */
   physicalSwitch(managementIp: string): Row<'Physical_Switch'> | undefined {
     const all = [...this.rows('Physical_Switch').values()]
     return all.length === 1 ? all[0] : all.find((one) => one.management_ips.includes(managementIp))
   }
 
-  /** The ports of that switch, by UUID. */
+  /** Returns the ports of that physical switch by UUID. */
   physicalPorts(managementIp: string): ReadonlyMap<string, Row<'Physical_Port'>> {
     const own = new Set(this.physicalSwitch(managementIp)?.ports)
     return new Map([...this.rows('Physical_Port')].filter(([uuid]) => own.has(uuid)))

@@ -7,10 +7,10 @@ import type { Vtep } from '../../topology/model.ts'
 import { ovsdbPort } from '../../topology/vtep.ts'
 import { VtepError } from './error.ts'
 
-/** For a connection to be made, and for its handshake. */
+/** The timeout for connecting and for the TLS handshake. */
 const patienceMs = 10_000
 
-/** Paths of PEM files. They are read for each connection, so new ones need no restart. */
+/** The paths of PEM files. They are read for each connection, so replacing them needs no restart. */
 export interface VtepKeys {
   readonly ca?: string | undefined
   readonly cert?: string | undefined
@@ -19,20 +19,21 @@ export interface VtepKeys {
 
 interface Listener {
   readonly server: Server
-  /** By the address of the switch. */
+  /** The pending accepts, by the address of the switch. */
   readonly waiting: Map<string, (outcome: Socket | Error) => void>
 }
 
+/** Opens connections to switches and accepts connections from them. */
 export class Transport {
   readonly #keys: VtepKeys
-  /** By TCP port; open while a switch is waited for. */
+  /** The listeners by TCP port. A listener is open only while a switch is expected to connect. */
   readonly #listeners = new Map<number, Listener>()
 
   constructor(keys: VtepKeys = {}) {
     this.#keys = keys
   }
 
-  /** Connects, or waits for the switch to, until `signal`. Rejects with the reason why not. */
+  /** Connects to a switch, or waits for it to connect, until `signal` aborts. */
   async open(vtep: Vtep, signal: AbortSignal): Promise<Socket> {
     const { managementIp: host, managementPort: port = ovsdbPort } = vtep
     const keys = vtep.tls === true ? readKeys(this.#keys) : undefined
@@ -40,7 +41,7 @@ export class Transport {
       const socket = await this.#accept(host, port, signal)
       return keys === undefined ? socket : answerHandshake(socket, keys)
     }
-    // Certificates of switches seldom name an address: the authority alone says who is one.
+    // Switch certificates rarely contain an address, so a signature of the CA is sufficient.
     const socket = keys
       ? connectTls({ host, port, ...keys, checkServerIdentity: () => undefined })
       : connect({ host, port })

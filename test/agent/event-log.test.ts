@@ -1,4 +1,4 @@
-/** The agent's log: problems that last, when they are over, repairs; each once. */
+/** Tests of the event log: persistent problems, their resolution and repairs are each logged once. */
 import test from 'ava'
 import { EventLog, limits } from '../../agent/status/event-log.ts'
 
@@ -21,18 +21,20 @@ function world() {
 
 test('a lasting problem is logged once, and again when it is resolved', async (t) => {
   const { look } = world()
-  t.deepEqual(await look(['etcd is away']), [])
-  t.deepEqual(await look([]), [], 'it was none')
-  await look(['etcd is away (3 lost)'])
-  t.deepEqual(await look(['etcd is away (4 lost)']), ['problem: etcd is away (4 lost)'])
-  t.deepEqual(await look(['etcd is away (5 lost)']), [])
-  t.deepEqual(await look([]), ['resolved: etcd is away (4 lost)'])
+  t.deepEqual(await look(['etcd is unreachable']), [])
+  t.deepEqual(await look([]), [], 'a transient problem is not logged')
+  await look(['etcd is unreachable (3 lost)'])
+  t.deepEqual(await look(['etcd is unreachable (4 lost)']), [
+    'problem: etcd is unreachable (4 lost)',
+  ])
+  t.deepEqual(await look(['etcd is unreachable (5 lost)']), [])
+  t.deepEqual(await look([]), ['resolved: etcd is unreachable (4 lost)'])
 })
 
 test('repairs are logged once, and a burst is summarized', async (t) => {
   const { look, repairs } = world()
-  repairs.push({ time: '2026-01-01T00:00:00.000Z', what: 'link mn1 made again' })
-  t.deepEqual(await look([]), ['repaired: link mn1 made again'])
+  repairs.push({ time: '2026-01-01T00:00:00.000Z', what: 'link mn1 recreated' })
+  t.deepEqual(await look([]), ['repaired: link mn1 recreated'])
   t.deepEqual(await look([]), [])
   for (let n = 0; n < 50; n++)
     repairs.push({ time: `2026-01-01T00:01:${n + 10}.000Z`, what: `link mn${n}` })

@@ -1,3 +1,4 @@
+/** Tests of the Prometheus metrics. */
 import test from 'ava'
 import { readSettings } from '../../agent/settings.ts'
 import { Metrics } from '../../agent/status/metrics.ts'

@@ -1,4 +1,4 @@
-/** `midonet status` on a terminal of 80 columns and 24 lines. */
+/** Tests of `midonet status` on an 80x24 terminal, and of the host problems that it reports. */
 import test from 'ava'
 import { findOverlapProblems, findUnderlayProblems } from '../../agent/status/host-problems.ts'
 import type { EndpointStatus, Status } from '../../agent/status/status.ts'
@@ -6,28 +6,51 @@ import { formatBrief } from '../../cli/midonet/status-brief.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
 const network = (name: string): Status['networks'][number] => ({
-  ...{ id: name, name, bridge: name, subnets: ['10.1.0.0/24'], router: 'r', internal: false },
-  ...{ gateway: 'virtual', mtu: 1500, endpoints: 0, host: undefined },
+  id: name,
+  name,
+  bridge: name,
+  subnets: ['10.1.0.0/24'],
+  router: 'r',
+  internal: false,
+  gateway: 'virtual',
+  mtu: 1500,
+  endpoints: 0,
+  host: undefined,
 })
 
 const endpoint = (n: number, more: Partial<EndpointStatus> = {}): EndpointStatus => ({
-  ...{ id: `${n}`, network: 'red', host: 'm1', container: `web${n}`, address: `10.1.0.${n}/24` },
-  ...{ mac: '02:00:00:00:00:01', interface: 'mn1', published: [], groups: [] },
+  id: `${n}`,
+  network: 'red',
+  host: 'm1',
+  container: `web${n}`,
+  address: `10.1.0.${n}/24`,
+  mac: '02:00:00:00:00:01',
+  interface: 'mn1',
+  published: [],
+  groups: [],
   groupsLabel: undefined,
   ...more,
 })
 
 const status: Status = {
-  ...{ version: '0.1.0', host: { id: 'h', name: 'm1' }, pid: 7, upS: 4000, ready: true },
+  version: '0.1.0',
+  host: { id: 'h', name: 'm1' },
+  pid: 7,
+  upS: 4000,
+  ready: true,
   versions: { node: '20.19.0', kernel: '6.1.0' },
-  ...{ problems: [], sessions: [], uplinks: [], repairs: [], forwarding: undefined },
-  datapath: { kind: 'ebpf', why: 'it is there', features: [] },
+  problems: [],
+  sessions: [],
+  uplinks: [],
+  repairs: [],
+  forwarding: undefined,
+  datapath: { kind: 'ebpf', why: 'selected by default', features: [] },
   store: { url: 'leveldb:///var/lib/midonet/topology', revision: 5, objects: {} },
   networks: [network('red')],
   endpoints: [endpoint(2, { published: ['0.0.0.0:8080->80/tcp'] }), endpoint(3)],
 }
 
-test('all is well: one line says so, then what runs here', (t) => {
+test('a healthy host gets a one-line summary, followed by its networks and containers', (t) => {
   t.is(
     formatBrief(status),
     `m1: no problems
@@ -42,16 +65,16 @@ web3       red      10.1.0.3  -`,
   )
 })
 
-test('whatever there is, it fits a terminal, and problems come first', (t) => {
+test('a large status fits a terminal, and problems come first', (t) => {
   const endpoints = Array.from({ length: 200 }, (_, n) => endpoint(n))
   const networks = Array.from({ length: 30 }, (_, n) => network(n === 0 ? 'red' : `net${n}`))
   const many = [...endpoints, ...networks.map(({ id }, n) => endpoint(n, { network: id }))]
   const repairs = [{ time: '2026-01-01T00:00:00.000Z', what: 'link mn1: no endpoint uses it' }]
-  const busy = { ...status, networks, repairs, endpoints: many, problems: ['etcd is away'] }
+  const busy = { ...status, networks, repairs, endpoints: many, problems: ['etcd is unreachable'] }
   const lines = formatBrief(busy).split('\n')
   t.true(lines.length <= 23, `${lines.length} lines`)
   t.true(lines.every((line) => line.length <= 80))
-  t.deepEqual(lines.slice(0, 2), ['m1: 1 problem', 'PROBLEM etcd is away'])
+  t.deepEqual(lines.slice(0, 2), ['m1: 1 problem', 'PROBLEM etcd is unreachable'])
   t.regex(lines.join('\n'), /^… and \d+ more containers; see midonet status --all$/m)
   t.is(formatBrief(busy, true).match(/^web/gm)?.length, many.length)
 })
@@ -62,15 +85,22 @@ test('--all lists containers of other hosts with their host', (t) => {
   t.regex(formatBrief(far, true), /^web9 +m2 +red +10\.1\.0\.9$/m)
 })
 
-test('what of the host is in the way is said: its underlay, and who shares a subnet', async (t) => {
+test('a missing underlay address and overlapping subnets are reported', async (t) => {
   const store = await openMemoryStore()
   await store.transact((draft) => {
     draft.put('host', { id: 'h', name: 'm1', interfaces: [] })
     draft.put('bridge', { id: 'b', adminUp: true })
     draft.put('router', { id: 'r', adminUp: true })
     draft.put('network', {
-      ...{ id: 'red', bridge: 'b', ownsBridge: true, router: 'r', options: {}, mtu: 1500 },
-      ...{ subnets: [{ subnet: '10.1.0.0/24' }], subnets6: [], internal: false },
+      id: 'red',
+      bridge: 'b',
+      ownsBridge: true,
+      router: 'r',
+      options: {},
+      mtu: 1500,
+      subnets: [{ subnet: '10.1.0.0/24' }],
+      subnets6: [],
+      internal: false,
       gatewayMode: 'virtual',
     })
     const mac = '02:00:00:00:00:01'

@@ -1,3 +1,4 @@
+/** Tests of the collection and formatting of the status. */
 import test from 'ava'
 import { readSettings } from '../../agent/settings.ts'
 import { collectStatus } from '../../agent/status/collect.ts'
@@ -38,8 +39,16 @@ test('a network on several engines is one row with all its names', async (t) => 
     for (const [id, name] of Object.entries({ n1: 'shop', n2: 'shop', n3: 'store' })) {
       const subnets = [{ subnet: '10.3.0.0/24' }]
       draft.put('network', {
-        ...{ id, host: id, bridge: 'b', ownsBridge: true, subnets, subnets6: [], options: {} },
-        ...{ internal: false, gatewayMode: 'virtual', mtu: 1450 },
+        id,
+        host: id,
+        bridge: 'b',
+        ownsBridge: true,
+        subnets,
+        subnets6: [],
+        options: {},
+        internal: false,
+        gatewayMode: 'virtual',
+        mtu: 1450,
       })
       draft.put('dockerName', { id, host: id, names: [name] })
     }

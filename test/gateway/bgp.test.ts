@@ -1,4 +1,4 @@
-/** BGP of gateways as far as it is pure: who speaks where, configuration, answers, learned routes. */
+/** Tests of the pure parts of BGP: speaker placement, configuration, vty responses and learned routes. */
 import test from 'ava'
 import type { KernelRoute } from '../../datapath/link.ts'
 import type { PeerConfig, SpeakerConfig } from '../../gateway/bgp/daemon.ts'
@@ -49,7 +49,7 @@ async function edge() {
   return store
 }
 
-test('each host speaks to the peers on the networks of the ports that it has', async (t) => {
+test('each host peers with the neighbours in the subnets of its bound ports', async (t) => {
   const store = await edge()
   const [router, ...others] = planRouters(store, 'h2')
   t.is(others.length, 0)
@@ -76,7 +76,7 @@ test('a peer without a speaker is reported with the reason', async (t) => {
   t.deepEqual(planRouters(store, 'h2'), [])
 })
 
-test('a linked port speaks from the host that it is bound to, while the link is up', async (t) => {
+test('a linked port runs BGP on the host that it is bound to, while the link is up', async (t) => {
   const store = await edge()
   const link = (peer: string) => speakerInterface(peer)
   await store.transact((draft) => {
@@ -98,7 +98,7 @@ test('a linked port speaks from the host that it is bound to, while the link is 
   t.deepEqual(spoken(), [])
 })
 
-test('the configuration that bgpd starts with', (t) => {
+test('the startup configuration of bgpd is rendered', (t) => {
   const more = { password: 'secret', bfd: true, holdTime: 9, keepAlive: 3, connectRetry: 1 }
   t.is(
     renderFile({ ...config, peers: [peerOf('10.0.1.2', more)] }),
@@ -129,7 +129,7 @@ exit
   )
 })
 
-test('a network more or less is a word to the daemon, and nothing is none', (t) => {
+test('changed networks become incremental commands, and an equal configuration needs none', (t) => {
   t.deepEqual(changesBetween(config, config), [])
   const networks = ['172.16.1.0/24']
   t.deepEqual(changesBetween(config, { ...config, networks }), [
@@ -169,7 +169,7 @@ class ModelDaemon {
         if (key.includes(`neighbor ${gone[1]} `)) this.said.delete(key)
       return
     }
-    // What stands as a negation by default.
+    // These statements are stored in their negated form.
     const kept = ['ebgp-requires-policy', 'default ipv4-unicast', 'network import-check']
     const isOff = line.startsWith('no ') && !kept.some((one) => line.endsWith(one))
     const text = isOff ? line.slice(3) : line
@@ -179,7 +179,7 @@ class ModelDaemon {
   }
 }
 
-/** A statement without its value. */
+/** Returns a statement without its value. */
 function subjectOf(text: string): string {
   const neighbor =
     /^neighbor \S+ (timers connect|timers|remote-as|password|bfd profile|bfd|advertisement-interval|maximum-prefix|activate|filter-list \S+ out)/.exec(
@@ -206,7 +206,7 @@ const anyConfig: fc.Arbitrary<SpeakerConfig> = fc.record({
   prefixesMax: fc.constantFrom(100, 200),
 })
 
-test('commands lead from any configuration to any other', (t) => {
+test('incremental commands change any configuration into any other', (t) => {
   fc.assert(
     fc.property(anyConfig, anyConfig, (have, want) => {
       const [led, fresh] = [new ModelDaemon(), new ModelDaemon()]
@@ -218,7 +218,7 @@ test('commands lead from any configuration to any other', (t) => {
   )
 })
 
-test('sessions that stay are not touched', (t) => {
+test('unchanged sessions are not disturbed', (t) => {
   t.notThrows(() =>
     fc.assert(
       fc.property(anyConfig, anyPeer, (one, peer) => {
@@ -232,7 +232,7 @@ test('sessions that stay are not touched', (t) => {
   )
 })
 
-test('answers of a daemon are found wherever their bytes are cut', (t) => {
+test('vty responses are parsed wherever the stream is split', (t) => {
   const bytes = Buffer.from('\0\0\0\0{"a":1}\r\n\0\0\0\x01x\0\0\0\x02', 'latin1')
   const answers = [
     { text: '', status: 0 },
@@ -249,7 +249,7 @@ test('answers of a daemon are found wherever their bytes are cut', (t) => {
   )
 })
 
-test('sessions are read from what FRR says, and nothing from what it never would', (t) => {
+test('sessions are parsed from the output of FRR, and malformed output is ignored', (t) => {
   const peer = { remoteAs: 3, state: 'Established', peerUptimeMsec: 5_000, pfxRcd: 2, pfxSnt: 1 }
   const summary = JSON.stringify({ peers: { '10.0.1.2': peer } })
   const bfd = JSON.stringify([{ peer: '10.0.1.2', status: 'up' }])
@@ -265,7 +265,7 @@ const [index1, index2] = [7, 8]
 const portOf = (index: number) => ({ [index1]: 'p1', [index2]: 'p2' })[index]
 const hop = (gateway: string, index: number, isDown = false) => ({ gateway, index, isDown })
 
-test('each next hop of a learned route is published unless its link is down', async (t) => {
+test('each next hop of a learned route is stored unless its link is down', async (t) => {
   const store = await edge()
   await store.transact((draft) => {
     draft.put('binding', { id: 'p1', host: 'h2', interface: 'eth1' })

@@ -1,23 +1,24 @@
-/** A host in memory: links, commands and kernel settings, as far as the gateway uses them. */
+/** An in-memory host with the links, commands and kernel settings that the gateway uses. */
 import type { HostRoute, Link, Links, VethRequest } from '../../datapath/link.ts'
 import type { CommandResult, Run, Settings } from '../../gateway/host/exec.ts'
 
+/** Simulates the links, firewalls and kernel settings of a host. */
 export class FakeHost {
   readonly #links = new Map<string, Link>()
   readonly #addresses: { readonly interface: string; readonly cidr: string }[] = []
   #routes: HostRoute[] = []
   #nextIndex = 1
-  /** What nft holds: the table's text as loaded. */
+  /** The text of the loaded nftables table. */
   table = ''
-  /** Rules of iptables by their text, in order. */
+  /** The iptables rules, in order. */
   rules: string[] = []
   filter: readonly string[] = ['-P FORWARD ACCEPT']
-  /** The same of the kernel's older kind of tables; undefined where that is not in use. */
+  /** The rules of the legacy tables, or undefined if those are not in use. */
   legacy: string[] | undefined
-  /** Docker's bridges in tables of nftables. */
+  /** The bridges in Docker's nftables tables. */
   dockerBridges: readonly string[] = []
   readonly kernel = new Map<string, string>([['net/ipv4/ip_forward', '0']])
-  /** Commands that this host does not have. */
+  /** The commands that are not installed. */
   readonly missing = new Set<string>()
   readonly commands: string[] = []
 
@@ -127,7 +128,7 @@ export class FakeHost {
 function change(rules: string[], [, , verb, chain, ...rest]: readonly string[]): readonly string[] {
   const words = rest.map((word) => (word.includes(' ') ? `"${word}"` : word)).join(' ')
   const rule = `-A ${chain} ${words}`
-  // A number before the rule says where it goes.
+  // A number before the rule is its position.
   const [, place, numbered] = /^(\d+) (.*)$/.exec(words) ?? []
   if (verb === '-I')
     rules.splice(placeOf(rules, chain, Number(place ?? 1)), 0, `-A ${chain} ${numbered ?? words}`)
@@ -136,7 +137,7 @@ function change(rules: string[], [, , verb, chain, ...rest]: readonly string[]):
   return rules
 }
 
-/** Where the chain's rule of that number stands among all lines. */
+/** Returns the index, among all rules, of the rule with this number in a chain. */
 function placeOf(rules: readonly string[], chain: string | undefined, number: number): number {
   const own = rules.flatMap((rule, at) => (rule.startsWith(`-A ${chain} `) ? [at] : []))
   return own[number - 1] ?? (own.length === 0 ? rules.length : (own.at(-1) ?? 0) + 1)

@@ -1,3 +1,4 @@
+/** Tests of the fast path's plan and of the detection of third-party rules. */
 import test from 'ava'
 import type { RouteInUse } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
@@ -9,10 +10,19 @@ import { toCidr } from '../../gateway/uplink/link.ts'
 import { formatCidr, formatIp, parseIp } from '../../packet/address.ts'
 
 const uplink: DesiredUplink = {
-  ...{ id: 'u1', router: 'shop', interface: 'mu00000000001', datapathInterface: 'mn00000000001' },
-  ...{ hostAddress: '169.254.1.1', hostCidr: '169.254.1.1/30', routerAddress: '169.254.1.2' },
-  ...{ hostMac: '02:00:00:00:00:01', mtu: 1500, own: { subnets: ['10.1.0.0/24'], kept: [] } },
-  ...{ subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }], routes: [], isShared: false },
+  id: 'u1',
+  router: 'shop',
+  interface: 'mu00000000001',
+  datapathInterface: 'mn00000000001',
+  hostAddress: '169.254.1.1',
+  hostCidr: '169.254.1.1/30',
+  routerAddress: '169.254.1.2',
+  hostMac: '02:00:00:00:00:01',
+  mtu: 1500,
+  own: { subnets: ['10.1.0.0/24'], kept: [] },
+  subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }],
+  routes: [],
+  isShared: false,
   hairpin: ['10.1.0.0/24', '10.4.0.0/24'],
 }
 
@@ -51,7 +61,7 @@ function waysOf(now: HostNow, publications: readonly DesiredPublication[] = []):
   })
 }
 
-test('the fast path routes as the host does, and leaves it all but the device', (t) => {
+test("the fast path mirrors the host's routes and handles only those on a supported device", (t) => {
   t.deepEqual(waysOf(host), [
     ...['0.0.0.0/8 host', '127.0.0.0/8 host', '224.0.0.0/3 host'],
     ...['10.1.0.0/24 uplink', '169.254.1.2/32 uplink', '192.0.2.1/32 host', '10.1.0.1/32 host'],
@@ -64,7 +74,7 @@ test('the fast path routes as the host does, and leaves it all but the device', 
   ])
 })
 
-test('a default route by a tunnel that comes first keeps the outside from the fast path', (t) => {
+test('a preferred default route through a tunnel keeps external traffic off the fast path', (t) => {
   const routes = [route('0.0.0.0/0', 3), ...host.routes]
   t.true(waysOf({ ...host, routes }).includes('0.0.0.0/0 host'))
 })
@@ -74,7 +84,7 @@ function publication(hostAddress: string | undefined, address: string): DesiredP
   return { ...common, hostAddress, hostPort: 8080, address, port: 80 }
 }
 
-test('the fast path takes published TCP ports on the addresses of the device', (t) => {
+test('the fast path handles published TCP ports on the addresses of the device', (t) => {
   const publications = [
     publication('192.0.2.1', '10.1.0.2'),
     publication('127.0.0.1', '10.1.0.3'),
@@ -114,7 +124,7 @@ function watcherOf(ruleset: string, rules = '', legacy?: string): Promise<string
   return findWatcher({ run, settings, surroundings })
 }
 
-test('rules that leave our packets alone are no obstacle to the fast path', async (t) => {
+test('rules that do not affect uplink traffic do not disable the fast path', async (t) => {
   const rules = [
     ...['-P FORWARD DROP', '-P INPUT DROP', '-A INPUT -j DROP', '-A DOCKER-USER -j RETURN'],
     ...['-A FORWARD -j DOCKER-ISOLATION-STAGE-1', '-A FORWARD -i docker0 ! -o docker0 -j ACCEPT'],
@@ -141,12 +151,12 @@ for (const rule of [
   '-A FORWARD -m comment --comment "not -i docker0 " -j DROP',
   '-A POSTROUTING -o eth0 -j SNAT --to-source 192.0.2.7',
 ])
-  test(`the fast path gives way to ${rule}`, async (t) => {
+  test(`the fast path is disabled by ${rule}`, async (t) => {
     t.is(await watcherOf(ofIptables, rule), `iptables has the rule -t filter ${rule}`)
     t.is(await watcherOf('', '', rule), `iptables-legacy has the rule -t mangle ${rule}`)
   })
 
-test('the fast path gives way to chains of nftables that do something', async (t) => {
+test('the fast path is disabled by non-trivial nftables chains', async (t) => {
   for (const [name, hook, ...rules] of [
     ['inet filter', 'forward priority filter; policy drop'],
     ['ip filter', accepting, 'counter'],

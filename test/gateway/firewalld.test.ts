@@ -1,8 +1,9 @@
+/** Tests of the firewalld integration. */
 import test from 'ava'
 import type { CommandResult, Run } from '../../gateway/host/exec.ts'
 import { closeFirewalld, openFirewalld } from '../../gateway/host/firewalld.ts'
 
-/** firewalld with its own command, or without; `ours` is the zone that uplinks are in. */
+/** Mocks firewalld, with or without firewall-cmd. `membership` describes the current zone of the uplinks. */
 function firewalld(zones: string | undefined, ours: { zone?: string; lasting?: boolean } = {}) {
   const commands: string[] = []
   const done = (stdout: string, code = 0): CommandResult => ({ code, stdout, stderr: '' })
@@ -19,7 +20,7 @@ function firewalld(zones: string | undefined, ours: { zone?: string; lasting?: b
   return { run, commands }
 }
 
-test('uplinks get where Docker has its bridges', async (t) => {
+test("uplinks are added to the zone of Docker's bridges", async (t) => {
   const { run, commands } = firewalld('block docker public trusted')
   t.deepEqual(await openFirewalld(run), { changed: true })
   t.deepEqual(commands, ['--zone=docker --add-interface=mu+'])

@@ -1,3 +1,4 @@
+/** Tests of the gateway's reconciliation against an in-memory host. */
 import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll, startGateway } from '../../gateway/gateway.ts'
 import { formatProblem } from '../../text/problem/index.ts'
@@ -28,7 +29,7 @@ async function commit(store: Store, gateway: Gateway, work: Parameters<Store['tr
   await gateway.settled(revision)
 }
 
-test('without networks a host is left as it is', async (t) => {
+test('a host without networks is left unchanged', async (t) => {
   const host = new FakeHost()
   const store = await openTopology()
   const gateway = start(t, store, host)
@@ -38,7 +39,7 @@ test('without networks a host is left as it is', async (t) => {
   t.is(host.kernel.get('net/ipv4/ip_forward'), '0')
 })
 
-test('a network that leads out gets link, address, route and rules before it is settled', async (t) => {
+test('a network with egress has its link, address, route and rules once the gateway has settled', async (t) => {
   const host = new FakeHost()
   const store = await openTopology()
   const gateway = start(t, store, host)
@@ -54,7 +55,7 @@ test('a network that leads out gets link, address, route and rules before it is 
   t.deepEqual(gateway.status().problems, [])
 })
 
-test('an uplink checks return paths only where the host does, and never strictly', async (t) => {
+test('an uplink uses reverse path filtering only if the host does, and never in strict mode', async (t) => {
   for (const [all, found, wanted] of [
     ['0', '0', '0'],
     ['0', '1', '2'],
@@ -72,20 +73,20 @@ test('an uplink checks return paths only where the host does, and never strictly
   }
 })
 
-test('everything goes with the last network', async (t) => {
+test('everything is removed with the last network', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = start(t, store, host)
   await gateway.settled(store.revision)
   t.is(host.links.list().length, 2)
   await commit(store, gateway, (draft) => deleteNetwork(draft, 'red'))
-  // The first round takes the uplink out of the store, the second out of the kernel.
+  // The first reconciliation removes the uplink from the store, and the second removes it from the kernel.
   await gateway.settled(store.revision)
   t.deepEqual([host.links.list(), host.links.routes(), host.table], [[], [], ''])
   t.deepEqual(store.list('uplink'), [])
 })
 
-test('so do those of a VIP', async (t) => {
+test('the published ports of a VIP are added and removed with it', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = start(t, store, host)
@@ -96,7 +97,7 @@ test('so do those of a VIP', async (t) => {
   t.false(host.table.includes('tcp dport 8000'))
 })
 
-test('published ports come and go with their endpoint, and attaching without any runs nothing', async (t) => {
+test('published ports follow their endpoint, and an endpoint without any runs no command', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = start(t, store, host)
@@ -114,7 +115,7 @@ test('published ports come and go with their endpoint, and attaching without any
   t.false(host.table.includes('8080'))
 })
 
-test("Docker's DROP policy gets one pair of rules, taken away at the end", async (t) => {
+test("Docker's DROP policy gets one pair of accept rules, which is removed at the end", async (t) => {
   const host = new FakeHost()
   host.filter = ['-P FORWARD DROP', '-N DOCKER-USER']
   host.kernel.set('net/ipv4/ip_forward', '1')
@@ -146,7 +147,7 @@ test('a host that forwards keeps its policy', async (t) => {
   t.deepEqual([host.filter, host.rules], [['-P FORWARD ACCEPT'], []])
 })
 
-test('a second agent keeps what the first one made', async (t) => {
+test('a restarted agent adopts the existing links and rules', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const first = start(t, store, host)
@@ -172,11 +173,11 @@ test('deleted links and routes are restored, and the repair is recorded', async 
   const second = start(t, store, host)
   await second.settled(store.revision)
   t.is(host.links.list().length, 2)
-  t.true(second.repairs.some(({ what }) => what.includes('of router r1: made')))
+  t.true(second.repairs.some(({ what }) => what.includes('of router r1: created')))
   t.true(second.repairs.some(({ what }) => what.includes('route to 10.1.0.0/24 set')))
 })
 
-test('links of uplinks that the store does not know are removed', async (t) => {
+test('uplink interfaces that are not in the store are removed', async (t) => {
   const host = new FakeHost()
   host.links.createVeth({ name: 'mn123456789ab', peerName: 'mu123456789ab', mtu: 1500 })
   host.addLink('mule', undefined)
@@ -189,7 +190,7 @@ test('links of uplinks that the store does not know are removed', async (t) => {
   )
 })
 
-test("Docker's own bridges are closed to our containers", async (t) => {
+test("Docker's bridges are isolated from MidoNet's containers", async (t) => {
   const host = new FakeHost()
   for (const name of ['docker0', 'br-0123456789ab', 'br-lan']) host.addLink(name, 'bridge')
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
@@ -226,7 +227,7 @@ test('waiting callers get an error after close', async (t) => {
   await t.throwsAsync(gateway.settled(revision + 1), { code: 'STOPPED' })
 })
 
-test('connections to UDP ports that lead elsewhere are forgotten, once the rules stand', async (t) => {
+test('conntrack entries of remapped UDP ports are flushed after the rules are applied', async (t) => {
   const host = new FakeHost()
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
@@ -243,7 +244,7 @@ test('connections to UDP ports that lead elsewhere are forgotten, once the rules
   const gateway = startGateway({ store, links, hostId, run, settings, connections })
   t.teardown(() => gateway.close())
   await gateway.settled(store.revision)
-  // What an agent before this one published is not known.
+  // The port mappings of the previous agent are unknown.
   t.deepEqual(forgotten, [])
   await commit(store, gateway, (draft) => draft.delete('endpoint', 'e1'))
   await commit(store, gateway, (draft) =>
@@ -254,7 +255,7 @@ test('connections to UDP ports that lead elsewhere are forgotten, once the rules
 
 const routers = ['r1', 'r2', 'r3', 'r4']
 
-/** A host with an uplink for each of some routers. */
+/** Sets up a host with several routers that each have an uplink. */
 async function standing(t: ExecutionContext) {
   const host = new FakeHost()
   const store = await openTopology((draft) => {
@@ -278,7 +279,7 @@ async function standing(t: ExecutionContext) {
   return { host, store, held, gateway, open, uplinks }
 }
 
-test('networks that are removed take all their uplinks along, however many at once', async (t) => {
+test('deleting networks removes their uplinks, however many are deleted at once', async (t) => {
   const { store, held, gateway, uplinks } = await standing(t)
   await commit(store, gateway, (draft) => {
     for (const router of routers) {
@@ -290,7 +291,7 @@ test('networks that are removed take all their uplinks along, however many at on
   t.deepEqual([uplinks(), held.problems, store.list('uplink')], [0, [], []])
 })
 
-test('a store that forgot everything takes no uplink away', async (t) => {
+test('an emptied store does not cause the removal of uplinks', async (t) => {
   const { host, store, held, gateway, uplinks } = await standing(t)
   const table = host.table
   await commit(store, gateway, (draft) => {
@@ -304,7 +305,7 @@ test('a store that forgot everything takes no uplink away', async (t) => {
   t.is(uplinks(), 4)
   t.is(host.table, table)
   t.like(held.problems, [{ code: 'store-networks-missing', source: 'uplinks', gone: 4, all: 4 }])
-  // New ones come beside them.
+  // New uplinks are added next to the retained uplinks.
   await commit(store, gateway, (draft) => {
     draft.put('host', { id: hostId, name: 'one' })
     putNetwork(draft, 'new', 'r9', '10.9.0.0/24')
@@ -317,7 +318,7 @@ test('a store that forgot everything takes no uplink away', async (t) => {
   t.false(host.table.includes('8080'))
 })
 
-test('an agent that starts with another store leaves uplinks and rules as they are', async (t) => {
+test('an agent that starts with another store leaves uplinks and rules unchanged', async (t) => {
   const { host, held, gateway, open, uplinks } = await standing(t)
   await gateway.close()
   const { table } = host
@@ -326,7 +327,7 @@ test('an agent that starts with another store leaves uplinks and rules as they a
   t.deepEqual([uplinks(), host.table, held.problems.length], [4, table, 1])
 })
 
-test("a route to containers does not take the place of the host's own network", async (t) => {
+test('a route to containers does not replace the route to a network of the host', async (t) => {
   const host = new FakeHost()
   const lan = { dst: '10.0.0.0/16', gateway: undefined, interface: 'eth0' }
   const far = { dst: '10.2.0.0/24', gateway: '10.0.0.1', interface: 'eth0' }

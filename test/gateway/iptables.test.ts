@@ -1,11 +1,11 @@
-/** Others' firewalls: which of their tables stand in the way, and what they keep closed. */
+/** Tests of the coexistence with iptables rules: tables that block uplinks, and networks that must stay isolated. */
 import test, { type ExecutionContext } from 'ava'
 import { removeAll, startGateway } from '../../gateway/gateway.ts'
 import { closedInterfaces } from '../../gateway/host/iptables.ts'
 import { FakeHost } from './fake.ts'
 import { host as hostId, openTopology, putNetwork } from './topology.ts'
 
-/** Has a gateway look at the host once after it stands. */
+/** Starts a gateway and lets it check the host once after it has settled. */
 async function serve(t: ExecutionContext, host: FakeHost): Promise<void> {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const { links, run, settings } = host
@@ -21,7 +21,7 @@ const accept = (chain: string, way: string, name = 'mu+') =>
   `-A ${chain} ${way} ${name} -m comment --comment midonet -j ACCEPT`
 const ours = [accept('FORWARD', '-i'), accept('FORWARD', '-o')]
 
-test("Docker's rules may be in tables of the older kind, which only iptables-legacy writes", async (t) => {
+test("Docker's rules may be in legacy tables, which only iptables-legacy manages", async (t) => {
   const host = new FakeHost()
   host.kernel.set('net/ipv4/ip_forward', '1')
   const docker = ['-P FORWARD DROP', '-N DOCKER-USER', '-A FORWARD -j DOCKER-USER']
@@ -33,11 +33,11 @@ test("Docker's rules may be in tables of the older kind, which only iptables-leg
   t.deepEqual(host.legacy, docker)
 })
 
-test('what an administrator writes stands before ours, whenever it was written', async (t) => {
+test("an administrator's rules precede MidoNet's, whenever they were added", async (t) => {
   const host = new FakeHost()
   host.kernel.set('net/ipv4/ip_forward', '1')
   host.filter = ['-P FORWARD DROP']
-  // An agent before this one let uplinks through before everybody else.
+  // An earlier agent accepted uplink traffic ahead of all other rules.
   const before = ['-i', '-o'].map((way) => accept('DOCKER-USER', way))
   host.rules = [...before, '-A DOCKER-USER -i eth0 -j DROP', '-A FORWARD -j DOCKER-USER']
   await serve(t, host)
@@ -52,7 +52,7 @@ for (const last of [
   ['-A FORWARD -j REJECT --reject-with icmp-host-prohibited'],
   ['-A FORWARD -j ufw-reject-forward', '-A ufw-reject-forward -j REJECT'],
 ])
-  test(`a rule that refuses the rest stays last: ${last[0]}`, async (t) => {
+  test(`a rule that rejects the remaining traffic stays last: ${last[0]}`, async (t) => {
     const host = new FakeHost()
     host.kernel.set('net/ipv4/ip_forward', '1')
     host.rules = ['-A FORWARD -j ufw-before-forward', ...last, ...ours]
@@ -60,7 +60,7 @@ for (const last of [
     t.deepEqual(host.rules, ['-A FORWARD -j ufw-before-forward', ...ours, ...last])
   })
 
-test('tables of the older kind are not made by looking for them', async (t) => {
+test('checking for legacy tables does not create them', async (t) => {
   const host = new FakeHost()
   await serve(t, host)
   t.deepEqual(
@@ -69,7 +69,7 @@ test('tables of the older kind are not made by looking for them', async (t) => {
   )
 })
 
-/** What `iptables -S` lists of a network with bridge br-app, by release of Docker. */
+/** The output of `iptables -S` for a network with the bridge br-app, by Docker release. */
 const dockerRules = {
   '20.10': [
     '-A FORWARD -o br-app -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT',
@@ -87,7 +87,7 @@ const dockerRules = {
 }
 
 for (const [release, rules] of Object.entries(dockerRules))
-  test(`a network of Docker ${release} whose bridge has a name of its own is closed`, async (t) => {
+  test(`a network of Docker ${release} with a custom bridge name is isolated`, async (t) => {
     const host = new FakeHost()
     host.kernel.set('net/ipv4/ip_forward', '1')
     host.filter = ['-P FORWARD DROP', '-N DOCKER-USER', ...rules]
@@ -106,7 +106,7 @@ test('a bridge that carries the external traffic of the host stays open', async 
   t.true(host.table.includes('oifname "br-*" oifname != { "br-app" } counter drop'))
 })
 
-test("an administrator's own rules close nothing of theirs; libvirt's close what they close", (t) => {
+test("libvirt's rules mark a network as isolated, but an administrator's rules do not", (t) => {
   const lines = [
     '-A DOCKER-USER -o br-lan -j DROP',
     '-A FORWARD -o br-dmz -j DROP',
@@ -118,7 +118,7 @@ test("an administrator's own rules close nothing of theirs; libvirt's close what
   t.deepEqual(closedInterfaces([{ command: 'iptables', lines }]), ['virbr0'])
 })
 
-test("a policy of ours does not stop Docker's bridges that nftables guards", async (t) => {
+test("MidoNet's DROP policy does not block the bridges that Docker filters with nftables", async (t) => {
   const host = new FakeHost()
   host.dockerBridges = ['docker0', 'br-app']
   await serve(t, host)
@@ -126,7 +126,7 @@ test("a policy of ours does not stop Docker's bridges that nftables guards", asy
   for (const name of ['docker0', 'br-app', 'mu+'])
     for (const way of ['-i', '-o'])
       t.true(host.rules.includes(accept('FORWARD', way, name)), `${way} ${name}`)
-  // A network that Docker has removed is not let through any more.
+  // The exception is removed when Docker deletes the network.
   host.dockerBridges = ['docker0']
   await serve(t, host)
   t.false(host.rules.includes(accept('FORWARD', '-i', 'br-app')))

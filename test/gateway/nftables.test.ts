@@ -1,3 +1,4 @@
+/** Tests of the rendering and application of the nftables table. */
 import test from 'ava'
 import type { DesiredState, DesiredUplink } from '../../gateway/host/desired.ts'
 import { Nftables, renderRuleset } from '../../gateway/host/nftables.ts'
@@ -47,7 +48,7 @@ const state: DesiredState = {
   ],
 }
 
-test('a subnet within another stands in no set beside it', (t) => {
+test('a nested subnet is omitted from a set', (t) => {
   const subnets = ['10.8.0.0/16', '10.8.5.0/24', '10.9.0.0/24'].map((subnet) => ({
     subnet,
     gateway: undefined,
@@ -142,7 +143,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
   )
 })
 
-test('a broadcast to a published UDP port is for the host’s address there', (t) => {
+test('a broadcast to a published UDP port is redirected to the host address on that LAN', (t) => {
   const lan = [{ interface: 'eth0', address: '192.0.2.1', broadcast: '192.0.2.255' }]
   const publications = state.publications.map((one) => ({ ...one, hostAddress: undefined }))
   const everywhere = { ...state, publications }
@@ -187,7 +188,7 @@ test('an unchanged table is adopted, and a changed table is rewritten', async (t
   t.is(host.table, text)
 })
 
-test('a table that lacks a rule at the start is written again', async (t) => {
+test('a table that lacks a rule at startup is rewritten', async (t) => {
   const host = new FakeHost()
   const text = renderRuleset(state, alone)
   host.table = text.replace(/.*5353.*\n/, '')
@@ -195,7 +196,7 @@ test('a table that lacks a rule at the start is written again', async (t) => {
   t.is(host.table, text)
 })
 
-test('where nft is missing, only a table that is needed is an error', async (t) => {
+test('a missing nft is an error only if a table is needed', async (t) => {
   const host = new FakeHost()
   host.missing.add('nft')
   const nftables = new Nftables(host.run)

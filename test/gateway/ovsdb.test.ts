@@ -1,10 +1,11 @@
+/** Tests of the OVSDB client and its JSON stream parser. */
 import { Duplex } from 'node:stream'
 import { setImmediate } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
 import { JsonStream } from '../../gateway/vtep/json-stream.ts'
 import { Ovsdb } from '../../gateway/vtep/ovsdb.ts'
 
-test('messages are found wherever the stream is cut, whatever their strings hold', (t) => {
+test('messages are parsed wherever the stream is split, whatever their strings contain', (t) => {
   const messages = [{ a: '}{"\\', b: { c: ['ü€'] } }, {}, { d: '\\"}' }]
   const bytes = Buffer.from(messages.map((one) => JSON.stringify(one)).join(' \n'))
   for (let at = 0; at <= bytes.length; at++) {
@@ -41,7 +42,7 @@ function open(t: ExecutionContext, ms = 60_000) {
   return { client, socket, sent, heard, say }
 }
 
-test('an echo is answered', async (t) => {
+test('an echo request gets a reply', async (t) => {
   const { sent, say } = open(t)
   say({ id: 'echo', method: 'echo', params: [1] })
   await setImmediate()
@@ -72,7 +73,7 @@ test('errors of a call, an operation and the commit include the error text of th
   }
 })
 
-test('a connection that is lost ends its transaction, and takes no other', async (t) => {
+test('a lost connection rejects the pending transaction and all later calls', async (t) => {
   const { client, socket } = open(t)
   const asking = client.transact('db', [])
   socket.destroy()
@@ -80,7 +81,7 @@ test('a connection that is lost ends its transaction, and takes no other', async
   await t.throwsAsync(client.transact('db', []), { code: 'CONNECTION' })
 })
 
-test('a silent server is asked, and then given up', async (t) => {
+test('an idle server is probed, and disconnected if it does not respond', async (t) => {
   const { client, sent } = open(t, 10)
   t.regex((await client.ended).message, /no response/)
   t.deepEqual(sent, [{ id: 0, method: 'echo', params: [] }])

@@ -1,3 +1,4 @@
+/** Tests of tenant routers behind a provider router. */
 import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
@@ -7,7 +8,7 @@ import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } f
 
 const plan = (store: Store) => store.transact((draft) => planUplinks(draft, host, []))
 
-/** Two tenants with the same subnet behind one provider. */
+/** Creates two tenants with the same subnet behind one provider. */
 async function openTenants(): Promise<Store> {
   const store = await openTopology((draft) => {
     draft.put('router', { id: 'edge', adminUp: true })
@@ -20,7 +21,7 @@ async function openTenants(): Promise<Store> {
   return store
 }
 
-test('tenants are linked to the provider, which alone has an uplink', async (t) => {
+test('tenants are linked to the provider, and only the provider has an uplink', async (t) => {
   const store = await openTenants()
   t.deepEqual(
     store.list('uplink').map(({ router }) => router),
@@ -40,10 +41,10 @@ test('tenants are linked to the provider, which alone has an uplink', async (t) 
   t.like(port, { kind: 'router', router: 'r2', mtu: 1400, peer: tenantLink('r2').peer })
   t.like(store.get('port', tenantLink('r2').peer), { router: 'edge', mtu: 1400 })
   t.false(needsPlan(store, host))
-  t.deepEqual(desiredState(store, host).uplinks[0]?.subnets, [], 'the host knows no tenant')
+  t.deepEqual(desiredState(store, host).uplinks[0]?.subnets, [], 'no tenant subnet is routed')
 })
 
-test('a published port is led over both routers', async (t) => {
+test('a published port is forwarded through both routers', async (t) => {
   const store = await openTenants()
   const [uplink] = store.list('uplink')
   const at = (chain: string) => store.list('rule').filter((rule) => rule.chain === chain)
@@ -64,7 +65,7 @@ test('a published port is led over both routers', async (t) => {
   )
 })
 
-test('the link goes with the last network that leads out by it', async (t) => {
+test('the link is removed with the last network that uses it', async (t) => {
   const store = await openTenants()
   await store.transact((draft) => {
     draft.delete('endpoint', 'a')
@@ -81,7 +82,7 @@ test('the link goes with the last network that leads out by it', async (t) => {
   t.false(needsPlan(store, host))
 })
 
-/** A tenant with a unique subnet. */
+/** Creates a tenant with a unique subnet. */
 async function openLoneTenant(): Promise<Store> {
   const store = await openTopology((draft) => {
     draft.put('router', { id: 'edge', adminUp: true })
@@ -91,14 +92,14 @@ async function openLoneTenant(): Promise<Store> {
   return store
 }
 
-/** By which ports a router leaves. */
+/** Returns the ports of a router's default routes. */
 const waysOut = (store: Store, router: string) =>
   store
     .list('route')
     .filter((route) => route.router === router && route.dst === '0.0.0.0/0')
     .map(({ port }) => port)
 
-test('a tenant whose subnet means one thing to the host is seen as it is', async (t) => {
+test('a tenant with a unique subnet is routed without NAT', async (t) => {
   const store = await openLoneTenant()
   t.false(needsPlan(store, host))
   await store.transact((draft) =>
@@ -112,7 +113,8 @@ test('a tenant whose subnet means one thing to the host is seen as it is', async
   t.deepEqual(waysOut(store, 'r1'), [own?.id])
   t.like(publications, [{ interface: own?.interface, address: '10.1.0.5', port: 80 }])
 
-  // It keeps its uplink when a tenant with the same subnet appears, which then uses the provider.
+  // The tenant keeps its uplink when another tenant with the same subnet appears. The new tenant uses the
+  // provider.
   await store.transact((draft) => {
     putNetwork(draft, 'blue', 'r2', '10.1.0.0/24', { provider: 'edge' })
     putEndpoint(draft, 'b', 'blue', '10.1.0.5/24', [publish('tcp 8081 80')])
@@ -124,11 +126,15 @@ test('a tenant whose subnet means one thing to the host is seen as it is', async
   t.is(desiredState(store, host).publications.find(({ port }) => port === 80)?.address, '10.1.0.5')
 })
 
-test('it leaves by its provider where that has ways of its own', async (t) => {
+test('a tenant uses its provider for egress if the provider has additional routes', async (t) => {
   const store = await openLoneTenant()
   await store.transact((draft) =>
     draft.put('port', {
-      ...{ id: 'isp', kind: 'router', router: 'edge', adminUp: true, mac: '02:00:00:00:09:01' },
+      id: 'isp',
+      kind: 'router',
+      router: 'edge',
+      adminUp: true,
+      mac: '02:00:00:00:09:01',
       addresses: ['192.0.2.9/24'],
     }),
   )
@@ -136,10 +142,10 @@ test('it leaves by its provider where that has ways of its own', async (t) => {
   await plan(store)
   t.false(needsPlan(store, host))
   t.deepEqual(waysOut(store, 'r1'), [tenantLink('r1').id])
-  t.is(desiredState(store, host).uplinks.length, 2, 'the host reaches it all the same')
+  t.is(desiredState(store, host).uplinks.length, 2, 'the tenant keeps its uplink')
 })
 
-test('a provider that is down keeps its tenants in', async (t) => {
+test('a provider that is down blocks the egress of its tenants', async (t) => {
   const store = await openLoneTenant()
   await store.transact((draft) => draft.put('router', { id: 'edge', adminUp: false }))
   await plan(store)
@@ -169,7 +175,7 @@ test('a routed container is masqueraded toward a tenant that has the same subnet
     const edge = desiredState(store, host).uplinks.find(({ router }) => router === 'edge')
     return edge?.hairpin.filter((subnet) => subnet.startsWith('10.'))
   }
-  t.deepEqual(masqueraded(), [], 'clients outside keep their addresses')
+  t.deepEqual(masqueraded(), [], 'external clients are not masqueraded')
   await store.transact((draft) => {
     putNetwork(draft, 'green', 'r3', '10.1.0.0/24')
     putNetwork(draft, 'other', 'r4', '10.2.0.0/24')

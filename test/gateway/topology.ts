@@ -1,12 +1,13 @@
-/** Topologies as the driver makes them, in few words. */
+/** Helpers that build topologies as the driver does. */
 
 import type { Network, Publication, Vip } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 
+/** The id of the local host. */
 export const host = 'host1'
 
-/** A store that knows this host, with the networks `work` puts into it. */
+/** Opens a store that contains the local host and the objects that `work` adds. */
 export async function openTopology(work: (draft: Draft) => void = () => undefined): Promise<Store> {
   const store = await openMemoryStore()
   await store.transact((draft) => {
@@ -16,7 +17,7 @@ export async function openTopology(work: (draft: Draft) => void = () => undefine
   return store
 }
 
-/** A network on a router of that name; the router is made when it is not there. */
+/** Adds a network on the named router, and creates the router if necessary. */
 export function putNetwork(
   draft: Draft,
   id: string,
@@ -57,7 +58,7 @@ export function putNetwork(
   })
 }
 
-/** Removes what `putNetwork` put, except the router. */
+/** Removes what `putNetwork` added, except for the router. */
 export function deleteNetwork(draft: Draft, id: string): void {
   draft.delete('network', id)
   draft.delete('port', `${id}:bridge`)
@@ -65,7 +66,7 @@ export function deleteNetwork(draft: Draft, id: string): void {
   draft.delete('bridge', id)
 }
 
-/** An endpoint with an address and published ports, as far as the gateway reads it. */
+/** Adds an endpoint with the fields that the gateway reads: addresses and published ports. */
 export function putEndpoint(
   draft: Draft,
   id: string,
@@ -85,7 +86,7 @@ export function putEndpoint(
   })
 }
 
-/** `tcp 127.0.0.1:8080 80`, or without an address `tcp 8080 80`. */
+/** Parses a port mapping such as `tcp 127.0.0.1:8080 80` or `tcp 8080 80`. */
 export function publish(text: string): Publication {
   const match = /^(tcp|udp|sctp) (?:([0-9.:a-f/]*):)?(\d+) (\d+)$/.exec(text)
   const protocol = match?.[1] === 'udp' ? 'udp' : match?.[1] === 'sctp' ? 'sctp' : 'tcp'
@@ -97,13 +98,20 @@ export function publish(text: string): Publication {
   }
 }
 
-/** A VIP of a router's load balancer, published as said. */
+/** Adds a VIP with published ports to a router's load balancer. */
 export function putVip(draft: Draft, router: string, published: Vip['published']): void {
   const loadBalancer = 'lb'
   draft.put('loadBalancer', { id: loadBalancer, router, adminUp: true })
   draft.put('balancerPool', { id: 'web', loadBalancer, adminUp: true })
   draft.put('vip', {
-    ...{ id: 'web:tcp', loadBalancer, pool: 'web', address: '10.1.0.9', protocol: 'tcp', port: 0 },
-    ...{ persistence: 'none', adminUp: true, published },
+    id: 'web:tcp',
+    loadBalancer,
+    pool: 'web',
+    address: '10.1.0.9',
+    protocol: 'tcp',
+    port: 0,
+    persistence: 'none',
+    adminUp: true,
+    published,
   })
 }

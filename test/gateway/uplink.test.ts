@@ -1,3 +1,4 @@
+/** Tests of the planning of uplinks in the store. */
 import test from 'ava'
 import { desiredState } from '../../gateway/host/desired.ts'
 import { needsPlan, planUplinks } from '../../gateway/uplink/uplink.ts'
@@ -22,7 +23,7 @@ async function planned(work: (draft: Draft) => void): Promise<Store> {
   return store
 }
 
-test('a router with a network that leads out gets port, binding and default route', async (t) => {
+test('a router with a network that has egress gets a port, a binding and a default route', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const [uplink] = store.list('uplink')
   if (uplink === undefined) return t.fail('no uplink')
@@ -39,13 +40,13 @@ test('a router with a network that leads out gets port, binding and default rout
   })
   const wayOut = store.list('route').find(({ dst }) => dst === '0.0.0.0/0')
   t.like(wayOut, { port: uplink.id, gateway: address })
-  // What the subnet asks of its gateway is the host's to answer.
+  // Traffic from the subnet to its gateway address is routed to the host.
   const toHost = store.list('route').find(({ dst }) => dst === '10.1.0.1/32')
   t.like(toHost, { src: '10.1.0.0/24', port: uplink.id, gateway: address })
   t.false(needsPlan(store, host))
 })
 
-test('an uplink takes along that its port was said to be active', async (t) => {
+test('removing an uplink also removes the active state of its port', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const [uplink] = store.list('uplink')
   await store.transact((draft) => draft.put('portActive', { id: uplink?.id ?? '', host }))
@@ -54,7 +55,7 @@ test('an uplink takes along that its port was said to be active', async (t) => {
   t.deepEqual([...store.list('uplink'), ...store.list('portActive')], [])
 })
 
-test('both ends are hosts of one link-local network', async (t) => {
+test('both ends have addresses in one link-local subnet', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const [uplink] = desiredState(store, host).uplinks
   const link = parseCidr(uplink?.hostCidr ?? '')
@@ -70,13 +71,13 @@ for (const [what, more] of [
   ['internal networks', { internal: true }],
   ["networks that use Docker's gateway bridge", { gatewayMode: 'docker' }],
 ] as const)
-  test(`a router with only ${what} gets none`, async (t) => {
+  test(`a router with only ${what} gets no uplink`, async (t) => {
     const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24', more))
     t.deepEqual(store.list('uplink'), [])
     t.deepEqual(store.list('route'), [])
   })
 
-test('the uplink goes with the last network that needs it', async (t) => {
+test('the uplink is removed with the last network that needs it', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'blue', 'r1', '10.2.0.0/24')
@@ -103,7 +104,7 @@ test('the uplink goes with the last network that needs it', async (t) => {
   t.deepEqual([store.list('chain'), store.list('rule')], [[], []])
 })
 
-/** Endpoints of host 1 whose own address the host sees, and those behind the link's. */
+/** Returns the routed subnets of the local host and the target of each published port. */
 function seen(store: Store) {
   const { uplinks, publications } = desiredState(store, host)
   return {
@@ -149,7 +150,7 @@ test('containers of an earlier version keep NAT, and new containers are routed',
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')])
   })
-  // All was translated then, and the host had no address among containers'.
+  // Earlier versions translated all addresses and did not give the host a gateway address.
   await store.transact((draft) => {
     for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
     for (const { id } of draft.list('rule')) if (id.includes('-subnet-')) draft.delete('rule', id)
@@ -167,7 +168,7 @@ test('containers of an earlier version keep NAT, and new containers are routed',
   t.like(rules, [{ action: { targets: [{ first: '10.1.0.5' }] } }])
 })
 
-test('what is behind a container is reached by the router’s route to it', async (t) => {
+test('a subnet behind a container is reached through the route of the router', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'blue', 'r2', '10.2.0.0/24')
@@ -188,7 +189,11 @@ test('what is behind a container is reached by the router’s route to it', asyn
   // Two routes to one subnet are ambiguous for the host.
   await store.transact((draft) =>
     draft.put('route', {
-      ...{ ...vpn, id: 'other', gateway: '10.2.0.5', router: 'r2', port: 'blue:router' },
+      ...vpn,
+      id: 'other',
+      gateway: '10.2.0.5',
+      router: 'r2',
+      port: 'blue:router',
     }),
   )
   await plan(store)
@@ -199,16 +204,16 @@ test('what is behind a container is reached by the router’s route to it', asyn
   t.deepEqual(uplinkOf('r2')?.routes.at(-1), { dst: vpn.dst, source: '10.2.0.1' })
 })
 
-test('a subnet that the host has a way of its own to is behind the link', async (t) => {
+test('a subnet that conflicts with a route of the host uses NAT', async (t) => {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const around = { kept: new Set<string>(), foreign: new Set(['10.1.0.0/24']) }
   await store.transact((draft) => planUplinks(draft, host, [], around))
   t.deepEqual(seen(store).subnets, [])
   t.false(needsPlan(store, host, around))
-  t.true(needsPlan(store, host), 'its own again when that way is gone')
+  t.true(needsPlan(store, host), 'the subnet is routed again once the conflict is gone')
 })
 
-test("an operator's default route is left alone, and ours comes when it goes", async (t) => {
+test("an operator's default route is preserved, and the managed route returns when it is deleted", async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     draft.put('route', {
@@ -231,7 +236,7 @@ test("an operator's default route is left alone, and ours comes when it goes", a
   t.is(defaults().length, 1)
 })
 
-test('a hundred routers have a hundred networks, none reserved or used by the host', async (t) => {
+test('a hundred routers get distinct link subnets that are neither reserved nor used by the host', async (t) => {
   const store = await openTopology((draft) => {
     for (let n = 0; n < 100; n++) putNetwork(draft, `n${n}`, `r${n}`, `10.${n}.0.0/24`)
   })
@@ -248,7 +253,7 @@ test('a hundred routers have a hundred networks, none reserved or used by the ho
   }
 })
 
-test('two hosts give one router two uplinks that do not meet', async (t) => {
+test('two hosts give one router two uplinks that do not conflict', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   await store.transact((draft) => {
     draft.put('host', { id: 'host2', name: 'two' })
@@ -258,7 +263,7 @@ test('two hosts give one router two uplinks that do not meet', async (t) => {
   t.is(store.list('route').filter(({ dst }) => dst === '0.0.0.0/0').length, 2)
   t.is(desiredState(store, host).uplinks.length, 1)
   t.false(needsPlan(store, host))
-  // Containers of either host have their own host behind the gateway's address.
+  // Each container reaches its local host at the gateway address.
   await store.transact((draft) => putEndpoint(draft, 'a', 'red', '10.1.0.5/24', []))
   t.deepEqual(desiredState(store, host).uplinks[0]?.routes, [
     { dst: '10.1.0.0/24', source: undefined },
@@ -266,7 +271,7 @@ test('two hosts give one router two uplinks that do not meet', async (t) => {
   ])
 })
 
-test('no address left is an error that says what to do', async (t) => {
+test('an exhausted address pool is an error with a remedy', async (t) => {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const all = parseCidr('169.254.0.0/16')
   if (all === undefined) return t.fail()
@@ -276,7 +281,7 @@ test('no address left is an error that says what to do', async (t) => {
   )
 })
 
-test('published ports of other hosts, internal networks and IPv6 addresses are not ours', async (t) => {
+test('published ports of other hosts, internal networks and IPv6 addresses are ignored', async (t) => {
   const store = await planned((draft) => {
     draft.put('host', { id: 'host2', name: 'two' })
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
@@ -298,7 +303,7 @@ test('published ports of other hosts, internal networks and IPv6 addresses are n
   )
 })
 
-test('a published VIP of the router is so on each host', async (t) => {
+test('a VIP of the router is published on each host', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putEndpoint(draft, 'a', 'red', '10.1.0.5/24', [publish('tcp 8080 80')])
@@ -313,7 +318,7 @@ test('a published VIP of the router is so on each host', async (t) => {
   )
   const rule = store.list('rule').find(({ id }) => id.endsWith('tcp-8000'))
   t.like(rule?.action, { kind: 'dnat', targets: [{ first: '10.1.0.9' }] })
-  // Its subnet passes as it is; what it answers is translated back before that.
+  // The VIP's subnet is routed, so reverse DNAT of its replies must come before the accept rule.
   const before = store
     .list('rule')
     .filter(({ condition }) => condition?.src?.is.startsWith('10.1.0.'))
@@ -332,7 +337,7 @@ test('the link has the smallest MTU of its networks', async (t) => {
   t.is(desiredState(store, host).uplinks[0]?.mtu, 1400)
 })
 
-test('subnets that two routers have are nothing that the host could reach', async (t) => {
+test('a subnet that two routers share is not routed on the host', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'blue', 'r2', '10.1.0.0/24')
@@ -345,7 +350,7 @@ test('subnets that two routers have are nothing that the host could reach', asyn
   t.deepEqual(reached, { r1: [], r2: ['10.2.0.0/24'] })
 })
 
-test('one port of two addresses is two ports of the uplink, and stays when one goes', async (t) => {
+test('one port on two host addresses gets two link ports, and each is stable when the other is removed', async (t) => {
   const store = await planned((draft) => {
     putNetwork(draft, 'blue', 'r2', '10.1.0.0/24')
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
@@ -372,7 +377,7 @@ test('one port of two addresses is two ports of the uplink, and stays when one g
   )
 })
 
-test('rules that others changed or added are put right', async (t) => {
+test('rules that were modified or added externally are repaired', async (t) => {
   const store = await planned((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const rules = store.list('rule')
   await store.transact((draft) => {

@@ -1,3 +1,4 @@
+/** Tests of IPv6 on uplinks. */
 import test from 'ava'
 import { startGateway } from '../../gateway/gateway.ts'
 import { desiredState, loopbackTarget } from '../../gateway/host/desired.ts'
@@ -12,7 +13,7 @@ import { deleteNetwork, host, openTopology, publish, putEndpoint, putNetwork } f
 const plan = (store: Store) => store.transact((draft) => planUplinks(draft, host, []))
 const ipv6: Partial<Network> = { subnets6: [{ subnet: 'fd00:1::/64', gateway: 'fd00:1::1/64' }] }
 
-test('an uplink speaks IPv6 while a network behind it does', async (t) => {
+test('an uplink has IPv6 while a network behind it does', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24')
     putNetwork(draft, 'blue', 'r1', '10.2.0.0/24', ipv6)
@@ -36,7 +37,7 @@ test('an uplink speaks IPv6 while a network behind it does', async (t) => {
   t.false(needsPlan(store, host))
 })
 
-test('a network without IPv4 leaves by an uplink, too, and publishes ports', async (t) => {
+test('an IPv6-only network gets an uplink and can publish ports', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'six', 'r1', '10.1.0.0/24', { ...ipv6, subnets: [] })
     putEndpoint(draft, 'a', 'six', undefined, [publish('tcp :::8080 80')], 'fd00:1::5/64')
@@ -58,7 +59,7 @@ test('a network without IPv4 leaves by an uplink, too, and publishes ports', asy
   t.false(needsPlan(store, host))
 })
 
-test('a subnet of IPv6 that two routers have is behind the link', async (t) => {
+test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'six', 'r1', '10.1.0.0/24', { ...ipv6, subnets: [] })
     putNetwork(draft, 'other', 'r2', '10.2.0.0/24', { ...ipv6, subnets: [] })
@@ -84,7 +85,7 @@ test('a container of an earlier version keeps NAT66, and a new container is rout
     putEndpoint(draft, 'old', 'red', '10.1.0.5/24', [publish('tcp 80 80')], 'fd00:1::5/64')
   })
   await plan(store)
-  // Agents before knew own addresses of IPv4 alone.
+  // Earlier agents routed only IPv4 addresses.
   await store.transact((draft) => {
     for (const uplink of draft.list('uplink')) draft.put('uplink', withoutEgress(uplink))
     for (const { id } of draft.list('rule')) if (/-subnet-fd/.test(id)) draft.delete('rule', id)
@@ -107,7 +108,7 @@ test('a container of an earlier version keeps NAT66, and a new container is rout
   t.like(rule, { condition: { src: { is: 'fd00:1::5/128' } }, action: { kind: 'snat' } })
 })
 
-test('to containers of other hosts a host speaks from its link, by IPv6 too', async (t) => {
+test('the host uses its link address toward containers on other hosts, also for IPv6', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24', ipv6)
     putEndpoint(draft, 'a', 'red', '10.1.0.5/24', [], 'fd00:1::5/64')
@@ -131,7 +132,7 @@ test('to containers of other hosts a host speaks from its link, by IPv6 too', as
   )
 })
 
-test('one port of a container on two networks: each family has its own rule first', async (t) => {
+test('a port of a container on two networks gets separate rules for each address family', async (t) => {
   const store = await openTopology((draft) => {
     putNetwork(draft, 'red', 'r1', '10.1.0.0/24', ipv6)
     putNetwork(draft, 'blue', 'r2', '10.2.0.0/24')
@@ -153,7 +154,7 @@ test('one port of a container on two networks: each family has its own rule firs
     'meta nfproto ipv6 tcp dport 8080',
   ])
   t.is(state.publications.find(({ hostPort }) => hostPort === 8080)?.address, '10.2.0.5')
-  t.is(loopbackTarget(state, 82)?.host, '10.2.0.5', 'what comes to [::1] is handed on by IPv4')
+  t.is(loopbackTarget(state, 82)?.host, '10.2.0.5', 'connections to [::1] are proxied over IPv4')
 })
 
 test('the host forwards IPv6 only for an IPv6 uplink, and still accepts router advertisements', async (t) => {

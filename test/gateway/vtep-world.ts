@@ -1,4 +1,4 @@
-/** A store with three hosts in a zone, two bridges and a switch, changed as the API does it. */
+/** A store with three hosts in a tunnel zone, two bridges and a switch. Changes are made as the API makes them. */
 import { applyOperations } from '../../api/operation.ts'
 import { formatMac } from '../../packet/address.ts'
 import { announceAgent } from '../../topology/host-format.ts'
@@ -6,10 +6,12 @@ import type { Kind, Vtep } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 
+/** The tunnel address of the switch. */
 export const tunnelIp = '192.0.2.9'
+/** Returns the MAC address with a given number. */
 export const macOf = (n: number): string => formatMac(0x0200_0000_0000 + n)
 
-/** Puts an object, or without a value deletes it. */
+/** Stores an object, or deletes it if `value` is undefined. */
 export async function change(store: Store, kind: Kind, id: string, value?: object): Promise<void> {
   const precondition = { ifMatch: undefined, ifNoneMatch: undefined }
   const op = value === undefined ? 'delete' : 'put'
@@ -18,7 +20,10 @@ export async function change(store: Store, kind: Kind, id: string, value?: objec
   )
 }
 
-/** Host hN is at 192.0.2.N; VLAN 0 of swp1 of switch sw is on bridge red. */
+/**
+ * Creates the store. Host hN has the address 192.0.2.N, and VLAN 0 of port swp1 of switch sw is bound to
+ * bridge red.
+ */
 export async function vtepWorld(vtep: Partial<Vtep> = {}): Promise<Store> {
   const store = await openMemoryStore()
   await store.transact((draft) => {
@@ -40,6 +45,7 @@ export async function vtepWorld(vtep: Partial<Vtep> = {}): Promise<Store> {
   return store
 }
 
+/** Binds a VLAN of a physical port to a bridge. */
 export function bind(
   store: Store,
   physicalPort: string,
@@ -54,7 +60,7 @@ export function bind(
   })
 }
 
-/** Ports p`first` and on at a host, each with the station of its number. */
+/** Adds ports on a host, numbered from `first`. Each port has a static MAC address with its number. */
 export async function addStations(
   store: Store,
   host: string,

@@ -1,4 +1,4 @@
-/** What may be asked of a switch, and what its tables are to hold then. */
+/** Tests of the validation of VTEP settings and of the desired content of a switch's tables. */
 import test from 'ava'
 import { wantedSwitches } from '../../gateway/vtep/desired.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -8,7 +8,7 @@ import { addStations, bind, change, macOf, tunnelIp, vtepWorld } from './vtep-wo
 function wanted(store: Store, hasReplicationMode = true) {
   const vtep = store.get('vtep', 'sw')
   const [red] = vtep ? wantedSwitches(store, vtep, { tunnelIp, hasReplicationMode }) : []
-  if (red === undefined) throw new RangeError('the switch is on no bridge')
+  if (red === undefined) throw new RangeError('the switch is not bound to a bridge')
   return red
 }
 
@@ -33,7 +33,7 @@ test('a host outside the zone is served by the proxy', async (t) => {
   t.is(wanted(store).macs.get(macOf(3)), '192.0.2.1')
 })
 
-test('the proxy stays while its agent runs; a host without one keeps its floods', async (t) => {
+test('the proxy stays while its agent runs, and a host without an agent still receives floods', async (t) => {
   const store = await vtepWorld()
   await addStations(store, 'h1', 1)
   await store.transact((draft) => draft.put('vtepPort', wanted(store).port))
@@ -69,7 +69,7 @@ test('a bridge has one VNI on all switches, and a port for each while it is boun
   t.deepEqual([ports(), store.list('port'), store.list('vtepBinding')], [[], [], []])
 })
 
-test('what cannot work is refused with what to do', async (t) => {
+test('invalid configurations are rejected with a remedy', async (t) => {
   const store = await vtepWorld()
   const refuses = (message: RegExp, work: Promise<void>) => t.throwsAsync(work, { message })
   const port = vtepPortId('sw', 'red')

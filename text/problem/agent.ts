@@ -9,7 +9,6 @@ export const tunnelRemedy =
 export const agentProblems = {
   'agent-starting': () => 'the agent is starting',
   'forwarding-stopped': ({ reason }: Failure) => `forwarding is not running: ${reason}`,
-  'connections-dropped': ({ reason }: Failure) => reason,
   'underlay-address-missing': ({ underlay }: { underlay: string }) =>
     `no interface of this host has an address in ${underlay} (MIDONET_UNDERLAY), so other hosts are ` +
     'unreachable; add such an address, or change the setting',

@@ -1,3 +1,4 @@
+/** Tests of BGP with two gateway hosts and a third host that uses their routes. */
 import test, { type ExecutionContext } from 'ava'
 import { isLong } from '../../effort.ts'
 import {
@@ -13,7 +14,7 @@ import { guest } from '../../lab/stage.ts'
 import { eventually } from '../../wait.ts'
 
 const [world, outside, publicNet] = ['198.51.100.0/24', '198.51.100.9', '203.0.113.0/24']
-/** One gateway gets all of them with a probability of 2^-23. */
+/** The probability that a single gateway gets all of these connections is 2^-23. */
 const connections = 24
 /** Shared namespaces. A namespace that is created within a host is invisible to other hosts. */
 const ground = {
@@ -65,7 +66,7 @@ test.after.always(async (t) => {
   await hosts.close()
 })
 
-/** Links of the gateways to their routers, and the network on which those meet. */
+/** Creates the links from the gateways to their upstream routers, and the LAN that connects those routers. */
 function layCables(): Promise<string> {
   return ground.sh(`set -e
 for n in r1 r2 lan o; do ip netns add hs-$n; ip -n hs-$n link set lo up; done
@@ -90,7 +91,7 @@ ip -n hs-o route add default via 198.51.100.1
 `)
 }
 
-/** What comes from inside is translated; answers are known at both gateways. */
+/** Returns the topology: outbound traffic uses SNAT, and both gateways can translate the replies. */
 function topology() {
   const target = {
     first: '203.0.113.10',
@@ -109,7 +110,10 @@ function topology() {
     [
       'rule',
       {
-        ...{ id: 'back', chain: 'in', position: 1, condition: back },
+        id: 'back',
+        chain: 'in',
+        position: 1,
+        condition: back,
         action: { kind: 'reverseSnat', verdict: 'accept' },
       },
     ],
@@ -140,16 +144,16 @@ function topology() {
   ] as const
 }
 
-/** The routes on the third host, which is not a gateway. */
+/** Returns the routes on the third host, which is not a gateway. */
 const learned = () => learnedBy(hosts.stage(2))
 
-/** Waits until a router outside has a route to the advertised network, or none. */
+/** Waits until an upstream router has, or no longer has, a route to the advertised network. */
 function advertised(t: ExecutionContext, name: string, isThere: boolean): Promise<string> {
   const read = () => ground.sh(`ip -n hs-${name} route`)
   return eventually(t, read, (routes) => routes.includes(publicNet) === isThere, 90_000)
 }
 
-/** Waits until both gateways are in use, and opens connections from station a to the outside. */
+/** Waits until both gateways are in use, and opens connections from endpoint a to the external server. */
 async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
   await eventually(t, learned, both, 90_000)
   for (const { name, host } of gateways) {
@@ -165,14 +169,14 @@ async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
   return talks
 }
 
-/** Bytes that a router outside has received from the virtual one. */
+/** Returns the number of bytes that an upstream router has received from the virtual router. */
 async function received(name: string): Promise<number> {
   const path = '/sys/class/net/eth0/statistics/rx_bytes'
   return Number(await ground.sh(`ip netns exec hs-${name} cat ${path}`))
 }
 
 test.serial(
-  'a third host uses what two gateways have learned, and answers come by one',
+  'a third host uses the routes of two gateways, and replies return through one gateway',
   async (t) => {
     const talks = await connect(t)
     const before = await Promise.all(gateways.map(({ name }) => received(name)))
@@ -186,12 +190,12 @@ test.serial(
 
 if (isLong)
   test.serial(
-    'a gateway dies, agent and daemons: its routes leave, connections stay',
+    "when a gateway's agent and daemons die, its routes are withdrawn and connections survive",
     async (t) => {
       const talks = await connect(t)
       const gateway = hosts.stage(1)
       await gateway.stopAgent('KILL')
-      // The agent is dead, so they are not restarted.
+      // The agent is dead, so the daemons are not restarted.
       await gateway.sh(`kill -KILL $(cat ${gateway.dir}/run/bgp/*/*.pid)`)
       await advertised(t, 'r2', false)
       await eventually(t, learned, first, 60_000)
@@ -204,7 +208,7 @@ if (isLong)
 
 if (isLong)
   test.serial(
-    'an agent dies alone: outside nothing changes, and the next one takes over',
+    'when only the agent dies, peers see no change and the next agent adopts the daemons',
     async (t) => {
       const talks = await connect(t)
       const before = await droppedSessions(ground, 'hs-r2')
@@ -218,7 +222,7 @@ if (isLong)
 
 if (isLong)
   test.serial(
-    'a gateway loses the store and all tunnels: it draws no traffic any more',
+    'a gateway that loses the store and all tunnels stops attracting traffic',
     async (t) => {
       const talks = await connect(t)
       await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)

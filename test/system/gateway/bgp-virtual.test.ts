@@ -1,6 +1,6 @@
 /**
- * Two virtual routers that speak BGP to each other over a virtual bridge, each from the host that its
- * port is bound to, and machines behind them on two hosts:
+ * Tests of two virtual routers that peer over a virtual bridge. Each router runs BGP on the host that its
+ * port is bound to, and the workloads behind them are on two hosts:
  *
  *   a (host 1) ─ red ─ east (AS 100) ── transit ── west (AS 200) ─ blue ─ b (host 2)
  */
@@ -14,7 +14,7 @@ let hosts: Hosts
 
 test.before(async () => {
   hosts = await Hosts.open({ count: 2 })
-  // FRR's user goes through it.
+  // FRR's user must be able to traverse the directory.
   for (const stage of hosts.stages) await stage.sh(`chmod 711 ${stage.dir}`)
   hosts.addStation('a', 0, ['addr add 10.1.0.2/24 dev eth0', 'route add default via 10.1.0.1'])
   hosts.addStation('b', 1, ['addr add 10.2.0.2/24 dev eth0', 'route add default via 10.2.0.1'])
@@ -33,7 +33,7 @@ test.after.always(async (t) => {
   await hosts.close()
 })
 
-/** Two tenants: a bridge, a router with an AS number, and its port to the bridge between them. */
+/** Returns a tenant: a bridge, a router with an AS number, and the router's port on the transit bridge. */
 function tenant(name: string, n: number, asn: number) {
   const [inside, across] = [`${name}-inside`, `${name}-up`]
   const router = { kind: 'router', router: name, adminUp: true } as const
@@ -48,7 +48,10 @@ function tenant(name: string, n: number, asn: number) {
       'port',
       {
         ...router,
-        ...{ id: `${name}-r`, mac: mac(1), addresses: [`10.${n}.0.1/24`], peer: `${inside}-r` },
+        id: `${name}-r`,
+        mac: mac(1),
+        addresses: [`10.${n}.0.1/24`],
+        peer: `${inside}-r`,
       },
     ],
     ['port', { ...bridge, id: n === 1 ? 'a' : 'b', bridge: inside }],
@@ -57,7 +60,10 @@ function tenant(name: string, n: number, asn: number) {
       'port',
       {
         ...router,
-        ...{ id: across, mac: mac(2), addresses: [`192.0.2.${n}/30`], peer: `t-${name}` },
+        id: across,
+        mac: mac(2),
+        addresses: [`192.0.2.${n}/30`],
+        peer: `t-${name}`,
       },
     ],
     ['bgpPeer', { id: `${name}-peer`, router: name, ...peer }],
@@ -71,7 +77,7 @@ const both = '10.1.0.0/24 via 192.0.2.1, 10.2.0.0/24 via 192.0.2.2'
 const sessions = () => Promise.all(hosts.stages.map(sessionsOf))
 const moveWest = () => hosts.stage(0).ask('PATCH', '/v1/binding/west-up', { host: hosts.ids[1] })
 
-/** Both routers speak from the first host until the test ends. */
+/** Runs BGP for both routers on the first host until the test ends. */
 async function speak(t: ExecutionContext): Promise<void> {
   const ports = ['east-up', 'west-up']
   t.teardown(async () => {
@@ -83,7 +89,7 @@ async function speak(t: ExecutionContext): Promise<void> {
   await eventually(t, learned, [both, both], 60_000)
 }
 
-test.serial('status names the port that no host speaks by', async (t) => {
+test.serial('status names a port for which no host runs BGP', async (t) => {
   const said = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, but no host runs/
   await eventually(t, () => statusOf(hosts.stage(0)), said)
   t.regex(await ping(2), / 0 packets received/)

@@ -1,6 +1,7 @@
 /**
- * The walk-through: a router port bound to a veth, an AS number, peers and networks, typed as they
- * stand in it; real routers outside. Then uplinks fail while a connection runs both ways.
+ * Tests of the BGP walk-through against real upstream routers. Its commands are entered verbatim: a router
+ * port bound to a veth, an AS number, peers and networks. Later tests fail uplinks under bidirectional
+ * traffic.
  */
 
 import test, { type ExecutionContext } from 'ava'
@@ -46,13 +47,13 @@ test.after.always(async () => {
   await stage?.close()
 })
 
-/** Commands of one session on standard input, with aliases as on a terminal. */
+/** Runs commands in one session on standard input, with aliases as on a terminal. */
 async function type(...lines: string[]): Promise<string> {
   const run = `MIDONET_RUN_DIR=${stage.dir}/run ${process.execPath} ${cli} cli --aliases`
   return await stage.sh(`${run} <<'END'\n${lines.join('\n')}\nEND`)
 }
 
-/** What this takes in a session for `router0`, `host0` and so on to be what they were before. */
+/** The commands that restore the aliases `router0`, `host0` and so on in a new session. */
 const known = ['router list', 'host list', 'router router0 list port', 'bridge list']
 
 const learned = () => learnedBy(stage)
@@ -63,7 +64,7 @@ const outside = '198.51.100.0/24'
 const [first, second] = [`${outside} via 10.0.1.2`, `${outside} via 10.0.2.2`]
 const both = `${first}, ${second}`
 
-/** The router with its first peer; returns what the commands printed. */
+/** Creates the router with its first peer, and returns the output of the commands. */
 const walkThrough = fixture(() =>
   type(
     'router create name edge',
@@ -125,7 +126,7 @@ const snatRules = fixture(() =>
   ),
 )
 
-/** Translated connections to the outside; so many that both uplinks carry some. */
+/** Opens enough SNAT connections to the external server that both uplinks carry some. */
 async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
   await twoUplinks()
   t.notRegex(await snatRules(), /status/)
@@ -139,7 +140,7 @@ async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
   return talks
 }
 
-test.serial('the walk-through: a session comes up, and pings pass', async (t) => {
+test.serial('the walk-through establishes a session, and pings pass', async (t) => {
   t.regex(await walkThrough(), /host host0 interface gns3out port router0:port2/)
   await eventually(t, () => routesOf('r1'), /172\.16\.0\.0\/24 .*via 10\.0\.1\.1/, 60_000)
   await eventually(t, sessions, /10\.0\.1\.2 Established/)
@@ -184,7 +185,7 @@ test.serial('an advertised network follows the topology', async (t) => {
   )
 })
 
-test.serial('from inside, the world sees the address of SNAT', async (t) => {
+test.serial('outbound traffic uses the SNAT address', async (t) => {
   for (const { seenAs } of await connect(t)) t.regex(seenAs, /^203\.0\.113\.10:/)
   t.regex(await ping(stage, 'a', '198.51.100.9'), / 3 packets received/)
   t.regex(await ping(stage, 'o', '172.16.0.2'), / 3 packets received/)
@@ -209,7 +210,7 @@ test.serial('BFD detects an uplink that drops everything, and connections contin
   await eventually(t, learned, both, 60_000)
 })
 
-test.serial('agents come and go: sessions and connections stay', async (t) => {
+test.serial('sessions and connections survive agent restarts', async (t) => {
   const talks = await connect(t)
   const before = await droppedSessions(stage, 'r1')
   await stage.stopAgent('KILL')
@@ -227,7 +228,7 @@ test.serial('a dead daemon is restarted, and the repair is recorded', async (t) 
   await eventually(t, learned, both)
 })
 
-/** Has r1 learn so many routes of a kind from its kernel, or forget them. */
+/** Adds or deletes kernel routes on r1, which then advertises or withdraws them. */
 function routesOfR1(verb: 'add' | 'del', count: number): Promise<string> {
   const one = `route ${verb} blackhole 100.64.0.%g/32 proto static`
   return stage.sh(`seq -f '${one}' ${count} | ip -n r1 -batch -`)
@@ -238,27 +239,30 @@ async function destinations(): Promise<number> {
   return new Set(routes.map(({ dst }) => dst)).size
 }
 
-test.serial('more routes than may be are left out; a flood of them ends sessions', async (t) => {
-  await twoUplinks()
-  t.is(await routesOfR1('add', 80), '')
-  await eventually(t, destinations, 50)
-  await eventually(
-    t,
-    status,
-    /router edge: 31 learned routes are ignored .* 50; raise MIDONET_BGP_ROUTES/,
-  )
-  t.is(await routesOfR1('del', 80), '')
-  await eventually(t, learned, both)
-  t.notRegex(await status(), /left out/)
-  // The sessions stay down for a minute, unless their peers are added again.
-  t.teardown(deletePeers)
-  t.is(await routesOfR1('add', 250), '')
-  // The other router advertises them too.
-  await eventually(t, learned, '')
-  await eventually(t, sessions, /10\.0\.1\.2 (Idle|Active|Connect)/)
-  t.is(await routesOfR1('del', 250), '')
-  if (isLong) await eventually(t, learned, both, 150_000)
-})
+test.serial(
+  'routes beyond the limit are ignored, and a flood of routes closes the sessions',
+  async (t) => {
+    await twoUplinks()
+    t.is(await routesOfR1('add', 80), '')
+    await eventually(t, destinations, 50)
+    await eventually(
+      t,
+      status,
+      /router edge: 31 learned routes are ignored .* 50; raise MIDONET_BGP_ROUTES/,
+    )
+    t.is(await routesOfR1('del', 80), '')
+    await eventually(t, learned, both)
+    t.notRegex(await status(), /learned routes are ignored/)
+    // The sessions stay down for a minute, unless their peers are added again.
+    t.teardown(deletePeers)
+    t.is(await routesOfR1('add', 250), '')
+    // The other router advertises them too.
+    await eventually(t, learned, '')
+    await eventually(t, sessions, /10\.0\.1\.2 (Idle|Active|Connect)/)
+    t.is(await routesOfR1('del', 250), '')
+    if (isLong) await eventually(t, learned, both, 150_000)
+  },
+)
 
 const left = () =>
   stage.sh(`ls /run/netns | grep midonet; ip link | grep " mb"; ls ${stage.dir}/run/bgp`)
@@ -268,7 +272,7 @@ async function deletePeers(): Promise<void> {
   await waitFor('the daemons to be removed', left, '')
 }
 
-test.serial('without peers there is nothing, and all is removed', async (t) => {
+test.serial('deleting all peers removes the daemons, namespaces and links', async (t) => {
   await twoUplinks()
   t.regex(await left(), /midonet-bgp/)
   await deletePeers()
@@ -276,7 +280,7 @@ test.serial('without peers there is nothing, and all is removed', async (t) => {
   await eventually(t, learned, '')
 })
 
-test.serial('without FRR it is said what to install, and all else works', async (t) => {
+test.serial('a missing FRR is reported with a remedy, and everything else works', async (t) => {
   await twoUplinks()
   await deletePeers()
   t.teardown(deletePeers)
@@ -291,7 +295,7 @@ test.serial('without FRR it is said what to install, and all else works', async 
   )
   t.regex(await stage.cli('status'), /PROBLEM BGP/)
   t.regex(await ping(stage, 'a', '10.0.1.1'), / 3 packets received/)
-  // Installed, but frr's user cannot get to its files.
+  // FRR is installed, but its user cannot reach its files.
   t.is(await stage.sh(`chmod 700 ${stage.dir}; umount ${frrDir}`), '')
   await stage.put('bgpPeer', { ...peer, bfd: true })
   await eventually(t, status, new RegExp(`FRR's user frr cannot enter ${stage.dir}; .*chmod o\\+x`))

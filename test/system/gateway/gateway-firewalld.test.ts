@@ -1,4 +1,4 @@
-/** Containers on a host whose firewall is firewalld: Debian 12's, and Debian 13's in the long run. */
+/** Tests of containers on a host with firewalld: Debian 12's version, and Debian 13's in the long suite. */
 
 import test from 'ava'
 import { isLong } from '../../effort.ts'
@@ -9,7 +9,7 @@ import { eventually } from '../../wait.ts'
 const suites = isLong ? (['trixie'] as const) : (['bookworm'] as const)
 
 for (const suite of suites)
-  test.serial(`firewalld of Debian ${suite} lets containers out, and ports in`, async (t) => {
+  test.serial(`egress and published ports work with firewalld of Debian ${suite}`, async (t) => {
     const engine = await Engine.start([], {}, (machine) => startFirewalld(machine, suite))
     t.teardown(() => engine.close())
     const web = 'echo web > /www/index.html; exec httpd -f -p 80 -h /www'

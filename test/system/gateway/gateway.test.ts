@@ -1,7 +1,7 @@
 /**
- * The gateway on a real kernel. Linux namespaces stand for the virtual routers:
+ * Tests of the gateway on a real kernel. Linux namespaces replace the virtual routers:
  *
- *   outside ── eth0 │ machine │ mu… ═ mn… ─ bridge ── r1: 10.1.0.5
+ *   outside ── eth0 │  host   │ mu… ═ mn… ─ bridge ── r1: 10.1.0.5
  *                   │         │ mu… ═ mn… ─ bridge ── r2: 10.2.0.5
  */
 
@@ -41,7 +41,7 @@ test.beforeEach(async () => {
   machine = await Engine.open()
   await sh(prepareFirewall)
   await sh('echo 1 >/proc/sys/net/ipv4/ip_forward')
-  // The Linux bridges stand for our datapath, which netfilter does not see.
+  // The Linux bridges replace the datapath, whose packets netfilter does not see.
   await sh('f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -e $f ] || echo 0 >$f')
   const script = new URL('../../lab/gateway-host.js', import.meta.url).pathname
   host = machine.spawn(process.execPath, script)
@@ -54,7 +54,7 @@ test.beforeEach(async () => {
   isRunning = true
 })
 
-test.after.always('the machine is taken down', async () => {
+test.after.always('stop the test host', async () => {
   await machine?.close()
 })
 
@@ -67,10 +67,10 @@ async function ask(line: string): Promise<Answer> {
   return JSON.parse((await answers.next()).value)
 }
 
-/** Waits for a whole periodic check of the host. */
+/** Waits for a complete periodic check of the host. */
 async function waitForCheck(): Promise<void> {
   const passes = async () => (await ask('settle')).passes
-  // The next pass to end may have begun before this call.
+  // The next check to finish may have started before this call.
   const target = (await passes()) + 2
   await waitFor('a check of the gateway', passes, (count) => count >= target)
 }
@@ -81,7 +81,7 @@ async function sh(script: string): Promise<string> {
   return stdout
 }
 
-/** A namespace that has the router's address on the uplink, and a container's of its network. */
+/** Creates a namespace with the router's uplink address and a container address from the router's network. */
 async function makeRouter(uplink: Uplink): Promise<void> {
   const { router, mac, address } = uplink
   const container = router === 'r1' ? '10.1.0.5' : '10.2.0.5'
@@ -98,7 +98,7 @@ async function makeRouter(uplink: Uplink): Promise<void> {
     ip -n ${router} route add default via ${hostEnd} src ${container}`)
 }
 
-/** What a web server says when asked from a namespace, or from the machine itself. */
+/** Fetches a page from a web server, in a namespace or on the host itself. */
 async function fetchFrom(from: string, address: string, port: number): Promise<string> {
   const { stdout } =
     from === 'machine'
@@ -121,7 +121,7 @@ test.serial('the host reaches containers', async (t) => {
   t.is(await fetchFrom('machine', '10.1.0.5', 80), 'web')
 })
 
-test.serial('published ports are reached from everywhere', async (t) => {
+test.serial('published ports are reachable from all clients', async (t) => {
   for (const from of ['outside', 'machine', 'r2'])
     t.is(await fetchFrom(from, hostAddress, 8080), 'web', from)
   t.is(await fetchFrom('machine', '127.0.0.1', 8080), 'web')
@@ -134,13 +134,13 @@ test.serial('routers do not reach each other through the host', async (t) => {
   t.is(await fetchFrom('r1', '10.2.0.5', 80), '')
 })
 
-test.serial('outside does not reach what is not published', async (t) => {
+test.serial('unpublished ports are unreachable from outside', async (t) => {
   await sh(`ip -n outside route add 10.0.0.0/8 via ${hostAddress}`)
   t.is(await fetchFrom('outside', '10.1.0.5', 80), '')
   await sh('ip -n outside route del 10.0.0.0/8')
 })
 
-test.serial('addresses of others do not get in', async (t) => {
+test.serial('spoofed source addresses are dropped', async (t) => {
   await sh('ip -n r1 address add 10.66.0.1/32 dev lo')
   t.true(await reaches('r1', outsideAddress, '-I', '10.1.0.5'))
   t.false(await reaches('r1', outsideAddress, '-I', '10.66.0.1'))
@@ -152,13 +152,13 @@ test.serial("containers do not reach the host's loopback", async (t) => {
     busybox httpd -p 127.0.0.5:7000 -h /run/lo`)
   const { uplinks } = await ask('settle')
   const via = uplinks.find(({ router }) => router === 'r1')?.hostAddress.replace('/30', '')
-  // A container with the right to do so could send this.
+  // A container with sufficient privileges could send such packets.
   await sh(`ip -n r1 rule add pref 0 to 127.0.0.5 lookup 77; ip -n r1 rule add pref 1 lookup local
     ip -n r1 rule del pref 0 lookup local
     ip -n r1 route add default via ${via} src 10.1.0.5 table 77
     ip netns exec r1 sh -c 'echo 1 >/proc/sys/net/ipv4/conf/all/route_localnet'`)
   t.is(await fetchFrom('r1', '127.0.0.5', 7000), '')
-  // It is the guard that keeps it out.
+  // Without the guard chain the request succeeds, which shows that this chain blocks it.
   t.teardown(async () => {
     await sh('ip -n r1 route flush table 77')
     await waitForCheck()
@@ -193,7 +193,7 @@ test.serial('external changes are repaired and recorded', async (t) => {
   t.true(await reaches('r1', outsideAddress))
 })
 
-/** What Docker 20.10 writes for a network, by either command of iptables. */
+/** Returns the commands that add Docker 20.10's rules for a network, with either iptables variant. */
 function dockerRules(iptables: string, bridge: string): string {
   const rules = [
     ...['-P FORWARD DROP', '-N DOCKER-USER', '-N DOCKER', '-N DOCKER-ISOLATION-STAGE-2'],
@@ -226,7 +226,7 @@ for (const iptables of ['iptables', 'iptables-legacy'])
     },
   )
 
-test.serial('all is removed', async (t) => {
+test.serial('cleanup removes all links and rules', async (t) => {
   t.regex(await sh('nft list ruleset'), /midonet/)
   isRunning = false
   await ask('remove')

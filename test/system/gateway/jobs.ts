@@ -1,6 +1,7 @@
 /** The jobs that test the host gateway, BGP and VTEPs. */
 import { against, type Job } from '../../runner/job.ts'
 
+/** The jobs of this folder. */
 export const jobs: readonly Job[] = [
   { files: ['system/gateway/bgp'], shards: ['default', 'faults'] },
   { files: ['system/gateway/bgp-hosts'], shards: ['default', 'faults'] },

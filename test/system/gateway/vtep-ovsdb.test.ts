@@ -1,4 +1,4 @@
-/** Controllers and a real ovsdb-server on the loopback. What it holds is read by vtep-ctl. */
+/** Tests of controllers against a real ovsdb-server on the loopback interface. vtep-ctl reads its tables. */
 
 import { mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
@@ -80,7 +80,7 @@ async function says(
 }
 
 test.serial(
-  `after any change the tables are as wanted, and others’ rows stay (seed ${seed})`,
+  `the tables converge after any change, and unmanaged rows are preserved (seed ${seed})`,
   async (t) => {
     const { server, store, control, agrees } = await open(t)
     await server.sh(
@@ -117,23 +117,26 @@ test.serial(
   },
 )
 
-test.serial('a switch that comes back empty gets its 10 000 addresses again', async (t) => {
-  const { server, store, control, agrees } = await open(t)
-  await addStations(store, 'h2', 1, 10_000)
-  const controllers = control()
-  await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000, patienceMs)
-  await says(t, controllers, /^$/)
-  await server.stop()
-  await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
-  t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts continue to forward')
-  await server.start()
-  await says(t, controllers, /^$/)
-  await agrees()
-  await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000)
-})
+test.serial(
+  'a switch that restarts with an empty database gets its 10 000 addresses again',
+  async (t) => {
+    const { server, store, control, agrees } = await open(t)
+    await addStations(store, 'h2', 1, 10_000)
+    const controllers = control()
+    await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000, patienceMs)
+    await says(t, controllers, /^$/)
+    await server.stop()
+    await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
+    t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts continue to forward')
+    await server.start()
+    await says(t, controllers, /^$/)
+    await agrees()
+    await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000)
+  },
+)
 
 test.serial(
-  'of two controllers one writes; the other takes over, and changes nothing',
+  'only one of two controllers writes, and the other takes over without changes',
   async (t) => {
     const { server, store, control, agrees } = await open(t)
     await addStations(store, 'h3', 1)
@@ -153,27 +156,30 @@ test.serial(
   },
 )
 
-test.serial('an old switch without locks and replication modes has one owner, too', async (t) => {
-  const managementPort = await freePort()
-  const { store, port, control, agrees } = await open(t, { managementPort }, { isOld: true })
-  const monitoring = new Set<Socket>()
-  const relay = createServer((client) => {
-    const server = connect(port, '127.0.0.1')
-    for (const one of [client, server]) one.on('error', () => {})
-    server.pipe(client).on('close', () => server.destroy())
-    client.on('data', (chunk) => {
-      if (chunk.includes('"monitor"')) monitoring.add(client)
-      server.write(String(chunk).replace('"lock"', '"unknown"'))
-    })
-  }).listen(managementPort, '127.0.0.1')
-  t.teardown(() => void relay.close())
-  for (const n of [1, 2]) await addStations(store, `h${n}`, n)
-  for (const host of ['h1', 'h2']) control(host)
-  await agrees()
-  // The controller stores the tunnel only after the switch has accepted its rows.
-  await eventually(t, () => store.list('vtepPort')[0]?.tunnel?.replication, 'service_node')
-  t.is(monitoring.size, 1)
-})
+test.serial(
+  'an old switch without locks and replication modes also has a single owner',
+  async (t) => {
+    const managementPort = await freePort()
+    const { store, port, control, agrees } = await open(t, { managementPort }, { isOld: true })
+    const monitoring = new Set<Socket>()
+    const relay = createServer((client) => {
+      const server = connect(port, '127.0.0.1')
+      for (const one of [client, server]) one.on('error', () => {})
+      server.pipe(client).on('close', () => server.destroy())
+      client.on('data', (chunk) => {
+        if (chunk.includes('"monitor"')) monitoring.add(client)
+        server.write(String(chunk).replace('"lock"', '"unknown"'))
+      })
+    }).listen(managementPort, '127.0.0.1')
+    t.teardown(() => void relay.close())
+    for (const n of [1, 2]) await addStations(store, `h${n}`, n)
+    for (const host of ['h1', 'h2']) control(host)
+    await agrees()
+    // The controller stores the tunnel only after the switch has accepted its rows.
+    await eventually(t, () => store.list('vtepPort')[0]?.tunnel?.replication, 'service_node')
+    t.is(monitoring.size, 1)
+  },
+)
 
 function secrets(t: ExecutionContext): Secrets {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-keys-'))
@@ -182,29 +188,36 @@ function secrets(t: ExecutionContext): Secrets {
 }
 
 for (const direction of ['to', 'from'] as const)
-  test.serial(`TLS ${direction} a switch takes certificates of our authority only`, async (t) => {
-    const { ca, cert, key } = secrets(t)
-    const words = [`--ca-cert=${ca}`, `--certificate=${cert}`, `--private-key=${key}`]
-    const { server, control, agrees } = await open(t, { connect: direction, tls: true }, { words })
-    const keyless = control()
-    await says(t, keyless, /TLS needs the settings MIDONET_VTEP_CA/)
-    await keyless.close()
-    const doubting = control('h1', { ca: secrets(t).ca, cert, key })
-    await says(t, doubting, /cert|TLS: /i)
-    await doubting.close()
-    t.is(await server.sh('vtep-ctl list-ls'), '')
-    control('h1', { ca, cert, key })
-    await agrees()
-  })
+  test.serial(
+    `TLS ${direction} a switch accepts only certificates from the configured CA`,
+    async (t) => {
+      const { ca, cert, key } = secrets(t)
+      const words = [`--ca-cert=${ca}`, `--certificate=${cert}`, `--private-key=${key}`]
+      const { server, control, agrees } = await open(
+        t,
+        { connect: direction, tls: true },
+        { words },
+      )
+      const keyless = control()
+      await says(t, keyless, /TLS needs the settings MIDONET_VTEP_CA/)
+      await keyless.close()
+      const doubting = control('h1', { ca: secrets(t).ca, cert, key })
+      await says(t, doubting, /cert|TLS: /i)
+      await doubting.close()
+      t.is(await server.sh('vtep-ctl list-ls'), '')
+      control('h1', { ca, cert, key })
+      await agrees()
+    },
+  )
 
-test.serial('a switch may connect by TCP, from its own address', async (t) => {
+test.serial('a switch may connect over TCP from its management address', async (t) => {
   const { store, control, agrees } = await open(t, { connect: 'from', managementIp: '127.0.0.2' })
   await says(t, control(), /has not connected from 127.0.0.2; set its manager to tcp:HOST:/)
   await change(store, 'vtep', 'sw', { ...store.get('vtep', 'sw'), managementIp: '127.0.0.1' })
   await agrees()
 })
 
-test.serial('each fault is a sentence, until it is over', async (t) => {
+test.serial('each fault is reported until it is resolved', async (t) => {
   const { server, store, control, agrees } = await open(t)
   await server.sh(`vtep-ctl clear Physical_Switch br0 tunnel_ips -- add-ls theirs -- bind-ls br0 swp1 0 theirs \
 -- set Logical_Switch theirs tunnel_key=10000`)

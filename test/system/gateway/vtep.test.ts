@@ -1,5 +1,5 @@
 /**
- * Two emulated switches, and containers of two Docker Engines, on one bridge.
+ * Tests of two emulated switches and the containers of two Docker Engines on one bridge.
  *
  *   servers a1, a2 (VLAN 7) ─ switch a ═╦═ engine 0: shop0, back0
  *   server b1 ─────────────── switch b ═╩═ engine 1: shop1, back1
@@ -23,7 +23,7 @@ const onBridge = {
   shop1: '10.7.0.11',
 }
 const behindRouter = { back0: '10.8.0.10', back1: '10.8.0.11' }
-/** The emulator looks at its tables once a second, and takes its time. */
+/** The emulator polls its tables once a second and applies changes slowly. */
 const patienceMs = 90_000
 
 let etcd: EtcdCluster
@@ -70,7 +70,7 @@ test.after.always(async () => {
   await stopStore(etcd)
 })
 
-/** What a server or a container prints; containers end in the number of their engine. */
+/** Runs a script on a server or in a container. A container's name ends in the number of its engine. */
 async function sh(who: string, script: string): Promise<string> {
   const { stdout, stderr } = /^[ab]\d$/.test(who)
     ? await namespace(`hs-${who}`).run('sh', '-c', script)
@@ -108,7 +108,7 @@ async function bind(t: ExecutionContext): Promise<void> {
   for (const server of ['a1', 'a2', 'b1']) await reaches(t, server, onBridge.shop0)
 }
 
-test.serial('switches are added and bound in the original’s words', async (t) => {
+test.serial("switches are added and bound with the commands of Midokura's MidoNet", async (t) => {
   await bind(t)
   const lists = await cli(t, 'vtep list', 'vtep a list physical-port')
   t.regex(lists, /name a .* connection-state connected switch-name br0/)
@@ -120,7 +120,7 @@ test.serial('switches are added and bound in the original’s words', async (t) 
   )
 })
 
-/** How often each of the others on the bridge gets one broadcast. */
+/** Sends one broadcast, and returns how many copies each of the other endpoints receives. */
 async function heard(t: ExecutionContext, from: string): Promise<readonly number[]> {
   const others = Object.keys(onBridge).filter((name) => name !== from)
   const script = `awk '/^Icmp:/ { if (at) print $at; for (i = 1; i <= NF; i++) if ($i == "InEchos") at = i }' /proc/net/snmp`
@@ -132,19 +132,19 @@ async function heard(t: ExecutionContext, from: string): Promise<readonly number
   return await eventually(t, since, (counts) => !counts.includes(0))
 }
 
-/** Sets the replication mode of switch a, and waits until the emulator floods that way. */
+/** Sets the replication mode of switch a, and waits until the emulator floods in that mode. */
 async function replicate(t: ExecutionContext, mode: string): Promise<void> {
   await bind(t)
   await cli(t, `vtep a set replication ${mode}`)
   const floods = () =>
     a.sh('ovs-ofctl dump-flows $(ovs-vsctl list-br | grep _vtep_ls) table=1 | grep priority=0')
-  // Two ports of its own, and the proxy or both hosts.
+  // The outputs are the switch's two ports, plus either the proxy or both hosts.
   const outputs = mode === 'source-node' ? 4 : 3
   await eventually(t, floods, (flow) => flow.match(/output/g)?.length === outputs, patienceMs)
 }
 
 for (const mode of isLong ? ['service-node', 'source-node'] : ['service-node']) {
-  test.serial(`${mode}: a broadcast arrives once at everybody`, async (t) => {
+  test.serial(`${mode}: a broadcast arrives exactly once at every endpoint`, async (t) => {
     await replicate(t, mode)
     for (const to of Object.values(onBridge).slice(1)) await reaches(t, 'a1', to)
     for (const from of Object.keys(onBridge)) t.deepEqual(await heard(t, from), [1, 1, 1, 1], from)
@@ -168,7 +168,7 @@ for (const mode of isLong ? ['service-node', 'source-node'] : ['service-node']) 
 }
 
 test.serial(
-  'a stream goes from a container through a server to one of the other host',
+  'a stream passes from a container through a server to a container on the other host',
   async (t) => {
     await bind(t)
     await reaches(t, 'a2', behindRouter.back1)
@@ -217,7 +217,7 @@ test.serial('a security group matches a server by its address, and a trace shows
 
 if (isLong)
   test.serial(
-    'the MAC address of a container goes with it, and may move to a switch and on',
+    'the MAC address of a container is removed with it, and can then move between switches',
     async (t) => {
       await bind(t)
       await engines[1].sleeper('brief1', 'shop')
@@ -251,7 +251,7 @@ if (isLong)
 
 if (isLong)
   test.serial(
-    'traffic stays while agents are killed, and the next ones change nothing',
+    'traffic continues while agents are killed, and the restarted agents change nothing',
     async (t) => {
       await bind(t)
       const rows = () =>
@@ -269,7 +269,7 @@ vtep-ctl list Mcast_Macs_Remote; vtep-ctl find Ucast_Macs_Remote 'MAC="02:6d:0a:
       )
       t.teardown(() => child.kill())
       const pings = new Pings(child)
-      // Until both ends have probed their neighbour once, so that there are flows for that, too.
+      // Waits until both ends have probed their neighbour once, so that flows exist for the probes too.
       await pings.waitForReplies(40)
       const before = await rows()
       t.regex(before, /02:6d:0a:07:00:0a/)
@@ -286,7 +286,7 @@ vtep-ctl list Mcast_Macs_Remote; vtep-ctl find Ucast_Macs_Remote 'MAC="02:6d:0a:
 
 if (isLong)
   test.serial(
-    'when the proxy’s agent stays away, the other host routes for the servers',
+    'when the agent of the proxy stays down, the other host routes for the servers',
     async (t) => {
       await bind(t)
       const proxy = async () => {
@@ -301,7 +301,7 @@ if (isLong)
     },
   )
 
-test.serial('nothing is left of switches that are deleted', async (t) => {
+test.serial('deleting switches removes all of their state', async (t) => {
   await bind(t)
   await cli(t, 'delete vtep a', 'vtep b delete binding physical-port swp1 vlan 0')
   isBound = false
