@@ -17,20 +17,24 @@ import type { Endpoint, Route } from '../topology/model.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { isUplinkRoute } from '../topology/uplink.ts'
 import { asGatewayError, GatewayError, stopped } from './error.ts'
-import { FastPathKeeper, type FastPathParts, type FastPathStatus } from './fast-path/controller.ts'
+import {
+  FastPathController,
+  type FastPathParts,
+  type FastPathStatus,
+} from './fast-path/controller.ts'
 import {
   changedUdpPorts,
   type DesiredState,
   desiredState,
   loopbackTarget,
-  withKept,
+  withRetained,
 } from './host/desired.ts'
 import { kernelSettings, type Run, runCommand, type Settings } from './host/exec.ts'
 import { Firewalls } from './host/firewall.ts'
 import { closeFirewalld } from './host/firewalld.ts'
 import { UplinkCollector } from './host/gc.ts'
 import {
-  contestedSubnets,
+  conflictingSubnets,
   ensureInterfaces,
   ensurePair,
   removeInterfaces,
@@ -38,7 +42,7 @@ import {
 import { closeForward, type Family } from './host/iptables.ts'
 import { Nftables, renderRuleset } from './host/nftables.ts'
 import { toCidr } from './uplink/link.ts'
-import { missingUplinks, needsPlan, planUplinks, subnetsReached } from './uplink/uplink.ts'
+import { missingUplinks, needsPlan, planUplinks, routableSubnets } from './uplink/uplink.ts'
 
 const log = createDebug('midonet:gateway')
 
@@ -119,7 +123,7 @@ export async function removeAll(
   await new Nftables(run).remove()
 }
 
-interface Waiting {
+interface Waiter {
   readonly revision: Revision
   readonly resolve: () => void
   readonly reject: (error: GatewayError) => void
@@ -133,24 +137,24 @@ class HostGateway implements Gateway {
   readonly #run: Run
   readonly #settings: Settings
   readonly #connections: Connections | undefined
-  readonly #departures: UplinkCollector
+  readonly #collector: UplinkCollector
   /** The UDP ports whose conntrack entries must be flushed once the new rules are applied. */
-  readonly #moved = new Set<number>()
+  readonly #remappedPorts = new Set<number>()
   readonly #nftables: Nftables
   readonly #firewalls: Firewalls
-  readonly #fastPath: FastPathKeeper | undefined
+  readonly #fastPath: FastPathController | undefined
   readonly #stopWatch: () => void
   readonly #repairs: Repair[] = []
-  readonly #waiting = new Set<Waiting>()
-  #state: DesiredState = { uplinks: [], publications: [] }
+  readonly #waiting = new Set<Waiter>()
+  #state: DesiredState = { uplinks: [], portMappings: [] }
   /** The latest revision with a relevant change. `#applied` is the latest revision that the host reflects. */
   #relevant: Revision
   #applied: Revision = -1
   #problem: string | undefined
   /** The subnets that conflict with a network of the host, each with that network's interface. */
-  #contested: ReadonlyMap<string, string> = new Map()
+  #conflicts: ReadonlyMap<string, string> = new Map()
   #working: Promise<void> | undefined
-  #again = false
+  #isDirty = false
   #timer: NodeJS.Timeout | undefined
   readonly #checkMs: number
   #passes = 0
@@ -167,8 +171,8 @@ class HostGateway implements Gateway {
     this.#nftables = new Nftables(this.#run)
     this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
     this.#fastPath =
-      settings.fastPath && new FastPathKeeper(settings.fastPath, this.#links, this.#store)
-    this.#departures = new UplinkCollector(this.#host, settings.held ?? new HeldRemovals())
+      settings.fastPath && new FastPathController(settings.fastPath, this.#links, this.#store)
+    this.#collector = new UplinkCollector(this.#host, settings.held ?? new HeldRemovals())
     this.#relevant = this.#store.revision
     this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
     this.#wake()
@@ -221,13 +225,13 @@ class HostGateway implements Gateway {
         hostAddress: uplink.hostAddress,
         subnets: uplink.subnets.map(({ subnet }) => subnet),
       })),
-      publications: this.#state.publications.length,
+      publications: this.#state.portMappings.length,
       problems: [
         ...(this.#problem === undefined
           ? []
           : [{ code: 'gateway-failed', reason: this.#problem } as const]),
         ...this.#firewalls.problems,
-        ...[...this.#contested].map(
+        ...[...this.#conflicts].map(
           ([subnet, name]): Problem => ({ code: 'host-route-conflict', subnet, interface: name }),
         ),
       ],
@@ -239,18 +243,18 @@ class HostGateway implements Gateway {
     this.#stopWatch()
     clearTimeout(this.#timer)
     await this.#working
-    this.#endWaiting(Number.POSITIVE_INFINITY, stopped())
+    this.#settleWaiters(Number.POSITIVE_INFINITY, stopped())
   }
 
   #onChange(batch: ChangeBatch): void {
-    this.#departures.onChange(batch)
-    if (!batch.changes.some((change) => this.#matters(change))) return
+    this.#collector.onChange(batch)
+    if (!batch.changes.some((change) => this.#isRelevant(change))) return
     this.#relevant = batch.revision
     this.#wake()
   }
 
   /** Returns whether a change can affect the desired state of the host. */
-  #matters(change: Change): boolean {
+  #isRelevant(change: Change): boolean {
     switch (change.kind) {
       case 'network':
       case 'router':
@@ -274,7 +278,7 @@ class HostGateway implements Gateway {
       case 'endpoint':
         return this.#isServed(change.value) || this.#isServed(change.before)
       case 'route':
-        return isOthersRoute(change.value) || isOthersRoute(change.before)
+        return affectsUplinks(change.value) || affectsUplinks(change.before)
       case 'port':
       case 'binding':
         // The port or binding of an uplink was deleted.
@@ -321,13 +325,15 @@ class HostGateway implements Gateway {
     if (endpoint.publications.length > 0) return true
     if (endpoint.host !== this.#host) return false
     const { uplinks } = this.#state
-    return uplinks.some(({ isShared, own }) => isShared || own.kept.length > 0)
+    return uplinks.some(
+      ({ isShared, routedAddresses }) => isShared || routedAddresses.kept.length > 0,
+    )
   }
 
   /** Requests a reconciliation. Requests that arrive while one is running are coalesced into one more. */
   #wake(): void {
     if (this.#closed) return
-    this.#again = true
+    this.#isDirty = true
     this.#working ??= this.#work()
   }
 
@@ -335,9 +341,9 @@ class HostGateway implements Gateway {
     clearTimeout(this.#timer)
     // Yielding first batches the changes of the same tick.
     await Promise.resolve()
-    while (this.#again && !this.#closed) {
-      this.#again = false
-      await this.#round()
+    while (this.#isDirty && !this.#closed) {
+      this.#isDirty = false
+      await this.#reconcile()
       this.#passes++
     }
     this.#working = undefined
@@ -346,76 +352,86 @@ class HostGateway implements Gateway {
     this.#timer.unref()
   }
 
-  async #round(): Promise<void> {
+  async #reconcile(): Promise<void> {
     // If the store has not changed since the last reconciliation, every difference is a repair.
     const settled = this.#applied >= this.#relevant
     const { revision } = this.#store
     try {
-      const kept = this.#departures.kept(this.#store, this.#links)
-      const planned = await this.#plan(kept)
+      const retained = this.#collector.retained(this.#store, this.#links)
+      const planned = await this.#plan(retained)
       const adopting = this.#applied < 0 && !planned
-      await this.#apply(settled || adopting, settled, kept)
+      await this.#apply(settled || adopting, settled, retained)
       this.#problem = undefined
       this.#applied = Math.max(this.#applied, revision)
-      this.#endWaiting(this.#applied)
+      this.#settleWaiters(this.#applied)
     } catch (error) {
       const problem = asGatewayError(error)
       if (this.#problem !== problem.message) console.error(`midonet: gateway: ${problem.message}`)
       this.#problem = problem.message
-      this.#endWaiting(revision, problem)
+      this.#settleWaiters(revision, problem)
     }
   }
 
   /** Updates the uplinks in the store to match its networks. Returns whether anything had to change. */
-  async #plan(kept: ReadonlySet<string>): Promise<boolean> {
-    this.#contested = contestedSubnets(this.#links, subnetsReached(this.#store, this.#host))
-    const around = { kept, foreign: new Set(this.#contested.keys()) }
-    if (!needsPlan(this.#store, this.#host, around)) return false
+  async #plan(retained: ReadonlySet<string>): Promise<boolean> {
+    this.#conflicts = conflictingSubnets(this.#links, routableSubnets(this.#store, this.#host))
+    const hostState = { retained, foreign: new Set(this.#conflicts.keys()) }
+    if (!needsPlan(this.#store, this.#host, hostState)) return false
     // The links are created first, because the datapath attaches them as soon as it sees their bindings.
     for (const pair of missingUplinks(this.#store, this.#host)) ensurePair(this.#links, pair)
-    const held = this.#links.addresses().map(({ cidr }) => cidr)
+    const assigned = this.#links.addresses().map(({ cidr }) => cidr)
     const routed = this.#links.routes().map(({ dst }) => dst)
     // Only prefixes of /20 and longer count, so that a Zeroconf route to 169.254.0.0/16 does not exhaust the
     // pool.
-    const taken = [...held, ...routed].filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
-    await this.#store.transact((draft) => planUplinks(draft, this.#host, taken.map(toCidr), around))
+    const taken = [...assigned, ...routed].filter((cidr) => /^169\.254\..*\/(2\d|3\d)$/.test(cidr))
+    await this.#store.transact((draft) =>
+      planUplinks(draft, this.#host, taken.map(toCidr), hostState),
+    )
     return true
   }
 
-  async #apply(repairing: boolean, checking: boolean, kept: ReadonlySet<string>): Promise<void> {
-    const state = withKept(desiredState(this.#store, this.#host), this.#state, kept)
+  async #apply(
+    repairing: boolean,
+    checking: boolean,
+    retained: ReadonlySet<string>,
+  ): Promise<void> {
+    const state = withRetained(desiredState(this.#store, this.#host), this.#state, retained)
     // After a restart, the previous port mappings are unknown.
     if (this.#applied >= 0)
-      for (const port of changedUdpPorts(this.#state, state)) this.#moved.add(port)
+      for (const port of changedUdpPorts(this.#state, state)) this.#remappedPorts.add(port)
     this.#state = state
-    for (const what of ensureInterfaces(this.#links, this.#settings, state, kept)) {
+    for (const what of ensureInterfaces(this.#links, this.#settings, state, retained)) {
       log('%s', what)
       if (repairing) this.#repaired(what)
     }
     // The rules of the previous agent are the only record of the retained uplinks, so they are left in place.
-    if (state.uplinks.length === 0 && kept.size > 0) return
+    if (state.uplinks.length === 0 && retained.size > 0) return
     const needed = state.uplinks.length > 0
-    const speaks6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
-    const families: readonly Family[] = speaks6 ? [4, 6] : needed ? [4] : []
-    const noted = (notes: readonly string[]) => {
+    const hasIpv6 = state.uplinks.some(({ link6 }) => link6 !== undefined)
+    const families: readonly Family[] = hasIpv6 ? [4, 6] : needed ? [4] : []
+    const recordRepairs = (notes: readonly string[]) => {
       if (checking) for (const what of notes) this.#repaired(what)
     }
-    noted(await this.#firewalls.look(families, checking))
-    const { surroundings } = this.#firewalls
+    recordRepairs(await this.#firewalls.inspect(families, checking))
+    const { environment } = this.#firewalls
     // The fast path must know a published UDP port before the host forwards requests to it.
-    await this.#fastPath?.follow(state, { run: this.#run, settings: this.#settings, surroundings })
+    await this.#fastPath?.follow(state, {
+      run: this.#run,
+      settings: this.#settings,
+      environment,
+    })
     // Containers on Docker's own bridges must not reach the tunnels either.
-    const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && surroundings.closed.length > 0
+    const guardsTunnels = (state.tunnels?.length ?? 0) > 0 && environment.closed.length > 0
     await this.#nftables.apply(
-      needed || guardsTunnels ? renderRuleset(state, surroundings) : undefined,
+      needed || guardsTunnels ? renderRuleset(state, environment) : undefined,
     )
-    if (this.#moved.size > 0) this.#connections?.forget(protoUdp, this.#moved)
-    this.#moved.clear()
+    if (this.#remappedPorts.size > 0) this.#connections?.forget(protoUdp, this.#remappedPorts)
+    this.#remappedPorts.clear()
     if (checking && (await this.#nftables.repair()))
       this.#repaired('nftables: table inet midonet restored')
     // The table is applied first, because it must filter the traffic that the other firewalls then let
     // through.
-    noted(await this.#firewalls.open(families))
+    recordRepairs(await this.#firewalls.open(families))
   }
 
   #repaired(what: string): void {
@@ -423,7 +439,7 @@ class HostGateway implements Gateway {
   }
 
   /** Resolves or rejects the callers that wait for `revision` or an earlier revision. */
-  #endWaiting(revision: Revision, error?: GatewayError): void {
+  #settleWaiters(revision: Revision, error?: GatewayError): void {
     for (const waiting of this.#waiting) {
       if (waiting.revision > revision) continue
       this.#waiting.delete(waiting)
@@ -435,7 +451,7 @@ class HostGateway implements Gateway {
 }
 
 /** Returns whether a route affects uplinks: a default route, or a route to a subnet behind a container. */
-function isOthersRoute(route: Route | undefined): boolean {
+function affectsUplinks(route: Route | undefined): boolean {
   if (route === undefined) return false
   return route.dst.endsWith('/0') || (route.gateway !== undefined && !isUplinkRoute(route))
 }

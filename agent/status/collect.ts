@@ -46,20 +46,20 @@ function expectsDocker({ settings, store, hostId }: Parts): boolean {
   if (existsSync(settings.dockerSocket)) return true
   const endpoints = store?.list('endpoint') ?? []
   const networks = store?.list('network') ?? []
-  const isOfDocker = ({ host, cni }: { host?: string | undefined; cni?: unknown }) =>
+  const isFromDocker = ({ host, cni }: { host?: string | undefined; cni?: unknown }) =>
     host === hostId && cni === undefined
-  return endpoints.some(isOfDocker) || networks.some(isOfDocker)
+  return endpoints.some(isFromDocker) || networks.some(isFromDocker)
 }
 
 /** The timeout for querying Docker. After it, the last known names are used. */
-const dockerMs = 1_500
+const dockerTimeoutMs = 1_500
 
 /** Returns the current status of the agent. */
 export async function collectStatus(parts: Parts): Promise<Status> {
   const { store, settings } = parts
   const [forwarding, current] = await Promise.all([parts.forwarding?.status(), queryDocker(parts)])
-  const seen = current ?? parts.driver?.reconciler.known
-  const problems = problemsOf(parts, forwarding, seen)
+  const dockerNetworks = current ?? parts.driver?.reconciler.known
+  const problems = problemsOf(parts, forwarding, dockerNetworks)
   if (
     expectsDocker(parts) &&
     current === undefined &&
@@ -68,7 +68,11 @@ export async function collectStatus(parts: Parts): Promise<Status> {
     problems.push({ code: 'docker-not-responding' })
   const problemDetails = describeProblems(problems)
   // This is the table of `Driver.names`, which lacks the store's names until the driver has started.
-  const names = collectNames({ store, networks: seen, containers: parts.driver?.containers.names })
+  const names = collectNames({
+    store,
+    networks: dockerNetworks,
+    containers: parts.driver?.containers.names,
+  })
   return {
     version,
     host: { id: parts.hostId ?? '', name: hostname() },
@@ -127,7 +131,7 @@ export function repairsOf({
 }
 
 /** Reads the host's addresses and routes from the kernel. The cost grows with the number of containers. */
-export function spacesOfHost({ links }: Parts): readonly TakenSpace[] {
+export function hostAddressSpaces({ links }: Parts): readonly TakenSpace[] {
   return links === undefined ? [] : takenByHost(links)
 }
 
@@ -135,8 +139,8 @@ export function spacesOfHost({ links }: Parts): readonly TakenSpace[] {
 export function problemsOf(
   parts: Parts,
   forwarding: ForwardingStatus | undefined,
-  seen: readonly DockerNetwork[] | undefined,
-  taken = spacesOfHost(parts),
+  dockerNetworks: readonly DockerNetwork[] | undefined,
+  taken = hostAddressSpaces(parts),
 ): Problem[] {
   const { store, driver } = parts
   const forwarder = forwarding?.forwarder
@@ -156,7 +160,7 @@ export function problemsOf(
     ...(driver?.reconciler.pendingProblems ?? []),
     ...(driver?.containers.problems ?? []),
     driver?.otherHosts.problem,
-    ...localProblems(parts, seen, taken),
+    ...localProblems(parts, dockerNetworks, taken),
     driver?.services?.problem,
   ]
   return problems.filter((problem) => problem !== undefined)
@@ -165,11 +169,11 @@ export function problemsOf(
 /** Returns the problems of this host's networks and containers, with names that `midonet cli` also accepts. */
 function localProblems(
   { store, hostId, driver, settings }: Parts,
-  seen: readonly DockerNetwork[] | undefined,
+  dockerNetworks: readonly DockerNetwork[] | undefined,
   taken: readonly TakenSpace[],
 ): readonly Problem[] {
   if (store === undefined || hostId === undefined) return []
-  const names = driver?.names(seen) ?? new Map()
+  const names = driver?.names(dockerNetworks) ?? new Map()
   return [
     ...findDisconnected(store, hostId, names),
     ...findUnderlayProblems(store, hostId, settings.underlay),
@@ -191,12 +195,12 @@ async function queryDocker({
 }: Pick<Parts, 'docker' | 'settings'>): Promise<readonly DockerNetwork[] | undefined> {
   const driver = basename(settings.pluginSocket, '.sock')
   let timer: NodeJS.Timeout | undefined
-  const late = new Promise<undefined>((resolve) => {
-    timer = setTimeout(() => resolve(undefined), dockerMs)
+  const timeout = new Promise<undefined>((resolve) => {
+    timer = setTimeout(() => resolve(undefined), dockerTimeoutMs)
   })
-  const answer = await Promise.race([docker.networks(driver).catch(() => undefined), late])
+  const networks = await Promise.race([docker.networks(driver).catch(() => undefined), timeout])
   clearTimeout(timer)
-  return answer
+  return networks
 }
 
 function routerName(store: Store | undefined, id: string | undefined): string | undefined {

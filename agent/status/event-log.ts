@@ -9,7 +9,7 @@ import type { Status } from './status.ts'
 
 /** The intervals and the output limit of the event log. */
 export const limits = {
-  lookMs: 5_000,
+  checkMs: 5_000,
   /** The minimum pause after a check, as a multiple of its duration. Checks block while the kernel creates links. */
   pause: 50,
   /** The polling interval until the agent is ready. */
@@ -50,7 +50,7 @@ export class EventLog {
     const next = (line: string | undefined) => {
       if (line === undefined) this.#timer = setTimeout(() => this.start(ready), limits.readyMs)
       else this.#print(line)
-      if (line !== undefined) this.#again()
+      if (line !== undefined) this.#schedule()
     }
     ready().then(next, () => next(undefined))
   }
@@ -84,15 +84,15 @@ export class EventLog {
     if (more > 0) this.#print(`and ${more} more; see midonet status --verbose`)
   }
 
-  #again(pauseMs = 0): void {
+  #schedule(pauseMs = 0): void {
     if (this.#isClosed) return
     this.#timer = setTimeout(
       () => {
-        const begun = performance.now()
-        const next = () => this.#again((performance.now() - begun) * limits.pause)
+        const startMs = performance.now()
+        const next = () => this.#schedule((performance.now() - startMs) * limits.pause)
         this.check().then(next, next)
       },
-      Math.max(this.#events.lookMs ?? limits.lookMs, pauseMs),
+      Math.max(this.#events.lookMs ?? limits.checkMs, pauseMs),
     )
   }
 }
@@ -112,6 +112,6 @@ export function describeReady({
   endpoints,
 }: Status): string | undefined {
   if (!ready || datapath.kind === 'none') return undefined
-  const have = `${networks.length} networks, ${endpoints.length} containers`
-  return `ready: version ${version}, ${datapath.kind} forwards, store ${store.url}, ${have}`
+  const counts = `${networks.length} networks, ${endpoints.length} containers`
+  return `ready: version ${version}, ${datapath.kind} forwards, store ${store.url}, ${counts}`
 }

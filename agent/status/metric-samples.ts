@@ -88,8 +88,8 @@ function measureLimited(uses: readonly PortUse[], names: Names): readonly Sample
 
 function measureGateways({ speakers, vteps }: Parts): readonly Measured[] {
   const sessions = speakers?.sessions() ?? []
-  const bySession = (figureOf: (one: (typeof sessions)[number]) => number) =>
-    sessions.map((one): Sample => [{ router: one.router, peer: one.peer }, figureOf(one)])
+  const bySession = (sampleValue: (one: (typeof sessions)[number]) => number) =>
+    sessions.map((one): Sample => [{ router: one.router, peer: one.peer }, sampleValue(one)])
   const switches = vteps
     ?.status()
     .map(({ name, controller }): Sample => [{ switch: name }, Number(controller !== undefined)])
@@ -124,10 +124,10 @@ function measureTopology(reader: Reader, names: Names, host: string): readonly M
       ],
     ),
   )
-  const here = new Map<string, number>()
+  const localCounts = new Map<string, number>()
   for (const one of reader.list('endpoint'))
-    if (one.host === host) here.set(one.network, (here.get(one.network) ?? 0) + 1)
-  const containers = [...here].map(
+    if (one.host === host) localCounts.set(one.network, (localCounts.get(one.network) ?? 0) + 1)
+  const containers = [...localCounts].map(
     ([id, count]): Sample => [{ network: networkNameOf(reader, names, id) }, count],
   )
   return [
@@ -143,8 +143,8 @@ function freeAddresses(reader: Reader, names: Names, host: string): readonly Sam
   )
   for (const { network, address } of reader.list('endpoint'))
     if (address !== undefined) taken.get(reader.get('network', network)?.bridge)?.push(address)
-  const own = reader.list('network').filter((network) => (network.host ?? host) === host)
-  return own.flatMap(({ id, bridge, subnets }) =>
+  const localNetworks = reader.list('network').filter((network) => (network.host ?? host) === host)
+  return localNetworks.flatMap(({ id, bridge, subnets }) =>
     subnets.flatMap(({ subnet, gateway = '' }): Sample[] => {
       const block = parseBlock(subnet)
       if (block === undefined) return []

@@ -5,13 +5,13 @@ import type { Refusal } from '../../forwarder/observe/denials.ts'
 import { displayName } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
-import { type Parts, repairsOf, spacesOfHost } from './collect.ts'
+import { hostAddressSpaces, type Parts, repairsOf } from './collect.ts'
 import { type Measured, measure, networkNameOf, type Sample } from './metric-samples.ts'
 
 /** The maximum number of series of one metric. Further series are omitted. */
 const seriesMax = 2_000
 /** How long the host's addresses and routes are cached. They affect only the `problems` metric. */
-const spacesMs = 60_000
+const spacesCacheMs = 60_000
 
 /** The denied packets of one series. Ids are resolved to names at scrape time. */
 interface Tally {
@@ -62,11 +62,11 @@ export class Metrics {
     this.#calls.observe({ call, outcome }, seconds)
   }
 
-  countRefused(refusals: readonly Refusal[]): void {
+  countRefused(denials: readonly Refusal[]): void {
     const { store } = this.#parts()
     if (store === undefined) return
-    this.#forgetGone(store)
-    for (const { by, from, to, isObserved, packets } of refusals) {
+    this.#pruneDeleted(store)
+    for (const { by, from, to, isObserved, packets } of denials) {
       const chain = store.get('rule', by)?.chain ?? ''
       const member = memberOfChain(store, chain)
       const { id = '', network = '' } =
@@ -116,20 +116,20 @@ export class Metrics {
       this.#measured.set(name, metric)
     }
     metric.reset()
-    for (const [labels, figure] of samples.slice(0, seriesMax)) metric.inc(labels, figure)
+    for (const [labels, amount] of samples.slice(0, seriesMax)) metric.inc(labels, amount)
   }
 
   #spacesOf(parts: Parts): readonly TakenSpace[] {
     const nowMs = performance.now()
     if (this.#spaces === undefined || nowMs > this.#spaces.untilMs)
-      this.#spaces = { taken: spacesOfHost(parts), untilMs: nowMs + spacesMs }
+      this.#spaces = { taken: hostAddressSpaces(parts), untilMs: nowMs + spacesCacheMs }
     return this.#spaces.taken
   }
 
   #samplesOf(tallies: ReadonlyMap<string, Tally>): readonly Sample[] {
     const { store, driver } = this.#parts()
     if (store === undefined || tallies.size === 0) return []
-    this.#forgetGone(store)
+    this.#pruneDeleted(store)
     const names = driver?.names() ?? new Map()
     return [...tallies.values()].map(({ network, endpoint, labels, packets }) => {
       const container = endpoint === '' ? {} : { container: displayName(endpoint, names) }
@@ -137,7 +137,7 @@ export class Metrics {
     })
   }
 
-  #forgetGone(reader: Reader): void {
+  #pruneDeleted(reader: Reader): void {
     for (const [key, { network }] of this.#byGroup)
       if (network !== '' && reader.get('network', network) === undefined) this.#byGroup.delete(key)
     for (const [key, { endpoint }] of this.#byContainer)

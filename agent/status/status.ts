@@ -128,8 +128,8 @@ export function formatStatus(status: Status): string {
       : [
           '',
           ...Object.entries(forwarder)
-            .filter(isFigure)
-            .map(([name, value]) => `${words(name)}: ${figure(value)}`),
+            .filter(isCounter)
+            .map(([name, value]) => `${words(name)}: ${formatCounter(value)}`),
         ]),
     '',
     status.repairs.length === 0 ? 'no repairs' : 'recent repairs:',
@@ -233,7 +233,7 @@ function groupsText({ groups, groupsLabel }: EndpointStatus): string {
   return groups.join(',') || '-'
 }
 
-function isFigure([, value]: [string, unknown]): boolean {
+function isCounter([, value]: [string, unknown]): boolean {
   return (
     typeof value === 'number' ||
     (typeof value === 'object' &&
@@ -243,7 +243,7 @@ function isFigure([, value]: [string, unknown]): boolean {
   )
 }
 
-function figure(value: unknown): string {
+function formatCounter(value: unknown): string {
   if (typeof value !== 'object' || value === null) return String(value)
   return Object.entries(value)
     .map(([reason, count]) => `${reason} ${count}`)

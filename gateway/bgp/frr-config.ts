@@ -5,10 +5,10 @@
 import type { PeerConfig, SpeakerConfig } from './daemon.ts'
 
 /** The configuration section that contains a statement. */
-type Place = 'top' | 'router' | 'family'
+type Section = 'top' | 'router' | 'family'
 
 interface Statement {
-  readonly place: Place
+  readonly section: Section
   /** Identifies the setting. A configuration has one statement per key. */
   readonly key: string
   readonly set: string
@@ -35,7 +35,7 @@ export const bfddFile = [
 /** Returns the startup configuration of bgpd. It may contain passwords. */
 export function renderFile(config: SpeakerConfig): string {
   const statements = statementsOf(config)
-  const at = (place: Place) => statements.filter((one) => one.place === place)
+  const at = (section: Section) => statements.filter((one) => one.section === section)
   return [
     ...at('top').map(({ set }) => set),
     `router bgp ${config.asn}`,
@@ -49,28 +49,29 @@ export function renderFile(config: SpeakerConfig): string {
 }
 
 /**
- * Returns the commands that change `have` into `want`, from `configure terminal` to `end`. The list is empty
+ * Returns the commands that change `current` into `desired`, from `configure terminal` to `end`. The list is empty
  * if nothing differs. Returns undefined if the change requires a restart.
  */
 export function changesBetween(
-  have: SpeakerConfig,
-  want: SpeakerConfig,
+  current: SpeakerConfig,
+  desired: SpeakerConfig,
 ): readonly string[] | undefined {
-  if (have.asn !== want.asn) return undefined
-  const [before, after] = [statementsOf(have), statementsOf(want)]
+  if (current.asn !== desired.asn) return undefined
+  const [before, after] = [statementsOf(current), statementsOf(desired)]
   const known = new Map(before.map((one) => [one.key, one.set]))
-  const kept = new Set(after.map(({ key }) => key))
-  const gone = new Set(have.peers.map(({ address }) => address))
-  for (const { address } of want.peers) gone.delete(address)
-  const commands: string[] = [...gone].map((address) => ` no neighbor ${address}`)
+  const desiredKeys = new Set(after.map(({ key }) => key))
+  const removedPeers = new Set(current.peers.map(({ address }) => address))
+  for (const { address } of desired.peers) removedPeers.delete(address)
+  const commands: string[] = [...removedPeers].map((address) => ` no neighbor ${address}`)
   const unset = before.filter(
-    ({ key, peer }) => !kept.has(key) && (peer === undefined || !gone.has(peer)),
+    ({ key, peer }) => !desiredKeys.has(key) && (peer === undefined || !removedPeers.has(peer)),
   )
   const set = after.filter(({ key, set: text }) => known.get(key) !== text)
   if (commands.length + unset.length + set.length === 0) return []
-  const router = `router bgp ${want.asn}`
+  const router = `router bgp ${desired.asn}`
   const family = 'address-family ipv4 unicast'
-  const at = (list: readonly Statement[], place: Place) => list.filter((one) => one.place === place)
+  const at = (list: readonly Statement[], section: Section) =>
+    list.filter((one) => one.section === section)
   const inner = [
     ...commands.map((text) => text.trim()),
     ...at(unset, 'router').map((one) => one.unset),
@@ -111,29 +112,29 @@ function statementsOf(config: SpeakerConfig): readonly Statement[] {
 
 function peerStatements(peer: PeerConfig, { prefixesMax }: SpeakerConfig): readonly Statement[] {
   const { address, asn, holdTime, keepAlive, connectRetry, password, bfd } = peer
-  const about = (place: Place, key: string, value: string): Statement => {
+  const statement = (section: Section, key: string, value: string): Statement => {
     const text = `neighbor ${address} ${key}`
-    const whole = value === '' ? text : `${text} ${value}`
-    return { place, key: text, set: whole, unset: `no ${text}`, peer: address }
+    const command = value === '' ? text : `${text} ${value}`
+    return { section, key: text, set: command, unset: `no ${text}`, peer: address }
   }
   return [
-    about('router', 'remote-as', `${asn}`),
-    about('router', 'advertisement-interval', '0'),
-    about('router', 'timers', `${keepAlive} ${holdTime}`),
-    about('router', 'timers connect', `${connectRetry}`),
-    ...(password === undefined ? [] : [about('router', 'password', password)]),
-    ...(bfd ? [about('router', 'bfd', ''), about('router', 'bfd profile', name)] : []),
-    about('family', 'activate', ''),
-    about('family', `filter-list ${name} out`, ''),
+    statement('router', 'remote-as', `${asn}`),
+    statement('router', 'advertisement-interval', '0'),
+    statement('router', 'timers', `${keepAlive} ${holdTime}`),
+    statement('router', 'timers connect', `${connectRetry}`),
+    ...(password === undefined ? [] : [statement('router', 'password', password)]),
+    ...(bfd ? [statement('router', 'bfd', ''), statement('router', 'bfd profile', name)] : []),
+    statement('family', 'activate', ''),
+    statement('family', `filter-list ${name} out`, ''),
     // A session that exceeds the limit is restarted after one minute.
-    about('family', 'maximum-prefix', `${prefixesMax} restart 1`),
+    statement('family', 'maximum-prefix', `${prefixesMax} restart 1`),
   ]
 }
 
-function always(place: Place, text: string): Statement {
-  return plain(place, text, text, text.startsWith('no ') ? text.slice(3) : `no ${text}`)
+function always(section: Section, text: string): Statement {
+  return plain(section, text, text, text.startsWith('no ') ? text.slice(3) : `no ${text}`)
 }
 
-function plain(place: Place, key: string, set: string, unset: string): Statement {
-  return { place, key, set, unset }
+function plain(section: Section, key: string, set: string, unset: string): Statement {
+  return { section, key, set, unset }
 }

@@ -5,12 +5,12 @@ type Json = Readonly<Record<string, unknown>>
 
 /** Returns one session per peer. Malformed input is ignored. */
 export function readSessions(summary: string, bfd: string): readonly Session[] {
-  const watched = new Map(
+  const bfdStates = new Map(
     list(parse(bfd)).map((one) => [String(one.peer), String(one.status ?? 'unknown')]),
   )
-  const answer = object(parse(summary))
+  const response = object(parse(summary))
   // The peers are at the top level if the command names an address family, and nested otherwise.
-  const peers = object(answer.peers ?? object(answer.ipv4Unicast).peers)
+  const peers = object(response.peers ?? object(response.ipv4Unicast).peers)
   return Object.entries(peers).map(([peer, value]) => {
     const one = object(value)
     return {
@@ -20,7 +20,7 @@ export function readSessions(summary: string, bfd: string): readonly Session[] {
       forMs: number(one.peerUptimeMsec),
       received: number(one.pfxRcd),
       advertised: number(one.pfxSnt),
-      bfd: watched.get(peer),
+      bfd: bfdStates.get(peer),
     }
   })
 }

@@ -6,10 +6,10 @@ import { connect, type Socket } from 'node:net'
 import { RoutingDaemonError } from './daemon.ts'
 
 /** The timeout and the maximum size of a response. */
-export const limits = { answerMs: 5_000, answerSizeMax: 64 * 1024 * 1024 } as const
+export const limits = { responseMs: 5_000, responseSizeMax: 64 * 1024 * 1024 } as const
 
 /** The response to one command. */
-export interface VtyAnswer {
+export interface VtyResponse {
   readonly text: string
   /** 0 is CMD_SUCCESS of lib/command.h, 1 is CMD_WARNING. */
   readonly status: number
@@ -21,24 +21,24 @@ export class VtyReader {
   #size = 0
 
   /** Returns the responses that these bytes complete. @throws RoutingDaemonError if a response is too long */
-  push(bytes: Buffer): readonly VtyAnswer[] {
+  push(bytes: Buffer): readonly VtyResponse[] {
     this.#parts.push(bytes)
     this.#size += bytes.length
-    if (this.#size > limits.answerSizeMax)
+    if (this.#size > limits.responseSizeMax)
       throw new RoutingDaemonError('NO_ANSWER', "the routing daemon's response is too long")
     // Zero bytes occur only in the terminator, never in the text.
     if (bytes.lastIndexOf(0) < 0 && this.#parts.length > 1 && !this.#mayEnd()) return []
     let all = this.#parts.length === 1 ? bytes : Buffer.concat(this.#parts)
-    const answers: VtyAnswer[] = []
-    for (let end = all.indexOf(ending); end >= 0; end = all.indexOf(ending)) {
-      const status = all[end + ending.length]
+    const responses: VtyResponse[] = []
+    for (let end = all.indexOf(terminator); end >= 0; end = all.indexOf(terminator)) {
+      const status = all[end + terminator.length]
       if (status === undefined) break
-      answers.push({ text: all.toString('utf8', 0, end), status })
-      all = all.subarray(end + ending.length + 1)
+      responses.push({ text: all.toString('utf8', 0, end), status })
+      all = all.subarray(end + terminator.length + 1)
     }
     this.#parts = all.length === 0 ? [] : [all]
     this.#size = all.length
-    return answers
+    return responses
   }
 
   /** Returns whether the previous chunk ended in a zero byte, so that only the status byte may be missing. */
@@ -47,19 +47,19 @@ export class VtyReader {
   }
 }
 
-const ending = Buffer.from([0, 0, 0])
+const terminator = Buffer.from([0, 0, 0])
 
 /** An open vty connection. It runs one command at a time. */
 export class Vty {
   readonly #socket: Socket
   readonly #reader = new VtyReader()
-  #waiting: { resolve(answer: VtyAnswer): void; reject(error: Error): void } | undefined
+  #waiting: { resolve(response: VtyResponse): void; reject(error: Error): void } | undefined
 
   private constructor(socket: Socket) {
     this.#socket = socket
     socket.on('data', (bytes) => {
       try {
-        for (const answer of this.#reader.push(bytes)) this.#take(answer)
+        for (const response of this.#reader.push(bytes)) this.#deliver(response)
       } catch (error) {
         socket.destroy(error instanceof Error ? error : undefined)
       }
@@ -72,10 +72,10 @@ export class Vty {
   static open(path: string): Promise<Vty> {
     return new Promise((resolve, reject) => {
       const socket = connect(path)
-      const timer = setTimeout(() => socket.destroy(noAnswer(path)), limits.answerMs)
+      const timer = setTimeout(() => socket.destroy(noResponse(path)), limits.responseMs)
       socket.once('error', (error) => {
         clearTimeout(timer)
-        reject(noAnswer(path, error))
+        reject(noResponse(path, error))
       })
       socket.once('connect', () => {
         clearTimeout(timer)
@@ -86,29 +86,32 @@ export class Vty {
   }
 
   /** Runs a command and returns its output. @throws RoutingDaemonError code `REFUSED`, with passwords redacted */
-  async ask(command: string): Promise<string> {
-    const { text, status } = await this.#say(command)
+  async execute(command: string): Promise<string> {
+    const { text, status } = await this.#send(command)
     if (status <= 1) return text
     // Error messages are logged, so they must not contain a password.
-    const said = /password/.test(command) ? 'neighbor … password …' : command
-    throw new RoutingDaemonError('REFUSED', `the routing daemon rejected "${said}"`)
+    const redacted = /password/.test(command) ? 'neighbor … password …' : command
+    throw new RoutingDaemonError('REFUSED', `the routing daemon rejected "${redacted}"`)
   }
 
-  async askAll(commands: readonly string[]): Promise<void> {
-    for (const command of commands) await this.ask(command)
+  async executeAll(commands: readonly string[]): Promise<void> {
+    for (const command of commands) await this.execute(command)
   }
 
   close(): void {
     this.#socket.destroy()
   }
 
-  #say(command: string): Promise<VtyAnswer> {
+  #send(command: string): Promise<VtyResponse> {
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => this.#socket.destroy(noAnswer('the daemon')), limits.answerMs)
+      const timer = setTimeout(
+        () => this.#socket.destroy(noResponse('the daemon')),
+        limits.responseMs,
+      )
       this.#waiting = {
-        resolve(answer) {
+        resolve(response) {
           clearTimeout(timer)
-          resolve(answer)
+          resolve(response)
         },
         reject(error) {
           clearTimeout(timer)
@@ -119,20 +122,20 @@ export class Vty {
     })
   }
 
-  #take(answer: VtyAnswer): void {
+  #deliver(response: VtyResponse): void {
     const waiting = this.#waiting
     this.#waiting = undefined
-    waiting?.resolve(answer)
+    waiting?.resolve(response)
   }
 
   #fail(error: Error | undefined): void {
     const waiting = this.#waiting
     this.#waiting = undefined
-    waiting?.reject(error instanceof RoutingDaemonError ? error : noAnswer('the daemon', error))
+    waiting?.reject(error instanceof RoutingDaemonError ? error : noResponse('the daemon', error))
   }
 }
 
-function noAnswer(what: string, cause?: Error): RoutingDaemonError {
+function noResponse(what: string, cause?: Error): RoutingDaemonError {
   return new RoutingDaemonError('NO_ANSWER', `the routing daemon is not responding: ${what}`, {
     cause,
   })

@@ -61,8 +61,8 @@ export interface FrrSettings {
 
 /** Returns the directory of FRR's executables: `folder`, or else a default one. @throws RoutingDaemonError */
 export function findFrr(folder?: string): string {
-  const places = folder === undefined ? folders : [folder]
-  const found = places.find((place) => names.every((name) => existsSync(`${place}/${name}`)))
+  const candidates = folder === undefined ? folders : [folder]
+  const found = candidates.find((place) => names.every((name) => existsSync(`${place}/${name}`)))
   if (found !== undefined) return found
   const message =
     folder === undefined
@@ -93,13 +93,13 @@ class Frr implements RoutingDaemon {
 
   async apply(config: SpeakerConfig): Promise<void> {
     const applied = this.#applied
-    const runs = names.every((name) => this.#pid(name) !== undefined)
-    if (runs && applied !== undefined) {
+    const isRunning = names.every((name) => this.#pid(name) !== undefined)
+    if (isRunning && applied !== undefined) {
       if (isDeepStrictEqual(applied, config)) return
       if (await this.#change(applied, config)) return
     }
     this.#write(config)
-    await this.#restart(runs)
+    await this.#restart(isRunning)
     this.#applied = config
   }
 
@@ -115,30 +115,30 @@ class Frr implements RoutingDaemon {
 
   async sessions(): Promise<readonly Session[]> {
     const [summary, bfd] = await Promise.all([
-      this.#ask('bgpd', 'show bgp ipv4 unicast summary json'),
-      this.#ask('bfdd', 'show bfd peers json'),
+      this.#query('bgpd', 'show bgp ipv4 unicast summary json'),
+      this.#query('bfdd', 'show bfd peers json'),
     ])
     return readSessions(summary, bfd)
   }
 
   async stop(): Promise<void> {
-    for (const name of names.toReversed()) await this.#end(name)
+    for (const name of names.toReversed()) await this.#terminate(name)
     rmSync(this.#settings.folder, { recursive: true, force: true })
     this.#applied = undefined
   }
 
   /** Reconfigures the running bgpd. Returns false if it must be restarted instead. */
-  async #change(have: SpeakerConfig, want: SpeakerConfig): Promise<boolean> {
-    const commands = changesBetween(have, want)
+  async #change(current: SpeakerConfig, desired: SpeakerConfig): Promise<boolean> {
+    const commands = changesBetween(current, desired)
     if (commands === undefined) return false
     // The file is written first. If the agent exits here, the file is ahead of the daemon, and the next agent
     // starts the daemon from it.
     this.#applied = undefined
-    this.#write(want, have)
+    this.#write(desired, current)
     try {
       const vty = await Vty.open(this.#path('bgpd.vty'))
       try {
-        await vty.askAll(['enable', ...commands])
+        await vty.executeAll(['enable', ...commands])
       } finally {
         vty.close()
       }
@@ -147,28 +147,28 @@ class Frr implements RoutingDaemon {
       this.#notes.push(`bgpd was restarted: ${error.message}`)
       return false
     }
-    this.#writeApplied(want)
-    this.#applied = want
+    this.#writeApplied(desired)
+    this.#applied = desired
     return true
   }
 
-  async #ask(name: Name, command: string): Promise<string> {
+  async #query(name: Name, command: string): Promise<string> {
     const vty = await Vty.open(this.#path(`${name}.vty`))
     try {
-      await vty.ask('enable')
-      return await vty.ask(command)
+      await vty.execute('enable')
+      return await vty.execute(command)
     } finally {
       vty.close()
     }
   }
 
   /** Restarts the daemons. With `onlyBgpd`, zebra and bfdd are left alone if they are running. */
-  async #restart(keeps: boolean): Promise<void> {
+  async #restart(onlyBgpd: boolean): Promise<void> {
     const binaries = findFrr(this.#settings.binaries)
-    this.#checkWay()
+    this.#checkAccess()
     for (const name of names.toReversed()) {
-      if (keeps && name !== 'bgpd' && this.#pid(name) !== undefined) continue
-      await this.#end(name)
+      if (onlyBgpd && name !== 'bgpd' && this.#pid(name) !== undefined) continue
+      await this.#terminate(name)
     }
     for (const name of names)
       if (this.#pid(name) === undefined) await this.#start(name, `${binaries}/${name}`)
@@ -176,27 +176,28 @@ class Frr implements RoutingDaemon {
 
   async #start(name: Name, program: string): Promise<void> {
     const { namespace, folder, start = startDaemon } = this.#settings
-    const words = [
+    const args = [
       ...['-d', '-u', 'frr', '-g', 'frr', '-P', '0', '--log', 'syslog', '--log-level', 'errors'],
       ...['-f', this.#path(`${name}.conf`), '-i', this.#path(`${name}.pid`)],
       ...['-z', this.#path('zserv.api'), '--vty_socket', folder],
       ...(name === 'zebra' ? ['-s', `${netlinkBytes}`] : []),
     ]
     const launch = (...more: readonly string[]) =>
-      start('nsenter', [`--net=${namespace}`, program, ...words, ...more])
+      start('nsenter', [`--net=${namespace}`, program, ...args, ...more])
     // Up to FRR 10.1, each bfdd on a host needs a separate control socket. Later versions have no such
     // socket.
-    const own = name === 'bfdd' ? ['--bfdctl', this.#path('bfdd.sock')] : []
-    const first = await launch(...own)
-    const isRefused = first.code !== 0 && own.length > 0 && /option.*bfdctl/.test(first.stderr)
-    const { code, stderr } = isRefused ? await launch() : first
+    const controlArgs = name === 'bfdd' ? ['--bfdctl', this.#path('bfdd.sock')] : []
+    const first = await launch(...controlArgs)
+    const isUnsupported =
+      first.code !== 0 && controlArgs.length > 0 && /option.*bfdctl/.test(first.stderr)
+    const { code, stderr } = isUnsupported ? await launch() : first
     if (code === 0) return
     throw new RoutingDaemonError('NOT_STARTED', `${name} failed to start: ${reasonOf(stderr)}`)
   }
 
   /** Checks that the daemons can reach their directory after dropping privileges. @throws RoutingDaemonError */
-  #checkWay(): void {
-    const closed = closedFolder(dirname(this.#settings.folder), frrUser())
+  #checkAccess(): void {
+    const closed = inaccessibleFolder(dirname(this.#settings.folder), frrUser())
     if (closed === undefined) return
     const help = `make it accessible (chmod o+x ${closed}), or set MIDONET_RUN_DIR to another folder`
     throw new RoutingDaemonError('NOT_STARTED', `FRR's user frr cannot enter ${closed}; ${help}`)
@@ -256,14 +257,14 @@ class Frr implements RoutingDaemon {
     try {
       const file = this.#path(`${name}.pid`)
       const pid = Number(readFileSync(file, 'utf8'))
-      const words = readFileSync(`/proc/${pid}/cmdline`, 'utf8').split('\0')
-      return words.includes(file) ? pid : undefined
+      const args = readFileSync(`/proc/${pid}/cmdline`, 'utf8').split('\0')
+      return args.includes(file) ? pid : undefined
     } catch {
       return undefined
     }
   }
 
-  async #end(name: Name): Promise<void> {
+  async #terminate(name: Name): Promise<void> {
     const pid = this.#pid(name)
     if (pid === undefined) return
     process.kill(pid, 'SIGTERM')
@@ -286,11 +287,11 @@ function frrUser(): { readonly uid: number; readonly gid: number } {
 }
 
 /** Returns the first directory in `path` that a user cannot traverse. */
-export function closedFolder(
+export function inaccessibleFolder(
   path: string,
   user: { readonly uid: number; readonly gid: number },
 ): string | undefined {
-  const above = dirname(path) === path ? undefined : closedFolder(dirname(path), user)
+  const above = dirname(path) === path ? undefined : inaccessibleFolder(dirname(path), user)
   if (above !== undefined) return above
   const { mode, uid, gid } = statSync(path)
   const bit = uid === user.uid ? 0o100 : gid === user.gid ? 0o010 : 0o001
@@ -298,8 +299,8 @@ export function closedFolder(
 }
 
 /** Returns the line that explains a failure: the last line, or the first if a usage text follows. */
-function reasonOf(said: string): string {
-  const lines = said.trim().split('\n')
-  const line = said.includes('\nUsage:') ? lines[0] : lines.at(-1)
+function reasonOf(stderr: string): string {
+  const lines = stderr.trim().split('\n')
+  const line = stderr.includes('\nUsage:') ? lines[0] : lines.at(-1)
   return line?.slice(0, 200) ?? ''
 }

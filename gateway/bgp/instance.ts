@@ -8,15 +8,15 @@ import type { Run } from '../host/exec.ts'
 import type { RoutingDaemon, Session, SpeakerConfig } from './daemon.ts'
 import { learnedRoutes, writeLearned } from './learned.ts'
 import {
+  attachNamespace,
+  createNamespace,
   ensureLinks,
   followCarrier,
-  makeNamespace,
   namespaceOf,
-  reachNamespace,
   removeNamespace,
   speakerName,
 } from './namespace.ts'
-import type { SpeakingRouter } from './plan.ts'
+import type { BgpRouter } from './plan.ts'
 
 /** Access to the links and routes of an existing namespace. */
 export interface NamespaceView {
@@ -32,7 +32,7 @@ export interface InstanceSettings {
   readonly outer: Links
   readonly run: Run
   /** Opens an existing namespace and applies its kernel settings. */
-  readonly look: (path: string) => NamespaceView
+  readonly openNamespace: (path: string) => NamespaceView
   /** Opens the daemon for a name from `speakerName` and the path of its namespace. */
   readonly openDaemon: (name: string, namespace: string) => RoutingDaemon
   /** The maximum number of learned destinations per router on this host. */
@@ -45,13 +45,13 @@ export class Instance {
   readonly #path: string
   readonly #daemon: RoutingDaemon
   #view: NamespaceView | undefined
-  #router: SpeakingRouter
+  #router: BgpRouter
   #portByIndex = new Map<number, string>()
   #isDirty = true
-  #refused = 0
+  #ignored = 0
   #sessions: readonly Session[] = []
 
-  constructor(settings: InstanceSettings, router: SpeakingRouter) {
+  constructor(settings: InstanceSettings, router: BgpRouter) {
     this.#settings = settings
     this.#router = router
     const name = speakerName(settings.host, router.id)
@@ -59,7 +59,7 @@ export class Instance {
     this.#daemon = settings.openDaemon(name, this.#path)
   }
 
-  get router(): SpeakingRouter {
+  get router(): BgpRouter {
     return this.#router
   }
 
@@ -70,9 +70,9 @@ export class Instance {
 
   /** The current problems of this speaker. */
   get problems(): readonly Problem[] {
-    if (this.#refused === 0) return []
+    if (this.#ignored === 0) return []
     const [router, limit] = [this.#router.name, this.#settings.routesMax]
-    return [{ code: 'bgp-route-limit', router, ignored: this.#refused, limit }]
+    return [{ code: 'bgp-route-limit', router, ignored: this.#ignored, limit }]
   }
 
   /**
@@ -80,19 +80,19 @@ export class Instance {
    * @throws GatewayError
    */
   async adopt(): Promise<boolean> {
-    if (!(await this.#reach())) return false
+    if (!(await this.#attach())) return false
     this.#open()
     return true
   }
 
   /** Reconciles the namespace, links and daemon, and returns the changes. @throws GatewayError, RoutingDaemonError */
-  async apply(router: SpeakingRouter, withdrawn: boolean): Promise<readonly string[]> {
+  async apply(router: BgpRouter, withdrawn: boolean): Promise<readonly string[]> {
     const { run, outer } = this.#settings
     this.#router = router
     const notes: string[] = []
-    if (!(await this.#reach())) {
+    if (!(await this.#attach())) {
       this.#close()
-      await makeNamespace(run, this.#path)
+      await createNamespace(run, this.#path)
       notes.push('namespace created')
     }
     const { links: inner } = this.#open()
@@ -109,12 +109,12 @@ export class Instance {
     return notes.map((what) => `BGP of router ${this.#router.name}: ${what}`)
   }
 
-  async ask(): Promise<void> {
+  async refreshSessions(): Promise<void> {
     this.#sessions = await this.#daemon.sessions()
   }
 
   /** Processes pending route and link notifications from the kernel. This is cheap. */
-  look(): void {
+  poll(): void {
     if (this.#view?.monitor.poll() === true) this.#isDirty = true
   }
 
@@ -130,7 +130,7 @@ export class Instance {
   }
 
   /** Stores the learned routes if they have changed. @throws StoreError, TopologyError */
-  async publish(): Promise<void> {
+  async storeRoutes(): Promise<void> {
     if (!this.#isDirty || this.#view === undefined) return
     this.#isDirty = false
     try {
@@ -161,17 +161,17 @@ export class Instance {
     const portOf = (index: number) => this.#portByIndex.get(index)
     const { host, routesMax } = this.#settings
     const found = learnedRoutes(this.#router, host, kernel, portOf, routesMax)
-    this.#refused = found.refused
+    this.#ignored = found.ignored
     return found
   }
 
-  #reach(): Promise<boolean> {
-    return reachNamespace(this.#settings.run, this.#path, this.#daemon.process)
+  #attach(): Promise<boolean> {
+    return attachNamespace(this.#settings.run, this.#path, this.#daemon.process)
   }
 
   #open(): NamespaceView {
     if (this.#view !== undefined) return this.#view
-    const view = this.#settings.look(this.#path)
+    const view = this.#settings.openNamespace(this.#path)
     this.#view = view
     this.#isDirty = true
     this.#indexPorts()
@@ -197,7 +197,7 @@ export class Instance {
 }
 
 function configOf(
-  { asn, routerId, ports, networks }: SpeakingRouter,
+  { asn, routerId, ports, networks }: BgpRouter,
   withdrawn: boolean,
   routesMax: number,
 ): SpeakerConfig {
@@ -210,9 +210,17 @@ function configOf(
     peers: ports
       .flatMap(({ peers }) => peers)
       .map(
-        ({ address, asn: its, holdTime = 180, keepAlive, connectRetry = 10, password, bfd }) => ({
+        ({
           address,
-          asn: its,
+          asn: peerAsn,
+          holdTime = 180,
+          keepAlive,
+          connectRetry = 10,
+          password,
+          bfd,
+        }) => ({
+          address,
+          asn: peerAsn,
           holdTime,
           keepAlive: keepAlive ?? Math.min(60, Math.floor(holdTime / 3)),
           connectRetry,

@@ -3,7 +3,7 @@ import type { KernelRoute } from '../../datapath/link.ts'
 import { learnedWeights, shortHash } from '../../topology/bgp.ts'
 import type { LearnedRoute } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { SpeakingRouter } from './plan.ts'
+import type { BgpRouter } from './plan.ts'
 
 /** The rtm_protocol of the routes that zebra installs for bgpd: RTPROT_BGP in linux/rtnetlink.h. */
 export const bgpProtocol = 186
@@ -18,7 +18,7 @@ export const limits = {
 export interface Learned {
   readonly routes: ReadonlyMap<string, LearnedRoute>
   /** The number of destinations that were ignored because of the limit. */
-  readonly refused: number
+  readonly ignored: number
 }
 
 /**
@@ -26,7 +26,7 @@ export interface Learned {
  * port id. Only the first `max` destinations in the kernel's order are used.
  */
 export function learnedRoutes(
-  router: SpeakingRouter,
+  router: BgpRouter,
   host: string,
   kernel: Iterable<KernelRoute>,
   portOf: (index: number) => string | undefined,
@@ -39,12 +39,12 @@ export function learnedRoutes(
       .map(({ address }) => address),
   )
   const routes = new Map<string, LearnedRoute>()
-  let [count, refused] = [0, 0]
+  let [count, ignored] = [0, 0]
   for (const { dst, hops } of kernel) {
     const usable = hops.filter(({ isDown }) => !isDown)
     if (usable.length === 0) continue
     if (++count > max) {
-      refused++
+      ignored++
       continue
     }
     for (const { gateway, index } of usable) {
@@ -55,7 +55,7 @@ export function learnedRoutes(
       routes.set(id, { id, router: router.id, dst, port, gateway, weight, host })
     }
   }
-  return { routes, refused }
+  return { routes, ignored }
 }
 
 /** Replaces the stored routes of a router on a host with `wanted`. Returns the number of changes. */
@@ -65,19 +65,19 @@ export async function writeLearned(
   host: string,
   wanted: ReadonlyMap<string, LearnedRoute>,
 ): Promise<number> {
-  const standing = new Map(
+  const existing = new Map(
     store
       .list('learnedRoute')
       .filter((one) => one.router === router && one.host === host)
       .map((one) => [one.id, one]),
   )
-  const gone = [...standing.keys()].filter((id) => !wanted.has(id))
-  const come = [...wanted.values()].filter((one) => !isSame(one, standing.get(one.id)))
-  const total = gone.length + come.length
-  while (gone.length + come.length > 0) {
+  const obsolete = [...existing.keys()].filter((id) => !wanted.has(id))
+  const changed = [...wanted.values()].filter((one) => !isSame(one, existing.get(one.id)))
+  const total = obsolete.length + changed.length
+  while (obsolete.length + changed.length > 0) {
     // Deletions come first, because a withdrawn route drops packets until it is deleted.
-    const removed = gone.splice(0, limits.batch)
-    const added = come.splice(0, limits.batch - removed.length)
+    const removed = obsolete.splice(0, limits.batch)
+    const added = changed.splice(0, limits.batch - removed.length)
     await store.transact((draft) => {
       for (const id of removed) draft.delete('learnedRoute', id)
       if (draft.get('router', router) === undefined) return

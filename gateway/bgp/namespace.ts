@@ -10,16 +10,16 @@ import type { Link, Links } from '../../datapath/link.ts'
 import { shortHash } from '../../topology/bgp.ts'
 import { GatewayError } from '../error.ts'
 import type { Run } from '../host/exec.ts'
-import type { SpeakingPort } from './plan.ts'
+import type { BgpPort } from './plan.ts'
 
 const folder = '/run/netns'
 const prefix = 'midonet-bgp-'
-const ownDaemon = /^[0-9a-f]{6}-[0-9a-f]{11}$/
+const daemonNamePattern = /^[0-9a-f]{6}-[0-9a-f]{11}$/
 /** NSFS_MAGIC in linux/magic.h. */
 const namespaceFileSystem = 0x6e736673
 /** The link MTU for a port that is linked to another device. Packets of this size fit into any tunnel. */
 const linkedMtu = 1280
-const ownName = /^mb[0-9a-f]{11}$/
+const linkNamePattern = /^mb[0-9a-f]{11}$/
 
 /**
  * Returns the name for the namespace and directory of a router's daemon. The name includes the host, because
@@ -38,13 +38,13 @@ export function namespaceOf(name: string): string {
  * Returns the names of all existing daemons: those with a namespace of `host`, and those with a directory in
  * `runDir`. The directories also cover daemons that were started under a previous host id.
  */
-export function namesLeft(host: string | undefined, runDir: string): readonly string[] {
-  const inFolder = filesOf(runDir).filter((name) => ownDaemon.test(name))
-  const own = filesOf(folder)
+export function existingDaemonNames(host: string | undefined, runDir: string): readonly string[] {
+  const inFolder = filesOf(runDir).filter((name) => daemonNamePattern.test(name))
+  const inNamespaces = filesOf(folder)
     .filter((file) => file.startsWith(prefix))
     .map((file) => file.slice(prefix.length))
     .filter((name) => host !== undefined && name.startsWith(hostPart(host)))
-  return [...new Set([...inFolder, ...own])]
+  return [...new Set([...inFolder, ...inNamespaces])]
 }
 
 function hostPart(host: string): string {
@@ -57,7 +57,7 @@ function filesOf(path: string): readonly string[] {
 
 /** Returns whether an interface is the datapath end of a link to a daemon. */
 export function isSpeakerLink({ name, kind }: Pick<Link, 'name' | 'kind'>): boolean {
-  return kind === 'veth' && ownName.test(name)
+  return kind === 'veth' && linkNamePattern.test(name)
 }
 
 /**
@@ -65,7 +65,7 @@ export function isSpeakerLink({ name, kind }: Pick<Link, 'name' | 'kind'>): bool
  * appears here as a plain file. The namespace is then attached again through the daemon's process.
  * @throws GatewayError
  */
-export async function reachNamespace(
+export async function attachNamespace(
   run: Run,
   path: string,
   daemon: number | undefined,
@@ -79,7 +79,7 @@ export async function reachNamespace(
 }
 
 /** Creates the namespace. @throws GatewayError */
-export async function makeNamespace(run: Run, path: string): Promise<void> {
+export async function createNamespace(run: Run, path: string): Promise<void> {
   await ip(run, 'netns', 'add', nameOf(path))
   await ip(run, '-n', nameOf(path), 'link', 'set', 'lo', 'up')
 }
@@ -103,7 +103,7 @@ export const namespaceSettings: readonly (readonly [string, string])[] = [
 ]
 
 /** Access to both ends of the links: `outer` in the host's namespace, and `inner` in the daemon's. */
-export interface Sides {
+export interface LinkSides {
   readonly run: Run
   readonly outer: Links
   readonly inner: Links
@@ -112,8 +112,8 @@ export interface Sides {
 
 /** Creates or repairs the link of each port and removes obsolete links. Returns the changes. */
 export async function ensureLinks(
-  sides: Sides,
-  ports: readonly SpeakingPort[],
+  sides: LinkSides,
+  ports: readonly BgpPort[],
 ): Promise<readonly string[]> {
   const { inner } = sides
   const notes: string[] = []
@@ -125,13 +125,13 @@ export async function ensureLinks(
 }
 
 /** Sets each link up or down to match its port's interface. Returns whether any link changed. */
-export function followCarrier(outer: Links, ports: readonly SpeakingPort[]): boolean {
+export function followCarrier(outer: Links, ports: readonly BgpPort[]): boolean {
   let changed = false
   for (const { interface: name, link } of ports) {
     const found = name === undefined ? undefined : outer.find(name)
     const isUp = name === undefined || (found?.up === true && found.carrier !== false)
-    const own = outer.find(link)
-    if (own === undefined || own.up === isUp) continue
+    const outerEnd = outer.find(link)
+    if (outerEnd === undefined || outerEnd.up === isUp) continue
     if (isUp) outer.setUp(link)
     else outer.setDown(link)
     changed = true
@@ -139,21 +139,21 @@ export function followCarrier(outer: Links, ports: readonly SpeakingPort[]): boo
   return changed
 }
 
-async function ensureLink(sides: Sides, port: SpeakingPort): Promise<boolean> {
+async function ensureLink(sides: LinkSides, port: BgpPort): Promise<boolean> {
   const { run, outer, inner, path } = sides
   const { interface: name } = port
   const mtu = name === undefined ? linkedMtu : (outer.find(name)?.mtu ?? 1500)
-  const [own, other] = [outer.find(port.link), inner.find(port.inner)]
-  const held = inner
+  const [outerEnd, other] = [outer.find(port.link), inner.find(port.inner)]
+  const assigned = inner
     .addresses()
     .filter((one) => one.interface === port.inner)
     .map(({ cidr }) => cidr)
-  const isWhole =
-    own !== undefined &&
+  const isCurrent =
+    outerEnd !== undefined &&
     other?.mac === port.mac &&
     other.mtu === mtu &&
-    held.toSorted().join() === port.addresses.toSorted().join()
-  if (isWhole) return false
+    assigned.toSorted().join() === port.addresses.toSorted().join()
+  if (isCurrent) return false
   outer.remove(port.link)
   inner.remove(port.inner)
   const end = ['name', port.inner, 'mtu', `${mtu}`, 'address', port.mac, 'netns', nameOf(path)]
@@ -167,15 +167,12 @@ function nameOf(path: string): string {
   return path.slice(folder.length + 1)
 }
 
-async function ip(run: Run, ...words: string[]): Promise<void> {
-  const { code, stderr } = await run('ip', words)
+async function ip(run: Run, ...args: string[]): Promise<void> {
+  const { code, stderr } = await run('ip', args)
   if (code === undefined) {
     const message = 'BGP needs the command ip; install it: apt-get install iproute2'
     throw new GatewayError('COMMAND_MISSING', message)
   }
   if (code !== 0)
-    throw new GatewayError(
-      'COMMAND_FAILED',
-      `ip ${words.join(' ')}: ${stderr.trim().slice(0, 200)}`,
-    )
+    throw new GatewayError('COMMAND_FAILED', `ip ${args.join(' ')}: ${stderr.trim().slice(0, 200)}`)
 }

@@ -7,7 +7,7 @@ import type { BgpPeer, Router, RouterPort } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 /** A router port that has a BGP peer in its subnet. */
-export interface SpeakingPort {
+export interface BgpPort {
   readonly id: string
   /** The interface that the port is bound to, or undefined if the port is linked to another device. */
   readonly interface: string | undefined
@@ -20,19 +20,19 @@ export interface SpeakingPort {
 }
 
 /** A router with a daemon on this host. */
-export interface SpeakingRouter {
+export interface BgpRouter {
   readonly id: string
   /** The router's name, or its id if it has no name. */
   readonly name: string
   readonly asn: number
   /** The BGP identifier, which must be unique in the AS. It is the lowest address of the ports. */
   readonly routerId: string
-  readonly ports: readonly SpeakingPort[]
+  readonly ports: readonly BgpPort[]
   readonly networks: readonly string[]
 }
 
 /** Returns the routers that run BGP on `host`, sorted by id. */
-export function planRouters(reader: Reader, host: string): readonly SpeakingRouter[] {
+export function planRouters(reader: Reader, host: string): readonly BgpRouter[] {
   const peers = reader.list('bgpPeer')
   if (peers.length === 0) return []
   const routers = reader.list('router').flatMap((router) => describe(reader, host, router, peers))
@@ -70,14 +70,14 @@ function describe(
   host: string,
   router: Router,
   all: readonly BgpPeer[],
-): readonly SpeakingRouter[] {
+): readonly BgpRouter[] {
   const { id, name = id, asn, adminUp } = router
   if (asn === undefined || !adminUp || !all.some((peer) => peer.router === id)) return []
   const ports = reader.list('port').flatMap((port) => {
     if (port.kind !== 'router' || port.router !== id || !port.adminUp) return []
-    const speech = speakerOf(reader, port)
-    const peers = speech?.host === host && leadsOn(reader, port) ? peersAt(port, all) : []
-    return peers.length === 0 ? [] : [describePort(port, speech?.interface, peers)]
+    const speaker = speakerOf(reader, port)
+    const peers = speaker?.host === host && isLinkUp(reader, port) ? peersAt(port, all) : []
+    return peers.length === 0 ? [] : [describePort(port, speaker?.interface, peers)]
   })
   if (ports.length === 0) return []
   const networks = reader.list('bgpNetwork').filter((network) => network.router === id)
@@ -94,7 +94,7 @@ function describe(
 }
 
 /** Returns false if the port is linked to a port or device that is administratively down. */
-function leadsOn(reader: Reader, { peer }: RouterPort): boolean {
+function isLinkUp(reader: Reader, { peer }: RouterPort): boolean {
   const end = peer === undefined ? undefined : reader.get('port', peer)
   if (end === undefined) return true
   const device =
@@ -106,7 +106,7 @@ function describePort(
   { id, mac, addresses }: RouterPort,
   name: string | undefined,
   peers: readonly BgpPeer[],
-): SpeakingPort {
+): BgpPort {
   return {
     id,
     interface: name,
@@ -118,7 +118,7 @@ function describePort(
   }
 }
 
-function routerIdOf(ports: readonly SpeakingPort[]): string {
+function routerIdOf(ports: readonly BgpPort[]): string {
   const all = ports
     .flatMap(({ addresses }) => addresses)
     .flatMap((text) => (parseCidr(text) === undefined ? [] : (text.split('/')[0] ?? [])))

@@ -14,15 +14,21 @@ import type { ChangeBatch, Store } from '../../topology/store/store.ts'
 import { type Run, runCommand } from '../host/exec.ts'
 import { findFrr, openFrr } from './frr.ts'
 import { Instance, type InstanceSettings } from './instance.ts'
-import { isSpeakerLink, namesLeft, namespaceOf, removeNamespace, speakerName } from './namespace.ts'
-import { findPeerProblems, planRouters, type SpeakingRouter } from './plan.ts'
+import {
+  existingDaemonNames,
+  isSpeakerLink,
+  namespaceOf,
+  removeNamespace,
+  speakerName,
+} from './namespace.ts'
+import { type BgpRouter, findPeerProblems, planRouters } from './plan.ts'
 
 const log = createDebug('midonet:bgp')
 
 /** The intervals and limits of the speakers. */
 export const limits = {
   /** The interval for polling learned routes. */
-  lookMs: 25,
+  pollMs: 25,
   /** The interval for checking the interfaces of ports. */
   linksMs: 200,
   /** The interval for supervising the daemons and for all other checks. */
@@ -59,7 +65,7 @@ export interface SpeakersSettings {
   readonly routesMax: number
   /** The guard that holds back unusually large removals. */
   readonly held?: HeldRemovals
-  readonly look: InstanceSettings['look']
+  readonly look: InstanceSettings['openNamespace']
   /** Returns whether any other host is reachable. It is called only while the store is unreachable. */
   readonly reachesOthers?: () => Promise<boolean>
   readonly run?: Run
@@ -89,13 +95,13 @@ export class Speakers {
   /** Resolves when the routes that already running daemons have learned are in the store again. */
   readonly adopted: Promise<void>
   #failure: string | undefined
-  #again = false
+  #isDirty = false
   #working: Promise<void> | undefined
   #timer: NodeJS.Timeout | undefined
   #closed = false
   #retryMs: number = limits.retryMs
   /** Whether the daemons that previous agents left behind have been cleaned up. */
-  #isTidy = false
+  #isCleanedUp = false
   #due = { links: 0, check: 0, readAll: 0, publish: 0, retry: Number.POSITIVE_INFINITY }
   #lostAt: number | undefined
   #withdrawn = false
@@ -147,7 +153,7 @@ export class Speakers {
 
   #onChange({ changes }: ChangeBatch): void {
     if (!changes.some(({ kind }) => kindsUsed.has(kind))) return
-    this.#again = true
+    this.#isDirty = true
     this.#schedule(0)
   }
 
@@ -157,20 +163,27 @@ export class Speakers {
       try {
         if (!(await instance.adopt())) continue
         this.#instances.set(router.id, instance)
-        await instance.publish()
+        await instance.storeRoutes()
       } catch (error) {
         this.#fail(error)
       }
     }
   }
 
-  #make(router: SpeakingRouter): Instance {
-    const { store, hostId, links, run = runCommand, look, routesMax } = this.#settings
+  #make(router: BgpRouter): Instance {
+    const {
+      store,
+      hostId,
+      links,
+      run = runCommand,
+      look: openNamespace,
+      routesMax,
+    } = this.#settings
     const { runDir, frrDir } = this.#settings
     const openDaemon = (name: string, namespace: string) =>
       openFrr({ namespace, folder: `${runDir}/${name}`, binaries: frrDir })
     return new Instance(
-      { store, host: hostId, outer: links, run, look, openDaemon, routesMax },
+      { store, host: hostId, outer: links, run, openNamespace, openDaemon, routesMax },
       router,
     )
   }
@@ -186,20 +199,20 @@ export class Speakers {
 
   async #work(isFirst: boolean): Promise<void> {
     try {
-      await this.#round(isFirst)
+      await this.#tick(isFirst)
     } catch (error) {
       this.#fail(error)
     } finally {
       this.#working = undefined
       const isIdle = this.#instances.size === 0 && this.#failure === undefined
-      this.#schedule(this.#again ? 0 : isIdle ? limits.checkMs : limits.lookMs)
+      this.#schedule(this.#isDirty ? 0 : isIdle ? limits.checkMs : limits.pollMs)
     }
   }
 
-  async #round(isFirst: boolean): Promise<void> {
+  async #tick(isFirst: boolean): Promise<void> {
     const now = performance.now()
-    if (this.#again || isFirst || now >= this.#due.retry) {
-      this.#again = false
+    if (this.#isDirty || isFirst || now >= this.#due.retry) {
+      this.#isDirty = false
       this.#due.retry = Number.POSITIVE_INFINITY
       await this.#reconcile()
     }
@@ -217,16 +230,16 @@ export class Speakers {
     for (const instance of this.#instances.values()) {
       if (links) instance.followLinks()
       if (all) instance.readAll()
-      instance.look()
-      if (now >= this.#due.publish) await this.#publish(instance, now)
+      instance.poll()
+      if (now >= this.#due.publish) await this.#storeRoutes(instance, now)
     }
     if (check) await this.#check(now)
   }
 
   /** Stores the learned routes, and backs off while the store is unavailable. */
-  async #publish(instance: Instance, now: number): Promise<void> {
+  async #storeRoutes(instance: Instance, now: number): Promise<void> {
     try {
-      await instance.publish()
+      await instance.storeRoutes()
     } catch (error) {
       log('%s', error)
       this.#due.publish = now + limits.retryMs
@@ -243,7 +256,7 @@ export class Speakers {
       this.#instances.set(router.id, instance)
       for (const what of await instance.apply(router, this.#withdrawn)) {
         log('%s', what)
-        if (known !== undefined && !this.#again) this.#repaired(what)
+        if (known !== undefined && !this.#isDirty) this.#repaired(what)
       }
     }
     this.#failure = undefined
@@ -251,41 +264,41 @@ export class Speakers {
   }
 
   /** Stops the daemons of routers that no longer run BGP, including those orphaned while no agent was running. */
-  async #removeObsolete(planned: readonly SpeakingRouter[]): Promise<void> {
+  async #removeObsolete(planned: readonly BgpRouter[]): Promise<void> {
     const { run = runCommand, runDir, hostId, links } = this.#settings
     const wanted = new Set(planned.map(({ id }) => speakerName(hostId, id)))
-    const own = new Map([...this.#instances].map(([id, one]) => [speakerName(hostId, id), one]))
-    const left = this.#isTidy ? [] : namesLeft(hostId, runDir)
-    const all = new Set([...own.keys(), ...left])
+    const running = new Map([...this.#instances].map(([id, one]) => [speakerName(hostId, id), one]))
+    const leftover = this.#isCleanedUp ? [] : existingDaemonNames(hostId, runDir)
+    const all = new Set([...running.keys(), ...leftover])
     const obsolete = [...all].filter((name) => !wanted.has(name))
     // Deletions since startup were observed. A router that was already missing may indicate the wrong store.
     const known = new Set(this.#store.list('router').map(({ id }) => speakerName(hostId, id)))
-    const unproven = obsolete.filter((name) => !own.has(name) && !known.has(name))
+    const unproven = obsolete.filter((name) => !running.has(name) && !known.has(name))
     const cause = { code: 'store-routers-missing' } as const
     if (!this.#held.allows('bgp', { gone: unproven.length, all: all.size, cause })) {
       this.#due.retry = performance.now() + limits.retryMs
       return
     }
     for (const name of obsolete) {
-      const instance = own.get(name)
+      const instance = running.get(name)
       if (instance === undefined) await removeDaemon(name, runDir, run)
       else {
         await instance.remove()
         this.#instances.delete(instance.router.id)
       }
     }
-    if (this.#isTidy) return
+    if (this.#isCleanedUp) return
     const plannedLinks = new Set(planned.flatMap(({ ports }) => ports.map(({ link }) => link)))
     for (const link of links.list())
       if (isSpeakerLink(link) && !plannedLinks.has(link.name)) links.remove(link.name)
-    this.#isTidy = true
+    this.#isCleanedUp = true
   }
 
   async #check(now: number): Promise<void> {
     await this.#followIsolation(now)
     for (const instance of this.#instances.values()) {
       for (const what of await instance.supervise()) this.#repaired(what)
-      await instance.ask().catch((error) => log('%s', error))
+      await instance.refreshSessions().catch((error) => log('%s', error))
     }
   }
 
@@ -298,7 +311,7 @@ export class Speakers {
     const isIsolated = isLong && reachesOthers !== undefined && !(await reachesOthers())
     if (isIsolated === this.#withdrawn) return
     this.#withdrawn = isIsolated
-    this.#again = true
+    this.#isDirty = true
   }
 
   #repaired(what: string): void {
@@ -323,7 +336,7 @@ export async function removeSpeakers(settings: {
   readonly run?: Run
 }): Promise<void> {
   const { links, runDir, hostId, run = runCommand } = settings
-  for (const name of namesLeft(hostId, runDir)) await removeDaemon(name, runDir, run)
+  for (const name of existingDaemonNames(hostId, runDir)) await removeDaemon(name, runDir, run)
   for (const link of links.list()) if (isSpeakerLink(link)) links.remove(link.name)
 }
 

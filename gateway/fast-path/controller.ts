@@ -10,11 +10,11 @@ import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DesiredState } from '../host/desired.ts'
 import { servedNetworks } from '../uplink/link.ts'
-import { findWatcher, type Host } from './foreign-rules.ts'
+import { findForeignRule, type Host } from './foreign-rules.ts'
 import { devicesOf, planFastPath } from './plan.ts'
 
 /** The minimum interval for listing firewall rules. The store may change much more often. */
-const lookAgainMs = 2_000
+const ruleCheckMs = 2_000
 
 /** The fast path's entry in `midonet status`. `connections` counts the open connections. */
 export interface FastPathStatus {
@@ -33,15 +33,15 @@ export interface FastPathParts {
 }
 
 /** Enables, disables and removes the fast path. The gateway calls `follow` in each reconciliation. */
-export class FastPathKeeper {
+export class FastPathController {
   readonly #path: FastPath
   readonly #isWanted: boolean
   readonly #links: Links
   readonly #store: Reader
   #devices: readonly string[] = []
   #obstacle: string | undefined = 'no network has an uplink yet'
-  #watcher: string | undefined
-  #lookedAtMs = Number.NEGATIVE_INFINITY
+  #foreignRule: string | undefined
+  #checkedAtMs = Number.NEGATIVE_INFINITY
 
   constructor({ path, isWanted }: FastPathParts, links: Links, store: Reader) {
     this.#path = path
@@ -62,8 +62,8 @@ export class FastPathKeeper {
   async follow(state: DesiredState, host: Host): Promise<void> {
     if (!this.#isWanted && !this.#path.isInstalled) return
     try {
-      if (this.#isWanted && state.uplinks.length > 0) await this.#look(host)
-      this.#obstacle = this.#arrange(state)
+      if (this.#isWanted && state.uplinks.length > 0) await this.#checkRules(host)
+      this.#obstacle = this.#reconcile(state)
     } catch (error) {
       this.#obstacle = errorMessage(error)
     }
@@ -71,14 +71,14 @@ export class FastPathKeeper {
     else this.#path.shut()
   }
 
-  async #look(host: Host): Promise<void> {
-    if (performance.now() - this.#lookedAtMs < lookAgainMs) return
-    this.#watcher = await findWatcher(host)
-    this.#lookedAtMs = performance.now()
+  async #checkRules(host: Host): Promise<void> {
+    if (performance.now() - this.#checkedAtMs < ruleCheckMs) return
+    this.#foreignRule = await findForeignRule(host)
+    this.#checkedAtMs = performance.now()
   }
 
   /** Installs, updates or removes the programs. Returns the reason why new connections cannot use them, if any. */
-  #arrange(state: DesiredState): string | undefined {
+  #reconcile(state: DesiredState): string | undefined {
     const { routes, hasRules, hasIpsec } = this.#path.readRouting()
     const host = { links: this.#links.list(), addresses: this.#links.addresses(), routes }
     const devices = devicesOf(host).map(({ link }) => link)
@@ -100,10 +100,10 @@ export class FastPathKeeper {
             isTooLarge(plan),
             `the host has over ${fastLimits.ways} routes or ${fastLimits.publications} published ports`,
           ],
-          [this.#mixesSizes(state), 'networks of one router have different MTUs'],
-          [this.#watcher !== undefined, this.#watcher],
+          [this.#hasMixedMtus(state), 'networks of one router have different MTUs'],
+          [this.#foreignRule !== undefined, this.#foreignRule],
         ] as const
-      ).find(([holds]) => holds) ?? []
+      ).find(([applies]) => applies) ?? []
     this.#devices = devices.map(({ name }) => name)
     const isNeeded =
       obstacle === undefined || (state.uplinks.length > 0 && this.#path.countConnections() > 0)
@@ -116,7 +116,7 @@ export class FastPathKeeper {
   }
 
   /** Returns whether a router's networks differ in MTU. The host must then send ICMP errors to external senders. */
-  #mixesSizes({ uplinks }: DesiredState): boolean {
+  #hasMixedMtus({ uplinks }: DesiredState): boolean {
     return uplinks.some(({ id, mtu }) => {
       const router = this.#store.get('uplink', id)?.router ?? ''
       return servedNetworks(this.#store, router).some((network) => network.mtu !== mtu)

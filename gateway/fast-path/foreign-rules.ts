@@ -4,25 +4,25 @@
  */
 import { cidrsOverlap, lengthOf } from '../../topology/cidr.ts'
 import type { Run, Settings } from '../host/exec.ts'
-import type { Surroundings } from '../host/nftables.ts'
+import type { HostEnvironment } from '../host/nftables.ts'
 
 const hooks = /^type \S+ hook (prerouting|forward|postrouting|ingress|egress)\b/
-const ownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
-const ofIptables = /^ip (raw|mangle|nat|filter|security) (PREROUTING|FORWARD|POSTROUTING)$/
+const knownTables: readonly string[] = ['inet midonet', 'ip docker-bridges']
+const iptablesChain = /^ip (raw|mangle|nat|filter|security) (PREROUTING|FORWARD|POSTROUTING)$/
 
 /** Access to the host's commands and kernel settings, and the list of Docker's networks. */
 export interface Host {
   readonly run: Run
   readonly settings: Settings
-  readonly surroundings: Surroundings
+  readonly environment: HostEnvironment
 }
 
 /** Returns a description of the first third-party rule, or undefined if there is none. */
-export async function findWatcher(host: Host): Promise<string | undefined> {
+export async function findForeignRule(host: Host): Promise<string | undefined> {
   const { code, stdout } = await host.run('nft', ['-s', '-t', 'list', 'ruleset'])
   if (code !== 0) return 'nft cannot list the rules of this host'
-  const chains = busyChains(stdout)
-  const native = chains.find((name) => !ofIptables.test(name))
+  const chains = activeChains(stdout)
+  const native = chains.find((name) => !iptablesChain.test(name))
   if (native !== undefined) return `nftables has rules in ${native}`
   const tables = new Set(chains.map((name) => name.split(' ')[1] ?? ''))
   if (tables.size > 0 && !(await host.run('iptables', ['-V'])).stdout.includes('nf_tables'))
@@ -35,17 +35,19 @@ export async function findWatcher(host: Host): Promise<string | undefined> {
     for (const table of names) {
       const listed = await host.run(command, ['-w', '5', '-t', table, '-S'])
       if (listed.code !== 0) return `${command} cannot list its table ${table}`
-      const rule = listed.stdout.split('\n').find((line) => watches(line, table, host.surroundings))
+      const rule = listed.stdout
+        .split('\n')
+        .find((line) => affectsUplinks(line, table, host.environment))
       if (rule !== undefined) return `${command} has the rule -t ${table} ${rule.slice(0, 200)}`
     }
   return undefined
 }
 
 /** Returns the non-trivial third-party base chains that forwarded IPv4 traverses, as `FAMILY TABLE CHAIN`. */
-function busyChains(ruleset: string): readonly string[] {
+function activeChains(ruleset: string): readonly string[] {
   return ruleset.split(/^table /m).flatMap((text) => {
     const table = /^\S+ \S+/.exec(text)?.[0] ?? ''
-    if (!/^(ip|inet|netdev) /.test(table) || ownTables.includes(table)) return []
+    if (!/^(ip|inet|netdev) /.test(table) || knownTables.includes(table)) return []
     return [...text.matchAll(/^\tchain (\S+) \{.*\n((?:\t\t.*\n)*)/gm)].flatMap(
       ([, name, body]) => {
         const lines = (body ?? '').split('\n').map((line) => line.trim())
@@ -59,7 +61,7 @@ function busyChains(ruleset: string): readonly string[] {
 }
 
 /** Returns whether a line of `iptables -S` may affect packets between an uplink and external networks. */
-function watches(line: string, table: string, around: Surroundings): boolean {
+function affectsUplinks(line: string, table: string, environment: HostEnvironment): boolean {
   const policy = /^-P (PREROUTING|FORWARD|POSTROUTING) DROP$/.test(line)
   // MidoNet's rules exempt uplinks from the policy of the filter table.
   if (policy) return table !== 'filter'
@@ -68,8 +70,8 @@ function watches(line: string, table: string, around: Surroundings): boolean {
   if (/--comment (midonet -j ACCEPT|"midonet [a-z ]+")$/.test(line)) return false
   const rule = line.replaceAll(/"(?:[^"\\]|\\.)*"/g, '""')
   if (/ -j DOCKER(-[A-Z0-9-]+)?$| --match-set docker-/.test(rule)) return false
-  const { closed, closedSubnets = [] } = around
-  const isOthers = (subnet: string) =>
+  const { closed, closedSubnets = [] } = environment
+  const isExempt = (subnet: string) =>
     [...closedSubnets, '127.0.0.0/8'].some(
       (one) => cidrsOverlap(one, subnet) && lengthOf(one) <= lengthOf(subnet),
     )
@@ -77,6 +79,6 @@ function watches(line: string, table: string, around: Surroundings): boolean {
   return ![...rule.matchAll(/(?<!!) -([iosd]) (\S+)/g)].some(([, option, value = '']) =>
     option === 'i' || option === 'o'
       ? closed.includes(value)
-      : /\/\d+$/.test(value) && isOthers(value),
+      : /\/\d+$/.test(value) && isExempt(value),
   )
 }

@@ -15,7 +15,7 @@ const deviceKinds: readonly (string | undefined)[] = [undefined, 'veth', 'bond',
 const martians = ['0.0.0.0/8', '127.0.0.0/8', '224.0.0.0/3'].map(toCidr)
 
 /** A snapshot of the host's links, addresses and routes. */
-export interface HostNow {
+export interface HostSnapshot {
   readonly links: readonly Link[]
   /** The IPv4 addresses. The primary address of each interface precedes its other addresses. */
   readonly addresses: readonly { readonly interface: string; readonly cidr: string }[]
@@ -29,58 +29,63 @@ export interface Device {
 }
 
 /** Returns the supported interfaces that have a default route. */
-export function devicesOf({ links, addresses, routes }: HostNow): readonly Device[] {
+export function devicesOf({ links, addresses, routes }: HostSnapshot): readonly Device[] {
   return links.flatMap((link) => {
-    const isWayOut = routes.some(
+    const hasDefaultRoute = routes.some(
       ({ dst, device }) => dst.prefixLength === 0 && device === link.index,
     )
-    if (!isWayOut || link.mac === '' || !deviceKinds.includes(link.kind)) return []
-    const own = addresses.flatMap((one) => (one.interface === link.name ? [toCidr(one.cidr)] : []))
-    return own.length === 0 || link.name === 'lo' ? [] : [{ link, addresses: own }]
+    if (!hasDefaultRoute || link.mac === '' || !deviceKinds.includes(link.kind)) return []
+    const assigned = addresses.flatMap((one) =>
+      one.interface === link.name ? [toCidr(one.cidr)] : [],
+    )
+    return assigned.length === 0 || link.name === 'lo' ? [] : [{ link, addresses: assigned }]
   })
 }
 
 /** Plans the fast path. For equal prefixes, martians take precedence over uplinks, and uplinks over host routes. */
-export function planFastPath(state: DesiredState, host: HostNow): FastPlan {
+export function planFastPath(state: DesiredState, host: HostSnapshot): FastPlan {
   const devices = devicesOf(host)
-  const ways = new Map<string, Way>()
-  for (const way of [
+  const entries = new Map<string, Way>()
+  for (const entry of [
     ...martians.map((dst): Way => ({ dst, kind: 'host' })),
-    ...state.uplinks.flatMap((uplink) => waysInto(uplink, host.links)),
-    ...host.routes.flatMap((route) => wayOf(route, devices, state, host.links)),
+    ...state.uplinks.flatMap((uplink) => uplinkRoutes(uplink, host.links)),
+    ...host.routes.flatMap((route) => hostRoutes(route, devices, state, host.links)),
   ])
-    if (!ways.has(formatCidr(way.dst))) ways.set(formatCidr(way.dst), way)
-  const answering = state.publications.flatMap(({ protocol, address = '', port }) => {
+    if (!entries.has(formatCidr(entry.dst))) entries.set(formatCidr(entry.dst), entry)
+  const answering = state.portMappings.flatMap(({ protocol, address = '', port }) => {
     const inside = parseIp(address)
     return protocol === 'udp' && inside !== undefined ? [{ address: inside, port }] : []
   })
   const published = publishedOn(devices, state)
   const tunnelPorts = (state.tunnels ?? []).flatMap(({ udpPort }) => udpPort ?? [])
-  return { ways: withAstray([...ways.values()], state), published, answering, tunnelPorts }
+  return { ways: withHairpin([...entries.values()], state), published, answering, tunnelPorts }
 }
 
 /** Marks the routes to hairpin clients. These clients need SNAT to the gateway address, which only the host does. */
-function withAstray(ways: readonly Way[], { uplinks, publications }: DesiredState): readonly Way[] {
-  const publishing = new Set(publications.map((one) => one.interface))
+function withHairpin(
+  entries: readonly Way[],
+  { uplinks, portMappings }: DesiredState,
+): readonly Way[] {
+  const publishing = new Set(portMappings.map((one) => one.interface))
   const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.hairpin : []))
-  const astray = [...new Set(texts)].filter((one) => !isIpv6(one)).map(toCidr)
+  const hairpin = [...new Set(texts)].filter((one) => !isIpv6(one)).map(toCidr)
   const covers = (wide: Cidr, narrow: Cidr) =>
     wide.prefixLength <= narrow.prefixLength && contains(wide, narrow.address)
-  const longestFirst = ways.toSorted((a, b) => b.dst.prefixLength - a.dst.prefixLength)
-  const parts = astray.flatMap((dst) => {
-    const around = longestFirst.find((way) => covers(way.dst, dst))
-    const isPart = around?.kind === 'device' && around.dst.prefixLength < dst.prefixLength
-    return isPart ? [{ ...around, dst }] : []
+  const longestFirst = entries.toSorted((a, b) => b.dst.prefixLength - a.dst.prefixLength)
+  const parts = hairpin.flatMap((dst) => {
+    const covering = longestFirst.find((entry) => covers(entry.dst, dst))
+    const isPart = covering?.kind === 'device' && covering.dst.prefixLength < dst.prefixLength
+    return isPart ? [{ ...covering, dst }] : []
   })
-  return [...ways, ...parts].map((way) =>
-    way.kind === 'device' && astray.some((one) => covers(one, way.dst))
-      ? { ...way, isAstray: true }
-      : way,
+  return [...entries, ...parts].map((entry) =>
+    entry.kind === 'device' && hairpin.some((one) => covers(one, entry.dst))
+      ? { ...entry, isAstray: true }
+      : entry,
   )
 }
 
 /** Returns routes for the sources that the host accepts from an uplink and masquerades. */
-function waysInto(uplink: DesiredUplink, links: readonly Link[]): readonly Way[] {
+function uplinkRoutes(uplink: DesiredUplink, links: readonly Link[]): readonly Way[] {
   const link = links.find(({ name }) => name === uplink.datapathInterface)?.index
   if (link === undefined) return []
   const macs = {
@@ -97,7 +102,7 @@ function waysInto(uplink: DesiredUplink, links: readonly Link[]): readonly Way[]
   }))
 }
 
-function wayOf(
+function hostRoutes(
   { dst, device: index, gateway }: RouteInUse,
   devices: readonly Device[],
   { uplinks }: DesiredState,
@@ -120,13 +125,13 @@ function wayOf(
 function publishedOn(devices: readonly Device[], state: DesiredState): FastPlan['published'] {
   const all = devices.flatMap(({ addresses }) => addresses.map(({ address }) => address))
   const seen = new Set<string>()
-  return state.publications.flatMap((one) => {
+  return state.portMappings.flatMap((one) => {
     const [reach, inside] = [reachOf(one.hostAddress ?? everyAddress), parseIp(one.address ?? '')]
     if (one.protocol !== 'tcp' || !reach.ipv4 || inside === undefined) return []
     const only = parseIp(reach.address ?? '')
-    const own = all.filter((at) => (only ?? at) === at && !seen.has(`${at}:${one.hostPort}`))
-    for (const at of own) seen.add(`${at}:${one.hostPort}`)
+    const matching = all.filter((at) => (only ?? at) === at && !seen.has(`${at}:${one.hostPort}`))
+    for (const at of matching) seen.add(`${at}:${one.hostPort}`)
     const to = { address: inside, port: one.port }
-    return own.map((address) => ({ at: { address, port: one.hostPort }, to }))
+    return matching.map((address) => ({ at: { address, port: one.hostPort }, to }))
   })
 }

@@ -40,7 +40,7 @@ export interface DesiredUplink {
   readonly mtu: number
   /** The IPv6 addresses of the link, if a network behind it has IPv6. */
   readonly link6?: LinkAddresses | undefined
-  readonly own: RoutedAddresses
+  readonly routedAddresses: RoutedAddresses
   /** The ranges that are routed without NAT, sorted, each with the host's address in it. */
   readonly subnets: readonly RoutedSubnet[]
   /** The host's routes through the uplink, each with its preferred source address. */
@@ -52,7 +52,7 @@ export interface DesiredUplink {
 }
 
 /** A port mapping on the host: DNAT from a host port to an address behind an uplink. */
-export interface DesiredPublication {
+export interface DesiredPortMapping {
   readonly endpoint: string
   /** The host end of the uplink that the traffic is forwarded to. */
   readonly interface: string
@@ -78,7 +78,7 @@ export interface DesiredTunnel {
 export interface DesiredState {
   readonly tunnels?: readonly DesiredTunnel[] | undefined
   readonly uplinks: readonly DesiredUplink[]
-  readonly publications: readonly DesiredPublication[]
+  readonly portMappings: readonly DesiredPortMapping[]
 }
 
 /** Returns the desired state of `host`. The order is deterministic. */
@@ -86,16 +86,16 @@ export function desiredState(store: Reader, host: string): DesiredState {
   const uplinks = store
     .list('uplink')
     .filter((uplink) => uplink.host === host)
-    .map((uplink) => ({ uplink, own: currentModes(store, uplink) ?? nothing }))
-  const routed = uplinks.map(({ own }) => own)
+    .map((uplink) => ({ uplink, modes: currentModes(store, uplink) ?? noRoutedAddresses }))
+  const routed = uplinks.map(({ modes }) => modes)
   return {
     tunnels: tunnelsOf(store, host),
-    uplinks: uplinks.map(({ uplink, own }) => describeUplink(store, uplink, own, routed)),
-    publications: uplinks
-      .flatMap(({ uplink, own }) => {
+    uplinks: uplinks.map(({ uplink, modes }) => describeUplink(store, uplink, modes, routed)),
+    portMappings: uplinks
+      .flatMap(({ uplink, modes }) => {
         const link = linkOf(store, uplink)
         return publicationsOf(store, uplink).flatMap((one) =>
-          describePublication(store, one, link, own),
+          describePortMapping(store, one, link, modes),
         )
       })
       .sort(bySpecificAddress),
@@ -114,7 +114,7 @@ function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   })
 }
 
-const nothing: RoutedAddresses = { subnets: [], kept: [] }
+const noRoutedAddresses: RoutedAddresses = { subnets: [], kept: [] }
 
 function linkOf(store: Reader, uplink: Uplink) {
   return {
@@ -127,10 +127,10 @@ function linkOf(store: Reader, uplink: Uplink) {
 function describeUplink(
   store: Reader,
   uplink: Uplink,
-  own: RoutedAddresses,
+  routedAddresses: RoutedAddresses,
   routed: readonly RoutedAddresses[],
 ): DesiredUplink {
-  const subnets = routedRanges(store, uplink.router, own)
+  const subnets = routedRanges(store, uplink.router, routedAddresses)
   const isShared = store
     .list('uplink')
     .some(({ router, host }) => router === uplink.router && host !== uplink.host)
@@ -143,7 +143,7 @@ function describeUplink(
     hostCidr: uplink.hostAddress,
     hostMac: uplink.hostMac,
     mtu: smallestMtu(servedNetworks(store, uplink.router)),
-    own,
+    routedAddresses,
     subnets,
     routes: isShared ? sharedRoutes(store, uplink, subnets) : subnets.map(routeTo),
     isShared,
@@ -167,9 +167,9 @@ function sharedRoutes(
 ): DesiredUplink['routes'] {
   const local = endpointsOf(store, uplink)
     .flatMap(addressesOf)
-    .flatMap((own) => {
-      const found = subnets.find(({ subnet }) => isWithin(own, subnet))
-      return found === undefined ? [] : [routeTo({ ...found, subnet: hostCidr(own) })]
+    .flatMap((address) => {
+      const found = subnets.find(({ subnet }) => isWithin(address, subnet))
+      return found === undefined ? [] : [routeTo({ ...found, subnet: hostCidr(address) })]
     })
   // IPv6 source address selection would pick the gateway address, which has the longest matching prefix.
   const source = link6Of(store, uplink)?.outside
@@ -186,22 +186,22 @@ function sharedRoutes(
  * addresses are reached through the uplink's NAT, which supports only TCP and UDP, so SCTP needs a routed
  * subnet.
  */
-function describePublication(
+function describePortMapping(
   store: Reader,
   { endpoint, protocol, hostAddress, hostPort, linkPort, address, address6, port }: LinkPublication,
   link: ReturnType<typeof linkOf>,
-  own: RoutedAddresses,
-): readonly DesiredPublication[] {
-  const target = (inside: string | undefined, behind: string | undefined) => {
+  routed: RoutedAddresses,
+): readonly DesiredPortMapping[] {
+  const target = (inside: string | undefined, linkAddress: string | undefined) => {
     if (inside === undefined) return undefined
-    const isReached =
+    const isDirect =
       protocol === 'sctp'
-        ? own.subnets.some((subnet) => isWithin(inside, subnet))
-        : isRouted(store, own, endpoint, inside)
-    if (isReached) return { address: inside, port }
-    return protocol === 'sctp' || behind === undefined
+        ? routed.subnets.some((subnet) => isWithin(inside, subnet))
+        : isRouted(store, routed, endpoint, inside)
+    if (isDirect) return { address: inside, port }
+    return protocol === 'sctp' || linkAddress === undefined
       ? undefined
-      : { address: behind, port: linkPort }
+      : { address: linkAddress, port: linkPort }
   }
   const ipv4 = target(address, link.routerAddress)
   const ipv6 = target(address6, link.link6?.inside)
@@ -215,7 +215,7 @@ function describePublication(
 }
 
 /** Sorts mappings for a specific address before mappings for all addresses. */
-function bySpecificAddress(a: DesiredPublication, b: DesiredPublication): number {
+function bySpecificAddress(a: DesiredPortMapping, b: DesiredPortMapping): number {
   return (
     compareReach(a.hostAddress, b.hostAddress) ||
     a.protocol.localeCompare(b.protocol) ||
@@ -228,31 +228,34 @@ function bySpecificAddress(a: DesiredPublication, b: DesiredPublication): number
  * Returns the state `now`, plus the last known state of the uplinks that are retained although the store
  * lacks them.
  */
-export function withKept(
+export function withRetained(
   now: DesiredState,
   before: DesiredState,
-  kept: ReadonlySet<string>,
+  retained: ReadonlySet<string>,
 ): DesiredState {
-  if (kept.size === 0) return now
-  const staying = before.uplinks.filter((uplink) => kept.has(uplink.interface))
-  const isStaying = (one: DesiredPublication) =>
-    staying.some((uplink) => uplink.interface === one.interface)
+  if (retained.size === 0) return now
+  const retainedUplinks = before.uplinks.filter((uplink) => retained.has(uplink.interface))
+  const isRetained = (one: DesiredPortMapping) =>
+    retainedUplinks.some((uplink) => uplink.interface === one.interface)
   return {
     // A store that has lost the uplinks has lost the zones too, and the tunnels still exist.
     tunnels: now.tunnels?.length === 0 ? before.tunnels : now.tunnels,
-    uplinks: [...now.uplinks.filter((uplink) => !kept.has(uplink.interface)), ...staying],
-    publications: [
-      ...now.publications.filter((one) => !isStaying(one)),
-      ...before.publications.filter(isStaying),
+    uplinks: [
+      ...now.uplinks.filter((uplink) => !retained.has(uplink.interface)),
+      ...retainedUplinks,
+    ],
+    portMappings: [
+      ...now.portMappings.filter((one) => !isRetained(one)),
+      ...before.portMappings.filter(isRetained),
     ].sort(bySpecificAddress),
   }
 }
 
 /** Returns the host's UDP ports whose mapping was added, removed or changed. */
 export function changedUdpPorts(before: DesiredState, after: DesiredState): readonly number[] {
-  const targets = ({ publications }: DesiredState) =>
+  const targets = ({ portMappings }: DesiredState) =>
     new Map(
-      publications
+      portMappings
         .filter(({ protocol }) => protocol === 'udp')
         .map((p) => [
           `${p.hostAddress} ${p.hostPort} ${p.address} ${p.address6} ${p.port}`,
@@ -269,10 +272,10 @@ export function changedUdpPorts(before: DesiredState, after: DesiredState): read
 
 /** Returns the target of a TCP port that is published on the host's [::1]. */
 export function loopbackTarget(
-  { publications }: DesiredState,
+  { portMappings }: DesiredState,
   hostPort: number,
 ): { readonly host: string; readonly port: number } | undefined {
-  const found = publications.find(
+  const found = portMappings.find(
     ({ protocol, hostPort: port, hostAddress = everyAddress }) =>
       protocol === 'tcp' && port === hostPort && hostAddressesOverlap(hostAddress, loopback6),
   )

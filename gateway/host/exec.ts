@@ -8,8 +8,8 @@ export const limits = {
   commandMs: 10_000,
   outputSizeMax: 16 * 1024 * 1024,
   /** The limit on the stderr of a daemon that fails to start. `stderrDrainMs` is the wait for it after the exit. */
-  saidSizeMax: 65_536,
-  lastWordsMs: 500,
+  stderrSizeMax: 65_536,
+  stderrDrainMs: 500,
 } as const
 
 const systemPath = '/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin'
@@ -71,7 +71,7 @@ export const startDaemon: Run = (command, args) =>
     })
     let stderr = ''
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
-      stderr = (stderr + text).slice(0, limits.saidSizeMax)
+      stderr = (stderr + text).slice(0, limits.stderrSizeMax)
     })
     const end = (code: number | undefined) => {
       child.stderr.destroy()
@@ -83,7 +83,7 @@ export const startDaemon: Run = (command, args) =>
     })
     child.once('exit', (code) => {
       if (code === 0) end(0)
-      else setTimeout(() => end(code ?? 1), limits.lastWordsMs)
+      else setTimeout(() => end(code ?? 1), limits.stderrDrainMs)
     })
     child.once('close', (code) => end(code ?? 1))
   })

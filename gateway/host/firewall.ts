@@ -19,7 +19,7 @@ import {
   listFilters,
   openForward,
 } from './iptables.ts'
-import type { LanAddress, Surroundings } from './nftables.ts'
+import type { HostEnvironment, LanAddress } from './nftables.ts'
 import { dockerBridgePrefix } from './nftables.ts'
 
 /** Inspects the host's other firewalls and opens them for uplinks. */
@@ -41,10 +41,12 @@ export class Firewalls {
   }
 
   /** The properties of this host that MidoNet's rules depend on. */
-  get surroundings(): Surroundings {
+  get environment(): HostEnvironment {
     const closed = closedLinks(this.#links, this.#closed)
-    const held = this.#links.addresses().filter((one) => closed.includes(one.interface))
-    const closedSubnets = [...new Set(held.map(({ cidr }) => subnetOf(cidr)))].sort()
+    const isolatedAddresses = this.#links
+      .addresses()
+      .filter((one) => closed.includes(one.interface))
+    const closedSubnets = [...new Set(isolatedAddresses.map(({ cidr }) => subnetOf(cidr)))].sort()
     const lookalikes = this.#links
       .list()
       .map(({ name }) => name)
@@ -61,7 +63,7 @@ export class Firewalls {
    * Enables forwarding, reads the filter tables, and returns the changes. Known families are read again only
    * if `checking` is set. This allows no new traffic: call `open` after the isolated networks are protected.
    */
-  async look(families: readonly Family[], checking: boolean): Promise<readonly string[]> {
+  async inspect(families: readonly Family[], checking: boolean): Promise<readonly string[]> {
     const isNew = families.some((family) => !this.#opened?.includes(family))
     this.#tables = new Map()
     if (!checking && !isNew) return []

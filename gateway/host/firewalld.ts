@@ -11,14 +11,14 @@ import type { Run } from './exec.ts'
 const uplinks = { named: 'mu+', matched: '"mu*"' } as const
 
 /** The result of opening firewalld for uplinks. */
-export interface Opened {
+export interface OpenResult {
   readonly changed: boolean
   /** Set if the operator has to run firewall-cmd on the host. */
   readonly problem?: Problem
 }
 
 /** Adds uplinks to a zone unless they are already in one. Does nothing without firewalld. */
-export async function openFirewalld(run: Run): Promise<Opened> {
+export async function openFirewalld(run: Run): Promise<OpenResult> {
   const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
   if (code !== 0 || stdout.includes(uplinks.matched)) return { changed: false }
   const zones = await run('firewall-cmd', ['--get-zones'])
@@ -39,10 +39,10 @@ export async function openFirewalld(run: Run): Promise<Opened> {
 export async function closeFirewalld(run: Run): Promise<void> {
   const { code, stdout } = await run('nft', ['-t', 'list', 'table', 'inet', 'firewalld'])
   if (code !== 0 || !stdout.includes(uplinks.matched)) return
-  const asked = `--get-zone-of-interface=${uplinks.named}`
-  const lasting = await run('firewall-cmd', ['--permanent', asked])
-  const zone = await run('firewall-cmd', [asked])
-  if (lasting.code === 0 || zone.code !== 0) return
+  const query = `--get-zone-of-interface=${uplinks.named}`
+  const permanent = await run('firewall-cmd', ['--permanent', query])
+  const zone = await run('firewall-cmd', [query])
+  if (permanent.code === 0 || zone.code !== 0) return
   const name = zone.stdout.trim()
   await run('firewall-cmd', [`--zone=${name}`, `--remove-interface=${uplinks.named}`])
 }

@@ -40,14 +40,14 @@ export class UplinkCollector {
   }
 
   /** Returns the host ends of the uplinks that appear unused but must be retained until an operator confirms. */
-  kept(reader: Reader, links: Links): ReadonlySet<string> {
+  retained(reader: Reader, links: Links): ReadonlySet<string> {
     const needed = new Set(
       [...routersServed(reader)].map((router) => interfaceFor(this.#host, router)),
     )
     for (const name of needed) this.#removed.delete(name)
-    const own = reader.list('uplink').filter(({ host }) => host === this.#host)
+    const localUplinks = reader.list('uplink').filter(({ host }) => host === this.#host)
     const existing = new Set([
-      ...own.map((uplink) => uplink.interface),
+      ...localUplinks.map((uplink) => uplink.interface),
       ...links.list().flatMap((link) => (isUplinkEnd(link) ? [link.name] : [])),
     ])
     const unproven = [...existing].filter((name) => !needed.has(name) && !this.#removed.has(name))

@@ -19,12 +19,12 @@ export function ensureInterfaces(
   links: Links,
   settings: Settings,
   state: DesiredState,
-  kept: ReadonlySet<string>,
+  retained: ReadonlySet<string>,
 ): readonly string[] {
   const changes = state.uplinks.flatMap((uplink) => ensureUplink(links, settings, uplink))
   const wanted = new Set(state.uplinks.map((uplink) => uplink.interface))
   for (const link of links.list()) {
-    if (!isUplinkEnd(link) || wanted.has(link.name) || kept.has(link.name)) continue
+    if (!isUplinkEnd(link) || wanted.has(link.name) || retained.has(link.name)) continue
     links.remove(link.name)
     changes.push(`${link.name}: removed, no router needs it`)
   }
@@ -35,28 +35,28 @@ export function ensureInterfaces(
  * Returns the subnets that conflict with a network of the host, each with that network's interface. A route
  * to the containers in such a subnet would disconnect the host from that network.
  */
-export function contestedSubnets(
+export function conflictingSubnets(
   links: Links,
   uplinks: readonly { readonly interface: string; readonly subnets: readonly string[] }[],
 ): ReadonlyMap<string, string> {
-  const speaks6 = uplinks.some(({ subnets }) => subnets.some(isIpv6))
+  const hasIpv6 = uplinks.some(({ subnets }) => subnets.some(isIpv6))
   // Catch-all routes do not identify a network. Examples are ::/0, 2000::/3, and the 0.0.0.0/1 of a VPN.
-  const routes = [...links.routes(), ...(speaks6 ? links.routes6() : [])].filter(
+  const routes = [...links.routes(), ...(hasIpv6 ? links.routes6() : [])].filter(
     ({ dst }) => !/\/[01]$|:\/3$/.test(dst),
   )
   const others = routes.filter((route) => !/^m[bnpu][0-9a-f]{11}$/.test(route.interface ?? ''))
-  const contested = new Map<string, string>()
-  for (const { interface: own, subnets } of uplinks)
+  const conflicts = new Map<string, string>()
+  for (const { interface: uplinkName, subnets } of uplinks)
     for (const subnet of subnets) {
       // An existing route through the uplink takes precedence.
-      if (routes.some((route) => route.interface === own && route.dst === subnet)) continue
+      if (routes.some((route) => route.interface === uplinkName && route.dst === subnet)) continue
       const other = others.find(
         ({ dst, gateway }) =>
           dst === subnet || (gateway === undefined && cidrsOverlap(dst, subnet)),
       )
-      if (other !== undefined) contested.set(subnet, other.interface ?? 'none')
+      if (other !== undefined) conflicts.set(subnet, other.interface ?? 'none')
     }
-  return contested
+  return conflicts
 }
 
 /** Removes all uplinks from the kernel, with their addresses and routes. */
@@ -110,17 +110,18 @@ function ensureAddresses(links: Links, uplink: DesiredUplink, note: (what: strin
   const gateways = uplink.subnets.flatMap(({ gateway }) =>
     gateway === undefined ? [] : [hostCidr(gateway)],
   )
-  const own6 = link6 === undefined ? [] : [cidr6Of(link6.outside)]
-  const wanted = new Set([uplink.hostCidr, ...own6, ...gateways])
-  const held = [...links.addresses(), ...(link6 === undefined ? [] : links.addresses6())].flatMap(
-    (one) => (one.interface === uplink.interface ? [one.cidr] : []),
-  )
+  const linkCidrs6 = link6 === undefined ? [] : [cidr6Of(link6.outside)]
+  const wanted = new Set([uplink.hostCidr, ...linkCidrs6, ...gateways])
+  const existing = [
+    ...links.addresses(),
+    ...(link6 === undefined ? [] : links.addresses6()),
+  ].flatMap((one) => (one.interface === uplink.interface ? [one.cidr] : []))
   for (const cidr of wanted) {
-    if (held.includes(cidr)) continue
+    if (existing.includes(cidr)) continue
     links.addAddress(uplink.interface, cidr)
     note(`address ${cidr} added`)
   }
-  for (const cidr of held) {
+  for (const cidr of existing) {
     if (wanted.has(cidr) || !/[.]\d+\/32$|\/128$/.test(cidr)) continue
     links.removeAddress(uplink.interface, cidr)
     note(`address ${cidr} removed`)
@@ -138,16 +139,16 @@ function ensureMtu(links: Links, uplink: DesiredUplink, note: (what: string) => 
 function ensureRoutes(links: Links, uplink: DesiredUplink, note: (what: string) => void): void {
   const { routerAddress, link6, interface: name } = uplink
   const all = [...links.routes(), ...(link6 === undefined ? [] : links.routes6())]
-  const held = all.filter((route) => route.interface === name)
+  const existing = all.filter((route) => route.interface === name)
   const gatewayTo = (dst: string) => (isIpv6(dst) ? link6?.inside : routerAddress)
   for (const { dst, source } of uplink.routes) {
     const gateway = gatewayTo(dst)
-    const found = held.find((route) => route.dst === dst && route.gateway === gateway)
+    const found = existing.find((route) => route.dst === dst && route.gateway === gateway)
     if (found !== undefined && found.source === source) continue
     links.setRoute({ dst, gateway, interface: name, ...(source !== undefined && { source }) })
     note(`route to ${dst} set`)
   }
-  for (const route of held) {
+  for (const route of existing) {
     // Routes with another gateway or none belong to other software or to the kernel.
     if (route.gateway === undefined || route.gateway !== gatewayTo(route.dst)) continue
     if (uplink.routes.some(({ dst }) => dst === route.dst)) continue

@@ -92,17 +92,19 @@ export function closedLinks(links: Links, named: readonly string[]): readonly st
 
 /** Returns MidoNet's rules for a table, in the format of its listing. `others` are Docker's bridges. */
 function wantedRules({ lines }: FilterTable, others: readonly string[]): readonly string[] {
-  if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => refusesRest(line, lines)))
+  if (!lines.includes('-P FORWARD DROP') && !lines.some((line) => rejectsRest(line, lines)))
     return []
   // If Docker filters its bridges in another table, it adds no exceptions to a DROP policy that MidoNet set.
   const guarded = lines.includes(policyMark) ? others : []
   return ['mu+', ...guarded].flatMap((name) =>
-    ['-i', '-o'].map((way) => `-A FORWARD ${way} ${name} ${comment.join(' ')} -j ACCEPT`),
+    ['-i', '-o'].map(
+      (direction) => `-A FORWARD ${direction} ${name} ${comment.join(' ')} -j ACCEPT`,
+    ),
   )
 }
 
 /** Returns whether a FORWARD rule rejects all remaining traffic. ufw does that in a separate chain. */
-function refusesRest(line: string, lines: readonly string[]): boolean {
+function rejectsRest(line: string, lines: readonly string[]): boolean {
   if (/^-A FORWARD -j (DROP|REJECT)\b/.test(line)) return true
   const isReached = lines.some((one) => one.startsWith('-A ufw-reject-forward -j '))
   return isReached && line === '-A FORWARD -j ufw-reject-forward'
@@ -120,7 +122,7 @@ export async function enableForwarding(
 ): Promise<boolean> {
   const { command, forwarding } = families[family]
   if (settings.read(forwarding) !== '0') return false
-  if (family === 6) keepAdvertised(settings, interfaces)
+  if (family === 6) preserveAcceptRa(settings, interfaces)
   const { code } = await run(command, ['-w', '5', '-P', 'FORWARD', 'DROP'])
   const mark = ['-A', 'FORWARD', '-m', 'comment', '--comment', policyComment]
   if (code === 0) await run(command, ['-w', '5', ...mark])
@@ -133,7 +135,7 @@ export async function enableForwarding(
  * Sets accept_ra to 2 on the interfaces that accepted router advertisements. Otherwise the host would ignore
  * them once forwarding is enabled.
  */
-function keepAdvertised(settings: Settings, interfaces: readonly string[]): void {
+function preserveAcceptRa(settings: Settings, interfaces: readonly string[]): void {
   for (const name of ['default', ...interfaces]) {
     const advertised = `net/ipv6/conf/${name}/accept_ra`
     if (settings.read(advertised) === '1') settings.write(advertised, '2')
@@ -146,31 +148,35 @@ export async function openForward(
   family: Family,
   tables: readonly FilterTable[],
 ): Promise<boolean> {
-  const isOurs = tables.some(({ lines }) => lines.includes(policyMark))
-  const others = isOurs
+  const ownsPolicy = tables.some(({ lines }) => lines.includes(policyMark))
+  const others = ownsPolicy
     ? [...closedInterfaces(tables), ...(await bridgesInNftables(run, family))]
     : []
   let hasChanged = false
   for (const table of tables)
-    if (await arrange(run, table, wantedRules(table, [...new Set(others)]))) hasChanged = true
+    if (await placeRules(run, table, wantedRules(table, [...new Set(others)]))) hasChanged = true
   return hasChanged
 }
 
 /** Puts MidoNet's rules last, or just before a rule that rejects the rest. Returns whether anything changed. */
-async function arrange(run: Run, table: FilterTable, wanted: readonly string[]): Promise<boolean> {
+async function placeRules(
+  run: Run,
+  table: FilterTable,
+  wanted: readonly string[],
+): Promise<boolean> {
   const { lines } = table
   const forward = lines.filter((line) => line.startsWith('-A FORWARD '))
-  const last = forward.findIndex((line) => refusesRest(line, lines))
+  const last = forward.findIndex((line) => rejectsRest(line, lines))
   const end = last < 0 ? forward.length : last
-  const found = ownRules(table)
+  const found = managedRules(table)
   const placed = forward.slice(Math.max(0, end - wanted.length), end)
   if (found.length === wanted.length && wanted.every((rule) => placed.includes(rule))) return false
   // Unreachable rules are deleted before the insertion, because `-D` deletes the first of two equal rules.
-  const isVain = (rule: string) => last >= 0 && forward.indexOf(rule) > last
-  const vain = found.filter(isVain)
-  for (const rule of vain) await change(run, table, '-D', rule)
+  const isUnreachable = (rule: string) => last >= 0 && forward.indexOf(rule) > last
+  const unreachable = found.filter(isUnreachable)
+  for (const rule of unreachable) await change(run, table, '-D', rule)
   for (const [at, rule] of wanted.entries()) await change(run, table, '-I', rule, end + at + 1)
-  for (const rule of found) if (!isVain(rule)) await change(run, table, '-D', rule)
+  for (const rule of found) if (!isUnreachable(rule)) await change(run, table, '-D', rule)
   return true
 }
 
@@ -178,10 +184,10 @@ async function arrange(run: Run, table: FilterTable, wanted: readonly string[]):
 export async function closeForward(run: Run, settings: Settings): Promise<void> {
   for (const family of [4, 6] as const)
     for (const table of await listFilters(run, settings, family))
-      for (const rule of ownRules(table)) await change(run, table, '-D', rule)
+      for (const rule of managedRules(table)) await change(run, table, '-D', rule)
 }
 
-function ownRules({ lines }: FilterTable): readonly string[] {
+function managedRules({ lines }: FilterTable): readonly string[] {
   const end = ` ${comment.join(' ')} -j ACCEPT`
   return lines.filter(
     (line) => /^-A (DOCKER-USER|FORWARD) -[io] \S+ /.test(line) && line.endsWith(end),
@@ -202,15 +208,15 @@ async function change(
   { command }: FilterTable,
   verb: '-I' | '-D',
   rule: string,
-  place?: number,
+  position?: number,
 ): Promise<void> {
   const [, chain = '', ...rest] = rule.split(' ')
-  const words = [verb, chain, ...(place === undefined ? [] : [String(place)]), ...rest]
-  const { code, stderr } = await run(command, ['-w', '5', ...words])
+  const args = [verb, chain, ...(position === undefined ? [] : [String(position)]), ...rest]
+  const { code, stderr } = await run(command, ['-w', '5', ...args])
   if (code === 0) return
   const reason = stderr.trim().slice(0, 200)
   throw new GatewayError(
     'COMMAND_FAILED',
-    `${command} ${words.join(' ')} failed: ${reason}; egress and published ports may not work`,
+    `${command} ${args.join(' ')} failed: ${reason}; egress and published ports may not work`,
   )
 }

@@ -7,7 +7,7 @@ import { createHash } from 'node:crypto'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
 import { everyAddress, loopback6, reachOf } from '../../topology/published.ts'
 import { GatewayError } from '../error.ts'
-import type { DesiredPublication, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
+import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import type { CommandResult, Run } from './exec.ts'
 
 /** The nft pattern for the host ends of all uplinks. */
@@ -23,7 +23,7 @@ export interface LanAddress {
 }
 
 /** The properties of the host, other than its uplinks, that the rules depend on. */
-export interface Surroundings {
+export interface HostEnvironment {
   /** The interfaces of other container networks. */
   readonly closed: readonly string[]
   /** The interfaces that have the name prefix of Docker's bridges but are not in `closed`. */
@@ -36,14 +36,14 @@ export interface Surroundings {
 /** Returns the table as input for `nft -f -`. */
 export function renderRuleset(
   state: DesiredState,
-  { closed, lookalikes = [], closedSubnets = [], lan }: Surroundings,
+  { closed, lookalikes = [], closedSubnets = [], lan }: HostEnvironment,
 ): string {
   const { tunnels = [] } = state
   const chains = [
     chain('guard', 'type filter hook prerouting priority raw', [
       ...tunnelJumps(tunnels),
       ...byUplink('iifname', 'from', state.uplinks),
-      ...broadcastRules(state.publications, lan),
+      ...broadcastRules(state.portMappings, lan),
     ]),
     ...state.uplinks.map((uplink) =>
       chain(`from_${uplink.interface}`, undefined, guardRules(uplink)),
@@ -61,7 +61,7 @@ export function renderRuleset(
       `ip6 daddr ${loopback6} return`,
       'fib daddr type local jump publish',
     ]),
-    chain('publish', undefined, state.publications.flatMap(publicationRules)),
+    chain('publish', undefined, state.portMappings.flatMap(portMappingRules)),
     chain('forward', 'type filter hook forward priority filter', forwardRules(closed, lookalikes)),
     ...(closedSubnets.length === 0 ? [] : neighborChains(state.uplinks, closedSubnets)),
     chain('postrouting', 'type nat hook postrouting priority srcnat', [
@@ -117,10 +117,10 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
  * published port.
  */
 function broadcastRules(
-  publications: readonly DesiredPublication[],
+  mappings: readonly DesiredPortMapping[],
   lan: readonly LanAddress[],
 ): readonly string[] {
-  const ports = publications.flatMap(({ protocol, hostAddress, hostPort, address }) =>
+  const ports = mappings.flatMap(({ protocol, hostAddress, hostPort, address }) =>
     protocol === 'udp' && hostAddress === undefined && address !== undefined ? [hostPort] : [],
   )
   if (ports.length === 0) return []
@@ -132,8 +132,8 @@ function broadcastRules(
   )
 }
 
-function publicationRules(publication: DesiredPublication): readonly string[] {
-  const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = publication
+function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
+  const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = mapping
   // The agent proxies connections to ::1 itself, because replies to ::1 cannot arrive from a link.
   if (hostAddress === loopback6) return []
   const one = reachOf(hostAddress ?? everyAddress).address
@@ -157,8 +157,8 @@ function setOf(names: readonly string[]): string {
 
 /** Also matches a bridge that Docker has just created, which is not in `closed` until the next check. */
 function newBridges(match: 'iifname' | 'oifname', lookalikes: readonly string[]): string {
-  const kept = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
-  return `${match} "${dockerBridgePrefix}*"${kept}`
+  const exception = lookalikes.length === 0 ? '' : ` ${match} != ${setOf(lookalikes)}`
+  return `${match} "${dockerBridgePrefix}*"${exception}`
 }
 
 /**
@@ -234,8 +234,10 @@ function masqueradeRules(uplinks: readonly DesiredUplink[]): readonly string[] {
   ])
   const [ip, ip6] = byFamily(all)
   const out = `counter masquerade ${comment('egress')}`
-  return Object.entries({ ip, ip6 }).flatMap(([word, own]) =>
-    own.length === 0 ? [] : [`oifname != ${anyUplink} ${word} saddr { ${own.join(', ')} } ${out}`],
+  return Object.entries({ ip, ip6 }).flatMap(([keyword, sources]) =>
+    sources.length === 0
+      ? []
+      : [`oifname != ${anyUplink} ${keyword} saddr { ${sources.join(', ')} } ${out}`],
   )
 }
 
@@ -247,15 +249,15 @@ function hostRules(uplink: DesiredUplink): readonly string[] {
   const { link6, isShared, hairpin } = uplink
   const [hairpin4, hairpin6] = byFamily(hairpin)
   return [
-    ...underGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
-    ...(isShared ? directly(uplink) : []),
+    ...snatToGateway(uplink, 4, 'ip saddr 127.0.0.0/8'),
+    ...(isShared ? localSourceRules(uplink) : []),
     // Hairpin NAT: replies must return through the host, which applied DNAT to the request.
     ...(hairpin4.length === 0
       ? []
-      : underGateway(uplink, 4, `ct status dnat ip saddr { ${hairpin4.join(', ')} }`)),
+      : snatToGateway(uplink, 4, `ct status dnat ip saddr { ${hairpin4.join(', ')} }`)),
     ...(hairpin6.length === 0 || link6 === undefined
       ? []
-      : underGateway(uplink, 6, `ct status dnat ip6 saddr { ${hairpin6.join(', ')} }`)),
+      : snatToGateway(uplink, 6, `ct status dnat ip6 saddr { ${hairpin6.join(', ')} }`)),
   ]
 }
 
@@ -264,12 +266,12 @@ function hostRules(uplink: DesiredUplink): readonly string[] {
  * before the masquerading of those networks, which would use the link address.
  */
 function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly string[]): string[] {
-  const asked = `ct status dnat ip saddr { ${byFamily(subnets)[0].join(', ')} }`
+  const match = `ct status dnat ip saddr { ${byFamily(subnets)[0].join(', ')} }`
   const hook = 'type nat hook postrouting priority srcnat - 5'
   return [
     chain('neighbors', hook, byUplink('oifname', 'neighbors', uplinks)),
     ...uplinks.map((uplink) =>
-      chain(`neighbors_${uplink.interface}`, undefined, underGateway(uplink, 4, asked)),
+      chain(`neighbors_${uplink.interface}`, undefined, snatToGateway(uplink, 4, match)),
     ),
   ]
 }
@@ -278,19 +280,19 @@ function neighborChains(uplinks: readonly DesiredUplink[], subnets: readonly str
  * Returns SNAT rules for a condition: to the gateway address for routed subnets, and otherwise to the link
  * address.
  */
-function underGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): readonly string[] {
+function snatToGateway(uplink: DesiredUplink, family: 4 | 6, condition: string): readonly string[] {
   const { router, subnets } = uplink
-  const word = family === 4 ? 'ip' : 'ip6'
+  const keyword = family === 4 ? 'ip' : 'ip6'
   const rules = subnets.flatMap(({ subnet, gateway }) => {
     if (gateway === undefined || isIpv6(subnet) !== (family === 6)) return []
-    const action = `counter snat ${word} to ${gateway} ${comment(`host to ${router}`)}`
-    return [`${condition} ${word} daddr ${subnet} ${action}`]
+    const action = `counter snat ${keyword} to ${gateway} ${comment(`host to ${router}`)}`
+    return [`${condition} ${keyword} daddr ${subnet} ${action}`]
   })
-  return [...rules, `${condition} ${underLink(uplink, family)}`]
+  return [...rules, `${condition} ${snatToLink(uplink, family)}`]
 }
 
 /** Returns the SNAT action for the link address. For IPv6, `masquerade` would pick the gateway address instead. */
-function underLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
+function snatToLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
   const action = family === 4 ? 'masquerade' : `snat ip6 to ${link6?.outside}`
   return `counter ${action} ${comment(`host to ${router}`)}`
 }
@@ -299,18 +301,18 @@ function underLink({ router, link6 }: DesiredUplink, family: 4 | 6): string {
  * Returns SNAT rules for the host's connections to containers from a source address other than that of its
  * routes. Without them, a container on another host would send its replies to that other host.
  */
-function directly(uplink: DesiredUplink): readonly string[] {
+function localSourceRules(uplink: DesiredUplink): readonly string[] {
   const { subnets, link6 } = uplink
   const [ipv4, ipv6] = byFamily(subnets.flatMap(({ gateway }) => gateway ?? []).map(hostCidr))
   const families: readonly (4 | 6)[] = link6 === undefined ? [4] : [4, 6]
   return families.map((family) => {
-    const [word, gateways] = family === 4 ? ['ip', ipv4] : ['ip6', [...ipv6, 'fe80::/10']]
+    const [keyword, gateways] = family === 4 ? ['ip', ipv4] : ['ip6', [...ipv6, 'fe80::/10']]
     const others =
       gateways.length === 0
         ? `meta nfproto ipv${family}`
-        : `${word} saddr != { ${gateways.join(', ')} }`
-    const asked = 'fib saddr type local ct status & dnat != dnat'
-    return `${others} ${asked} ${underLink(uplink, family)}`
+        : `${keyword} saddr != { ${gateways.join(', ')} }`
+    const match = 'fib saddr type local ct status & dnat != dnat'
+    return `${others} ${match} ${snatToLink(uplink, family)}`
   })
 }
 

@@ -12,7 +12,7 @@ import type { EgressMode } from '../../topology/schema/docker.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { uplinkChains, withoutEgress } from '../../topology/uplink.ts'
 import { egressSubnets } from './link.ts'
-import { leavesByProvider, uplinkRouters } from './select.ts'
+import { egressesViaProvider, uplinkRouters } from './select.ts'
 
 /** An endpoint address whose mode differs from its subnet's, because the subnet changed after it started. */
 export interface EndpointEgress {
@@ -78,7 +78,7 @@ export function networkEgress(reader: Reader, host: string) {
     const subnets = routed.get(router)
     if (subnets === undefined) return []
     // A tenant that leaves through its provider is translated on the link between the two routers.
-    const isTranslated = network.provider !== undefined && leavesByProvider(reader, router)
+    const isTranslated = network.provider !== undefined && egressesViaProvider(reader, router)
     return egressSubnets(network).map(({ subnet }) => ({
       subnet,
       mode: !isTranslated && subnets.includes(subnetOf(subnet)) ? 'routed' : 'nat',
@@ -99,12 +99,12 @@ function modesFromRules(reader: Reader, id: string): RoutedAddresses | undefined
         src: rule.condition?.src?.is ?? '0.0.0.0/0',
       }))
   }
-  const kept = (['routed', 'nat'] as const).flatMap((mode) =>
+  const overrides = (['routed', 'nat'] as const).flatMap((mode) =>
     [...read(mode), ...read(`${mode}6`)].map(({ key, src }) => ({
       endpoint: key,
       address: addressOf(src),
       mode,
     })),
   )
-  return { subnets: read('subnet').map(({ src }) => src), kept }
+  return { subnets: read('subnet').map(({ src }) => src), kept: overrides }
 }

@@ -14,8 +14,8 @@ export function servedNetworks(reader: Reader, router: string): readonly Network
 /** Returns whether a network uses an uplink. A tenant network needs an IPv4 subnet for that. */
 export function isServed(network: Network): boolean {
   if (network.internal || network.gatewayMode !== 'virtual') return false
-  const leavesBy6 = network.subnets6.some(({ gateway }) => gateway !== undefined)
-  return network.subnets.length > 0 || (leavesBy6 && network.provider === undefined)
+  const hasIpv6Egress = network.subnets6.some(({ gateway }) => gateway !== undefined)
+  return network.subnets.length > 0 || (hasIpv6Egress && network.provider === undefined)
 }
 
 /** Returns the host's address on the link. */

@@ -32,7 +32,7 @@ export interface LinkPublication {
   readonly port: number
 }
 
-interface Unplaced extends Omit<LinkPublication, 'linkPort'> {
+interface UnassignedMapping extends Omit<LinkPublication, 'linkPort'> {
   readonly host: string
   readonly router: string
 }
@@ -45,22 +45,22 @@ export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPub
       .filter((network) => uplinkOf(network) === uplink.router)
       .map(({ id }) => id),
   )
-  const wanted = [...describeAll(reader, networks, uplink.host), ...balancedBy(reader, uplink)]
-  const placed = place(wanted, ({ hostAddress, hostPort }) =>
+  const wanted = [...describeAll(reader, networks, uplink.host), ...vipMappings(reader, uplink)]
+  const assigned = assignLinkPorts(wanted, ({ hostAddress, hostPort }) =>
     hostAddress === undefined ? hostPort : hashedPort(`${hostAddress} ${hostPort}`),
   )
-  return placed.flatMap((one): LinkPublication[] => {
+  return assigned.flatMap((one): LinkPublication[] => {
     if (one.router === uplink.router) return [one]
     // A tenant's container is reached through a second DNAT, on the tenant link.
     const address = tenantAddressOf(reader, one.router)
-    const next = tenantPublicationsOf(reader, one.router).find((other) => isSame(one, other))
+    const next = tenantPortMappingsOf(reader, one.router).find((other) => isSame(one, other))
     if (address === undefined || next === undefined || one.address === undefined) return []
     return [{ ...one, address, address6: undefined, port: next.linkPort }]
   })
 }
 
 /** Returns the port mappings for the VIPs of the router's load balancer. They exist on every host. */
-function balancedBy(reader: Reader, { router, host }: Uplink): readonly Unplaced[] {
+function vipMappings(reader: Reader, { router, host }: Uplink): readonly UnassignedMapping[] {
   const balancer = reader.list('loadBalancer').find((one) => one.router === router && one.adminUp)
   if (balancer === undefined) return []
   return reader
@@ -82,20 +82,20 @@ function balancedBy(reader: Reader, { router, host }: Uplink): readonly Unplaced
 }
 
 /** Returns the port mappings of a tenant router's containers on all hosts. */
-export function tenantPublicationsOf(reader: Reader, router: string): readonly Placed[] {
+export function tenantPortMappingsOf(reader: Reader, router: string): readonly AssignedMapping[] {
   const networks = reader.list('network').filter((one) => isServed(one) && one.router === router)
   const ids = new Set(networks.map(({ id }) => id))
-  const isFour = ({ hostAddress = everyAddress }: Unplaced) => reachOf(hostAddress).ipv4
+  const isIpv4 = ({ hostAddress = everyAddress }: UnassignedMapping) => reachOf(hostAddress).ipv4
   // All hosts share the link, so the link port is derived from the host too.
-  return place(
-    describeAll(reader, ids, undefined).filter(isFour),
+  return assignLinkPorts(
+    describeAll(reader, ids, undefined).filter(isIpv4),
     ({ host, hostAddress, hostPort }) => hashedPort(`${host} ${hostAddress} ${hostPort}`),
   )
 }
 
-type Placed = Unplaced & LinkPublication
+type AssignedMapping = UnassignedMapping & LinkPublication
 
-function isSame(a: Placed, b: Placed): boolean {
+function isSame(a: AssignedMapping, b: AssignedMapping): boolean {
   return (
     a.endpoint === b.endpoint &&
     a.protocol === b.protocol &&
@@ -108,36 +108,36 @@ function describeAll(
   reader: Reader,
   networks: ReadonlySet<string>,
   host: string | undefined,
-): readonly Unplaced[] {
+): readonly UnassignedMapping[] {
   return reader
     .list('endpoint')
     .filter((one) => networks.has(one.network) && (host === undefined || one.host === host))
-    .flatMap(({ id: endpoint, host: own, network, publications, ...addresses }) =>
-      publications.flatMap((publication): Unplaced[] => {
-        const { protocol, hostPort, port } = publication
+    .flatMap(({ id: endpoint, host: endpointHost, network, publications, ...addresses }) =>
+      publications.flatMap((mapping): UnassignedMapping[] => {
+        const { protocol, hostPort, port } = mapping
         const router = reader.get('network', network)?.router
-        const served = serve(publication, addresses)
-        if (router === undefined || served === undefined) return []
-        return [{ endpoint, host: own, router, protocol, hostPort, port, ...served }]
+        const targets = targetsOf(mapping, addresses)
+        if (router === undefined || targets === undefined) return []
+        return [{ endpoint, host: endpointHost, router, protocol, hostPort, port, ...targets }]
       }),
     )
     .sort(bySpecificAddress)
 }
 
 /** Returns the addresses of an endpoint that a port mapping targets, or undefined if no address family matches. */
-function serve(
+function targetsOf(
   { hostAddress }: Publication,
   addresses: Pick<Endpoint, 'address' | 'address6'>,
-): Pick<Unplaced, 'hostAddress' | 'address' | 'address6'> | undefined {
+): Pick<UnassignedMapping, 'hostAddress' | 'address' | 'address6'> | undefined {
   const reach = reachOf(hostAddress)
   // The agent proxies connections to ::1 itself, so the target may be of either family.
-  const isFour = reach.ipv4 || hostAddress === loopback6
-  const address = isFour && addresses.address ? addressOf(addresses.address) : undefined
+  const isIpv4 = reach.ipv4 || hostAddress === loopback6
+  const address = isIpv4 && addresses.address ? addressOf(addresses.address) : undefined
   const address6 = reach.ipv6 ? addresses.address6?.split('/')[0] : undefined
   if (address === undefined && address6 === undefined) return undefined
-  const isEvery = hostAddress === '' || hostAddress === everyAddress
+  const isWildcard = hostAddress === '' || hostAddress === everyAddress
   return {
-    hostAddress: isEvery ? undefined : hostAddress,
+    hostAddress: isWildcard ? undefined : hostAddress,
     address,
     ...(address6 !== undefined && { address6 }),
   }
@@ -147,9 +147,12 @@ function serve(
  * Assigns link ports. The same port on two host addresses needs two link ports. Except after a collision, a
  * link port depends only on its mapping, so it stays the same when other mappings are added or removed.
  */
-function place(wanted: readonly Unplaced[], prefer: (one: Unplaced) => number): readonly Placed[] {
+function assignLinkPorts(
+  wanted: readonly UnassignedMapping[],
+  prefer: (one: UnassignedMapping) => number,
+): readonly AssignedMapping[] {
   const taken = new Set<string>()
-  const ports = new Map<Unplaced, number>()
+  const ports = new Map<UnassignedMapping, number>()
   // Mappings for all addresses are assigned first, so that their link port equals their host port.
   for (const one of [...wanted].reverse()) {
     let port = prefer(one)
@@ -165,7 +168,7 @@ function hashedPort(text: string): number {
 }
 
 /** Sorts mappings for a specific address before mappings for all addresses. */
-function bySpecificAddress(a: Unplaced, b: Unplaced): number {
+function bySpecificAddress(a: UnassignedMapping, b: UnassignedMapping): number {
   return (
     compareReach(a.hostAddress, b.hostAddress) ||
     a.protocol.localeCompare(b.protocol) ||

@@ -29,7 +29,7 @@ export const limits = {
    * The maximum number of endpoints with an individual mode. It exceeds a host's capacity and bounds rule
    * positions.
    */
-  kept: 8_000,
+  overrides: 8_000,
 } as const
 
 /** A routed range behind a router, with its gateway address, which is assigned to the host. */
@@ -50,24 +50,24 @@ export function unsharedSubnets(reader: Reader, router: string): readonly string
     .list('network')
     .filter((network) => isServed(network) && uplinkOf(network) === network.router)
     .flatMap((network) => egressSubnets(network).map((one) => ({ router: network.router, ...one })))
-  const own = all.filter((one) => one.router === router)
+  const routerSubnets = all.filter((one) => one.router === router)
   const others = all.filter((one) => one.router !== router)
   const routed = routedSubnets(reader, all)
   const othersRouted = routed.filter((one) => one.router !== router)
-  const overlapsAny = (list: readonly RoutersSubnet[], subnet: string) =>
+  const overlapsAny = (list: readonly RouterSubnet[], subnet: string) =>
     list.some((other) => cidrsOverlap(subnet, other.subnet))
   const unshared = [
-    ...own.filter(({ subnet }) => !overlapsAny(others, subnet)),
+    ...routerSubnets.filter(({ subnet }) => !overlapsAny(others, subnet)),
     // A network takes precedence over a route that overlaps it.
     ...routed.filter(
-      ({ router: whose, subnet }) =>
-        whose === router && !overlapsAny(all, subnet) && !overlapsAny(othersRouted, subnet),
+      ({ router: owner, subnet }) =>
+        owner === router && !overlapsAny(all, subnet) && !overlapsAny(othersRouted, subnet),
     ),
   ]
   return [...new Set(unshared.map(({ subnet }) => subnetOf(subnet)))].sort()
 }
 
-interface RoutersSubnet extends Subnet {
+interface RouterSubnet extends Subnet {
   readonly router?: string | undefined
 }
 
@@ -75,11 +75,8 @@ interface RoutersSubnet extends Subnet {
  * Returns the subnets behind containers, such as the clients of a VPN server. They are the destinations of
  * routes whose next hop is in a network of the router, and they use that network's gateway.
  */
-function routedSubnets(
-  reader: Reader,
-  networks: readonly RoutersSubnet[],
-): readonly RoutersSubnet[] {
-  const byRouter = new Map<string | undefined, RoutersSubnet[]>()
+function routedSubnets(reader: Reader, networks: readonly RouterSubnet[]): readonly RouterSubnet[] {
+  const byRouter = new Map<string | undefined, RouterSubnet[]>()
   for (const one of networks) {
     const known = byRouter.get(one.router)
     if (known === undefined) byRouter.set(one.router, [one])
@@ -87,8 +84,8 @@ function routedSubnets(
   }
   return reader.list('route').flatMap(({ router, action, dst, gateway }) => {
     if (action !== 'port' || gateway === undefined || dst.endsWith('/0')) return []
-    const by = byRouter.get(router)?.find(({ subnet }) => isWithin(gateway, subnet))
-    return by === undefined ? [] : [{ router, subnet: dst, gateway: by.gateway }]
+    const network = byRouter.get(router)?.find(({ subnet }) => isWithin(gateway, subnet))
+    return network === undefined ? [] : [{ router, subnet: dst, gateway: network.gateway }]
   })
 }
 
@@ -107,36 +104,36 @@ export function planRouted(
   const all = endpointsOf(reader, uplink).flatMap((endpoint) =>
     addressesOf(endpoint).map((address) => ({ endpoint: endpoint.id, address })),
   )
-  const kept = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
+  const overrides = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
     const known = before.kept.find(
       (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
     )
     const mode = known?.mode ?? modeIn(before.subnets, address)
     return mode === modeIn(subnets, address) ? [] : [{ endpoint, address, mode }]
   })
-  return { subnets, kept: kept.slice(0, limits.kept) }
+  return { subnets, kept: overrides.slice(0, limits.overrides) }
 }
 
 /** Returns whether the host reaches an endpoint's address without NAT. This is never true for a VIP. */
 export function isRouted(
   reader: Reader,
-  own: RoutedAddresses,
+  routed: RoutedAddresses,
   endpoint: string,
   address: string,
 ): boolean {
   if (reader.get('endpoint', endpoint) === undefined) return false
-  const kept = own.kept.find(
+  const override = routed.kept.find(
     (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
   )
-  if (kept !== undefined) return kept.mode === 'routed'
-  return own.subnets.some((subnet) => isWithin(address, subnet))
+  if (override !== undefined) return override.mode === 'routed'
+  return routed.subnets.some((subnet) => isWithin(address, subnet))
 }
 
 /** Returns the routed subnets and the individually routed addresses, sorted, each with its gateway. */
 export function routedRanges(
   reader: Reader,
   router: string,
-  own: RoutedAddresses,
+  routed: RoutedAddresses,
 ): readonly RoutedSubnet[] {
   const networks = reader
     .list('network')
@@ -144,10 +141,10 @@ export function routedRanges(
     .flatMap((network) => egressSubnets(network).map((one) => ({ router, ...one })))
   const all = [...networks, ...routedSubnets(reader, networks)]
   const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
-  const alone = own.kept
+  const singles = routed.kept
     .filter(({ mode }) => mode === 'routed')
     .map(({ address }) => hostCidr(address))
-  return [...new Set([...own.subnets, ...alone])].sort().map((subnet) => {
+  return [...new Set([...routed.subnets, ...singles])].sort().map((subnet) => {
     const gateway = gatewayOf(subnet)
     return { subnet, gateway: gateway === undefined ? undefined : addressOf(gateway) }
   })
@@ -163,7 +160,7 @@ export function endpointsOf(reader: Reader, { router, host }: Uplink): readonly 
   )
   return reader
     .list('endpoint')
-    .filter(({ network, host: own }) => own === host && networks.has(network))
+    .filter(({ network, host: endpointHost }) => endpointHost === host && networks.has(network))
 }
 
 /** Returns the IPv4 and IPv6 addresses of an endpoint. */

@@ -14,7 +14,7 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
   const known = new Map<string, boolean>()
   return ({ router, provider }) => {
     if (provider === undefined || router === undefined) return router
-    const hasUplinks = known.get(router) ?? needsOwnUplinks(reader, router)
+    const hasUplinks = known.get(router) ?? needsUplinks(reader, router)
     known.set(router, hasUplinks)
     return hasUplinks ? router : provider
   }
@@ -25,14 +25,14 @@ export function uplinkRouters(reader: Reader): (network: Network) => string | un
  * gets no uplink while it has containers that started behind the provider, because their connections would
  * break.
  */
-function needsOwnUplinks(reader: Reader, tenant: string): boolean {
+function needsUplinks(reader: Reader, tenant: string): boolean {
   if (reader.list('uplink').some(({ router }) => router === tenant)) return true
   const networks = reader.list('network').filter(isServed)
-  const own = networks.filter(({ router }) => router === tenant)
-  const ids = new Set(own.map(({ id }) => id))
+  const tenantNetworks = networks.filter(({ router }) => router === tenant)
+  const ids = new Set(tenantNetworks.map(({ id }) => id))
   if (reader.list('endpoint').some(({ network }) => ids.has(network))) return false
   const others = networks.filter(({ router }) => router !== tenant).flatMap(subnetsOf)
-  return !own
+  return !tenantNetworks
     .flatMap(subnetsOf)
     .some((subnet) => others.some((other) => cidrsOverlap(subnet, other)))
 }
@@ -42,7 +42,7 @@ function subnetsOf({ subnets, subnets6 }: Network): readonly string[] {
 }
 
 /** Returns whether a router's egress goes through its provider, even if it has uplinks. */
-export function leavesByProvider(reader: Reader, router: string): boolean {
+export function egressesViaProvider(reader: Reader, router: string): boolean {
   const network = reader.list('network').find((one) => one.router === router && isServed(one))
   return network?.provider !== undefined && !isPassThrough(reader, network.provider)
 }
@@ -60,8 +60,8 @@ function isPassThrough(reader: Reader, provider: string): boolean {
   )
   const isManaged = ({ id, peer = '' }: Port) => {
     const other = reader.get('port', peer)
-    const isTenants = other?.kind === 'router' && tenants.has(other.router)
-    return isTenants || gateways.has(id) || reader.get('uplink', id) !== undefined
+    const isTenantLink = other?.kind === 'router' && tenants.has(other.router)
+    return isTenantLink || gateways.has(id) || reader.get('uplink', id) !== undefined
   }
   return (
     !reader

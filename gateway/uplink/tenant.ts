@@ -10,10 +10,10 @@ import type { Draft, Reader } from '../../topology/store/store.ts'
 import { removeTenantLink, tenantLink, uplinkRoute } from '../../topology/uplink.ts'
 import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
 import { isServed, toCidr } from './link.ts'
-import { tenantPublicationsOf } from './port-mapping.ts'
-import { leavesByProvider, uplinkRouters } from './select.ts'
+import { tenantPortMappingsOf } from './port-mapping.ts'
+import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { providerAddressOf, tenantAddressOf, tenantPortOf } from './tenant-address.ts'
-import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
+import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
 
 /** Returns the networks that need egress, by the id of their tenant router. */
 function tenantsOf(reader: Reader): ReadonlyMap<string, readonly Network[]> {
@@ -32,7 +32,7 @@ function tenantsOf(reader: Reader): ReadonlyMap<string, readonly Network[]> {
 export function needsTenants(reader: Reader): boolean {
   const tenants = tenantsOf(reader)
   if (staleLinks(reader, tenants).length > 0) return true
-  for (const [router, networks] of tenants) if (!isWhole(reader, router, networks)) return true
+  for (const [router, networks] of tenants) if (!isComplete(reader, router, networks)) return true
   return false
 }
 
@@ -41,7 +41,7 @@ export function planTenants(draft: Draft, taken: readonly Cidr[]): void {
   const tenants = tenantsOf(draft)
   for (const router of staleLinks(draft, tenants)) removeTenantLink(draft, router)
   for (const [router, networks] of tenants) {
-    if (tenantPortOf(draft, router) === undefined) makeLink(draft, router, networks, taken)
+    if (tenantPortOf(draft, router) === undefined) createLink(draft, router, networks, taken)
     completeLink(draft, router, networks)
   }
 }
@@ -71,23 +71,23 @@ function staleLinks(
     .filter(isStale)
 }
 
-function isWhole(reader: Reader, router: string, networks: readonly Network[]): boolean {
+function isComplete(reader: Reader, router: string, networks: readonly Network[]): boolean {
   const link = describe(reader, router)
   const port = tenantPortOf(reader, router)
   if (link === undefined || port?.mtu !== smallestMtu(networks)) return false
-  const ours = reader.get('route', uplinkRoute(link.id)) !== undefined
-  return ours !== hasOtherDefault(reader, networks) && hasItsRules(reader, link)
+  const hasManagedRoute = reader.get('route', uplinkRoute(link.id)) !== undefined
+  return hasManagedRoute !== hasOtherDefault(reader, networks) && hasDesiredRules(reader, link)
 }
 
-function describe(reader: Reader, router: string): TranslatingLink | undefined {
+function describe(reader: Reader, router: string): NatLink | undefined {
   const port = tenantPortOf(reader, router)
   const inside = tenantAddressOf(reader, router)
   if (port === undefined || inside === undefined) return undefined
-  const publications = tenantPublicationsOf(reader, router)
-  return { id: port.id, inside, outside: providerAddressOf(port), publications }
+  const portMappings = tenantPortMappingsOf(reader, router)
+  return { id: port.id, inside, outside: providerAddressOf(port), portMappings }
 }
 
-function makeLink(
+function createLink(
   draft: Draft,
   router: string,
   networks: readonly Network[],
@@ -98,7 +98,7 @@ function makeLink(
   const { id, peer } = tenantLink(router)
   const uplinks = draft.list('uplink').map(({ hostAddress }) => toCidr(hostAddress))
   const network = chooseNetwork(id, [...taken, ...uplinks, ...tenantLinks(draft)])
-  const [near, far] = [formatIp(network + 2), formatIp(network + 1)]
+  const [tenantAddress, providerAddress] = [formatIp(network + 2), formatIp(network + 1)]
   const common = { kind: 'router', adminUp: true, mtu: smallestMtu(networks) } as const
   draft.put('port', {
     ...common,
@@ -106,7 +106,7 @@ function makeLink(
     router: provider,
     peer: id,
     mac: macOf(id, 2),
-    addresses: [`${far}/30`],
+    addresses: [`${providerAddress}/30`],
   })
   draft.put('port', {
     ...common,
@@ -114,7 +114,7 @@ function makeLink(
     router,
     peer,
     mac: macOf(id, 1),
-    addresses: [`${near}/30`],
+    addresses: [`${tenantAddress}/30`],
   })
 }
 
@@ -128,10 +128,10 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
   }
   completeRules(draft, link)
   const route = uplinkRoute(link.id)
-  const ours = draft.get('route', route) !== undefined
-  const others = hasOtherDefault(draft, networks)
-  if (others && ours) draft.delete('route', route)
-  if (others || ours) return
+  const hasManagedRoute = draft.get('route', route) !== undefined
+  const hasOtherRoute = hasOtherDefault(draft, networks)
+  if (hasOtherRoute && hasManagedRoute) draft.delete('route', route)
+  if (hasOtherRoute || hasManagedRoute) return
   draft.put('route', {
     id: route,
     router,
@@ -147,7 +147,7 @@ function completeLink(draft: Draft, router: string, networks: readonly Network[]
 /** Returns whether the tenant has another default route, from an operator or through its uplinks. */
 function hasOtherDefault(reader: Reader, networks: readonly Network[]): boolean {
   const router = networks[0]?.router ?? ''
-  if (hasUplinks(reader, networks) && !leavesByProvider(reader, router)) return true
+  if (hasUplinks(reader, networks) && !egressesViaProvider(reader, router)) return true
   return reader.list('route').some(
     (route) =>
       route.router === router &&

@@ -11,14 +11,17 @@ import { allPorts, type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts
 import { uplinkRules6 } from './uplink6.ts'
 
 /** A link that applies NAT on one of its ports. */
-export interface TranslatingLink extends LinkEnds {
-  readonly publications: readonly LinkPublication[]
+export interface NatLink extends LinkEnds {
+  readonly portMappings: readonly LinkPublication[]
   /** The addresses that bypass NAT, and their ranges with gateway addresses. Undefined for a tenant link. */
-  readonly own?: { readonly addresses: RoutedAddresses; readonly subnets: readonly RoutedSubnet[] }
+  readonly routed?: {
+    readonly addresses: RoutedAddresses
+    readonly subnets: readonly RoutedSubnet[]
+  }
 }
 
 /** Returns whether the link's port has its chains and they contain exactly the desired rules. */
-export function hasItsRules(reader: Reader, link: TranslatingLink): boolean {
+export function hasDesiredRules(reader: Reader, link: NatLink): boolean {
   const chains = uplinkChains(link.id)
   const port = reader.get('port', link.id)
   if (port?.inboundChain !== chains.inbound || port.outboundChain !== chains.outbound) return false
@@ -30,8 +33,8 @@ export function hasItsRules(reader: Reader, link: TranslatingLink): boolean {
 }
 
 /** Writes the link's chains. The port must exist. */
-export function completeRules(draft: Draft, link: TranslatingLink): void {
-  if (hasItsRules(draft, link)) return
+export function completeRules(draft: Draft, link: NatLink): void {
+  if (hasDesiredRules(draft, link)) return
   const chains = uplinkChains(link.id)
   const port = draft.get('port', link.id)
   if (port === undefined) return
@@ -49,15 +52,15 @@ export function completeRules(draft: Draft, link: TranslatingLink): void {
   })
 }
 
-function wantedRules(link: TranslatingLink): readonly Rule[] {
+function wantedRules(link: NatLink): readonly Rule[] {
   // Every host writes a tenant link's rules, and agents of earlier versions would revert another port range.
-  const sourcePorts = link.own === undefined ? undefined : allPorts
+  const sourcePorts = link.routed === undefined ? undefined : allPorts
   return [
-    ...uplinkRules(link, link.publications, sourcePorts),
-    ...(link.own === undefined
+    ...uplinkRules(link, link.portMappings, sourcePorts),
+    ...(link.routed === undefined
       ? []
-      : ownRules(link, link.own.addresses, link.own.subnets, link.publications)),
-    ...uplinkRules6(link.id, link.link6, link.publications, sourcePorts),
+      : ownRules(link, link.routed.addresses, link.routed.subnets, link.portMappings)),
+    ...uplinkRules6(link.id, link.link6, link.portMappings, sourcePorts),
   ]
 }
 

@@ -40,7 +40,13 @@ export const allPorts: PortRange = { first: 1, last: 65_535 }
 const protocols = { icmp: protoIcmp, tcp: protoTcp, udp: protoUdp, icmpv6: protoIcmpv6 } as const
 /** The position of the first NAT rule of either family. The rules for routed addresses have lower positions. */
 export const translated = 100_000
-const places = { vip: 500, kept: 1_000, ofOneKept: 8, single: 80_000, subnet: 90_000 } as const
+const positions = {
+  vip: 500,
+  override: 1_000,
+  perOverride: 8,
+  single: 80_000,
+  subnet: 90_000,
+} as const
 /** The echo types of ICMP (RFC 792) and ICMPv6 (RFC 4443). */
 const echoTypes = { echo: 8, 'echo-reply': 0 } as const
 const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
@@ -48,12 +54,12 @@ const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
 /** Returns the IPv4 NAT rules of a link's chains. */
 export function uplinkRules(
   ends: LinkEnds,
-  publications: readonly LinkPublication[],
+  mappings: readonly LinkPublication[],
   sourcePorts = ports,
 ): readonly Rule[] {
   return [
     ...inboundRules(ends),
-    ...publishedRules(ends, publications),
+    ...publishedRules(ends, mappings),
     ...outboundRules(ends, sourcePorts),
   ]
 }
@@ -63,7 +69,7 @@ export function ownRules(
   ends: LinkEnds,
   { subnets, kept }: RoutedAddresses,
   gateways: readonly RoutedSubnet[],
-  publications: readonly LinkPublication[],
+  mappings: readonly LinkPublication[],
 ): readonly Rule[] {
   const chains = uplinkChains(ends.id)
   const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
@@ -73,7 +79,7 @@ export function ownRules(
   ]
   const textOf = (subnet: string) => subnet.replace('/', '-')
   // A VIP is a DNAT target of the link even in a routed subnet, so its replies need reverse DNAT.
-  const published = new Set(publications.flatMap(({ address }) => address ?? []))
+  const published = new Set(mappings.flatMap(({ address }) => address ?? []))
   const vips = [...published].filter(
     (address) =>
       subnets.some((subnet) => isWithin(address, subnet)) &&
@@ -83,19 +89,24 @@ export function ownRules(
     ...vips.map((address) =>
       outbound(
         `answers-of-${address}`,
-        places.vip,
+        positions.vip,
         { src: { is: hostCidr(address) } },
         { kind: 'reverseDnat', verdict: 'accept' },
       ),
     ),
     ...subnets.flatMap((subnet, at) =>
-      pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, places.subnet + at, subnet),
+      pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, positions.subnet + at, subnet),
     ),
     ...kept.flatMap((one, at) => {
       if (one.mode === 'nat')
-        return natEndpointRules(ends, one, places.kept + at * places.ofOneKept, gateways)
+        return natEndpointRules(
+          ends,
+          one,
+          positions.override + at * positions.perOverride,
+          gateways,
+        )
       const name = isIpv6(one.address) ? egressRuleNames.routed6 : egressRuleNames.routed
-      return pass(`${name}-${one.endpoint}`, places.single + at, hostCidr(one.address))
+      return pass(`${name}-${one.endpoint}`, positions.single + at, hostCidr(one.address))
     }),
   ]
 }
@@ -111,32 +122,32 @@ function natEndpointRules(
   gateways: readonly RoutedSubnet[],
 ): readonly Rule[] {
   const rule = ruleFactory(uplinkChains(id).outbound)
-  const isSix = isIpv6(address)
-  const link = isSix ? link6 : link4
+  const isV6 = isIpv6(address)
+  const link = isV6 ? link6 : link4
   if (link === undefined) return []
   const src = { is: hostCidr(address) }
   const accept = { kind: 'accept' } as const
   const gateway = gateways.find(({ subnet }) => isWithin(address, subnet))?.gateway
-  const protocol = { is: isSix ? protocols.icmpv6 : protocols.icmp }
+  const protocol = { is: isV6 ? protocols.icmpv6 : protocols.icmp }
   const lines: readonly (readonly [string, Condition, RuleAction])[] = [
     ...(gateway === undefined
       ? []
       : [['gateway', { src, dst: { is: hostCidr(gateway) } }, accept] as const]),
-    ...Object.entries(isSix ? echoTypes6 : echoTypes).map(([name, type]) => {
+    ...Object.entries(isV6 ? echoTypes6 : echoTypes).map(([name, type]) => {
       const srcPorts = { is: { first: type, last: type } }
       return [name, { src, protocol, srcPorts }, accept] as const
     }),
     ['answers', { src }, { kind: 'reverseDnat', verdict: 'continue' }],
     ['host', { src, dst: { is: hostCidr(link.outside) }, flow: { is: 'return' } }, accept],
   ]
-  const last = isSix ? egressRuleNames.nat6 : egressRuleNames.nat
+  const last = isV6 ? egressRuleNames.nat6 : egressRuleNames.nat
   return [
     ...lines.map(([name, condition, action], at) =>
-      rule(`${name}${isSix ? 6 : ''}-of-${endpoint}`, position + at, condition, action),
+      rule(`${name}${isV6 ? 6 : ''}-of-${endpoint}`, position + at, condition, action),
     ),
     rule(
       `${last}-${endpoint}`,
-      position + places.ofOneKept - 1,
+      position + positions.perOverride - 1,
       { src },
       snatTo(link.inside, 'accept', allPorts),
     ),
@@ -173,10 +184,10 @@ function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
 
 function publishedRules(
   { id, inside }: LinkEnds,
-  publications: readonly LinkPublication[],
+  mappings: readonly LinkPublication[],
 ): readonly Rule[] {
   const rule = ruleFactory(uplinkChains(id).published)
-  return publications.flatMap(({ protocol, linkPort, address, port }) => {
+  return mappings.flatMap(({ protocol, linkPort, address, port }) => {
     if (protocol === 'sctp' || address === undefined) return []
     const condition = { dst: { is: `${inside}/32` }, ...portCondition(protocol, linkPort) }
     const position = portPosition(protocol, linkPort)

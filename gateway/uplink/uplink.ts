@@ -16,13 +16,13 @@ import { unreadableUplinks, withEgress } from './egress.ts'
 import { hostIp, isServed, routerAddressOf, servedNetworks, toCidr } from './link.ts'
 import { publicationsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
-import { leavesByProvider, uplinkRouters } from './select.ts'
+import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
-import { completeRules, hasItsRules, type TranslatingLink } from './uplink-chain.ts'
-import { completeRoute6, hasItsRoute6, link6Of, withLink6 } from './uplink6.ts'
+import { completeRules, hasDesiredRules, type NatLink } from './uplink-chain.ts'
+import { completeRoute6, hasDesiredRoute6, link6Of, withLink6 } from './uplink6.ts'
 
 /** The properties of an uplink that are derived from its host and router. */
-interface Names {
+interface UplinkNames {
   readonly id: string
   readonly router: string
   readonly interface: string
@@ -43,37 +43,37 @@ export function routersServed(reader: Reader): ReadonlySet<string> {
 /** The state of the host that is not in the store. */
 export interface HostState {
   /** The host ends of the uplinks that are retained although they appear unused. */
-  readonly kept: ReadonlySet<string>
+  readonly retained: ReadonlySet<string>
   /** The router subnets that conflict with a route of the host. */
   readonly foreign: ReadonlySet<string>
 }
 
-const nothing: HostState = { kept: new Set(), foreign: new Set() }
+const emptyHostState: HostState = { retained: new Set(), foreign: new Set() }
 
 /** Returns whether `planUplinks` would write anything. Most changes need no transaction. */
-export function needsPlan(reader: Reader, host: string, around = nothing): boolean {
-  const { kept, foreign } = around
+export function needsPlan(reader: Reader, host: string, hostState = emptyHostState): boolean {
+  const { retained, foreign } = hostState
   if (needsTenants(reader) || unreadableUplinks(reader).length > 0) return true
   const served = routersServed(reader)
-  const uplinks = uplinksOf(reader, host).filter((uplink) => !kept.has(uplink.interface))
+  const uplinks = uplinksOf(reader, host).filter((uplink) => !retained.has(uplink.interface))
   if (uplinks.some((uplink) => !served.has(uplink.router) || !isComplete(reader, uplink, foreign)))
     return true
-  return routersWithout(reader, host).length > 0
+  return routersWithoutUplink(reader, host).length > 0
 }
 
 /** Returns the names and the MTU of each uplink that `host` needs and does not have yet. */
 export function missingUplinks(
   reader: Reader,
   host: string,
-): readonly (Names & { readonly mtu: number })[] {
-  return routersWithout(reader, host).map((router) => ({
+): readonly (UplinkNames & { readonly mtu: number })[] {
+  return routersWithoutUplink(reader, host).map((router) => ({
     ...namesFor(host, router),
     mtu: smallestMtu(servedNetworks(reader, router)),
   }))
 }
 
 /** Returns the host end of each uplink, with the subnets that the host would route through it. */
-export function subnetsReached(
+export function routableSubnets(
   reader: Reader,
   host: string,
 ): readonly { readonly interface: string; readonly subnets: readonly string[] }[] {
@@ -87,21 +87,21 @@ function uplinksOf(reader: Reader, host: string): readonly Uplink[] {
   return reader.list('uplink').filter((uplink) => uplink.host === host)
 }
 
-function routersWithout(reader: Reader, host: string): readonly string[] {
+function routersWithoutUplink(reader: Reader, host: string): readonly string[] {
   const present = new Set(uplinksOf(reader, host).map((uplink) => uplink.router))
   return [...routersServed(reader)].filter((router) => !present.has(router))
 }
 
 function isComplete(reader: Reader, uplink: Uplink, foreign: HostState['foreign']): boolean {
   if (reader.get('binding', uplink.id) === undefined) return false
-  const ours = reader.get('route', uplinkRoute(uplink.id)) !== undefined
-  if (ours === hasOtherDefault(reader, uplink)) return false
+  const hasManagedRoute = reader.get('route', uplinkRoute(uplink.id)) !== undefined
+  if (hasManagedRoute === hasOtherDefault(reader, uplink)) return false
   const link = describe(reader, uplink, foreign)
   const port = reader.get('port', uplink.id)
-  if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.own.addresses))) return false
+  if (!isDeepStrictEqual(uplink, withEgress(reader, uplink, link.routed.addresses))) return false
   const hasIpv6 = port?.kind === 'router' && port.addresses6 !== undefined
   if (hasIpv6 !== (link.link6 !== undefined)) return false
-  if (!hasItsRoute6(reader, uplink, link.link6) || !hasItsRules(reader, link)) return false
+  if (!hasDesiredRoute6(reader, uplink, link.link6) || !hasDesiredRules(reader, link)) return false
   return staleRoutes(reader, uplink, link).length + missingRoutes(reader, uplink, link).length === 0
 }
 
@@ -110,18 +110,18 @@ export function planUplinks(
   draft: Draft,
   host: string,
   taken: readonly Cidr[],
-  around = nothing,
+  hostState = emptyHostState,
 ): void {
-  const { kept, foreign } = around
+  const { retained, foreign } = hostState
   const served = routersServed(draft)
   // Tenant links come first, because the port mappings of uplinks refer to them.
   planTenants(draft, taken)
   for (const uplink of unreadableUplinks(draft)) draft.put('uplink', withoutEgress(uplink))
   for (const uplink of uplinksOf(draft, host)) {
     if (served.has(uplink.router)) completeUplink(draft, uplink, foreign)
-    else if (!kept.has(uplink.interface)) removeUplink(draft, uplink.id)
+    else if (!retained.has(uplink.interface)) removeUplink(draft, uplink.id)
   }
-  for (const router of routersWithout(draft, host))
+  for (const router of routersWithoutUplink(draft, host))
     completeUplink(draft, newUplink(draft, host, router, taken), foreign)
 }
 
@@ -138,7 +138,7 @@ export function interfaceFor(host: string, router: string): string {
 }
 
 /** Derives the names deterministically, so that a retry finds the links of an earlier attempt. */
-function namesFor(host: string, router: string): Names {
+function namesFor(host: string, router: string): UplinkNames {
   const id = createHash('sha256').update(`${host}/${router}`).digest('hex').slice(0, 32)
   return {
     id,
@@ -176,37 +176,37 @@ function completeUplink(draft: Draft, uplink: Uplink, foreign: HostState['foreig
   }
   completeRoute6(draft, uplink, link.link6)
   completeRules(draft, link)
-  const updated = withEgress(draft, uplink, link.own.addresses)
+  const updated = withEgress(draft, uplink, link.routed.addresses)
   if (!isDeepStrictEqual(uplink, updated)) draft.put('uplink', updated)
   for (const route of missingRoutes(draft, uplink, link)) draft.put('route', route)
-  const ours = draft.get('route', uplinkRoute(id)) !== undefined
+  const hasManagedRoute = draft.get('route', uplinkRoute(id)) !== undefined
   const others = hasOtherDefault(draft, uplink)
-  if (others && ours) draft.delete('route', uplinkRoute(id))
-  if (!others && !ours) draft.put('route', defaultRoute(uplink))
+  if (others && hasManagedRoute) draft.delete('route', uplinkRoute(id))
+  if (!others && !hasManagedRoute) draft.put('route', defaultRoute(uplink))
 }
 
 function describe(
   reader: Reader,
   uplink: Uplink,
   foreign: HostState['foreign'],
-): TranslatingLink & Required<Pick<TranslatingLink, 'own'>> {
+): NatLink & Required<Pick<NatLink, 'routed'>> {
   const ends = { id: uplink.id, inside: routerAddressOf(uplink), outside: hostIp(uplink) }
   const addresses = planRouted(reader, uplink, foreign)
   const subnets = routedRanges(reader, uplink.router, addresses)
   // The host forwards to routed addresses directly, so they need no DNAT on the link.
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
-  const publications = publicationsOf(reader, uplink).map((one) => ({
+  const portMappings = publicationsOf(reader, uplink).map((one) => ({
     ...one,
     address: translated(one.endpoint, one.address),
     address6: translated(one.endpoint, one.address6),
   }))
-  return { ...ends, publications, own: { addresses, subnets }, link6: link6Of(reader, uplink) }
+  return { ...ends, portMappings, routed: { addresses, subnets }, link6: link6Of(reader, uplink) }
 }
 
 /** Returns the routes that send each subnet's traffic for its gateway address to the host. */
-function gatewayRoutes(uplink: Uplink, { own, link6 }: TranslatingLink): readonly Route[] {
-  return (own?.subnets ?? []).flatMap(({ subnet, gateway }): readonly Route[] => {
+function gatewayRoutes(uplink: Uplink, { routed, link6 }: NatLink): readonly Route[] {
+  return (routed?.subnets ?? []).flatMap(({ subnet, gateway }): readonly Route[] => {
     const host = isIpv6(subnet) ? link6?.outside : hostIp(uplink)
     if (gateway === undefined || host === undefined) return []
     return [
@@ -224,14 +224,14 @@ function gatewayRoutes(uplink: Uplink, { own, link6 }: TranslatingLink): readonl
   })
 }
 
-function missingRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): readonly Route[] {
+function missingRoutes(reader: Reader, uplink: Uplink, link: NatLink): readonly Route[] {
   return gatewayRoutes(uplink, link).filter(
     (route) => !isDeepStrictEqual(reader.get('route', route.id), route),
   )
 }
 
 /** Returns the ids of the gateway routes that are no longer needed. */
-function staleRoutes(reader: Reader, uplink: Uplink, link: TranslatingLink): readonly string[] {
+function staleRoutes(reader: Reader, uplink: Uplink, link: NatLink): readonly string[] {
   const wanted = new Set(gatewayRoutes(uplink, link).map(({ id }) => id))
   const start = `${uplinkRoute(uplink.id)}-`
   return reader
@@ -260,7 +260,7 @@ function hasOtherDefault(reader: Reader, uplink: Uplink): boolean {
     route.src === anywhere &&
     // A managed default route has an id that is derived from its port.
     (route.port === undefined || route.id !== uplinkRoute(route.port))
-  return leavesByProvider(reader, uplink.router) || reader.list('route').some(isOther)
+  return egressesViaProvider(reader, uplink.router) || reader.list('route').some(isOther)
 }
 
 /** Returns the name of the datapath end of the veth pair. */

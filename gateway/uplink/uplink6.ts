@@ -30,11 +30,11 @@ const anywhere6 = '::/0'
 /** Returns the link's IPv6 addresses, or undefined if no network behind the uplink has IPv6. */
 export function link6Of(reader: Reader, uplink: Uplink): LinkAddresses | undefined {
   const networks = servedNetworks(reader, uplink.router)
-  const speaks = networks.some(
+  const hasIpv6 = networks.some(
     ({ router, subnets6 }) =>
       router === uplink.router && subnets6.some(({ gateway }) => gateway !== undefined),
   )
-  if (!speaks) return undefined
+  if (!hasIpv6) return undefined
   return { inside: embed(routerAddressOf(uplink)), outside: embed(hostIp(uplink)) }
 }
 
@@ -66,7 +66,7 @@ export function withLink6(
 export function uplinkRules6(
   id: string,
   link: LinkAddresses | undefined,
-  publications: readonly LinkPublication[],
+  mappings: readonly LinkPublication[],
   sourcePorts?: PortRange,
 ): readonly Rule[] {
   if (link === undefined) return []
@@ -84,7 +84,7 @@ export function uplinkRules6(
       dnatTo(link.inside, undefined),
     ),
     inbound('published6', translated + 13, toLink, { kind: 'jump', chain: chains.published }),
-    ...publications.flatMap((one) => publishedRule6(chains.published, toLink, one)),
+    ...mappings.flatMap((one) => publishedRule6(chains.published, toLink, one)),
     outbound('hairpin6', translated + 10, fromLink, { kind: 'reverseSnat', verdict: 'accept' }),
     outbound('own6', translated + 11, fromLink, { kind: 'accept' }),
     outbound('link6', translated + 12, { src: { is: 'fe80::/10' } }, { kind: 'accept' }),
@@ -99,21 +99,21 @@ function publishedRule6(
 ): readonly Rule[] {
   if (protocol === 'sctp' || address6 === undefined) return []
   const condition = { ...toLink, ...portCondition(protocol, linkPort) }
-  const position = behindIpv4 + portPosition(protocol, linkPort)
+  const position = ipv6PositionOffset + portPosition(protocol, linkPort)
   const rule = ruleFactory(chain)
   return [rule(`${protocol}-${linkPort}-6`, position, condition, dnatTo(address6, port))]
 }
 
-const behindIpv4 = 0x2_0000
+const ipv6PositionOffset = 0x2_0000
 
 /** Returns whether the IPv6 default route is in the desired state. */
-export function hasItsRoute6(
+export function hasDesiredRoute6(
   reader: Reader,
   uplink: Uplink,
   link: LinkAddresses | undefined,
 ): boolean {
-  const ours = reader.get('route', routeId(uplink)) !== undefined
-  return ours === (link !== undefined && !hasOtherDefault6(reader, uplink))
+  const hasManagedRoute = reader.get('route', routeId(uplink)) !== undefined
+  return hasManagedRoute === (link !== undefined && !hasOtherDefault6(reader, uplink))
 }
 
 /** Creates or removes the IPv6 default route. */
@@ -122,7 +122,7 @@ export function completeRoute6(
   uplink: Uplink,
   link: LinkAddresses | undefined,
 ): void {
-  if (hasItsRoute6(draft, uplink, link)) return
+  if (hasDesiredRoute6(draft, uplink, link)) return
   if (link === undefined || hasOtherDefault6(draft, uplink)) {
     draft.delete('route', routeId(uplink))
     return

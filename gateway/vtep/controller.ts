@@ -18,10 +18,10 @@ const limits = {
   retryMs: 250,
   retryMaxMs: 4_000,
   /** The synchronization interval while nothing changes. It retries changes that the switch rejected. */
-  roundMs: 10_000,
+  syncMs: 10_000,
   /** The pause after a synchronization, as a multiple of its duration. The next value is the maximum pause. */
-  restTimes: 4,
-  restMaxMs: 500,
+  pauseFactor: 4,
+  pauseMaxMs: 500,
 } as const
 
 /** The dependencies of a controller. */
@@ -86,7 +86,7 @@ export class Controller {
         this.#problem = { code: 'vtep-connection-failed', vtep: vtepName(this.vtep), reason }
         log('%s', formatProblem(this.#problem))
       }
-      await this.#rest(Math.min(limits.retryMaxMs, limits.retryMs * 2 ** this.#failures++))
+      await this.#pause(Math.min(limits.retryMaxMs, limits.retryMs * 2 ** this.#failures++))
     }
   }
 
@@ -105,7 +105,7 @@ export class Controller {
         if (!session.ovsdb.isOpen) throw await session.ovsdb.ended
         const vtep = store.get('vtep', this.vtep.id)
         if (vtep === undefined) return await session.clear(this.vtep)
-        await this.#round(session, vtep)
+        await this.#sync(session, vtep)
       }
     } finally {
       session.ovsdb.close()
@@ -113,22 +113,24 @@ export class Controller {
   }
 
   /** Synchronizes once, and resolves when the next synchronization is due. */
-  async #round(session: Session, vtep: Vtep): Promise<void> {
+  async #sync(session: Session, vtep: Vtep): Promise<void> {
     const woken = new Promise<void>((resolve) => {
       this.#wake = resolve
     })
     const startMs = performance.now()
-    await session.round(vtep)
+    await session.sync(vtep)
     this.#failures = 0
     if (!session.isOwner) this.#problem = { code: 'vtep-locked', vtep: vtepName(vtep) }
-    await this.#rest(Math.min(limits.restMaxMs, (performance.now() - startMs) * limits.restTimes))
-    const timer = setTimeout(this.#wake, limits.roundMs)
+    await this.#pause(
+      Math.min(limits.pauseMaxMs, (performance.now() - startMs) * limits.pauseFactor),
+    )
+    const timer = setTimeout(this.#wake, limits.syncMs)
     await woken
     clearTimeout(timer)
   }
 
   /** Sleeps, but returns early if the controller is stopped. */
-  #rest(ms: number): Promise<void> {
+  #pause(ms: number): Promise<void> {
     return sleep(ms, undefined, { signal: this.#stop.signal }).catch(() => {})
   }
 }

@@ -16,7 +16,7 @@ const log = createDebug('midonet:vtep')
 const limits = {
   sweepMs: 1_000,
   /** How long a switch's learned MAC addresses are retained for its next owner. After that, frames are flooded. */
-  handoverMs: 10_000,
+  failoverMs: 10_000,
 } as const
 
 /** The kinds of objects that determine the tables and the state of switches. */
@@ -47,7 +47,7 @@ export class VtepControllers {
   readonly #timer: NodeJS.Timeout
   #sweeping: Promise<void> | undefined
   /** Whether the store may contain switch state that this host wrote. */
-  #hasFacts = true
+  #mayHaveState = true
 
   constructor(store: Store, host: string, keys?: VtepKeys) {
     this.#settings = { store, host, transport: new Transport(keys) }
@@ -105,47 +105,51 @@ export class VtepControllers {
 
   #follow(): void {
     const { store, host } = this.#settings
-    const isOurs = ({ zone }: Vtep) =>
+    const isInLocalZone = ({ zone }: Vtep) =>
       store.get('zoneMember', zoneMemberId(zone, host)) !== undefined
     for (const [id, controller] of this.#controllers) {
       const vtep = store.get('vtep', id)
       controller.wake()
-      if (vtep !== undefined && isOurs(vtep) && accessOf(vtep) === accessOf(controller.vtep))
+      if (
+        vtep !== undefined &&
+        isInLocalZone(vtep) &&
+        connectionKey(vtep) === connectionKey(controller.vtep)
+      )
         continue
       this.#controllers.delete(id)
       // The owner of a deleted switch clears the switch's tables and then stops by itself.
       if (vtep !== undefined || !controller.isOwner) controller.stop()
     }
     for (const vtep of store.list('vtep')) {
-      if (this.#controllers.has(vtep.id) || !isOurs(vtep)) continue
+      if (this.#controllers.has(vtep.id) || !isInLocalZone(vtep)) continue
       this.#controllers.set(vtep.id, new Controller(vtep, this.#settings))
-      this.#hasFacts = true
+      this.#mayHaveState = true
     }
   }
 
   /** Withdraws this host's state for the switches that it no longer owns. */
   async #sweep(): Promise<void> {
-    if (!this.#hasFacts) return
+    if (!this.#mayHaveState) return
     const { store, host } = this.#settings
-    const [nowMs, kept] = [performance.now(), new Set<string>()]
+    const [nowMs, retained] = [performance.now(), new Set<string>()]
     const wasIdle = this.#controllers.size === 0
     for (const [id, controller] of this.#controllers) {
       const ownedMs = controller.isOwner ? nowMs : (this.#ownedMs.get(controller) ?? nowMs)
       this.#ownedMs.set(controller, ownedMs)
-      if (nowMs - ownedMs < limits.handoverMs) kept.add(id)
+      if (nowMs - ownedMs < limits.failoverMs) retained.add(id)
     }
     for (const state of store.list('vtepState'))
       if (state.host === host && this.#controllers.get(state.id)?.isOwner !== true)
         await store.transact((draft) => {
           if (draft.get('vtepState', state.id)?.host === host) draft.delete('vtepState', state.id)
         })
-    const isKept = (port: string) => kept.has(store.get('vtepPort', port)?.vtep ?? '')
-    await withdrawMacs(store, host, ({ port }) => isVtepPortId(port) && !isKept(port))
-    this.#hasFacts = !wasIdle || this.#controllers.size > 0
+    const isRetained = (port: string) => retained.has(store.get('vtepPort', port)?.vtep ?? '')
+    await withdrawMacs(store, host, ({ port }) => isVtepPortId(port) && !isRetained(port))
+    this.#mayHaveState = !wasIdle || this.#controllers.size > 0
   }
 }
 
 /** Returns a key of the settings whose change requires a new connection. */
-function accessOf({ managementIp, managementPort, connect, tls }: Vtep): string {
+function connectionKey({ managementIp, managementPort, connect, tls }: Vtep): string {
   return [managementIp, managementPort, connect, tls].join()
 }

@@ -34,11 +34,11 @@ export function wantedSwitches(
       .list('zoneMember')
       .flatMap((one) => (one.zone === vtep.zone ? [[one.host, one.address]] : [])),
   )
-  const own = reader.list('vtepPort').filter((port) => port.vtep === vtep.id)
+  const vtepPorts = reader.list('vtepPort').filter((port) => port.vtep === vtep.id)
   const ports = byBridge(reader.list('port').filter((port) => port.kind === 'bridge'))
   const learned = byBridge(reader.list('learnedMac'))
   const bindings = byBridge(reader.list('vtepBinding').filter((one) => one.vtep === vtep.id))
-  return own.map((port) => {
+  return vtepPorts.map((port) => {
     const onBridge = ports.get(port.bridge) ?? []
     // Hosts without a running agent are included, because their kernels continue to forward.
     const hosts = new Set(onBridge.flatMap(({ id }) => reader.get('binding', id)?.host ?? []))
@@ -49,13 +49,18 @@ export function wantedSwitches(
       : 'service_node'
     const flooded = new Set([proxy, ...(replication === 'source_node' ? hosts : [])])
     const macs = new Map<string, string>()
-    for (const [mac, behind] of placesOf(reader, port, onBridge, learned.get(port.bridge) ?? [])) {
-      const other = reader.get('vtepPort', behind)?.tunnel
+    for (const [mac, portId] of macLocations(
+      reader,
+      port,
+      onBridge,
+      learned.get(port.bridge) ?? [],
+    )) {
+      const other = reader.get('vtepPort', portId)?.tunnel
       const direct =
         other?.zone === vtep.zone
           ? other.address
-          : members.get(reader.get('binding', behind)?.host ?? '')
-      if (behind !== port.id) macs.set(mac, direct ?? members.get(proxy) ?? '')
+          : members.get(reader.get('binding', portId)?.host ?? '')
+      if (portId !== port.id) macs.set(mac, direct ?? members.get(proxy) ?? '')
     }
     return {
       name: `mn-${port.bridge}`,
@@ -75,24 +80,24 @@ function byBridge<T extends { readonly bridge: string }>(objects: readonly T[]) 
  * Returns the port id of each MAC address in the VLAN of the switch's port. Static entries override learned
  * entries.
  */
-function placesOf(
+function macLocations(
   reader: Reader,
-  own: VtepPort,
+  vtepPorts: VtepPort,
   ports: readonly BridgePort[],
   learned: readonly { readonly mac: string; readonly port: string; readonly vlan: number }[],
 ): ReadonlyMap<string, string> {
-  const vlan = ports.find(({ id }) => id === own.id)?.vlan ?? 0
-  const places = new Map<string, string>()
-  for (const fact of learned)
-    if (fact.vlan === vlan && reader.get('port', fact.port) !== undefined)
-      places.set(fact.mac, fact.port)
+  const vlan = ports.find(({ id }) => id === vtepPorts.id)?.vlan ?? 0
+  const locations = new Map<string, string>()
+  for (const entry of learned)
+    if (entry.vlan === vlan && reader.get('port', entry.port) !== undefined)
+      locations.set(entry.mac, entry.port)
   for (const port of ports) {
     if ((port.vlan ?? 0) !== vlan) continue
     const peer = reader.get('port', port.peer ?? '')
-    if (peer?.kind === 'router') places.set(peer.mac, port.id)
-    for (const { mac } of port.stations ?? []) places.set(mac, port.id)
+    if (peer?.kind === 'router') locations.set(peer.mac, port.id)
+    for (const { mac } of port.stations ?? []) locations.set(mac, port.id)
   }
-  return places
+  return locations
 }
 
 /**

@@ -136,10 +136,10 @@ class Plan implements Difference {
 
   putMacs(): void {
     const table = 'Ucast_Macs_Remote'
-    const told = new Map([...this.existing.keys()].map((uuid) => [uuid, new Set<string>()]))
+    const advertised = new Map([...this.existing.keys()].map((uuid) => [uuid, new Set<string>()]))
     for (const [uuid, { MAC, logical_switch, locator }] of this.#tables.rows(table)) {
       if (!this.#makeRoom()) return
-      const macs = told.get(logical_switch)
+      const macs = advertised.get(logical_switch)
       if (macs === undefined) continue
       const address = this.existing.get(logical_switch)?.macs.get(MAC)
       if (address === undefined || macs.has(MAC)) this.#delete(table, uuid)
@@ -150,7 +150,7 @@ class Plan implements Difference {
     for (const [uuid, { macs }] of this.existing)
       for (const [MAC, address] of macs) {
         if (!this.#makeRoom()) return
-        if (told.get(uuid)?.has(MAC)) continue
+        if (advertised.get(uuid)?.has(MAC)) continue
         const row = { MAC, logical_switch: ['uuid', uuid], locator: this.#locator(address) }
         this.#put(table, undefined, row)
       }

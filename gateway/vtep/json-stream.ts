@@ -35,11 +35,11 @@ export class JsonStream {
     let start = 0
     for (let at = 0; at < chunk.length; at++) {
       if (!this.#ends(chunk[at] ?? 0)) continue
-      this.#keep(chunk.subarray(start, at + 1))
+      this.#buffer(chunk.subarray(start, at + 1))
       objects.push(this.#parse())
       start = at + 1
     }
-    if (this.#depth > 0) this.#keep(chunk.subarray(start))
+    if (this.#depth > 0) this.#buffer(chunk.subarray(start))
     return objects
   }
 
@@ -60,7 +60,7 @@ export class JsonStream {
     return false
   }
 
-  #keep(part: Uint8Array): void {
+  #buffer(part: Uint8Array): void {
     this.#parts.push(part)
     this.#size += part.length
     if (this.#size > this.#sizeMax)

@@ -1,4 +1,4 @@
-/** Storage of the MAC addresses that a switch has learned, as entries on the switch's port in the store. */
+/** Storage of the MAC addresses that a switch has learned, as entries on the switch's port. */
 import type { ObjectOf } from '../../topology/model.ts'
 import { macSchema } from '../../topology/schema/field.ts'
 import { learnedMacId } from '../../topology/schema/host.ts'
@@ -13,7 +13,7 @@ const limits = {
   macs: 20_000,
 } as const
 
-type Fact = ObjectOf<'learnedMac'>
+type MacEntry = ObjectOf<'learnedMac'>
 
 /** Copies the local MAC addresses of one switch to the store. */
 export class LocalMacs {
@@ -31,12 +31,12 @@ export class LocalMacs {
    * Stores the changes and returns the number of addresses. A switch retains a MAC address long after the
    * device has moved, so only a new row overrides an entry on another port.
    */
-  async share(tables: SwitchTables, standing: ReadonlyMap<string, LogicalSwitch>): Promise<number> {
+  async sync(tables: SwitchTables, switches: ReadonlyMap<string, LogicalSwitch>): Promise<number> {
     const [store, host] = [this.#store, this.#host]
     const [seen, ids] = [new Set<string>(), new Set<string>()]
-    const news: Fact[] = []
+    const updates: MacEntry[] = []
     for (const [uuid, { MAC: mac, logical_switch }] of tables.rows('Ucast_Macs_Local')) {
-      const port = store.get('port', standing.get(logical_switch)?.port.id ?? '')
+      const port = store.get('port', switches.get(logical_switch)?.port.id ?? '')
       if (port?.kind !== 'bridge' || ids.size >= limits.macs) continue
       const { bridge, vlan = 0 } = port
       const id = learnedMacId(bridge, vlan, mac)
@@ -44,14 +44,16 @@ export class LocalMacs {
       if (known === undefined && !macSchema.safeParse(mac).success) continue
       seen.add(uuid)
       ids.add(id)
-      const isNews = known?.port === port.id ? known.host !== host : this.#seen?.has(uuid) === false
-      if (known === undefined || isNews) news.push({ id, bridge, vlan, mac, port: port.id, host })
+      const isUpdate =
+        known?.port === port.id ? known.host !== host : this.#seen?.has(uuid) === false
+      if (known === undefined || isUpdate)
+        updates.push({ id, bridge, vlan, mac, port: port.id, host })
     }
-    await inBatches(store, news, (draft, fact) => {
-      if (draft.get('port', fact.port) !== undefined) draft.put('learnedMac', fact)
+    await inBatches(store, updates, (draft, entry) => {
+      if (draft.get('port', entry.port) !== undefined) draft.put('learnedMac', entry)
     })
     this.#seen = seen
-    const ports = new Set([...standing.values()].map(({ port }) => port.id))
+    const ports = new Set([...switches.values()].map(({ port }) => port.id))
     await withdrawMacs(store, host, ({ id, port }) => ports.has(port) && !ids.has(id))
     return ids.size
   }
@@ -61,21 +63,21 @@ export class LocalMacs {
 export function withdrawMacs(
   store: Store,
   host: string,
-  isGone: (fact: Fact) => boolean,
+  isObsolete: (entry: MacEntry) => boolean,
 ): Promise<void> {
-  const goes = (fact: Fact | undefined) => fact?.host === host && isGone(fact)
-  return inBatches(store, store.list('learnedMac').filter(goes), (draft, { id }) => {
-    if (goes(draft.get('learnedMac', id))) draft.delete('learnedMac', id)
+  const shouldDelete = (entry: MacEntry | undefined) => entry?.host === host && isObsolete(entry)
+  return inBatches(store, store.list('learnedMac').filter(shouldDelete), (draft, { id }) => {
+    if (shouldDelete(draft.get('learnedMac', id))) draft.delete('learnedMac', id)
   })
 }
 
 async function inBatches(
   store: Store,
-  facts: readonly Fact[],
-  write: (draft: Draft, fact: Fact) => void,
+  entries: readonly MacEntry[],
+  write: (draft: Draft, entry: MacEntry) => void,
 ): Promise<void> {
-  for (let at = 0; at < facts.length; at += limits.batch)
+  for (let at = 0; at < entries.length; at += limits.batch)
     await store.transact((draft) => {
-      for (const fact of facts.slice(at, at + limits.batch)) write(draft, fact)
+      for (const entry of entries.slice(at, at + limits.batch)) write(draft, entry)
     })
 }

@@ -10,12 +10,12 @@ export interface OvsdbLimits {
   /** The idle time after which an echo request is sent. */
   readonly idleMs: number
   /** The response timeout. The connection is closed when it expires. */
-  readonly answerMs: number
+  readonly responseMs: number
   /** The maximum size of a message and of the send queue, in bytes. */
   readonly sizeMax: number
 }
 
-const usualLimits: OvsdbLimits = { idleMs: 5_000, answerMs: 20_000, sizeMax: 64 << 20 }
+const defaultLimits: OvsdbLimits = { idleMs: 5_000, responseMs: 20_000, sizeMax: 64 << 20 }
 
 /** One operation of a transaction (RFC 7047, section 5.2). */
 export interface Operation extends JsonObject {
@@ -42,14 +42,14 @@ export class Ovsdb {
   readonly #idle: NodeJS.Timeout
   #nextId = 0
   #reason: VtepError | undefined
-  #tellEnd: (reason: VtepError) => void = () => {}
+  #resolveEnded: (reason: VtepError) => void = () => {}
 
-  constructor(socket: Duplex, notify: Notify, limits = usualLimits) {
+  constructor(socket: Duplex, notify: Notify, limits = defaultLimits) {
     this.#socket = socket
     this.#notify = notify
     this.#limits = limits
     this.ended = new Promise((resolve) => {
-      this.#tellEnd = resolve
+      this.#resolveEnded = resolve
     })
     // A failed echo closes the connection, which `ended` reports.
     this.#idle = setTimeout(() => this.call('echo', []).catch(() => {}), limits.idleMs)
@@ -82,8 +82,11 @@ export class Ovsdb {
   ): Promise<unknown> {
     if (this.#reason !== undefined) return Promise.reject(this.#reason)
     return new Promise((resolve, reject) => {
-      const [id, { answerMs }] = [this.#nextId++, this.#limits]
-      const timer = setTimeout(() => this.close(`no response in ${answerMs / 1000} s`), answerMs)
+      const [id, { responseMs }] = [this.#nextId++, this.#limits]
+      const timer = setTimeout(
+        () => this.close(`no response in ${responseMs / 1000} s`),
+        responseMs,
+      )
       const take = (result: unknown) => {
         resolve(result)
         onResult?.(result)
@@ -99,13 +102,13 @@ export class Ovsdb {
     if (!Array.isArray(results)) throw new VtepError('PROTOCOL', 'a transaction has no results')
     // A commit error follows the results of the operations (RFC 7047, section 4.1.3).
     const failure = results.find((result) => objectOf(result).error !== undefined)
-    if (failure !== undefined) throw refusalOf(failure)
+    if (failure !== undefined) throw rejectionOf(failure)
   }
 
   /** Closes the connection, which rejects all pending calls and releases the lock. */
-  close(why = 'the connection is no longer needed'): void {
+  close(reason = 'the connection is no longer needed'): void {
     if (this.#reason !== undefined) return
-    this.#reason = new VtepError('CONNECTION', why)
+    this.#reason = new VtepError('CONNECTION', reason)
     clearTimeout(this.#idle)
     this.#socket.destroy()
     for (const { reject, timer } of this.#calls.values()) {
@@ -113,7 +116,7 @@ export class Ovsdb {
       reject(this.#reason)
     }
     this.#calls.clear()
-    this.#tellEnd(this.#reason)
+    this.#resolveEnded(this.#reason)
   }
 
   #send(message: JsonObject): void {
@@ -129,13 +132,13 @@ export class Ovsdb {
       this.#calls.delete(id)
       clearTimeout(call?.timer)
       if (error === null || error === undefined) call?.take(result)
-      else call?.reject(refusalOf(error))
+      else call?.reject(rejectionOf(error))
     }
   }
 }
 
-function refusalOf(failure: unknown): VtepError {
+function rejectionOf(failure: unknown): VtepError {
   const { error = failure, details } = objectOf(failure)
-  const words = [error, details].filter((part) => typeof part === 'string')
-  return new VtepError('REFUSED', words.join(': ') || 'unspecified error')
+  const parts = [error, details].filter((part) => typeof part === 'string')
+  return new VtepError('REFUSED', parts.join(': ') || 'unspecified error')
 }

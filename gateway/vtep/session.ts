@@ -58,7 +58,7 @@ export class Session {
   }
 
   /** Synchronizes the switch and the store if this host is the owner. @throws VtepError, StoreError */
-  async round(vtep: Vtep): Promise<void> {
+  async sync(vtep: Vtep): Promise<void> {
     const { store, host } = this.#settings
     if (!(await this.#mayOwn(vtep))) return
     const tables = this.#tables ?? (await this.#monitor())
@@ -76,25 +76,25 @@ export class Session {
   }
 
   async #mayOwn({ id }: Vtep): Promise<boolean> {
-    if (this.#lock === 'unasked') await this.#askForLock()
+    if (this.#lock === 'unasked') await this.#requestLock()
     if (this.#lock !== 'unsupported') return this.#lock === 'held'
     // If the switch does not support locks, the owner is the host that wrote the switch's state to the store.
     const { store, host } = this.#settings
-    const nothing = { name: '', description: '', ports: [], localMacs: 0, remoteMacs: 0 }
+    const emptyState = { name: '', description: '', ports: [], localMacs: 0, remoteMacs: 0 }
     if (store.get('vtepState', id) === undefined)
-      await this.#writeState({ id, host, ...nothing, problems: [] })
-    const isOurs = store.get('vtepState', id)?.host === host
-    if (!isOurs && this.isOwner) this.ovsdb.close('another host controls it now')
-    return isOurs
+      await this.#writeState({ id, host, ...emptyState, problems: [] })
+    const isLocal = store.get('vtepState', id)?.host === host
+    if (!isLocal && this.isOwner) this.ovsdb.close('another host controls it now')
+    return isLocal
   }
 
-  async #askForLock(): Promise<void> {
+  async #requestLock(): Promise<void> {
     try {
       await this.ovsdb.call('lock', [lock], (result) => {
         this.#lock = objectOf(result).locked === true ? 'held' : 'waiting'
       })
     } catch (error) {
-      if (!isRefusal(error)) throw error
+      if (!isRejection(error)) throw error
       this.#lock = 'unsupported'
     }
   }
@@ -147,7 +147,7 @@ export class Session {
     const { existing, problems } = await this.#converge(vtep, tables, wanted)
     // This must come last, so that a VNI with another use on the switch is never connected to the bridge.
     for (const { port } of existing.values()) await this.#writeTunnel(port)
-    const localMacs = await this.#localMacs.share(tables, existing)
+    const localMacs = await this.#localMacs.sync(tables, existing)
     const remoteMacs = [...existing.values()].reduce((sum, { macs }) => sum + macs.size, 0)
     return { tunnelIp, problems: [...problems], localMacs, remoteMacs }
   }
@@ -159,7 +159,7 @@ export class Session {
     wanted: readonly LogicalSwitch[],
   ): Promise<Pick<Difference, 'existing' | 'problems'>> {
     let hasMacs = false
-    for (let [count, refusals] = [0, 0]; count < limits.differences; count++) {
+    for (let [count, rejections] = [0, 0]; count < limits.differences; count++) {
       if (!hasMacs) await this.#monitorMacs(tables)
       const { transactions, isBulk, existing, problems } = differenceOf(
         tables,
@@ -173,8 +173,8 @@ export class Session {
         await this.#commit(transactions)
         hasMacs ||= isBulk
       } catch (error) {
-        if (!isRefusal(error)) throw error
-        if (++refusals === limits.refusals)
+        if (!isRejection(error)) throw error
+        if (++rejections === limits.refusals)
           return { existing, problems: [`it rejected a change: ${error.message}`] }
       }
     }
@@ -221,6 +221,6 @@ export class Session {
   }
 }
 
-function isRefusal(error: unknown): error is VtepError {
+function isRejection(error: unknown): error is VtepError {
   return error instanceof VtepError && error.code === 'REFUSED'
 }

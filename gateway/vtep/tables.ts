@@ -139,8 +139,8 @@ export class SwitchTables {
 
   /** Returns the ports of that physical switch by UUID. */
   physicalPorts(managementIp: string): ReadonlyMap<string, Row<'Physical_Port'>> {
-    const own = new Set(this.physicalSwitch(managementIp)?.ports)
-    return new Map([...this.rows('Physical_Port')].filter(([uuid]) => own.has(uuid)))
+    const portIds = new Set(this.physicalSwitch(managementIp)?.ports)
+    return new Map([...this.rows('Physical_Port')].filter(([uuid]) => portIds.has(uuid)))
   }
 
   #has(table: string, column: string): boolean {

@@ -8,7 +8,7 @@ import { ovsdbPort } from '../../topology/vtep.ts'
 import { VtepError } from './error.ts'
 
 /** The timeout for connecting and for the TLS handshake. */
-const patienceMs = 10_000
+const connectTimeoutMs = 10_000
 
 /** The paths of PEM files. They are read for each connection, so replacing them needs no restart. */
 export interface VtepKeys {
@@ -39,14 +39,14 @@ export class Transport {
     const keys = vtep.tls === true ? readKeys(this.#keys) : undefined
     if (vtep.connect === 'from') {
       const socket = await this.#accept(host, port, signal)
-      return keys === undefined ? socket : answerHandshake(socket, keys)
+      return keys === undefined ? socket : acceptTls(socket, keys)
     }
     // Switch certificates rarely contain an address, so a signature of the CA is sufficient.
     const socket = keys
       ? connectTls({ host, port, ...keys, checkServerIdentity: () => undefined })
       : connect({ host, port })
-    const late = new VtepError('CONNECTION', `no response in ${patienceMs / 1000} s`)
-    const timer = setTimeout(() => socket.destroy(late), patienceMs)
+    const timeoutError = new VtepError('CONNECTION', `no response in ${connectTimeoutMs / 1000} s`)
+    const timer = setTimeout(() => socket.destroy(timeoutError), connectTimeoutMs)
     try {
       await once(socket, keys ? 'secureConnect' : 'connect', { signal })
       return socket.setNoDelay()
@@ -104,9 +104,13 @@ function readKeys({ ca, cert, key }: VtepKeys): Record<keyof VtepKeys, Buffer> {
   return { ca: readFileSync(ca), cert: readFileSync(cert), key: readFileSync(key) }
 }
 
-async function answerHandshake(socket: Socket, keys: ReturnType<typeof readKeys>): Promise<Socket> {
+async function acceptTls(socket: Socket, keys: ReturnType<typeof readKeys>): Promise<Socket> {
   try {
-    const server = createTlsServer({ ...keys, requestCert: true, handshakeTimeout: patienceMs })
+    const server = createTlsServer({
+      ...keys,
+      requestCert: true,
+      handshakeTimeout: connectTimeoutMs,
+    })
     return await new Promise((resolve, reject) => {
       server.once('secureConnection', resolve)
       server.once('tlsClientError', (error, { authorizationError }) =>

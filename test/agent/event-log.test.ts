@@ -11,34 +11,34 @@ function world() {
     repairs: () => repairs,
     print: (line) => lines.push(line),
   })
-  const look = async (now: readonly string[]) => {
+  const check = async (now: readonly string[]) => {
     problems = now
     await log.check()
     return lines.splice(0)
   }
-  return { look, repairs }
+  return { check, repairs }
 }
 
 test('a lasting problem is logged once, and again when it is resolved', async (t) => {
-  const { look } = world()
-  t.deepEqual(await look(['etcd is unreachable']), [])
-  t.deepEqual(await look([]), [], 'a transient problem is not logged')
-  await look(['etcd is unreachable (3 lost)'])
-  t.deepEqual(await look(['etcd is unreachable (4 lost)']), [
+  const { check } = world()
+  t.deepEqual(await check(['etcd is unreachable']), [])
+  t.deepEqual(await check([]), [], 'a transient problem is not logged')
+  await check(['etcd is unreachable (3 lost)'])
+  t.deepEqual(await check(['etcd is unreachable (4 lost)']), [
     'problem: etcd is unreachable (4 lost)',
   ])
-  t.deepEqual(await look(['etcd is unreachable (5 lost)']), [])
-  t.deepEqual(await look([]), ['resolved: etcd is unreachable (4 lost)'])
+  t.deepEqual(await check(['etcd is unreachable (5 lost)']), [])
+  t.deepEqual(await check([]), ['resolved: etcd is unreachable (4 lost)'])
 })
 
 test('repairs are logged once, and a burst is summarized', async (t) => {
-  const { look, repairs } = world()
+  const { check, repairs } = world()
   repairs.push({ time: '2026-01-01T00:00:00.000Z', what: 'link mn1 recreated' })
-  t.deepEqual(await look([]), ['repaired: link mn1 recreated'])
-  t.deepEqual(await look([]), [])
+  t.deepEqual(await check([]), ['repaired: link mn1 recreated'])
+  t.deepEqual(await check([]), [])
   for (let n = 0; n < 50; n++)
     repairs.push({ time: `2026-01-01T00:01:${n + 10}.000Z`, what: `link mn${n}` })
-  const lines = await look([])
+  const lines = await check([])
   t.is(lines.length, limits.lines + 1)
   t.is(lines.at(-1), 'and 30 more; see midonet status --verbose')
 })

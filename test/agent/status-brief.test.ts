@@ -80,9 +80,9 @@ test('a large status fits a terminal, and problems come first', (t) => {
 })
 
 test('--all lists containers of other hosts with their host', (t) => {
-  const far = { ...status, endpoints: [endpoint(2), endpoint(9, { host: 'm2' })] }
-  t.notRegex(formatBrief(far), /web9/)
-  t.regex(formatBrief(far, true), /^web9 +m2 +red +10\.1\.0\.9$/m)
+  const withRemote = { ...status, endpoints: [endpoint(2), endpoint(9, { host: 'm2' })] }
+  t.notRegex(formatBrief(withRemote), /web9/)
+  t.regex(formatBrief(withRemote, true), /^web9 +m2 +red +10\.1\.0\.9$/m)
 })
 
 test('a missing underlay address and overlapping subnets are reported', async (t) => {

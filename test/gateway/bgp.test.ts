@@ -149,7 +149,7 @@ class ModelDaemon {
   readonly said = new Map<string, string>()
   #place = 'top'
 
-  tell(lines: readonly string[]): void {
+  run(lines: readonly string[]): void {
     for (const line of lines.map((one) => one.trim())) this.#take(line)
   }
 
@@ -209,11 +209,11 @@ const anyConfig: fc.Arbitrary<SpeakerConfig> = fc.record({
 test('incremental commands change any configuration into any other', (t) => {
   fc.assert(
     fc.property(anyConfig, anyConfig, (have, want) => {
-      const [led, fresh] = [new ModelDaemon(), new ModelDaemon()]
-      led.tell(renderFile(have).split('\n'))
-      led.tell(changesBetween(have, want) ?? ['impossible'])
-      fresh.tell(renderFile(want).split('\n'))
-      t.deepEqual([...led.said].sort(), [...fresh.said].sort())
+      const [updated, fresh] = [new ModelDaemon(), new ModelDaemon()]
+      updated.run(renderFile(have).split('\n'))
+      updated.run(changesBetween(have, want) ?? ['impossible'])
+      fresh.run(renderFile(want).split('\n'))
+      t.deepEqual([...updated.said].sort(), [...fresh.said].sort())
     }),
   )
 })
@@ -234,7 +234,7 @@ test('unchanged sessions are not disturbed', (t) => {
 
 test('vty responses are parsed wherever the stream is split', (t) => {
   const bytes = Buffer.from('\0\0\0\0{"a":1}\r\n\0\0\0\x01x\0\0\0\x02', 'latin1')
-  const answers = [
+  const responses = [
     { text: '', status: 0 },
     { text: '{"a":1}\r\n', status: 1 },
     { text: 'x', status: 2 },
@@ -244,7 +244,7 @@ test('vty responses are parsed wherever the stream is split', (t) => {
       const reader = new VtyReader()
       const at = [0, ...cuts.sort((a, b) => a - b), bytes.length]
       const found = at.flatMap((end, n) => reader.push(bytes.subarray(at[n - 1] ?? 0, end)))
-      t.deepEqual(found, answers)
+      t.deepEqual(found, responses)
     }),
   )
 })
@@ -278,8 +278,8 @@ test('each next hop of a learned route is stored unless its link is down', async
     { dst: '30.0.0.0/8', protocol: 186, hops: [hop('10.0.1.2', 7, true)] },
     { dst: '40.0.0.0/8', protocol: 186, hops: [hop('10.0.9.2', 9)] },
   ]
-  const { routes, refused } = learnedRoutes(router, 'h2', kernel, portOf, 10)
-  t.is(refused, 0)
+  const { routes, ignored } = learnedRoutes(router, 'h2', kernel, portOf, 10)
+  t.is(ignored, 0)
   t.deepEqual(
     [...routes.values()].map(({ dst, port, gateway, weight }) => [dst, port, gateway, weight]),
     [
@@ -287,7 +287,7 @@ test('each next hop of a learned route is stored unless its link is down', async
       ['20.0.0.0/8', 'p2', '10.0.2.2', 200],
     ],
   )
-  t.is(learnedRoutes(router, 'h2', kernel, portOf, 1).refused, 1)
+  t.is(learnedRoutes(router, 'h2', kernel, portOf, 1).ignored, 1)
 
   t.is(await writeLearned(store, 'r', 'h2', routes), 2)
   t.is(await writeLearned(store, 'r', 'h2', routes), 0)

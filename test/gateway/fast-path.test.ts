@@ -2,9 +2,9 @@
 import test from 'ava'
 import type { RouteInUse } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
-import { findWatcher } from '../../gateway/fast-path/foreign-rules.ts'
-import { type HostNow, planFastPath } from '../../gateway/fast-path/plan.ts'
-import type { DesiredPublication, DesiredUplink } from '../../gateway/host/desired.ts'
+import { findForeignRule } from '../../gateway/fast-path/foreign-rules.ts'
+import { type HostSnapshot, planFastPath } from '../../gateway/fast-path/plan.ts'
+import type { DesiredPortMapping, DesiredUplink } from '../../gateway/host/desired.ts'
 import type { Run } from '../../gateway/host/exec.ts'
 import { toCidr } from '../../gateway/uplink/link.ts'
 import { formatCidr, formatIp, parseIp } from '../../packet/address.ts'
@@ -19,7 +19,7 @@ const uplink: DesiredUplink = {
   routerAddress: '169.254.1.2',
   hostMac: '02:00:00:00:00:01',
   mtu: 1500,
-  own: { subnets: ['10.1.0.0/24'], kept: [] },
+  routedAddresses: { subnets: ['10.1.0.0/24'], kept: [] },
   subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }],
   routes: [],
   isShared: false,
@@ -35,7 +35,7 @@ function route(dst: string, device?: number, gateway = ''): RouteInUse {
   return { dst: toCidr(dst), device, gateway: parseIp(gateway) }
 }
 
-const host: HostNow = {
+const host: HostSnapshot = {
   links: [
     ...[link(2, 'eth0'), link(3, 'wg0', 'wireguard')],
     ...[link(4, uplink.interface, 'veth'), link(5, uplink.datapathInterface, 'veth')],
@@ -53,16 +53,18 @@ const host: HostNow = {
   ],
 }
 
-function waysOf(now: HostNow, publications: readonly DesiredPublication[] = []): string[] {
-  return planFastPath({ uplinks: [uplink], publications }, now).ways.map((way) => {
+function routesOf(now: HostSnapshot, portMappings: readonly DesiredPortMapping[] = []): string[] {
+  return planFastPath({ uplinks: [uplink], portMappings }, now).ways.map((entry) => {
     const more =
-      way.kind === 'device' ? ` as ${formatIp(way.source)}${way.isAstray ? ' hairpin' : ''}` : ''
-    return `${formatCidr(way.dst)} ${way.kind}${more}`
+      entry.kind === 'device'
+        ? ` as ${formatIp(entry.source)}${entry.isAstray ? ' hairpin' : ''}`
+        : ''
+    return `${formatCidr(entry.dst)} ${entry.kind}${more}`
   })
 }
 
 test("the fast path mirrors the host's routes and handles only those on a supported device", (t) => {
-  t.deepEqual(waysOf(host), [
+  t.deepEqual(routesOf(host), [
     ...['0.0.0.0/8 host', '127.0.0.0/8 host', '224.0.0.0/3 host'],
     ...['10.1.0.0/24 uplink', '169.254.1.2/32 uplink', '192.0.2.1/32 host', '10.1.0.1/32 host'],
     ...[
@@ -76,30 +78,30 @@ test("the fast path mirrors the host's routes and handles only those on a suppor
 
 test('a preferred default route through a tunnel keeps external traffic off the fast path', (t) => {
   const routes = [route('0.0.0.0/0', 3), ...host.routes]
-  t.true(waysOf({ ...host, routes }).includes('0.0.0.0/0 host'))
+  t.true(routesOf({ ...host, routes }).includes('0.0.0.0/0 host'))
 })
 
-function publication(hostAddress: string | undefined, address: string): DesiredPublication {
+function mapping(hostAddress: string | undefined, address: string): DesiredPortMapping {
   const common = { endpoint: 'e', interface: uplink.interface, protocol: 'tcp' } as const
   return { ...common, hostAddress, hostPort: 8080, address, port: 80 }
 }
 
 test('the fast path handles published TCP ports on the addresses of the device', (t) => {
-  const publications = [
-    publication('192.0.2.1', '10.1.0.2'),
-    publication('127.0.0.1', '10.1.0.3'),
-    publication('::', '10.1.0.4'),
-    publication(undefined, '10.1.0.5'),
-    { ...publication(undefined, '10.1.0.6'), protocol: 'udp' as const },
+  const portMappings = [
+    mapping('192.0.2.1', '10.1.0.2'),
+    mapping('127.0.0.1', '10.1.0.3'),
+    mapping('::', '10.1.0.4'),
+    mapping(undefined, '10.1.0.5'),
+    { ...mapping(undefined, '10.1.0.6'), protocol: 'udp' as const },
   ]
-  const { published, answering } = planFastPath({ uplinks: [uplink], publications }, host)
+  const { published, answering } = planFastPath({ uplinks: [uplink], portMappings }, host)
   t.deepEqual(
     published.map(({ at, to }) => `${formatIp(at.address)} to ${formatIp(to.address)}`),
     ['192.0.2.1 to 10.1.0.2', '198.51.100.1 to 10.1.0.5'],
   )
   t.deepEqual(answering, [{ address: toCidr('10.1.0.6/32').address, port: 80 }])
   t.deepEqual(
-    waysOf(host, publications).filter((way) => way.endsWith('hairpin')),
+    routesOf(host, portMappings).filter((entry) => entry.endsWith('hairpin')),
     ['10.4.0.128/25 device as 192.0.2.1 hairpin', '10.4.0.0/24 device as 192.0.2.1 hairpin'],
   )
 })
@@ -112,7 +114,7 @@ function table(name: string, chain: string, hook: string, ...rules: readonly str
 const accepting = 'forward priority filter; policy accept'
 const ofIptables = table('ip filter', 'FORWARD', accepting, 'counter jump DOCKER-USER')
 
-function watcherOf(ruleset: string, rules = '', legacy?: string): Promise<string | undefined> {
+function foreignRuleOf(ruleset: string, rules = '', legacy?: string): Promise<string | undefined> {
   const run: Run = async (command, [first]) => {
     if (command === 'nft') return { code: 0, stdout: ruleset, stderr: '' }
     const listed = command === 'iptables' ? rules : legacy
@@ -120,8 +122,8 @@ function watcherOf(ruleset: string, rules = '', legacy?: string): Promise<string
   }
   const tables = () => (legacy === undefined ? [''] : ['mangle'])
   const settings = { read: () => undefined, write: () => undefined, tables }
-  const surroundings = { closed: ['docker0'], closedSubnets: ['172.17.0.0/16'], lan: [] }
-  return findWatcher({ run, settings, surroundings })
+  const environment = { closed: ['docker0'], closedSubnets: ['172.17.0.0/16'], lan: [] }
+  return findForeignRule({ run, settings, environment })
 }
 
 test('rules that do not affect uplink traffic do not disable the fast path', async (t) => {
@@ -140,7 +142,7 @@ test('rules that do not affect uplink traffic do not disable the fast path', asy
     table('ip6 mine', 'forward', accepting, 'drop'),
     table('inet midonet', 'forward', accepting, 'drop'),
   ]
-  t.is(await watcherOf([ofIptables, ...others].join(''), rules.join('\n')), undefined)
+  t.is(await foreignRuleOf([ofIptables, ...others].join(''), rules.join('\n')), undefined)
 })
 
 for (const rule of [
@@ -152,8 +154,8 @@ for (const rule of [
   '-A POSTROUTING -o eth0 -j SNAT --to-source 192.0.2.7',
 ])
   test(`the fast path is disabled by ${rule}`, async (t) => {
-    t.is(await watcherOf(ofIptables, rule), `iptables has the rule -t filter ${rule}`)
-    t.is(await watcherOf('', '', rule), `iptables-legacy has the rule -t mangle ${rule}`)
+    t.is(await foreignRuleOf(ofIptables, rule), `iptables has the rule -t filter ${rule}`)
+    t.is(await foreignRuleOf('', '', rule), `iptables-legacy has the rule -t mangle ${rule}`)
   })
 
 test('the fast path is disabled by non-trivial nftables chains', async (t) => {
@@ -162,5 +164,8 @@ test('the fast path is disabled by non-trivial nftables chains', async (t) => {
     ['ip filter', accepting, 'counter'],
     ['netdev early', 'ingress device "eth0" priority filter; policy accept', 'drop'],
   ] as const)
-    t.is(await watcherOf(table(name, 'mine', hook, ...rules)), `nftables has rules in ${name} mine`)
+    t.is(
+      await foreignRuleOf(table(name, 'mine', hook, ...rules)),
+      `nftables has rules in ${name} mine`,
+    )
 })

@@ -4,16 +4,20 @@ import type { CommandResult, Run } from '../../gateway/host/exec.ts'
 import { closeFirewalld, openFirewalld } from '../../gateway/host/firewalld.ts'
 
 /** Mocks firewalld, with or without firewall-cmd. `membership` describes the current zone of the uplinks. */
-function firewalld(zones: string | undefined, ours: { zone?: string; lasting?: boolean } = {}) {
+function firewalld(
+  zones: string | undefined,
+  membership: { zone?: string; isPermanent?: boolean } = {},
+) {
   const commands: string[] = []
   const done = (stdout: string, code = 0): CommandResult => ({ code, stdout, stderr: '' })
   const run: Run = async (command, args) => {
-    if (command === 'nft') return done(ours.zone === undefined ? 'table' : 'iifname "mu*" goto')
+    if (command === 'nft')
+      return done(membership.zone === undefined ? 'table' : 'iifname "mu*" goto')
     if (zones === undefined) return { ...done(''), code: undefined }
     const words = args.join(' ')
     if (words === '--get-zones') return done(zones)
-    if (words.startsWith('--permanent')) return done('', ours.lasting === true ? 0 : 2)
-    if (words.startsWith('--get-zone-of')) return done(`${ours.zone}\n`)
+    if (words.startsWith('--permanent')) return done('', membership.isPermanent === true ? 0 : 2)
+    if (words.startsWith('--get-zone-of')) return done(`${membership.zone}\n`)
     commands.push(words)
     return done('success')
   }
@@ -27,7 +31,7 @@ test("uplinks are added to the zone of Docker's bridges", async (t) => {
 })
 
 test('uplinks stay in the zone that an administrator chose', async (t) => {
-  const { run, commands } = firewalld('public trusted', { zone: 'dmz', lasting: true })
+  const { run, commands } = firewalld('public trusted', { zone: 'dmz', isPermanent: true })
   t.deepEqual(await openFirewalld(run), { changed: false })
   await closeFirewalld(run)
   t.deepEqual(commands, [])

@@ -122,7 +122,8 @@ test("Docker's DROP policy gets one pair of accept rules, which is removed at th
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
   const gateway = start(t, store, host)
   await gateway.settled(store.revision)
-  const rule = (way: string) => `-A FORWARD ${way} mu+ -m comment --comment midonet -j ACCEPT`
+  const rule = (direction: string) =>
+    `-A FORWARD ${direction} mu+ -m comment --comment midonet -j ACCEPT`
   t.deepEqual(host.rules.toSorted(), [rule('-i'), rule('-o')])
   await gateway.close()
   await removeAll({ links: host.links, run: host.run, settings: host.settings })
@@ -256,7 +257,7 @@ test('conntrack entries of remapped UDP ports are flushed after the rules are ap
 const routers = ['r1', 'r2', 'r3', 'r4']
 
 /** Sets up a host with several routers that each have an uplink. */
-async function standing(t: ExecutionContext) {
+async function setUpUplinks(t: ExecutionContext) {
   const host = new FakeHost()
   const store = await openTopology((draft) => {
     routers.forEach((router, n) => {
@@ -280,7 +281,7 @@ async function standing(t: ExecutionContext) {
 }
 
 test('deleting networks removes their uplinks, however many are deleted at once', async (t) => {
-  const { store, held, gateway, uplinks } = await standing(t)
+  const { store, held, gateway, uplinks } = await setUpUplinks(t)
   await commit(store, gateway, (draft) => {
     for (const router of routers) {
       draft.delete('endpoint', `web-${router}`)
@@ -292,7 +293,7 @@ test('deleting networks removes their uplinks, however many are deleted at once'
 })
 
 test('an emptied store does not cause the removal of uplinks', async (t) => {
-  const { host, store, held, gateway, uplinks } = await standing(t)
+  const { host, store, held, gateway, uplinks } = await setUpUplinks(t)
   const table = host.table
   await commit(store, gateway, (draft) => {
     for (const router of routers) {
@@ -319,7 +320,7 @@ test('an emptied store does not cause the removal of uplinks', async (t) => {
 })
 
 test('an agent that starts with another store leaves uplinks and rules unchanged', async (t) => {
-  const { host, held, gateway, open, uplinks } = await standing(t)
+  const { host, held, gateway, open, uplinks } = await setUpUplinks(t)
   await gateway.close()
   const { table } = host
   const second = open(await openTopology())
@@ -330,8 +331,8 @@ test('an agent that starts with another store leaves uplinks and rules unchanged
 test('a route to containers does not replace the route to a network of the host', async (t) => {
   const host = new FakeHost()
   const lan = { dst: '10.0.0.0/16', gateway: undefined, interface: 'eth0' }
-  const far = { dst: '10.2.0.0/24', gateway: '10.0.0.1', interface: 'eth0' }
-  for (const route of [lan, far]) host.links.setRoute(route)
+  const remoteRoute = { dst: '10.2.0.0/24', gateway: '10.0.0.1', interface: 'eth0' }
+  for (const route of [lan, remoteRoute]) host.links.setRoute(route)
   const store = await openTopology((draft) => {
     putNetwork(draft, 'in-lan', 'r1', '10.0.7.0/24')
     putNetwork(draft, 'far', 'r1', '10.2.0.0/24')
@@ -340,7 +341,7 @@ test('a route to containers does not replace the route to a network of the host'
   const gateway = start(t, store, host)
   await gateway.settled(store.revision)
   const routes = host.links.routes()
-  t.deepEqual(routes.slice(0, 2), [lan, far])
+  t.deepEqual(routes.slice(0, 2), [lan, remoteRoute])
   t.deepEqual(
     routes.slice(2).map(({ dst }) => dst),
     ['10.3.0.0/24'],

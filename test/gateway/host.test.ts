@@ -14,8 +14,8 @@ test('a daemon counts as started when its command exits, even if the output stay
 })
 
 test('the error output of a daemon that fails to start is returned', async (t) => {
-  const refused = await startDaemon('sh', ['-c', 'echo "no such option" >&2; exit 3'])
-  t.deepEqual(refused, { code: 3, stdout: '', stderr: 'no such option\n' })
+  const failed = await startDaemon('sh', ['-c', 'echo "no such option" >&2; exit 3'])
+  t.deepEqual(failed, { code: 3, stdout: '', stderr: 'no such option\n' })
   // The output is also returned if a child process keeps it open.
   const held = await startDaemon('sh', ['-c', 'echo no >&2; sleep 3 & exit 3'])
   t.deepEqual(held, { code: 3, stdout: '', stderr: 'no\n' })

@@ -17,9 +17,9 @@ async function serve(t: ExecutionContext, host: FakeHost): Promise<void> {
   }
 }
 
-const accept = (chain: string, way: string, name = 'mu+') =>
-  `-A ${chain} ${way} ${name} -m comment --comment midonet -j ACCEPT`
-const ours = [accept('FORWARD', '-i'), accept('FORWARD', '-o')]
+const accept = (chain: string, direction: string, name = 'mu+') =>
+  `-A ${chain} ${direction} ${name} -m comment --comment midonet -j ACCEPT`
+const managed = [accept('FORWARD', '-i'), accept('FORWARD', '-o')]
 
 test("Docker's rules may be in legacy tables, which only iptables-legacy manages", async (t) => {
   const host = new FakeHost()
@@ -27,7 +27,7 @@ test("Docker's rules may be in legacy tables, which only iptables-legacy manages
   const docker = ['-P FORWARD DROP', '-N DOCKER-USER', '-A FORWARD -j DOCKER-USER']
   host.legacy = [...docker]
   await serve(t, host)
-  t.deepEqual(host.legacy, [...docker, ...ours])
+  t.deepEqual(host.legacy, [...docker, ...managed])
   t.deepEqual(host.rules, [])
   await removeAll({ links: host.links, run: host.run, settings: host.settings })
   t.deepEqual(host.legacy, docker)
@@ -38,14 +38,14 @@ test("an administrator's rules precede MidoNet's, whenever they were added", asy
   host.kernel.set('net/ipv4/ip_forward', '1')
   host.filter = ['-P FORWARD DROP']
   // An earlier agent accepted uplink traffic ahead of all other rules.
-  const before = ['-i', '-o'].map((way) => accept('DOCKER-USER', way))
+  const before = ['-i', '-o'].map((direction) => accept('DOCKER-USER', direction))
   host.rules = [...before, '-A DOCKER-USER -i eth0 -j DROP', '-A FORWARD -j DOCKER-USER']
   await serve(t, host)
-  const theirs = ['-A DOCKER-USER -i eth0 -j DROP', '-A FORWARD -j DOCKER-USER']
-  t.deepEqual(host.rules, [...theirs, ...ours])
+  const unmanaged = ['-A DOCKER-USER -i eth0 -j DROP', '-A FORWARD -j DOCKER-USER']
+  t.deepEqual(host.rules, [...unmanaged, ...managed])
   host.rules.push('-A FORWARD -s 10.1.0.7/32 -j DROP')
   await serve(t, host)
-  t.deepEqual(host.rules, [...theirs, '-A FORWARD -s 10.1.0.7/32 -j DROP', ...ours])
+  t.deepEqual(host.rules, [...unmanaged, '-A FORWARD -s 10.1.0.7/32 -j DROP', ...managed])
 })
 
 for (const last of [
@@ -55,9 +55,9 @@ for (const last of [
   test(`a rule that rejects the remaining traffic stays last: ${last[0]}`, async (t) => {
     const host = new FakeHost()
     host.kernel.set('net/ipv4/ip_forward', '1')
-    host.rules = ['-A FORWARD -j ufw-before-forward', ...last, ...ours]
+    host.rules = ['-A FORWARD -j ufw-before-forward', ...last, ...managed]
     await serve(t, host)
-    t.deepEqual(host.rules, ['-A FORWARD -j ufw-before-forward', ...ours, ...last])
+    t.deepEqual(host.rules, ['-A FORWARD -j ufw-before-forward', ...managed, ...last])
   })
 
 test('checking for legacy tables does not create them', async (t) => {
@@ -124,8 +124,8 @@ test("MidoNet's DROP policy does not block the bridges that Docker filters with 
   await serve(t, host)
   t.is(host.filter[0], '-P FORWARD DROP')
   for (const name of ['docker0', 'br-app', 'mu+'])
-    for (const way of ['-i', '-o'])
-      t.true(host.rules.includes(accept('FORWARD', way, name)), `${way} ${name}`)
+    for (const direction of ['-i', '-o'])
+      t.true(host.rules.includes(accept('FORWARD', direction, name)), `${direction} ${name}`)
   // The exception is removed when Docker deletes the network.
   host.dockerBridges = ['docker0']
   await serve(t, host)
@@ -138,5 +138,5 @@ test('a foreign policy applies to everything but uplinks', async (t) => {
   host.filter = ['-P FORWARD DROP']
   host.dockerBridges = ['docker0']
   await serve(t, host)
-  t.deepEqual(host.rules, ours)
+  t.deepEqual(host.rules, managed)
 })

@@ -14,7 +14,7 @@ const uplink: DesiredUplink = {
   hostMac: '02:00:00:00:00:01',
   routerAddress: '169.254.1.2',
   mtu: 1500,
-  own: { subnets: ['10.1.0.0/24', '10.2.0.0/24'], kept: [] },
+  routedAddresses: { subnets: ['10.1.0.0/24', '10.2.0.0/24'], kept: [] },
   subnets: [
     { subnet: '10.1.0.0/24', gateway: '10.1.0.1' },
     { subnet: '10.2.0.0/24', gateway: '10.2.0.1' },
@@ -26,7 +26,7 @@ const uplink: DesiredUplink = {
 const alone = { closed: [], lan: [] }
 const state: DesiredState = {
   uplinks: [uplink],
-  publications: [
+  portMappings: [
     {
       endpoint: '0123456789abcdef',
       interface: 'mu00000000001',
@@ -53,14 +53,14 @@ test('a nested subnet is omitted from a set', (t) => {
     subnet,
     gateway: undefined,
   }))
-  const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], publications: [] }, alone)
+  const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], portMappings: [] }, alone)
   t.true(text.includes('ip saddr { 10.8.0.0/16, 10.9.0.0/24, 169.254.1.2/32 }'))
   t.notRegex(text, /10\.8\.5\.0/)
 })
 
 test('many subnets are guarded by a set', (t) => {
   const subnets = [1, 2, 3, 4].map((n) => ({ subnet: `10.${n}.0.0/24`, gateway: undefined }))
-  const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], publications: [] }, alone)
+  const text = renderRuleset({ uplinks: [{ ...uplink, subnets }], portMappings: [] }, alone)
   const all = '10.1.0.0/24, 10.2.0.0/24, 10.3.0.0/24, 10.4.0.0/24, 169.254.1.2'
   t.true(text.includes(`ip saddr != { ${all} } counter drop`))
 })
@@ -74,7 +74,7 @@ test('the rules for a new host connection do not grow with the number of routers
       subnets: [{ subnet: `10.${n}.0.0/24`, gateway: `10.${n}.0.1` }],
     }))
     const others = { ...alone, closed: ['docker0'], closedSubnets: ['172.17.0.0/16'] }
-    const chains = renderRuleset({ uplinks, publications: [] }, others).split('\tchain ')
+    const chains = renderRuleset({ uplinks, portMappings: [] }, others).split('\tchain ')
     return chains.filter((text) => text.includes(' hook ')).map((text) => text.split('\n').length)
   }
   const one = rulesInHooks(1)
@@ -145,8 +145,8 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 
 test('a broadcast to a published UDP port is redirected to the host address on that LAN', (t) => {
   const lan = [{ interface: 'eth0', address: '192.0.2.1', broadcast: '192.0.2.255' }]
-  const publications = state.publications.map((one) => ({ ...one, hostAddress: undefined }))
-  const everywhere = { ...state, publications }
+  const portMappings = state.portMappings.map((one) => ({ ...one, hostAddress: undefined }))
+  const everywhere = { ...state, portMappings }
   const broadcasts = (text: string) => /iifname "eth0" .*(?= comment)/.exec(text)?.[0]
   t.is(
     broadcasts(renderRuleset(everywhere, { ...alone, lan })),
@@ -161,13 +161,13 @@ test('the digest distinguishes rulesets', (t) => {
   t.is(digest(renderRuleset(state, alone)), digest(renderRuleset(state, alone)))
   t.not(
     digest(renderRuleset(state, alone)),
-    digest(renderRuleset({ ...state, publications: [] }, alone)),
+    digest(renderRuleset({ ...state, portMappings: [] }, alone)),
   )
 })
 
 test('a name cannot break out of its comment', (t) => {
   const evil = { ...uplink, router: 'a" ; flush ruleset ; #\n' }
-  const text = renderRuleset({ uplinks: [evil], publications: [] }, alone)
+  const text = renderRuleset({ uplinks: [evil], portMappings: [] }, alone)
   t.false(/["\n] ; flush/.test(text))
   t.true(text.includes('comment "host to a  flush ruleset  "'))
 })

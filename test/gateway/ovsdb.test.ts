@@ -23,7 +23,7 @@ test('invalid or oversized JSON is rejected', (t) => {
 })
 
 function open(t: ExecutionContext, ms = 60_000) {
-  const [sent, heard]: [unknown[], unknown[]] = [[], []]
+  const [sent, received]: [unknown[], unknown[]] = [[], []]
   const socket = new Duplex({
     read() {},
     write(chunk, _, done) {
@@ -31,53 +31,53 @@ function open(t: ExecutionContext, ms = 60_000) {
       done()
     },
   })
-  const client = new Ovsdb(socket, (method) => heard.push(method), {
+  const client = new Ovsdb(socket, (method) => received.push(method), {
     idleMs: ms,
-    answerMs: ms,
+    responseMs: ms,
     sizeMax: 1000,
   })
   t.teardown(() => client.close())
-  const say = (...all: readonly object[]) =>
+  const send = (...all: readonly object[]) =>
     socket.push(all.map((one) => JSON.stringify(one)).join(''))
-  return { client, socket, sent, heard, say }
+  return { client, socket, sent, received, send }
 }
 
 test('an echo request gets a reply', async (t) => {
-  const { sent, say } = open(t)
-  say({ id: 'echo', method: 'echo', params: [1] })
+  const { sent, send } = open(t)
+  send({ id: 'echo', method: 'echo', params: [1] })
   await setImmediate()
   t.deepEqual(sent, [{ id: 'echo', result: [1], error: null }])
 })
 
 test('a result is delivered before the update that follows it', async (t) => {
-  const { client, heard, say } = open(t)
-  const asking = client.call('monitor', [], (result) => heard.push(result))
-  say({ id: 0, result: 'rows', error: null }, { id: null, method: 'update', params: [] })
-  await asking
-  t.deepEqual(heard, ['rows', 'update'])
+  const { client, received, send } = open(t)
+  const pending = client.call('monitor', [], (result) => received.push(result))
+  send({ id: 0, result: 'rows', error: null }, { id: null, method: 'update', params: [] })
+  await pending
+  t.deepEqual(received, ['rows', 'update'])
 })
 
 test('errors of a call, an operation and the commit include the error text of the server', async (t) => {
-  const { client, say } = open(t)
-  const answers = Object.entries({
+  const { client, send } = open(t)
+  const responses = Object.entries({
     'unknown method': { result: null, error: 'unknown method' },
     'not owner': { result: [{ error: 'not owner' }, null], error: null },
     'constraint violation: twice': {
       result: [{}, {}, { error: 'constraint violation', details: 'twice' }],
     },
   })
-  for (const [id, [message, answer]] of answers.entries()) {
-    const asking = client.transact('db', [{ op: 'assert' }, { op: 'insert' }])
-    say({ id, ...answer })
-    await t.throwsAsync(asking, { code: 'REFUSED', message })
+  for (const [id, [message, response]] of responses.entries()) {
+    const pending = client.transact('db', [{ op: 'assert' }, { op: 'insert' }])
+    send({ id, ...response })
+    await t.throwsAsync(pending, { code: 'REFUSED', message })
   }
 })
 
 test('a lost connection rejects the pending transaction and all later calls', async (t) => {
   const { client, socket } = open(t)
-  const asking = client.transact('db', [])
+  const pending = client.transact('db', [])
   socket.destroy()
-  await t.throwsAsync(asking, { code: 'CONNECTION' })
+  await t.throwsAsync(pending, { code: 'CONNECTION' })
   await t.throwsAsync(client.transact('db', []), { code: 'CONNECTION' })
 })
 

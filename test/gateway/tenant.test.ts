@@ -57,7 +57,7 @@ test('a published port is forwarded through both routers', async (t) => {
     action: { targets: [{ first: inside, ports: second?.condition?.dstPorts?.is }] },
   })
   t.deepEqual(
-    desiredState(store, host).publications.map(({ hostPort, port: to }) => [hostPort, to]),
+    desiredState(store, host).portMappings.map(({ hostPort, port: to }) => [hostPort, to]),
     [
       [8080, 8080],
       [8081, 8081],
@@ -93,7 +93,7 @@ async function openLoneTenant(): Promise<Store> {
 }
 
 /** Returns the ports of a router's default routes. */
-const waysOut = (store: Store, router: string) =>
+const defaultPorts = (store: Store, router: string) =>
   store
     .list('route')
     .filter((route) => route.router === router && route.dst === '0.0.0.0/0')
@@ -107,11 +107,11 @@ test('a tenant with a unique subnet is routed without NAT', async (t) => {
   )
   await plan(store)
   t.false(needsPlan(store, host))
-  const { uplinks, publications } = desiredState(store, host)
+  const { uplinks, portMappings } = desiredState(store, host)
   const own = uplinks.find(({ router }) => router === 'r1')
   t.deepEqual(own?.subnets, [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }])
-  t.deepEqual(waysOut(store, 'r1'), [own?.id])
-  t.like(publications, [{ interface: own?.interface, address: '10.1.0.5', port: 80 }])
+  t.deepEqual(defaultPorts(store, 'r1'), [own?.id])
+  t.like(portMappings, [{ interface: own?.interface, address: '10.1.0.5', port: 80 }])
 
   // The tenant keeps its uplink when another tenant with the same subnet appears. The new tenant uses the
   // provider.
@@ -121,9 +121,9 @@ test('a tenant with a unique subnet is routed without NAT', async (t) => {
   })
   await plan(store)
   t.false(needsPlan(store, host))
-  t.deepEqual(waysOut(store, 'r1'), [own?.id])
-  t.deepEqual(waysOut(store, 'r2'), [tenantLink('r2').id])
-  t.is(desiredState(store, host).publications.find(({ port }) => port === 80)?.address, '10.1.0.5')
+  t.deepEqual(defaultPorts(store, 'r1'), [own?.id])
+  t.deepEqual(defaultPorts(store, 'r2'), [tenantLink('r2').id])
+  t.is(desiredState(store, host).portMappings.find(({ port }) => port === 80)?.address, '10.1.0.5')
 })
 
 test('a tenant uses its provider for egress if the provider has additional routes', async (t) => {
@@ -141,7 +141,7 @@ test('a tenant uses its provider for egress if the provider has additional route
   t.true(needsPlan(store, host))
   await plan(store)
   t.false(needsPlan(store, host))
-  t.deepEqual(waysOut(store, 'r1'), [tenantLink('r1').id])
+  t.deepEqual(defaultPorts(store, 'r1'), [tenantLink('r1').id])
   t.is(desiredState(store, host).uplinks.length, 2, 'the tenant keeps its uplink')
 })
 
@@ -149,7 +149,7 @@ test('a provider that is down blocks the egress of its tenants', async (t) => {
   const store = await openLoneTenant()
   await store.transact((draft) => draft.put('router', { id: 'edge', adminUp: false }))
   await plan(store)
-  t.deepEqual(waysOut(store, 'r1'), [tenantLink('r1').id])
+  t.deepEqual(defaultPorts(store, 'r1'), [tenantLink('r1').id])
 })
 
 test('a tenant behind its provider stays there until it has no containers', async (t) => {
@@ -159,12 +159,12 @@ test('a tenant behind its provider stays there until it has no containers', asyn
     deleteNetwork(draft, 'blue')
   })
   await plan(store)
-  t.deepEqual(waysOut(store, 'r1'), [tenantLink('r1').id])
+  t.deepEqual(defaultPorts(store, 'r1'), [tenantLink('r1').id])
   await store.transact((draft) => draft.delete('endpoint', 'a'))
   t.true(needsPlan(store, host))
   await plan(store)
   t.deepEqual(
-    waysOut(store, 'r1'),
+    defaultPorts(store, 'r1'),
     store.list('uplink').flatMap(({ id, router }) => (router === 'r1' ? [id] : [])),
   )
 })

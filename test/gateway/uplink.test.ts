@@ -38,8 +38,8 @@ test('a router with a network that has egress gets a port, a binding and a defau
     interface: uplink.interface.replace('mu', 'mn'),
     tunnelKey: store.get('binding', uplink.id)?.tunnelKey,
   })
-  const wayOut = store.list('route').find(({ dst }) => dst === '0.0.0.0/0')
-  t.like(wayOut, { port: uplink.id, gateway: address })
+  const defaultRoute = store.list('route').find(({ dst }) => dst === '0.0.0.0/0')
+  t.like(defaultRoute, { port: uplink.id, gateway: address })
   // Traffic from the subnet to its gateway address is routed to the host.
   const toHost = store.list('route').find(({ dst }) => dst === '10.1.0.1/32')
   t.like(toHost, { src: '10.1.0.0/24', port: uplink.id, gateway: address })
@@ -106,10 +106,10 @@ test('the uplink is removed with the last network that needs it', async (t) => {
 
 /** Returns the routed subnets of the local host and the target of each published port. */
 function seen(store: Store) {
-  const { uplinks, publications } = desiredState(store, host)
+  const { uplinks, portMappings } = desiredState(store, host)
   return {
     subnets: uplinks.flatMap(({ subnets }) => subnets.map(({ subnet }) => subnet)).sort(),
-    published: publications.map(({ hostPort, address = '' }) =>
+    published: portMappings.map(({ hostPort, address = '' }) =>
       address.startsWith('169.254.') ? `${hostPort} by link` : `${hostPort} ${address}`,
     ),
   }
@@ -206,7 +206,7 @@ test('a subnet behind a container is reached through the route of the router', a
 
 test('a subnet that conflicts with a route of the host uses NAT', async (t) => {
   const store = await openTopology((draft) => putNetwork(draft, 'red', 'r1', '10.1.0.0/24'))
-  const around = { kept: new Set<string>(), foreign: new Set(['10.1.0.0/24']) }
+  const around = { retained: new Set<string>(), foreign: new Set(['10.1.0.0/24']) }
   await store.transact((draft) => planUplinks(draft, host, [], around))
   t.deepEqual(seen(store).subnets, [])
   t.false(needsPlan(store, host, around))
@@ -298,7 +298,7 @@ test('published ports of other hosts, internal networks and IPv6 addresses are i
     })
   })
   t.deepEqual(
-    desiredState(store, host).publications.map(({ hostPort, port }) => [hostPort, port]),
+    desiredState(store, host).portMappings.map(({ hostPort, port }) => [hostPort, port]),
     [[8080, 80]],
   )
 })
@@ -310,7 +310,7 @@ test('a VIP of the router is published on each host', async (t) => {
     putVip(draft, 'r1', [{ hostPort: 8000, port: 80 }])
   })
   t.deepEqual(
-    desiredState(store, host).publications.map(({ hostPort, port }) => [hostPort, port]),
+    desiredState(store, host).portMappings.map(({ hostPort, port }) => [hostPort, port]),
     [
       [8000, 8000],
       [8080, 80],
@@ -359,7 +359,7 @@ test('one port on two host addresses gets two link ports, and each is stable whe
     putEndpoint(draft, 'c', 'red', '10.1.0.7/24', [publish('udp 80 80')])
   })
   const linkPorts = () =>
-    new Map(desiredState(store, host).publications.map((one) => [one.endpoint, one.port]))
+    new Map(desiredState(store, host).portMappings.map((one) => [one.endpoint, one.port]))
   const before = linkPorts()
   t.not(before.get('a'), before.get('b'))
   t.is(before.get('c'), 80)

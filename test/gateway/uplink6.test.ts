@@ -43,19 +43,19 @@ test('an IPv6-only network gets an uplink and can publish ports', async (t) => {
     putEndpoint(draft, 'a', 'six', undefined, [publish('tcp :::8080 80')], 'fd00:1::5/64')
   })
   await plan(store)
-  const { uplinks, publications } = desiredState(store, host)
-  t.like(publications, [{ address: undefined, address6: 'fd00:1::5', hostPort: 8080, port: 80 }])
+  const { uplinks, portMappings } = desiredState(store, host)
+  t.like(portMappings, [{ address: undefined, address6: 'fd00:1::5', hostPort: 8080, port: 80 }])
   t.deepEqual(uplinks[0]?.subnets, [{ subnet: 'fd00:1::/64', gateway: 'fd00:1::1' }])
   t.deepEqual(uplinks[0]?.routes, [{ dst: 'fd00:1::/64', source: 'fd00:1::1' }])
   const id = uplinks[0]?.id ?? ''
   const toHost = store.list('route').find(({ dst }) => dst === 'fd00:1::1/128')
   t.like(toHost, { src: 'fd00:1::/64', port: id, gateway: uplinks[0]?.link6?.outside })
-  const text = renderRuleset({ uplinks, publications }, { closed: [], lan: [] })
+  const text = renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] })
   t.regex(text, /meta nfproto ipv6 tcp dport 8080 counter dnat ip6 to \[fd00:1::5\]:80 /)
   t.notRegex(text, /ipv4 tcp dport/)
   t.regex(text, /ct status dnat ip6 saddr \{ fd00:1::\/64 \} ip6 daddr \S+ .* to fd00:1::1 /)
-  t.deepEqual(loopbackTarget({ uplinks, publications }, 8080), { host: 'fd00:1::5', port: 80 })
-  t.is(loopbackTarget({ uplinks, publications }, 8081), undefined)
+  t.deepEqual(loopbackTarget({ uplinks, portMappings }, 8080), { host: 'fd00:1::5', port: 80 })
+  t.is(loopbackTarget({ uplinks, portMappings }, 8081), undefined)
   t.false(needsPlan(store, host))
 })
 
@@ -66,17 +66,17 @@ test('an IPv6 subnet that two routers share uses NAT66', async (t) => {
     putEndpoint(draft, 'a', 'six', undefined, [publish('tcp :::8080 80')], 'fd00:1::5/64')
   })
   await plan(store)
-  const { uplinks, publications } = desiredState(store, host)
+  const { uplinks, portMappings } = desiredState(store, host)
   const inside = uplinks.find(({ router }) => router === 'r1')?.link6?.inside ?? ''
-  t.like(publications[0], { address: undefined, address6: inside, hostPort: 8080 })
-  const text = renderRuleset({ uplinks, publications }, { closed: [], lan: [] })
-  const port = publications[0]?.port
+  t.like(portMappings[0], { address: undefined, address6: inside, hostPort: 8080 })
+  const text = renderRuleset({ uplinks, portMappings }, { closed: [], lan: [] })
+  const port = portMappings[0]?.port
   t.regex(text, new RegExp(`meta nfproto ipv6 tcp dport 8080 .* to \\[${inside}\\]:${port} `))
   t.notRegex(text, /ipv4 tcp dport/)
   const rules = store.list('rule').filter(({ chain }) => chain.endsWith('published'))
   t.like(rules, [{ action: { kind: 'dnat', targets: [{ first: 'fd00:1::5' }] } }])
-  t.deepEqual(loopbackTarget({ uplinks, publications }, 8080), { host: inside, port })
-  t.is(loopbackTarget({ uplinks, publications }, 8081), undefined)
+  t.deepEqual(loopbackTarget({ uplinks, portMappings }, 8080), { host: inside, port })
+  t.is(loopbackTarget({ uplinks, portMappings }, 8081), undefined)
 })
 
 test('a container of an earlier version keeps NAT66, and a new container is routed', async (t) => {
@@ -98,9 +98,9 @@ test('a container of an earlier version keeps NAT66, and a new container is rout
     putEndpoint(draft, 'new', 'red', '10.1.0.6/24', [publish('tcp 81 80')], 'fd00:1::6/64'),
   )
   t.false(needsPlan(store, host))
-  const { publications, uplinks } = desiredState(store, host)
+  const { portMappings, uplinks } = desiredState(store, host)
   const inside = uplinks[0]?.link6?.inside
-  t.like(publications, [
+  t.like(portMappings, [
     { hostPort: 80, address: '10.1.0.5', address6: inside, port: 80 },
     { hostPort: 81, address: '10.1.0.6', address6: 'fd00:1::6', port: 80 },
   ])
@@ -153,7 +153,7 @@ test('a port of a container on two networks gets separate rules for each address
     'meta nfproto ipv4 tcp dport 8080',
     'meta nfproto ipv6 tcp dport 8080',
   ])
-  t.is(state.publications.find(({ hostPort }) => hostPort === 8080)?.address, '10.2.0.5')
+  t.is(state.portMappings.find(({ hostPort }) => hostPort === 8080)?.address, '10.2.0.5')
   t.is(loopbackTarget(state, 82)?.host, '10.2.0.5', 'connections to [::1] are proxied over IPv4')
 })
 

@@ -71,27 +71,27 @@ test('a bridge has one VNI on all switches, and a port for each while it is boun
 
 test('invalid configurations are rejected with a remedy', async (t) => {
   const store = await vtepWorld()
-  const refuses = (message: RegExp, work: Promise<void>) => t.throwsAsync(work, { message })
+  const rejects = (message: RegExp, work: Promise<void>) => t.throwsAsync(work, { message })
   const port = vtepPortId('sw', 'red')
   const again = { vtep: 'sw', physicalPort: 'swp1', vlan: 0, bridge: 'blue' }
-  await refuses(/VLAN 0 of port swp1 is already bound/, change(store, 'vtepBinding', 'b', again))
-  await refuses(/bridge green does not exist/, bind(store, 'swp2', 0, 'green'))
-  await refuses(
+  await rejects(/VLAN 0 of port swp1 is already bound/, change(store, 'vtepBinding', 'b', again))
+  await rejects(/bridge green does not exist/, bind(store, 'swp2', 0, 'green'))
+  await rejects(
     /already exists/,
     change(store, 'vtep', 'two', { managementIp: '127.0.0.1', zone: 'z' }),
   )
-  await refuses(/VXLAN over IPv4/, change(store, 'tunnelZone', 'z', { encapsulation: 'gre' }))
-  await refuses(/delete the bindings of the switch first/, change(store, 'port', port))
-  await refuses(
+  await rejects(/VXLAN over IPv4/, change(store, 'tunnelZone', 'z', { encapsulation: 'gre' }))
+  await rejects(/delete the bindings of the switch first/, change(store, 'port', port))
+  await rejects(
     /connects to a switch/,
     change(store, 'binding', port, { host: 'h1', interface: 'eth1' }),
   )
   await change(store, 'bridge', 'blue', { adminUp: true })
-  await refuses(
+  await rejects(
     /needs 1550 .* h1 has an MTU of 1500; .* MTU of 1450/,
     bind(store, 'swp2', 0, 'blue'),
   )
   await store.transact((draft) => draft.delete('hostFormat', 'h2'))
-  await refuses(/^h2 cannot forward/, bind(store, 'swp2', 0, 'red'))
+  await rejects(/^h2 cannot forward/, bind(store, 'swp2', 0, 'red'))
   t.is(store.list('port').length, 1)
 })

@@ -17,7 +17,7 @@ const [world, outside, publicNet] = ['198.51.100.0/24', '198.51.100.9', '203.0.1
 /** The probability that a single gateway gets all of these connections is 2^-23. */
 const connections = 24
 /** Shared namespaces. A namespace that is created within a host is invisible to other hosts. */
-const ground = {
+const shared = {
   async sh(script: string): Promise<string> {
     const { code, stdout, stderr } = await guest.run('sh', '-c', script)
     return code === 0 ? stdout : `${stdout}${stderr} (status ${code})`
@@ -35,14 +35,14 @@ const both = `${first}, ${second}`
 
 test.before(async (t) => {
   hosts = await Hosts.open()
-  for (const { dir } of hosts.stages) await ground.sh(`chmod 711 ${dir}`)
+  for (const { dir } of hosts.stages) await shared.sh(`chmod 711 ${dir}`)
   hosts.addStation('a', 2, ['addr add 172.16.0.2/24 dev eth0', 'route add default via 172.16.0.1'])
-  t.is(await layCables(), '')
+  t.is(await createLinks(), '')
   for (const [index, { name, asn, net }] of gateways.entries()) {
     const more = ['bfd', 'bfd profile patient']
     const settings = { asn, routerId: `198.51.100.${index + 1}`, networks: [world] }
     const peers = [{ address: `${net}.1`, asn: 100, more }]
-    t.is(await startRouter(ground, `hs-${name}`, { ...settings, peers }), '')
+    t.is(await startRouter(shared, `hs-${name}`, { ...settings, peers }), '')
   }
   await hosts.put(...topology())
   await hosts.bind('a', 2)
@@ -54,21 +54,21 @@ test.before(async (t) => {
 test.after.always(async (t) => {
   if (hosts === undefined) return
   server.close()
-  await ground.sh('kill $(cat /run/router-hs-r*/*.pid); rm -rf /run/router-hs-r*')
+  await shared.sh('kill $(cat /run/router-hs-r*/*.pid); rm -rf /run/router-hs-r*')
   for (const stage of hosts.stages) {
     await stage.stopAgent('TERM')
-    const said = await stage.clean()
+    const output = await stage.clean()
     const left = await stage.sh(
       `ls ${stage.dir}/run/bgp 2>/dev/null; ip link 2>/dev/null | grep " mb"`,
     )
-    if (said !== '' || !/^( \(status 1\))?$/.test(left)) t.fail(`${said} ${left}`)
+    if (output !== '' || !/^( \(status 1\))?$/.test(left)) t.fail(`${output} ${left}`)
   }
   await hosts.close()
 })
 
 /** Creates the links from the gateways to their upstream routers, and the LAN that connects those routers. */
-function layCables(): Promise<string> {
-  return ground.sh(`set -e
+function createLinks(): Promise<string> {
+  return shared.sh(`set -e
 for n in r1 r2 lan o; do ip netns add hs-$n; ip -n hs-$n link set lo up; done
 ip -n hs-lan link add br0 type bridge
 ip -n hs-lan link set br0 up
@@ -149,7 +149,7 @@ const learned = () => learnedBy(hosts.stage(2))
 
 /** Waits until an upstream router has, or no longer has, a route to the advertised network. */
 function advertised(t: ExecutionContext, name: string, isThere: boolean): Promise<string> {
-  const read = () => ground.sh(`ip -n hs-${name} route`)
+  const read = () => shared.sh(`ip -n hs-${name} route`)
   return eventually(t, read, (routes) => routes.includes(publicNet) === isThere, 90_000)
 }
 
@@ -161,26 +161,26 @@ async function connect(t: ExecutionContext): Promise<readonly Talk[]> {
     await eventually(t, () => sessionsOf(hosts.stage(host)), /Established up/)
   }
   t.teardown(() => client.close())
-  const talks = await Promise.all(
+  const sockets = await Promise.all(
     Array.from({ length: connections }, () => client.connect(outside, 7000)),
   )
-  for (const { seenAs } of talks) t.regex(seenAs, /^203\.0\.113\.10:/)
-  await assertEchoes(t, talks)
-  return talks
+  for (const { seenAs } of sockets) t.regex(seenAs, /^203\.0\.113\.10:/)
+  await assertEchoes(t, sockets)
+  return sockets
 }
 
 /** Returns the number of bytes that an upstream router has received from the virtual router. */
 async function received(name: string): Promise<number> {
   const path = '/sys/class/net/eth0/statistics/rx_bytes'
-  return Number(await ground.sh(`ip netns exec hs-${name} cat ${path}`))
+  return Number(await shared.sh(`ip netns exec hs-${name} cat ${path}`))
 }
 
 test.serial(
   'a third host uses the routes of two gateways, and replies return through one gateway',
   async (t) => {
-    const talks = await connect(t)
+    const sockets = await connect(t)
     const before = await Promise.all(gateways.map(({ name }) => received(name)))
-    await assertEchoes(t, talks)
+    await assertEchoes(t, sockets)
     for (const [index, { name }] of gateways.entries()) {
       const bytes = (await received(name)) - (before[index] ?? 0)
       t.true(bytes >= 20_000, `${bytes} bytes by ${name}`)
@@ -192,14 +192,14 @@ if (isLong)
   test.serial(
     "when a gateway's agent and daemons die, its routes are withdrawn and connections survive",
     async (t) => {
-      const talks = await connect(t)
+      const sockets = await connect(t)
       const gateway = hosts.stage(1)
       await gateway.stopAgent('KILL')
       // The agent is dead, so the daemons are not restarted.
       await gateway.sh(`kill -KILL $(cat ${gateway.dir}/run/bgp/*/*.pid)`)
       await advertised(t, 'r2', false)
       await eventually(t, learned, first, 60_000)
-      await assertEchoes(t, talks)
+      await assertEchoes(t, sockets)
       await gateway.startAgent()
       await eventually(t, learned, both, 60_000)
       await advertised(t, 'r2', true)
@@ -210,13 +210,13 @@ if (isLong)
   test.serial(
     'when only the agent dies, peers see no change and the next agent adopts the daemons',
     async (t) => {
-      const talks = await connect(t)
-      const before = await droppedSessions(ground, 'hs-r2')
+      const sockets = await connect(t)
+      const before = await droppedSessions(shared, 'hs-r2')
       await hosts.stage(1).stopAgent('KILL')
-      await assertEchoes(t, talks).finally(() => hosts.stage(1).startAgent())
+      await assertEchoes(t, sockets).finally(() => hosts.stage(1).startAgent())
       await eventually(t, learned, both)
-      await assertEchoes(t, talks)
-      t.is(await droppedSessions(ground, 'hs-r2'), before)
+      await assertEchoes(t, sockets)
+      t.is(await droppedSessions(shared, 'hs-r2'), before)
     },
   )
 
@@ -224,13 +224,13 @@ if (isLong)
   test.serial(
     'a gateway that loses the store and all tunnels stops attracting traffic',
     async (t) => {
-      const talks = await connect(t)
-      await ground.sh(`ip -n hs-net link set ${hostName(1)} down`)
+      const sockets = await connect(t)
+      await shared.sh(`ip -n hs-net link set ${hostName(1)} down`)
       await eventually(t, learned, first, 90_000)
       await advertised(t, 'r2', false)
       t.regex(await statusOf(hosts.stage(1)), /BGP networks are withdrawn/)
-      await assertEchoes(t, talks)
-      await ground.sh(`ip -n hs-net link set ${hostName(1)} up`)
+      await assertEchoes(t, sockets)
+      await shared.sh(`ip -n hs-net link set ${hostName(1)} up`)
       await connect(t)
     },
   )

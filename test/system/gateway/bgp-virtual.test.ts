@@ -78,7 +78,7 @@ const sessions = () => Promise.all(hosts.stages.map(sessionsOf))
 const moveWest = () => hosts.stage(0).ask('PATCH', '/v1/binding/west-up', { host: hosts.ids[1] })
 
 /** Runs BGP for both routers on the first host until the test ends. */
-async function speak(t: ExecutionContext): Promise<void> {
+async function runBgp(t: ExecutionContext): Promise<void> {
   const ports = ['east-up', 'west-up']
   t.teardown(async () => {
     for (const port of ports) await hosts.stage(0).ask('DELETE', `/v1/binding/${port}`)
@@ -90,15 +90,15 @@ async function speak(t: ExecutionContext): Promise<void> {
 }
 
 test.serial('status names a port for which no host runs BGP', async (t) => {
-  const said = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, but no host runs/
-  await eventually(t, () => statusOf(hosts.stage(0)), said)
+  const problem = /BGP peer 192\.0\.2\.2 of router east: port east-up is linked, but no host runs/
+  await eventually(t, () => statusOf(hosts.stage(0)), problem)
   t.regex(await ping(2), / 0 packets received/)
 })
 
 test.serial(
   'two virtual routers exchange their networks, from one host and from two',
   async (t) => {
-    await speak(t)
+    await runBgp(t)
     // Without BFD, the peer of a speaker that moves keeps the old session until its next keepalive.
     await eventually(t, sessions, ['192.0.2.1 Established up, 192.0.2.2 Established up', ''])
     const status = await hosts.stage(0).cli('status')
@@ -122,7 +122,7 @@ if (isLong)
       t.teardown(() => patch(true))
       await patch(false)
     }
-    await speak(t)
+    await runBgp(t)
     await moveWest()
     // Keepalives are 60 s apart, and the hold time is 180 s.
     await eventually(t, sessions, ['192.0.2.2 Established -', '192.0.2.1 Established -'], 150_000)

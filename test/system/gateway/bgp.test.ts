@@ -158,11 +158,11 @@ test.serial(
   'a second peer with a password is used, and routes are not re-advertised',
   async (t) => {
     await twoUplinks()
-    const answer = await stage.sh(
+    const output = await stage.sh(
       'for n in 1 2; do ip netns exec r$n vtysh --vty_socket /run/router-r$n -c "show ip bgp"; done',
     )
-    t.regex(answer, /100 i/)
-    t.notRegex(answer, /100 [34]/, 'the virtual router does not provide transit')
+    t.regex(output, /100 i/)
+    t.notRegex(output, /100 [34]/, 'the virtual router does not provide transit')
     const peers = await type(...known, 'router router0 list bgp-peer')
     t.regex(peers, /10\.0\.2\.2/)
     t.notRegex(peers, /hunter2/)

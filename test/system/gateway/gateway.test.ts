@@ -22,61 +22,61 @@ interface Uplink {
   readonly address: string
 }
 
-interface Answer {
+interface GatewayResponse {
   readonly uplinks: readonly Uplink[]
   readonly repairs: readonly { readonly what: string }[]
   readonly passes: number
   readonly status: { readonly problems: readonly Problem[] }
 }
 
-let machine: Engine
+let testHost: Engine
 let host: ChildProcess
-let answers: AsyncIterator<string>
+let responses: AsyncIterator<string>
 
 let isRunning = false
 
 test.beforeEach(async () => {
   if (isRunning) return
-  await machine?.close()
-  machine = await Engine.open()
+  await testHost?.close()
+  testHost = await Engine.open()
   await sh(prepareFirewall)
   await sh('echo 1 >/proc/sys/net/ipv4/ip_forward')
   // The Linux bridges replace the datapath, whose packets netfilter does not see.
   await sh('f=/proc/sys/net/bridge/bridge-nf-call-iptables; [ ! -e $f ] || echo 0 >$f')
   const script = new URL('../../lab/gateway-host.js', import.meta.url).pathname
-  host = machine.spawn(process.execPath, script)
+  host = testHost.spawn(process.execPath, script)
   host.stderr?.pipe(process.stderr)
   if (host.stdout === null) return
-  answers = createInterface({ input: host.stdout })[Symbol.asyncIterator]()
-  for (const uplink of (await ask('settle')).uplinks) await makeRouter(uplink)
-  await machine.run('ip', 'netns', 'exec', 'r1', 'sh', '-c', httpd('web'))
-  await machine.run('ip', 'netns', 'exec', 'r2', 'sh', '-c', httpd('blue'))
+  responses = createInterface({ input: host.stdout })[Symbol.asyncIterator]()
+  for (const uplink of (await request('settle')).uplinks) await makeRouter(uplink)
+  await testHost.run('ip', 'netns', 'exec', 'r1', 'sh', '-c', httpd('web'))
+  await testHost.run('ip', 'netns', 'exec', 'r2', 'sh', '-c', httpd('blue'))
   isRunning = true
 })
 
 test.after.always('stop the test host', async () => {
-  await machine?.close()
+  await testHost?.close()
 })
 
 function httpd(name: string): string {
   return `mkdir -p /run/${name}; echo ${name} >/run/${name}/index.html; busybox httpd -p 80 -h /run/${name}`
 }
 
-async function ask(line: string): Promise<Answer> {
+async function request(line: string): Promise<GatewayResponse> {
   host.stdin?.write(`${line}\n`)
-  return JSON.parse((await answers.next()).value)
+  return JSON.parse((await responses.next()).value)
 }
 
 /** Waits for a complete periodic check of the host. */
 async function waitForCheck(): Promise<void> {
-  const passes = async () => (await ask('settle')).passes
+  const passes = async () => (await request('settle')).passes
   // The next check to finish may have started before this call.
   const target = (await passes()) + 2
   await waitFor('a check of the gateway', passes, (count) => count >= target)
 }
 
 async function sh(script: string): Promise<string> {
-  const { code, stdout, stderr } = await machine.run('sh', '-c', `set -e; ${script}`)
+  const { code, stdout, stderr } = await testHost.run('sh', '-c', `set -e; ${script}`)
   if (code !== 0) throw new TypeError(`${script}: ${stderr}`)
   return stdout
 }
@@ -102,14 +102,14 @@ async function makeRouter(uplink: Uplink): Promise<void> {
 async function fetchFrom(from: string, address: string, port: number): Promise<string> {
   const { stdout } =
     from === 'machine'
-      ? await machine.fetch(address, port)
-      : await machine.fetch(address, port, 'ip', 'netns', 'exec', from)
+      ? await testHost.fetch(address, port)
+      : await testHost.fetch(address, port, 'ip', 'netns', 'exec', from)
   return stdout.trim()
 }
 
 async function reaches(from: string, address: string, ...options: string[]): Promise<boolean> {
   const ping = ['busybox', 'ping', '-c', '1', '-W', '3', ...options, address]
-  return (await machine.run('ip', 'netns', 'exec', from, ...ping)).code === 0
+  return (await testHost.run('ip', 'netns', 'exec', from, ...ping)).code === 0
 }
 
 test.serial('egress traffic is translated', async (t) => {
@@ -150,7 +150,7 @@ test.serial('spoofed source addresses are dropped', async (t) => {
 test.serial("containers do not reach the host's loopback", async (t) => {
   await sh(`mkdir -p /run/lo; echo secret >/run/lo/index.html
     busybox httpd -p 127.0.0.5:7000 -h /run/lo`)
-  const { uplinks } = await ask('settle')
+  const { uplinks } = await request('settle')
   const via = uplinks.find(({ router }) => router === 'r1')?.hostAddress.replace('/30', '')
   // A container with sufficient privileges could send such packets.
   await sh(`ip -n r1 rule add pref 0 to 127.0.0.5 lookup 77; ip -n r1 rule add pref 1 lookup local
@@ -172,14 +172,14 @@ test.serial("containers do not reach the host's loopback", async (t) => {
 })
 
 test.serial('external changes are repaired and recorded', async (t) => {
-  const { uplinks } = await ask('settle')
+  const { uplinks } = await request('settle')
   const name = uplinks.find(({ router }) => router === 'r1')?.interface ?? ''
-  const before = (await ask('settle')).repairs.length
+  const before = (await request('settle')).repairs.length
   await sh('nft flush chain inet midonet postrouting')
   await sh(`ip route del 10.1.0.0/24; ip address flush dev ${name}`)
   await sh('echo 0 >/proc/sys/net/ipv4/ip_forward')
   await waitForCheck()
-  const repairs = (await ask('settle')).repairs.slice(before).map(({ what }) => what)
+  const repairs = (await request('settle')).repairs.slice(before).map(({ what }) => what)
   for (const pattern of [
     /table inet midonet/,
     /route to 10\.1\.0\.0\/24/,
@@ -215,7 +215,7 @@ for (const iptables of ['iptables', 'iptables-legacy'])
       ip address add 172.30.0.1/24 dev br-app
       ip -n c address add 172.30.0.2/24 dev eth0; ip -n c link set eth0 up
       ip -n c route add default via 172.30.0.1`)
-      await machine.run('ip', 'netns', 'exec', 'c', 'sh', '-c', httpd('database'))
+      await testHost.run('ip', 'netns', 'exec', 'c', 'sh', '-c', httpd('database'))
       await sh(dockerRules(iptables, 'br-app'))
       await waitForCheck()
       t.true(await reaches('r1', outsideAddress))
@@ -229,7 +229,7 @@ for (const iptables of ['iptables', 'iptables-legacy'])
 test.serial('cleanup removes all links and rules', async (t) => {
   t.regex(await sh('nft list ruleset'), /midonet/)
   isRunning = false
-  await ask('remove')
+  await request('remove')
   t.notRegex(await sh('ip -o link'), /: m[un][0-9a-f]{11}/)
   t.notRegex(await sh('nft list ruleset'), /midonet/)
 })

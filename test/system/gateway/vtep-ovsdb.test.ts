@@ -19,7 +19,7 @@ import { type OvsdbOptions, OvsdbServer } from '../../lab/ovsdb-server.ts'
 import { randomOf } from '../../lab/random.ts'
 import { eventually } from '../../wait.ts'
 
-const patienceMs = 60_000
+const timeoutMs = 60_000
 
 async function open(
   t: ExecutionContext,
@@ -44,7 +44,7 @@ async function open(
       t,
       () => rowsOf(server).catch(String),
       (rows) => rows === wanted(),
-      patienceMs,
+      timeoutMs,
     )
   }
   return { server, store, port, control, agrees }
@@ -71,12 +71,12 @@ function wantedRows(store: Store, hasReplicationMode: boolean): string {
   return lines.sort().join('\n')
 }
 
-async function says(
+async function reports(
   t: ExecutionContext,
   controllers: VtepControllers,
   pattern: RegExp,
 ): Promise<void> {
-  await eventually(t, () => controllers.problems.map(formatProblem).join('\n'), pattern, patienceMs)
+  await eventually(t, () => controllers.problems.map(formatProblem).join('\n'), pattern, timeoutMs)
 }
 
 test.serial(
@@ -86,9 +86,9 @@ test.serial(
     await server.sh(
       `vtep-ctl add-ls mn-theirs -- bind-ls br0 swp2 99 mn-theirs -- add-ucast-remote mn-theirs ${macOf(1)} 192.0.2.1`,
     )
-    const theirs = () =>
+    const unmanagedRows = () =>
       server.sh('vtep-ctl list-remote-macs mn-theirs; vtep-ctl list-bindings br0 swp2 | grep 0099')
-    const before = await theirs()
+    const before = await unmanagedRows()
     control()
     const random = randomOf(seed)
     const bridge = () => random.pick(['red', 'blue']) ?? ''
@@ -112,7 +112,7 @@ test.serial(
     }
     await change(store, 'vtep', 'sw')
     await agrees()
-    t.is(await theirs(), before)
+    t.is(await unmanagedRows(), before)
     await eventually(t, () => [...store.list('learnedMac'), ...store.list('vtepState')], [])
   },
 )
@@ -123,13 +123,13 @@ test.serial(
     const { server, store, control, agrees } = await open(t)
     await addStations(store, 'h2', 1, 10_000)
     const controllers = control()
-    await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000, patienceMs)
-    await says(t, controllers, /^$/)
+    await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000, timeoutMs)
+    await reports(t, controllers, /^$/)
     await server.stop()
-    await says(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
+    await reports(t, controllers, /^switch sw: no connection .*ECONNREFUSED.*check its address/)
     t.is(store.list('vtepPort')[0]?.tunnel?.address, tunnelIp, 'hosts continue to forward')
     await server.start()
-    await says(t, controllers, /^$/)
+    await reports(t, controllers, /^$/)
     await agrees()
     await eventually(t, () => controllers.status()[0]?.remoteMacs, 10_000)
   },
@@ -199,10 +199,10 @@ for (const direction of ['to', 'from'] as const)
         { words },
       )
       const keyless = control()
-      await says(t, keyless, /TLS needs the settings MIDONET_VTEP_CA/)
+      await reports(t, keyless, /TLS needs the settings MIDONET_VTEP_CA/)
       await keyless.close()
       const doubting = control('h1', { ca: secrets(t).ca, cert, key })
-      await says(t, doubting, /cert|TLS: /i)
+      await reports(t, doubting, /cert|TLS: /i)
       await doubting.close()
       t.is(await server.sh('vtep-ctl list-ls'), '')
       control('h1', { ca, cert, key })
@@ -212,7 +212,7 @@ for (const direction of ['to', 'from'] as const)
 
 test.serial('a switch may connect over TCP from its management address', async (t) => {
   const { store, control, agrees } = await open(t, { connect: 'from', managementIp: '127.0.0.2' })
-  await says(t, control(), /has not connected from 127.0.0.2; set its manager to tcp:HOST:/)
+  await reports(t, control(), /has not connected from 127.0.0.2; set its manager to tcp:HOST:/)
   await change(store, 'vtep', 'sw', { ...store.get('vtep', 'sw'), managementIp: '127.0.0.1' })
   await agrees()
 })
@@ -224,9 +224,9 @@ test.serial('each fault is reported until it is resolved', async (t) => {
   const controllers = control()
   const after = async (words: string, pattern: RegExp) => {
     await server.sh(`vtep-ctl ${words}`)
-    await says(t, controllers, pattern)
+    await reports(t, controllers, pattern)
   }
-  await says(t, controllers, /set tunnel_ips at the switch/)
+  await reports(t, controllers, /set tunnel_ips at the switch/)
   await after(
     'set Physical_Switch br0 tunnel_ips=192.0.2.2',
     /tunnel address .* is used by a host or another switch/,
@@ -256,5 +256,5 @@ test.serial('each fault is reported until it is resolved', async (t) => {
   await eventually(t, () => server.sh('vtep-ctl get-replication-mode mn-red'), 'service_node')
   await agrees()
   await change(store, 'bridge', 'red', { adminUp: true, mtu: 1500 })
-  await says(t, controllers, /bridge red has an MTU of 1500/)
+  await reports(t, controllers, /bridge red has an MTU of 1500/)
 })

@@ -24,7 +24,7 @@ const onBridge = {
 }
 const behindRouter = { back0: '10.8.0.10', back1: '10.8.0.11' }
 /** The emulator polls its tables once a second and applies changes slowly. */
-const patienceMs = 90_000
+const timeoutMs = 90_000
 
 let etcd: EtcdCluster
 let engines: readonly [Engine, Engine]
@@ -71,10 +71,10 @@ test.after.always(async () => {
 })
 
 /** Runs a script on a server or in a container. A container's name ends in the number of its engine. */
-async function sh(who: string, script: string): Promise<string> {
-  const { stdout, stderr } = /^[ab]\d$/.test(who)
-    ? await namespace(`hs-${who}`).run('sh', '-c', script)
-    : await engines[who.endsWith('0') ? 0 : 1].docker('exec', who, 'sh', '-c', script)
+async function sh(name: string, script: string): Promise<string> {
+  const { stdout, stderr } = /^[ab]\d$/.test(name)
+    ? await namespace(`hs-${name}`).run('sh', '-c', script)
+    : await engines[name.endsWith('0') ? 0 : 1].docker('exec', name, 'sh', '-c', script)
   return `${stdout}${stderr}`.trim()
 }
 
@@ -90,7 +90,7 @@ async function cli(t: ExecutionContext, ...commands: readonly string[]): Promise
 const ping = (from: string, to: string) => sh(from, `busybox ping -c 1 -W 1 -s 1422 ${to}`)
 /** The emulator follows its database with a delay, so a first packet may be lost. */
 const reaches = (t: ExecutionContext, from: string, to: string) =>
-  eventually(t, async () => `${from}: ${await ping(from, to)}`, / 0% packet loss/, patienceMs)
+  eventually(t, async () => `${from}: ${await ping(from, to)}`, / 0% packet loss/, timeoutMs)
 const remoteMacs = (of: OvsdbServer) => of.sh('vtep-ctl list-remote-macs $(vtep-ctl list-ls)')
 
 /** Adds and binds the switches, unless an earlier test has. */
@@ -121,7 +121,7 @@ test.serial("switches are added and bound with the commands of Midokura's MidoNe
 })
 
 /** Sends one broadcast, and returns how many copies each of the other endpoints receives. */
-async function heard(t: ExecutionContext, from: string): Promise<readonly number[]> {
+async function countCopies(t: ExecutionContext, from: string): Promise<readonly number[]> {
   const others = Object.keys(onBridge).filter((name) => name !== from)
   const script = `awk '/^Icmp:/ { if (at) print $at; for (i = 1; i <= NF; i++) if ($i == "InEchos") at = i }' /proc/net/snmp`
   const count = () => Promise.all(others.map(async (name) => Number(await sh(name, script))))
@@ -140,14 +140,15 @@ async function replicate(t: ExecutionContext, mode: string): Promise<void> {
     a.sh('ovs-ofctl dump-flows $(ovs-vsctl list-br | grep _vtep_ls) table=1 | grep priority=0')
   // The outputs are the switch's two ports, plus either the proxy or both hosts.
   const outputs = mode === 'source-node' ? 4 : 3
-  await eventually(t, floods, (flow) => flow.match(/output/g)?.length === outputs, patienceMs)
+  await eventually(t, floods, (flow) => flow.match(/output/g)?.length === outputs, timeoutMs)
 }
 
 for (const mode of isLong ? ['service-node', 'source-node'] : ['service-node']) {
   test.serial(`${mode}: a broadcast arrives exactly once at every endpoint`, async (t) => {
     await replicate(t, mode)
     for (const to of Object.values(onBridge).slice(1)) await reaches(t, 'a1', to)
-    for (const from of Object.keys(onBridge)) t.deepEqual(await heard(t, from), [1, 1, 1, 1], from)
+    for (const from of Object.keys(onBridge))
+      t.deepEqual(await countCopies(t, from), [1, 1, 1, 1], from)
   })
 
   test.serial(
@@ -211,7 +212,7 @@ test.serial('a security group matches a server by its address, and a trace shows
     const { stdout, stderr } = await engines[1].midonet('trace', ...ends)
     return `${stdout}${stderr}`
   }
-  await eventually(t, () => trace('db1', onBridge.a2), /out to the switch at/)
+  await eventually(t, () => trace('db1', onBridge.a2), /tunneled to VTEP /)
   t.regex(await trace(onBridge.a2, 'db1'), /cannot reach db1: security group db/)
 })
 
@@ -306,7 +307,7 @@ test.serial('deleting switches removes all of their state', async (t) => {
   await cli(t, 'delete vtep a', 'vtep b delete binding physical-port swp1 vlan 0')
   isBound = false
   t.teardown(() => engines[0].midonet('cli', '-e', 'delete vtep b'))
-  for (const one of [a, b]) await eventually(t, () => one.sh('vtep-ctl list-ls'), '', patienceMs)
+  for (const one of [a, b]) await eventually(t, () => one.sh('vtep-ctl list-ls'), '', timeoutMs)
   await eventually(t, () => ping('a1', onBridge.shop0), /100% packet loss/)
   for (const kind of ['vtepPort', 'learnedMac'])
     await eventually(t, () => engines[0].objects(kind), [])
