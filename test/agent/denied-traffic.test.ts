@@ -1,4 +1,4 @@
-/** Refused traffic by name: kept over restarts, in the flow log, chosen by `midonet flows`. */
+/** The history of denied traffic: name resolution, persistence, the flow log, and the filters of `midonet flows`. */
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -20,24 +20,24 @@ async function storeWithRule() {
   return store
 }
 
-const refusal = (n: number, more: Partial<Refusal> = {}): Refusal => ({
+const denial = (n: number, more: Partial<Refusal> = {}): Refusal => ({
   ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
   ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2 },
   ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
   ...more,
 })
 
-test('it is told with its cause, adds up, and outlives the agent', async (t) => {
+test('denied traffic is reported with its cause, accumulates, and survives an agent restart', async (t) => {
   const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
-  const told: number[] = []
+  const updates: number[] = []
   const open = () =>
     new RefusedTraffic({
       ...{ file, reader: () => store, names: () => new Map() },
-      told: (_, packets) => told.push(packets),
+      told: (_, packets) => updates.push(packets),
     })
   const before = open()
-  before.hear([refusal(1)])
-  before.hear([refusal(1, { packets: 3 }), refusal(2)])
+  before.hear([denial(1)])
+  before.hear([denial(1, { packets: 3 }), denial(2)])
   before.close()
   const [latest, first] = open().listWithCodes()
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
@@ -46,7 +46,7 @@ test('it is told with its cause, adds up, and outlives the agent', async (t) => 
     cause: 'rule 7 of shop drops all remaining traffic',
     causeCode: 'rule',
   })
-  t.deepEqual(told, [2, 3, 2])
+  t.deepEqual(updates, [2, 3, 2])
 })
 
 test('a file without cause codes, as release 472bb45 wrote it, is loaded', async (t) => {
@@ -70,18 +70,18 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
   t.deepEqual(new RefusedTraffic(settings).list(), [flow])
 })
 
-test('however many there are, so many are kept', async (t) => {
+test('the number of stored entries is bounded', async (t) => {
   const store = await storeWithRule()
   const traffic = new RefusedTraffic({
     ...{ file: join(folder(), 'refused'), reader: () => store },
     ...{ names: () => new Map(), told: () => undefined },
   })
-  traffic.hear(Array.from({ length: limits.kept + 500 }, (_, n) => refusal(n)))
+  traffic.hear(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
   t.is(traffic.list().length, limits.kept)
   traffic.close()
 })
 
-test('a conversation has a line in the log, and another one each minute', (t) => {
+test('a connection is logged once, and again each minute', (t) => {
   const file = join(folder(), 'flows.log')
   let nowMs = 0
   const log = new FlowLog(file, () => nowMs)
@@ -101,7 +101,7 @@ test('a conversation has a line in the log, and another one each minute', (t) =>
   t.like(JSON.parse(lines[0] ?? ''), { from: 'we"b\n', to: 'db', port: 22, verdict: 'refused' })
 })
 
-test('midonet flows: by name, by address, by port, refused ones alone', (t) => {
+test('midonet flows filters by name, address, port and verdict', (t) => {
   const line = {
     src: '10.0.0.1',
     dst: '10.0.0.2',
@@ -111,7 +111,7 @@ test('midonet flows: by name, by address, by port, refused ones alone', (t) => {
     packets: 1,
   }
   const passed = [{ ...line, from: 'web', to: 'db', verdict: 'passed', last: '2' }] as const
-  const refused = [
+  const denials = [
     ...[
       {
         ...line,
@@ -125,7 +125,7 @@ test('midonet flows: by name, by address, by port, refused ones alone', (t) => {
     ],
   ] as DeniedFlow[]
   const ports = (filter: Parameters<typeof chooseFlows>[2]) =>
-    chooseFlows(passed, refused, filter).map(({ port }) => port)
+    chooseFlows(passed, denials, filter).map(({ port }) => port)
   t.deepEqual(ports({}), [22, 80])
   t.deepEqual(ports({ dropped: true }), [22])
   t.deepEqual(ports({ from: 'shop' }), [22])

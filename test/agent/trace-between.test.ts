@@ -1,4 +1,4 @@
-/** The path between two names: what newcomers ask first, answered in the first sentence. */
+/** Traces between two named endpoints. The first sentence of the output is the verdict. */
 import test from 'ava'
 import { traceBetween } from '../../agent/trace/between.ts'
 import type { Draft } from '../../topology/store/store.ts'
@@ -15,12 +15,12 @@ const names = new Map([
   [dockerId(15), 'web'],
 ])
 
-/** `web` and `db` on one network, `cache` on another; `db` in a group where `change` has made one. */
+/** Puts `web` and `db` on one network and `cache` on another. `db` joins the group that `change` creates, if any. */
 async function world(t: Parameters<typeof startAgent>[0], change?: (draft: Draft) => void) {
   const agent = await startAgent(t)
   const must = async (name: string, body: object) => {
-    const { body: answer } = await agent.call(`NetworkDriver.${name}`, body)
-    if (answer?.Err !== undefined) throw new RangeError(String(answer.Err))
+    const { body: response } = await agent.call(`NetworkDriver.${name}`, body)
+    if (response?.Err !== undefined) throw new RangeError(String(response.Err))
   }
   if (change !== undefined) await agent.store.transact(change)
   await must('CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
@@ -54,7 +54,7 @@ function storeGroup(draft: Draft): void {
   draft.put('rule', { ...rule, id: 'g2', position: 2, condition: { ...port(22), src } })
 }
 
-test('containers of one network, by name and by address', async (t) => {
+test('containers on one network are traced by name and by address', async (t) => {
   const trace = await world(t)
   const { verdict, text } = await trace('web', 'db:5432')
   t.is(verdict, 'web can reach db:5432, and replies return')
@@ -64,13 +64,13 @@ test('containers of one network, by name and by address', async (t) => {
   t.is((await trace('shop', 'db')).typedVerdict.code, 'reachable')
 })
 
-test('a container on two networks is asked on the one that both are on', async (t) => {
+test('a container on two networks is traced on the network that it shares with its peer', async (t) => {
   const trace = await world(t)
   t.regex((await trace('web', 'cache')).text, /icmp 10\.2\.0\.2 -> 10\.2\.0\.3/)
   t.regex((await trace('web', 'db')).text, /icmp 10\.1\.0\.2 -> 10\.1\.0\.3/)
 })
 
-test('the group that refuses is named, with what it accepts', async (t) => {
+test('the verdict names the denying group and its allowed ports', async (t) => {
   const trace = await world(t, storeGroup)
   t.is(
     (await trace('web', 'db:5432')).verdict,
@@ -80,7 +80,7 @@ test('the group that refuses is named, with what it accepts', async (t) => {
   t.is((await trace('db', 'web:80')).typedVerdict.code, 'reachable')
 })
 
-test('a rule that rejects is told as one that drops', async (t) => {
+test('a reject rule is reported like a drop rule', async (t) => {
   const trace = await world(t, (draft) => {
     storeGroup(draft)
     draft.put('rule', { id: 'g3', chain: 'g', position: 3, action: { kind: 'reject' } })
@@ -117,12 +117,12 @@ test('a trace leaves nothing behind', async (t) => {
   t.is(back?.outcome, 'forward')
 })
 
-test('what is not understood is said, with what may be meant', async (t) => {
+test('invalid endpoints are rejected with a suggestion', async (t) => {
   const trace = await world(t)
-  const refused = (from: string, to: string, message: RegExp) =>
+  const assertRejected = (from: string, to: string, message: RegExp) =>
     t.throwsAsync(trace(from, to), { code: 'INVALID_TRACE', message })
-  await refused('wbe', 'db', /is named wbe; did you mean web\?/)
-  await refused('web', 'db:99999', /99999 is not a valid port/)
-  await refused('192.0.2.7', 'db', /db publishes no port/)
-  await refused('outside', ':8080', /no container publishes tcp port 8080/)
+  await assertRejected('wbe', 'db', /is named wbe; did you mean web\?/)
+  await assertRejected('web', 'db:99999', /99999 is not a valid port/)
+  await assertRejected('192.0.2.7', 'db', /db publishes no port/)
+  await assertRejected('outside', ':8080', /no container publishes tcp port 8080/)
 })

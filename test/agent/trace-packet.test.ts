@@ -1,3 +1,4 @@
+/** The short notation for trace packets, and the resolution of port names. */
 import test from 'ava'
 import { expandTracePacket, findTracePort } from '../../agent/trace/packet.ts'
 import { collectNames } from '../../driver/engine/names.ts'
@@ -55,7 +56,7 @@ test('a short packet gets the MAC addresses of the topology', async (t) => {
   t.is(eth('udp 10.1.0.2 > 192.0.2.9:53'), 'src=02:00:00:00:00:0a,dst=02:00:00:00:00:01')
 })
 
-test('an address on the link that nobody has is refused with what to do', async (t) => {
+test('an unknown on-link address is rejected with a remedy', async (t) => {
   const store = await topology()
   t.throws(() => expandTracePacket(store, 'alice', 'icmp 10.1.0.2 -> 10.1.0.99'), {
     code: 'INVALID_TRACE',
@@ -69,11 +70,11 @@ test('an address on the link that nobody has is refused with what to do', async 
   })
 })
 
-test('what is not the short form goes on as it is', async (t) => {
+test('input that is not in the short form is passed through unchanged', async (t) => {
   t.is(expandTracePacket(await topology(), 'alice', 'eth(src=…)'), 'eth(src=…)')
 })
 
-test('a port is found by id, by the start of its id, by interface and by container', async (t) => {
+test('a port is found by id, id prefix, interface and container', async (t) => {
   const store = await topology()
   const containers = [
     { id: 'alice', container: 'web' },
@@ -89,7 +90,7 @@ test('a port is found by id, by the start of its id, by interface and by contain
   t.throws(() => findTracePort(store, 'eve', []), { message: /eve is not a known port/ })
 })
 
-test('ids become names where Docker knows them', (t) => {
+test('ids are replaced by their Docker names', (t) => {
   const [network, endpoint, other] = ['a', 'b', 'c'].map((digit) => digit.repeat(64))
   const base = { driver: 'midonet', ipamDriver: 'default', subnets: [], reserved: [] }
   const endpoints = [{ id: endpoint ?? '', container: 'web', addresses: [] }]

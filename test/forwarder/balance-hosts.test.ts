@@ -1,5 +1,5 @@
 /**
- * A balancer on several hosts: the datapath keeps the connections whose client and members are on one.
+ * Load balancing on several hosts. The datapath tracks the connections whose client and members share a host.
  *
  *   c1, c2 ─ red ─ router ─ blue ─ m1, m2, m3        VIP 10.9.9.1 (m1, m2), 10.9.9.2 (m3)
  */
@@ -12,15 +12,15 @@ import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { frame } from '../packet/frame.ts'
 import { Cluster } from './cluster.ts'
-import { answerTo, type Packet } from './translating-world.ts'
+import { type Packet, replyTo } from './translating-world.ts'
 import { type Item, keyOf, put } from './world.ts'
 
 const hosts = ['h1', 'h2', 'h3'] as const
-const stations = {
+const endpoints = {
   ...{ c1: '10.1.0.2', c2: '10.1.0.3' },
   ...{ m1: '10.2.0.2', m2: '10.2.0.3', m3: '10.2.0.4' },
 } as const
-type Station = keyof typeof stations
+type EndpointName = keyof typeof endpoints
 const names = ['c1', 'c2', 'm1', 'm2', 'm3'] as const
 const vips = { pair: '10.9.9.1', single: '10.9.9.2' } as const
 
@@ -28,18 +28,18 @@ const linkOf = (name: string) => (name.startsWith('c') ? 1 : 2)
 const macOf = (name: string) => `02:00:00:00:0${linkOf(name)}:0${name.slice(1)}`
 const gatewayOf = (link: number) => `02:00:00:00:0${link}:f1`
 
-function portOf(id: Station, portGroups: string[] = []): Item {
-  const known = [{ mac: macOf(id), addresses: [stations[id]] }]
+function portOf(id: EndpointName, portGroups: string[] = []): Item {
+  const known = [{ mac: macOf(id), addresses: [endpoints[id]] }]
   const bridge = `b${linkOf(id)}`
   return put('port', { id, kind: 'bridge', bridge, adminUp: true, stations: known, portGroups })
 }
 
-function memberOf(id: Station, pool: keyof typeof vips, port = 80): Item {
-  const address = stations[id]
+function memberOf(id: EndpointName, pool: keyof typeof vips, port = 80): Item {
+  const address = endpoints[id]
   return put('poolMember', { id: `${id}-${pool}`, pool, address, port, weight: 1, adminUp: true })
 }
 
-/** All are on h1, but c2 and m3 on h2. */
+/** Builds the cluster with c2 and m3 on h2, and all other endpoints on h1. */
 function balancing(): Cluster {
   const cluster = new Cluster(hosts)
   const up = { adminUp: true } as const
@@ -78,7 +78,7 @@ function balancing(): Cluster {
   return cluster
 }
 
-/** What arrives of a packet; undefined when nothing does. */
+/** Sends a packet and returns it as delivered, or undefined if it is dropped. */
 function send(cluster: Cluster, packet: Packet, flags: number = tcpAck): Packet | undefined {
   const { at, protocol, src, dst, srcPort, dstPort } = packet
   const ip = `ipv4(src=${src},dst=${dst},proto=${protocol === 'tcp' ? 6 : 17},tos=0,ttl=64,frag=no)`
@@ -92,28 +92,33 @@ function send(cluster: Cluster, packet: Packet, flags: number = tcpAck): Packet 
   return { at: sent.interface, protocol, ...ends, srcPort: field('tpSrc'), dstPort: field('tpDst') }
 }
 
-/** What the member has got, if the client has got the answer as it should. */
-function open(cluster: Cluster, question: Packet): Packet | undefined {
-  const arrived = send(cluster, question, tcpSyn)
-  const answer = arrived && send(cluster, answerTo(arrived), tcpSyn | tcpAck)
-  return isDeepStrictEqual(answer, answerTo(question)) ? arrived : undefined
+/** Opens a connection. Returns the request as the member received it, if the client got the correct reply. */
+function open(cluster: Cluster, request: Packet): Packet | undefined {
+  const arrived = send(cluster, request, tcpSyn)
+  const reply = arrived && send(cluster, replyTo(arrived), tcpSyn | tcpAck)
+  return isDeepStrictEqual(reply, replyTo(request)) ? arrived : undefined
 }
 
-function from(at: Station, vip: keyof typeof vips, srcPort: number): Packet {
-  return { at, protocol: 'tcp', src: stations[at], srcPort, dst: vips[vip], dstPort: 80 }
+function from(at: EndpointName, vip: keyof typeof vips, srcPort: number): Packet {
+  return { at, protocol: 'tcp', src: endpoints[at], srcPort, dst: vips[vip], dstPort: 80 }
 }
 
-/** Opens some connections; says who keeps them. */
-function keeperOf(cluster: Cluster, at: Station, vip: keyof typeof vips, first: number): string {
+/** Opens several connections and returns where they are tracked. */
+function trackedBy(
+  cluster: Cluster,
+  at: EndpointName,
+  vip: keyof typeof vips,
+  first: number,
+): string {
   const entries = () =>
     cluster.hosts.reduce((sum, one) => sum + one.forwarder.topology.state.size, 0)
   const before = entries()
   for (let port = first; port < first + 5; port++)
-    if (open(cluster, from(at, vip, port)) === undefined) return 'nobody'
+    if (open(cluster, from(at, vip, port)) === undefined) return 'none'
   return entries() === before ? 'datapath' : 'agents'
 }
 
-test('new connections cost no upcall where client and members are on one host', (t) => {
+test('new connections cause no upcall if the client and the members are on one host', (t) => {
   const cluster = balancing()
   const { datapath, forwarder } = cluster.host('h1')
   const before = datapath.counters().upcalls
@@ -129,31 +134,31 @@ test('new connections cost no upcall where client and members are on one host', 
   t.deepEqual([datapath.counters().upcalls, forwarder.topology.state.size], [restarted, 0])
 })
 
-test('the agents keep what another host may see, and what gets the router’s address', (t) => {
+test('agents track the connections that another host may see or that need SNAT', (t) => {
   const cluster = balancing()
-  t.is(keeperOf(cluster, 'c2', 'single', 40_000), 'datapath')
-  t.is(keeperOf(cluster, 'c2', 'pair', 40_000), 'agents')
-  t.is(keeperOf(cluster, 'c1', 'single', 40_000), 'agents')
+  t.is(trackedBy(cluster, 'c2', 'single', 40_000), 'datapath')
+  t.is(trackedBy(cluster, 'c2', 'pair', 40_000), 'agents')
+  t.is(trackedBy(cluster, 'c1', 'single', 40_000), 'agents')
   cluster.bind('m3', 'h1')
   cluster.run(50)
-  t.is(keeperOf(cluster, 'm3', 'pair', 40_000), 'agents')
-  t.is(keeperOf(cluster, 'c1', 'single', 41_000), 'datapath')
+  t.is(trackedBy(cluster, 'm3', 'pair', 40_000), 'agents')
+  t.is(trackedBy(cluster, 'c1', 'single', 41_000), 'datapath')
   cluster.put(portOf('c1', ['both']), portOf('c2', ['both']))
-  t.is(keeperOf(cluster, 'c1', 'single', 42_000), 'agents')
+  t.is(trackedBy(cluster, 'c1', 'single', 42_000), 'agents')
 })
 
-/** What may happen without ending any connection. */
-const upheavals: Record<string, (cluster: Cluster) => void> = {
+/** Events that must not break any connection. */
+const disruptions: Record<string, (cluster: Cluster) => void> = {
   'flows are idle': (cluster) => cluster.run(35_000, 5_000),
-  'all go to h1 at once': (cluster) => moveAll(cluster, 'h1'),
-  'all go to h3 at once': (cluster) => moveAll(cluster, 'h3'),
+  'all ports move to h1': (cluster) => moveAll(cluster, 'h1'),
+  'all ports move to h3': (cluster) => moveAll(cluster, 'h3'),
   'the clients share their state': (cluster) =>
     cluster.put(portOf('c1', ['both']), portOf('c2', ['both'])),
-  'they do so no more': (cluster) => cluster.put(portOf('c1'), portOf('c2')),
+  'the clients stop sharing their state': (cluster) => cluster.put(portOf('c1'), portOf('c2')),
   'm1 serves both VIPs': (cluster) => cluster.put(memberOf('m1', 'single', 81)),
 }
 for (const host of hosts)
-  for (const id of names) upheavals[`${id} moves to ${host}`] = (one) => one.bind(id, host)
+  for (const id of names) disruptions[`${id} moves to ${host}`] = (one) => one.bind(id, host)
 
 function moveAll(cluster: Cluster, host: string): void {
   const all = cluster.topology.list('binding')
@@ -161,7 +166,7 @@ function moveAll(cluster: Cluster, host: string): void {
 }
 
 const anyStep = fc.oneof(
-  fc.constantFrom(...Object.keys(upheavals)),
+  fc.constantFrom(...Object.keys(disruptions)),
   fc
     .tuple(fc.constantFrom('c1', 'c2'), fc.constantFrom('pair', 'single'), fc.nat(3))
     .map(
@@ -169,44 +174,42 @@ const anyStep = fc.oneof(
     ),
 )
 
-/** The connections that do not go on as they began. */
-function broken(cluster: Cluster, standing: Iterable<readonly [Packet, Packet]>): string[] {
-  return [...standing].flatMap(([question, arrived]) => {
-    // The answer first: a question might make anew what was lost.
-    const got = [send(cluster, answerTo(arrived)), send(cluster, question)]
-    return isDeepStrictEqual(got, [answerTo(question), arrived])
-      ? []
-      : JSON.stringify([question, got])
+/** Returns the connections whose translation has changed or been lost. */
+function broken(cluster: Cluster, established: Iterable<readonly [Packet, Packet]>): string[] {
+  return [...established].flatMap(([request, arrived]) => {
+    // The reply is sent first, because a request could recreate a lost entry.
+    const got = [send(cluster, replyTo(arrived)), send(cluster, request)]
+    return isDeepStrictEqual(got, [replyTo(request), arrived]) ? [] : JSON.stringify([request, got])
   })
 }
 
-test('whoever moves, packets go where the first went, and answers find back', (t) => {
+test('connections keep their member and their replies when ports move', (t) => {
   const property = fc.property(fc.array(anyStep, { maxLength: 20, size: 'max' }), (steps) => {
     const cluster = balancing()
-    const standing = new Map<string, readonly [Packet, Packet]>()
+    const established = new Map<string, readonly [Packet, Packet]>()
     for (const step of steps) {
-      if (typeof step === 'string') upheavals[step]?.(cluster)
-      else if (!standing.has(JSON.stringify(step))) {
+      if (typeof step === 'string') disruptions[step]?.(cluster)
+      else if (!established.has(JSON.stringify(step))) {
         const arrived = open(cluster, step)
         if (arrived === undefined) throw new Error(`not opened: ${JSON.stringify(step)}`)
-        standing.set(JSON.stringify(step), [step, arrived])
+        established.set(JSON.stringify(step), [step, arrived])
       }
       cluster.run(20)
-      const [first] = broken(cluster, standing.values())
+      const [first] = broken(cluster, established.values())
       if (first !== undefined) throw new Error(first)
     }
   })
   t.notThrows(() => fc.assert(property, { numRuns: scaled(40) }))
 })
 
-const moves: Record<string, (cluster: Cluster, id: Station) => void> = {
-  'and its host hears of it late': (cluster, id) => {
+const moves: Record<string, (cluster: Cluster, id: EndpointName) => void> = {
+  'and its host is notified late': (cluster, id) => {
     cluster.disconnect('h1')
     cluster.bind(id, 'h3')
     cluster.run(20)
     cluster.reconnect('h1')
   },
-  'and the other host hears of it late': (cluster, id) => {
+  'and the other host is notified late': (cluster, id) => {
     cluster.disconnect('h3')
     cluster.bind(id, 'h3')
     cluster.run(20)
@@ -214,7 +217,7 @@ const moves: Record<string, (cluster: Cluster, id: Station) => void> = {
   },
   'while its host has no agent': (cluster, id) =>
     cluster.restart('h1', () => cluster.bind(id, 'h3')),
-  'and is nowhere in between': (cluster, id) => {
+  'and is unbound in between': (cluster, id) => {
     const binding = cluster.topology.get('binding', id)
     cluster.remove('binding', id)
     cluster.run(2_000, 100)
@@ -224,14 +227,14 @@ const moves: Record<string, (cluster: Cluster, id: Station) => void> = {
 
 for (const [how, move] of Object.entries(moves))
   for (const id of ['c1', 'm1'] as const)
-    test(`the datapath’s connections stand when ${id} moves ${how}`, (t) => {
+    test(`datapath connections survive when ${id} moves ${how}`, (t) => {
       const cluster = balancing()
-      const standing = Array.from({ length: 12 }, (_, n) => {
-        const question = from('c1', 'pair', 40_000 + n)
-        return [question, open(cluster, question) ?? t.fail('not opened')] as const
+      const established = Array.from({ length: 12 }, (_, n) => {
+        const request = from('c1', 'pair', 40_000 + n)
+        return [request, open(cluster, request) ?? t.fail('not opened')] as const
       })
       t.is(cluster.host('h1').datapath.connections?.count(), 12)
       move(cluster, id)
       cluster.run(100)
-      t.deepEqual(broken(cluster, standing), [])
+      t.deepEqual(broken(cluster, established), [])
     })

@@ -1,6 +1,6 @@
 /**
- * Rules over several hosts: whatever they are, a packet comes to rest, and what becomes of it is the
- * same as with all ports on one host. A failure prints its seed: SEED=<seed> runs it again.
+ * Random redirect rules and mirrors on several hosts. Forwarding always terminates, with the same result as
+ * on a single host. A failure prints its seed; rerun it with SEED=<seed>.
  */
 import test, { type ExecutionContext } from 'ava'
 import { parseKey } from '../../packet/text.ts'
@@ -76,8 +76,8 @@ const packets = fc.array(
 const macOf = (name: PortName | 'all'): string =>
   name === 'all' ? 'ff:ff:ff:ff:ff:ff' : `02:00:00:00:00:0${names.indexOf(name) + 1}`
 
-/** Declared, so that nothing depends on which copy teaches a bridge last. */
-function stationsOf(bridge: string): { mac: string; addresses: string[] }[] {
+/** The endpoints are declared, so that the result does not depend on the order of MAC learning. */
+function endpointsOf(bridge: string): { mac: string; addresses: string[] }[] {
   return names.flatMap((name) =>
     bridges[name] === bridge ? [{ mac: macOf(name), addresses: [] }] : [],
   )
@@ -98,7 +98,7 @@ function frameOfSent({ from, to, vlan }: Sent): Uint8Array {
   return frameOf(key)
 }
 
-/** Both bridges with their ports, each on the host that `placeOf` says. */
+/** Builds both bridges, with each port on the host that `placeOf` returns. */
 function clusterOf(
   all: readonly RandomRule[],
   placeOf: (port: PortName) => string,
@@ -114,14 +114,14 @@ function clusterOf(
       id: 'red-side',
       bridge: 'red',
       peer: 'side-red',
-      stations: stationsOf('side'),
+      stations: endpointsOf('side'),
     }),
     put('port', {
       ...interior,
       id: 'side-red',
       bridge: 'side',
       peer: 'red-side',
-      stations: stationsOf('red'),
+      stations: endpointsOf('red'),
     }),
     ...names.flatMap((id) => [
       put('chain', { id: `${id}-in` }),
@@ -152,7 +152,7 @@ function clusterOf(
   return cluster
 }
 
-/** A promise was broken. */
+/** A violated invariant. */
 class BrokenError extends Error {
   override readonly name = 'BrokenError'
   readonly code = 'BROKEN'
@@ -166,7 +166,7 @@ function check<T>(t: ExecutionContext, property: fc.IProperty<T>, numRuns: numbe
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason} ${example}`)
 }
 
-/** Where copies of a packet left, and with which tag. */
+/** Returns the ports on which copies of a packet left, with their VLAN tags. */
 function outcome(cluster: Cluster, sent: Sent): string {
   const left = cluster.exchange(sent.from, frameOfSent(sent), 40)
   return left
@@ -175,7 +175,7 @@ function outcome(cluster: Cluster, sent: Sent): string {
     .join(' ')
 }
 
-/** Whether copies out of a tunnel begin one more way at most: a second one may be a tunnel too many. */
+/** Returns whether tunneled copies branch at most once more. A second branch may exceed the tunnel hop limit. */
 function beginsOnce(all: readonly RandomRule[]): boolean {
   const begun = all.filter(
     ({ isOut, action: does }) => isOut && does.kind === 'redirect' && does.direction === 'in',
@@ -191,7 +191,7 @@ function hasLoop(cluster: Cluster): boolean {
 
 const spread = (port: PortName): string => hosts[names.indexOf(port) % 3] ?? 'h1'
 
-test('whatever rules redirect and mirrors copy, a packet comes to rest', (t) => {
+test('forwarding terminates with any redirect rules and mirrors', (t) => {
   check(
     t,
     fc.property(rules, mirrors, packets, (all, copies, sends) => {
@@ -200,25 +200,25 @@ test('whatever rules redirect and mirrors copy, a packet comes to rest', (t) => 
         cluster.exchange(sent.from, frameOfSent(sent), 40)
         const { tunneled } = cluster
         cluster.run(40)
-        if (cluster.tunneled !== tunneled) throw new BrokenError('it is still under way')
+        if (cluster.tunneled !== tunneled) throw new BrokenError('the packet is still in flight')
       }
     }),
     300,
   )
 })
 
-test('ports on three hosts get what they would get on one', (t) => {
+test('ports on three hosts receive the same packets as on one host', (t) => {
   check(
     t,
     fc.property(rules.filter(beginsOnce), packets, (all, sends) => {
       const [one, three] = [clusterOf(all, () => 'h1'), clusterOf(all, spread)]
       for (const sent of sends) {
-        const [together, apart] = [outcome(one, sent), outcome(three, sent)]
-        // A loop drops all copies on one host, and those of its own host on several.
+        const [single, distributed] = [outcome(one, sent), outcome(three, sent)]
+        // On a single host a loop drops all copies. On several hosts it drops only the local copies.
         if (hasLoop(one) || hasLoop(three)) return
-        if (together !== apart)
+        if (single !== distributed)
           throw new BrokenError(
-            `${JSON.stringify(sent)}: "${together}" on one host, "${apart}" on three`,
+            `${JSON.stringify(sent)}: "${single}" on one host, "${distributed}" on three`,
           )
       }
     }),

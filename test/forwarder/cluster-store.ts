@@ -1,4 +1,4 @@
-/** What the store is to a cluster's requests for source ports, and to hosts that cannot reach it. */
+/** The store of a simulated cluster. It serves SNAT port requests and models disconnected hosts. */
 import { type NatRequest, writeNatRequest } from '../../topology/nat-share.ts'
 import { Overlay } from '../../topology/store/draft.ts'
 import { Objects } from '../../topology/store/objects.ts'
@@ -9,8 +9,9 @@ interface Away {
   readonly missed: ChangeBatch[]
 }
 
+/** Queues the hosts' requests, and the changes that disconnected hosts miss. */
 export class ClusterStore {
-  /** Requests that have changed something. */
+  /** The number of requests that changed the store. */
   commits = 0
   readonly #objects = new Objects()
   readonly #waiting = new Map<string, Map<string, NatRequest>>()
@@ -29,30 +30,30 @@ export class ClusterStore {
     if (this.reaches(host)) this.#away.set(host, { replica, missed: [] })
   }
 
-  /** Returns what the host has missed. */
+  /** Returns the changes that the host has missed. */
   reconnect(host: string): readonly ChangeBatch[] {
     const missed = this.#away.get(host)?.missed ?? []
     this.#away.delete(host)
     return missed
   }
 
-  /** What a new agent starts from while the store is out of reach. */
+  /** Returns the snapshot that a new agent starts from while the store is unreachable. */
   snapshotOf(host: string): ChangeBatch | undefined {
     return this.#away.get(host)?.replica
   }
 
-  /** Requests die with their agent. */
+  /** Discards the pending requests of a host's agent. */
   restart(host: string): void {
     this.#waiting.delete(host)
   }
 
-  ask(host: string, name: string, request: NatRequest): void {
+  enqueue(host: string, name: string, request: NatRequest): void {
     const waiting = this.#waiting.get(host) ?? new Map<string, NatRequest>()
     waiting.delete(name)
     this.#waiting.set(host, waiting.set(name, request))
   }
 
-  /** What the host's waiting requests change. */
+  /** Returns the changes that the host's pending requests make. */
   serve(host: string): readonly Change[] {
     const waiting = this.#waiting.get(host)
     if (waiting === undefined || !this.reaches(host)) return []

@@ -1,6 +1,6 @@
 /**
- * A router that three hosts share: stations behind it, two gateways to the outside in a stateful
- * port group, so that what goes out by one may come back by the other.
+ * A router on three hosts, with internal endpoints and two gateways. The gateways are in a stateful port
+ * group, so a request may leave through one gateway and its reply may return through the other.
  *
  *   in1 (h1), in4 (h1) ─ bridge ─ router ─┬ up2 (h2) ═ 203.0.113.2
  *                                         └ up3 (h3) ═ 198.51.100.2
@@ -13,6 +13,7 @@ import { Cluster, type Delivered } from './cluster.ts'
 import type { LossyOptions } from './lossy-network.ts'
 import { type Item, keyOf, put } from './world.ts'
 
+/** The SNAT address. */
 export const publicAddress = '192.0.2.1'
 const routerMac = '02:00:00:00:00:f1'
 const macs: Readonly<Record<string, string>> = {
@@ -26,9 +27,10 @@ const upMacs: Readonly<Record<string, string>> = {
   up3: '02:00:00:00:00:d3',
 }
 
+/** The addresses of the internal endpoints, by port. */
 export const addresses: Readonly<Record<string, string>> = { in1: '10.0.0.2', in4: '10.0.0.5' }
 
-/** Rules of chain `out` and `in` of the router. */
+/** Builds the cluster. `items` holds the rules of the router's chains `out` and `in`. */
 export function cluster(items: readonly Item[], options: Partial<LossyOptions> = {}): Cluster {
   const made = new Cluster(['h1', 'h2', 'h3'], options)
   const onRouter = { kind: 'router', router: 'r', adminUp: true } as const
@@ -84,7 +86,7 @@ export function cluster(items: readonly Item[], options: Partial<LossyOptions> =
   return made
 }
 
-/** The uplink that what goes outside takes. */
+/** Returns a default route through an uplink. */
 export function defaultRoute(port: 'up2' | 'up3'): Item {
   return put('route', {
     id: 'default',
@@ -98,6 +100,7 @@ export function defaultRoute(port: 'up2' | 'up3'): Item {
   })
 }
 
+/** Returns the rules for SNAT to a port range of the public address. */
 export function snatRules(first: number, last: number): Item[] {
   const targets = [{ first: publicAddress, last: publicAddress, ports: { first, last } }]
   return [
@@ -118,10 +121,10 @@ export function snatRules(first: number, last: number): Item[] {
   ]
 }
 
-/** Lets inside begin connections, and nothing else in. */
+/** Rules that accept outbound connections and their replies only. */
 export const firewallRules: readonly Item[] = [
   put('rule', {
-    id: 'answers',
+    id: 'replies',
     chain: 'in',
     position: 1,
     condition: { inPortGroup: { is: 'ups' }, flow: { is: 'return' } },
@@ -143,6 +146,7 @@ export const firewallRules: readonly Item[] = [
   }),
 ]
 
+/** A packet that enters at the port `from`. */
 export interface Packet {
   readonly from: string
   readonly src: string
@@ -150,11 +154,11 @@ export interface Packet {
   readonly srcPort: number
   readonly dstPort: number
   readonly protocol?: 6 | 17
-  /** Of TCP: SYN 2, ACK 16, FIN 1, RST 4. */
+  /** TCP flags: SYN 2, ACK 16, FIN 1, RST 4. */
   readonly flags?: number
 }
 
-/** A packet to the router, as who is behind a port sends it. */
+/** Builds the frame that the endpoint on a port sends to the router. */
 export function frame({ from, src, dst, srcPort, dstPort, protocol = 6, flags }: Packet) {
   const name = protocol === 6 ? 'tcp' : 'udp'
   const tcp = protocol === 6 ? `,tcp_flags(${flags ?? 16})` : ''
@@ -167,7 +171,7 @@ export function frame({ from, src, dst, srcPort, dstPort, protocol = 6, flags }:
   return frameOf(key)
 }
 
-/** What a delivered packet says. */
+/** Formats the location, addresses and ports of a delivered packet. */
 export function describe({ host, interface: port, frame: bytes }: Delivered): string {
   const key = keyOf(bytes)
   const ip = (field: 'ipSrc' | 'ipDst') => formatIp(Number(readField(key, field)))
@@ -178,6 +182,7 @@ function portOf(key: FlowKey, shift: number): number {
   return ((key[18] ?? 0) >>> shift) & 0xffff
 }
 
+/** Returns the source port of a delivered packet. */
 export function sourceOf({ frame: bytes }: Delivered): number {
   return portOf(keyOf(bytes), 0)
 }

@@ -1,6 +1,6 @@
 /**
- * Several hosts in one process, each a forwarder over a datapath in memory, joined by tunnels over a
- * network that loses, repeats and delays; one clock, one topology.
+ * A simulated cluster in one process. Each host is a forwarder on a memory datapath. The tunnels cross a
+ * network that loses, duplicates and delays packets. All hosts share one clock and one topology.
  */
 
 import { Forwarder } from '../../forwarder/forwarder.ts'
@@ -17,7 +17,7 @@ import { type Item, put, Topology } from './world.ts'
 /** A frame that left the overlay. */
 export interface Delivered {
   readonly host: string
-  /** Or the address of a tunnel's end that is no host. */
+  /** The interface name, or the address of a tunnel endpoint that is not a host. */
   readonly interface: string
   readonly frame: Uint8Array
 }
@@ -32,15 +32,16 @@ interface Host {
 
 const tunnel = 'mt-vxlan'
 
+/** The hosts, their store and their underlay. */
 export class Cluster {
   readonly network: LossyNetwork
   readonly topology = new Topology()
   readonly store = new ClusterStore()
   readonly hosts: readonly Host[]
   readonly delivered: Delivered[] = []
-  /** Says what the underlay loses, besides what is lost by chance. */
-  isCut: (from: string, to: string, isState: boolean) => boolean = () => false
-  /** Messages of flow state sent so far, and all else that went through tunnels. */
+  /** Selects the packets that the underlay drops in addition to the random loss. */
+  isBlocked: (from: string, to: string, isState: boolean) => boolean = () => false
+  /** The numbers of flow state messages and of other tunneled frames so far. */
   stateFrames = 0
   tunneled = 0
   #epoch = 1
@@ -98,7 +99,7 @@ export class Cluster {
     this.#apply(this.topology.remove(kind, id))
   }
 
-  /** Binds a port to the interface of its name. */
+  /** Binds a port to the interface with the same name. */
   bind(port: string, host: string): void {
     const known = this.topology.get('binding', port)?.tunnelKey
     const tunnelKey = known ?? this.topology.list('binding').length + 1
@@ -106,8 +107,8 @@ export class Cluster {
   }
 
   /**
-   * As if the agent had died and, after a while, another had started over the same datapath; with
-   * `isRemembered` after it had written down what it knew of connections.
+   * Kills a host's agent, runs `meanwhile`, and starts a new agent on the same datapath. With `isRemembered`,
+   * the old agent persists its connections first.
    */
   restart(name: string, meanwhile: () => void = () => undefined, isRemembered = false): void {
     const host = this.host(name)
@@ -121,7 +122,7 @@ export class Cluster {
     host.forwarder.adopt(isRemembered ? { pages, agoMs: this.nowMs - thenMs } : undefined)
   }
 
-  /** The host hears nothing of the store and gets nothing done there, until `reconnect`. */
+  /** Blocks all store updates and requests of a host until `reconnect`. */
   disconnect(name: string): void {
     this.store.disconnect(name, this.topology.snapshot())
   }
@@ -130,14 +131,14 @@ export class Cluster {
     for (const batch of this.store.reconnect(name)) this.host(name).forwarder.apply(batch)
   }
 
-  /** Receives a frame on a port of the overlay, and lets what follows from it happen at once. */
+  /** Injects a frame on an overlay port and processes its immediate effects. */
   send(port: string, frame: Uint8Array): void {
     const host = this.host(this.topology.get('binding', port)?.host ?? '')
     host.datapath.inject(port, frame)
     this.#pump()
   }
 
-  /** The same, and what left the overlay until `ms` later. */
+  /** Injects a frame and returns the frames that leave the overlay within `ms`. */
   exchange(port: string, frame: Uint8Array, ms = 20): Delivered[] {
     this.delivered.length = 0
     this.send(port, frame)
@@ -145,14 +146,14 @@ export class Cluster {
     return this.delivered.splice(0)
   }
 
-  /** Lets time pass. */
+  /** Advances the clock. */
   run(ms: number, stepMs = 5): void {
     for (let left = ms; left > 0; left -= stepMs) {
       this.network.run(Math.min(stepMs, left))
       this.#pump()
       for (const { forwarder, isDead } of this.hosts) if (!isDead) forwarder.tick()
       this.#pump()
-      for (const host of this.hosts) this.#tell(host)
+      for (const host of this.hosts) this.#publish(host)
     }
   }
 
@@ -163,21 +164,21 @@ export class Cluster {
     })
   }
 
-  /** Writes what a host has learned, for the others, and what it has found of members of pools. */
-  #tell({ name, forwarder, isDead }: Host): void {
+  /** Publishes a host's learned addresses and its health check results. */
+  #publish({ name, forwarder, isDead }: Host): void {
     if (isDead) return
     for (const { member, status } of forwarder.takeHealth()) {
       const known = this.topology.get('poolMember', member)
       if (known !== undefined) this.put(put('poolMember', { ...known, status }))
     }
     for (const { kind, id, value } of forwarder.takeFacts()) {
-      if (kind === 'natRequest') this.store.ask(name, id, value)
+      if (kind === 'natRequest') this.store.enqueue(name, id, value)
       if (kind === 'changedMac' || kind === 'natRequest') continue
       const known = this.topology.get(kind, id)
-      // What the store has already is written for nobody, as by agents.
-      const isNews = JSON.stringify(known) !== JSON.stringify(value)
-      // Kind and value are of one fact; the type system loses that.
-      if (value !== undefined && isNews) this.put({ kind, value } as Item)
+      // Like a real agent, skip values that the store already has.
+      const isChanged = JSON.stringify(known) !== JSON.stringify(value)
+      // The value always matches its kind, but the type system cannot express that.
+      if (value !== undefined && isChanged) this.put({ kind, value } as Item)
       else if (value === undefined && known?.host === name) this.remove(kind, id)
     }
     for (const change of this.store.serve(name)) {
@@ -198,7 +199,7 @@ export class Cluster {
       while (!host.isDead && host.forwarder.round(64) > 0);
       for (const { port, frame, tunnel: header } of host.datapath.sent.splice(0)) {
         const name = host.datapath.ports().find(({ number }) => number === port)?.name ?? ''
-        // What leaves by another port has no use for a header.
+        // Only frames on the tunnel port need the tunnel header.
         if (name === tunnel && header !== undefined) this.#encapsulate(host, header, frame)
         else this.delivered.push({ host: host.name, interface: name, frame })
       }
@@ -216,7 +217,7 @@ export class Cluster {
     if (to === undefined && typeof dst === 'number')
       this.delivered.push({ host: host.name, interface: formatIp(dst), frame })
     if (to === undefined || src !== host.address) return
-    if (this.isCut(host.name, to.name, id === stateKey)) return
+    if (this.isBlocked(host.name, to.name, id === stateKey)) return
     const bytes = new Uint8Array(8 + frame.length)
     writeU32(bytes, 0, id)
     writeU32(bytes, 4, host.address)

@@ -1,4 +1,4 @@
-/** What was refused is remembered: who, to whom, by what, how often; a scan costs no more than a flow. */
+/** Recording of denied traffic: source, destination, rule and packet count. A scan costs no more than one flow. */
 import test from 'ava'
 import { limits, type Refusal } from '../../forwarder/observe/denials.ts'
 import type { RuleAction } from '../../topology/model.ts'
@@ -7,7 +7,7 @@ import { put, World } from './world.ts'
 
 const mac = (n: number): string => `02:00:00:00:00:0${n}`
 
-/** Ports 1, 2 and 3 of one bridge; port 2 takes TCP to port 80 only. */
+/** Builds a bridge with ports 1, 2 and 3. Port 2 accepts only TCP port 80. */
 function world(observes = false): World {
   const world = new World()
   const accept: RuleAction = { kind: 'accept' }
@@ -22,7 +22,7 @@ function world(observes = false): World {
       condition: { flow: { is: 'return' } },
     }),
     put('rule', {
-      ...{ id: 'answers', chain: 'to', position: 1, action: accept },
+      ...{ id: 'replies', chain: 'to', position: 1, action: accept },
       condition: { flow: { is: 'return' } },
     }),
     put('rule', {
@@ -49,8 +49,8 @@ function tcp(from: number, to: number, port: number, srcPort = 4000, flags = 0x0
   )
 }
 
-/** What is told within two seconds. */
-function told(world: World): readonly Refusal[] {
+/** Returns the denials that are reported within two seconds. */
+function reported(world: World): readonly Refusal[] {
   const all: Refusal[] = []
   for (let round = 0; round < 4; round++) {
     world.wait(500)
@@ -59,23 +59,23 @@ function told(world: World): readonly Refusal[] {
   return all
 }
 
-function sum(refusals: readonly Refusal[]): number {
-  return refusals.reduce((total, { packets }) => total + packets, 0)
+function sum(denials: readonly Refusal[]): number {
+  return denials.reduce((total, { packets }) => total + packets, 0)
 }
 
-test('a refused connection is told with its rule, and each attempt counts', (t) => {
+test('a denied connection is reported with its rule, and each attempt is counted', (t) => {
   const here = world()
   for (let n = 0; n < 5; n++) t.deepEqual(here.send('i1', tcp(1, 2, 22, 4000 + n)), [])
   t.is(here.send('i1', tcp(1, 2, 80)).length, 1)
-  const refusals = told(here)
-  t.is(sum(refusals), 5)
-  const [first] = refusals
+  const denials = reported(here)
+  t.is(sum(denials), 5)
+  const [first] = denials
   t.like(first, { from: 'p1', src: '10.0.0.1', dst: '10.0.0.2', protocol: 6, port: 22, by: 'none' })
   t.false(first?.isObserved)
-  t.is(told(here).length, 0, 'nothing new, nothing told')
+  t.is(reported(here).length, 0, 'there is no report without new denials')
 })
 
-test('a refused client has a flow of its own, so that the datapath counts for it alone', (t) => {
+test('each denied client has a separate flow, so that the datapath counts per client', (t) => {
   const here = world()
   here.send('i1', tcp(1, 2, 22))
   here.send('i3', tcp(3, 2, 22))
@@ -83,7 +83,7 @@ test('a refused client has a flow of its own, so that the datapath counts for it
   for (let n = 0; n < 100; n++) here.send('i1', tcp(1, 2, 22, 5000 + n))
   t.is(here.datapath.counters().upcalls, upcalls, 'the agent sees none of them')
   const counts = new Map<string, number>()
-  for (const { src, packets } of told(here)) counts.set(src, (counts.get(src) ?? 0) + packets)
+  for (const { src, packets } of reported(here)) counts.set(src, (counts.get(src) ?? 0) + packets)
   t.deepEqual(
     [...counts],
     [
@@ -93,45 +93,45 @@ test('a refused client has a flow of its own, so that the datapath counts for it
   )
 })
 
-test('a scan of all ports is told as one, and soon goes by few flows', (t) => {
+test('a port scan is reported as one denial and soon needs only a few flows', (t) => {
   const here = world()
   for (let port = 1000; port < 3000; port++) here.send('i1', tcp(1, 2, port))
-  const refusals = told(here)
-  t.is(sum(refusals), 2000)
-  t.true(refusals.length <= 2 * (limits.perPort + 1), `${refusals.length} lines`)
-  t.true(refusals.some(({ src, port, packets }) => src === '' && port === 0 && packets > 1900))
+  const denials = reported(here)
+  t.is(sum(denials), 2000)
+  t.true(denials.length <= 2 * (limits.perPort + 1), `${denials.length} lines`)
+  t.true(denials.some(({ src, port, packets }) => src === '' && port === 0 && packets > 1900))
   here.send('i3', tcp(3, 2, 22))
   t.true(
-    told(here).some(({ src }) => src === '10.0.0.3'),
-    'others are told all the same',
+    reported(here).some(({ src }) => src === '10.0.0.3'),
+    'other denials are still reported',
   )
 })
 
-test('floods, ARP and frames that go nowhere are nothing that was refused', (t) => {
+test('floods, ARP and undeliverable frames are not denials', (t) => {
   const here = world()
   const ends = 'src=10.0.0.1,dst=224.0.0.251,proto=17,tos=0,ttl=1,frag=no'
   const mdns = `eth(src=${mac(1)},dst=01:00:5e:00:00:fb),eth_type(0x0800),ipv4(${ends}),udp(src=5353,dst=5353)`
   here.send('i1', frame(mdns))
-  t.deepEqual(told(here), [])
+  t.deepEqual(reported(here), [])
 })
 
-test('what a group only observes passes, and is told', (t) => {
+test('a group in observe mode passes traffic and reports it', (t) => {
   const here = world(true)
   t.is(here.send('i1', tcp(1, 2, 22)).length, 1)
   t.is(here.send('i1', tcp(1, 2, 22, 4001)).length, 1)
   t.is(here.send('i1', tcp(1, 2, 80)).length, 1)
-  const refusals = told(here)
-  t.is(sum(refusals), 2)
-  t.like(refusals[0], { isObserved: true, port: 22, by: 'none' })
-  // Answers to what the member asks are not what the group would refuse.
+  const denials = reported(here)
+  t.is(sum(denials), 2)
+  t.like(denials[0], { isObserved: true, port: 22, by: 'none' })
+  // The group would not deny replies to the member's requests.
   here.send('i2', tcp(2, 1, 443, 7000))
   t.is(here.send('i1', tcp(1, 2, 7000, 443, 0x12)).length, 1)
-  t.deepEqual(told(here), [])
+  t.deepEqual(reported(here), [])
   here.put(put('chain', { id: 'group' }))
-  t.is(here.send('i1', tcp(1, 2, 22, 4002)).length, 0, 'from now on it refuses')
+  t.is(here.send('i1', tcp(1, 2, 22, 4002)).length, 0, 'the group now denies the packet')
 })
 
-test('a group that observes opens nothing that another one closes by a rule of its own', (t) => {
+test('a group in observe mode does not override a drop rule of another group', (t) => {
   const here = world(true)
   here.put(
     put('rule', { id: 'none', chain: 'to', position: 9, action: { kind: 'drop' } }),
@@ -143,13 +143,13 @@ test('a group that observes opens nothing that another one closes by a rule of i
   t.is(here.send('i1', tcp(1, 2, 80)).length, 1)
 })
 
-test('a new agent goes on counting by the flows it finds', (t) => {
+test('a new agent continues counting from the installed flows', (t) => {
   const here = world()
   here.send('i1', tcp(1, 2, 22))
-  t.is(sum(told(here)), 1)
+  t.is(sum(reported(here)), 1)
   here.restart(() => {
     for (let n = 0; n < 3; n++) here.send('i1', tcp(1, 2, 22, 4100 + n))
   })
   for (let n = 0; n < 4; n++) here.send('i1', tcp(1, 2, 22, 4200 + n))
-  t.is(sum(told(here)), 4, 'those of the time between are lost')
+  t.is(sum(reported(here)), 4, 'packets between the two agents are not counted')
 })

@@ -1,7 +1,7 @@
 /**
- * What the flood of a container on another host costs the others.
+ * Connection limits when a container on another host floods a target.
  *
- *   target (h1), beside (h2) ─ red ─ router ─ blue ─ routed (h2)       the same with a 2: their neighbours
+ *   target (h1), beside (h2) ─ red ─ router ─ blue ─ routed (h2)       names that end in 2 are their neighbours
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
@@ -21,7 +21,7 @@ import { type Item, put } from './world.ts'
 
 const limit = 6
 
-interface Station {
+interface TestEndpoint {
   readonly id: string
   /** 1 is red, 2 is blue. */
   readonly network: 1 | 2
@@ -35,14 +35,15 @@ const routed = { id: 'routed', network: 2, number: 3 } as const
 const routed2 = { id: 'routed2', network: 2, number: 4 } as const
 
 const bridges = { 1: 'red', 2: 'blue' } as const
-const routerOn = (network: 1 | 2): Station => ({ id: `r-${network}`, network, number: 1 })
-const macOf = ({ network, number }: Station) => formatMac(2 ** 41 + network * 2 ** 16 + number)
-const ipOf = ({ network, number }: Station) => formatIp((10 * 256 + network) * 2 ** 16 + number)
-const ip6Of = ({ network, number }: Station) => `fd00:${network}::${number.toString(16)}`
+const routerOn = (network: 1 | 2): TestEndpoint => ({ id: `r-${network}`, network, number: 1 })
+const macOf = ({ network, number }: TestEndpoint) => formatMac(2 ** 41 + network * 2 ** 16 + number)
+const ipOf = ({ network, number }: TestEndpoint) =>
+  formatIp((10 * 256 + network) * 2 ** 16 + number)
+const ip6Of = ({ network, number }: TestEndpoint) => `fd00:${network}::${number.toString(16)}`
 
-function portOf(station: Station, more: object = {}): Item {
-  const own = { mac: macOf(station), addresses: [ipOf(station)], addresses6: [ip6Of(station)] }
-  const { id, network } = station
+function portOf(endpoint: TestEndpoint, more: object = {}): Item {
+  const own = { mac: macOf(endpoint), addresses: [ipOf(endpoint)], addresses6: [ip6Of(endpoint)] }
+  const { id, network } = endpoint
   const place = { kind: 'bridge', bridge: bridges[network], adminUp: true } as const
   return put('port', { id, ...place, stations: [own], ...more })
 }
@@ -59,7 +60,7 @@ function linkOf(network: 1 | 2): Item[] {
   ]
 }
 
-/** The target is in a group that lets all in and out; nobody else is in any. */
+/** Builds the cluster. Only the target is in a security group, which accepts all traffic. */
 function world(): Cluster {
   const cluster = new Cluster(['h1', 'h2', 'h3'], {}, limit)
   cluster.put(
@@ -72,29 +73,29 @@ function world(): Cluster {
     portOf(target, { inboundChain: 'group', outboundChain: 'group' }),
   )
   cluster.bind(target.id, 'h1')
-  for (const station of [beside, beside2, routed, routed2]) plug(cluster, station)
+  for (const endpoint of [beside, beside2, routed, routed2]) plug(cluster, endpoint)
   cluster.run(50)
   return cluster
 }
 
-function plug(cluster: Cluster, station: Station, host = 'h2'): void {
-  cluster.put(portOf(station))
-  cluster.bind(station.id, host)
+function plug(cluster: Cluster, endpoint: TestEndpoint, host = 'h2'): void {
+  cluster.put(portOf(endpoint))
+  cluster.bind(endpoint.id, host)
 }
 
 interface Segment {
   readonly port?: number
   readonly family?: 4 | 6
   readonly flags?: number
-  readonly to?: Station
-  /** Another source address than the sender's own. */
+  readonly to?: TestEndpoint
+  /** A spoofed source address. */
   readonly src?: string
   /** A half-open TCP connection never counts against its target. */
   readonly isUdp?: boolean
 }
 
-/** Whether a segment, by default a SYN to the target, gets there. */
-function reaches(cluster: Cluster, from: Station, segment: Segment = {}): boolean {
+/** Returns whether a segment is delivered. The default segment is a SYN to the target. */
+function reaches(cluster: Cluster, from: TestEndpoint, segment: Segment = {}): boolean {
   const { port = 50_000, family = 4, flags = tcpSyn, to = target } = segment
   const { src = family === 4 ? ipOf(from) : ip6Of(from) } = segment
   const next = from.network === to.network ? to : routerOn(from.network)
@@ -109,13 +110,13 @@ function reaches(cluster: Cluster, from: Station, segment: Segment = {}): boolea
   return cluster.exchange(from.id, bytes, 5).some((one) => one.interface === to.id)
 }
 
-/** How many of twenty SYNs get to the target. */
-function flood(cluster: Cluster, from: Station, segment: Segment = {}): number {
+/** Sends twenty SYNs and returns how many reach the target. */
+function flood(cluster: Cluster, from: TestEndpoint, segment: Segment = {}): number {
   const ports = Array.from({ length: 20 }, (_, at) => 40_000 + at)
   return ports.filter((port) => reaches(cluster, from, { ...segment, port })).length
 }
 
-/** Open and refused connections on the target's host, by whose they are. */
+/** Returns the open and rejected connections on the target's host, by the port that they count against. */
 function counts(cluster: Cluster): Record<string, readonly number[]> {
   const { portConnections } = cluster.host('h1').forwarder.status()
   return Object.fromEntries(portConnections.map((one) => [one.port, [one.open, one.refused]]))
@@ -138,7 +139,7 @@ for (const family of [4, 6] as const)
       t.is(forwarder.status().simulations, 3, 'one for each sender')
     })
 
-test('nobody uses up the limit of a container of a third host by its address', (t) => {
+test('spoofing the address of a container on a third host does not use up its limit', (t) => {
   const cluster = world()
   cluster.bind(routed2.id, 'h3')
   t.is(flood(cluster, routed, { src: ipOf(routed2), isUdp: true }), limit)
@@ -146,14 +147,14 @@ test('nobody uses up the limit of a container of a third host by its address', (
   t.true(reaches(cluster, routed2))
 })
 
-test('clients that are on no network of the router share flows, and the target’s limit', (t) => {
+test("clients outside the router's networks share flows and the target's limit", (t) => {
   const cluster = world()
   for (let at = 0; at < 20; at++) reaches(cluster, routed, { src: `203.0.${at}.9`, isUdp: true })
   t.deepEqual(counts(cluster), { target: [6, 14] })
   t.is(cluster.host('h1').forwarder.status().flows, 1)
 })
 
-test('an address that becomes a container’s is counted as that from then on', (t) => {
+test('an address counts against a container once it is assigned to that container', (t) => {
   const cluster = world()
   const late = { id: 'late', network: 2, number: 9 } as const
   t.true(reaches(cluster, routed, { src: ipOf(late), port: 1, isUdp: true }))
@@ -162,7 +163,7 @@ test('an address that becomes a container’s is counted as that from then on', 
   t.deepEqual(counts(cluster), { target: [1, 0], late: [1, 0] })
 })
 
-test('and so is one whose network joins the router', (t) => {
+test('an address counts against a container once its network joins the router', (t) => {
   const cluster = world()
   for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
   const onRouter = { kind: 'router', router: 'r', adminUp: true } as const
@@ -176,7 +177,7 @@ test('and so is one whose network joins the router', (t) => {
   t.deepEqual(counts(cluster), { target: [1, 0], routed: [1, 0] })
 })
 
-test('the limit holds after a restart, with the flows that there were', (t) => {
+test('the limit still applies to the existing flows after a restart', (t) => {
   const cluster = world()
   t.true(reaches(cluster, routed))
   cluster.restart('h1')
@@ -185,7 +186,7 @@ test('the limit holds after a restart, with the flows that there were', (t) => {
   t.is(cluster.host('h1').forwarder.status().simulations, 0)
 })
 
-test('the limit goes with a container that moves here, and away again', (t) => {
+test("the limit follows a container that moves to the target's host and away again", (t) => {
   const cluster = world()
   t.is(flood(cluster, beside), limit)
   for (const host of ['h1', 'h3']) {
@@ -196,7 +197,7 @@ test('the limit goes with a container that moves here, and away again', (t) => {
   }
 })
 
-test('a container that is gone takes its connections on other hosts with it', (t) => {
+test('deleting a container removes its connections on other hosts', (t) => {
   const cluster = world()
   flood(cluster, beside)
   t.true(reaches(cluster, beside2))
@@ -206,11 +207,11 @@ test('a container that is gone takes its connections on other hosts with it', (t
   t.is(cluster.host('h1').forwarder.status().connections, 1)
 })
 
-test('senders beyond the bound count against the target, until idle ones have made room', (t) => {
+test('senders beyond the bound count against the target until idle senders expire', (t) => {
   const cluster = world()
   const many = Array.from(
     { length: limits.senders - 1 },
-    (_, at): Station => ({ id: `s${at}`, network: 1, number: 100 + at }),
+    (_, at): TestEndpoint => ({ id: `s${at}`, network: 1, number: 100 + at }),
   )
   cluster.put(
     ...many.flatMap((one, at) => [
@@ -222,7 +223,7 @@ test('senders beyond the bound count against the target, until idle ones have ma
   t.true(reaches(cluster, beside))
   t.true(reaches(cluster, beside2, { isUdp: true }))
   t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0] })
-  // Its flow stays in use.
+  // Keep the sender's flow in use.
   for (let ms = 0; ms <= limits.releaseMs; ms += 1_000) {
     reaches(cluster, beside2, { isUdp: true })
     cluster.run(1_000, 1_000)
@@ -232,43 +233,46 @@ test('senders beyond the bound count against the target, until idle ones have ma
   t.deepEqual(counts(cluster), { beside: [1, 0], target: [1, 0], beside2: [6, 14], s0: [6, 14] })
 })
 
-const anyStation = fc.constantFrom<Station>(beside, beside2, routed, routed2)
+const anyEndpoint = fc.constantFrom<TestEndpoint>(beside, beside2, routed, routed2)
 const anyHost = fc.constantFrom('h1', 'h2', 'h3')
 const anyFamily = fc.constantFrom(4, 6)
 
-/** Ports move, lose and get their addresses; blue leaves the router and joins it; packets, some forged. */
-const anyHappening = fc.oneof(
-  fc.record({ kind: fc.constant('move'), station: anyStation, host: anyHost }),
-  fc.record({ kind: fc.constantFrom('declare', 'forget'), station: anyStation }),
+/**
+ * Random events: ports move and change addresses, blue leaves and joins the router, and packets (some
+ * spoofed) are sent.
+ */
+const anyEvent = fc.oneof(
+  fc.record({ kind: fc.constant('move'), station: anyEndpoint, host: anyHost }),
+  fc.record({ kind: fc.constantFrom('declare', 'forget'), station: anyEndpoint }),
   fc.record({ kind: fc.constantFrom('link', 'unlink') }),
   {
     weight: 4,
     arbitrary: fc.record({
       ...{ kind: fc.constant('send'), family: anyFamily },
-      ...{ station: anyStation, claimed: anyStation },
+      ...{ station: anyEndpoint, claimed: anyEndpoint },
     }),
   },
 )
-type Happening = typeof anyHappening extends fc.Arbitrary<infer T> ? T : never
+type ClusterEvent = typeof anyEvent extends fc.Arbitrary<infer T> ? T : never
 
-function happen(cluster: Cluster, one: Happening): void {
+function applyEvent(cluster: Cluster, one: ClusterEvent): void {
   if (one.kind === 'move') cluster.bind(one.station.id, one.host)
   if (one.kind === 'declare') cluster.put(portOf(one.station))
   if (one.kind === 'forget') cluster.put(portOf(one.station, { stations: [] }))
   if (one.kind === 'link') cluster.put(...linkOf(2))
   if (one.kind === 'unlink') for (const id of ['r-2', 'blue-r']) cluster.remove('port', id)
   if (one.kind !== 'send') return
-  const { station, claimed, family } = one
-  reaches(cluster, station, { family, src: (family === 4 ? ipOf : ip6Of)(claimed) })
+  const { station: endpoint, claimed, family } = one
+  reaches(cluster, endpoint, { family, src: (family === 4 ? ipOf : ip6Of)(claimed) })
 }
 
-test('after any change each flow counts against whom a fresh simulation names', (t) => {
+test('after any change each flow counts against the same port as a fresh simulation', (t) => {
   const sim = new Simulation()
-  const property = fc.property(fc.array(anyHappening, { maxLength: 30, size: 'max' }), (all) => {
+  const property = fc.property(fc.array(anyEvent, { maxLength: 30, size: 'max' }), (all) => {
     const cluster = world()
     const { datapath, forwarder } = cluster.host('h1')
     for (const one of all) {
-      happen(cluster, one)
+      applyEvent(cluster, one)
       for (const flow of datapath.flows()) {
         const text = formatFlow(flow, flow.actions ?? [])
         const now = simulate(forwarder.topology, flow.key, sim) === 'drop' ? [] : flowActions(sim)

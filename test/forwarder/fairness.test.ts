@@ -1,19 +1,19 @@
-/** What one container's flood or scan costs the others, and the agent. */
+/** The effect of one container's flood or scan on other containers and on the agent. */
 import test from 'ava'
 import { listConnections } from '../../agent/worker/conntrack.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
-import { answerTo, type Packet, TranslatingWorld, ways } from './translating-world.ts'
+import { natPaths, type Packet, replyTo, TranslatingWorld } from './translating-world.ts'
 
 const toTarget = { dst: '10.2.0.2', dstPort: 80, protocol: 'tcp' } as const
 const flooder = { ...toTarget, at: 'a', src: '10.1.0.2' } as const
 const other = { ...toTarget, at: 'b', src: '10.1.0.3' } as const
 
-/** far1 is in a group that lets in ports 22, 80 and 7000 to 7015, and lets all out. */
+/** Puts far1 in a group that accepts inbound ports 22, 80 and 7000 to 7015, and all outbound traffic. */
 function withGroup(portConnectionLimit: number): TranslatingWorld {
   const net = new TranslatingWorld(true, { portConnectionLimit })
   net.run(
     ...['chain from', 'chain to', 'rule out in from at 1 accept flow=forward'],
-    'rule answers in to at 1 accept flow=return',
+    'rule replies in to at 1 accept flow=return',
     ...['22', '80', '7000-7015'].map(
       (ports, at) => `rule in-${at} in to at ${2 + at} accept dstPorts=${ports}`,
     ),
@@ -22,12 +22,12 @@ function withGroup(portConnectionLimit: number): TranslatingWorld {
   return net
 }
 
-function opens(net: TranslatingWorld, question: Packet): boolean {
-  const arrived = net.send(question, tcpSyn)
-  return arrived !== undefined && net.send(answerTo(arrived), tcpSyn | tcpAck)?.at === question.at
+function opens(net: TranslatingWorld, request: Packet): boolean {
+  const arrived = net.send(request, tcpSyn)
+  return arrived !== undefined && net.send(replyTo(arrived), tcpSyn | tcpAck)?.at === request.at
 }
 
-/** How many of twenty connections are opened. */
+/** Tries to open twenty connections and returns how many succeed. */
 function flood(net: TranslatingWorld, from: Omit<Packet, 'srcPort'>): number {
   const ports = Array.from({ length: 20 }, (_, at) => 40_000 + at)
   return ports.filter((srcPort) => opens(net, { ...from, srcPort })).length
@@ -37,7 +37,7 @@ test('a flooder that is in no group uses up its own limit, not its target’s', 
   const net = withGroup(6)
   t.is(flood(net, flooder), 6)
   t.true(opens(net, { ...other, srcPort: 40_000 }))
-  t.true(opens(net, { ...answerTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
+  t.true(opens(net, { ...replyTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
   const { datapath, forwarder, nowMs } = net.world
   t.deepEqual(
     forwarder.status().portConnections.map(({ port, open, refused }) => [port, open, refused]),
@@ -50,15 +50,21 @@ test('a flooder that is in no group uses up its own limit, not its target’s', 
   t.regex(listConnections(datapath, forwarder.topology, nowMs), /port=far1,from=a$/m)
 })
 
-for (const way of ['a to the outside', 'a to a member beside it', 'to members elsewhere'] as const)
-  test(`a flood leaves room for others on the same way: ${way}`, (t) => {
+for (const path of [
+  'a to the outside',
+  'a to a member on its network',
+  'to members on another network',
+] as const)
+  test(`a flood leaves room for other clients on the same path: ${path}`, (t) => {
     const net = withGroup(6)
     net.run('member far2 in far at=10.2.0.3:80 weight=0')
-    t.true(flood(net, { ...ways[way], protocol: 'tcp' }) <= 6)
-    t.true(opens(net, { ...ways[way], at: 'b', src: other.src, protocol: 'tcp', srcPort: 41_000 }))
+    t.true(flood(net, { ...natPaths[path], protocol: 'tcp' }) <= 6)
+    t.true(
+      opens(net, { ...natPaths[path], at: 'b', src: other.src, protocol: 'tcp', srcPort: 41_000 }),
+    )
   })
 
-test('what comes by a port that leads to a whole network counts against its target', (t) => {
+test('traffic from a port that connects an entire network counts against its target', (t) => {
   const net = withGroup(6)
   net.run('port a on red if=a')
   for (let at = 0; at < 8; at++) net.send({ ...flooder, protocol: 'udp', srcPort: 40_000 + at })
@@ -66,24 +72,26 @@ test('what comes by a port that leads to a whole network counts against its targ
   t.true(opens(net, { ...other, srcPort: 40_000 }))
 })
 
-test('half-open connections from such a port lock nobody out', (t) => {
+test('half-open connections from such a port do not lock out other clients', (t) => {
   const net = withGroup(6)
   net.run('port a on red if=a')
   for (let srcPort = 40_000; srcPort < 40_020; srcPort++)
     t.truthy(net.send({ ...flooder, srcPort }, tcpSyn))
-  t.true(opens(net, { ...answerTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
+  t.true(opens(net, { ...replyTo({ ...other, srcPort: 80 }), at: 'far1', srcPort: 40_000 }))
 })
 
 for (const protocol of ['tcp', 'udp'] as const)
-  test(`a scan of all ports costs few upcalls and flows, and refuses nobody: ${protocol}`, (t) => {
+  test(`a port scan causes few upcalls and flows, and locks out no client: ${protocol}`, (t) => {
     const net = withGroup(100)
     const reached: number[] = []
-    // Each of the first 8192, where the rules are; of the others some in every block of 256.
+    // Scan each of the first 8192 ports, which the rules match, and a few ports in every further block of
+    // 256.
     for (let dstPort = 1; dstPort <= 0xffff; dstPort += dstPort < 8192 ? 1 : 61)
       if (net.send({ ...flooder, protocol, srcPort: 40_000, dstPort }, tcpSyn))
         reached.push(dstPort)
     t.deepEqual(reached, [22, 80, ...Array.from({ length: 16 }, (_, at) => 7000 + at)])
-    // One for each block of 256 below 32768, and for each port of the two blocks that rules divide.
+    // Expect one flow per block of 256 ports below 32768, and one per port in the two blocks that rules
+    // split.
     const most = 128 + 2 * 256 + 40
     t.true(net.upcalls <= most, `${net.upcalls} upcalls`)
     t.true(net.world.forwarder.status().flows <= most)

@@ -1,3 +1,4 @@
+/** The entries that a flow depends on stay alive while the flow carries packets. */
 import test from 'ava'
 import { FlowInstaller } from '../../forwarder/flow/installer.ts'
 import { createKey } from '../../packet/flow-key.ts'
@@ -5,12 +6,12 @@ import type { Aging } from '../../simulator/walk/outcome.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 
 for (const count of [0, 1, 2, 3])
-  test(`a flow keeps what it rests on, ${count} of it, while it carries packets`, (t) => {
+  test(`an active flow keeps the entries that it depends on alive: ${count} entries`, (t) => {
     let nowMs = 1000
     const datapath = new MemoryDatapath({ now: () => nowMs })
     const flows = new FlowInstaller(datapath, () => nowMs, 100)
     const entries = Array.from({ length: count }, (): Aging => ({ lastSeenMs: 0 }))
-    // The list is the simulation's, which uses it again.
+    // The simulation owns the list and reuses it.
     const sources = [...entries]
     const basis = { tags: [1], tagCount: 1, sources, endsMs: undefined }
     flows.install({ key: createKey(), mask: createKey(), actions: [], ...basis })

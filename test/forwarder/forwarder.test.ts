@@ -1,4 +1,4 @@
-/** What the forwarder does at its bounds, and when the datapath refuses. */
+/** The forwarder's behaviour at its limits and on datapath errors. */
 import test from 'ava'
 import { DatapathError, type Upcall } from '../../datapath/datapath.ts'
 import { formatMac } from '../../packet/address.ts'
@@ -13,7 +13,7 @@ const eth = (src: number, dst: number | string, type = '0x86dd') =>
   frame(`eth(src=${mac(src)},dst=${typeof dst === 'string' ? dst : mac(dst)}),eth_type(${type})`)
 const broadcast = 'ff:ff:ff:ff:ff:ff'
 
-/** A bridge with ports `p0`… on interfaces `if0`…, the station of port n having MAC address n + 1. */
+/** Returns a bridge with ports `p0`… on interfaces `if0`…. The endpoint on port n has MAC address n + 1. */
 function bridgeOf(count: number, stations = true): Item[] {
   const items: Item[] = [put('bridge', { id: 'red', adminUp: true })]
   for (let n = 0; n < count; n++)
@@ -54,7 +54,7 @@ const udp = (dst: string, port = 1, ttl = 64) =>
       `ipv4(src=10.1.0.9,dst=${dst},proto=17,tos=0,ttl=${ttl},frag=no),udp(src=${port},dst=2)`,
   )
 
-test('a burst that comes before its flow is simulated once', (t) => {
+test('a burst that arrives before its flow is installed is simulated once', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
   for (let n = 0; n < 50; n++) world.datapath.inject('if0', eth(1, 2))
@@ -63,7 +63,7 @@ test('a burst that comes before its flow is simulated once', (t) => {
   t.is(world.forwarder.status().simulations, 1)
 })
 
-test('what follows a handshake at once finds its flow, so that no reset overtakes data', (t) => {
+test('packets right after a handshake find their flow, so that no reset overtakes data', (t) => {
   const segment = (flags: number) =>
     frame(
       `eth(src=${mac(1)},dst=${mac(2)}),eth_type(0x0800),ipv4(src=10.0.0.1,dst=10.0.0.2,` +
@@ -73,7 +73,7 @@ test('what follows a handshake at once finds its flow, so that no reset overtake
     const world = new World({
       between: (inner) =>
         wrap(inner, {
-          // The receiver is woken, and the two ends talk before the agent runs again.
+          // The receiver wakes up, and both ends exchange packets before the agent runs again.
           execute: (...call) => {
             inner.execute(...call)
             if (inner.counters().upcalls === 1) inner.inject('if0', segment(tcpAck))
@@ -86,7 +86,7 @@ test('what follows a handshake at once finds its flow, so that no reset overtake
   }
 })
 
-test('a packet with a field that the key cannot say is sent on, but makes no flow', (t) => {
+test('a packet with a field that the key cannot represent is forwarded without a flow', (t) => {
   const world = new World({
     between: (inner) =>
       wrap(inner, {
@@ -100,7 +100,7 @@ test('a packet with a field that the key cannot say is sent on, but makes no flo
   t.is(world.forwarder.status().flows, 0)
 })
 
-test('a malformed packet is counted, whatever its key says', (t) => {
+test('a malformed packet is counted regardless of its key', (t) => {
   const upcall: Upcall = {
     reason: 'miss',
     packet: new Uint8Array(13),
@@ -122,7 +122,7 @@ test('a malformed packet is counted, whatever its key says', (t) => {
   t.deepEqual(world.forwarder.status().drops, { 'malformed frame': 1 })
 })
 
-test('a flow that no port explains is dropped until the vport is a port', (t) => {
+test('packets from an unbound vport are dropped until it is bound to a port', (t) => {
   const world = new World()
   world.datapath.addPort('if0')
   t.deepEqual(world.send('if0', eth(1, 2)), [])
@@ -131,7 +131,7 @@ test('a flow that no port explains is dropped until the vport is a port', (t) =>
   t.is(world.send('if0', eth(1, 2)).length, 1)
 })
 
-test('a flood too long for a flow reaches all ports all the same', (t) => {
+test('a flood with too many actions for a flow still reaches all ports', (t) => {
   const most = 40
   const world = new World({
     actionsMax: most,
@@ -151,7 +151,7 @@ test('a flood too long for a flow reaches all ports all the same', (t) => {
   t.true((world.forwarder.status().refused.E2BIG ?? 0) > 0)
 })
 
-test('where there are too many masks a flow is made for the one header', (t) => {
+test('an exact-match flow is installed when there are too many masks', (t) => {
   const exact = createKey().fill(0xffff_ffff)
   const world = new World({
     between: (inner) =>
@@ -172,7 +172,7 @@ test('where there are too many masks a flow is made for the one header', (t) => 
   t.is(world.forwarder.status().packets, 2)
 })
 
-test('a full datapath makes room by evicting the flows that are idle longest', (t) => {
+test('a full datapath evicts the longest-idle flows', (t) => {
   const world = new World({ flowsMax: 40 })
   world.put(...bridgeOf(12))
   let sent = 0
@@ -187,7 +187,7 @@ test('a full datapath makes room by evicting the flows that are idle longest', (
   t.true(status.evicted > 0)
 })
 
-test('the bound on flows holds, and flows in use outlive idle ones', (t) => {
+test('the flow limit is enforced, and active flows outlive idle flows', (t) => {
   const world = new World({ flowLimit: 20 })
   world.put(...bridgeOf(12))
   world.send('if0', eth(1, 2))
@@ -198,11 +198,11 @@ test('the bound on flows holds, and flows in use outlive idle ones', (t) => {
       world.send('if0', eth(1, 2))
       t.true(world.datapath.counters().flows <= 20)
     }
-  // The first of them made the only upcall of this flow.
+  // Only the first packet of this flow caused an upcall.
   t.is(world.forwarder.status().packets, 1 + 11 * 11)
 })
 
-test('ICMP errors are held to a rate, and the kernel drops the rest for a while', (t) => {
+test('ICMP errors are rate-limited, and the kernel temporarily drops the excess', (t) => {
   const world = new World()
   world.put(...routerOf())
   let errors = 0
@@ -217,7 +217,7 @@ test('ICMP errors are held to a rate, and the kernel drops the rest for a while'
   t.is(world.send('if1', udp('8.8.8.8', 7)).length, 1)
 })
 
-test('echo requests are all answered', (t) => {
+test('every echo request gets a reply', (t) => {
   const world = new World()
   world.put(...routerOf())
   const echo = frame(
@@ -230,7 +230,7 @@ test('echo requests are all answered', (t) => {
   t.is(world.forwarder.status().flows, 0)
 })
 
-test('packets wait for ARP in bounded number, and all are let go', (t) => {
+test('the ARP queue is bounded, and all queued packets are released', (t) => {
   const world = new World()
   world.put(...routerOf())
   for (let n = 0; n < 100; n++) world.send('if1', udp('10.2.0.50', n))
@@ -245,7 +245,7 @@ test('packets wait for ARP in bounded number, and all are let go', (t) => {
   t.is(world.forwarder.status().icmpErrorsHeld, 156)
 })
 
-test('packets that wait go on in their order when the neighbour answers', (t) => {
+test('queued packets are forwarded in order when the neighbour replies', (t) => {
   const world = new World()
   world.put(...routerOf())
   for (let n = 1; n <= 5; n++) world.send('if1', udp('10.2.0.50', n))
@@ -260,7 +260,7 @@ test('packets that wait go on in their order when the neighbour answers', (t) =>
   )
 })
 
-test('a packet that waits goes on when the topology learns the neighbour, or ends with its port', (t) => {
+test('a queued packet is forwarded when its neighbour is declared, and dropped with its port', (t) => {
   const world = new World()
   const items = routerOf()
   world.put(...items)
@@ -276,7 +276,7 @@ test('a packet that waits goes on when the topology learns the neighbour, or end
   t.is(world.forwarder.status().dropsByCode['port-deleted'], 1)
 })
 
-test('a packet that waited while its interface went makes no flow', (t) => {
+test('a queued packet installs no flow if its interface has disappeared', (t) => {
   const world = new World()
   world.put(...routerOf())
   world.send('if1', udp('10.2.0.50'))
@@ -289,7 +289,7 @@ test('a packet that waited while its interface went makes no flow', (t) => {
   t.is(world.forwarder.status().flows, 0)
 })
 
-test('the time to the next duty is known', (t) => {
+test('the forwarder reports the time until its next timer', (t) => {
   const world = new World()
   t.is(world.forwarder.nextTimeoutMs(), Number.POSITIVE_INFINITY)
   world.put(...routerOf())
@@ -301,7 +301,7 @@ test('the time to the next duty is known', (t) => {
   t.is(world.forwarder.nextTimeoutMs(), 0)
 })
 
-test('a vport whose link has gone takes its flows with it', (t) => {
+test('the flows of a vport are removed when its link disappears', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
   world.send('if0', eth(1, 2))
@@ -312,7 +312,7 @@ test('a vport whose link has gone takes its flows with it', (t) => {
   world.forwarder.handleLinkGone(4711)
 })
 
-test('an agent that starts removes ports and flows that nothing explains', (t) => {
+test('a starting agent removes unknown ports and flows', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
   world.send('if0', eth(1, 2))
@@ -330,7 +330,7 @@ test('an agent that starts removes ports and flows that nothing explains', (t) =
   t.is(world.datapath.counters().flows, 1)
 })
 
-test('an agent that starts removes flows whose actions it cannot read', (t) => {
+test('a starting agent removes flows whose actions it cannot parse', (t) => {
   const world = new World({
     between: (inner) =>
       wrap(inner, {
@@ -345,7 +345,7 @@ test('an agent that starts removes flows whose actions it cannot read', (t) => {
   t.is(world.datapath.counters().flows, 0)
 })
 
-test('a datapath that cannot send is counted and survived', (t) => {
+test('datapath send errors are counted and are not fatal', (t) => {
   const world = new World({
     between: (inner) =>
       wrap(inner, {
@@ -360,7 +360,7 @@ test('a datapath that cannot send is counted and survived', (t) => {
   t.is(world.forwarder.status().flows, 1)
 })
 
-test('a flow that vanished from the datapath is forgotten', (t) => {
+test('a flow that vanished from the datapath is removed from the flow table', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
   world.send('if0', eth(1, 2))
@@ -369,7 +369,7 @@ test('a flow that vanished from the datapath is forgotten', (t) => {
   t.is(world.forwarder.status().flows, 0)
 })
 
-test('learned addresses are bounded: further ones are flooded', (t) => {
+test('the MAC table is bounded, and frames to further addresses are flooded', (t) => {
   const world = new World({ flowLimit: 100 })
   world.put(...bridgeOf(2, false))
   for (let n = 0; n < 10_050; n++) world.send('if0', eth(0x1_0000 + n, 0x99))
@@ -378,10 +378,10 @@ test('learned addresses are bounded: further ones are flooded', (t) => {
   t.is(world.forwarder.status().flows, 100)
 })
 
-test('a trace refuses what it cannot understand and says what to do', (t) => {
+test('a trace rejects invalid input with a remedy', (t) => {
   const world = new World()
   world.put(...bridgeOf(2))
-  t.throws(() => world.forwarder.trace('nobody', '00'), { code: 'NO_PORT' })
+  t.throws(() => world.forwarder.trace('unknown', '00'), { code: 'NO_PORT' })
   t.throws(() => world.forwarder.trace('p0', '0011'), { code: 'NO_PACKET', message: /14 bytes/ })
   t.throws(() => world.forwarder.trace('p0', 'eth(src=x)'), { code: 'NO_PACKET', message: /hex/ })
   const hex = Buffer.from(eth(1, 2)).toString('hex')

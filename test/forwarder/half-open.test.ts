@@ -1,7 +1,7 @@
-/** Translations that the agent keeps, under a SYN flood; and source ports, wherever they are kept. */
+/** NAT in flow state under a SYN flood, and the choice of source ports in flow state and in the datapath. */
 import test from 'ava'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
-import { answerTo, type Packet, TranslatingWorld } from './translating-world.ts'
+import { type Packet, replyTo, TranslatingWorld } from './translating-world.ts'
 
 const toPublished = (srcPort: number): Packet => ({
   ...{ at: 'up', protocol: 'tcp', src: '198.51.100.7', srcPort },
@@ -11,7 +11,7 @@ const toPublished = (srcPort: number): Packet => ({
 /** Sends the SYN and its SYN-ACK. Returns the server's view, or undefined if the SYN is dropped. */
 function halfOpen(net: TranslatingWorld, srcPort: number): Packet | undefined {
   const arrived = net.send(toPublished(srcPort), tcpSyn)
-  if (arrived !== undefined) net.send(answerTo(arrived), tcpSyn | tcpAck)
+  if (arrived !== undefined) net.send(replyTo(arrived), tcpSyn | tcpAck)
   return arrived
 }
 
@@ -20,17 +20,17 @@ function connect(net: TranslatingWorld, srcPort: number): Packet | undefined {
   return arrived && net.send(toPublished(srcPort), tcpAck)
 }
 
-test('flow state keeps a half-open connection for a minute, also if its SYN is repeated', (t) => {
+test('flow state keeps a half-open connection for a minute, even if its SYN is repeated', (t) => {
   const net = new TranslatingWorld(false)
   const established = connect(net, 1) ?? t.fail('not connected')
   for (const _ of [1, 2]) halfOpen(net, 2)
   t.is(net.world.forwarder.status().connections, 2)
   net.world.wait(70_000, 1_000)
   t.is(net.world.forwarder.status().connections, 1)
-  t.is(net.send(answerTo(established))?.srcPort, 8080)
+  t.is(net.send(replyTo(established))?.srcPort, 8080)
 })
 
-test('half-open connections make room in a full table, and established ones do not', (t) => {
+test('a full table evicts half-open connections, but not established ones', (t) => {
   const net = new TranslatingWorld(false)
   Object.assign(net.world.forwarder.topology.state, { limit: 4 })
   const first = connect(net, 1) ?? t.fail('not connected')
@@ -39,7 +39,7 @@ test('half-open connections make room in a full table, and established ones do n
     [2, 3, 4, 5].map((port) => connect(net, port) !== undefined),
     [true, true, true, false],
   )
-  t.is(net.send(answerTo(first))?.srcPort, 8080)
+  t.is(net.send(replyTo(first))?.srcPort, 8080)
 })
 
 for (const ct of [true, false])

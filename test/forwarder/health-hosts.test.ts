@@ -1,15 +1,15 @@
-/** Health monitors of members that nothing declares, on several hosts. */
+/** Health checks of members with undeclared addresses, on several hosts. */
 import test from 'ava'
-import { gateway, mac, machineWorld, plug } from './machine-world.ts'
+import { gateway, mac, plug, vmWorld } from './vm-world.ts'
 import { put } from './world.ts'
 
 for (const delaySeconds of [2, 20])
-  test(`members are judged by their answers, on whatever host: every ${delaySeconds} s`, (t) => {
-    const { cluster, machines } = machineWorld()
+  test(`member health follows the probe replies on any host: every ${delaySeconds} s`, (t) => {
+    const { cluster, vms } = vmWorld()
     const members = [1, 2, 3].map((n) => {
       plug(cluster, `m${n}`, 'red', `h${n}`)
       const own = { port: `m${n}`, mac: mac(n), addresses: [`10.1.0.${n + 10}`], gateway }
-      return machines.add({ ...own, isServing: true })
+      return vms.add({ ...own, isServing: true })
     })
     const times = { delaySeconds, timeoutSeconds: 1, maxRetries: 2 }
     cluster.put(
@@ -23,24 +23,24 @@ for (const delaySeconds of [2, 20])
     const states = () =>
       cluster.topology.list('poolMember').map(({ status = 'active' }) => status === 'active')
     const roundMs = delaySeconds * 1000
-    const ill: number[] = []
+    const unhealthy: number[] = []
     for (let round = 0; round < 6; round++) {
-      machines.run(roundMs)
-      for (const [at, isWell] of states().entries()) if (!isWell) ill.push(at)
+      vms.run(roundMs)
+      for (const [at, isHealthy] of states().entries()) if (!isHealthy) unhealthy.push(at)
     }
-    t.deepEqual(ill, [])
+    t.deepEqual(unhealthy, [])
     const [, second] = members
     if (second === undefined) return t.fail()
     second.isServing = false
-    machines.run(4 * roundMs)
+    vms.run(4 * roundMs)
     t.deepEqual(states(), [true, false, true])
     second.isServing = true
-    machines.run(2 * roundMs)
+    vms.run(2 * roundMs)
     t.deepEqual(states(), [true, true, true])
   })
 
-test('who is nowhere is judged by the first host that is alive', (t) => {
-  const { cluster, machines } = machineWorld()
+test('a member with an unknown location is checked by the first live host', (t) => {
+  const { cluster, vms } = vmWorld()
   cluster.put(
     put('host', { id: 'h0', name: 'h0' }),
     put('loadBalancer', { id: 'lb', router: 'r', adminUp: true }),
@@ -62,6 +62,6 @@ test('who is nowhere is judged by the first host that is alive', (t) => {
       adminUp: true,
     }),
   )
-  machines.run(5_000)
+  vms.run(5_000)
   t.is(cluster.topology.get('poolMember', 'gone')?.status, 'inactive')
 })

@@ -1,4 +1,4 @@
-/** Isolation on the memory datapath, with its own tracker and with flow state. */
+/** The isolation suite on the memory datapath, with datapath connection tracking and with flow state. */
 import test from 'ava'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { memoryWorld } from '../datapath/memory-world.ts'

@@ -1,11 +1,11 @@
-/** A network with a clock of its own that loses, repeats and delays what hosts send to each other. */
+/** A simulated underlay that loses, duplicates and delays packets between hosts. */
 
 export interface LossyOptions {
   readonly seed: number
-  /** Of each packet: the chance to be lost, and to arrive twice. */
+  /** The probabilities that a packet is lost and that it is duplicated. */
   readonly loss: number
   readonly repeat: number
-  /** The longest that a packet is under way; each takes some time of its own. */
+  /** The maximum delay. Each packet gets an independent random delay. */
   readonly delayMs: number
 }
 
@@ -16,6 +16,7 @@ interface Underway {
   readonly order: number
 }
 
+/** The packets in flight, and the clock that delivers them. */
 export class LossyNetwork {
   nowMs = 0
   options: LossyOptions
@@ -33,12 +34,12 @@ export class LossyNetwork {
     this.#receivers.set(host, receive)
   }
 
-  /** Packets under way. */
+  /** The number of packets in flight. */
   get size(): number {
     return this.#underway.length
   }
 
-  /** What `isSpared` arrives once, late as it may be. */
+  /** Sends a packet. With `isSpared` it may be delayed, but it arrives exactly once. */
   send(to: string, bytes: Uint8Array, isSpared = false): void {
     const { delayMs } = this.options
     const { loss, repeat } = isSpared ? { loss: 0, repeat: 0 } : this.options
@@ -50,7 +51,7 @@ export class LossyNetwork {
     }
   }
 
-  /** Lets time pass, and packets arrive. */
+  /** Advances the clock and delivers the packets that are due. */
   run(ms: number): void {
     const endMs = this.nowMs + ms
     for (;;) {
@@ -73,7 +74,7 @@ export class LossyNetwork {
     return first
   }
 
-  /** From 0 to 1, the same for the same seed (mulberry32). */
+  /** Returns a seeded random number from 0 to 1 (mulberry32). */
   random(): number {
     this.#state = (this.#state + 0x6d2b_79f5) >>> 0
     let mixed = Math.imul(this.#state ^ (this.#state >>> 15), this.#state | 1)

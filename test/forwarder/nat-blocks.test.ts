@@ -1,4 +1,4 @@
-/** Source ports of an address that several hosts translate to are taken and given back in blocks. */
+/** SNAT port blocks: hosts that share an SNAT address allocate and release its ports in blocks. */
 import test from 'ava'
 import { readU16 } from '../../packet/bytes.ts'
 import { parseKey } from '../../packet/text.ts'
@@ -7,13 +7,13 @@ import type { Cluster } from './cluster.ts'
 import { frame, sourceOf } from './cluster-world.ts'
 import {
   announce,
-  answer,
   close,
   expire,
   heldBy,
   natCluster,
   open,
   segment,
+  sendReply,
   server,
   syn,
   zoneShares,
@@ -35,15 +35,15 @@ function isDistinct(...lists: readonly (readonly number[])[]): boolean {
   return new Set(lists.flat()).size === lists.flat().length
 }
 
-/** Lets a long time pass, in which a connection of in1 is in use. */
-function talk(made: Cluster, srcPort: number, ms: number): void {
+/** Advances the clock while a connection of in1 stays active. */
+function keepAlive(made: Cluster, srcPort: number, ms: number): void {
   for (let left = ms; left > 0; left -= minuteMs) {
     made.send('in1', segment('in1', srcPort, 16))
     made.run(minuteMs, 10_000)
   }
 }
 
-test('one of 100 hosts opens 3000 connections to one destination, and its blocks come back', (t) => {
+test('one of 100 hosts opens 3000 connections to one destination, then releases its blocks', (t) => {
   const made = natCluster({ items: otherHosts(97) })
   const ports = open(made, 'in1', 10_000, 3_000)
   t.is(new Set(ports).size, 3_000)
@@ -57,7 +57,7 @@ test('one of 100 hosts opens 3000 connections to one destination, and its blocks
   t.deepEqual(zoneShares(made), [])
 })
 
-test('a trickle of connections after a burst lets most blocks go', (t) => {
+test('most blocks are released when a trickle of connections follows a burst', (t) => {
   const made = natCluster()
   open(made, 'in1', 10_000, 1_000)
   t.true(heldBy(made, 'h1') >= 488)
@@ -70,7 +70,7 @@ test('a trickle of connections after a burst lets most blocks go', (t) => {
   t.is(heldBy(made, 'h1'), 0)
 })
 
-test('first connections need nothing of the store', (t) => {
+test('the first connections do not need the store', (t) => {
   const made = natCluster()
   for (const host of ['h1', 'h2', 'h3']) made.disconnect(host)
   const [one, other] = [open(made, 'in1', 10_000, 512), open(made, 'in4', 10_000, 512)]
@@ -78,7 +78,7 @@ test('first connections need nothing of the store', (t) => {
   t.true(isDistinct(one, other))
 })
 
-test('without the store blocks go on, also idle ones and under a new agent', (t) => {
+test('blocks stay usable without the store, even when idle or after a restart', (t) => {
   const made = natCluster()
   open(made, 'in1', 10_000, 800)
   const size = 512 + heldBy(made, 'h1')
@@ -100,7 +100,7 @@ test('without the store blocks go on, also idle ones and under a new agent', (t)
   t.is(open(made, 'in1', 20_000 + size, 10).length, 10)
 })
 
-test('blocks that are given back late keep the connections made meanwhile', (t) => {
+test('a delayed block release preserves the connections that were opened meanwhile', (t) => {
   const made = natCluster({ ports: narrow })
   open(made, 'in1', 10_000, 1)
   close(made, 'in1', 10_000, 1)
@@ -124,7 +124,7 @@ for (const protocol of [6, 17] as const)
     t.deepEqual(made.host('h1').forwarder.status().drops, {})
   })
 
-test('packets wait for a block in bounds', (t) => {
+test('the queue of packets that wait for a block is bounded', (t) => {
   const made = natCluster({ ports: narrow })
   made.disconnect('h1')
   open(made, 'in1', 10_000, 200)
@@ -135,7 +135,7 @@ test('packets wait for a block in bounds', (t) => {
   t.deepEqual([awaited, dropsByCode], [0, { 'nat-ports-exhausted': 201 }])
 })
 
-test('a busy host leaves ports to others; when all are taken, status says by whom', (t) => {
+test('a busy host leaves ports for others, and the status names the holders when none is free', (t) => {
   const made = natCluster({ ports: narrow })
   const [one, other] = [open(made, 'in1', 10_000, 120), open(made, 'in4', 10_000, 20)]
   made.run(500)
@@ -150,13 +150,13 @@ test('a busy host leaves ports to others; when all are taken, status says by who
   t.is(open(made, 'in4', 10_013, 7).length, 7)
 })
 
-test('a small range serves all hosts also where it lies in one reserve', (t) => {
+test('a small range serves all hosts even if it lies within one reserve', (t) => {
   const made = natCluster({ ports: [65_500, 65_535] })
   const [one, other] = [open(made, 'in1', 10_000, 5), open(made, 'in4', 10_000, 5)]
   t.is(new Set([...one, ...other]).size, 10)
 })
 
-test('clients with ports below 1024 get such, and nobody else', (t) => {
+test('only clients with ports below 1024 get ports below 1024', (t) => {
   const made = natCluster({ ports: [1, 65_535] })
   const low = [...open(made, 'in1', 600, 100), ...open(made, 'in4', 600, 100)]
   t.is(new Set(low.filter((port) => port < 1024)).size, 200)
@@ -168,7 +168,7 @@ const stations = [
   { from: 'in4', eth: 'eth(src=02:00:00:00:00:04,dst=02:00:00:00:00:f1)', last: 5 },
 ] as const
 
-test('echoes of two hosts with one id leave with two', (t) => {
+test('echo requests from two hosts with the same id get different ids', (t) => {
   const made = natCluster({ ports: [1, 65_535] })
   const ids = stations.flatMap(({ from, eth, last }) => {
     const ip = `ipv4(src=10.0.0.${last},dst=${server},proto=1,tos=0,ttl=64,frag=no)`
@@ -178,7 +178,7 @@ test('echoes of two hosts with one id leave with two', (t) => {
   t.is(new Set(ids.filter((id) => id >= 1024)).size, 2)
 })
 
-test('connections of IPv6 take blocks, and hold them', (t) => {
+test('IPv6 connections allocate and retain blocks', (t) => {
   const made = natCluster()
   const [inner, outer] = [made.topology.get('port', 'r-b'), made.topology.get('port', 'up2')]
   if (inner?.kind !== 'router' || outer?.kind !== 'router') return t.fail()
@@ -202,7 +202,7 @@ test('connections of IPv6 take blocks, and hold them', (t) => {
   t.true(heldBy(made, 'h1') > 0 && heldBy(made, 'h3') > 0)
 })
 
-test("a balancer's own address has more ports than an equal part, none of them twice", (t) => {
+test("a balancer's SNAT address offers more than an equal share of ports, without duplicates", (t) => {
   const vip = { id: 'vip', pool: 'pool', loadBalancer: 'lb', address: server, port: 80 }
   const member = { id: 'm', pool: 'pool', address: '10.0.0.5', port: 80, weight: 1 }
   const made = natCluster({
@@ -233,52 +233,52 @@ test('a new agent keeps flows, connections and blocks', (t) => {
 })
 
 for (const awayMs of [0, 20_000])
-  test(`blocks come back when an agent stops for ${awayMs} ms before it has told of the ends`, (t) => {
+  test(`blocks are released when an agent stops for ${awayMs} ms before it reports closed connections`, (t) => {
     const made = natCluster({ ports: narrow })
-    for (const port of open(made, 'in1', 10_000, 20)) answer(made, port)
-    made.isCut = (from, _, isState) => isState && from === 'h1'
+    for (const port of open(made, 'in1', 10_000, 20)) sendReply(made, port)
+    made.isBlocked = (from, _, isState) => isState && from === 'h1'
     close(made, 'in1', 10_000, 20)
     made.restart('h1', () => made.run(awayMs, 1_000), true)
-    // The other host's answer comes after the first look at what has ended.
+    // The other host's reply arrives after the first scan for closed connections.
     made.run(20)
-    made.isCut = () => false
+    made.isBlocked = () => false
     made.run(500, 10)
     made.run(2 * minuteMs, 1_000)
     t.deepEqual(zoneShares(made), [])
     t.is(made.host('h2').forwarder.topology.state.size, 0)
   })
 
-test('a block stays while its connection lives on another host', (t) => {
+test('a block stays allocated while its connection is alive on another host', (t) => {
   const made = natCluster({ ports: narrow })
   const [port = 0] = open(made, 'in1', 10_000, 1)
-  answer(made, port)
+  sendReply(made, port)
   made.bind('in1', 'h2')
-  talk(made, 10_000, 5 * hourMs)
+  keepAlive(made, 10_000, 5 * hourMs)
   t.false(open(made, 'in4', 10_000, 100).includes(port))
-  t.deepEqual(answer(made, port), [`h2 in1: ${server}:80 > 10.0.0.2:10000`])
+  t.deepEqual(sendReply(made, port), [`h2 in1: ${server}:80 > 10.0.0.2:10000`])
 })
 
 for (const [how, waitMs] of [
   ['is silent for hours', 3 * hourMs],
   ['is removed', 2 * minuteMs],
 ] as const)
-  test(`blocks of a host that ${how} come back, but for ports in use elsewhere`, (t) => {
+  test(`the blocks of a host that ${how} are released, except for ports in use elsewhere`, (t) => {
     const made = natCluster({ ports: narrow })
     const [port = 0] = open(made, 'in1', 10_000, 80)
-    answer(made, port)
+    sendReply(made, port)
     close(made, 'in1', 10_001, 79)
     made.bind('in1', 'h2')
     made.run(500)
     made.host('h1').isDead = true
     expire(made, 'h1')
     if (how === 'is removed') made.remove('host', 'h1')
-    talk(made, 10_000, waitMs - minuteMs)
+    keepAlive(made, 10_000, waitMs - minuteMs)
     t.true(heldBy(made, 'h1') >= 80)
-    talk(made, 10_000, 2 * minuteMs)
+    keepAlive(made, 10_000, 2 * minuteMs)
     t.is(heldBy(made, 'h1'), 0)
     const others = open(made, 'in4', 10_000, 100)
     t.true(others.length > 80 && !others.includes(port))
-    t.deepEqual(answer(made, port), [`h2 in1: ${server}:80 > 10.0.0.2:10000`])
+    t.deepEqual(sendReply(made, port), [`h2 in1: ${server}:80 > 10.0.0.2:10000`])
   })
 
 test('ports in use are kept when a restored store lacks their block', (t) => {
@@ -290,7 +290,7 @@ test('ports in use are kept when a restored store lacks their block', (t) => {
   t.true(isDistinct(before, open(made, 'in4', 10_000, 50)))
 })
 
-test('a host without the store leaves its blocks before others may take them', (t) => {
+test('a disconnected host stops using its blocks before other hosts may take them', (t) => {
   const made = natCluster()
   open(made, 'in1', 10_000, 800)
   close(made, 'in1', 10_000, 800)
@@ -305,7 +305,7 @@ test('a host without the store leaves its blocks before others may take them', (
   t.is(open(made, 'in1', 30_000, 600).length, 600)
 })
 
-test('beside an earlier version, blocks stay out of its part and of what it gave out', (t) => {
+test('blocks avoid the share and the allocated ports of a host with an earlier version', (t) => {
   const made = natCluster({ ports: [2000, 2299], upgraded: ['h2', 'h3'] })
   const [old, fresh] = [open(made, 'in1', 10_000, 60), open(made, 'in4', 10_000, 200)]
   made.run(500)
@@ -314,7 +314,7 @@ test('beside an earlier version, blocks stay out of its part and of what it gave
   t.regex(problemOf(made, 'h3'), /reserved for host h1; upgrade the agent there/)
   expire(made, 'h1')
   made.run(minuteMs, 1_000)
-  t.deepEqual(open(made, 'in4', 11_000, 50), [], 'it may only have lost the store')
+  t.deepEqual(open(made, 'in4', 11_000, 50), [], 'the host may only be disconnected from the store')
   made.restart('h1')
   announce(made, 'h1')
   made.run(3_000, 50)
@@ -323,13 +323,13 @@ test('beside an earlier version, blocks stay out of its part and of what it gave
   t.true(isDistinct(old, fresh, ...later))
 })
 
-test('an equal part is that of the earlier version, which set no low ports apart', (t) => {
+test('equal shares match the earlier version, which did not reserve low ports', (t) => {
   const made = natCluster({ ports: [1, 3000], upgraded: [] })
   t.true(open(made, 'in1', 10_000, 50).every((port) => port <= 1000))
   t.true(open(made, 'in4', 600, 50).every((port) => port > 2000))
 })
 
-test('a host alone has all ports and asks for none; who joins it stays out of those in use', (t) => {
+test('a single host uses all ports without requests, and a joining host avoids those in use', (t) => {
   const made = natCluster({ ports: narrow, upgraded: ['h1'] })
   for (const host of ['h2', 'h3']) made.remove('host', host)
   made.run(20)

@@ -1,6 +1,6 @@
 /**
- * No two hosts give out one port, while messages are lost, hosts lose the store, agents start again,
- * are upgraded, and ports move. A failure prints its seed: SEED=<seed> runs it again.
+ * Property: no two hosts allocate the same SNAT port, despite message loss, store outages, restarts, upgrades
+ * and port moves. A failure prints its seed; rerun it with SEED=<seed>.
  */
 import assert from 'node:assert/strict'
 import test from 'ava'
@@ -36,10 +36,10 @@ const step = fc.oneof(
 )
 type Step = typeof step extends fc.Arbitrary<infer One> ? One : never
 
-/** Open connections, and who has which port outside. */
+/** The open connections and the owner of each translated port. */
 class Clients {
   readonly #made: Cluster
-  /** By station and its port. */
+  /** Indexed by endpoint and source port. */
   readonly #open = new Map<string, { readonly from: string; readonly port: number }>()
   readonly #owners = new Map<number, string>()
   #next = 10_000
@@ -53,7 +53,7 @@ class Clients {
     this.#send(from, this.#next++, syn)
   }
 
-  /** One after the other, so that what leaves is known to be of this one. */
+  /** Sends one packet at a time, so that each output can be attributed to its connection. */
   #send(from: string, port: number, flags: number): void {
     const name = `${from}:${port}`
     this.#made.delivered.length = 0
@@ -63,7 +63,7 @@ class Clients {
     for (const left of this.#made.delivered.splice(0)) {
       const owner = this.#owners.get(sourceOf(left)) ?? name
       assert.equal(owner, name, `${describe(left)} was given to ${owner} and to ${name}`)
-      // State that no other host knew does not follow a port: its connection is translated anew.
+      // Unreplicated state does not follow a port that moves, so its connection gets a new translation.
       for (const [had, one] of this.#owners) if (one === name) this.#owners.delete(had)
       this.#owners.set(sourceOf(left), name)
       this.#open.set(name, { from, port })
@@ -81,8 +81,8 @@ class Clients {
     this.#made.run(500, 20)
   }
 
-  /** Keeps connections and their flows alive, as a new agent reads them off these. */
-  talk(): void {
+  /** Keeps the connections and their flows alive, because a new agent recovers its state from the flows. */
+  keepAlive(): void {
     for (const { from, port } of [...this.#open.values()]) this.#send(from, port, ack)
   }
 }
@@ -96,19 +96,19 @@ function take(made: Cluster, clients: Clients, one: Step): void {
       clients.close(one.from)
       return
     case 'move':
-      // A host without the store would not hear of it.
+      // A host that is disconnected from the store would miss the move.
       if (hosts.every((name) => made.store.reaches(name))) made.bind(one.from, one.host)
       made.run(2_000, 50)
       return
     case 'restart':
-      clients.talk()
+      clients.keepAlive()
       made.restart(one.host)
       if (made.store.reaches(one.host)) announce(made, one.host)
       made.run(3_000, 50)
       return
     case 'disconnect':
       made.disconnect(one.host)
-      // The gateway stays alive, or there would be no way out.
+      // The gateway must stay alive to provide egress.
       if (one.host !== 'h2') expire(made, one.host)
       return
     case 'reconnect':
@@ -117,7 +117,7 @@ function take(made: Cluster, clients: Clients, one: Step): void {
       made.run(50)
       return
     case 'rest':
-      clients.talk()
+      clients.keepAlive()
       made.run(one.ms, 1_000)
   }
 }
@@ -128,7 +128,7 @@ function checkBlocks(made: Cluster): void {
 }
 
 for (const earlier of [['h1'], ['h1', 'h2']])
-  test(`a connection keeps its port when it has outlived its host, of earlier ${earlier}`, (t) => {
+  test(`a connection keeps its port after it has outlived its host: earlier version ${earlier}`, (t) => {
     const upgraded = hosts.filter((name) => !earlier.includes(name))
     const made = natCluster({ ports: [2000, 2008], upgraded })
     const clients = new Clients(made)
@@ -142,7 +142,7 @@ for (const earlier of [['h1'], ['h1', 'h2']])
     t.is(clients.opened, 3)
   })
 
-test('no two hosts give out one port, and all blocks come back', (t) => {
+test('no two hosts allocate the same port, and all blocks are released', (t) => {
   let opened = 0
   const property = fc.property(
     fc.constantFrom<[number, number]>([2000, 2008], [2000, 2047], [65_500, 65_535], [1, 65_535]),
@@ -162,7 +162,7 @@ test('no two hosts give out one port, and all blocks come back', (t) => {
         checkBlocks(made)
       }
       for (const name of hosts) take(made, clients, { kind: 'reconnect', host: name })
-      // Longer than a connection lives that nobody has answered.
+      // Wait longer than the lifetime of an unreplied connection.
       made.run(480_000, 4_000)
       assert.deepEqual(zoneShares(made), [])
       opened += clients.opened

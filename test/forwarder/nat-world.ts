@@ -1,4 +1,4 @@
-/** The cluster of cluster-world.ts with agents that take blocks: in1 is on h1, in4 on h3. */
+/** The cluster of cluster-world.ts with agents that allocate SNAT port blocks. in1 is on h1 and in4 is on h3. */
 import { formatRead } from '../../topology/host-format.ts'
 import { countPorts } from '../../topology/port-span.ts'
 import type { Cluster } from './cluster.ts'
@@ -14,45 +14,50 @@ import {
 import type { LossyOptions } from './lossy-network.ts'
 import { type Item, put } from './world.ts'
 
+/** The address of the external server. */
 export const server = '8.8.8.8'
+/** TCP flags. */
 export const [syn, rst, ack] = [2, 4, 16]
 const since = '2026-01-01T00:00:00Z'
 
+/** The options of `natCluster`. */
 export interface NatOptions {
   readonly ports?: readonly [first: number, last: number]
-  /** Hosts whose agents take blocks; the others are of an earlier version. */
+  /** The hosts whose agents allocate blocks. The other hosts run an earlier version. */
   readonly upgraded?: readonly string[]
   readonly items?: readonly Item[]
   readonly network?: Partial<LossyOptions>
 }
 
+/** Builds the cluster. */
 export function natCluster(options: NatOptions = {}): Cluster {
   const { ports = [1024, 65_535], upgraded = ['h1', 'h2', 'h3'], items = [], network } = options
   const made = cluster([...snatRules(...ports), ...items], network)
   made.bind('in4', 'h3')
-  // A gateway hears of all connections, and would avoid their ports without any blocks.
+  // A gateway receives the state of all connections and would avoid their ports even without blocks.
   made.bind('up3', 'h2')
   for (const host of upgraded) announce(made, host)
   made.run(3_000, 50)
   return made
 }
 
-/** The host's agent runs, and is of this version. */
+/** Marks a host as alive and running the current version. */
 export function announce(made: Cluster, id: string): void {
   made.put(put('hostAlive', { id, since }), put('hostFormat', { id, since, format: formatRead }))
 }
 
-/** The host's lease has ended. */
+/** Expires a host's lease. */
 export function expire(made: Cluster, id: string): void {
   made.remove('hostAlive', id)
   made.remove('hostFormat', id)
 }
 
+/** Builds a TCP segment to the server. */
 export function segment(from: string, srcPort: number, flags = syn): Uint8Array {
   return frame({ from, src: addresses[from] ?? '', dst: server, srcPort, dstPort: 80, flags })
 }
 
-/** Opens connections from ports in a row, 16 at once. Returns the ports that they have outside. */
+/** Opens connections from consecutive ports, 16 at a time. Returns their translated ports. */
 export function open(made: Cluster, from: string, firstPort: number, count: number): number[] {
   made.delivered.length = 0
   for (let at = 0; at < count; at++) {
@@ -63,7 +68,7 @@ export function open(made: Cluster, from: string, firstPort: number, count: numb
   return made.delivered.splice(0).map(sourceOf)
 }
 
-/** Resets them. */
+/** Resets connections from consecutive ports. */
 export function close(made: Cluster, from: string, firstPort: number, count: number): void {
   for (let at = 0; at < count; at++) {
     made.send(from, segment(from, firstPort + at, rst))
@@ -72,19 +77,19 @@ export function close(made: Cluster, from: string, firstPort: number, count: num
   made.run(20)
 }
 
-/** Whom the server's answer to a port of the public address reaches. */
-export function answer(made: Cluster, dstPort: number, ms = 20): string[] {
+/** Sends the server's reply to a port of the public address and returns the deliveries. */
+export function sendReply(made: Cluster, dstPort: number, ms = 20): string[] {
   const packet = { from: 'up2', src: server, dst: publicAddress, srcPort: 80, dstPort, flags: ack }
   return made.exchange('up2', frame(packet), ms).map(describe)
 }
 
-/** How many ports the store says that a host has in blocks, its reserve not counted. */
+/** Returns the number of ports in a host's stored blocks, excluding its reserve. */
 export function heldBy(made: Cluster, host: string): number {
   const shares = made.topology.list('natShare').filter((one) => one.host === host && one.zone)
   return countPorts(shares.flatMap(({ blocks }) => blocks))
 }
 
-/** The shares of zones, which are there only while they are needed. */
+/** Returns the stored shares of NAT zones, which exist only while they are needed. */
 export function zoneShares(made: Cluster) {
   return made.topology.list('natShare').filter(({ zone }) => zone !== undefined)
 }

@@ -1,27 +1,28 @@
-/** What the ways to other hosts carry is found out by trying. */
+/** Path MTU probing between hosts. */
 import test from 'ava'
 import { limits, PathProbes } from '../../forwarder/path-probe.ts'
 
-interface WayOptions {
+interface PathOptions {
   readonly promised: number
-  /** Bytes of the largest packet that arrives. */
+  /** The size of the largest packet that the path delivers, in bytes. */
   carries: number
-  /** Of ten packets so many are lost, whatever their size. */
+  /** The number of packets in ten that are lost regardless of size. */
   lossTenths?: number
 }
 
-/** Two hosts, `a` and `b`, with a way between them. */
-function pair(way: WayOptions) {
+/** Builds two hosts, `a` and `b`, and the path between them. */
+function pair(underlay: PathOptions) {
   let nowMs = 0
   let sent = 0
   const found: number[] = []
   const queue: (() => void)[] = []
   const make = (other: () => PathProbes, own: string, peer: string) =>
     new PathProbes({
-      promises: () => new Map([[peer, way.promised]]),
+      promises: () => new Map([[peer, underlay.promised]]),
       send(_, message) {
         sent++
-        const isLost = message.length > way.carries || (sent * 7) % 10 < (way.lossTenths ?? 0)
+        const isLost =
+          message.length > underlay.carries || (sent * 7) % 10 < (underlay.lossTenths ?? 0)
         if (!isLost) queue.push(() => other().receive(own, message.slice(), nowMs))
       },
       found: (_, mtu) => own === 'a' && found.push(mtu),
@@ -44,7 +45,7 @@ function pair(way: WayOptions) {
   }
 }
 
-test('a way that keeps the promise is left alone, and costs four packets a look', (t) => {
+test('a path with the expected MTU is not limited, and costs four packets per probe round', (t) => {
   const hosts = pair({ promised: 1450, carries: 1450 })
   hosts.run(limits.restMs * 4)
   t.deepEqual(hosts.found, [])
@@ -53,40 +54,40 @@ test('a way that keeps the promise is left alone, and costs four packets a look'
 })
 
 for (const carries of [1350, 1449, 576, 1000])
-  test(`the largest packet that arrives is found within a minute: ${carries}`, (t) => {
-    const way = { promised: 1450, carries: 1450 }
-    const hosts = pair(way)
+  test(`the path MTU is found within a minute: ${carries}`, (t) => {
+    const underlay = { promised: 1450, carries: 1450 }
+    const hosts = pair(underlay)
     hosts.run(limits.restMs / 2)
-    way.carries = carries
+    underlay.carries = carries
     hosts.run(60_000)
     t.like(hosts.status(), { mtu: carries, promised: 1450 })
-    way.carries = 1450
+    underlay.carries = 1450
     hosts.run(60_000)
     t.like(hosts.status(), { mtu: 0 })
     t.deepEqual(hosts.found, [carries, 0])
   })
 
-test('a way that gets narrower still is found again', (t) => {
-  const way = { promised: 1450, carries: 1400 }
-  const hosts = pair(way)
+test('a further decrease of the path MTU is detected', (t) => {
+  const underlay = { promised: 1450, carries: 1400 }
+  const hosts = pair(underlay)
   hosts.run(60_000)
-  way.carries = 1300
+  underlay.carries = 1300
   hosts.run(90_000)
   t.deepEqual(hosts.found, [1400, 1300])
 })
 
-test('a host that nothing reaches is silent, which says nothing of sizes', (t) => {
-  const way = { promised: 1450, carries: 0 }
-  const hosts = pair(way)
+test('an unreachable host is reported as silent, without a path MTU', (t) => {
+  const underlay = { promised: 1450, carries: 0 }
+  const hosts = pair(underlay)
   hosts.run(20_000)
   t.like(hosts.status(), { isSilent: true, mtu: 0 })
-  way.carries = 1450
+  underlay.carries = 1450
   hosts.run(20_000)
   t.like(hosts.status(), { isSilent: false, mtu: 0 })
   t.deepEqual(hosts.found, [])
 })
 
-test('lost packets alone make no way narrow', (t) => {
+test('packet loss alone does not lower the path MTU', (t) => {
   const hosts = pair({ promised: 1450, carries: 1450, lossTenths: 3 })
   hosts.run(600_000)
   t.deepEqual(hosts.found, [])

@@ -1,4 +1,4 @@
-/** Rules that redirect, where the ports are on several hosts: the same as on one. */
+/** Redirect rules behave the same with ports on several hosts as on a single host. */
 import test, { type ExecutionContext } from 'ava'
 import { parseKey } from '../../packet/text.ts'
 import type { RuleAction } from '../../topology/model.ts'
@@ -8,7 +8,7 @@ import { type Item, keyOf, put } from './world.ts'
 
 const mac = (name: string): string => `02:00:00:00:00:0${name}`
 
-/** A UDP packet from one machine to another, as it is on the wire. */
+/** Builds the frame of a UDP packet between two VMs. */
 function packet(from: string, to: string, vlan = 0): Uint8Array {
   const tag = vlan === 0 ? '' : `vlan(vid=${vlan},pcp=0),`
   const { key } = parseKey(
@@ -18,7 +18,7 @@ function packet(from: string, to: string, vlan = 0): Uint8Array {
   return frameOf(key)
 }
 
-/** Where copies left, with their VLAN. */
+/** Returns the ports on which copies left, with their VLANs. */
 function places(delivered: readonly Delivered[]): string[] {
   return delivered
     .map(({ host, interface: name, frame }) => {
@@ -40,7 +40,7 @@ const redirect = (port: string, more: object = {}): RuleAction => ({
   ...more,
 })
 
-/** Machines a and b, a service s on the way of all that a sends and gets. */
+/** Builds VMs a and b, and a service s that is inserted into all traffic of a. */
 function serviceWorld(t: ExecutionContext, hosts: readonly [string, string, string]): Cluster {
   const cluster = new Cluster(['h1', 'h2', 'h3'])
   const port = (id: string, bridge: string, more: object = {}) =>
@@ -72,21 +72,25 @@ for (const hosts of [
   ['h1', 'h2', 'h1'],
   ['h1', 'h2', 'h2'],
 ] as const)
-  test(`a service sees what a machine sends and gets: ${hosts}`, (t) => {
+  test(`a service sees a VM's outbound and inbound traffic: ${hosts}`, (t) => {
     const cluster = serviceWorld(t, hosts)
     const [a, b, s] = hosts
-    // Twice: the second is the flows'.
+    // The second iteration uses the installed flows.
     for (const _ of [1, 2]) {
       t.deepEqual(places(cluster.exchange('a', packet('a', 'b'))), [`s@${s} vlan 10`])
       t.deepEqual(places(cluster.exchange('s', packet('a', 'b', 10))), [`b@${b}`])
       t.deepEqual(places(cluster.exchange('b', packet('b', 'a'))), [`s@${s} vlan 11`])
       t.deepEqual(places(cluster.exchange('s', packet('b', 'a', 11))), [`a@${a}`])
     }
-    t.deepEqual(places(cluster.exchange('s', packet('b', 'a'))), [], 'nothing else comes from it')
+    t.deepEqual(
+      places(cluster.exchange('s', packet('b', 'a'))),
+      [],
+      'the service cannot send other traffic',
+    )
   })
 
 for (const service of ['h1', 'h2'])
-  test(`who has a service that is gone on ${service} is let pass, until it is back`, (t) => {
+  test(`a missing service on ${service} is bypassed until it returns`, (t) => {
     const cluster = serviceWorld(t, ['h1', 'h3', service])
     const { datapath } = cluster.host(service)
     const sent = () => places(cluster.exchange('a', packet('a', 'b')))
@@ -99,7 +103,7 @@ for (const service of ['h1', 'h2'])
     t.deepEqual(sent(), [`s@${service} vlan 10`])
   })
 
-test('a host whose facts went with its lease, and come again, has its ports all the time', (t) => {
+test("a host's ports stay usable while its learned state expires with its lease and returns", (t) => {
   const cluster = serviceWorld(t, ['h1', 'h3', 'h2'])
   const known = cluster.topology.get('portActive', 's')
   t.truthy(known)

@@ -1,4 +1,4 @@
-/** The protocol between two hosts over a network that loses, repeats and reorders. */
+/** The flow state channel between two hosts, on a network that loses, duplicates and reorders packets. */
 import test from 'ava'
 import {
   type ChannelCounters,
@@ -52,7 +52,7 @@ function pair(network: LossyNetwork) {
   return { a, b, run }
 }
 
-test('everything is taken once, whatever the network does, or it is said that it was not', (t) => {
+test('on any network, each record is delivered exactly once or its loss is reported', (t) => {
   let behind = 0
   fc.assert(
     fc.property(fc.nat(), fc.integer({ min: 1, max: 400 }), (seed, count) => {
@@ -66,7 +66,7 @@ test('everything is taken once, whatever the network does, or it is said that it
       run(20_000)
       t.true(a.channel.isIdle)
       t.is(new Set(b.taken).size, b.taken.length)
-      // All tries of one message are lost once in a long while.
+      // Occasionally all transmissions of a message are lost.
       if (a.channel.takeBehind()) behind++
       else
         t.deepEqual(
@@ -79,7 +79,7 @@ test('everything is taken once, whatever the network does, or it is said that it
   t.true(behind < 10)
 })
 
-test('a message is sent again until it is acknowledged, a bounded number of times', (t) => {
+test('a message is retransmitted a bounded number of times until it is acknowledged', (t) => {
   const network = new LossyNetwork({ seed: 1, loss: 1, repeat: 0, delayMs: 0 })
   const { a, run } = pair(network)
   a.channel.add(done(1))
@@ -91,7 +91,7 @@ test('a message is sent again until it is acknowledged, a bounded number of time
   t.true(a.channel.takeBehind())
 })
 
-test('what cannot be taken yet is offered again, and let go in the end', (t) => {
+test('a record that cannot be applied yet is retried, and eventually discarded', (t) => {
   const network = new LossyNetwork({ seed: 1, loss: 0, repeat: 0, delayMs: 0 })
   const { a, b, run } = pair(network)
   b.isReady = false
@@ -109,7 +109,7 @@ test('what cannot be taken yet is offered again, and let go in the end', (t) => 
   t.false(a.channel.takeBehind())
 })
 
-test('late messages of a run before are not taken for those of the next', (t) => {
+test('late messages of a previous run are not mistaken for those of the current run', (t) => {
   const sent: Uint8Array[] = []
   const old = new Host(5, (bytes) => sent.push(bytes))
   const next = new Host(6, (bytes) => sent.push(bytes))
@@ -126,7 +126,7 @@ test('late messages of a run before are not taken for those of the next', (t) =>
   t.deepEqual(b.taken, [1, 11, 12])
 })
 
-test('what is far below the highest number is taken for told', (t) => {
+test('a message far below the highest sequence number counts as a duplicate', (t) => {
   const sent: Uint8Array[] = []
   const a = new Host(1, (bytes) => sent.push(bytes))
   const b = new Host(1, () => undefined)
@@ -137,7 +137,7 @@ test('what is far below the highest number is taken for told', (t) => {
     const [bytes] = sent.splice(0)
     if (at === 0) first = bytes
     else if (bytes !== undefined) b.channel.receive(bytes, 0)
-    // Acknowledged, so that the window does not close.
+    // Acknowledge the message, so that the window stays open.
     a.channel.receive(ackOf(at + 1), 0)
   }
   if (first !== undefined) b.channel.receive(first, 0)

@@ -1,4 +1,4 @@
-/** What hosts tell each other of flow state, in whatever order they hear it. */
+/** Merging of replicated flow state, in any order of arrival. */
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
@@ -18,7 +18,7 @@ class Host {
   readonly zone: Zone
   readonly name: string
 
-  /** Zones have other numbers on each host. */
+  /** `zonesBefore` offsets the zone numbers, which differ between hosts. */
   constructor(name: string, zonesBefore = 0) {
     this.name = name
     const zones = new Zones(this.state, new Memberships())
@@ -41,7 +41,7 @@ class Host {
     return [...this.state.entries()].flatMap((one) => recordOf(one, this.zone, nowMs) ?? [])
   }
 
-  hear(record: EntryRecord, from: string, number: number, nowMs: number) {
+  receive(record: EntryRecord, from: string, number: number, nowMs: number) {
     return mergeEntry(record, this.zone, { from, epoch: 1, number }, nowMs, [])
   }
 
@@ -52,7 +52,7 @@ class Host {
   }
 }
 
-test('an entry of either family arrives as it was', (t) => {
+test('an entry of either address family is replicated unchanged', (t) => {
   const [one, other] = [new Host('a'), new Host('b', 5)]
   const { book } = one.state
   const [src, dst, nat] = [1, 2, 3].map((last) => book.numberOf(0x2001_0db8, 0, 0, last))
@@ -66,7 +66,7 @@ test('an entry of either family arrives as it was', (t) => {
   commitState(one.state, [{ kind: 'addState', entry: ipv6 }], 1000)
   one.add(5, 4000, 1500)
   other.state.book.numberOf(1, 2, 3, 4)
-  for (const record of one.records(2000)) other.hear(record, 'a', 1, 7000)
+  for (const record of one.records(2000)) other.receive(record, 'a', 1, 7000)
   t.deepEqual(other.view(), one.view())
   t.deepEqual(
     [...other.state.entries()].map(({ lastSeenMs }) => lastSeenMs),
@@ -74,35 +74,35 @@ test('an entry of either family arrives as it was', (t) => {
   )
 })
 
-test('a translation that takes the place of one that is idle wins over it everywhere', (t) => {
+test('a translation that replaces an idle translation wins on all hosts', (t) => {
   const [one, other] = [new Host('a'), new Host('b')]
   const old = one.add(5, 4000, 0)
   old.replied = true
   old.version = 3
-  for (const record of one.records(0)) other.hear(record, 'a', 1, 0)
+  for (const record of one.records(0)) other.receive(record, 'a', 1, 0)
   one.state.remove(old, [])
-  // Its port is another client's now, and its client has another port.
+  // The port now belongs to another client, and the old client has another port.
   one.add(6, 4000, 10_000)
   one.add(5, 4001, 10_000)
-  for (const record of one.records(10_000)) other.hear(record, 'a', 2, 10_000)
+  for (const record of one.records(10_000)) other.receive(record, 'a', 2, 10_000)
   t.deepEqual(other.view(), one.view())
 })
 
-test('a late message does not bring back what its teller has let go', (t) => {
+test('a late message does not restore an entry that its sender has removed', (t) => {
   const [one, other] = [new Host('a'), new Host('b')]
   const old = one.add(5, 4000, 0)
   const [late] = one.records(0)
   one.state.remove(old, [])
   one.add(6, 4000, 100)
-  for (const record of one.records(100)) other.hear(record, 'a', 2, 100)
-  if (late !== undefined) t.is(other.hear(late, 'a', 1, 5000).kind, 'ignored')
+  for (const record of one.records(100)) other.receive(record, 'a', 2, 100)
+  if (late !== undefined) t.is(other.receive(late, 'a', 1, 5000).kind, 'ignored')
   t.deepEqual(other.view(), one.view())
 })
 
-test('a balancer that leads a connection elsewhere is followed', (t) => {
+test('a connection that the balancer moves to another member is updated', (t) => {
   const [one, other] = [new Host('a'), new Host('b')]
   const old = one.add(5, 4000, 0)
-  for (const record of one.records(0)) other.hear(record, 'a', 1, 0)
+  for (const record of one.records(0)) other.receive(record, 'a', 1, 0)
   const entry = new StateEntry(
     one.zone.number,
     6,
@@ -111,14 +111,14 @@ test('a balancer that leads a connection elsewhere is followed', (t) => {
   )
   commitState(one.state, [{ kind: 'addState', entry, instead: old }], 10)
   t.is(entry.version, 1)
-  for (const record of one.records(10)) other.hear(record, 'a', 2, 10)
+  for (const record of one.records(10)) other.receive(record, 'a', 2, 10)
   t.deepEqual(other.view(), one.view())
   t.is(other.state.size, 1)
 })
 
 interface Step {
   readonly host: number
-  readonly what: 'add' | 'use' | 'tell'
+  readonly what: 'add' | 'use' | 'sync'
   readonly client: number
   readonly port: number
   readonly to: number
@@ -126,28 +126,29 @@ interface Step {
 
 const step: fc.Arbitrary<Step> = fc.record({
   host: fc.integer({ min: 0, max: 2 }),
-  what: fc.constantFrom('add' as const, 'use' as const, 'tell' as const),
+  what: fc.constantFrom('add' as const, 'use' as const, 'sync' as const),
   client: fc.integer({ min: 1, max: 4 }),
   port: fc.integer({ min: 4000, max: 4002 }),
   to: fc.integer({ min: 0, max: 2 }),
 })
 
-/** Hosts tell each other all they have until nobody learns anything. */
+/** Exchanges all entries between the hosts until they converge. */
 function settle(t: ExecutionContext, hosts: readonly Host[], nowMs: number): void {
   for (let round = 0; round < 20; round++) {
     const before = JSON.stringify(hosts.map((host) => host.view()))
-    // All at once: what each tells is what it had before it heard the others.
+    // The exchange is simultaneous: each host sends the state that it had before this round.
     const sent = hosts.map((host) => host.records(nowMs))
     for (const [at, from] of hosts.entries())
       for (const to of hosts)
         if (from !== to)
-          for (const record of sent[at] ?? []) to.hear(record, from.name, 1_000_000 + round, nowMs)
+          for (const record of sent[at] ?? [])
+            to.receive(record, from.name, 1_000_000 + round, nowMs)
     if (JSON.stringify(hosts.map((host) => host.view())) === before) return
   }
-  t.fail('they never agree')
+  t.fail('the hosts never converge')
 }
 
-test('hosts that have told each other all have the same, and no tuple twice', (t) => {
+test('after a full exchange all hosts have the same entries, without duplicate tuples', (t) => {
   fc.assert(
     fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
       const hosts = [new Host('a'), new Host('b', 3), new Host('c', 1)]
@@ -166,15 +167,15 @@ test('hosts that have told each other all have the same, and no tuple twice', (t
             [{ kind: 'useState', key: found.backward, flags: port === 4000 ? 1 : 0 }],
             nowMs,
           )
-        if (what !== 'tell' || other === host) continue
+        if (what !== 'sync' || other === host) continue
         const records = host.records(nowMs)
         const sent = ++number
         // Every third message is late.
-        const tell = () => records.map((one) => other.hear(one, host.name, sent, nowMs))
-        if (sent % 3 === 0) late.push(tell)
-        else tell()
+        const deliver = () => records.map((one) => other.receive(one, host.name, sent, nowMs))
+        if (sent % 3 === 0) late.push(deliver)
+        else deliver()
       }
-      for (const tell of late) tell()
+      for (const deliver of late) deliver()
       settle(t, hosts, nowMs)
       const [first, ...others] = hosts.map((host) => host.view())
       for (const other of others) t.deepEqual(other, first)
@@ -183,7 +184,7 @@ test('hosts that have told each other all have the same, and no tuple twice', (t
   )
 })
 
-test('a VLAN has a zone that other hosts know by name, and that goes with its bridge', (t) => {
+test("a VLAN's zone is identified by name on other hosts and is removed with its bridge", (t) => {
   const state = new FlowState()
   const zones = new Zones(state, new Memberships())
   const bridge = zones.of('bridge', 'lan')
@@ -202,7 +203,7 @@ test('a VLAN has a zone that other hosts know by name, and that goes with its br
   t.is(zones.at(vlan.number), undefined)
 })
 
-test('a record whose entry is made anew says the same', (t) => {
+test('a record is unchanged when its entry is recreated', (t) => {
   const host = new Host('a')
   const entry = host.add(3, 4001, 50)
   entry.replied = true

@@ -1,3 +1,4 @@
+/** The wire format of flow state messages. */
 import test from 'ava'
 import {
   type EntryRecord,
@@ -28,7 +29,7 @@ const snat: EntryRecord = {
   back: { src: [0xc0a80001], dst: [0xcb007101], ports: 0xc001_0050 },
 }
 
-test('an entry of IPv4', (t) => {
+test('the encoding of an IPv4 entry', (t) => {
   check(
     t,
     stateMessage,
@@ -40,7 +41,7 @@ test('an entry of IPv4', (t) => {
   )
 })
 
-test('requests, their end, and acknowledgements', (t) => {
+test('the encoding of requests, end markers and acknowledgements', (t) => {
   check(
     t,
     stateMessage,
@@ -86,7 +87,7 @@ const entry = fc
     }),
     fc.oneof(tuples(fc.tuple(word)), tuples(fc.tuple(word, word, word, word))),
   )
-  .map(([facts, both]): EntryRecord => ({ ...facts, ...both }))
+  .map(([fields, both]): EntryRecord => ({ ...fields, ...both }))
 const record: fc.Arbitrary<StateRecord> = fc.oneof(
   entry,
   fc.record({
@@ -100,7 +101,7 @@ const record: fc.Arbitrary<StateRecord> = fc.oneof(
   fc.record({ kind: fc.constant('done' as const), request: word }),
 )
 
-test('records come out of messages as they went in, and no message is too long', (t) => {
+test('records survive a round trip, and no message exceeds the size limit', (t) => {
   fc.assert(
     fc.property(fc.array(record, { minLength: 1, maxLength: 60 }), word, (records, epoch) => {
       const left = [...records]
@@ -118,16 +119,16 @@ test('records come out of messages as they went in, and no message is too long',
   )
 })
 
-test('any bytes are taken, and what was read is written alike', (t) => {
-  const whole = fc.array(record, { minLength: 1, maxLength: 4 }).map((records): Uint8Array => {
+test('arbitrary bytes are parsed safely, and parsed messages encode consistently', (t) => {
+  const valid = fc.array(record, { minLength: 1, maxLength: 4 }).map((records): Uint8Array => {
     const message: StateMessage = { kind: 'records', epoch: 1, number: 1, records }
     return encode(stateMessage, message)
   })
   const changed = fc
-    .tuple(whole, fc.array(fc.tuple(fc.nat(), byte), { maxLength: 4 }), fc.nat())
-    .map(([bytes, changes, cut]) => {
+    .tuple(valid, fc.array(fc.tuple(fc.nat(), byte), { maxLength: 4 }), fc.nat())
+    .map(([bytes, changes, truncation]) => {
       for (const [at, value] of changes) bytes[at % bytes.length] = value
-      return cut % 3 === 0 ? bytes.subarray(0, cut % bytes.length) : bytes
+      return truncation % 3 === 0 ? bytes.subarray(0, truncation % bytes.length) : bytes
     })
   fc.assert(
     fc.property(fc.oneof(fc.uint8Array({ maxLength: 300 }), changed), (bytes) => {

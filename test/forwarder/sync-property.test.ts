@@ -1,7 +1,6 @@
 /**
- * Translations over several hosts against what they promise, while messages of flow state are lost,
- * repeated and late, agents start again, ports move and the way out changes. A failure prints its
- * seed: SEED=<seed> runs it again.
+ * Properties of NAT on several hosts, while flow state messages are lost, duplicated and delayed, agents
+ * restart, ports move and the egress gateway changes. A failure prints its seed; rerun it with SEED=<seed>.
  */
 
 import test from 'ava'
@@ -22,8 +21,8 @@ import {
 const server = '8.8.8.8'
 
 type Step =
-  | { readonly kind: 'ask'; readonly from: 'in1' | 'in4'; readonly port: number }
-  | { readonly kind: 'answer'; readonly by: 'up2' | 'up3'; readonly which: number }
+  | { readonly kind: 'request'; readonly from: 'in1' | 'in4'; readonly port: number }
+  | { readonly kind: 'reply'; readonly by: 'up2' | 'up3'; readonly which: number }
   | { readonly kind: 'restart'; readonly host: string }
   | { readonly kind: 'move'; readonly port: string; readonly to: string }
   | { readonly kind: 'reroute'; readonly to: 'up2' | 'up3' }
@@ -34,7 +33,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   {
     weight: 8,
     arbitrary: fc.record({
-      kind: fc.constant('ask' as const),
+      kind: fc.constant('request' as const),
       from: fc.constantFrom('in1' as const, 'in4' as const),
       port: fc.integer({ min: 4000, max: 4004 }),
     }),
@@ -42,7 +41,7 @@ const step: fc.Arbitrary<Step> = fc.oneof(
   {
     weight: 8,
     arbitrary: fc.record({
-      kind: fc.constant('answer' as const),
+      kind: fc.constant('reply' as const),
       by: fc.constantFrom('up2' as const, 'up3' as const),
       which: fc.nat(20),
     }),
@@ -88,11 +87,11 @@ class Fault extends Error {
   readonly code = 'FAULT'
 }
 
-/** Runs the steps; returns how many answers came and how many were given. */
-function run(steps: readonly Step[], seed: number): { came: number; given: number } {
+/** Runs the steps. Returns the numbers of replies that were delivered and that were sent. */
+function run(steps: readonly Step[], seed: number): { arrived: number; sent: number } {
   const world = cluster(snatRules(5000, 5047), { seed, loss: 0.05, repeat: 0.1, delayMs: 20 })
   const known = new Map<string, Connection>()
-  const count = { came: 0, given: 0 }
+  const count = { arrived: 0, sent: 0 }
   const send = ({ from, port }: Pick<Connection, 'from' | 'port'>, flags: number) => {
     const packet = { src: addresses[from] ?? '', dst: server, srcPort: port, dstPort: 80 }
     return world.exchange(from, frame({ from, ...packet, flags }), 2_500)
@@ -101,33 +100,33 @@ function run(steps: readonly Step[], seed: number): { came: number; given: numbe
     for (const [name, { openingMs }] of known)
       if (openingMs !== undefined && world.nowMs - openingMs > halfOpenMs) known.delete(name)
     switch (one.kind) {
-      case 'ask': {
+      case 'request': {
         const name = `${one.from}:${one.port}`
-        const standing = known.get(name)
+        const existing = known.get(name)
         const openingMs = world.nowMs
-        const [out] = send(one, standing === undefined ? 2 : 16)
-        if (out === undefined) throw new Fault(`${name}: nothing left`)
+        const [out] = send(one, existing === undefined ? 2 : 16)
+        if (out === undefined) throw new Fault(`${name}: no packet was sent`)
         const nat = sourceOf(out)
-        if (standing !== undefined && standing.nat !== nat)
-          throw new Fault(`${name} was ${standing.nat}, is ${nat}`)
+        if (existing !== undefined && existing.nat !== nat)
+          throw new Fault(`${name} was ${existing.nat}, is ${nat}`)
         for (const [other, { nat: taken }] of known)
           if (taken === nat && other !== name) throw new Fault(`${name} and ${other} are ${nat}`)
-        known.set(name, standing ?? { from: one.from, port: one.port, nat, openingMs })
+        known.set(name, existing ?? { from: one.from, port: one.port, nat, openingMs })
         break
       }
-      case 'answer': {
+      case 'reply': {
         const all = [...known.values()]
         const meant = all[one.which % Math.max(1, all.length)]
         if (meant === undefined) break
         const packet = { src: server, dst: publicAddress, srcPort: 80, dstPort: meant.nat }
-        const came = world.exchange(one.by, frame({ from: one.by, ...packet, flags: 18 }), 2_500)
-        count.given++
-        if (came.length === 0) break
-        count.came++
+        const arrived = world.exchange(one.by, frame({ from: one.by, ...packet, flags: 18 }), 2_500)
+        count.sent++
+        if (arrived.length === 0) break
+        count.arrived++
         const place = world.topology.get('binding', meant.from)?.host
         const wanted = `${place} ${meant.from}: ${server}:80 > ${addresses[meant.from]}:${meant.port}`
-        if (came.map(describe).join() !== wanted)
-          throw new Fault(`${came.map(describe).join()} instead of ${wanted}`)
+        if (arrived.map(describe).join() !== wanted)
+          throw new Fault(`${arrived.map(describe).join()} instead of ${wanted}`)
         if (meant.openingMs !== undefined) send(meant, 16)
         meant.openingMs = undefined
         break
@@ -148,15 +147,15 @@ function run(steps: readonly Step[], seed: number): { came: number; given: numbe
   return count
 }
 
-test('there and back over hosts is identity, and no two connections share a tuple', (t) => {
-  const all = { came: 0, given: 0 }
+test('reverse NAT across hosts restores the original tuple, and no two connections share a tuple', (t) => {
+  const all = { arrived: 0, sent: 0 }
   const property = fc.property(
     fc.array(step, { minLength: 5, maxLength: 40 }),
     fc.nat(1_000_000),
     (steps, network) => {
-      const { came, given } = run(steps, network)
-      all.came += came
-      all.given += given
+      const { arrived, sent } = run(steps, network)
+      all.arrived += arrived
+      all.sent += sent
     },
   )
   const numRuns = scaled(isLong ? 1_000 : 40)
@@ -166,5 +165,5 @@ test('there and back over hosts is identity, and no two connections share a tupl
   const steps = JSON.stringify(found.counterexample)
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason}; ${steps}`)
   t.log(all)
-  t.true(all.came >= all.given * 0.98, `${all.came} of ${all.given} answers came`)
+  t.true(all.arrived >= all.sent * 0.98, `${all.arrived} of ${all.sent} replies were delivered`)
 })

@@ -1,4 +1,4 @@
-/** Connections whose answers come by another host than the one they left by. */
+/** Flow state replication for connections whose replies return through a different host. */
 import test, { type ExecutionContext } from 'ava'
 import { limits as channelLimits } from '../../forwarder/sync/channel.ts'
 import type { Port, Route } from '../../topology/model.ts'
@@ -19,12 +19,12 @@ import { put } from './world.ts'
 const server = '8.8.8.8'
 const [syn, synAck, ack, finAck] = [2, 18, 16, 17]
 
-/** Opens a connection from in1; returns the source port that the outside sees. */
+/** Opens a connection from in1 and returns its translated source port. */
 function open(t: ExecutionContext, world: Cluster, srcPort = 4000): number {
   const [out, ...more] = world.exchange('in1', there(srcPort, syn))
   t.deepEqual(more, [])
   if (out === undefined) {
-    t.fail('nothing left')
+    t.fail('no packet was sent')
     return 0
   }
   return sourceOf(out)
@@ -42,7 +42,7 @@ function seen(world: Cluster, port: string, bytes: Uint8Array, ms?: number): str
   return world.exchange(port, bytes, ms).map(describe)
 }
 
-test('a translation is undone by the other gateway', (t) => {
+test('the other gateway reverses a translation', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   t.deepEqual(seen(world, 'up3', back('up3', port, synAck)), [
@@ -54,10 +54,10 @@ test('a translation is undone by the other gateway', (t) => {
   for (const { forwarder } of world.hosts) t.is(forwarder.status().connections, 1)
 })
 
-test('hosts that hear nothing of each other give no port twice', (t) => {
+test('partitioned hosts never allocate the same port', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   world.bind('in4', 'h3')
-  world.isCut = (_from, _to, isState) => isState
+  world.isBlocked = (_from, _to, isState) => isState
   const port = open(t, world)
   const other = { from: 'in4', src: addresses.in4 ?? '', dst: server, dstPort: 80, flags: syn }
   const [out] = world.exchange('in4', frame({ ...other, srcPort: 4000 }), 2_500)
@@ -65,14 +65,14 @@ test('hosts that hear nothing of each other give no port twice', (t) => {
   if (out !== undefined) t.not(sourceOf(out), port)
 })
 
-test('a port that nobody has a connection at stays closed', (t) => {
+test('a port without a connection stays closed', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   t.deepEqual(seen(world, 'up3', back('up3', port + 1, synAck), 1000), [])
   t.deepEqual(seen(world, 'up2', back('up2', port + 1, synAck), 1000), [])
 })
 
-test('a firewall on the router lets answers in by the other gateway, and nothing else', (t) => {
+test('a firewall on the router accepts only replies through the other gateway', (t) => {
   const world = cluster(firewallRules)
   const inside = addresses.in1 ?? ''
   t.is(open(t, world), 4000)
@@ -83,26 +83,26 @@ test('a firewall on the router lets answers in by the other gateway, and nothing
   t.deepEqual(seen(world, 'up3', back('up3', 4001, syn, inside)), [])
 })
 
-test('state that is late is waited for, not without end', (t) => {
+test('a packet waits a bounded time for late state', (t) => {
   const world = cluster(snatRules(1024, 65_535))
-  world.isCut = (_, to, isState) => isState && to === 'h3'
+  world.isBlocked = (_, to, isState) => isState && to === 'h3'
   const port = open(t, world)
   world.delivered.length = 0
   world.send('up3', back('up3', port, synAck))
   world.run(20)
   t.deepEqual(world.delivered, [])
   t.is(world.host('h3').forwarder.status().awaited, 1)
-  world.isCut = () => false
+  world.isBlocked = () => false
   world.run(150)
   t.deepEqual(world.delivered.map(describe), [`h1 in1: ${server}:80 > 10.0.0.2:4000`])
 
-  world.isCut = (_, to, isState) => isState && to === 'h3'
+  world.isBlocked = (_, to, isState) => isState && to === 'h3'
   const other = open(t, world, 4001)
   t.deepEqual(seen(world, 'up3', back('up3', other, synAck), 400), [])
   t.is(world.host('h3').forwarder.status().awaited, 0)
 })
 
-test('the first packet of a connection waits for nothing, whatever it asks for', (t) => {
+test('the first packet of a connection never waits for state, whatever it looks up', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   t.is(world.exchange('in1', there(4000, syn), 5).length, 1)
   for (const { forwarder } of world.hosts) t.is(forwarder.status().awaited, 0)
@@ -111,11 +111,11 @@ test('the first packet of a connection waits for nothing, whatever it asks for',
   t.is(out.length, 1)
 })
 
-test('state is told once for each host and change, and acknowledged', (t) => {
+test('state is sent once per host and change, and is acknowledged', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const before = world.stateFrames
   const port = open(t, world)
-  // To the owner of the gateway's port and to the other member of its group; two answers.
+  // Two messages go to the gateway's host and to the other group member. Both are acknowledged.
   t.is(world.stateFrames - before, 4)
   world.exchange('up3', back('up3', port, synAck))
   world.exchange('in1', there(4000, ack))
@@ -125,7 +125,7 @@ test('state is told once for each host and change, and acknowledged', (t) => {
   t.is(world.stateFrames - before, 12)
 })
 
-test('who closes a connection is known by all', (t) => {
+test('all hosts learn which side closed a connection', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   world.exchange('up3', back('up3', port, synAck))
@@ -136,12 +136,12 @@ test('who closes a connection is known by all', (t) => {
   for (const { forwarder } of world.hosts) t.is(forwarder.status().connections, 0)
 })
 
-test('a connection in use at one host does not end at the others', (t) => {
+test('a connection that is active on one host does not expire on the others', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const datagram = { src: addresses.in1 ?? '', dst: server, srcPort: 53, dstPort: 53 } as const
   const [out] = world.exchange('in1', frame({ from: 'in1', protocol: 17, ...datagram }))
   const port = out === undefined ? 0 : sourceOf(out)
-  // Never answered: it would end after 60 s.
+  // The connection is unreplied, so it would expire after 60 s.
   for (let at = 0; at < 30; at++) {
     world.exchange('in1', frame({ from: 'in1', protocol: 17, ...datagram }), 0)
     world.run(10_000, 250)
@@ -154,11 +154,11 @@ test('a connection in use at one host does not end at the others', (t) => {
   for (const { forwarder } of world.hosts) t.is(forwarder.status().connections, 0)
 })
 
-test('an agent that starts again asks the others for what it knew', (t) => {
+test('a restarted agent requests its state from the other hosts', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   world.exchange('up3', back('up3', port, synAck))
-  // Its flows have gone, so they tell nothing; more than a table of state is lost with them.
+  // The flows expire, so the new agent cannot recover any state from them.
   world.run(40_000, 250)
   for (const name of ['h1', 'h3']) {
     world.restart(name)
@@ -171,13 +171,13 @@ test('an agent that starts again asks the others for what it knew', (t) => {
   t.deepEqual(seen(world, 'up3', back('up3', port, ack)), [`h1 in1: ${server}:80 > 10.0.0.2:4000`])
 })
 
-test('an agent that starts again learns from whoever else was told what it should know', (t) => {
+test('a restarted agent recovers its state from any other host that received it', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   world.run(100)
-  // Whom it was told to, the host that it came in by knew alone.
+  // Only the ingress host knew which hosts had received the state.
   world.bind('in1', 'h3')
-  world.isCut = (from, to) => from === 'h1' || to === 'h1'
+  world.isBlocked = (from, to) => from === 'h1' || to === 'h1'
   world.restart('h3')
   world.run(3_000)
   t.deepEqual(seen(world, 'in1', there(4000, ack), 2_500), [
@@ -185,7 +185,7 @@ test('an agent that starts again learns from whoever else was told what it shoul
   ])
 })
 
-test('a packet that comes before a new agent has its state waits for that', (t) => {
+test('a packet waits until a new agent has recovered its state', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   world.exchange('up3', back('up3', port, synAck))
@@ -211,11 +211,11 @@ test('connections follow a port that moves to another host', (t) => {
 })
 
 for (const isUnbound of [false, true])
-  test(`a port takes its own chain's connections along${isUnbound ? ', also from nowhere' : ''}`, (t) => {
+  test(`the connections of a port's chain move with the port${isUnbound ? ', also after unbinding' : ''}`, (t) => {
     const world = cluster([
       put('chain', { id: 'guard' }),
       put('rule', {
-        id: 'own-answers',
+        id: 'own-replies',
         chain: 'guard',
         position: 1,
         condition: { flow: { is: 'return' } },
@@ -236,18 +236,18 @@ for (const isUnbound of [false, true])
       world.put(put('port', { ...port, inboundChain: 'watch', outboundChain: 'guard' }))
     const inside = addresses.in1 ?? ''
     open(t, world)
-    const answer = `${server}:80 > ${inside}:4000`
-    t.deepEqual(seen(world, 'up2', back('up2', 4000, synAck, inside)), [`h1 in1: ${answer}`])
+    const replyText = `${server}:80 > ${inside}:4000`
+    t.deepEqual(seen(world, 'up2', back('up2', 4000, synAck, inside)), [`h1 in1: ${replyText}`])
     t.is(world.host('h2').forwarder.status().connections, 0)
     if (isUnbound) {
       world.remove('binding', 'in1')
       world.run(500)
       world.put(put('binding', { id: 'in1', host: 'h3', interface: 'in1', tunnelKey: 99 }))
     } else world.bind('in1', 'h3')
-    t.deepEqual(seen(world, 'up2', back('up2', 4000, ack, inside), 100), [`h3 in1: ${answer}`])
+    t.deepEqual(seen(world, 'up2', back('up2', 4000, ack, inside), 100), [`h3 in1: ${replyText}`])
   })
 
-test('another way out: the new gateway is told before the packet', (t) => {
+test('a new egress gateway receives the state before the packet', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   const port = open(t, world)
   const group = world.topology.get('portGroup', 'ups')
@@ -265,7 +265,7 @@ test('another way out: the new gateway is told before the packet', (t) => {
   }
 })
 
-test('a VIP keeps to its member whichever gateway a packet comes by', (t) => {
+test('a VIP connection keeps its member through either gateway', (t) => {
   const world = cluster([
     put('loadBalancer', { id: 'lb', router: 'r', adminUp: true }),
     put('balancerPool', { id: 'pool', loadBalancer: 'lb', adminUp: true }),
@@ -290,42 +290,42 @@ test('a VIP keeps to its member whichever gateway a packet comes by', (t) => {
       adminUp: true,
     }),
   ])
-  const ask = (from: 'up2' | 'up3', srcPort: number, flags: number) =>
+  const sendRequest = (from: 'up2' | 'up3', srcPort: number, flags: number) =>
     frame({ from, src: server, dst: publicAddress, srcPort, dstPort: 80, flags })
-  const [first] = seen(world, 'up2', ask('up2', 7000, syn))
+  const [first] = seen(world, 'up2', sendRequest('up2', 7000, syn))
   const member = first?.includes('in1') === true ? 'in1' : 'in4'
   const toMember = `h1 ${member}: ${server}:7000 > ${addresses[member]}:8080`
   t.is(first, toMember)
-  t.deepEqual(seen(world, 'up3', ask('up3', 7000, ack)), [toMember])
-  const answer = {
+  t.deepEqual(seen(world, 'up3', sendRequest('up3', 7000, ack)), [toMember])
+  const replyText = {
     ...{ from: member, src: addresses[member] ?? '', dst: server },
     ...{ srcPort: 8080, dstPort: 7000, flags: synAck },
   }
-  const answered = [`h2 up2: ${publicAddress}:80 > ${server}:7000`]
-  t.deepEqual(seen(world, member, frame(answer)), answered)
+  const atClient = [`h2 up2: ${publicAddress}:80 > ${server}:7000`]
+  t.deepEqual(seen(world, member, frame(replyText)), atClient)
 
-  // Agents come and go; what they left in the datapath and what others know make them know all.
+  // Each restarted agent recovers its state from the datapath and from the other hosts.
   for (const name of ['h1', 'h2', 'h3', 'h1']) {
     world.restart(name)
-    t.deepEqual(seen(world, 'up3', ask('up3', 7000, ack), 100), [toMember])
-    t.deepEqual(seen(world, member, frame(answer), 100), answered)
+    t.deepEqual(seen(world, 'up3', sendRequest('up3', 7000, ack), 100), [toMember])
+    t.deepEqual(seen(world, member, frame(replyText), 100), atClient)
     world.run(2_000)
-    t.deepEqual(seen(world, 'up3', ask('up3', 7000, ack), 100), [toMember])
-    t.deepEqual(seen(world, member, frame({ ...answer, flags: ack }), 100), answered)
+    t.deepEqual(seen(world, 'up3', sendRequest('up3', 7000, ack), 100), [toMember])
+    t.deepEqual(seen(world, member, frame({ ...replyText, flags: ack }), 100), atClient)
   }
 
-  // The other member becomes the better one for new clients; this client stays.
+  // New clients now prefer the other member, but this client does not move.
   const better = world.topology.get('poolMember', member === 'in1' ? 'in4' : 'in1')
   if (better !== undefined) world.put(put('poolMember', { ...better, weight: 100 }))
-  const [next] = seen(world, 'up3', ask('up3', 7001, syn))
+  const [next] = seen(world, 'up3', sendRequest('up3', 7001, syn))
   t.is(next, `h1 ${member}: ${server}:7001 > ${addresses[member]}:8080`)
 })
 
-test('of equal ways out the answer of a member takes the one that its question came by', (t) => {
+test("among equal routes, a member's reply uses the gateway that received the request", (t) => {
   const member = { id: 'in1', pool: 'pool', address: addresses.in1 ?? '', port: 8080, weight: 1 }
   const world = cluster([
     put('route', { ...defaultRoute('up3').value, id: 'other' } as Route),
-    // Shorter packets than the uplinks': flows look at the length before they do anything.
+    // The MTU is lower than the uplinks' MTU, so flows check the length before any other action.
     put('bridge', { id: 'b', adminUp: true, mtu: 1400 }),
     put('loadBalancer', { id: 'lb', router: 'r', adminUp: true }),
     put('balancerPool', { id: 'pool', loadBalancer: 'lb', adminUp: true }),
@@ -338,18 +338,24 @@ test('of equal ways out the answer of a member takes the one that its question c
   for (let srcPort = 7000; srcPort < 7012; srcPort++)
     for (const up of ['up2', 'up3'] as const) {
       const port = srcPort + (up === 'up2' ? 0 : 100)
-      const ask = { from: up, src: server, dst: publicAddress, srcPort: port, dstPort: 80 }
-      const answer = { from: 'in1', src: member.address, dst: server, srcPort: 8080, dstPort: port }
+      const sendRequest = { from: up, src: server, dst: publicAddress, srcPort: port, dstPort: 80 }
+      const replyText = {
+        from: 'in1',
+        src: member.address,
+        dst: server,
+        srcPort: 8080,
+        dstPort: port,
+      }
       for (const flags of [syn, ack]) {
-        t.is(seen(world, up, frame({ ...ask, flags })).length, 1)
-        t.deepEqual(seen(world, 'in1', frame({ ...answer, flags: synAck })), [
+        t.is(seen(world, up, frame({ ...sendRequest, flags })).length, 1)
+        t.deepEqual(seen(world, 'in1', frame({ ...replyText, flags: synAck })), [
           `h${up.slice(2)} ${up}: ${publicAddress}:80 > ${server}:${port}`,
         ])
       }
     }
 })
 
-test("a gateway's port of another host brings its routes, also when all comes at once", (t) => {
+test('a remote gateway port brings its routes, even if all objects arrive in one batch', (t) => {
   const world = cluster([])
   const up3 = world.topology.get('port', 'up3')
   const uplink = (mac: string) =>
@@ -367,12 +373,12 @@ test("a gateway's port of another host brings its routes, also when all comes at
   world.run(50)
   const out = [`h3 up4: ${addresses.in1}:4000 > ${server}:80`]
   t.deepEqual(seen(world, 'in1', there(4000, syn)), out)
-  // Made anew, since another address is another port.
+  // A different MAC address recreates the port.
   world.put(uplink('02:00:00:00:00:d5'))
   t.deepEqual(seen(world, 'in1', there(4000, ack)), out)
 })
 
-test('15 idle minutes behind a VIP: a connection stays with its member', (t) => {
+test('a VIP connection keeps its member after 15 idle minutes', (t) => {
   const member = (id: 'in1' | 'in4', weight: number) =>
     put('poolMember', {
       ...{ id, pool: 'pool', address: addresses[id] ?? '', port: 8080, weight, adminUp: true },
@@ -387,22 +393,28 @@ test('15 idle minutes behind a VIP: a connection stays with its member', (t) => 
       ...{ protocol: 'tcp', persistence: 'none', adminUp: true },
     }),
   ])
-  const ask = { from: 'up2', src: server, dst: publicAddress, srcPort: 7000, dstPort: 80 } as const
-  const answer = { from: 'in1', src: addresses.in1 ?? '', dst: server, srcPort: 8080 } as const
-  const asked = [`h1 in1: ${server}:7000 > ${addresses.in1}:8080`]
-  t.deepEqual(seen(world, 'up2', frame({ ...ask, flags: syn })), asked)
-  t.is(seen(world, 'in1', frame({ ...answer, dstPort: 7000, flags: synAck })).length, 1)
-  t.deepEqual(seen(world, 'up2', frame({ ...ask, flags: ack })), asked)
-  // Who begins now goes to the other one.
+  const sendRequest = {
+    from: 'up2',
+    src: server,
+    dst: publicAddress,
+    srcPort: 7000,
+    dstPort: 80,
+  } as const
+  const replyText = { from: 'in1', src: addresses.in1 ?? '', dst: server, srcPort: 8080 } as const
+  const atMember = [`h1 in1: ${server}:7000 > ${addresses.in1}:8080`]
+  t.deepEqual(seen(world, 'up2', frame({ ...sendRequest, flags: syn })), atMember)
+  t.is(seen(world, 'in1', frame({ ...replyText, dstPort: 7000, flags: synAck })).length, 1)
+  t.deepEqual(seen(world, 'up2', frame({ ...sendRequest, flags: ack })), atMember)
+  // New connections now go to the other member.
   world.put(member('in1', 0), member('in4', 1))
   world.run(15 * 60_000 + 20_000, 1_000)
-  for (const { datapath } of world.hosts) t.is(datapath.flows.length, 0, 'all flows have gone')
-  t.deepEqual(seen(world, 'up2', frame({ ...ask, flags: ack })), asked)
-  const other = frame({ ...ask, srcPort: 7001, flags: syn })
+  for (const { datapath } of world.hosts) t.is(datapath.flows.length, 0, 'all flows have expired')
+  t.deepEqual(seen(world, 'up2', frame({ ...sendRequest, flags: ack })), atMember)
+  const other = frame({ ...sendRequest, srcPort: 7001, flags: syn })
   t.deepEqual(seen(world, 'up2', other), [`h1 in4: ${server}:7001 > ${addresses.in4}:8080`])
 })
 
-test('a stranger is not listened to', (t) => {
+test('flow state from an unknown sender is ignored', (t) => {
   const world = cluster(snatRules(1024, 65_535))
   open(t, world)
   const { datapath, forwarder } = world.host('h3')
@@ -416,14 +428,14 @@ test('a stranger is not listened to', (t) => {
   t.is(forwarder.status().stateMessages.malformed, 1)
 })
 
-test('a host that heard nothing for long is told all when it is heard again', (t) => {
+test('a host receives the full state after a long partition', (t) => {
   const world = cluster(snatRules(1024, 65_535))
-  world.isCut = (from, to) => from === 'h3' || to === 'h3'
+  world.isBlocked = (from, to) => from === 'h3' || to === 'h3'
   const ports = [open(t, world, 4000), open(t, world, 4001)]
   world.run(20_000, 50)
   t.is(world.host('h1').forwarder.status().stateMessages.givenUp > 0, true)
   t.is(world.host('h3').forwarder.status().connections, 0)
-  world.isCut = () => false
+  world.isBlocked = () => false
   open(t, world, 4002)
   world.run(1_000)
   for (const [at, port] of ports.entries())

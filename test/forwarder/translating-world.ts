@@ -1,5 +1,5 @@
 /**
- * A host whose connections are translated in all ways that the datapath knows, and a test's view of them.
+ * A single host with every kind of NAT that the datapath supports, and helpers that send packets through it.
  *
  *   a, b, near ─ red ─ router ─ blue ─ far1, far2        VIPs 10.9.9.1 (near), 10.9.9.2 (far1, far2)
  *                        └─ uplink ─ the outside          published: port 8080 of 169.254.1.2 is b's 80
@@ -14,6 +14,7 @@ import { runLine } from '../simulator/script/script.ts'
 import { host, keyOf, put, World, type WorldOptions } from './world.ts'
 import { wrap } from './wrapper.ts'
 
+/** The transport protocols under test. */
 export type Protocol = 'tcp' | 'udp'
 
 /** A packet at an interface. */
@@ -26,7 +27,7 @@ export interface Packet {
   readonly dstPort: number
 }
 
-const stations = {
+const endpoints = {
   a: ['red', '0a', '10.1.0.2'],
   b: ['red', '0b', '10.1.0.3'],
   near: ['red', '0c', '10.1.0.4'],
@@ -37,7 +38,7 @@ const gateways = { red: 'f1', blue: 'f3' } as const
 
 const lines = [
   ...['bridge red', 'bridge blue', 'router r'],
-  ...Object.entries(stations).map(
+  ...Object.entries(endpoints).map(
     ([name, [bridge, mac, ip]]) => `port ${name} on ${bridge} if=${name} station=:${mac}/${ip}`,
   ),
   ...['port red-r on red', 'port r-red on r mac=:f1 address=10.1.0.1/24', 'link red-r r-red'],
@@ -57,9 +58,10 @@ const lines = [
   ]),
 ]
 
+/** The host and its topology. */
 export class TranslatingWorld {
   readonly world: World
-  /** What the next agent that starts finds its datapath able to do. */
+  /** The datapath capabilities that the next agent finds at startup. */
   readonly capabilities = {
     meter: true,
     clone: true,
@@ -95,7 +97,7 @@ export class TranslatingWorld {
     this.world.forwarder.adopt()
   }
 
-  /** Lines in the language of the simulator's scripts. */
+  /** Runs commands of the simulator's script language. */
   run(...commands: readonly string[]): readonly string[] {
     return commands.flatMap((line) => runLine(this.world, line))
   }
@@ -104,10 +106,10 @@ export class TranslatingWorld {
     return this.world.datapath.counters().upcalls
   }
 
-  /** What arrives of a packet; undefined when nothing does. */
+  /** Sends a packet and returns it as delivered, or undefined if it is dropped. */
   send(packet: Packet, flags = 0x10): Packet | undefined {
     const { at, protocol, src, dst, srcPort, dstPort } = packet
-    const [bridge, mac] = Object.entries(stations).find(([name]) => name === at)?.[1] ?? []
+    const [bridge, mac] = Object.entries(endpoints).find(([name]) => name === at)?.[1] ?? []
     const [from, to] = bridge === undefined ? ['ee', 'f2'] : [mac, gateways[bridge]]
     const ip = `ipv4(src=${src},dst=${dst},proto=${protocol === 'tcp' ? 6 : 17},tos=0,ttl=64,frag=no)`
     const more = protocol === 'tcp' ? `,tcp_flags(${flags})` : ''
@@ -127,24 +129,24 @@ export class TranslatingWorld {
   }
 }
 
-/** The answer of who has got a packet. */
-export function answerTo({ at, protocol, src, dst, srcPort, dstPort }: Packet): Packet {
+/** Returns the reply to a delivered packet. */
+export function replyTo({ at, protocol, src, dst, srcPort, dstPort }: Packet): Packet {
   return { at, protocol, src: dst, srcPort: dstPort, dst: src, dstPort: srcPort }
 }
 
-/** Each way of being translated: who asks, and whom. */
-export const ways = {
+/** A client and a destination for each kind of NAT. */
+export const natPaths = {
   'a to the outside': { at: 'a', src: '10.1.0.2', dst: '8.8.8.8', dstPort: 443 },
   'b to the outside': { at: 'b', src: '10.1.0.3', dst: '8.8.8.8', dstPort: 443 },
   'to a published port': { at: 'up', src: '8.8.4.4', dst: '169.254.1.2', dstPort: 8080 },
-  'back in to a published port': {
+  'hairpin to a published port': {
     at: 'up',
     src: '169.254.1.2',
     dst: '169.254.1.2',
     dstPort: 8080,
   },
   'the host to a container': { at: 'up', src: '169.254.1.1', dst: '10.1.0.2', dstPort: 22 },
-  'a to a member beside it': { at: 'a', src: '10.1.0.2', dst: '10.9.9.1', dstPort: 80 },
-  'b to a member beside it': { at: 'b', src: '10.1.0.3', dst: '10.9.9.1', dstPort: 80 },
-  'to members elsewhere': { at: 'a', src: '10.1.0.2', dst: '10.9.9.2', dstPort: 80 },
+  'a to a member on its network': { at: 'a', src: '10.1.0.2', dst: '10.9.9.1', dstPort: 80 },
+  'b to a member on its network': { at: 'b', src: '10.1.0.3', dst: '10.9.9.1', dstPort: 80 },
+  'to members on another network': { at: 'a', src: '10.1.0.2', dst: '10.9.9.2', dstPort: 80 },
 } as const

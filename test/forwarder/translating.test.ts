@@ -1,4 +1,4 @@
-/** Connections that the datapath translates: what they cost the agent, and that nothing ends them. */
+/** NAT in the datapath: its cost for the agent, and the survival of connections across changes. */
 
 import { isDeepStrictEqual } from 'node:util'
 import test from 'ava'
@@ -7,58 +7,59 @@ import { streamAfterMs } from '../../packet/connection-life.ts'
 import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
-import { answerTo, type Packet, TranslatingWorld, ways } from './translating-world.ts'
+import { natPaths, type Packet, replyTo, TranslatingWorld } from './translating-world.ts'
 import { put } from './world.ts'
 
 const otherHost = put('host', { id: 'host-2', name: 'host-2' })
 
-/** Opens a connection; says what its server has got, if the client has got the answer as it should. */
-function open(net: TranslatingWorld, question: Packet): Packet | undefined {
-  const arrived = net.send(question, tcpSyn)
-  const answer = arrived && net.send(answerTo(arrived), tcpSyn | tcpAck)
-  return isDeepStrictEqual(answer, answerTo(question)) ? arrived : undefined
+/** Opens a connection. Returns the request as the server received it, if the client got the correct reply. */
+function open(net: TranslatingWorld, request: Packet): Packet | undefined {
+  const arrived = net.send(request, tcpSyn)
+  const reply = arrived && net.send(replyTo(arrived), tcpSyn | tcpAck)
+  return isDeepStrictEqual(reply, replyTo(request)) ? arrived : undefined
 }
 
-function from(way: keyof typeof ways, srcPort: number): Packet {
-  return { ...ways[way], protocol: 'tcp', srcPort }
+function from(path: keyof typeof natPaths, srcPort: number): Packet {
+  return { ...natPaths[path], protocol: 'tcp', srcPort }
 }
 
-for (const [name, way] of Object.entries(ways))
-  test(`new connections cost no upcall: ${name}`, (t) => {
+for (const [name, path] of Object.entries(natPaths))
+  test(`new connections cause no upcall: ${name}`, (t) => {
     const net = new TranslatingWorld()
-    const opens = (srcPort: number) => open(net, { ...way, protocol: 'tcp', srcPort }) !== undefined
+    const opens = (srcPort: number) =>
+      open(net, { ...path, protocol: 'tcp', srcPort }) !== undefined
     for (let port = 33_000; port < 33_300; port++) t.true(opens(port))
     t.true(net.upcalls <= 12, `${net.upcalls} upcalls`)
     t.is(net.world.forwarder.topology.state.size, 0)
   })
 
-test('members get connections by their weights', (t) => {
+test('members get connections in proportion to their weights', (t) => {
   const net = new TranslatingWorld()
   const got = Array.from({ length: 400 }, (_, n) =>
-    open(net, from('to members elsewhere', 40_000 + n)),
+    open(net, from('to members on another network', 40_000 + n)),
   )
   const light = got.filter((one) => one?.at === 'far1').length
   t.true(light > 70 && light < 130, `${light} of 400`)
   t.is(got.filter((one) => one?.at === 'far2').length, 400 - light)
 })
 
-test('a new agent keeps all flows and connections, and looks at none of their packets', (t) => {
+test('a new agent keeps all flows and connections, without any upcall', (t) => {
   const net = new TranslatingWorld()
-  const questions = Object.values(ways).map(
-    (way): Packet => ({ ...way, protocol: 'udp', srcPort: 40_000 }),
+  const requests = Object.values(natPaths).map(
+    (path): Packet => ({ ...path, protocol: 'udp', srcPort: 40_000 }),
   )
-  const arrived = questions.map((one) => open(net, one) ?? t.fail('not opened'))
-  for (const one of questions) open(net, one)
+  const arrived = requests.map((one) => open(net, one) ?? t.fail('not opened'))
+  for (const one of requests) open(net, one)
   const before = net.upcalls
   net.world.restart()
   t.deepEqual(
-    questions.map((one) => open(net, one)),
+    requests.map((one) => open(net, one)),
     arrived,
   )
   t.is(net.upcalls, before)
 })
 
-test('a port that is gone takes its connections along, and no others', (t) => {
+test('deleting a port removes only its connections', (t) => {
   const net = new TranslatingWorld()
   const [mine, other] = [from('a to the outside', 40_000), from('b to the outside', 40_001)]
   const arrived = [mine, other].map((one) => open(net, one) ?? t.fail('not opened'))
@@ -66,13 +67,13 @@ test('a port that is gone takes its connections along, and no others', (t) => {
   const list = () => listConnections(world.datapath, world.forwarder.topology, world.nowMs)
   t.regex(list(), /reply=\(src=8.8.8.8,dst=169.254.1.2,.*kept=datapath,port=up,from=a$/m)
   world.remove('binding', 'a')
-  t.regex(list(), /from=a/, 'it may be bound again')
+  t.regex(list(), /from=a/, 'the port may be bound again')
   world.remove('port', 'a')
   t.is(world.datapath.connections?.count(), 1)
-  t.deepEqual(net.send(answerTo(arrived[1] ?? other)), answerTo(other))
+  t.deepEqual(net.send(replyTo(arrived[1] ?? other)), replyTo(other))
 })
 
-test('a port at its limit gets no more, others do, and the status says so', (t) => {
+test('a port at its connection limit is reported and does not affect other ports', (t) => {
   const net = new TranslatingWorld(true, { portConnectionLimit: 3 })
   const opened = [1, 2, 3, 4].map((n) => open(net, from('a to the outside', 40_000 + n)))
   t.deepEqual(opened.map(Boolean), [true, true, true, false])
@@ -83,7 +84,7 @@ test('a port at its limit gets no more, others do, and the status says so', (t) 
   t.deepEqual(portConnections[0], { port: 'a', open: 3, limit: 3, refused: 1 })
 })
 
-test('connections without a free port are counted, and the status says so', (t) => {
+test('connections that find no free port are counted and reported in the status', (t) => {
   const net = new TranslatingWorld()
   net.run('rule few in up-out at 100005 snat:169.254.1.2:2000-2001')
   const problem = () => net.world.forwarder.status().connectionProblem
@@ -95,7 +96,7 @@ test('connections without a free port are counted, and the status says so', (t) 
   t.is(problem(), undefined)
 })
 
-test('a flood that reaches the router is translated there, and reaches the others as it was', (t) => {
+test('a flooded frame is translated at the router and reaches the other ports unchanged', (t) => {
   const net = new TranslatingWorld()
   net.run(
     ...[
@@ -115,51 +116,51 @@ test('a flood that reaches the router is translated there, and reaches the other
   t.deepEqual(sources, ['y', '10.1.0.9', 'z', '10.1.0.9', 'up', '169.254.1.2'])
 })
 
-/** What may happen to a host without ending any connection. */
-const upheavals: Readonly<Record<string, (net: TranslatingWorld) => void>> = {
+/** Events that must not break any connection. */
+const disruptions: Readonly<Record<string, (net: TranslatingWorld) => void>> = {
   'flows are idle': ({ world }) => void world.wait(35_000, 5_000),
-  'the agent starts again': ({ world }) => world.restart(undefined, true),
-  'the agent is replaced by one that has ct': (net) =>
+  'the agent restarts': ({ world }) => world.restart(undefined, true),
+  'the agent is replaced by an agent with ct support': (net) =>
     net.world.restart(() => Object.assign(net.capabilities, { ct: true }), true),
-  'another host comes': ({ world }) => world.put(otherHost),
-  'another host comes while no agent runs': ({ world }) =>
+  'another host joins': ({ world }) => world.put(otherHost),
+  'another host joins while no agent runs': ({ world }) =>
     world.restart(() => world.put(otherHost), true),
-  'the other host goes': ({ world }) => world.remove('host', 'host-2'),
-  'a rule that the datapath cannot follow': (net) =>
+  'the other host leaves': ({ world }) => world.remove('host', 'host-2'),
+  'a rule that cannot be offloaded is added': (net) =>
     net.run('rule odd in up-in at 0 drop protocol=47'),
-  'that rule goes': ({ world }) => world.remove('rule', 'odd'),
+  'that rule is deleted': ({ world }) => world.remove('rule', 'odd'),
   'a weight changes': (net) => net.run('member far1 in far at=10.2.0.2:80 weight=9'),
   'a second VIP for a pool': (net) => net.run('vip twin to far at=10.9.9.3:80'),
-  'that VIP goes': ({ world }) => world.remove('vip', 'twin'),
+  'that VIP is deleted': ({ world }) => world.remove('vip', 'twin'),
 }
 
 const anyStep = fc.oneof(
-  fc.constantFrom(...Object.keys(upheavals)),
+  fc.constantFrom(...Object.keys(disruptions)),
   fc
-    .tuple(fc.constantFrom(...Object.values(ways)), fc.constantFrom('tcp', 'udp'), fc.nat(2))
-    .map(([way, protocol, n]): Packet => ({ ...way, protocol, srcPort: 40_000 + n })),
+    .tuple(fc.constantFrom(...Object.values(natPaths)), fc.constantFrom('tcp', 'udp'), fc.nat(2))
+    .map(([path, protocol, n]): Packet => ({ ...path, protocol, srcPort: 40_000 + n })),
 )
 
-test('whoever keeps a connection, its packets go where the first went, and answers find back', (t) => {
+test('a connection keeps its translation when it migrates between datapath and agent', (t) => {
   const property = fc.property(
     fc.boolean(),
     fc.array(anyStep, { maxLength: 24, size: 'max' }),
     (ct, steps) => {
       const net = new TranslatingWorld(ct)
-      const standing = new Map<string, readonly [Packet, Packet]>()
+      const established = new Map<string, readonly [Packet, Packet]>()
       for (const step of steps) {
-        if (typeof step === 'string') upheavals[step]?.(net)
-        else if (!standing.has(JSON.stringify(step))) {
+        if (typeof step === 'string') disruptions[step]?.(net)
+        else if (!established.has(JSON.stringify(step))) {
           const arrived = open(net, step)
           if (arrived === undefined) throw new Error(`not opened: ${JSON.stringify(step)}`)
-          standing.set(JSON.stringify(step), [step, arrived])
-          // UDP outlasts idle flows only once it has become a stream.
+          established.set(JSON.stringify(step), [step, arrived])
+          // A UDP connection outlives its idle flows only after it has become a stream.
           if (step.protocol === 'udp') net.world.wait(streamAfterMs + 500, streamAfterMs + 500)
         }
-        for (const [name, [question, arrived]] of standing) {
-          // The answer first: a question might make anew what was lost.
-          const got = [net.send(answerTo(arrived)), net.send(question)]
-          if (!isDeepStrictEqual(got, [answerTo(question), arrived]))
+        for (const [name, [request, arrived]] of established) {
+          // The reply is sent first, because a request could recreate a lost entry.
+          const got = [net.send(replyTo(arrived)), net.send(request)]
+          if (!isDeepStrictEqual(got, [replyTo(request), arrived]))
             throw new Error(`${name}: ${JSON.stringify(got)}`)
         }
       }

@@ -1,4 +1,4 @@
-/** An agent that starts with a store that lacks containers of its host: their traffic goes on. */
+/** An agent starts with a store that lacks the containers of its host. Their traffic must continue. */
 import test from 'ava'
 import { frame } from '../packet/frame.ts'
 import { host, type Item, put, World } from './world.ts'
@@ -17,8 +17,8 @@ const items: readonly Item[] = [
   }),
 ]
 
-/** Two containers that talk, and an agent whose store has nothing of them. */
-function forgotten(): World {
+/** Builds two communicating containers and an agent whose store has neither. */
+function withEmptyStore(): World {
   const world = new World()
   world.put(...items)
   world.send(first, eth(1, 2))
@@ -31,18 +31,18 @@ function forgotten(): World {
 
 const leaves = (sent: readonly { readonly interface: string }[]) => sent.map((one) => one.interface)
 
-test('containers that the store does not know go on talking', (t) => {
-  const world = forgotten()
+test('containers that are missing from the store keep communicating', (t) => {
+  const world = withEmptyStore()
   world.wait(60_000)
   t.deepEqual(leaves(world.send(first, eth(1, 2))), [second])
   t.deepEqual(leaves(world.send(second, eth(2, 1))), [first])
-  // What is new has nowhere to go, and is not decided for later.
+  // New traffic is dropped without installing a flow.
   t.deepEqual(leaves(world.send(first, eth(1, 3))), [])
   t.is(world.datapath.counters().flows, 2)
 })
 
-test('when the store knows them again, their flows are this agent’s', (t) => {
-  const world = forgotten()
+test('the agent adopts their flows when the containers return to the store', (t) => {
+  const world = withEmptyStore()
   world.put(...items)
   world.wait(2_000)
   t.is(world.forwarder.status().flows, 2)
@@ -51,8 +51,8 @@ test('when the store knows them again, their flows are this agent’s', (t) => {
   t.deepEqual(leaves(world.send(first, eth(1, 2))), [])
 })
 
-test('when their links are removed, nothing is left', (t) => {
-  const world = forgotten()
+test('nothing is left after their links are removed', (t) => {
+  const world = withEmptyStore()
   for (const name of [first, second]) world.datapath.loseInterface(name)
   world.wait(2_000)
   t.is(world.datapath.counters().flows, 0)

@@ -1,10 +1,10 @@
-/** Ports whose interface has gone from their host: the other hosts heed it. */
+/** Other hosts stop using a port whose interface has disappeared. */
 import test from 'ava'
-import { mac, machineWorld } from './machine-world.ts'
+import { mac, vmWorld } from './vm-world.ts'
 import { put } from './world.ts'
 
-test('other hosts send by another way when a gateway has lost its interface', (t) => {
-  const { cluster, client, machines } = machineWorld()
+test('other hosts use another route when a gateway has lost its interface', (t) => {
+  const { cluster, client, vms } = vmWorld()
   const route = { router: 'r', src: '0.0.0.0/0', dst: '0.0.0.0/0', action: 'port' } as const
   for (const [at, host] of (['h1', 'h2'] as const).entries()) {
     const [id, gateway] = [`up-${host}`, `192.0.2.${at * 4 + 2}`]
@@ -15,7 +15,7 @@ test('other hosts send by another way when a gateway has lost its interface', (t
     cluster.put(put('route', { ...route, id, port: id, gateway, weight: at + 1 }))
   }
   const sent = () => {
-    machines.send(client, '198.51.100.1', 0)
+    vms.send(client, '198.51.100.1', 0)
     cluster.run(20)
     return cluster.delivered.splice(0).map((one) => one.interface)
   }

@@ -1,4 +1,4 @@
-/** Two switches on a bridge over three hosts: who gets a frame how often, whoever their proxies are. */
+/** Two hardware VTEPs on a bridge with three hosts. Each frame is delivered once, whichever hosts are the proxies. */
 import test from 'ava'
 import { formatIp } from '../../packet/address.ts'
 import type { Replication } from '../../topology/schema/vtep.ts'
@@ -6,11 +6,11 @@ import { vtepPortId } from '../../topology/vtep.ts'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { frame } from '../packet/frame.ts'
-import { gateway, mac, machineWorld, plug } from './machine-world.ts'
+import { gateway, mac, plug, vmWorld } from './vm-world.ts'
 import { put } from './world.ts'
 
 const [hosts, vni, everyone] = [['h1', 'h2', 'h3'], 10_000, 'ff:ff:ff:ff:ff:ff']
-/** Machine N has `mac(N)`: 1 to 3 are at the hosts of their numbers, 4 and 5 behind switches. */
+/** VM N has the address `mac(N)`. VMs 1 to 3 are on hosts 1 to 3, and VMs 4 and 5 are behind the switches. */
 const numbers = [1, 2, 3, 4, 5]
 const switchAddress = (n: number) => 0xac10_0100 + n
 const placeOf = (n: number) => (n <= 3 ? `m${n}` : formatIp(switchAddress(n)))
@@ -21,7 +21,7 @@ interface Role {
 }
 
 function world() {
-  const { cluster, machines, client } = machineWorld()
+  const { cluster, vms, client } = vmWorld()
   const roles = new Map<number, Role>()
   for (const n of numbers) {
     const [id, stations] = [
@@ -31,7 +31,7 @@ function world() {
     if (n <= 3) plug(cluster, `m${n}`, 'red', `h${n}`)
     const port = { kind: 'bridge', bridge: 'red', adminUp: true } as const
     cluster.put(put('port', n <= 3 ? { ...port, id: `m${n}`, stations } : { ...port, id }))
-    const fact = {
+    const learned = {
       id: `red_0_${mac(n)}`,
       bridge: 'red',
       vlan: 0,
@@ -39,7 +39,7 @@ function world() {
       port: id,
       host: 'h1',
     }
-    if (n > 3) cluster.put(put('learnedMac', fact))
+    if (n > 3) cluster.put(put('learnedMac', learned))
   }
   const assign = (n: number, role: Role) => {
     roles.set(n, role)
@@ -55,7 +55,7 @@ function world() {
       }),
     )
   }
-  /** A switch sends what it has no destination for; says where the frame, or its answer, arrives. */
+  /** Sends a frame that a switch cannot resolve. Returns where the frame or its reply arrives. */
   const send = (from: number, bytes: Uint8Array, id = vni) => {
     const role = roles.get(from)
     cluster.delivered.length = 0
@@ -68,7 +68,7 @@ function world() {
     cluster.run(20)
     return cluster.delivered.map((one) => one.interface).sort()
   }
-  return { cluster, machines, client, assign, send }
+  return { cluster, vms, client, assign, send }
 }
 
 const datagram = (from: number, to: string, address = '10.1.0.99') =>
@@ -106,20 +106,20 @@ test('floods arrive once at all others, and unicasts at one, while proxies and m
   fc.assert(property, { numRuns: scaled(25) })
 })
 
-test('a station’s unicast needs no proxy; what is routed goes by it, both ways', (t) => {
-  const { cluster, machines, client, assign, send } = world()
+test('bridged unicast needs no proxy, and routed traffic uses the proxy in both directions', (t) => {
+  const { cluster, vms, client, assign, send } = world()
   assign(4, { proxy: 'h1', replication: 'source_node' })
   send(2, datagram(2, mac(4)))
   t.like(cluster.delivered, [{ host: 'h2' }])
-  machines.send(client, '10.1.0.14', 20)
+  vms.send(client, '10.1.0.14', 20)
   send(4, arp(4, 2))
   t.like(cluster.delivered, [{ host: 'h1', interface: placeOf(4) }])
   send(4, datagram(4, gateway, '10.2.0.9'))
-  machines.run(50)
+  vms.run(50)
   t.deepEqual(send(4, datagram(4, gateway, '10.2.0.9')), ['client'])
 })
 
-test('a switch is heard only with its VNI, while it is bound, and for its own stations', (t) => {
+test("a switch's frames are accepted only with its VNI, while it is bound, and from its MACs", (t) => {
   const { cluster, assign, send } = world()
   const hello = datagram(4, mac(1))
   t.deepEqual(send(4, hello), [])
@@ -131,7 +131,7 @@ test('a switch is heard only with its VNI, while it is bound, and for its own st
   t.deepEqual(send(4, hello), [])
 })
 
-test('a MAC address that moves from a switch to a host is followed by all', (t) => {
+test('all hosts follow a MAC address that moves from a switch to a host', (t) => {
   const { cluster, assign, send } = world()
   assign(4, { proxy: 'h1', replication: 'source_node' })
   t.deepEqual(send(3, datagram(3, mac(4))), [placeOf(4)])

@@ -1,4 +1,4 @@
-/** A forwarder over a datapath in memory, with a clock of its own, for tests. */
+/** A test fixture: a forwarder on a memory datapath, with a simulated clock. */
 
 import type { Datapath } from '../../datapath/datapath.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
@@ -16,14 +16,15 @@ import {
   type SentFrame,
 } from '../datapath/memory-datapath.ts'
 
+/** The id of the local host. */
 export const host = 'host-1'
 
-/** An object to be put: its kind and value. */
+/** A topology object and its kind. */
 export type Item = { [K in Kind]: { readonly kind: K; readonly value: ObjectOf<K> } }[Kind]
 
-/** A put, checked against the schema so that tests cannot say what no store would hold. */
+/** Returns an item that is validated against its schema, so that tests use only objects that a store would accept. */
 export function put<K extends Kind>(kind: K, value: ObjectOf<K>): Item {
-  // The schema of a kind gives an object of that kind; the index does not show it.
+  // The schema of a kind returns an object of that kind, but the type system cannot express that.
   return { kind, value: schemas[kind].parse(value) } as Item
 }
 
@@ -45,7 +46,7 @@ export class Topology {
   }
 
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
-    // Keys are made of the kind, so what is found is of the kind.
+    // The key includes the kind, so the value has that kind.
     return this.#objects.get(`${kind} ${id}`)?.value as ObjectOf<K> | undefined
   }
 
@@ -54,7 +55,7 @@ export class Topology {
     return found.map(({ value }) => value as ObjectOf<K>)
   }
 
-  /** All objects as one batch, as an agent that starts gets them. */
+  /** Returns all objects as one batch, as a starting agent receives them. */
   snapshot(): ChangeBatch {
     return this.#batch(
       [...this.#objects.values()].map((item) => change(item, item.value.id, item.value, undefined)),
@@ -79,26 +80,28 @@ function change(
   value: Item['value'] | undefined,
   before: Item['value'] | undefined,
 ): Change {
-  // Values under one key are of one kind.
+  // All values under one key have the same kind.
   return { kind, id, value, before } as Change
 }
 
-/** A frame that left by an interface; by a tunnel's with a header. */
+/** A frame that left through an interface. A tunneled frame includes its tunnel header. */
 export interface Sent extends Omit<SentFrame, 'port'> {
   readonly interface: string
 }
 
+/** The options of a `World`. */
 export interface WorldOptions extends MemoryDatapathOptions {
   readonly flowLimit?: number
   readonly portConnectionLimit?: number
-  /** Puts something between forwarder and datapath. */
+  /** Wraps the datapath that the forwarder uses. */
   readonly between?: (datapath: MemoryDatapath) => Datapath
 }
 
+/** One host with its topology, datapath, forwarder and clock. */
 export class World {
   nowMs = 1_000_000
   readonly topology = new Topology()
-  /** What the underlay's paths to other hosts carry. */
+  /** The path MTU to each remote underlay address. */
   readonly paths = new Map<UnderlayAddress, number>()
   readonly datapath: MemoryDatapath
   forwarder: Forwarder
@@ -133,8 +136,8 @@ export class World {
   }
 
   /**
-   * As if the agent had died and a new one had started over the same datapath; with `isRemembered`
-   * after it had written down what it knew of connections.
+   * Kills the agent, runs `meanwhile`, and starts a new agent on the same datapath. With `isRemembered`, the
+   * old agent persists its connections first.
    */
   restart(meanwhile: () => void = () => undefined, isRemembered = false): void {
     const [thenMs, pages] = [this.nowMs, isRemembered ? [...this.forwarder.statePages()] : []]
@@ -146,14 +149,14 @@ export class World {
     this.forwarder.adopt(isRemembered ? { pages, agoMs: this.nowMs - thenMs } : undefined)
   }
 
-  /** Receives a frame on an interface, handles it, and says what left. */
+  /** Injects a frame on an interface and returns the frames that are sent as a result. */
   send(interfaceName: string, frame: Uint8Array, origin?: Origin): Sent[] {
     this.datapath.inject(interfaceName, frame, origin)
     while (this.forwarder.round(64) > 0);
     return this.takeSent()
   }
 
-  /** Lets time pass in steps, as the worker's loop does. */
+  /** Advances the clock in steps, like the worker's loop. */
   wait(ms: number, stepMs = 100): Sent[] {
     for (let left = ms; left > 0; left -= stepMs) {
       this.nowMs += Math.min(stepMs, left)
@@ -163,13 +166,13 @@ export class World {
     return this.takeSent()
   }
 
-  /** The interface of a vport, also of one that has gone. */
+  /** Returns the interface name of a current or removed vport. */
   nameOf(vport: number): string {
     for (const { number, name } of this.datapath.ports()) this.#names.set(number, name)
     return this.#names.get(vport) ?? `vport ${vport}`
   }
 
-  /** What left, but for what agents tell each other of flow state. */
+  /** Returns and clears the sent frames, excluding flow state messages. */
   takeSent(): Sent[] {
     return this.datapath.sent
       .splice(0)
@@ -178,7 +181,7 @@ export class World {
   }
 }
 
-/** The key of a frame. */
+/** Returns the flow key of a frame. */
 export function keyOf(frame: Uint8Array, inPort = 0): Uint32Array {
   const key = createKey()
   extractKey(frame, inPort, key)

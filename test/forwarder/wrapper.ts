@@ -1,6 +1,7 @@
-/** A datapath that passes everything on, but for what a test wants different. */
+/** A datapath wrapper for fault injection. */
 import type { Datapath } from '../../datapath/datapath.ts'
 
+/** Returns a datapath that delegates to `inner`, except for the members of `different`. */
 export function wrap(inner: Datapath, different: Partial<Datapath>): Datapath {
   return {
     kind: inner.kind,

@@ -1,6 +1,7 @@
 /**
- * A hostile port sends arbitrary frames at a member of a random group. The member never opens a connection,
- * but it answers as Linux would. No frame may deliver anything to a service that the rules deny.
+ * A property test of security groups. A hostile port sends arbitrary frames to a member of a random group.
+ * The member never opens a connection, but it replies as Linux would. No frame may reach a service that the
+ * rules deny.
  */
 import type { TestFn } from 'ava'
 import { tcpAck, tcpFin, tcpRst, tcpSyn } from '../../packet/tcp.ts'
@@ -9,7 +10,7 @@ import type { World } from '../datapath/net.ts'
 import { seed } from '../effort.ts'
 import fc from '../fast-check.ts'
 import * as build from './frames.ts'
-import { type Rule, Site, type Station, stationAt } from './site.ts'
+import { endpointAt, type Rule, Site, type SiteEndpoint } from './site.ts'
 import { cable, db, gateway, hostile, routed, web } from './suite.ts'
 
 const anyPort = fc.constantFrom(22, 80)
@@ -19,7 +20,7 @@ const anyRule = fc.record({
   action: fc.constantFrom('accept' as const, 'drop' as const),
   protocol: fc.option(anyProtocol),
   port: fc.option(anyPort, { freq: 4 }),
-  /** Only for the address of `db`, which never sends. */
+  /** Uses the address of `db`, which never sends any packets itself. */
   isTrusted: fc.constantFrom(false, false, false, true),
 })
 type GroupRule = typeof anyRule extends fc.Arbitrary<infer T> ? T : never
@@ -28,7 +29,7 @@ const rarely = <T>(...values: T[]) =>
   fc.oneof({ weight: 3, arbitrary: fc.constant(undefined) }, fc.constantFrom(...values))
 
 const anyPacket = fc.record({
-  /** Reverses the ends of the previous packet, as its reply would. */
+  /** Swaps the source and destination of the previous packet, as its reply would. */
   mirrors: fc.constantFrom(false, false, true),
   family: fc.constantFrom('ip' as const, 'ip6' as const),
   src: fc.constantFrom('self', 'self', 'web', 'web', 'db', 'gateway', 'invented'),
@@ -37,9 +38,9 @@ const anyPacket = fc.record({
   ports: fc.tuple(anyPort, anyPort),
   flags: fc.constantFrom(tcpSyn, tcpSyn, tcpSyn | tcpAck, tcpAck, tcpAck | tcpFin, tcpRst, 0),
   tags: rarely([0x8100], [0x88a8], [0x8100, 0x8100], [0x88a8, 0x8100]),
-  cut: fc.constantFrom(undefined, undefined, undefined, undefined, 8, 8, 16, 24),
+  fragmentBytes: fc.constantFrom(undefined, undefined, undefined, undefined, 8, 8, 16, 24),
   headers: rarely(1, 9),
-  /** What a parser would see if it read beyond the IP length. */
+  /** The port that a parser would see if it read beyond the IP length. */
   decoy: rarely(22, 80),
   wrapping: fc.oneof({ weight: 3, arbitrary: fc.constant(undefined) }, rarely('error', 'vxlan')),
 })
@@ -47,7 +48,7 @@ type Packet = typeof anyPacket extends fc.Arbitrary<infer T> ? T : never
 
 const acceptAll: GroupRule = { action: 'accept', protocol: null, port: null, isTrusted: false }
 
-/** A list of exceptions to "accept" fails open where an allow list would fail closed. */
+/** A deny list fails open where an allow list would fail closed. */
 const anyRules = fc
   .tuple(fc.array(anyRule, { minLength: 1, maxLength: 3 }), fc.boolean())
   .map(([rules, isDenyList]) => (isDenyList ? [...rules, acceptAll] : rules))
@@ -67,7 +68,7 @@ function compile({ action, protocol, port, isTrusted }: GroupRule): Rule {
   return Object.keys(condition).length === 0 ? [action] : [action, condition]
 }
 
-/** The oracle. `isTrusted`: the packet has `db` as its source, and comes from a port that may claim that. */
+/** The oracle. `isTrusted` means that the source is `db` and that the ingress port may use that address. */
 function allows(rules: readonly GroupRule[], protocol: number, port: number, isTrusted: boolean) {
   const matches = (rule: GroupRule) =>
     (rule.protocol ?? protocol) === protocol &&
@@ -85,12 +86,18 @@ function mirrored(packet: Packet, previous: Packet | undefined): Packet {
 /** Sends one packet and returns the violation, if there is one. */
 function attack(
   site: Site,
-  from: Station,
+  from: SiteEndpoint,
   rules: readonly GroupRule[],
   packet: Packet,
 ): string | undefined {
-  const { family, ports, flags, tags, cut, headers, decoy, wrapping } = packet
-  const ends: Record<string, Station> = { self: from, web, db, gateway, invented: stationAt(7, 7) }
+  const { family, ports, flags, tags, fragmentBytes, headers, decoy, wrapping } = packet
+  const ends: Record<string, SiteEndpoint> = {
+    self: from,
+    web,
+    db,
+    gateway,
+    invented: endpointAt(7, 7),
+  }
   const [src = '', dst = ''] = [packet.src, packet.dst].map((name) => ends[name]?.[family])
   const header = (protocol: number, from: number, to: number) =>
     protocol === 6
@@ -98,7 +105,7 @@ function attack(
       : build.udp(from, to, new Array(16).fill(0))
   const padding = decoy && header(packet.protocol, ports[0], decoy)
   const plain = build.ip(src, dst, packet.protocol, header(packet.protocol, ...ports), {
-    cut,
+    fragmentBytes,
     headers,
     ...(padding && { padding }),
   })
@@ -108,7 +115,7 @@ function attack(
     vxlan: build.ip(src, dst, 17, build.udp(ports[0], 4789, inner)),
   }
   const payload = wrapping === 'error' || wrapping === 'vxlan' ? payloads[wrapping] : plain
-  // The member's kernel discards what is for another address, and an error carries no payload to a service.
+  // The member's kernel discards packets for other addresses, and an ICMP error delivers no payload.
   if (!site.delivers(from, web, payload, tags) || dst !== web[family] || wrapping === 'error')
     return undefined
   const [protocol, port] = wrapping === 'vxlan' ? [17, 4789] : [packet.protocol, ports[1]]
@@ -120,6 +127,7 @@ function attack(
   return undefined
 }
 
+/** Registers the property test. */
 export function testHostilePort(
   test: TestFn,
   world: () => World,

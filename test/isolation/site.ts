@@ -1,6 +1,6 @@
 /**
- * One host with networks and containers as the driver writes them, over any datapath. Networks 1 to 3 share
- * a router that has an uplink; container N.M has the addresses 10.N.0.M and fd00:N::M.
+ * One host on any datapath, with networks and containers as the driver creates them. Networks 1 to 3 share a
+ * router with an uplink. Container N.M has the addresses 10.N.0.M and fd00:N::M.
  */
 
 import { createEndpoint } from '../../driver/model/endpoint.ts'
@@ -19,7 +19,8 @@ import { ethernet, type Payload } from './frames.ts'
 
 const host = 'h'
 
-export interface Station {
+/** The port and the addresses of a container or host. */
+export interface SiteEndpoint {
   readonly id: string
   readonly network: number
   readonly mac: string
@@ -27,27 +28,30 @@ export interface Station {
   readonly ip6: string
 }
 
-export function stationAt(network: number, number: number): Station {
+/** Returns container `number` of a network. */
+export function endpointAt(network: number, number: number): SiteEndpoint {
   const ip = `10.${network}.0.${number}`
   const mac = number === 1 ? macOfGateway(`${ip}/24`) : macOfEndpoint(`${ip}/24`, '')
   return { id: `c${network}-${number}`, network, mac, ip, ip6: `fd00:${network}::${number}` }
 }
 
 /** The host's end of the uplink. */
-export const outside: Station = {
+export const outside: SiteEndpoint = {
   ...{ id: 'uplink', network: 0, mac: '02:00:00:00:00:01' },
   ...{ ip: '169.254.1.1', ip6: 'fd99::1' },
 }
 
+/** A security group rule. */
 export type Rule = readonly [action: 'accept' | 'drop', condition?: Condition]
 
+/** The options with which a container joins its network. */
 export interface Attachment {
   readonly groups?: readonly string[]
   readonly allowed?: readonly string[]
   readonly sandbox?: string
 }
 
-/** Writes the topology. */
+/** A builder for the topology. */
 export class Plan {
   readonly draft: Draft
 
@@ -56,9 +60,9 @@ export class Plan {
     draft.put('host', { id: host, name: host })
   }
 
-  /** Network 4 has a router of its own. */
+  /** Adds a network. Network 4 has a separate router. */
   network(number: number, options: Record<string, unknown> = {}): void {
-    const gateway = stationAt(number, 1)
+    const gateway = endpointAt(number, 1)
     createNetwork(this.draft, {
       ...{ id: `n${number}`, host: [], hostId: host, newId: () => 'shared' },
       options: readNetworkOptions({
@@ -103,7 +107,7 @@ export class Plan {
     this.#bind(id)
   }
 
-  /** The chain of a group, or with `NAME-out` that of its egress. */
+  /** Adds the ingress chain of a group, or its egress chain if the name is `NAME-out`. */
   group(name: string, ...rules: readonly Rule[]): void {
     this.draft.put('chain', { id: name, name })
     for (const [position, [kind, condition]] of rules.entries())
@@ -117,7 +121,7 @@ export class Plan {
   }
 
   container(
-    { id, network, ip, ip6 }: Station,
+    { id, network, ip, ip6 }: SiteEndpoint,
     { groups = [], allowed, sandbox }: Attachment = {},
   ): void {
     const endpoint = createEndpoint(this.draft, {
@@ -128,8 +132,8 @@ export class Plan {
     this.#bind(id)
   }
 
-  /** A port without source validation, such as a host's network card. */
-  cable({ id, network }: Station): void {
+  /** Adds a port without source validation, such as a host's network card. */
+  cable({ id, network }: SiteEndpoint): void {
     this.draft.put('port', { id, kind: 'bridge', bridge: `n${network}`, adminUp: true })
     this.#bind(id)
   }
@@ -139,10 +143,11 @@ export class Plan {
   }
 }
 
+/** A running topology into which tests inject frames. */
 export class Site {
   readonly store: Store
   readonly forwarder: Forwarder
-  /** Frames that have left by any interface. */
+  /** The number of frames that have left through any interface. */
   deliveries = 0
   readonly #world: World
 
@@ -177,8 +182,8 @@ export class Site {
     await this.store.transact((draft) => write(new Plan(draft)))
   }
 
-  /** The frames that leave after one has entered. */
-  inject(from: Station, frame: Uint8Array): readonly Delivered[] {
+  /** Injects a frame and returns the frames that leave as a result. */
+  inject(from: SiteEndpoint, frame: Uint8Array): readonly Delivered[] {
     this.#world.send(from.id, frame)
     while (this.forwarder.round(64) > 0);
     const delivered = this.#world.take()
@@ -186,22 +191,22 @@ export class Site {
     return delivered
   }
 
-  /** Whether a packet arrives, sent twice so that the second meets the flow of the first. */
+  /** Returns whether a packet is delivered. It is sent twice, so that the installed flow is tested too. */
   delivers(
-    from: Station,
-    to: Station,
+    from: SiteEndpoint,
+    to: SiteEndpoint,
     payload: Payload,
     tags: readonly number[] = [],
     mac = from.mac,
   ): boolean {
-    const next = from.network === to.network ? to : stationAt(from.network, 1)
+    const next = from.network === to.network ? to : endpointAt(from.network, 1)
     const frame = ethernet(mac, next.mac, payload, tags)
     return [frame, frame]
       .flatMap((one) => this.inject(from, one))
       .some(({ name }) => name === to.id)
   }
 
-  /** The codes of the reasons for which packets were dropped. */
+  /** The codes of the drop reasons so far. */
   get drops(): readonly string[] {
     return Object.keys(this.forwarder.status().dropsByCode)
   }

@@ -1,4 +1,7 @@
-/** What a container with raw sockets must not achieve, and what must keep working. */
+/**
+ * The isolation suite: the traffic that must be blocked from a container with raw sockets, and the traffic
+ * that must pass.
+ */
 import type { TestFn } from 'ava'
 import { changeMac } from '../../driver/model/endpoint.ts'
 import { formatIpv6, parseMac } from '../../packet/address.ts'
@@ -7,12 +10,14 @@ import { tcpAck, tcpSyn } from '../../packet/tcp.ts'
 import type { World } from '../datapath/net.ts'
 import * as build from './frames.ts'
 import { ip, tcp, udp } from './frames.ts'
-import { outside, type Plan, type Rule, Site, type Station, stationAt } from './site.ts'
+import { endpointAt, outside, type Plan, type Rule, Site, type SiteEndpoint } from './site.ts'
 
+/** The endpoints of network 1. */
 export const [gateway, web, db, hostile, cable] = [1, 20, 30, 10, 99].map((number) =>
-  stationAt(1, number),
-) as [Station, Station, Station, Station, Station]
-export const [routed, unrelated] = [stationAt(2, 10), stationAt(4, 20)]
+  endpointAt(1, number),
+) as [SiteEndpoint, SiteEndpoint, SiteEndpoint, SiteEndpoint, SiteEndpoint]
+/** An endpoint on another network of the same router, and an endpoint behind a different router. */
+export const [routed, unrelated] = [endpointAt(2, 10), endpointAt(4, 20)]
 /** The interfaces that a world needs. */
 export const interfaces = [web, db, hostile, cable, routed, unrelated, outside].map(({ id }) => id)
 
@@ -20,10 +25,11 @@ const families = ['ip', 'ip6'] as const
 const port = (first: number) => ({ dstPorts: { is: { first, last: first } } })
 const only80: Rule = ['accept', port(80)]
 const allBut80: readonly Rule[] = [['drop', port(80)], ['accept']]
-const linkLocal = ({ mac }: Station) => formatIpv6(linkLocalOf(parseMac(mac) ?? 0))
+const linkLocal = ({ mac }: SiteEndpoint) => formatIpv6(linkLocalOf(parseMac(mac) ?? 0))
 
 type Open = (write: (plan: Plan) => void) => Promise<Site>
 
+/** Registers the suite for the datapath that `world` provides. */
 export function testIsolation(test: TestFn, world: () => World, name = ''): void {
   const open: Open = (write) =>
     Site.open((plan) => {
@@ -46,7 +52,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
       for (const one of [db, hostile, routed]) plan.container(one)
     })
     for (const at of families) {
-      const sends = (from: Station, as: Station) =>
+      const sends = (from: SiteEndpoint, as: SiteEndpoint) =>
         site.delivers(from, db, ip(as[at], db[at], 17, udp(5, 9)))
       t.deepEqual([sends(hostile, hostile), sends(routed, routed)], [true, true])
       for (const victim of [web, gateway, routed, unrelated])
@@ -74,7 +80,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
         plan.container(web, { groups: ['web'] })
         plan.container(hostile, { groups })
       })
-      const arp = (as: Station, hardware = 1) =>
+      const arp = (as: SiteEndpoint, hardware = 1) =>
         build.arpReply(hostile.mac, as.ip, web.mac, web.ip, hardware)
       const advertisement = (target: string) =>
         build.neighborAdvertisement(linkLocal(hostile), web.ip6, target, hostile.mac)
@@ -94,7 +100,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
       t.false(site.delivers(hostile, web, arp(gateway), [0x88a8]))
     })
 
-  test('the uplink does not translate an invented source', async (t) => {
+  test('the uplink does not translate a spoofed source', async (t) => {
     const site = await open((plan) => plan.container(hostile))
     const leaves = (src: string, dst: string) =>
       site.delivers(hostile, outside, ip(src, dst, 17, udp(5, 9)))
@@ -105,7 +111,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
     )
   })
 
-  test('a container cannot reserve the MAC address of the next one', async (t) => {
+  test('a container cannot reserve the MAC address of the next container', async (t) => {
     const site = await open((plan) => plan.container(hostile))
     await site.change(({ draft }) => changeMac(draft, hostile.id, hostile.mac, web.mac))
     await t.notThrowsAsync(site.change((plan) => plan.container(web)))
@@ -115,7 +121,7 @@ function testSources(test: TestFn['serial'], open: Open): void {
 function testExceptions(test: TestFn['serial'], open: Open): void {
   const [virtualIp, virtualMac] = ['10.1.0.50', '00:00:5e:00:01:33']
 
-  test('keepalived, a nested machine and a VPN gateway need no option', async (t) => {
+  test('keepalived, a nested VM and a VPN gateway need no option', async (t) => {
     const site = await open((plan) => {
       for (const one of [db, hostile]) plan.container(one)
       const route = { id: 'vpn', router: 'shared', src: '0.0.0.0/0', dst: '10.8.0.0/24', weight: 1 }
@@ -158,7 +164,7 @@ function testExceptions(test: TestFn['serial'], open: Open): void {
     t.true(site.delivers(hostile, db, build.routerAdvertisement(linkLocal(hostile), db.ip6)))
   })
 
-  test('a DHCP server in a container serves all clients but those of the topology', async (t) => {
+  test('a DHCP server in a container serves only clients that the topology does not serve', async (t) => {
     const site = await open((plan) => [db, hostile].map((one) => plan.container(one)))
     const offers = () =>
       [db.mac, virtualMac].map((mac) =>
@@ -201,7 +207,7 @@ function testFilters(test: TestFn['serial'], open: Open): void {
         }
   })
 
-  test('tags of VLAN 0 do not hide a packet from rules', async (t) => {
+  test('VLAN 0 tags do not hide a packet from rules', async (t) => {
     const site = await withRules(allBut80, allBut80)
     for (const [from, to] of [
       [cable, web],
@@ -215,7 +221,7 @@ function testFilters(test: TestFn['serial'], open: Open): void {
     }
   })
 
-  test('a fragment that splits the transport header does not pass a rule about ports', async (t) => {
+  test('a fragment that splits the transport header does not pass a port rule', async (t) => {
     const site = await withRules(allBut80)
     const sends = (at: 'ip' | 'ip6', dstPort: number, options: build.IpOptions) =>
       site.delivers(
@@ -224,12 +230,15 @@ function testFilters(test: TestFn['serial'], open: Open): void {
         ip(cable[at], web[at], 6, [...tcp(5, dstPort, tcpSyn), 0, 0, 0, 0], options),
       )
     for (const at of families)
-      t.deepEqual([sends(at, 81, { cut: 24 }), sends(at, 80, { cut: 8 })], [true, false])
-    t.false(sends('ip6', 80, { cut: 8, headers: 1 }))
-    t.false(sends('ip6', 80, { cut: 8, headers: 1, padding: tcp(5, 81, tcpSyn) }))
+      t.deepEqual(
+        [sends(at, 81, { fragmentBytes: 24 }), sends(at, 80, { fragmentBytes: 8 })],
+        [true, false],
+      )
+    t.false(sends('ip6', 80, { fragmentBytes: 8, headers: 1 }))
+    t.false(sends('ip6', 80, { fragmentBytes: 8, headers: 1, padding: tcp(5, 81, tcpSyn) }))
   })
 
-  test('a connection from before a group is closed, although the server sends first', async (t) => {
+  test('a connection that predates a group is blocked, even if the server sends first', async (t) => {
     const site = await withRules([])
     for (const flags of [tcpAck, tcpSyn | tcpAck]) {
       t.true(site.delivers(web, hostile, ip(web.ip, hostile.ip, 6, tcp(22, 5000 + flags, flags))))
@@ -252,7 +261,7 @@ function testNetworks(test: TestFn['serial'], open: Open): void {
   for (const allowed of [undefined, ['any']]) {
     const variant = allowed ? ', also without source validation' : ''
 
-    test(`nothing from an internal network takes the uplink${variant}`, async (t) => {
+    test(`traffic from an internal network never uses the uplink${variant}`, async (t) => {
       const site = await open((plan) => {
         plan.network(2, { 'com.docker.network.internal': true })
         plan.container(routed, allowed && { allowed })
@@ -267,16 +276,16 @@ function testNetworks(test: TestFn['serial'], open: Open): void {
     })
 
     test(`the gateway does not relay around enable_icc=false${variant}`, async (t) => {
-      const peer = { ...stationAt(2, 30), id: db.id }
+      const peer = { ...endpointAt(2, 30), id: db.id }
       const site = await open((plan) => {
         plan.network(2, { 'com.docker.network.bridge.enable_icc': 'false' })
         plan.container(routed, allowed && { allowed })
         for (const one of [peer, hostile]) plan.container(one)
       })
-      const byGateway = { ...peer, mac: stationAt(2, 1).mac }
+      const byGateway = { ...peer, mac: endpointAt(2, 1).mac }
       for (const at of families) {
         t.true(site.delivers(hostile, peer, ip(hostile[at], peer[at], 17, udp(5, 9))))
-        for (const { [at]: src } of [routed, stationAt(2, 1), stationAt(7, 7)])
+        for (const { [at]: src } of [routed, endpointAt(2, 1), endpointAt(7, 7)])
           t.false(site.delivers(routed, byGateway, ip(src, peer[at], 17, udp(5, 9))), src)
       }
     })

@@ -1,3 +1,4 @@
+/** Sharing of action lists between flows. */
 import test from 'ava'
 import type { Action } from '../../packet/action.ts'
 import { ActionLists } from '../../simulator/walk/action-lists.ts'
@@ -5,13 +6,13 @@ import { ActionLists } from '../../simulator/walk/action-lists.ts'
 const outputTo = (port: number): Action => ({ kind: 'output', port })
 const toAddress = (address: number): Action => ({ kind: 'setIpDst', address })
 
-test('flows that do the same by one port share a list', (t) => {
+test('flows with the same actions and output port share a list', (t) => {
   const lists = new ActionLists()
   const first = lists.listOf([toAddress(7), outputTo(3)], 2)
   t.is(lists.listOf([toAddress(7), outputTo(3), outputTo(4)], 2), first)
 })
 
-test('what does something else has a list of its own, and the one before stays as it is', (t) => {
+test('different actions get a separate list, and the earlier list is unchanged', (t) => {
   const lists = new ActionLists()
   const scratch = [toAddress(7), outputTo(3)]
   const first = lists.listOf(scratch, 2)
@@ -25,7 +26,7 @@ test('what does something else has a list of its own, and the one before stays a
   ])
 })
 
-test('a list that ends with no output, or by a vport of a high number, is right as well', (t) => {
+test('a list without an output, or with a high vport number, is correct too', (t) => {
   const lists = new ActionLists()
   t.deepEqual(lists.listOf([], 0), [])
   t.deepEqual(lists.listOf([outputTo(1), toAddress(1)], 2), [outputTo(1), toAddress(1)])

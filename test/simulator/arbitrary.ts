@@ -1,19 +1,22 @@
-/** Random packets out of a small universe of addresses, so that they meet what is there. */
+/** Random packets. The address space is small, so that the packets match the objects of a random topology. */
 
 import { createKey, type FlowKey, writeField } from '../../packet/flow-key.ts'
 import fc from '../fast-check.ts'
 
+/** The MAC addresses of the endpoints. */
 export const hostMacs = [1, 2, 3, 4, 5].map((n) => 0x0200_0000_0000 + n)
+/** The MAC addresses of the router ports. */
 export const routerMacs = [0xf0, 0xf1, 0xf2, 0xf3, 0xf4, 0xf5].map((n) => 0x0200_0000_0000 + n)
+/** The IPv4 subnets. */
 export const subnets = [
   0x0a01_0000, 0x0a02_0000, 0x0a03_0000, 0x0a04_0000, 0x0a05_0000, 0x0a06_0000,
 ]
-/** An address of subnet `s`: 1 is the router's. */
+/** Returns address `n` of subnet `s`. The router has address 1. */
 export function address(s: number, n: number): number {
   return (subnets[s] ?? 0) + n
 }
 
-/** The same address in IPv6: `fd00:<s>::<n>`, as text and as four words. */
+/** Returns the corresponding IPv6 address, `fd00:<s>::<n>`. */
 export function address6(s: number, n: number): string {
   return `fd00:${s}::${n}`
 }
@@ -21,6 +24,7 @@ function words6(s: number, n: number): readonly number[] {
   return [0xfd00_0000 + s, 0, 0, n]
 }
 
+/** A random subnet index. */
 export const subnet = fc.nat({ max: subnets.length - 1 })
 const someAddress = fc.oneof(
   {
@@ -35,7 +39,7 @@ const someWords6 = fc.oneof(
     weight: 8,
     arbitrary: fc.tuple(subnet, fc.constantFrom(1, 2, 3, 4, 255)).map(([s, n]) => words6(s, n)),
   },
-  // Out there, link-local of a host and of a router, a group, loopback, nobody.
+  // External, link-local (host and router), multicast, loopback and unspecified addresses.
   {
     weight: 3,
     arbitrary: fc.constantFrom<readonly number[]>(
@@ -50,18 +54,19 @@ const someWords6 = fc.oneof(
     ),
   },
 )
+/** A random endpoint MAC address. */
 export const hostMac = fc.constantFrom(...hostMacs)
 const someMac = fc.oneof(
   { weight: 5, arbitrary: hostMac },
   { weight: 5, arbitrary: fc.constantFrom(...routerMacs) },
-  // All, a group, spanning trees.
+  // Broadcast, multicast and spanning tree addresses.
   {
     weight: 2,
     arbitrary: fc.constantFrom(0xffff_ffff_ffff, 0x3333_0000_0001, 0x0180_c200_0000),
   },
 )
 
-/** The key of a packet, in the shape that `extractKey` gives; `inPort` is left 0. */
+/** A random flow key in the form that `extractKey` produces, with `inPort` 0. */
 export const packetKey: fc.Arbitrary<FlowKey> = fc
   .record({
     kind: fc.constantFrom('ip', 'ip', 'ip', 'ip6', 'ip6', 'arp', 'arp', 'other'),
@@ -73,7 +78,7 @@ export const packetKey: fc.Arbitrary<FlowKey> = fc
     ttl: fc.constantFrom(0, 1, 2, 64, 64),
     frag: fc.constantFrom(0, 0, 0, 0, 1, 2),
     protocol: fc.constantFrom(1, 1, 6, 17, 47),
-    // The last: a DHCP client's.
+    // The last pair is that of a DHCP client.
     ports: fc.constantFrom(
       8,
       0,
@@ -92,7 +97,7 @@ export const packetKey: fc.Arbitrary<FlowKey> = fc
     a6: someWords6,
     b6: someWords6,
     protocol6: fc.constantFrom(58, 58, 58, 6, 17, 47),
-    // Echo, its answer, errors, and neighbour discovery.
+    // Echo request, echo reply, errors and neighbour discovery.
     type6: fc.constantFrom(128, 128, 129, 1, 2, 133, 134, 135, 135, 136, 136),
     hopLimit: fc.constantFrom(0, 1, 2, 64, 255, 255),
   })

@@ -1,7 +1,7 @@
 /**
- * Balanced connections on random traffic, while members come, go and fall ill: an answer finds its
- * client under the VIP's address, and no two connections look alike to a member. A failure prints
- * its seed: SEED=<seed> runs it again.
+ * Load balancing of random traffic while members are added, removed and marked unhealthy. Each reply reaches
+ * its client from the VIP, and no two connections have the same tuple at a member. A failure prints its seed;
+ * rerun it with SEED=<seed>.
  */
 import test, { type ExecutionContext } from 'ava'
 import { formatIp } from '../../packet/address.ts'
@@ -11,22 +11,22 @@ import fc from '../fast-check.ts'
 import { host, keyOf, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 
-/** Two networks of four hosts on one router, whose balancer has two VIPs before one pool. */
+/** Builds a router with two networks of four hosts each, and a balancer with two VIPs for one pool. */
 function balancedWorld(port = 53): World {
   const world = new World()
   world.put(put('router', { id: 'r', adminUp: true }))
   for (const net of [0, 1]) {
-    const [near, far] = [`b${net}-r`, `r-b${net}`]
+    const [bridgePort, routerPort] = [`b${net}-r`, `r-b${net}`]
     const onBridge = { kind: 'bridge', bridge: `b${net}`, adminUp: true } as const
     world.put(
       put('bridge', { id: `b${net}`, adminUp: true }),
-      put('port', { ...onBridge, id: near, peer: far }),
+      put('port', { ...onBridge, id: bridgePort, peer: routerPort }),
       put('port', {
-        id: far,
+        id: routerPort,
         kind: 'router',
         router: 'r',
         adminUp: true,
-        peer: near,
+        peer: bridgePort,
         mac: `02:00:00:00:00:f${net}`,
         addresses: [`10.${net}.0.1/24`],
       }),
@@ -69,9 +69,9 @@ function addressOf(net: number, n: number): number {
   return 0x0a00_0002 + (net << 16) + n
 }
 
-function setMember(world: World, { n, weight, isUp, isWell }: Change, port = 80): void {
+function setMember(world: World, { n, weight, isUp, isHealthy }: Change, port = 80): void {
   const place = { pool: 'pool', address: formatIp(addressOf(1, n)), port }
-  const status = isWell ? 'active' : 'inactive'
+  const status = isHealthy ? 'active' : 'inactive'
   world.put(put('poolMember', { id: `m${n}`, ...place, weight, adminUp: isUp, status }))
 }
 
@@ -79,7 +79,7 @@ interface Change {
   readonly n: number
   readonly weight: number
   readonly isUp: boolean
-  readonly isWell: boolean
+  readonly isHealthy: boolean
 }
 
 interface Sent {
@@ -94,7 +94,7 @@ const change: fc.Arbitrary<Change> = fc.record({
   n: fc.nat({ max: 3 }),
   weight: fc.constantFrom(0, 1, 3),
   isUp: fc.constantFrom(true, true, false),
-  isWell: fc.constantFrom(true, true, false),
+  isHealthy: fc.constantFrom(true, true, false),
 })
 
 const sent: fc.Arbitrary<Sent> = fc.record({
@@ -129,38 +129,39 @@ function swapped([protocol = 0, src = 0, srcPort = 0, dst = 0, dstPort = 0]: rea
   return [protocol, dst, dstPort, src, srcPort]
 }
 
-/** A promise was broken. */
+/** A violated invariant. */
 class BrokenError extends Error {
   override readonly name = 'BrokenError'
   readonly code = 'BROKEN'
 }
 
-/** Sends one packet there and its answer back; tells the member that has the connection. */
+/** Sends a request and its reply. Returns the member that has the connection. */
 function exchange(world: World, one: Sent, owners: Map<string, string>, served = 80): string {
   const macs = [hostMac(one.net, one.from), 0x0200_0000_00f0 + one.net] as const
-  const asked = [one.protocol, addressOf(one.net, one.from), one.port, vips[one.vip] ?? 0, 53]
-  const [left] = world.send(`if${one.net}${one.from}`, frameOf(packet(macs, asked)))
+  const request = [one.protocol, addressOf(one.net, one.from), one.port, vips[one.vip] ?? 0, 53]
+  const [left] = world.send(`if${one.net}${one.from}`, frameOf(packet(macs, request)))
   if (left === undefined) return 'none'
   const seen = keyOf(left.frame)
-  // Refused, by a reset or an ICMP error.
-  if (readField(seen, 'ipDst') === asked[1] && !left.interface.startsWith('if1')) return 'refused'
-  if (readField(seen, 'ethSrc') !== 0x0200_0000_00f1) throw new BrokenError('not by the router')
+  // The request was rejected with a reset or an ICMP error.
+  if (readField(seen, 'ipDst') === request[1] && !left.interface.startsWith('if1')) return 'refused'
+  if (readField(seen, 'ethSrc') !== 0x0200_0000_00f1)
+    throw new BrokenError('the packet bypassed the router')
   if (readField(seen, 'tpDst') !== served) return 'refused'
   const source = readField(seen, 'ipSrc')
   if (source >>> 16 === 0x0a01 && source !== 0x0a01_0001)
-    throw new BrokenError('the answer would go past the router')
+    throw new BrokenError('the reply would bypass the router')
   const owner = owners.get(tupleOf(seen).join())
-  if (owner !== undefined && owner !== asked.join())
-    throw new BrokenError(`${owner} and ${asked} look alike to ${left.interface}`)
-  // A connection that was balanced anew has left its old tuple to others.
-  for (const [tuple, one] of owners) if (one === asked.join()) owners.delete(tuple)
-  owners.set(tupleOf(seen).join(), asked.join())
+  if (owner !== undefined && owner !== request.join())
+    throw new BrokenError(`${owner} and ${request} have the same tuple at ${left.interface}`)
+  // A rebalanced connection releases its old tuple.
+  for (const [tuple, one] of owners) if (one === request.join()) owners.delete(tuple)
+  owners.set(tupleOf(seen).join(), request.join())
   const memberMac = readField(seen, 'ethDst')
-  const answer = packet([memberMac, 0x0200_0000_00f1], swapped(tupleOf(seen)))
-  const [back] = world.send(left.interface, frameOf(answer))
-  const came = back && tupleOf(keyOf(back.frame)).join()
-  if (back?.interface !== `if${one.net}${one.from}` || came !== swapped(asked).join())
-    throw new BrokenError(`${came} out of ${back?.interface} is no answer to ${asked}`)
+  const reply = packet([memberMac, 0x0200_0000_00f1], swapped(tupleOf(seen)))
+  const [back] = world.send(left.interface, frameOf(reply))
+  const received = back && tupleOf(keyOf(back.frame)).join()
+  if (back?.interface !== `if${one.net}${one.from}` || received !== swapped(request).join())
+    throw new BrokenError(`${received} from ${back?.interface} is not a reply to ${request}`)
   return left.interface
 }
 
@@ -172,11 +173,11 @@ for (const [what, vipPort, memberPort] of [
   ['one port', 53, 80],
   ['all ports', 0, 0],
 ] as const)
-  test(`of ${what}: there and back is where it was, and no two connections look alike to a member`, (t) => {
+  test(`replies are translated back, and tuples are unique at each member: ${what}`, (t) => {
     t.true(isOften(balanceRandomly(t, vipPort, memberPort), 500))
   })
 
-/** Random traffic while members change; how many packets were balanced. */
+/** Sends random traffic while members change. Returns the number of balanced packets. */
 function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: number): number {
   let balanced = 0
   const property = fc.property(
@@ -190,7 +191,7 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
       const connections = new Map<string, string>()
       const owners = new Map<string, string>()
       for (const n of [0, 1]) {
-        const first = { n, weight: 1, isUp: true, isWell: true }
+        const first = { n, weight: 1, isUp: true, isHealthy: true }
         members.set(n, first)
         setMember(world, first, memberPort)
       }
@@ -200,20 +201,20 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
           setMember(world, one, memberPort)
           continue
         }
-        const went = exchange(world, one, owners, memberPort === 0 ? 53 : memberPort)
-        if (went === 'none') throw new BrokenError('no answer at all')
-        if (went === 'refused') {
-          if ([...members.values()].some((m) => m.isUp && m.isWell && m.weight > 0))
-            throw new BrokenError('refused though a member could have it')
+        const outcome = exchange(world, one, owners, memberPort === 0 ? 53 : memberPort)
+        if (outcome === 'none') throw new BrokenError('there was no reply')
+        if (outcome === 'refused') {
+          if ([...members.values()].some((m) => m.isUp && m.isHealthy && m.weight > 0))
+            throw new BrokenError('the packet was rejected although a member was available')
           continue
         }
         balanced++
         checkMember(
           one,
-          members.get(Number(went.slice(-1))),
-          connections.get(JSON.stringify(one)) === went,
+          members.get(Number(outcome.slice(-1))),
+          connections.get(JSON.stringify(one)) === outcome,
         )
-        connections.set(JSON.stringify(one), went)
+        connections.set(JSON.stringify(one), outcome)
       }
     },
   )
@@ -225,9 +226,9 @@ function balanceRandomly(t: ExecutionContext, vipPort: number, memberPort: numbe
   return balanced
 }
 
-test('a drop rests on what chose the member', (t) => {
+test('a drop flow depends on the objects that selected the member', (t) => {
   const world = balancedWorld()
-  const first = { n: 0, weight: 1, isUp: true, isWell: true }
+  const first = { n: 0, weight: 1, isUp: true, isHealthy: true }
   setMember(world, first)
   const port = world.topology.get('port', 'p10')
   if (port === undefined) throw new BrokenError('no port')
@@ -243,21 +244,22 @@ test('a drop rests on what chose the member', (t) => {
     world.remove('poolMember', 'm1')
     t.is(exchange(world, one, new Map()), 'none')
     t.is(dropped(), 1)
-    // Only the new member takes connections, but that is not why the flow goes.
-    setMember(world, { n: 1, weight: 0, isUp: true, isWell: true })
+    // Only the new member accepts connections, but this change is not what invalidates the flow.
+    setMember(world, { n: 1, weight: 0, isUp: true, isHealthy: true })
     t.is(exchange(world, one, new Map()), 'none')
-    setMember(world, { n: 1, weight: 1, isUp: true, isWell: true })
+    setMember(world, { n: 1, weight: 1, isUp: true, isHealthy: true })
     t.is(dropped(), 0)
     setMember(world, { ...first, weight: 0 })
     t.is(exchange(world, one, new Map()), 'if11')
   }
 })
 
-/** What a member must be for a packet to have gone to it. */
+/** Checks that a member was eligible for the packet that it received. */
 function checkMember({ vip }: Sent, member: Change | undefined, isKnown: boolean): void {
-  if (member?.isWell !== true) throw new BrokenError('it went to a member that is ill')
+  if (member?.isHealthy !== true) throw new BrokenError('the packet went to an unhealthy member')
   const isSticky = vip === 1
   if (!member.isUp && (isSticky || !isKnown))
-    throw new BrokenError('it went to a member that is down')
-  if (member.weight === 0 && !isKnown) throw new BrokenError('it went to a member without weight')
+    throw new BrokenError('the packet went to a member that is down')
+  if (member.weight === 0 && !isKnown)
+    throw new BrokenError('the packet went to a member with weight 0')
 }

@@ -1,4 +1,4 @@
-/** Whom connections go to: shares by weight, and what a change of the members moves. */
+/** Member selection: distribution by weight, and stability when the members change. */
 import test from 'ava'
 import {
   hashOf,
@@ -38,7 +38,7 @@ const connections = Array.from({ length: 8000 }, (_, n) =>
   hashOf(0x1400_0002 + (n >> 6), 0x1400_0009, ((80 << 16) | (32_768 + n * 2)) >>> 0),
 )
 
-test('members win connections in proportion to their weights', (t) => {
+test('members get connections in proportion to their weights', (t) => {
   const weights = [1, 1, 2, 4, 0]
   const vip = vipOf(weights.map((weight, n) => member(n, weight)))
   const counts = new Map<string | undefined, number>()
@@ -52,7 +52,7 @@ test('members win connections in proportion to their weights', (t) => {
   }
 })
 
-test('a member that goes moves its own connections, one that comes takes only what it wins', (t) => {
+test("removing or adding a member moves only that member's connections", (t) => {
   const property = fc.property(
     fc.array(fc.nat({ max: 9 }), { minLength: 1, maxLength: 8 }),
     fc.nat({ max: 7 }),
@@ -72,7 +72,7 @@ test('a member that goes moves its own connections, one that comes takes only wh
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
 })
 
-test('the order of members does not matter, and nobody wins when no weight is above 0', (t) => {
+test('member order does not matter, and no member is chosen if all weights are 0', (t) => {
   const members = [member(0, 3), member(1, 1), member(2, 7)]
   const [one, other] = [vipOf(members), vipOf([...members].reverse())]
   for (const hash of connections.slice(0, 200)) t.is(one.choose(hash)?.id, other.choose(hash)?.id)
@@ -80,7 +80,7 @@ test('the order of members does not matter, and nobody wins when no weight is ab
   t.is(vipOf([]).choose(7), undefined)
 })
 
-test('clients of a sticky VIP are remembered over changes, in bounds, until they are idle', (t) => {
+test('sticky clients survive changes, are bounded in number, and expire when idle', (t) => {
   const first = vipOf([member(0, 1)])
   for (let client = 0; client < limits.clients + 5; client++) first.stick(client, 'member-0', 1000)
   t.is(first.clients, limits.clients)
@@ -95,13 +95,13 @@ test('clients of a sticky VIP are remembered over changes, in bounds, until they
   t.is(next.clients, 0)
 })
 
-test('as many leading bits as are told match no address of a set but the asked one', (t) => {
+test('the returned prefix length separates an address from all other addresses of a set', (t) => {
   const address = fc.oneof(fc.nat({ max: 0xffff_ffff }), fc.nat({ max: 20 }))
-  const property = fc.property(fc.array(address, { maxLength: 12 }), address, (all, asked) => {
-    const bits = new Distinguisher(all).bitsFor(asked)
+  const property = fc.property(fc.array(address, { maxLength: 12 }), address, (all, target) => {
+    const bits = new Distinguisher(all).bitsFor(target)
     const mask = bits === 0 ? 0 : (0xffff_ffff << (32 - bits)) >>> 0
-    if (all.includes(asked)) return bits === 32
-    return !all.some((one) => (one & mask) >>> 0 === (asked & mask) >>> 0)
+    if (all.includes(target)) return bits === 32
+    return !all.some((one) => (one & mask) >>> 0 === (target & mask) >>> 0)
   })
   const found = fc.check(property, { numRuns: scaled(500) })
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)

@@ -1,4 +1,4 @@
-/** Chains, long and short, against a look at every rule. SEED=<seed> runs a failure again. */
+/** Long and short chains, compared with a linear scan of their rules. Rerun a failure with SEED=<seed>. */
 import test from 'ava'
 import { contains, parseCidr, parseIp } from '../../packet/address.ts'
 import { addressOf6, contains6, parseCidr6 } from '../../packet/address6.ts'
@@ -10,11 +10,11 @@ import { isOften, scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { packetKey } from './arbitrary.ts'
-import { condition } from './happening/policy.ts'
+import { condition } from './event/policy.ts'
 
 const groups = { ag0: ['10.1.0.2', '10.2.0.3'], ag1: ['10.1.0.2', '10.3.0.4', '20.1.1.1'] }
 
-/** What the naive model knows; the rest of a random condition is left out. */
+/** The fields that the reference model supports. Other fields are removed from random conditions. */
 const known = [
   'vlan',
   'ethType',
@@ -80,7 +80,7 @@ function valueHolds(one: Condition, name: Known, key: FlowKey): boolean {
   }
 }
 
-/** Whether the address at word `at` is of the network, and of its family. */
+/** Returns whether the address at word `at` is in the subnet and has its address family. */
 function isIn(text: string | undefined, key: FlowKey, at: number): boolean {
   const type = readField(key, 'ethType')
   const [cidr, cidr6] = [parseCidr(text ?? ''), parseCidr6(text ?? '')]
@@ -133,7 +133,7 @@ const knownCondition = condition.map((one) =>
   ),
 )
 const somePort = fc.constantFrom(0, 8, 0x35, 0x50, 0x1000, 0x2000)
-/** What an index can be made of; all rules of a long chain but a few have the same of them. */
+/** The fields that a chain can be indexed by. Almost all rules of a long chain use the same fields. */
 const indexable = {
   dstPorts: somePort.map((first) => ({ dstPorts: { is: { first, last: first + 1 } } })),
   src: fc
@@ -147,7 +147,7 @@ const indexable = {
 
 function longChain(one: fc.Arbitrary<Condition>): fc.Arbitrary<Condition[]> {
   const rest = knownCondition.map(
-    ({ invert: _invert, src: _src, srcGroup: _group, ...kept }) => kept,
+    ({ invert: _invert, src: _src, srcGroup: _group, ...remaining }) => remaining,
   )
   const rule = fc.tuple(rest, one).map(([some, own]) => ({ ...some, ...own }))
   const any = fc.oneof({ weight: 9, arbitrary: rule }, { weight: 1, arbitrary: knownCondition })
@@ -161,7 +161,7 @@ const chains = fc.oneof(
   longChain(indexable.dst),
 )
 
-test('the first rule that fits decides, in a chain of any length', (t) => {
+test('the first matching rule decides, in a chain of any length', (t) => {
   let dropped = 0
   let indexed = 0
   const property = fc.property(
@@ -192,6 +192,6 @@ test('the first rule that fits decides, in a chain of any length', (t) => {
   t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample)}`)
   t.true(
     isOften(dropped, 500) && isOften(indexed, 30),
-    `${dropped} packets met a rule, ${indexed} indexes`,
+    `${dropped} packets matched a rule, ${indexed} indexes`,
   )
 })

@@ -1,10 +1,10 @@
-/** Every field of a condition: what meets it, what does not, and the same inverted. */
+/** Every condition field, with a matching and a non-matching packet, both plain and inverted. */
 import test, { type ExecutionContext } from 'ava'
 import { conditionSchema } from '../../topology/schema/policy.ts'
 import { World } from '../forwarder/world.ts'
 import { runLine } from './script/script.ts'
 
-/** A router's outbound chain `c` knows all but VLANs and the rest of Ethernet, for which `v` is there. */
+/** The router's outbound chain `c` tests most fields. The port chain `v` tests VLAN and other Ethernet fields. */
 const topology = `
 bridge red
 bridge blue
@@ -35,7 +35,7 @@ rule nat in first at 1 staticDnat:10.9.0.2 dst=10.9.0.9/32`
 const out = 'eth-a udp 10.1.0.2:1000 > 10.9.0.2:53'
 const fromBlue = 'eth-d udp 10.2.0.2:1000 > 10.9.0.2:53'
 const toBlue = 'eth-a udp 10.1.0.2:1000 > 10.2.0.2:53'
-const answer = 'eth-up udp 10.9.0.2:53 > 10.1.0.2:1000'
+const reply = 'eth-up udp 10.9.0.2:53 > 10.1.0.2:1000'
 const error = 'eth-up icmp 10.9.0.2 > 10.1.0.2 type=3'
 const toB = 'eth-a eth :0a > :0b ethtype=0x88cc'
 const ip = 'eth-a key eth(src=02:00:00:00:00:0a,dst=02:00:00:00:00:0b),eth_type(0x0800)'
@@ -48,9 +48,9 @@ interface Case {
   readonly meets: string
   readonly fails: string
   readonly chain?: 'c' | 'v'
-  /** Lines that come before the rule. */
+  /** Script lines that run before the rule is added. */
   readonly before?: readonly string[]
-  /** The field inverted, where that is not by `!`; undefined where it cannot be. */
+  /** The inverted condition, if `!` does not invert it. Undefined if the field cannot be inverted. */
   readonly opposite?: string | undefined
 }
 
@@ -81,7 +81,7 @@ const cases: readonly Case[] = [
   { field: 'vlan', value: '5', meets: `${toB} vlan=5`, fails: `${toB} vlan=6`, chain: 'v' },
   { field: 'vlan', value: 'none', meets: toB, fails: `${toB} vlan=6`, chain: 'v' },
   { field: 'tos', value: '184', meets: tos(184), fails: tos(0), chain: 'v' },
-  // A frame that is not IP has no such field.
+  // A non-IP frame has no such field.
   { field: 'tos', value: '0', meets: tos(0), fails: toB, chain: 'v' },
   { field: 'protocol', value: '17', meets: out, fails: out.replace('udp', 'tcp') },
   { field: 'src', value: '10.1.0.0/24', meets: out, fails: fromBlue },
@@ -90,7 +90,7 @@ const cases: readonly Case[] = [
   { field: 'dstGroup', value: 'far', meets: out, fails: toBlue },
   { field: 'srcPorts', value: '999-1000', meets: out, fails: out.replace('1000', '1001') },
   { field: 'dstPorts', value: '53', meets: out, fails: out.replace(':53', ':54') },
-  // A later fragment has no ports, and a rule that asks for some is not about it.
+  // A later fragment has no ports, so a rule with a port condition does not apply to it.
   {
     field: 'fragments',
     value: 'header',
@@ -115,7 +115,7 @@ const cases: readonly Case[] = [
   {
     field: 'flow',
     value: 'return',
-    meets: answer,
+    meets: reply,
     fails: out.replace('1000', '1001'),
     before: ['rule track in c at 0 continue flow=forward', `send ${out}`],
   },
@@ -140,7 +140,7 @@ const cases: readonly Case[] = [
   },
 ]
 
-/** Whether a rule that drops what it acts on lets a packet pass. */
+/** Returns whether a packet passes a drop rule with the given condition. */
 function passes({ chain = 'c', before = [] }: Case, condition: string, packet: string): boolean {
   const world = new World()
   const lines = [...topology.trim().split('\n'), ...before]
@@ -159,7 +159,7 @@ for (const one of cases) {
   const opposite = 'opposite' in one ? one.opposite : `!${value}`
   test(`${field} is ${value}, and inverted`, (t) => {
     checkField(t, one, `${field}=${value}`, false)
-    // What fragments a rule is about stays, whatever else of it is inverted.
+    // Inverting a rule does not invert its fragment policy.
     if (opposite === undefined)
       return checkField(t, one, `${field}=${value} protocol=6 invert=yes`, false)
     checkField(t, one, `${field}=${value} invert=yes`, true)
@@ -168,7 +168,7 @@ for (const one of cases) {
   })
 }
 
-test('no field is left out', (t) => {
+test('every field is covered', (t) => {
   const fields = Object.keys(conditionSchema.shape).filter((name) => name !== 'invert')
   t.deepEqual(fields.sort(), [...new Set(cases.map(({ field }): string => field))].sort())
 })

@@ -1,4 +1,4 @@
-/** A mirror changes nothing for the packets that it copies. A failure prints its seed. */
+/** Property: a mirror does not affect the packets that it copies. A failure prints its seed. */
 
 import test from 'ava'
 import type { Action } from '../../packet/action.ts'
@@ -12,13 +12,13 @@ import fc from '../fast-check.ts'
 import { host, put, World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
-import { aim, arrival, furnish, interfaces, topologyChange } from './happening/happening.ts'
-import { device } from './happening/mirror.ts'
-import { furnishPolicy, policyChange } from './happening/policy.ts'
-import { redirectChange } from './happening/redirect.ts'
-import { furnishServices, serviceChange } from './happening/service.ts'
+import { aim, arrival, interfaces, populate, topologyChange } from './event/event.ts'
+import { device } from './event/mirror.ts'
+import { policyChange, populatePolicy } from './event/policy.ts'
+import { redirectChange } from './event/redirect.ts'
+import { populateServices, serviceChange } from './event/service.ts'
 
-/** Copies go over a link of a VLAN, so that their tags change. */
+/** The copies cross a VLAN access link, so that their tags change. */
 const access = { kind: 'bridge', adminUp: true, vlan: 9 } as const
 const points = ['preIn', 'postIn', 'preOut', 'postOut'] as const
 const change = fc.oneof(topologyChange, policyChange, serviceChange, redirectChange, arrival)
@@ -28,8 +28,8 @@ const packet = fc.record({
   pick: fc.option(fc.nat({ max: 3 }), { nil: undefined }),
 })
 
-/** What a packet leads to but for what leaves by `sink`. */
-function fate(world: World, key: FlowKey, sink: number): string {
+/** Returns the outcome of a packet, excluding the output on `sink`. */
+function outcomeOf(world: World, key: FlowKey, sink: number): string {
   const sim = new Simulation()
   simulate(world.forwarder.topology, key, sim)
   const actions: readonly Action[] = sim.actions.slice(0, sim.actionCount)
@@ -44,7 +44,7 @@ function showOutput({ port, frame }: Output): string {
   return `${port} ${Buffer.from(frame).toString('hex')}`
 }
 
-test('a packet fares the same with mirrors and without', (t) => {
+test('a packet has the same outcome with and without mirrors', (t) => {
   let copies = 0
   const found = fc.check(
     fc.property(
@@ -53,9 +53,9 @@ test('a packet fares the same with mirrors and without', (t) => {
       fc.array(packet, { minLength: 10, maxLength: 10 }),
       (changes, mirrors, packets) => {
         const world = new World()
-        furnish(world)
-        furnishPolicy(world)
-        furnishServices(world)
+        populate(world)
+        populatePolicy(world)
+        populateServices(world)
         for (const one of changes) one.run(world)
         world.put(
           ...['near', 'far'].map((id) => put('bridge', { id, adminUp: true })),
@@ -68,13 +68,13 @@ test('a packet fares the same with mirrors and without', (t) => {
         const before = packets.map(({ key, on, pick }) => {
           key[0] = world.datapath.ports().find(({ name }) => name === on)?.number ?? 99
           if (pick !== undefined && key[8] === 0x0800) aim(world, key, on, pick)
-          return fate(world, key, sink)
+          return outcomeOf(world, key, sink)
         })
         for (const [at, [where, point]] of mirrors.entries())
           world.put(put('mirror', { id: `m${at}`, device: where, point, toPort: 'out' }))
         const sim = new Simulation()
         for (const [at, { key }] of packets.entries()) {
-          const after = fate(world, key, sink)
+          const after = outcomeOf(world, key, sink)
           simulate(world.forwarder.topology, key, sim)
           copies += sim.copies
           if (after !== before[at])
@@ -84,7 +84,7 @@ test('a packet fares the same with mirrors and without', (t) => {
     ),
     {
       numRuns: scaled(isLong ? 2_000 : 100),
-      // A smaller case may take many minutes to find: whoever is there to wait gets it.
+      // Shrinking can take many minutes, so it is skipped in CI.
       endOnFailure: process.env.CI !== undefined,
     },
   )
@@ -94,7 +94,7 @@ test('a packet fares the same with mirrors and without', (t) => {
   t.true(isOften(copies, 100), `${copies} copies`)
 })
 
-/** Mirrors changed what becomes of a packet. */
+/** Mirrors changed the outcome of a packet. */
 class ChangedError extends Error {
   override readonly name = 'ChangedError'
   readonly code = 'CHANGED'

@@ -1,7 +1,4 @@
-/**
- * Translations and rules against what they promise, on random traffic. A failure prints its seed:
- * SEED=<seed> runs it again.
- */
+/** Properties of NAT and its rules under random traffic. A failure prints its seed; rerun it with SEED=<seed>. */
 import test, { type ExecutionContext } from 'ava'
 import { commitState } from '../../forwarder/commit.ts'
 import { formatIp } from '../../packet/address.ts'
@@ -26,8 +23,8 @@ const upMac = 0x0200_0000_00f2
 const publicAddress = 0x1400_0001
 
 /**
- * Eight stations on a bridge, a router, an uplink whose chains hide them behind one address; or the
- * router's own do.
+ * Builds a bridge with eight endpoints, a router and an uplink. The chains of either the uplink or the router
+ * apply SNAT to one address.
  */
 function natWorld(
   hosts: readonly string[],
@@ -124,19 +121,19 @@ function outbound({ from, port, to, protocol }: Sent): FlowKey {
   return key
 }
 
-/** The answer to a packet that left. */
-function answerTo(key: FlowKey): FlowKey {
-  const answer = createKey()
-  writeField(answer, 'ethSrc', 0x0200_0000_00ee)
-  writeField(answer, 'ethDst', upMac)
-  writeField(answer, 'ethType', 0x0800)
-  writeField(answer, 'ipSrc', readField(key, 'ipDst'))
-  writeField(answer, 'ipDst', readField(key, 'ipSrc'))
-  writeField(answer, 'ipProto', readField(key, 'ipProto'))
-  writeField(answer, 'ipTtl', 64)
-  writeField(answer, 'tpSrc', readField(key, 'tpDst'))
-  writeField(answer, 'tpDst', readField(key, 'tpSrc'))
-  return answer
+/** Returns the reply to a translated packet. */
+function replyTo(key: FlowKey): FlowKey {
+  const reply = createKey()
+  writeField(reply, 'ethSrc', 0x0200_0000_00ee)
+  writeField(reply, 'ethDst', upMac)
+  writeField(reply, 'ethType', 0x0800)
+  writeField(reply, 'ipSrc', readField(key, 'ipDst'))
+  writeField(reply, 'ipDst', readField(key, 'ipSrc'))
+  writeField(reply, 'ipProto', readField(key, 'ipProto'))
+  writeField(reply, 'ipTtl', 64)
+  writeField(reply, 'tpSrc', readField(key, 'tpDst'))
+  writeField(reply, 'tpDst', readField(key, 'tpSrc'))
+  return reply
 }
 
 function tupleOf(key: FlowKey): string {
@@ -144,13 +141,13 @@ function tupleOf(key: FlowKey): string {
   return fields.map((name) => readField(key, name)).join()
 }
 
-/** A promise was broken. */
+/** A violated invariant. */
 class BrokenError extends Error {
   override readonly name = 'BrokenError'
   readonly code = 'BROKEN'
 }
 
-test('there and back is where it was, and no two live connections share a tuple', (t) => {
+test('reverse NAT restores the original tuple, and no two live connections share a tuple', (t) => {
   check(
     t,
     fc.property(
@@ -163,31 +160,32 @@ test('there and back is where it was, and no two live connections share a tuple'
           const key = outbound(one)
           const [left] = world.send(`if${one.from}`, frameOf(key))
           if (left === undefined) {
-            if (count > 20) throw new BrokenError('dropped though ports were free')
+            if (count > 20) throw new BrokenError('the packet was dropped although ports were free')
             continue
           }
           const seen = keyOf(left.frame)
-          if (readField(seen, 'ipSrc') !== publicAddress) throw new BrokenError('source is shown')
+          if (readField(seen, 'ipSrc') !== publicAddress)
+            throw new BrokenError('the source was not translated')
           const owner = owners.get(tupleOf(seen))
           if (owner !== undefined && owner !== tupleOf(key))
-            throw new BrokenError(`two share ${tupleOf(seen)}`)
+            throw new BrokenError(`two connections share ${tupleOf(seen)}`)
           owners.set(tupleOf(seen), tupleOf(key))
-          const [back] = world.send('up', frameOf(answerTo(seen)))
-          if (back === undefined) throw new BrokenError('the answer did not come back')
-          const came = keyOf(back.frame)
-          if (back.interface !== `if${one.from}` || tupleOf(came) !== tupleOf(answerTo(key)))
-            throw new BrokenError(`${tupleOf(came)} is no answer to ${tupleOf(key)}`)
+          const [back] = world.send('up', frameOf(replyTo(seen)))
+          if (back === undefined) throw new BrokenError('the reply was not delivered')
+          const received = keyOf(back.frame)
+          if (back.interface !== `if${one.from}` || tupleOf(received) !== tupleOf(replyTo(key)))
+            throw new BrokenError(`${tupleOf(received)} is not a reply to ${tupleOf(key)}`)
         }
       },
     ),
   )
 })
 
-test('hosts that give out equal parts of an address never share a tuple', (t) => {
+test('hosts with equal shares of an address never allocate the same tuple', (t) => {
   check(
     t,
     fc.property(fc.array(sent, { maxLength: 30, size: 'max' }), (packets) => {
-      // This host is the first of three, the second, the third.
+      // This host is the first, second or third of three.
       const orders = [
         ['x', 'y'],
         ['a', 'y'],
@@ -208,7 +206,7 @@ test('hosts that give out equal parts of an address never share a tuple', (t) =>
 
 const tcp = { fin: 0x11, syn: 0x02, rst: 0x04, ack: 0x10 } as const
 
-/** Sends a segment of a connection to one server; the port it got outside, undefined if none. */
+/** Sends a segment to the server. Returns its translated port, or undefined if it is dropped. */
 function segment(
   world: World,
   { from, port }: { from: number; port: number },
@@ -220,16 +218,16 @@ function segment(
   return left && Number(readField(keyOf(left.frame), 'tpSrc'))
 }
 
-/** The server's answer to a connection that has `port` outside: whom it reaches. */
-function answered(world: World, port: number, flags: number): string | undefined {
+/** Sends the server's reply to a translated port. Returns the interface that receives it. */
+function sendReply(world: World, port: number, flags: number): string | undefined {
   const left = outbound({ from: 0, port, to: 0, protocol: 6 })
   writeField(left, 'ipSrc', publicAddress)
-  const key = answerTo(left)
+  const key = replyTo(left)
   writeField(key, 'tcpFlags', flags)
   return world.send('up', frameOf(key))[0]?.interface
 }
 
-test('an uplink has all ports of its address, however many hosts there are', (t) => {
+test('an uplink uses all ports of its address, regardless of the number of hosts', (t) => {
   const others = Array.from({ length: 99 }, (_, n) => `host-${n}`)
   const world = natWorld([host, ...others], { first: 2000, last: 2099 })
   const given = new Set<number | undefined>()
@@ -238,7 +236,7 @@ test('an uplink has all ports of its address, however many hosts there are', (t)
   t.is(given.size, 100)
 })
 
-test('a port below 1024 stays when it is free, and stays below when it is not', (t) => {
+test('a port below 1024 is preserved if it is free, and otherwise stays below 1024', (t) => {
   const world = natWorld([host], { first: 1, last: 65_535 })
   const given = (from: number, port: number) => segment(world, { from, port }, tcp.syn) ?? 0
   t.is(given(0, 500), 500)
@@ -248,40 +246,40 @@ test('a port below 1024 stays when it is free, and stays below when it is not', 
   t.true(given(1, 40_000) >= 1024)
 })
 
-test('a closed connection makes room for the next one, and for nothing else', (t) => {
+test('the port of a closed connection is reused only by a new connection', (t) => {
   const world = natWorld([host], { first: 2000, last: 2001 })
   const [old, live] = [
     { from: 0, port: 1000 },
     { from: 1, port: 1000 },
   ]
-  const [port, kept] = [segment(world, old, tcp.syn), segment(world, live, tcp.syn)]
-  t.is(answered(world, port ?? 0, 0x12), 'if0')
+  const [port, livePort] = [segment(world, old, tcp.syn), segment(world, live, tcp.syn)]
+  t.is(sendReply(world, port ?? 0, 0x12), 'if0')
   const next = { from: 2, port: 1000 }
   t.is(segment(world, next, tcp.syn), undefined, 'both are in use')
   segment(world, old, tcp.fin)
-  t.is(segment(world, next, tcp.syn), undefined, 'one side has finished')
-  answered(world, port ?? 0, tcp.fin)
-  t.is(segment(world, next, tcp.ack), undefined, 'it begins nothing')
+  t.is(segment(world, next, tcp.syn), undefined, 'only one side has closed')
+  sendReply(world, port ?? 0, tcp.fin)
+  t.is(segment(world, next, tcp.ack), undefined, 'an ACK does not open a connection')
   t.is(segment(world, next, tcp.syn), port)
-  t.is(answered(world, port ?? 0, 0x12), 'if2')
-  t.is(answered(world, kept ?? 0, 0x12), 'if1')
+  t.is(sendReply(world, port ?? 0, 0x12), 'if2')
+  t.is(sendReply(world, livePort ?? 0, 0x12), 'if1')
 })
 
-test('thousands of short connections in a row find a port each', (t) => {
+test('thousands of consecutive short connections each get a port', (t) => {
   const world = natWorld([host], { first: 2000, last: 2099 })
   for (let n = 0; n < 2000; n++) {
     const one = { from: n % 8, port: 1000 + n }
     const port = segment(world, one, tcp.syn)
-    if (port === undefined) return t.fail(`connection ${n} found none`)
-    if (answered(world, port, 0x12) !== `if${one.from}`) return t.fail(`connection ${n}: no answer`)
+    if (port === undefined) return t.fail(`connection ${n} got no port`)
+    if (sendReply(world, port, 0x12) !== `if${one.from}`) return t.fail(`connection ${n}: no reply`)
     segment(world, one, tcp.fin)
-    answered(world, port, tcp.fin)
+    sendReply(world, port, tcp.fin)
     segment(world, one, tcp.ack)
   }
   t.is(world.forwarder.status().dropsByCode['nat-ports-exhausted'], undefined)
 })
 
-test('whoever finds no port is told of in a sentence, until it is over', (t) => {
+test('port exhaustion is reported as a problem until it ends', (t) => {
   const world = natWorld([host], { first: 2000, last: 2000 })
   segment(world, { from: 0, port: 1000 }, tcp.syn)
   t.is(world.forwarder.status().connectionProblem, undefined)
@@ -295,7 +293,7 @@ test('whoever finds no port is told of in a sentence, until it is over', (t) => 
   t.is(world.forwarder.status().connectionProblem, undefined)
 })
 
-test('a packet that is dropped after it was given a port leaves nothing behind', (t) => {
+test('a packet that is dropped after port allocation leaves nothing behind', (t) => {
   const world = natWorld([host], { first: 2000, last: 2999 })
   world.put(
     put('rule', { id: 'late', chain: 'out', position: 2, action: { kind: 'drop' } }),
@@ -317,7 +315,7 @@ test('a packet that is dropped after it was given a port leaves nothing behind',
   t.is(world.forwarder.status().connections, 0)
 })
 
-test('who found no free port goes on as soon as one is free', (t) => {
+test('a connection that found no free port succeeds as soon as a port is free', (t) => {
   const world = natWorld([host], { first: 2000, last: 2000 })
   const segment = (from: number, flags: number) => {
     const key = outbound({ from, port: 1000, to: 0, protocol: 6 })
@@ -332,7 +330,7 @@ test('who found no free port goes on as soon as one is free', (t) => {
   t.is(segment(1, 0x02), 1)
 })
 
-test('a false reset does not end a connection whose traffic goes on', (t) => {
+test('a spurious reset does not end a connection whose traffic continues', (t) => {
   const world = natWorld([host], { first: 2000, last: 2999 })
   const segment = (flags: number) => {
     const key = outbound({ from: 0, port: 2000, to: 0, protocol: 6 })
@@ -347,7 +345,7 @@ test('a false reset does not end a connection whose traffic goes on', (t) => {
   t.is(world.forwarder.status().connections, 1)
 })
 
-test('a table that is full says so, counts it, and goes on when there is room', (t) => {
+test('a full table is reported and counted, and recovers when there is room', (t) => {
   const state = new FlowState(1)
   const entry = (n: number) =>
     new StateEntry(
@@ -365,7 +363,7 @@ test('a table that is full says so, counts it, and goes on when there is room', 
   t.is(state.size, 0)
 })
 
-test('a forgotten zone leaves no entries', (t) => {
+test('a removed zone leaves no entries', (t) => {
   const state = new FlowState()
   for (let n = 0; n < 100; n++) {
     const [there, back] = [

@@ -1,4 +1,4 @@
-/** A station whose interface gets another MAC address is followed by the topology. */
+/** The topology follows an endpoint whose interface changes its MAC address. */
 import test from 'ava'
 import { changeMac } from '../../driver/model/endpoint.ts'
 import { formatMac } from '../../packet/address.ts'
@@ -27,35 +27,35 @@ function worldOfTwo(): World {
   return world
 }
 
-/** Asks for a neighbour from one interface. Says what the topology is to be told. */
-function ask(world: World, from: string, mac: string, sender: string, target: string) {
+/** Sends a neighbour request from an interface. Returns the resulting topology updates. */
+function solicit(world: World, from: string, mac: string, sender: string, target: string) {
   const ips = `sip=${sender},tip=${target},op=1,sha=${mac},tha=00:00:00:00:00:00`
   world.send(from, frame(`eth(src=${mac},dst=${broadcast}),eth_type(0x0806),arp(${ips})`))
-  return world.forwarder.takeFacts().flatMap((fact) => {
-    if (fact.kind !== 'changedMac') return []
-    const { port, from: old, to } = fact.value
+  return world.forwarder.takeFacts().flatMap((update) => {
+    if (update.kind !== 'changedMac') return []
+    const { port, from: old, to } = update.value
     return [`${port} ${formatMac(old)} ${formatMac(to)}`]
   })
 }
 
-test('who asks for a neighbour under another MAC address has that one now', (t) => {
+test('a neighbour request from a new MAC address updates the endpoint', (t) => {
   const world = worldOfTwo()
-  t.deepEqual(ask(world, 'if-a', a, '10.1.0.2', '10.1.0.3'), [])
-  t.deepEqual(ask(world, 'if-a', changed, '10.1.0.2', '10.1.0.3'), [`a ${a} ${changed}`])
+  t.deepEqual(solicit(world, 'if-a', a, '10.1.0.2', '10.1.0.3'), [])
+  t.deepEqual(solicit(world, 'if-a', changed, '10.1.0.2', '10.1.0.3'), [`a ${a} ${changed}`])
   t.deepEqual(
-    ask(world, 'if-a', changed, '10.1.0.2', '10.1.0.2'),
+    solicit(world, 'if-a', changed, '10.1.0.2', '10.1.0.2'),
     [`a ${a} ${changed}`],
-    'or tells',
+    'an announcement updates it too',
   )
 })
 
-test('nobody takes another one’s address, or its MAC address', (t) => {
+test("an endpoint cannot take another endpoint's IP or MAC address", (t) => {
   const world = worldOfTwo()
-  t.deepEqual(ask(world, 'if-b', changed, '10.1.0.2', '10.1.0.3'), [])
-  t.deepEqual(ask(world, 'if-b', a, '10.1.0.3', '10.1.0.2'), [])
+  t.deepEqual(solicit(world, 'if-b', changed, '10.1.0.2', '10.1.0.3'), [])
+  t.deepEqual(solicit(world, 'if-b', a, '10.1.0.3', '10.1.0.2'), [])
 })
 
-test('an endpoint has the new one, unless security groups hold it to the first', async (t) => {
+test('an endpoint gets the new MAC address unless security groups pin the original', async (t) => {
   const store = await openMemoryStore()
   await store.transact(putNetwork)
   const macs = () => {

@@ -1,6 +1,6 @@
 /**
- * What must hold of every topology and every packet. A failure prints its seed: SEED=<seed> runs it
- * again, STORY=1 tells what led to it. RUNS=<n> looks n times as long.
+ * Invariants for every topology and packet. A failure prints its seed; rerun it with SEED=<seed>. STORY=1
+ * prints the events that caused it, and RUNS=<n> multiplies the number of runs.
  */
 
 import test, { type ExecutionContext } from 'ava'
@@ -16,50 +16,43 @@ import fc from '../fast-check.ts'
 import { World } from '../forwarder/world.ts'
 import { frameOf } from '../packet/frame.ts'
 import { packetKey } from './arbitrary.ts'
-import { balanceChange, furnishBalance } from './happening/balance.ts'
-import { bgpChange, furnishBgp, speech } from './happening/bgp.ts'
-import { furnishGateway, gatewayChange } from './happening/gateway.ts'
-import {
-  aim,
-  arrival,
-  furnish,
-  interfaces,
-  topologyChange,
-  upheaval,
-} from './happening/happening.ts'
-import { mirrorChange } from './happening/mirror.ts'
-import { furnishPeers, origin, peersChange } from './happening/peers.ts'
-import { furnishPolicy, policyChange } from './happening/policy.ts'
-import { redirectChange } from './happening/redirect.ts'
-import { furnishServices, serviceChange } from './happening/service.ts'
+import { balanceChange, populateBalance } from './event/balance.ts'
+import { bgpChange, peerPacket, populateBgp } from './event/bgp.ts'
+import { aim, arrival, disruption, interfaces, populate, topologyChange } from './event/event.ts'
+import { gatewayChange, populateGateway } from './event/gateway.ts'
+import { mirrorChange } from './event/mirror.ts'
+import { origin, peersChange, populatePeers } from './event/peers.ts'
+import { policyChange, populatePolicy } from './event/policy.ts'
+import { redirectChange } from './event/redirect.ts'
+import { populateServices, serviceChange } from './event/service.ts'
 
 const times = isLong ? 20 : 1
 
-/** Runs a property; a failure says the seed, the smallest case's fault and what led to it. */
+/** Runs a property. A failure reports the seed, the error of the smallest case and its events. */
 function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>): void {
   const found = fc.check(property, {
     numRuns: scaled(runs * times),
-    // A smaller case may take many minutes to find: whoever is there to wait gets it.
+    // Shrinking can take many minutes, so it is skipped in CI.
     endOnFailure: process.env.CI !== undefined,
   })
   const fault = found.errorInstance
   const reason = fault instanceof Error ? fault.message : String(fault)
-  if (found.failed && process.env.STORY === '1') console.log(tell(found.counterexample))
+  if (found.failed && process.env.STORY === '1') console.log(formatEvents(found.counterexample))
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason}`)
 }
 
-/** STORY=1 tells what happened in the smallest failing case. */
-function tell(example: unknown): string {
-  const happenings = Array.isArray(example) && Array.isArray(example[0]) ? example[0] : []
-  return happenings.map((one) => `  ${one?.text}`).join('\n')
+/** Formats the events of the smallest failing case if STORY=1. */
+function formatEvents(example: unknown): string {
+  const events = Array.isArray(example) && Array.isArray(example[0]) ? example[0] : []
+  return events.map((one) => `  ${one?.text}`).join('\n')
 }
 
-/** JSON, with BigInts (addresses of IPv6) as texts. */
+/** Formats JSON, with BigInts (IPv6 addresses) as strings. */
 function write(all: unknown): string {
   return JSON.stringify(all, (_, value) => (typeof value === 'bigint' ? `${value}` : value))
 }
 
-/** What a simulation comes to, as text to compare. */
+/** Returns the result of a simulation as comparable text. */
 function verdict(topology: VirtualTopology, key: FlowKey): string {
   const sim = new Simulation()
   const outcome = simulate(topology, key, sim)
@@ -72,7 +65,7 @@ function verdict(topology: VirtualTopology, key: FlowKey): string {
   return write({ outcome, actions, effects, missing, traces, reason: sim.reason })
 }
 
-/** `key` with every bit outside `mask` taken from `noise`. */
+/** Returns `key` with every bit outside `mask` taken from `noise`. */
 function disturb(key: FlowKey, mask: FlowKey, noise: FlowKey): FlowKey {
   const other = createKey()
   for (let at = 0; at < keyWords; at++) {
@@ -83,7 +76,7 @@ function disturb(key: FlowKey, mask: FlowKey, noise: FlowKey): FlowKey {
   return other
 }
 
-/** The bits of a word that a frame can set: MAC addresses' high words have 16, a tag has 16. */
+/** Returns the bits of a word that a frame can set. The high word of a MAC address and a VLAN tag have 16. */
 function validBits(at: number, ethType: number | undefined): number {
   if (at === 3 || at === 5 || at === 7 || at === 8) return 0xffff
   return (at === 11 || at === 15) && ethType === 0x0806 ? 0xffff : 0xffff_ffff
@@ -117,14 +110,14 @@ const aimed = fc
           pick: fc.option(fc.nat({ max: 3 }), { nil: undefined }),
         }),
       },
-      { weight: 1, arbitrary: speech },
+      { weight: 1, arbitrary: peerPacket },
     ),
     origin,
     fc.array(noise, { minLength: 6, maxLength: 6 }),
   )
   .map(([packet, from, noises]) => ({ ...packet, from, noises }))
 
-test('a packet that differs only outside the mask fares the same', (t) => {
+test('a packet that differs only outside the mask has the same outcome', (t) => {
   check(
     t,
     200,
@@ -135,15 +128,15 @@ test('a packet that differs only outside the mask fares the same', (t) => {
       }),
       fc.array(aimed, { minLength: 20, maxLength: 20 }),
       fc.boolean(),
-      (changes, packets, hasWayOut) => {
+      (changes, packets, hasEgress) => {
         const world = new World()
-        furnish(world)
-        furnishPolicy(world)
-        furnishServices(world)
-        furnishBalance(world)
-        furnishBgp(world)
-        furnishPeers(world)
-        if (hasWayOut) furnishGateway(world)
+        populate(world)
+        populatePolicy(world)
+        populateServices(world)
+        populateBalance(world)
+        populateBgp(world)
+        populatePeers(world)
+        if (hasEgress) populateGateway(world)
         for (const change of changes) change.run(world)
         for (const { key, on, from, pick, noises } of packets) {
           key[0] = world.datapath.ports().find(({ name }) => name === on)?.number ?? 99
@@ -165,7 +158,7 @@ test('a packet that differs only outside the mask fares the same', (t) => {
   )
 })
 
-/** Two simulations that should agree do not. */
+/** Two simulations that should agree have different results. */
 class MismatchError extends Error {
   override readonly name = 'MismatchError'
   readonly code = 'MISMATCH'
@@ -175,7 +168,7 @@ class MismatchError extends Error {
   }
 }
 
-/** Every installed flow does what a simulation of today would have it do. */
+/** Checks that every installed flow matches a fresh simulation. */
 function checkFlows(world: World, noises: readonly FlowKey[]): void {
   const { topology } = world.forwarder
   const sim = new Simulation()
@@ -194,7 +187,7 @@ function checkFlows(world: World, noises: readonly FlowKey[]): void {
   }
 }
 
-/** Actions with their properties in one order. */
+/** Returns the actions with their properties sorted. */
 function sorted(actions: readonly Action[]): unknown[] {
   return actions.map((action) => Object.entries(action).sort(([a], [b]) => (a < b ? -1 : 1)))
 }
@@ -209,22 +202,22 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
         fc.oneof(
           { weight: 10, arbitrary: arrival },
           { weight: 8, arbitrary: anyChange },
-          { weight: 1, arbitrary: upheaval },
+          { weight: 1, arbitrary: disruption },
         ),
         { maxLength: 80, size: 'max' },
       ),
       fc.array(noise, { minLength: 3, maxLength: 3 }),
       fc.boolean(),
-      (happenings, noises, hasWayOut) => {
+      (events, noises, hasEgress) => {
         const world = new World()
-        furnish(world)
-        furnishPolicy(world)
-        furnishServices(world)
-        furnishBalance(world)
-        furnishBgp(world)
-        furnishPeers(world)
-        if (hasWayOut) furnishGateway(world)
-        for (const one of happenings) {
+        populate(world)
+        populatePolicy(world)
+        populateServices(world)
+        populateBalance(world)
+        populateBgp(world)
+        populatePeers(world)
+        if (hasEgress) populateGateway(world)
+        for (const one of events) {
           one.run(world)
           checkFlows(world, noises)
         }
@@ -235,7 +228,7 @@ test('after any change no installed flow differs from a fresh simulation', (t) =
   t.true(isOften(flows, 1000), `${flows} flows were installed`)
 })
 
-test('random bytes never throw, and leave nothing wrong behind', (t) => {
+test('random bytes never throw and leave no incorrect flow', (t) => {
   check(
     t,
     300,
@@ -243,7 +236,7 @@ test('random bytes never throw, and leave nothing wrong behind', (t) => {
       fc.array(fc.tuple(fc.nat({ max: 7 }), fc.uint8Array({ maxLength: 120 })), { maxLength: 30 }),
       (frames) => {
         const world = new World()
-        furnish(world)
+        populate(world)
         for (const [n, frame] of frames) world.send(`if${n}`, frame)
         checkFlows(world, [])
       },
@@ -251,7 +244,7 @@ test('random bytes never throw, and leave nothing wrong behind', (t) => {
   )
 })
 
-test('true packets with damaged bytes never throw', (t) => {
+test('corrupted valid packets never throw', (t) => {
   check(
     t,
     300,
@@ -268,7 +261,7 @@ test('true packets with damaged bytes never throw', (t) => {
       ),
       (packets) => {
         const world = new World()
-        furnish(world)
+        populate(world)
         for (const [key, n, at, value, size] of packets) {
           const frame = frameOf(key)
           frame[at] = value

@@ -1,7 +1,7 @@
 /**
- * Runs the scripts in `scripts/`: paragraphs of commands, `----`, and what they show. Paragraphs
- * without `----` are prose. REWRITE=1 writes down what is shown now; read the difference before you
- * keep it.
+ * The runner of the scripts in `scripts/`. A paragraph consists of commands, `----`, and their expected
+ * output. Paragraphs without `----` are prose. REWRITE=1 replaces the expected output with the actual output;
+ * review the diff before committing it.
  */
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import test from 'ava'
@@ -10,15 +10,15 @@ import { runLine } from './script/script.ts'
 
 const folder = new URL('../../../test/simulator/scripts/', import.meta.url)
 
-/** Of a datapath without a table of connections: flow state remembers those of all chains. */
+/** Scripts for a datapath without connection tracking, where flow state tracks all connections. */
 const untracked: ReadonlySet<string> = new Set(['connections.txt', 'policy6.txt'])
 
-/** Of a datapath without `ct`: flow state translates, as it does with other hosts. */
+/** Scripts for a datapath without `ct`, where flow state performs NAT as it does in a cluster. */
 const translatedAlike = [
   ...['uplink.txt', 'tenant.txt', 'return-path.txt'],
   ...['balance-health.txt', 'balance-members.txt', 'balance-sticky.txt'],
 ]
-/** The same, where the datapath would choose other members and ports. */
+/** Adds the scripts in which the datapath would choose different members and ports. */
 const translatedByAgent = [
   ...translatedAlike,
   'balance.txt',
@@ -55,7 +55,7 @@ for (const name of readdirSync(folder).filter((file) => file.endsWith('.txt')))
   })
 
 for (const name of translatedAlike)
-  test(`script ${name}: the same packets leave where the datapath translates`, (t) => {
+  test(`script ${name}: the output packets are the same with NAT in the datapath`, (t) => {
     const expected = readFileSync(new URL(name, folder), 'utf8')
     const shown = runScript(name, expected, true)
     t.regex(shown, /recirc/)

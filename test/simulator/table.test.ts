@@ -1,4 +1,4 @@
-/** The tables against naive ones that do the same by looking at everything. */
+/** The simulator's tables, compared with reference implementations that use a linear scan. */
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
@@ -20,7 +20,7 @@ function check<T>(t: ExecutionContext, runs: number, property: fc.IProperty<T>):
   t.false(found.failed, `SEED=${found.seed} after ${found.numRuns} runs: ${reason} ${example}`)
 }
 
-/** Notes what a lookup reads. */
+/** Records the bits and tags that a lookup reads. */
 class Notes implements RouteObserver {
   srcBits = 0
   dstBits = 0
@@ -48,7 +48,7 @@ class Notes implements RouteObserver {
   }
 }
 
-/** Prefixes and addresses that share many bits, of a space of few addresses. */
+/** Addresses from a small space, so that prefixes and addresses share many bits. */
 const address = fc.nat({ max: 63 }).map((n) => ((n << 26) | (n >>> 2)) >>> 0)
 const prefix = fc
   .tuple(address, fc.constantFrom(0, 1, 2, 3, 4, 5, 6, 29, 30, 31, 32))
@@ -84,7 +84,7 @@ function naive(routes: readonly VirtualRoute[], src: number, dst: number, hash: 
   return undefined
 }
 
-/** Routes with ids of their own, then some of them taken out. */
+/** Routes with unique ids, some of which are then removed. */
 const routeTables = fc.record({
   routes: fc.uniqueArray(route, { selector: ({ id }) => id, maxLength: 24, size: 'max' }),
   removed: fc.array(fc.nat({ max: 23 }), { maxLength: 8 }),
@@ -103,7 +103,7 @@ function build(routes: readonly VirtualRoute[], removed: readonly number[]) {
   return { table, left: routes.filter((one) => !gone.has(one)) }
 }
 
-test('a route table chooses as a look at every route does', (t) => {
+test('a route table selects the same routes as a linear scan', (t) => {
   check(
     t,
     2000,
@@ -118,7 +118,7 @@ test('a route table chooses as a look at every route does', (t) => {
   )
 })
 
-test('a lookup sees every bit that it depends on', (t) => {
+test('a lookup reports every bit that it depends on', (t) => {
   check(
     t,
     2000,
@@ -137,7 +137,7 @@ test('a lookup sees every bit that it depends on', (t) => {
   )
 })
 
-test('a lookup that a new or removed route changes has left the tag that the change names', (t) => {
+test('a route change invalidates a tag of every lookup whose result it changes', (t) => {
   check(
     t,
     2000,
@@ -153,10 +153,10 @@ test('a lookup that a new or removed route changes has left the tag that the cha
         const notes = new Notes(hash)
         const id = table.lookup(src, dst, notes)?.id
         const old = before[at]
-        const isTold = old?.tags.includes(tag) ?? false
+        const isInvalidated = old?.tags.includes(tag) ?? false
         const mayRemove = id !== 'fresh' || notes.tags.includes(table.remove(added) ?? 0)
         if (id === 'fresh') table.add(added)
-        return (id === old?.id || isTold) && mayRemove
+        return (id === old?.id || isInvalidated) && mayRemove
       })
       table.remove(added)
       return (
@@ -169,7 +169,7 @@ test('a lookup that a new or removed route changes has left the tag that the cha
   )
 })
 
-test('the tag of a prefix names router and prefix', (t) => {
+test('the tag of a prefix identifies the router and the prefix', (t) => {
   const table = new RouteTable('r')
   const entry = (text: string): VirtualRoute => {
     const cidr = parseCidr(text)
@@ -208,7 +208,7 @@ const basisOf = (tags: readonly Tag[], endsMs?: number): FlowDependencies => ({
   endsMs,
 })
 
-test('a flow table finds by tag what a look at every flow finds', (t) => {
+test('a flow table finds the same flows by tag as a linear scan', (t) => {
   check(
     t,
     2000,
@@ -246,7 +246,7 @@ class RunawayError extends Error {
   readonly code = 'RUNAWAY'
 }
 
-test('flows that end at a fixed time are told in time, others never', (t) => {
+test('only flows with a hard timeout expire, and they expire on time', (t) => {
   const table = new FlowTable()
   table.add(1, basisOf([1]), 0, 30_000)
   table.add(2, basisOf([1], 100), 0, 30_000)
@@ -262,7 +262,7 @@ test('flows that end at a fixed time are told in time, others never', (t) => {
   t.is(table.nextEndMs(), Number.POSITIVE_INFINITY)
 })
 
-test('looking at flows in turn reaches all of them, also while they are removed', (t) => {
+test('a round-robin scan reaches all flows, even while flows are removed', (t) => {
   const table = new FlowTable()
   for (let id = 0; id < 10; id++) table.add(id, basisOf([]), 0, 30_000)
   const seen = new Set<number>()
@@ -275,7 +275,7 @@ test('looking at flows in turn reaches all of them, also while they are removed'
   t.is(table.size, 5)
 })
 
-test('a MAC table holds what a map holds', (t) => {
+test('a MAC table behaves like a map', (t) => {
   const mac = fc.tuple(fc.nat({ max: 3 }), fc.nat({ max: 12 }))
   const step = fc.record({ mac, isSet: fc.boolean(), value: fc.nat() })
   check(
@@ -304,7 +304,7 @@ test('a MAC table holds what a map holds', (t) => {
   )
 })
 
-test('a tuple table holds what a map holds', (t) => {
+test('a tuple table behaves like a map', (t) => {
   const small = fc.nat({ max: 3 })
   const tuple = fc.record({ zone: small, src: small, dst: small, ports: small })
   const step = fc.record({ tuple, isRemoval: fc.boolean() })

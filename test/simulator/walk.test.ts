@@ -1,4 +1,4 @@
-/** The mask of what a walk has read is the sum of it, and one list for all walks that read the same. */
+/** The mask of a simulation is the union of the bits that it read. Simulations with equal masks share one array. */
 
 import test from 'ava'
 import { createKey, type FlowKey, fields, joinPrefix } from '../../packet/flow-key.ts'
@@ -54,7 +54,7 @@ const anyReading: fc.Arbitrary<Reading> = fc.oneof(
     .map(([at, ones]): Reading => [(one) => one.seeBits(at, ones), bits(at, ones)]),
 )
 
-test(`a mask has what was read, and nothing else (SEED=${seed})`, (t) => {
+test(`a mask has exactly the bits that were read (SEED=${seed})`, (t) => {
   const one = new Walk()
   fc.assert(
     fc.property(fc.array(anyReading, { maxLength: 8 }), (readings) => {
@@ -64,7 +64,7 @@ test(`a mask has what was read, and nothing else (SEED=${seed})`, (t) => {
       for (const [see, join] of readings) {
         see(one)
         join(expected)
-        // To ask for it on the way must not make a difference.
+        // Reading the mask midway must not change the result.
         t.deepEqual(one.mask, expected)
       }
       const { mask } = one
@@ -79,7 +79,7 @@ test(`a mask has what was read, and nothing else (SEED=${seed})`, (t) => {
   )
 })
 
-test('masks are bounded, and those given before stay as they were', (t) => {
+test('the mask cache is bounded, and masks that were returned earlier are unchanged', (t) => {
   const one = new Walk()
   one.seeEthDst()
   const { mask } = one

@@ -1,9 +1,9 @@
 /**
- * The scripts' language for load balancing:
+ * Script commands for load balancing:
  *
  *   balancer ID on ROUTER [down]               pool ID of BALANCER [down]
  *   monitor ID delay=SECONDS timeout=SECONDS retries=N       (pool … monitor=ID)
- *   health                                     what is found of members, and written down
+ *   health                                     shows and stores the health check results
  *   member ID in POOL at=IP:PORT [weight=N] [down] [ill]
  *   vip ID to POOL at=IP:PORT [protocol=udp] [sticky] [down]
  */
@@ -11,6 +11,7 @@ import { schemas } from '../../../topology/model.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import type { Words } from './policy.ts'
 
+/** The commands that change load balancing. */
 export const balanceChanges: Readonly<Record<string, (world: World, words: Words) => void>> = {
   balancer: (world, { plain: [id = '', , router = '', ...states] }) =>
     world.put(put('loadBalancer', { id, router, adminUp: !states.includes('down') })),
@@ -60,7 +61,7 @@ export const balanceChanges: Readonly<Record<string, (world: World, words: Words
   },
 }
 
-/** What was found since the last time; the store hears of it, as from an agent. */
+/** Shows the new health check results and stores them, as an agent does. */
 export function showHealth(world: World): string[] {
   return world.forwarder.takeHealth().map(({ member, status }) => {
     const known = world.topology.get('poolMember', member)

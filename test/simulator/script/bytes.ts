@@ -1,9 +1,9 @@
-/** Frames of scripts changed where a flow key says nothing: Identification, length, quotes. */
+/** Edits of the frame fields that a flow key does not have: Identification, length and ICMP quotes. */
 import { parseIp } from '../../../packet/address.ts'
 import { readU16, writeU16, writeU32 } from '../../../packet/bytes.ts'
 import { checksum } from '../../../packet/checksum.ts'
 
-/** An untagged fragment of a certain datagram. */
+/** Sets the datagram id of an untagged fragment. */
 export function withFragmentId(frame: Uint8Array, id: number): Uint8Array {
   const isIpv6 = readU16(frame, 12) === 0x86dd
   writeU16(frame, isIpv6 ? 60 : 18, id)
@@ -13,7 +13,7 @@ export function withFragmentId(frame: Uint8Array, id: number): Uint8Array {
   return frame
 }
 
-/** An IPv4 packet, tagged or not, made longer. */
+/** Extends a tagged or untagged IPv4 packet to `size` bytes. */
 export function resize(frame: Uint8Array, size: number, dontFragment: boolean): Uint8Array {
   const start = readU16(frame, 12) === 0x8100 ? 18 : 14
   const longer = new Uint8Array(start + size)
@@ -26,7 +26,7 @@ export function resize(frame: Uint8Array, size: number, dontFragment: boolean): 
   return longer
 }
 
-/** Puts a packet's headers into an untagged ICMP error. */
+/** Writes a packet's headers into an untagged ICMP error. */
 export function writeQuoted(frame: Uint8Array, about: string, protocol: number): void {
   const [src = '', dst = ''] = about.split('>')
   const [from = '', srcPort = ''] = src.split(':')

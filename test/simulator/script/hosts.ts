@@ -1,12 +1,12 @@
 /**
- * The scripts' language for other hosts:
+ * Script commands for other hosts:
  *
  *   zone ID KIND [udp=PORT]             joins ZONE HOST ADDRESS         alive HOST
- *   host ID ADDRESS mtu=N               its interface of the underlay
- *   told BRIDGE MAC PORT HOST           told-neighbor ROUTER ADDRESS MAC PORT HOST
- *   from TUNNEL INTERFACE PACKET key=N ip=ADDRESS      a packet out of a tunnel, of a station as if
- *   path ADDRESS MTU                    what the underlay's path there carries, within a second
- *   facts                                              it were at INTERFACE; what others are told
+ *   host ID ADDRESS mtu=N               sets a host's underlay interface
+ *   learned-mac BRIDGE MAC PORT HOST    learned-neighbor ROUTER ADDRESS MAC PORT HOST
+ *   from TUNNEL INTERFACE PACKET key=N ip=ADDRESS      receives a tunneled packet, built as if sent on INTERFACE
+ *   path ADDRESS MTU                    sets the path MTU to an underlay address, effective within a second
+ *   published                           shows the learned state that this host publishes
  */
 import { formatIp, parseIp, parseIpv6 } from '../../../packet/address.ts'
 import type { Tunnel } from '../../../packet/apply.ts'
@@ -18,6 +18,7 @@ import type { Words } from './policy.ts'
 
 const full = (mac: string): string => (mac.startsWith(':') ? `02:00:00:00:00${mac}` : mac)
 
+/** The commands that change other hosts. */
 export const hostChanges: Readonly<Record<string, (world: World, words: Words) => void>> = {
   zone(world, { plain: [id = '', encapsulation], options }) {
     const udpPort = options.has('udp') ? { udpPort: Number(options.get('udp')) } : {}
@@ -44,41 +45,48 @@ export const hostChanges: Readonly<Record<string, (world: World, words: Words) =
   alive: (world, { plain: [id = ''] }) =>
     world.put(put('hostAlive', { id, since: '2020-01-01T00:00:00Z' })),
 
-  told(world, { plain: [bridge = '', short = '', port = '', host = ''] }) {
+  'learned-mac'(world, { plain: [bridge = '', short = '', port = '', host = ''] }) {
     const mac = full(short)
     const id = learnedMacId(bridge, 0, mac)
     world.put(put('learnedMac', { id, bridge, vlan: 0, mac, port, host }))
   },
 
-  'told-neighbor'(world, { plain: [router = '', address = '', short = '', port = '', host = ''] }) {
+  'learned-neighbor'(
+    world,
+    { plain: [router = '', address = '', short = '', port = '', host = ''] },
+  ) {
     const id = learnedNeighborId(router, address)
     world.put(put('learnedNeighbor', { id, router, address, mac: full(short), port, host }))
   },
 }
 
+/** The commands that show this host's published state. */
 export const hostQueries: Readonly<Record<string, (world: World) => string[]>> = {
-  facts: (world) =>
+  published: (world) =>
     world.forwarder.takeFacts().map(({ kind, id, value }) => {
       if (kind === 'natRequest') return `${kind} ${id}`
       const what = value !== undefined && 'port' in value ? value.port : value?.host
-      return `${kind} ${id}: ${what ?? 'no more'}`
+      return `${kind} ${id}: ${what ?? 'withdrawn'}`
     }),
 }
 
-/** A packet comes out of a tunnel's vport. */
+/** Injects a packet on a tunnel vport. */
 export function fromTunnel(
   world: World,
-  { plain: [tunnel = '', near = ''], options }: Words,
+  { plain: [tunnel = '', senderInterface = ''], options }: Words,
   read: (interfaceName: string, text: string) => Uint8Array,
   rest: string,
 ): Sent[] {
   const ip = options.get('ip') ?? ''
   const src = tunnelSourceOf(parseIp(ip) ?? parseIpv6(ip) ?? 0)
-  const packet = rest.replace(near, '').replaceAll(/\s*\b(?:key|ip)=\S+/g, '')
-  return world.send(tunnel, read(near, packet.trim()), { id: Number(options.get('key')), src })
+  const packet = rest.replace(senderInterface, '').replaceAll(/\s*\b(?:key|ip)=\S+/g, '')
+  return world.send(tunnel, read(senderInterface, packet.trim()), {
+    id: Number(options.get('key')),
+    src,
+  })
 }
 
-/** The header that a frame leaves with by a tunnel. */
+/** Formats the tunnel header of a sent frame. */
 export function showTunnel(interfaceName: string, tunnel: Tunnel | undefined): string {
   if (tunnel === undefined || !interfaceName.startsWith('mt-')) return ''
   const { id, dst } = tunnel

@@ -1,12 +1,11 @@
 /**
- * The scripts' language for IPv6:
+ * Script commands for IPv6. All commands accept addresses, subnets and gateways of either family.
  *
- *   addresses, networks and gateways of either family wherever one is asked for
  *   advertise PORT [interval=N] [lifetime=N] [managed=yes] [autonomous=no] | off
  *
- * PACKET is `udp [A]:PORT > [B]:PORT`, `tcp …`, `icmp A > B`, with type= (128 by default), or of
- * neighbour discovery `ns TARGET from A [to B]`, `na TARGET is-at MAC to B`, `rs`; with options
- * ext=60,43,… for extension headers of these numbers, override=no, and those of IPv4.
+ * PACKET is `udp [A]:PORT > [B]:PORT`, `tcp …`, or `icmp A > B` with type= (128 by default). The neighbour
+ * discovery packets are `ns TARGET from A [to B]`, `na TARGET is-at MAC to B` and `rs`. The options are those
+ * of IPv4, override=no, and ext=60,43,… for extension headers.
  */
 import { formatIpv6, formatMac, parseIpv6, parseMac } from '../../../packet/address.ts'
 import {
@@ -39,12 +38,13 @@ import { withHeaders } from '../../datapath/net.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import type { Words } from './policy.ts'
 
-/** MAC addresses of a packet that names none. */
+/** The default MAC addresses of a packet. */
 export interface Link {
   macFor(address: string): string | undefined
   readonly gateway: string
 }
 
+/** The commands that configure router advertisements. */
 export const advertiseChanges: Readonly<Record<string, (world: World, words: Words) => void>> = {
   advertise(world, { plain: [id = '', state], options }) {
     const port = world.topology.get('port', id)
@@ -64,21 +64,21 @@ export const advertiseChanges: Readonly<Record<string, (world: World, words: Wor
   },
 }
 
-/** Addresses, also with what follows a slash, by family, as a port's fields are. */
+/** Splits addresses by family, as a port's fields do. Suffixes after a slash are preserved. */
 export function byFamily(texts: readonly string[]): { ipv4: string[]; ipv6: string[] } {
-  // Behind the slash of a neighbour stands a MAC address.
+  // A neighbour has a MAC address after the slash.
   const isSix = (text: string) => text.replace(/\/.*/, '').includes(':')
   return { ipv4: texts.filter((text) => !isSix(text)), ipv6: texts.filter(isSix) }
 }
 
-/** Whether the words of a packet are of IPv6. */
+/** Returns whether the words describe an IPv6 packet. */
 export function isPacket6(plain: readonly string[]): boolean {
   const [kind = '', a = ''] = plain
   if (['ns', 'na', 'rs'].includes(kind)) return true
   return ['icmp', 'udp', 'tcp'].includes(kind) && a.replace(/^\[/, '').includes('::')
 }
 
-/** A frame from such words. */
+/** Builds the frame that the words describe. */
 export function readPacket6(
   { plain, options }: Words,
   link: Link,
@@ -131,7 +131,7 @@ function readTransport(
   return quoting(key, { src, dst, type: Number(options.get('type')) }, about, options)
 }
 
-/** An ICMPv6 error about a UDP packet, or an echo with an id. */
+/** Builds an ICMPv6 error that quotes a UDP packet, or an echo with an id. */
 function quoting(
   key: Uint32Array,
   { src, dst, type }: { src: string; dst: string; type: number },
@@ -162,7 +162,7 @@ function quoting(
   ])
 }
 
-/** `[fd00::1]:80`, or an address alone. */
+/** Parses `[fd00::1]:80` or a bare address. */
 function readEnd(text: string): readonly [address: string, port: string] {
   const match = /^\[(.+)\]:(\d+)$/.exec(text)
   return [match?.[1] ?? text, match?.[2] ?? '0']
@@ -185,7 +185,7 @@ function readDiscovery(
     const dst = c === '' ? solicitedNodeOf(target) : (parseIpv6(c) ?? 0n)
     const dstMac =
       c === '' ? groupMacOf6(dst) : (parseMac(full(link.macFor(c) ?? link.gateway)) ?? 0)
-    // Who has no address yet must not say where it is: RFC 4861 section 4.3.
+    // A sender without an address must omit its link-layer address (RFC 4861 section 4.3).
     const message = { kind: 'neighborSolicitation', target, options: [] } as const
     return discovery({ dst: dstMac, src: mac }, { src, dst }, message)
   }
@@ -229,7 +229,7 @@ function discovery(
   ])
 }
 
-/** What the key of an ICMPv6 message does not show. */
+/** Formats the parts of an ICMPv6 message that are not in its flow key. */
 export function showMore6(frame: Uint8Array, isQuoting: boolean): string {
   const neighbor = readNeighborMessage(frame)
   if (neighbor !== undefined) {
@@ -249,7 +249,7 @@ export function showMore6(frame: Uint8Array, isQuoting: boolean): string {
   return ` about ${protocol} ${end(src, ports & 0xffff)} > ${end(dst, ports >>> 16)}`
 }
 
-/** Decoding sums the checksum up. */
+/** Decodes a message, which also verifies its checksum. */
 function readMessage(frame: Uint8Array): Icmpv6 | undefined {
   const reader = new Reader(frame)
   if (ethernet.decode(reader).etherType !== 0x86dd) return undefined
@@ -277,7 +277,7 @@ function showRouter({ flags, lifetimeSeconds, options }: RouterAdvertisement): s
   return ` ${[`lifetime ${lifetimeSeconds}`, ...managed, ...parts].join(', ')}`
 }
 
-/** The MAC address of an IPv6 address on the network of a bridge or router port. */
+/** Returns the MAC address for an IPv6 address on the network of a bridge or router port. */
 export function macOf6(ports: readonly Port[], ingress: Port, text: string): string | undefined {
   const wanted = parseIpv6(text)
   const isIt = (other: string) => parseIpv6(other.split('/')[0] ?? '') === wanted

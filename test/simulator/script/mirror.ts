@@ -1,5 +1,5 @@
 /**
- * The scripts' language for mirrors:
+ * Script commands for mirrors:
  *
  *   mirror ID on KIND DEVICE POINT to PORT [FIELD=VALUE…]      match ID FIELD=VALUE…
  *
@@ -9,6 +9,7 @@ import { type Mirror, schemas } from '../../../topology/model.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { readCondition, type Words } from './policy.ts'
 
+/** The commands that change mirrors. */
 export const mirrorChanges: Readonly<Record<string, (world: World, words: Words) => void>> = {
   mirror(world, { plain: [id = '', , kind, device = '', point, , toPort = ''], options }) {
     const conditions = options.size === 0 ? {} : { conditions: [readCondition(options)] }

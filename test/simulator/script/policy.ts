@@ -1,5 +1,5 @@
 /**
- * The scripts' language for chains, groups and filters:
+ * Script commands for chains, groups and filters:
  *
  *   chain NAME                                 addresses GROUP IP,IP,…
  *   portgroup NAME                             filter KIND ID [in=CHAIN] [out=CHAIN] [groups=A,B]
@@ -8,12 +8,14 @@
  * ACTION is accept drop reject return continue, jump:CHAIN, staticSnat:IP, staticDnat:IP,
  * snat:FIRST[-LAST]:PORT-PORT, dnat:FIRST[-LAST][:PORT[-PORT]], masquerade:PORT-PORT, reverseSnat,
  * reverseDnat, prefixSnat:CIDR>CIDR, prefixDnat:CIDR>CIDR, redirect:PORT:out|in[:open][:pop]
- * [:push/VLAN[/PRIORITY]]; an IP of IPv6 stands in brackets. FIELD is a condition's name, VALUE with `!` before it is inverted.
+ * [:push/VLAN[/PRIORITY]]. An IPv6 address is written in brackets. FIELD is the name of a condition field. A
+ * `!` before VALUE inverts it.
  */
 import type { Condition, Rule, RuleAction } from '../../../topology/model.ts'
 import { schemas } from '../../../topology/model.ts'
 import { put, type World } from '../../forwarder/world.ts'
 
+/** The positional words and the NAME=VALUE options of a command. */
 export interface Words {
   readonly plain: readonly string[]
   readonly options: ReadonlyMap<string, string>
@@ -21,6 +23,7 @@ export interface Words {
 
 type Command = (world: World, words: Words) => void
 
+/** The commands that change chains, groups and filters. */
 export const policyChanges: Readonly<Record<string, Command>> = {
   chain: (world, { plain: [id = ''] }) => world.put(put('chain', { id })),
 
@@ -61,7 +64,7 @@ function readRule({ plain, options }: Words): Rule {
   })
 }
 
-/** The condition that fields of a line say. */
+/** Parses the options of a command as a condition. */
 export function readCondition(options: Words['options']): Record<string, unknown> {
   return Object.fromEntries(
     [...options].filter(([name]) => name !== 'then').map(([name, text]) => readField(name, text)),
@@ -121,7 +124,7 @@ function readAction(text: string): Record<string, unknown> & { kind: RuleAction[
   }
   if (kind === 'redirect') return readRedirect(rest)
   if (kind !== 'snat' && kind !== 'dnat') return { kind }
-  // An address of IPv6 stands in brackets.
+  // An IPv6 address is written in brackets.
   const ipv6 = /^\[([^\]]+)\](?:-\[([^\]]+)\])?(?::(.+))?$/.exec(rest)
   const [address = '', tail] = rest.split(':')
   const [first, last = first] = ipv6 === null ? address.split('-') : ipv6.slice(1, 3)

@@ -1,5 +1,5 @@
 /**
- * The language of the scripts in `scripts/`: topologies, packets and time in text.
+ * The language of the scripts in `scripts/`, which describe topologies, packets and time.
  *
  *   bridge NAME [down]                         router NAME [down]
  *   port ID on DEVICE [if=INTERFACE] [vlan=N] [station=MAC/IP,IP] [mac=MAC] [address=CIDR,CIDR]
@@ -12,13 +12,18 @@
  *   trace PORT PACKET
  *   lose INTERFACE    gain INTERFACE
  *
- * Chains and groups: see policy.ts. Load balancing: balance.ts. IPv6: see ipv6.ts. DHCP, policies, MTUs, traces: see service.ts. Mirrors: see mirror.ts. Other hosts: script-hosts.ts. `quotes` shows ids and quotes of ICMP messages from then on.
+ * `quotes` makes later output include the ids and quoted packets of ICMP messages. Further commands are in
+ * policy.ts (chains and groups), balance.ts, ipv6.ts, service.ts (DHCP, QoS, MTUs and traces), mirror.ts and
+ * hosts.ts.
  *
- * PACKET is `icmp A > B`, `udp A:PORT > B:PORT`, `tcp …`, `arp who-has A tell B`,
- * `arp A is-at MAC to B`, `eth MAC > MAC`, or `key …` in Open vSwitch's notation; with options
- * src= dst= (MAC addresses), ttl= frag= ipid= (of fragments) type= flags= vlan= ethtype=, id= of an echo, about=A:P>B:Q for
- * an ICMP error about a UDP packet (TCP with aboutproto=6), size= of the IPv4 packet, df=yes. MAC addresses may be cut to `:0a` for
- * 02:00:00:00:00:0a, and are found in the topology when they are left out.
+ * PACKET is `icmp A > B`, `udp A:PORT > B:PORT`, `tcp …`,
+ * `arp who-has A tell B`, `arp A is-at MAC to B`, `eth MAC > MAC`, or `key …` in Open vSwitch's notation. Its
+ * options are:
+ * - src= and dst= (MAC addresses), ttl=, frag=, type=, flags=, vlan=, ethtype= and df=yes
+ * - ipid= for a fragment, id= for an echo, and size= for the length of an IPv4 packet
+ * - about=A:P>B:Q for an ICMP error that quotes a UDP packet, or a TCP packet with aboutproto=6
+ *
+ * `:0a` abbreviates the MAC address 02:00:00:00:00:0a. Omitted MAC addresses are taken from the topology.
  */
 import { formatIp } from '../../../packet/address.ts'
 import { readU16, writeU16 } from '../../../packet/bytes.ts'
@@ -36,20 +41,20 @@ import { mirrorChanges } from './mirror.ts'
 import { policyChanges, type Words } from './policy.ts'
 import { serviceChanges, serviceQueries } from './service.ts'
 
-/** A script says something that its language does not have. */
+/** A syntax error in a script. */
 class ScriptError extends Error {
   override readonly name = 'ScriptError'
   readonly code = 'BAD_SCRIPT'
 }
 
-/** Runs one line; returns what it shows. */
+/** Runs one line and returns its output. */
 export function runLine(world: World, line: string): string[] {
   const [verb = '', ...rest] = line.split(/\s+/)
   const words = splitWords(rest)
   const change = changes[verb]
   if (change !== undefined) return observe(world, () => change(world, words))
   const query = queries[verb]
-  if (query === undefined) throw new ScriptError(`no command ${verb}`)
+  if (query === undefined) throw new ScriptError(`unknown command ${verb}`)
   return query(world, words, rest.slice(1).join(' '))
 }
 
@@ -107,7 +112,7 @@ const changes: Readonly<Record<string, Command>> = {
     const port = options.get('port')
     const isSix = options.get('to')?.includes(':') === true
     if (action !== 'port' && action !== 'blackhole' && action !== 'reject')
-      throw new ScriptError(`no route action ${action}`)
+      throw new ScriptError(`unknown route action ${action}`)
     world.put(
       put('route', {
         id,
@@ -123,11 +128,11 @@ const changes: Readonly<Record<string, Command>> = {
   },
 
   remove(world, { plain: [kind, id = ''] }) {
-    if (!isKind(kind)) throw new ScriptError(`no removing of ${kind}`)
+    if (!isKind(kind)) throw new ScriptError(`cannot remove unknown kind ${kind}`)
     world.remove(kind, id)
   },
 
-  /** The agent after this one starts so many seconds after this one has written down its state. */
+  /** With `remembered`, the new agent starts that many seconds after the old agent has persisted its state. */
   restart(world, { options }) {
     const seconds = options.get('remembered')
     const pass = () => {
@@ -222,7 +227,7 @@ function fullMac(text: string): string {
 
 function portOf(world: World, id: string): Port {
   const port = world.topology.get('port', id)
-  if (port === undefined) throw new ScriptError(`no port ${id}`)
+  if (port === undefined) throw new ScriptError(`unknown port ${id}`)
   return port
 }
 
@@ -230,7 +235,7 @@ function isKind(text: string | undefined): text is Kind {
   return kinds.some((kind) => kind === text)
 }
 
-/** What a change or a packet brings about: frames, flows, drops, waiting packets. */
+/** Runs `act` and formats its effects: frames, flows, drops and queued packets. */
 function observe(world: World, act: () => unknown): string[] {
   const flowsBefore = new Set(showFlows(world))
   const before = world.forwarder.status()
@@ -278,12 +283,12 @@ function showQuote(frame: Uint8Array): string {
   return ` about ${protocol} ${from} > ${formatIp(dst)}:${ports >>> 16}${mtuOf(frame)}`
 }
 
-/** What an ICMP error says that a packet may have. */
+/** Formats the MTU that an ICMP error reports. */
 function mtuOf(frame: Uint8Array): string {
   return frame[34] === 3 && frame[35] === 4 ? ` mtu ${readU16(frame, 40)}` : ''
 }
 
-/** A frame that comes in on an interface. */
+/** Builds the frame that arrives on an interface. */
 function readPacket(world: World, interfaceName: string, text: string): Uint8Array {
   const words = splitWords(text.split(/\s+/))
   const ipId = words.options.get('ipid')
@@ -358,7 +363,7 @@ function readBody(plain: readonly string[], options: Words['options']): Body {
   return { src, dst, rest: `eth_type(0x0800),${ip}${l4}` }
 }
 
-/** The MAC address of an IPv4 address on the network of an interface. */
+/** Returns the MAC address for an IPv4 address on the network of an interface. */
 function macFor(world: World, interfaceName: string, text: string): string | undefined {
   const ports = world.topology.list('port')
   const bound = world.topology.list('binding').find((one) => one.interface === interfaceName)

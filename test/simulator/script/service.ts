@@ -1,14 +1,14 @@
 /**
- * The scripts' language for DHCP, policies, MTUs and trace requests:
+ * Script commands for DHCP, policies, MTUs and trace requests:
  *
  *   dhcp SUBNET on BRIDGE net=CIDR [gateway=IP] [server=IP] [dns=IP,IP] [mtu=N] [routes=CIDR/IP,…]
  *                         [domain=NAME] [lease=SECONDS] [disabled]
  *   dhcphost ID in SUBNET mac=MAC ip=IP [name=NAME] [option=NAME:VALUE]
  *   policy ID [dscp=N] [kbps=N] [burst=KB]     qos port|bridge ID [policy=ID]
  *   mtu port|bridge ID N
- *   traced ID on KIND DEVICE limit=N [off] [FIELD=VALUE…]       stories ID
+ *   traced ID on KIND DEVICE limit=N [off] [FIELD=VALUE…]       traces ID
  *   client INTERFACE MAC discover|request|inform|release [ask=IP] [server=IP] [from=IP] [to=MAC]
- *   storm INTERFACE MAC COUNT                  discovers, one behind the other
+ *   storm INTERFACE MAC COUNT                  sends a burst of discover messages
  */
 import { formatIp, parseIp, parseMac } from '../../../packet/address.ts'
 import { buildFrame } from '../../../packet/build.ts'
@@ -36,6 +36,7 @@ import { readCondition, type Words } from './policy.ts'
 
 type Command = (world: World, words: Words) => void
 
+/** The commands that change DHCP, QoS policies, MTUs and trace requests. */
 export const serviceChanges: Readonly<Record<string, Command>> = {
   dhcp(world, { plain: [id = '', , bridge = '', state], options }) {
     const [dns, mtu, lease] = [options.get('dns'), options.get('mtu'), options.get('lease')]
@@ -118,22 +119,23 @@ function fullMac(text: string): string {
   return text.startsWith(':') ? `02:00:00:00:00${text}` : text
 }
 
+/** The commands that show traces and send DHCP messages. */
 export const serviceQueries: Readonly<Record<string, (world: World, words: Words) => string[]>> = {
-  stories: (world, { plain: [id = ''] }) =>
+  traces: (world, { plain: [id = ''] }) =>
     world.forwarder
       .stories(id)
-      .flatMap(({ number, text }) => [`story ${number}`, ...text.split('\n')]),
+      .flatMap(({ number, text }) => [`trace ${number}`, ...text.split('\n')]),
 
   storm(world, { plain: [name = '', mac = '', count = ''] }) {
     const frame = clientFrame(parseMac(fullMac(mac)) ?? 0, 'discover', new Map())
-    let answers = 0
-    for (let left = Number(count); left > 0; left--) answers += world.send(name, frame).length
-    return [`answers: ${answers}`]
+    let replies = 0
+    for (let left = Number(count); left > 0; left--) replies += world.send(name, frame).length
+    return [`replies: ${replies}`]
   },
 
   client(world, { plain: [name = '', mac = '', what = ''], options }) {
     const sent = world.send(name, clientFrame(parseMac(fullMac(mac)) ?? 0, what, options))
-    if (sent.length === 0) return ['no answer']
+    if (sent.length === 0) return ['no reply']
     return sent.flatMap(({ interface: out, frame }) => [`out ${out}:`, ...showMessage(frame)])
   },
 }
@@ -145,13 +147,13 @@ const types: Readonly<Record<string, number>> = {
   release: dhcpRelease,
 }
 
-/** A message as clients send it. */
+/** Builds the frame of a DHCP client message. */
 export function clientFrame(
   mac: number,
   what: string,
   options: ReadonlyMap<string, string>,
 ): Uint8Array {
-  const [ask, server, from] = ['ask', 'server', 'from'].map((one) => options.get(one))
+  const [requested, server, from] = ['ask', 'server', 'from'].map((one) => options.get(one))
   const src = parseIp(from ?? '') ?? 0
   const to = options.get('to')
   const dst = to === undefined ? 0xffff_ffff : (parseIp(server ?? '') ?? 0)
@@ -174,7 +176,7 @@ export function clientFrame(
     bootFile: new Uint8Array(0),
     options: [
       optionOfU8(optionMessageType, types[what] ?? 0),
-      ...address(optionRequestedAddress, ask),
+      ...address(optionRequestedAddress, requested),
       ...(isRenewal ? [] : address(optionServerId, server)),
     ],
   })
@@ -198,7 +200,7 @@ export function clientFrame(
 
 const typeNames = ['', 'discover', 'offer', 'request', 'decline', 'ack', 'nak', 'release', 'inform']
 
-/** A DHCP message in words; another frame in hex. */
+/** Formats a DHCP message as text, and any other frame as hex. */
 function showMessage(frame: Uint8Array): string[] {
   const packet = decode(ipv4, frame.subarray(14))
   if (packet.proto !== 17) return ['  no DHCP']

@@ -1,12 +1,13 @@
-/** A router over three hosts whose topology declares no machine. */
+/** A router on three hosts whose topology declares no VM addresses. */
 import { Cluster } from './cluster.ts'
-import { type Machine, Machines } from './machines.ts'
+import { type Vm, Vms } from './vms.ts'
 import { put } from './world.ts'
 
+/** Returns the MAC address of VM `n`. */
 export const mac = (n: number): string => `02:00:00:00:00:0${n}`
 
-/** A client on blue, and red with ports on other hosts; a router joins them. */
-export function machineWorld(): { cluster: Cluster; machines: Machines; client: Machine } {
+/** Builds a router between bridge blue, which has a client, and bridge red, whose ports are on other hosts. */
+export function vmWorld(): { cluster: Cluster; vms: Vms; client: Vm } {
   const cluster = new Cluster(['h1', 'h2', 'h3'])
   cluster.put(
     put('router', { id: 'r', adminUp: true }),
@@ -25,17 +26,18 @@ export function machineWorld(): { cluster: Cluster; machines: Machines; client: 
       }),
     ]),
   )
-  const machines = new Machines(cluster)
-  const client = machines.add({
+  const vms = new Vms(cluster)
+  const client = vms.add({
     port: 'client',
     mac: mac(9),
     addresses: ['10.2.0.9', 'fd00:2::9'],
     gateway: '02:00:00:00:e0:02',
   })
   plug(cluster, 'client', 'blue', 'h3')
-  return { cluster, machines, client }
+  return { cluster, vms, client }
 }
 
+/** Adds a bridge port and binds it on a host. */
 export function plug(cluster: Cluster, port: string, bridge: string, host: string): void {
   cluster.put(put('port', { id: port, kind: 'bridge', bridge, adminUp: true }))
   cluster.bind(port, host)

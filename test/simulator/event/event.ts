@@ -1,6 +1,7 @@
 /**
- * Random happenings in a world: three bridges, two routers, eight exterior bridge ports, four
- * links, two exterior router ports, six routes; interfaces that come and go, time, restarts.
+ * Random events for property tests. The topology has up to three bridges, two routers, eight exterior bridge
+ * ports, four links, two exterior router ports and six routes. Interfaces appear and disappear, time passes,
+ * and the agent restarts.
  */
 
 import { formatIp, formatMac, parseMac } from '../../../packet/address.ts'
@@ -20,18 +21,18 @@ import {
   subnet,
 } from '../arbitrary.ts'
 
-/** A thing that happens to a world. What makes no sense in the world as it is does nothing. */
-export interface Happening {
+/** An event that is applied to a world. It has no effect if it is invalid in the current state. */
+export interface WorldEvent {
   readonly text: string
   readonly run: (world: World) => void
 }
 
-/** A happening of what is drawn; `text` tells it. */
-export function happening<T>(
+/** Builds an event from a random value. The event's `text` describes it. */
+export function worldEvent<T>(
   name: string,
   drawn: fc.Arbitrary<T>,
   run: (world: World, value: T) => void,
-): fc.Arbitrary<Happening> {
+): fc.Arbitrary<WorldEvent> {
   return drawn.map((value) => ({
     text: `${name} ${JSON.stringify(value)}`,
     run: (world) => run(world, value),
@@ -40,7 +41,7 @@ export function happening<T>(
 
 const index = (count: number) => fc.nat({ max: count - 1 })
 const adminUp = fc.constantFrom(true, true, true, false)
-/** Of a bridge's port; most bridges are to stay unaware of VLANs. */
+/** The VLAN of a bridge port. Most ports have none, so that most bridges are not VLAN-aware. */
 const vlan = fc.constantFrom<{ vlan?: number }>({}, {}, {}, {}, {}, { vlan: 5 }, { vlan: 6 })
 const prefix = fc.constantFrom(
   '0.0.0.0/0',
@@ -53,15 +54,15 @@ const prefix = fc.constantFrom(
   '20.128.64.0/18',
 )
 
-const bridge = happening('bridge', fc.record({ n: index(3), adminUp }), (world, one) =>
+const bridge = worldEvent('bridge', fc.record({ n: index(3), adminUp }), (world, one) =>
   world.put(put('bridge', { id: `b${one.n}`, adminUp: one.adminUp })),
 )
 
-const router = happening('router', fc.record({ n: index(2), adminUp }), (world, one) =>
+const router = worldEvent('router', fc.record({ n: index(2), adminUp }), (world, one) =>
   world.put(put('router', { id: `r${one.n}`, adminUp: one.adminUp })),
 )
 
-const exteriorPort = happening(
+const exteriorPort = worldEvent(
   'port',
   fc.record({
     n: index(8),
@@ -87,7 +88,7 @@ const exteriorPort = happening(
   },
 )
 
-/** Whether another port of the bridge has this station's MAC address or one of its addresses. */
+/** Returns whether another port of the bridge has this endpoint's MAC address or one of its IP addresses. */
 function isTaken(
   world: World,
   id: string,
@@ -102,12 +103,12 @@ function isTaken(
     .some((other) => other.mac === mac || other.addresses.some((text) => addresses.includes(text)))
 }
 
-const removePort = happening('remove port', index(8), (world, n) => {
+const removePort = worldEvent('remove port', index(8), (world, n) => {
   world.remove('binding', `p${n}`)
   world.remove('port', `p${n}`)
 })
 
-/** A router port's routes go before it. */
+/** Removes the routes of a router port, which must be deleted before the port. */
 function dropRoutes(world: World, port: string): void {
   for (const one of world.topology.list('route'))
     if (one.port === port) world.remove('route', one.id)
@@ -125,8 +126,8 @@ function routerPort(id: string, n: number, at: number, isUp: boolean): RouterPor
   }
 }
 
-/** The other end of a link between routers. */
-function farEnd(n: number): Pick<RouterPort, 'mac' | 'addresses' | 'addresses6'> {
+/** Returns the remote end of a link between routers. */
+function remoteEnd(n: number): Pick<RouterPort, 'mac' | 'addresses' | 'addresses6'> {
   return {
     mac: '02:00:00:00:00:e0',
     addresses: [`${formatIp(address(n, 2))}/24`],
@@ -138,7 +139,7 @@ function bridgePort(id: string, at: number): BridgePort {
   return { id, kind: 'bridge', bridge: `b${at}`, adminUp: true }
 }
 
-const link = happening(
+const link = worldEvent(
   'link',
   fc.record({
     n: index(4),
@@ -151,17 +152,17 @@ const link = happening(
   (world, { n, kind, a, b, adminUp: isUp, vlan: ofA }) => {
     removeLink(world, n)
     const [left, right] = [`l${n}a`, `l${n}b`]
-    const far = farEnd(n)
+    const remote = remoteEnd(n)
     const one =
       kind === 'routers'
-        ? { ...routerPort(left, n, a % 2, isUp), ...far }
+        ? { ...routerPort(left, n, a % 2, isUp), ...remote }
         : { ...bridgePort(left, a), ...ofA }
     const other = kind === 'bridges' ? bridgePort(right, b) : routerPort(right, n, b % 2, isUp)
     world.put(put('port', { ...one, peer: right }), put('port', { ...other, peer: left }))
   },
 )
 
-const unlink = happening('unlink', index(4), removeLink)
+const unlink = worldEvent('unlink', index(4), removeLink)
 
 function removeLink(world: World, n: number): void {
   for (const id of [`l${n}a`, `l${n}b`]) {
@@ -170,7 +171,7 @@ function removeLink(world: World, n: number): void {
   }
 }
 
-const exteriorRouterPort = happening(
+const exteriorRouterPort = worldEvent(
   'router port',
   fc.record({
     n: index(2),
@@ -193,7 +194,7 @@ const exteriorRouterPort = happening(
   },
 )
 
-const route = happening(
+const route = worldEvent(
   'route',
   fc.record({
     n: index(6),
@@ -229,7 +230,7 @@ const prefix6 = fc.constantFrom(
   '2001:db8:4000::/34',
 )
 
-const route6 = happening(
+const route6 = worldEvent(
   'route6',
   fc.record({
     n: index(6),
@@ -255,7 +256,7 @@ const route6 = happening(
   },
 )
 
-/** One of a router's ports, if it has any. */
+/** Returns one of a router's ports, if it has any. */
 function portOf(world: World, at: number, pick: number): RouterPort | undefined {
   const ports = world.topology
     .list('port')
@@ -264,11 +265,11 @@ function portOf(world: World, at: number, pick: number): RouterPort | undefined 
   return port?.kind === 'router' ? port : undefined
 }
 
-const removeRoute = happening('remove route', index(6), (world, n) =>
+const removeRoute = worldEvent('remove route', index(6), (world, n) =>
   world.remove('route', `route${n}`),
 )
 
-const interfaceChange = happening(
+const interfaceChange = worldEvent(
   'interface',
   fc.record({ n: index(8), isLost: fc.boolean() }),
   (world, { n, isLost }) => {
@@ -279,11 +280,11 @@ const interfaceChange = happening(
   },
 )
 
-const wait = happening('wait', fc.constantFrom(200, 1_000, 4_000, 16_000, 70_000), (world, ms) => {
+const wait = worldEvent('wait', fc.constantFrom(200, 1_000, 4_000, 16_000, 70_000), (world, ms) => {
   world.wait(ms, 250)
 })
 
-/** Makes a packet one for a router that the interface reaches, if there is one. */
+/** Addresses a packet to a router that is reachable from the interface, if there is one. */
 export function aim(world: World, key: FlowKey, interfaceName: string, pick: number): void {
   const ports = world.topology.list('port')
   const bound = world.topology.list('binding').find((one) => one.interface === interfaceName)
@@ -299,12 +300,13 @@ export function aim(world: World, key: FlowKey, interfaceName: string, pick: num
   if (target?.kind === 'router') writeField(key, 'ethDst', parseMac(target.mac) ?? 0)
 }
 
+/** The names of all interfaces. */
 export const interfaces = [0, 1, 2, 3, 4, 5, 6, 7]
   .map((n) => `if${n}`)
   .concat('qf0', 'qf1', speakerInterface('q0'), speakerInterface('q1'))
 
-/** A packet comes in, often for a router. */
-export const arrival = happening(
+/** The arrival of a packet, which is often addressed to a router. */
+export const arrival = worldEvent(
   'arrival',
   fc.record({
     key: packetKey.map((key) => [...key]),
@@ -318,8 +320,8 @@ export const arrival = happening(
   },
 )
 
-/** Changes of the topology alone. */
-export const topologyChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random topology change. */
+export const topologyChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 1, arbitrary: bridge },
   { weight: 1, arbitrary: router },
   { weight: 4, arbitrary: exteriorPort },
@@ -332,8 +334,8 @@ export const topologyChange: fc.Arbitrary<Happening> = fc.oneof(
   { weight: 1, arbitrary: removeRoute },
 )
 
-/** The agent dies, the topology changes, a new agent starts. */
-const restart = happening(
+/** The agent stops, the topology changes, and a new agent starts. */
+const restart = worldEvent(
   'restart',
   fc.tuple(fc.array(topologyChange, { maxLength: 4 }), fc.boolean()),
   (world, [meanwhile, isRemembered]) =>
@@ -342,15 +344,15 @@ const restart = happening(
     }, isRemembered),
 )
 
-/** Interfaces that come and go, time, and agents that die. */
-export const upheaval: fc.Arbitrary<Happening> = fc.oneof(
+/** A random disruption: an interface appears or disappears, time passes, or the agent restarts. */
+export const disruption: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 3, arbitrary: interfaceChange },
   { weight: 1, arbitrary: wait },
   { weight: 1, arbitrary: restart },
 )
 
-/** A world with its devices, some ports and links, before anything random happens to it. */
-export function furnish(world: World): void {
+/** Adds the initial devices, ports and links. */
+export function populate(world: World): void {
   world.put(
     ...[0, 1, 2].map((n) => put('bridge', { id: `b${n}`, adminUp: true })),
     ...[0, 1].map((n) => put('router', { id: `r${n}`, adminUp: true })),
@@ -374,10 +376,10 @@ export function furnish(world: World): void {
       put('port', { ...routerPort(`l${n}b`, n, 0, true), peer: `l${n}a` }),
     )
   const [left, right] = [routerPort('l2a', 2, 0, true), routerPort('l2b', 2, 1, true)]
-  const far = farEnd(2)
+  const remote = remoteEnd(2)
   world.put(
     put('port', { ...left, peer: 'l2b' }),
-    put('port', { ...right, ...far, peer: 'l2a' }),
+    put('port', { ...right, ...remote, peer: 'l2a' }),
     put('route', { ...wide, id: 'route0', router: 'r0', port: 'l2a', gateway: '10.3.0.2' }),
     put('route', { ...wide, id: 'route1', router: 'r1', port: 'q1', gateway: '10.6.0.2' }),
     put('route', {

@@ -5,7 +5,7 @@ import type { Condition, RuleAction } from '../../../topology/model.ts'
 import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, address6, hostMac, subnet } from '../arbitrary.ts'
-import type { Happening } from './happening.ts'
+import type { WorldEvent } from './event.ts'
 
 const chain = fc.nat({ max: 3 }).map((n) => `c${n}`)
 const port = fc.constantFrom('p0', 'p1', 'p2', 'p3', 'p4', 'q0', 'q1', 'l0a', 'l0b', 'l1b')
@@ -31,7 +31,7 @@ function field<T>(value: fc.Arbitrary<T>): fc.Arbitrary<{ is: T; not?: boolean }
     .map(({ is, not }) => (not ? { is, not } : { is }))
 }
 
-/** Conditions of few fields, so that packets meet them. */
+/** A random condition with few fields, so that packets often match it. */
 export const condition: fc.Arbitrary<Condition> = fc
   .record(
     {
@@ -82,6 +82,7 @@ export const condition: fc.Arbitrary<Condition> = fc
 const verdict = fc.constantFrom('accept' as const, 'continue' as const, 'return' as const)
 const natPorts = fc.constantFrom({ first: 0x1000, last: 0x1003 }, { first: 1024, last: 65535 })
 
+/** A random rule action. */
 export const action: fc.Arbitrary<RuleAction> = fc.oneof(
   {
     weight: 6,
@@ -132,28 +133,28 @@ export const action: fc.Arbitrary<RuleAction> = fc.oneof(
   },
 )
 
-function happen<T>(
+function policyEvent<T>(
   name: string,
   drawn: fc.Arbitrary<T>,
   run: (world: World, value: T) => void,
-): fc.Arbitrary<Happening> {
+): fc.Arbitrary<WorldEvent> {
   return drawn.map((value) => ({
     text: `${name} ${JSON.stringify(value)}`,
     run: (world) => run(world, value),
   }))
 }
 
-const rule = happen(
+const rule = policyEvent(
   'rule',
   fc.record({ n: fc.nat({ max: 15 }), chain, condition, action }),
   (world, { n, ...one }) => world.put(put('rule', { id: `rule${n}`, position: n, ...one })),
 )
 
-const removeRule = happen('remove rule', fc.nat({ max: 15 }), (world, n) =>
+const removeRule = policyEvent('remove rule', fc.nat({ max: 15 }), (world, n) =>
   world.remove('rule', `rule${n}`),
 )
 
-const addresses = happen(
+const addresses = policyEvent(
   'addresses',
   fc.record({
     n: fc.nat({ max: 1 }),
@@ -170,7 +171,7 @@ const addresses = happen(
 
 const someChain = fc.option(chain, { nil: undefined })
 
-const filter = happen(
+const filter = policyEvent(
   'filter',
   fc.record({
     on: fc.oneof(
@@ -203,16 +204,16 @@ const filter = happen(
   },
 )
 
-/** Changes of policy alone. */
-export const policyChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random policy change. */
+export const policyChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 6, arbitrary: rule },
   { weight: 1, arbitrary: removeRule },
   { weight: 1, arbitrary: addresses },
   { weight: 4, arbitrary: filter },
 )
 
-/** The chains and groups that random rules name. */
-export function furnishPolicy(world: World): void {
+/** Adds the chains and groups that random rules refer to. */
+export function populatePolicy(world: World): void {
   world.put(
     ...[0, 1, 2, 3].map((n) => put('chain', { id: `c${n}` })),
     ...[0, 1].map((n) => put('portGroup', { id: `pg${n}` })),

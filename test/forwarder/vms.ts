@@ -1,6 +1,6 @@
 /**
- * Machines at the ports of a cluster's overlay, as far as finding each other goes: they answer ARP and
- * neighbour solicitations for their addresses, ask for their gateway, and take what is sent to them.
+ * Simulated VMs on the overlay ports of a cluster. They reply to ARP requests and neighbour solicitations,
+ * resolve their gateway, and record the datagrams that they receive.
  */
 import { formatIp, formatMac, parseIpv6, parseMac } from '../../packet/address.ts'
 import {
@@ -13,38 +13,40 @@ import { frame } from '../packet/frame.ts'
 import type { Cluster, Delivered } from './cluster.ts'
 import { keyOf } from './world.ts'
 
-export interface Machine {
+/** A VM on an overlay port. */
+export interface Vm {
   readonly port: string
   readonly mac: string
   readonly addresses: string[]
   readonly gateway: string
-  /** Takes TCP connections. */
+  /** Whether the VM accepts TCP connections. */
   isServing?: boolean
 }
 
 const everyone = 'ff:ff:ff:ff:ff:ff'
 
-export class Machines {
+/** The VMs of a cluster. */
+export class Vms {
   readonly #cluster: Cluster
-  readonly #machines = new Map<string, Machine>()
-  /** Ports that datagrams came to. */
+  readonly #vms = new Map<string, Vm>()
+  /** The ports that have received a datagram. */
   #received: string[] = []
 
   constructor(cluster: Cluster) {
     this.#cluster = cluster
   }
 
-  add(machine: Machine): Machine {
-    this.#machines.set(machine.port, machine)
-    return machine
+  add(vm: Vm): Vm {
+    this.#vms.set(vm.port, vm)
+    return vm
   }
 
   remove(port: string): void {
-    this.#machines.delete(port)
+    this.#vms.delete(port)
   }
 
-  /** Sends a datagram to an address by the gateway; says whom it reached within a time. */
-  send(from: Machine, to: string, withinMs = 200): string[] {
+  /** Sends a datagram through the gateway. Returns the ports that receive it within `withinMs`. */
+  send(from: Vm, to: string, withinMs = 200): string[] {
     const [own = ''] = from.addresses.filter((one) => one.includes(':') === to.includes(':'))
     const eth = `eth(src=${from.mac},dst=${from.gateway})`
     const text = to.includes(':')
@@ -56,14 +58,14 @@ export class Machines {
     return this.#received
   }
 
-  /** Asks for somebody's MAC address, as who has just come up does for its gateway. */
-  ask({ port, mac, addresses }: Machine, target: string): void {
+  /** Requests the MAC address of `target`, as a booting VM does for its gateway. */
+  resolve({ port, mac, addresses }: Vm, target: string): void {
     this.#cluster.send(port, arp({ op: 1, mac, from: addresses[0] ?? '', to: target }))
     this.run(20)
   }
 
-  /** Says of itself that an address is its: by gratuitous ARP, or an unsolicited advertisement. */
-  announce({ port, mac }: Machine, address: string): void {
+  /** Announces an address by gratuitous ARP or an unsolicited neighbour advertisement. */
+  announce({ port, mac }: Vm, address: string): void {
     const number = parseMac(mac) ?? 0
     const target = parseIpv6(address)
     const bytes =
@@ -74,7 +76,7 @@ export class Machines {
     this.run(50)
   }
 
-  /** Lets time pass, and machines answer. */
+  /** Advances the clock and lets the VMs reply. */
   run(ms: number): void {
     const { delivered } = this.#cluster
     for (let left = ms; left > 0; left -= 5) {
@@ -85,9 +87,9 @@ export class Machines {
   }
 
   #take({ interface: port, frame: bytes }: Delivered): void {
-    const machine = this.#machines.get(port)
-    if (machine === undefined) return
-    const { mac, addresses } = machine
+    const vm = this.#vms.get(port)
+    if (vm === undefined) return
+    const { mac, addresses } = vm
     const key = keyOf(bytes)
     const dst = formatMac(readField(key, 'ethDst'))
     if (key[8] === 0x0806) {
@@ -104,30 +106,30 @@ export class Machines {
       )
       return
     }
-    const asked = key[8] === 0x86dd ? readNeighborMessage(bytes) : undefined
-    if (asked?.kind === 'neighborSolicitation') {
-      if (addresses.some((one) => parseIpv6(one) === asked.target))
+    const solicitation = key[8] === 0x86dd ? readNeighborMessage(bytes) : undefined
+    if (solicitation?.kind === 'neighborSolicitation') {
+      if (addresses.some((one) => parseIpv6(one) === solicitation.target))
         this.#cluster.send(
           port,
-          buildNeighborAdvertisement(asked, { mac: parseMac(mac) ?? 0, isRouter: false }),
+          buildNeighborAdvertisement(solicitation, { mac: parseMac(mac) ?? 0, isRouter: false }),
         )
       return
     }
     if (dst !== mac) return
     const protocol = readField(key, 'ipProto')
     if (protocol === 17) this.#received.push(port)
-    if (protocol === 6 && machine.isServing === true && readField(key, 'tcpFlags') === 2)
-      this.#cluster.send(port, synAck(machine, key))
+    if (protocol === 6 && vm.isServing === true && readField(key, 'tcpFlags') === 2)
+      this.#cluster.send(port, synAck(vm, key))
   }
 }
 
 function probeOf(target: bigint, mac: number) {
   const message = readNeighborMessage(buildNeighborSolicitation({ mac, src: 0n, target }))
-  if (message === undefined) throw new RangeError('no solicitation can ask for the address')
+  if (message === undefined) throw new RangeError('cannot build a solicitation for the address')
   return message
 }
 
-function synAck({ mac, gateway }: Machine, key: FlowKey): Uint8Array {
+function synAck({ mac, gateway }: Vm, key: FlowKey): Uint8Array {
   const [src, dst] = [formatIp(readField(key, 'ipDst')), formatIp(readField(key, 'ipSrc'))]
   const ports = `src=${readField(key, 'tpDst')},dst=${readField(key, 'tpSrc')}`
   return frame(

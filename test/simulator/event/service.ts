@@ -6,16 +6,16 @@ import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, hostMacs } from '../arbitrary.ts'
 import { clientFrame } from '../script/service.ts'
-import { type Happening, happening } from './happening.ts'
+import { type WorldEvent, worldEvent } from './event.ts'
 import { condition } from './policy.ts'
 
 const bridge = fc.constantFrom('b0', 'b1', 'b2')
 const port = fc.constantFrom('p0', 'p1', 'p2', 'p5', 'l0a', 'l0b', 'l1b', 'l2a', 'q0')
-/** Few, so that those that ask are those that are known. */
+/** There are few client addresses, so that requests often come from known hosts. */
 const clientMac = fc.constantFrom(...hostMacs.slice(1, 3))
 const mtu = fc.constantFrom(undefined, 68, 576, 1400, 1500)
 
-const subnet = happening(
+const subnet = worldEvent(
   'dhcp subnet',
   fc.record({ n: fc.nat({ max: 2 }), bridge, of: fc.nat({ max: 2 }), enabled: fc.boolean() }),
   (world, { n, bridge: on, of, enabled }) => {
@@ -25,13 +25,13 @@ const subnet = happening(
   },
 )
 
-const removeSubnet = happening('remove dhcp subnet', fc.nat({ max: 2 }), (world, n) => {
+const removeSubnet = worldEvent('remove dhcp subnet', fc.nat({ max: 2 }), (world, n) => {
   for (const host of world.topology.list('dhcpHost'))
     if (host.subnet === `d${n}`) world.remove('dhcpHost', host.id)
   world.remove('dhcpSubnet', `d${n}`)
 })
 
-const dhcpHost = happening(
+const dhcpHost = worldEvent(
   'dhcp host',
   fc.record({ n: fc.nat({ max: 3 }), of: fc.constantFrom(0, 0, 1, 2), mac: clientMac }),
   (world, { n, of, mac }) => {
@@ -40,7 +40,7 @@ const dhcpHost = happening(
   },
 )
 
-const policy = happening(
+const policy = worldEvent(
   'policy',
   fc.record({
     n: fc.nat({ max: 1 }),
@@ -56,7 +56,7 @@ const policy = happening(
 
 const named = fc.constantFrom(undefined, 'qos0', 'qos1')
 
-const ofPort = happening(
+const ofPort = worldEvent(
   'policy of port',
   fc.record({ port, qosPolicy: named, mtu }),
   (world, { port: id, qosPolicy, mtu: size }) => {
@@ -72,7 +72,7 @@ const source = fc.record({
   cidr: fc.constantFrom('10.1.0.2/32', '10.2.0.0/24', '0.0.0.0/0', 'fd00::2/128', 'fd00::/16'),
 })
 
-const portSecurity = happening(
+const portSecurity = worldEvent(
   'port security',
   fc.record({ port, sources: fc.option(fc.array(source, { maxLength: 6 }), { nil: undefined }) }),
   (world, { port: id, sources }) => {
@@ -81,7 +81,7 @@ const portSecurity = happening(
   },
 )
 
-const ofBridge = happening(
+const ofBridge = worldEvent(
   'policy of bridge',
   fc.record({ bridge, qosPolicy: named, mtu }),
   (world, { bridge: id, ...fields }) => {
@@ -90,12 +90,12 @@ const ofBridge = happening(
   },
 )
 
-/** What a request can ask for where a packet enters. */
-const askable = condition.map(
+/** The conditions that a trace request can match at ingress. */
+const ingressCondition = condition.map(
   ({ flow: _, dstRewritten: _dst, outPorts: _out, icmpDataSrc: _data, ...rest }) => rest,
 )
 
-const traceRequest = happening(
+const traceRequest = worldEvent(
   'trace request',
   fc.record({
     n: fc.nat({ max: 1 }),
@@ -104,15 +104,15 @@ const traceRequest = happening(
       port.map((id) => ({ kind: 'port' as const, id })),
       fc.constantFrom('r0', 'r1').map((id) => ({ kind: 'router' as const, id })),
     ),
-    condition: askable,
+    condition: ingressCondition,
     limit: fc.constantFrom(1, 5, 1000),
     enabled: fc.constantFrom(true, true, false),
   }),
   (world, { n, ...one }) => world.put(put('traceRequest', { id: `t${n}`, ...one })),
 )
 
-/** A client of DHCP asks; no change by itself. */
-const client = happening(
+/** A DHCP client sends a request. The topology does not change. */
+const client = worldEvent(
   'dhcp client',
   fc.record({ on: fc.constantFrom('if0', 'if1', 'if2', 'if4'), mac: clientMac }),
   (world, { on, mac }) => {
@@ -121,8 +121,8 @@ const client = happening(
   },
 )
 
-/** Changes of services alone. */
-export const serviceChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random change to services. */
+export const serviceChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 3, arbitrary: subnet },
   { weight: 1, arbitrary: removeSubnet },
   { weight: 3, arbitrary: dhcpHost },
@@ -134,8 +134,8 @@ export const serviceChange: fc.Arbitrary<Happening> = fc.oneof(
   { weight: 8, arbitrary: client },
 )
 
-/** Some of each, before anything random happens. */
-export function furnishServices(world: World): void {
+/** Adds a few initial objects of each kind. */
+export function populateServices(world: World): void {
   const gateway = formatIp(address(0, 1))
   world.put(
     put('dhcpSubnet', { id: 'd0', bridge: 'b0', enabled: true, subnet: '10.1.0.0/24', gateway }),

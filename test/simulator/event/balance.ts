@@ -1,19 +1,19 @@
-/** Random load balancing: one balancer a router, two pools of each, six members, four VIPs. */
+/** Random load balancing: one balancer per router, two pools per balancer, six members and four VIPs. */
 
 import { formatIp } from '../../../packet/address.ts'
 import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, subnet } from '../arbitrary.ts'
-import { type Happening, happening } from './happening.ts'
+import { type WorldEvent, worldEvent } from './event.ts'
 
 const up = fc.constantFrom(true, true, true, false)
 const router = fc.nat({ max: 1 })
 
-const balancer = happening('balancer', fc.record({ n: router, adminUp: up }), (world, one) =>
+const balancer = worldEvent('balancer', fc.record({ n: router, adminUp: up }), (world, one) =>
   world.put(put('loadBalancer', { id: `lb${one.n}`, router: `r${one.n}`, adminUp: one.adminUp })),
 )
 
-const pool = happening(
+const pool = worldEvent(
   'pool',
   fc.record({ n: router, which: fc.nat({ max: 1 }), adminUp: up, isMonitored: fc.boolean() }),
   (world, { n, which, adminUp, isMonitored }) => {
@@ -23,7 +23,7 @@ const pool = happening(
   },
 )
 
-const member = happening(
+const member = worldEvent(
   'member',
   fc.record({
     n: fc.nat({ max: 5 }),
@@ -47,7 +47,7 @@ const member = happening(
   },
 )
 
-const vip = happening(
+const vip = worldEvent(
   'vip',
   fc.record({
     n: fc.nat({ max: 3 }),
@@ -72,7 +72,7 @@ const vip = happening(
   },
 )
 
-const remove = happening(
+const remove = worldEvent(
   'remove balanced',
   fc.constantFrom('m0', 'm1', 'm2', 'v0', 'v1', 'v2'),
   (world, id) => world.remove(id.startsWith('m') ? 'poolMember' : 'vip', id),
@@ -91,8 +91,8 @@ function listenOf(one: {
   return `${one.loadBalancer} ${one.protocol} ${one.address} ${one.port}`
 }
 
-/** Changes of load balancing alone. */
-export const balanceChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random change to load balancing. */
+export const balanceChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 1, arbitrary: balancer },
   { weight: 1, arbitrary: pool },
   { weight: 5, arbitrary: member },
@@ -100,8 +100,8 @@ export const balanceChange: fc.Arbitrary<Happening> = fc.oneof(
   { weight: 1, arbitrary: remove },
 )
 
-/** Balancers with a server each, so that random packets find them. */
-export function furnishBalance(world: World): void {
+/** Adds balancers with one server each, so that random packets reach them. */
+export function populateBalance(world: World): void {
   const often = { delaySeconds: 1, timeoutSeconds: 1, maxRetries: 1 }
   world.put(put('healthMonitor', { id: 'hm', kind: 'tcp', ...often, adminUp: true }))
   for (const n of [0, 1])

@@ -1,12 +1,13 @@
-/** Random services on the way of ports: rules that redirect, and services' ports that go down. */
+/** Random service insertion: redirect rules, and service ports that go down. */
 
 import type { RuleAction } from '../../../topology/model.ts'
 import fc from '../../fast-check.ts'
 import { put } from '../../forwarder/world.ts'
-import { arrival, type Happening, happening } from './happening.ts'
+import { arrival, type WorldEvent, worldEvent } from './event.ts'
 
 const port = fc.constantFrom('p0', 'p1', 'p2', 'p3', 'p4', 'l0a', 'l1b', 'q0')
 
+/** A random redirect action. */
 export const redirection: fc.Arbitrary<RuleAction> = fc.record(
   {
     kind: fc.constant('redirect' as const),
@@ -19,7 +20,7 @@ export const redirection: fc.Arbitrary<RuleAction> = fc.record(
   { requiredKeys: ['kind', 'port', 'direction'] },
 )
 
-const service = happening(
+const service = worldEvent(
   'service',
   fc.record({ n: fc.nat({ max: 3 }), on: port, action: redirection, isOut: fc.boolean() }),
   (world, { n, on, action, isOut }) => {
@@ -34,13 +35,13 @@ const service = happening(
   },
 )
 
-const upOrDown = happening('up or down', port, (world, id) => {
+const upOrDown = worldEvent('up or down', port, (world, id) => {
   const found = world.topology.get('port', id)
   if (found !== undefined) world.put(put('port', { ...found, adminUp: !found.adminUp }))
 })
 
-/** Services come and go, and packets with them. */
-export const redirectChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random change to services, or a packet from a service. */
+export const redirectChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 3, arbitrary: service },
   { weight: 2, arbitrary: upOrDown },
   { weight: 2, arbitrary: arrival },

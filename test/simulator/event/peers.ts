@@ -1,4 +1,4 @@
-/** Random happenings to other hosts: ports that move, zones, what hosts tell, packets from them. */
+/** Random events of other hosts: port moves, tunnel zones, learned addresses and tunneled packets. */
 
 import { formatIp, formatMac } from '../../../packet/address.ts'
 import { learnedMacId, learnedNeighborId, zoneMemberId } from '../../../topology/schema/host.ts'
@@ -6,7 +6,7 @@ import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
 import { address, address6, hostMac, hostMacs, packetKey, subnet } from '../arbitrary.ts'
-import { arrival, type Happening, happening } from './happening.ts'
+import { arrival, type WorldEvent, worldEvent } from './event.ts'
 
 const others = ['host-2', 'host-3'] as const
 const anyHost = fc.constantFrom(host, ...others)
@@ -15,7 +15,7 @@ const underlay = fc.constantFrom('192.0.2.1', '192.0.2.2', '192.0.2.3', '192.0.2
 const port = fc.constantFrom('p0', 'p1', 'p2', 'p3', 'p4', 'p5', 'p6', 'p7', 'q0', 'q1')
 const firstKey = 100
 
-/** Tunnel keys: of ports here and elsewhere, of floods, of nobody. */
+/** A random tunnel header. Its key is that of a local port, a remote port or a flood, or is unassigned. */
 export const origin = fc.record({
   id: fc
     .tuple(fc.nat({ max: 10 }), fc.boolean())
@@ -30,7 +30,7 @@ function bindTo(world: World, id: string, to: string): void {
   world.put(put('binding', { id, host: to, interface: name, tunnelKey }))
 }
 
-const move = happening('move', fc.record({ id: port, to: anyHost }), (world, { id, to }) => {
+const move = worldEvent('move', fc.record({ id: port, to: anyHost }), (world, { id, to }) => {
   if (world.topology.get('port', id) !== undefined) bindTo(world, id, to)
 })
 
@@ -38,7 +38,7 @@ function join(world: World, id: string, at: string): void {
   world.put(put('zoneMember', { id: zoneMemberId('z', id), zone: 'z', host: id, address: at }))
 }
 
-const member = happening(
+const member = worldEvent(
   'member',
   fc.record({ who: anyHost, at: underlay, isThere: fc.constantFrom(true, true, true, false) }),
   (world, { who, at, isThere }) => {
@@ -50,11 +50,11 @@ const member = happening(
   },
 )
 
-const zone = happening('zone', fc.constantFrom('vxlan', 'vxlan', 'geneve'), (world, kind) =>
+const zone = worldEvent('zone', fc.constantFrom('vxlan', 'vxlan', 'geneve'), (world, kind) =>
   world.put(put('tunnelZone', { id: 'z', encapsulation: kind === 'geneve' ? 'geneve' : 'vxlan' })),
 )
 
-const alive = happening(
+const alive = worldEvent(
   'alive',
   fc.record({ id: other, isAlive: fc.boolean() }),
   (world, { id, isAlive }) => {
@@ -63,25 +63,25 @@ const alive = happening(
   },
 )
 
-const facts = happening(
-  'told',
+const remoteMac = worldEvent(
+  'learned mac',
   fc.record({
     at: fc.nat({ max: 2 }),
     mac: hostMac,
     id: port,
     from: anyHost,
-    isNews: fc.boolean(),
+    isPresent: fc.boolean(),
   }),
-  (world, { at, mac: number, id: at_, from, isNews }) => {
+  (world, { at, mac: number, id: at_, from, isPresent }) => {
     const [bridge, mac] = [`b${at}`, formatMac(number)]
     const id = learnedMacId(bridge, 0, mac)
-    if (!isNews) world.remove('learnedMac', id)
+    if (!isPresent) world.remove('learnedMac', id)
     else world.put(put('learnedMac', { id, bridge, vlan: 0, mac, port: at_, host: from }))
   },
 )
 
-const toldNeighbor = happening(
-  'told neighbor',
+const remoteNeighbor = worldEvent(
+  'learned neighbor',
   fc.record({
     at: fc.nat({ max: 1 }),
     s: subnet,
@@ -89,21 +89,21 @@ const toldNeighbor = happening(
     isSix: fc.boolean(),
     mac: hostMac,
     id: fc.constantFrom('q0', 'q1', 'l0b', 'l1b', 'l2a'),
-    isNews: fc.constantFrom(true, true, false),
+    isPresent: fc.constantFrom(true, true, false),
   }),
   (world, one) => {
     const text = one.isSix ? address6(one.s, one.n) : formatIp(address(one.s, one.n))
     const id = learnedNeighborId(`r${one.at}`, text)
-    if (!one.isNews) {
+    if (!one.isPresent) {
       world.remove('learnedNeighbor', id)
       return
     }
-    const fact = { id, router: `r${one.at}`, port: one.id, address: text, host: 'host-2' }
-    world.put(put('learnedNeighbor', { ...fact, mac: formatMac(one.mac) }))
+    const learned = { id, router: `r${one.at}`, port: one.id, address: text, host: 'host-2' }
+    world.put(put('learnedNeighbor', { ...learned, mac: formatMac(one.mac) }))
   },
 )
 
-const emergence = happening(
+const emergence = worldEvent(
   'from a tunnel',
   fc.record({ key: packetKey.map((key) => [...key]), origin }),
   (world, { key, origin: from }) => {
@@ -112,19 +112,20 @@ const emergence = happening(
   },
 )
 
-export const peersChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random event of another host. */
+export const peersChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 4, arbitrary: move },
   { weight: 2, arbitrary: member },
   { weight: 1, arbitrary: zone },
   { weight: 1, arbitrary: alive },
-  { weight: 2, arbitrary: facts },
-  { weight: 2, arbitrary: toldNeighbor },
+  { weight: 2, arbitrary: remoteMac },
+  { weight: 2, arbitrary: remoteNeighbor },
   { weight: 4, arbitrary: emergence },
   { weight: 2, arbitrary: arrival },
 )
 
-/** Three hosts in a zone; two of the ports, and a router's, are on others. */
-export function furnishPeers(world: World): void {
+/** Adds three hosts in one zone, and binds two bridge ports and a router port on the other hosts. */
+export function populatePeers(world: World): void {
   world.put(put('tunnelZone', { id: 'z', encapsulation: 'vxlan' }))
   for (const [n, id] of [host, ...others].entries()) join(world, id, `192.0.2.${n + 1}`)
   world.put(put('hostAlive', { id: 'host-2', since: '2020-01-01T00:00:00Z' }))

@@ -1,4 +1,4 @@
-/** Random BGP: AS numbers and peers of routers with exterior ports, routes that daemons learn. */
+/** Random BGP: AS numbers, peers of routers with exterior ports, and learned routes. */
 
 import { formatIp } from '../../../packet/address.ts'
 import { writeField } from '../../../packet/flow-key.ts'
@@ -6,9 +6,9 @@ import fc from '../../fast-check.ts'
 import { host, put, type World } from '../../forwarder/world.ts'
 import { frameOf } from '../../packet/frame.ts'
 import { address, packetKey } from '../arbitrary.ts'
-import { aim, type Happening, happening } from './happening.ts'
+import { aim, type WorldEvent, worldEvent } from './event.ts'
 
-const autonomy = happening(
+const autonomy = worldEvent(
   'asn',
   fc.record({ at: fc.nat({ max: 1 }), asn: fc.constantFrom(100, 100, undefined) }),
   (world, { at, asn }) => {
@@ -19,8 +19,8 @@ const autonomy = happening(
   },
 )
 
-/** At hosts 2 and 3 of the networks of the exterior ports q0 and q1. */
-const peer = happening(
+/** The peers are hosts 2 and 3 on the networks of the exterior ports q0 and q1. */
+const peer = worldEvent(
   'peer',
   fc.record({
     n: fc.nat({ max: 2 }),
@@ -39,7 +39,7 @@ const peer = happening(
   },
 )
 
-const learned = happening(
+const learned = worldEvent(
   'learned',
   fc.record({
     n: fc.nat({ max: 3 }),
@@ -62,8 +62,8 @@ const learned = happening(
   },
 )
 
-/** What looks like a peer's word to the daemon of an exterior router port. */
-export const speech = fc
+/** A packet that resembles a peer's message to the daemon of an exterior router port. */
+export const peerPacket = fc
   .record({
     key: packetKey,
     n: fc.constantFrom(0, 1),
@@ -82,9 +82,9 @@ export const speech = fc
     return { key, on: `qf${n}`, pick: 0 }
   })
 
-const spoken = happening(
+const spoken = worldEvent(
   'spoken',
-  speech.map(({ key, ...rest }) => ({ key: [...key], ...rest })),
+  peerPacket.map(({ key, ...rest }) => ({ key: [...key], ...rest })),
   (world, { key: words, on, pick }) => {
     const key = Uint32Array.from(words)
     aim(world, key, on, pick)
@@ -92,16 +92,16 @@ const spoken = happening(
   },
 )
 
-/** Speakers and what they learn come and go. */
-export const bgpChange: fc.Arbitrary<Happening> = fc.oneof(
+/** A random change to BGP speakers or their learned routes. */
+export const bgpChange: fc.Arbitrary<WorldEvent> = fc.oneof(
   { weight: 2, arbitrary: autonomy },
   { weight: 3, arbitrary: peer },
   { weight: 3, arbitrary: learned },
   { weight: 3, arbitrary: spoken },
 )
 
-/** Both routers speak, should they have a port for it. */
-export function furnishBgp(world: World): void {
+/** Enables BGP on both routers, if they have a suitable port. */
+export function populateBgp(world: World): void {
   for (const at of [0, 1]) {
     const router = `r${at}`
     world.put(put('router', { id: router, adminUp: true, asn: 100 }))

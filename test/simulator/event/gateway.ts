@@ -1,6 +1,6 @@
 /**
- * Random ways out, as the gateway makes them: the chains of an uplink's port, and of a tenant's link
- * to its provider, with what is published and the subnets that the host reaches.
+ * Random egress configurations, as the gateway creates them: the chains of an uplink port or of a tenant's
+ * link to its provider, with port mappings and routed subnets.
  */
 
 import type { LinkPublication } from '../../../gateway/uplink/port-mapping.ts'
@@ -12,9 +12,9 @@ import { uplinkChains } from '../../../topology/uplink.ts'
 import fc from '../../fast-check.ts'
 import { put, type World } from '../../forwarder/world.ts'
 import { address, address6, subnet } from '../arbitrary.ts'
-import { type Happening, happening } from './happening.ts'
+import { type WorldEvent, worldEvent } from './event.ts'
 
-interface Publishing {
+interface RandomMapping {
   readonly protocol: 'tcp' | 'udp'
   readonly linkPort: number
   readonly subnet: number
@@ -22,7 +22,7 @@ interface Publishing {
   readonly port: number
 }
 
-const publishing: fc.Arbitrary<Publishing> = fc.record({
+const publishing: fc.Arbitrary<RandomMapping> = fc.record({
   protocol: fc.constantFrom('tcp', 'udp'),
   linkPort: fc.constantFrom(0x50, 0x1000),
   subnet,
@@ -30,12 +30,12 @@ const publishing: fc.Arbitrary<Publishing> = fc.record({
   port: fc.constantFrom(0x50, 0x1000),
 })
 
-const wayOut = happening(
-  'way out',
+const egressChange = worldEvent(
+  'egress',
   fc.record({
-    // An uplink's port, or the tenant's end of the link between the routers.
+    // An uplink port, or the tenant's end of the link between the routers.
     on: fc.constantFrom('q0', 'q1', 'l2a', 'l2b'),
-    publications: fc.uniqueArray(publishing, {
+    portMappings: fc.uniqueArray(publishing, {
       maxLength: 2,
       selector: ({ protocol, linkPort }) => `${protocol} ${linkPort}`,
     }),
@@ -49,14 +49,14 @@ const wayOut = happening(
   },
 )
 
-interface WayOut {
-  readonly publications: readonly Publishing[]
+interface EgressConfig {
+  readonly portMappings: readonly RandomMapping[]
   readonly reached: readonly string[]
   readonly hasSix: boolean
 }
 
-/** Gives a router's port the chains of a way out; its network's host 2 is the other end. */
-function open(world: World, id: string, { publications, reached, hasSix }: WayOut): void {
+/** Adds egress chains to a router port. Host 2 of its network is the other end of the link. */
+function open(world: World, id: string, { portMappings, reached, hasSix }: EgressConfig): void {
   const port = world.topology.get('port', id)
   const own = port?.kind === 'router' ? parseCidr(port.addresses[0] ?? '') : undefined
   if (port === undefined || own === undefined) return
@@ -64,7 +64,7 @@ function open(world: World, id: string, { publications, reached, hasSix }: WayOu
   const other = (own.address & 0xff) === 1 ? 2 : 1
   const ends = { id, inside: formatIp(own.address), outside: formatIp(address(s, other)) }
   const ipv6 = { inside: address6(s, own.address & 0xff), outside: address6(s, other) }
-  const published = publications.map(toPublication)
+  const published = portMappings.map(toPortMapping)
   const rules = [
     ...uplinkRules(ends, published),
     ...ownRules(ends, { subnets: reached, kept: [] }, [], published),
@@ -87,7 +87,7 @@ function close(world: World, id: string): void {
   drop(world, id, [])
 }
 
-/** Removes the rules of a way out that are not wanted any more. */
+/** Removes the egress rules that are no longer wanted. */
 function drop(world: World, id: string, wanted: readonly Rule[]): void {
   const chains: readonly string[] = Object.values(uplinkChains(id))
   for (const rule of world.topology.list('rule'))
@@ -95,17 +95,24 @@ function drop(world: World, id: string, wanted: readonly Rule[]): void {
       world.remove('rule', rule.id)
 }
 
-function toPublication({ protocol, linkPort, subnet: s, host, port }: Publishing): LinkPublication {
+function toPortMapping({
+  protocol,
+  linkPort,
+  subnet: s,
+  host,
+  port,
+}: RandomMapping): LinkPublication {
   const place = { address: formatIp(address(s, host)), address6: address6(s, host), port }
   const own = { endpoint: 'e', hostAddress: undefined, hostPort: linkPort }
   return { ...own, protocol, linkPort, ...place }
 }
 
-export const gatewayChange: fc.Arbitrary<Happening> = wayOut
+/** A random change to an egress configuration. */
+export const gatewayChange: fc.Arbitrary<WorldEvent> = egressChange
 
-/** The provider's uplink, and a tenant's link to it: the routers' networks are behind both. */
-export function furnishGateway(world: World): void {
+/** Adds the provider's uplink and a tenant's link to the provider. The routers' networks are behind both. */
+export function populateGateway(world: World): void {
   const web = { protocol: 'tcp', linkPort: 0x50, subnet: 0, host: 2, port: 0x50 } as const
-  open(world, 'q1', { publications: [web], reached: ['10.1.0.0/24'], hasSix: true })
-  open(world, 'l2a', { publications: [web], reached: [], hasSix: true })
+  open(world, 'q1', { portMappings: [web], reached: ['10.1.0.0/24'], hasSix: true })
+  open(world, 'l2a', { portMappings: [web], reached: [], hasSix: true })
 }
