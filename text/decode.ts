@@ -5,7 +5,7 @@
 
 import { TextDecoder } from 'node:util'
 
-/** Something in a text cannot be taken; `line` counts from 1. */
+/** An error at a line of a text. Lines count from 1. */
 export class TextError extends Error {
   override readonly name = 'TextError'
   readonly code = 'INVALID_TEXT'
@@ -17,18 +17,19 @@ export class TextError extends Error {
   }
 }
 
+/** Decodes a file in its detected encoding. */
 export function decodeText(bytes: Uint8Array): string {
   return new TextDecoder(encodingOf(bytes)).decode(bytes)
 }
 
-/** Decodes what comes piece by piece, each piece at once. */
+/** Decodes a stream, and yields the text of each chunk as it arrives. */
 export async function* decodePieces(
   input: AsyncIterable<Uint8Array | string>,
 ): AsyncGenerator<string> {
   let decoder: TextDecoder | undefined
   let head: Uint8Array = new Uint8Array()
-  for await (const piece of input) {
-    const bytes = typeof piece === 'string' ? new TextEncoder().encode(piece) : piece
+  for await (const chunk of input) {
+    const bytes = typeof chunk === 'string' ? new TextEncoder().encode(chunk) : chunk
     if (decoder !== undefined) {
       yield decoder.decode(bytes, { stream: true })
       continue
@@ -48,12 +49,12 @@ export function damagedLine(text: string): number | undefined {
   return at < 0 ? undefined : lineAt(text, at)
 }
 
-/** The line that a place in a text is on. */
+/** Returns the line number of an offset in a text. */
 export function lineAt(text: string, at: number): number {
   return text.slice(0, at).split('\n').length
 }
 
-/** By the mark; without one, by where the zeros of the first letter are (RFC 4627 section 3). */
+/** Detects the encoding from the byte-order mark, or from the zeros in the first character (RFC 4627, 3). */
 function encodingOf([first, second]: Uint8Array): string {
   if (first === 0xff && second === 0xfe) return 'utf-16le'
   if (first === 0xfe && second === 0xff) return 'utf-16be'

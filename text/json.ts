@@ -5,15 +5,16 @@
 import { lineAt, TextError } from './decode.ts'
 import { quotes } from './typing.ts'
 
-/** Deeper lists and objects are refused. */
+/** The maximum nesting depth of arrays and objects. */
 const depthMax = 200
 
+/** Options of `parseJson`. */
 export interface JsonOptions {
-  /** Comments (`//`, `#`, between slashes and stars) and commas at the end are no mistakes. */
+  /** Accepts trailing commas and comments (`//`, `#` and block comments). */
   readonly lenient?: boolean
 }
 
-/** @throws TextError that names line and cause */
+/** Parses JSON. @throws TextError with the line and the cause */
 export function parseJson(text: string, { lenient = false }: JsonOptions = {}): unknown {
   try {
     return JSON.parse(text)
@@ -34,23 +35,23 @@ class JsonReader {
 
   read(): unknown {
     this.#skip()
-    if (this.#at === this.#text.length) throw this.#wrong('the input is empty')
+    if (this.#at === this.#text.length) throw this.#error('the input is empty')
     const value = this.#value(0)
     this.#skip()
     if (this.#at < this.#text.length)
-      throw this.#wrong(`unexpected ${this.#word()} after the end of the value`)
+      throw this.#error(`unexpected ${this.#word()} after the end of the value`)
     return value
   }
 
   #value(depth: number): unknown {
     this.#skip()
-    const letter = this.#text.charAt(this.#at)
-    if (letter === '{' || letter === '[') {
-      if (depth >= depthMax) throw this.#wrong(`nesting is deeper than ${depthMax} levels`)
+    const char = this.#text.charAt(this.#at)
+    if (char === '{' || char === '[') {
+      if (depth >= depthMax) throw this.#error(`nesting is deeper than ${depthMax} levels`)
       this.#at++
-      return letter === '{' ? this.#object(depth) : this.#list(depth)
+      return char === '{' ? this.#object(depth) : this.#list(depth)
     }
-    if (letter === '"') return this.#string()
+    if (char === '"') return this.#string()
     const word = /^[^\s,:{}[\]"/#]+/.exec(this.#text.slice(this.#at, this.#at + 400))?.[0] ?? ''
     if (/^(?:true|false|null|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)$/.test(word)) {
       this.#at += word.length
@@ -61,40 +62,40 @@ class JsonReader {
 
   #object(depth: number): object {
     const entries: [string, unknown][] = []
-    while (!this.#ends('}', entries.length)) {
+    while (!this.#atEnd('}', entries.length)) {
       if (this.#text.charAt(this.#at) !== '"') throw this.#unexpected('a name')
       const name = this.#string()
       this.#skip()
       if (this.#text.charAt(this.#at) !== ':')
-        throw this.#wrong(`a colon is missing after "${name}"`)
+        throw this.#error(`a colon is missing after "${name}"`)
       this.#at++
       entries.push([name, this.#value(depth + 1)])
     }
-    // As JSON.parse does: `__proto__` is a name like others.
+    // As in JSON.parse, `__proto__` becomes an ordinary property.
     return Object.fromEntries(entries)
   }
 
   #list(depth: number): readonly unknown[] {
     const values: unknown[] = []
-    while (!this.#ends(']', values.length)) values.push(this.#value(depth + 1))
+    while (!this.#atEnd(']', values.length)) values.push(this.#value(depth + 1))
     return values
   }
 
-  /** Whether a list or object ends here; else what stands between two of its members is passed. */
-  #ends(end: string, count: number): boolean {
+  /** Consumes the closing bracket and returns true, or consumes the separator before the next member. */
+  #atEnd(end: string, count: number): boolean {
     this.#skip()
-    const letter = this.#text.charAt(this.#at)
-    if (letter === end) {
+    const char = this.#text.charAt(this.#at)
+    if (char === end) {
       this.#at++
       return true
     }
-    if (letter === '') throw this.#wrong(`the input ends before ${end}`)
+    if (char === '') throw this.#error(`the input ends before ${end}`)
     if (count === 0) return false
-    if (letter !== ',') throw this.#wrong(`a comma is missing before ${this.#word()}`)
+    if (char !== ',') throw this.#error(`a comma is missing before ${this.#word()}`)
     const comma = this.#at++
     this.#skip()
     if (this.#text.charAt(this.#at) !== end) return false
-    if (!this.#lenient) throw this.#wrong(`trailing comma before ${end}; remove it`, comma)
+    if (!this.#lenient) throw this.#error(`trailing comma before ${end}; remove it`, comma)
     this.#at++
     return true
   }
@@ -103,7 +104,7 @@ class JsonReader {
     const found = /"(?:[^"\\\n]|\\.)*"/y
     found.lastIndex = this.#at
     const [literal] = found.exec(this.#text) ?? []
-    if (literal === undefined) throw this.#wrong('a string has no closing "')
+    if (literal === undefined) throw this.#error('a string has no closing "')
     try {
       const value: string = JSON.parse(literal)
       this.#at += literal.length
@@ -112,11 +113,11 @@ class JsonReader {
       const problem = literal.includes('\\')
         ? 'a backslash must be escaped: \\\\'
         : 'a string contains a control character, such as Tab; write \\t'
-      throw this.#wrong(`${literal.slice(0, 40)}: ${problem}`)
+      throw this.#error(`${literal.slice(0, 40)}: ${problem}`)
     }
   }
 
-  /** Goes to the next letter that counts. */
+  /** Skips white space, and comments in lenient mode. */
   #skip(): void {
     const blank = /(?:\s+|\/\/.*|#.*|\/\*[\s\S]*?\*\/)*/y
     const plain = /\s*/y
@@ -125,23 +126,23 @@ class JsonReader {
     this.#at += pattern.exec(this.#text)?.[0].length ?? 0
   }
 
-  #unexpected(wanted: string): TextError {
-    const letter = this.#text.charAt(this.#at)
-    if (letter === '') return this.#wrong(`the input ends where ${wanted} is expected`)
+  #unexpected(expected: string): TextError {
+    const char = this.#text.charAt(this.#at)
+    if (char === '') return this.#error(`the input ends where ${expected} is expected`)
     if (/^(?:\/\/|\/\*|#)/.test(this.#text.slice(this.#at, this.#at + 2)))
-      return this.#wrong('JSON does not allow comments; remove the comment')
-    if (quotes.double.includes(letter) || quotes.single.includes(letter))
-      return this.#wrong(`${letter} is not a valid quotation mark; use " on both sides`)
+      return this.#error('JSON does not allow comments; remove the comment')
+    if (quotes.double.includes(char) || quotes.single.includes(char))
+      return this.#error(`${char} is not a valid quotation mark; use " on both sides`)
     const word = this.#word()
-    if (/^(?:true|false|null)$/i.test(word)) return this.#wrong(`write ${word.toLowerCase()}`)
-    return this.#wrong(`invalid ${wanted.slice(2)} ${word}; strings and names need "quotes"`)
+    if (/^(?:true|false|null)$/i.test(word)) return this.#error(`write ${word.toLowerCase()}`)
+    return this.#error(`invalid ${expected.slice(2)} ${word}; strings and names need "quotes"`)
   }
 
   #word(): string {
     return /^(?:[^\s,:{}[\]]{1,40}|.)/s.exec(this.#text.slice(this.#at))?.[0] ?? ''
   }
 
-  #wrong(problem: string, at = this.#at): TextError {
+  #error(problem: string, at = this.#at): TextError {
     return new TextError(lineAt(this.#text, at), problem)
   }
 }

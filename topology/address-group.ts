@@ -22,27 +22,27 @@ import type { Draft, Reader, Store } from './store/store.ts'
 const log = debug('midonet:topology')
 
 const limits = {
-  /** Lists up to this length are hardly longer than what would be written beside them. */
+  /** Lists up to this length are always rewritten, because a delta would be almost as large. */
   short: 32,
-  /** What may stand beside a list: one transaction takes it away. */
-  beside: 1_000,
-  /** Between attempts to write lists for earlier versions. */
+  /** The maximum number of deltas per group, so that one transaction can delete them all. */
+  deltas: 1_000,
+  /** The delay between attempts to write complete lists for older agents. */
   retryMs: 1_000,
 } as const
 
-/** Addresses that join a group, and that leave it. */
-export interface Moves {
+/** The addresses to add to a group and to remove from it. */
+export interface AddressChanges {
   readonly come: readonly string[]
   readonly gone: readonly string[]
 }
 
-/** A group with the addresses that it has, whatever its list says. */
+/** Returns a group with its deltas applied to its address list. */
 export function wholeGroup(reader: Reader, group: AddressGroup): AddressGroup {
-  const beside = reader.list('groupedAddress').filter((one) => one.group === group.id)
-  return beside.length === 0 ? group : { ...group, addresses: correct(group.addresses, beside) }
+  const deltas = reader.list('groupedAddress').filter((one) => one.group === group.id)
+  return deltas.length === 0 ? group : { ...group, addresses: applyDeltas(group.addresses, deltas) }
 }
 
-/** The objects of a kind; groups with the addresses that they have. */
+/** Lists the objects of a kind. Address groups are returned with their deltas applied. */
 export function listWhole(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
   if (kind !== 'addressGroup' || reader.list('groupedAddress').length === 0)
     return reader.list(kind)
@@ -50,36 +50,40 @@ export function listWhole(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[]
 }
 
 /** Adds addresses to an existing group and removes others. */
-export function moveAddresses(draft: Draft, group: AddressGroup, { come, gone }: Moves): void {
-  for (const address of gone) move(draft, group, canonicalAddress(address), false)
-  for (const address of come) move(draft, group, canonicalAddress(address), true)
-  const beside = besideList(draft, group.id)
-  const size = beside.reduce(
+export function moveAddresses(
+  draft: Draft,
+  group: AddressGroup,
+  { come: added, gone: removed }: AddressChanges,
+): void {
+  for (const address of removed) setMembership(draft, group, canonicalAddress(address), false)
+  for (const address of added) setMembership(draft, group, canonicalAddress(address), true)
+  const deltas = deltasOf(draft, group.id)
+  const size = deltas.reduce(
     (sum, { isMember }) => sum + (isMember ? 1 : -1),
     group.addresses.length,
   )
-  if (beside.length === 0) return
+  if (deltas.length === 0) return
   const isShort = size <= limits.short || size > addressesMax
-  const isFull = beside.length > Math.min(size, limits.beside)
-  if (isShort || isFull || !isReadByAll(draft, baseFormat)) writeList(draft, group, beside)
+  const isFull = deltas.length > Math.min(size, limits.deltas)
+  if (isShort || isFull || !isReadByAll(draft, baseFormat)) writeList(draft, group, deltas)
 }
 
 /** Writes a group with all its addresses. For an existing group, only the differences are written. */
 export function putGroup(draft: Draft, wanted: AddressGroup): void {
   const existing = draft.get('addressGroup', wanted.id)
-  const beside = besideList(draft, wanted.id)
-  const before = new Set(existing && correct(existing.addresses, beside))
+  const deltas = deltasOf(draft, wanted.id)
+  const before = new Set(existing && applyDeltas(existing.addresses, deltas))
   const after = new Set(wanted.addresses)
-  const come = wanted.addresses.filter((one) => !before.has(one))
-  const gone = [...before].filter((one) => !after.has(one))
-  if (existing === undefined || come.length + gone.length > limits.short) {
-    for (const { id } of beside) draft.delete('groupedAddress', id)
+  const added = wanted.addresses.filter((one) => !before.has(one))
+  const removed = [...before].filter((one) => !after.has(one))
+  if (existing === undefined || added.length + removed.length > limits.short) {
+    for (const { id } of deltas) draft.delete('groupedAddress', id)
     draft.put('addressGroup', wanted)
     return
   }
   const group = { ...wanted, addresses: existing.addresses }
   draft.put('addressGroup', group)
-  moveAddresses(draft, group, { come, gone })
+  moveAddresses(draft, group, { come: added, gone: removed })
 }
 
 /**
@@ -88,9 +92,9 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
  */
 export function serveEarlierAgents(store: Store, hostId: () => string): () => void {
   let isWriting = false
-  let isOver = false
+  let isStopped = false
   const isNeeded = () =>
-    !isOver &&
+    !isStopped &&
     !isReadByAll(store, baseFormat) &&
     readersOf(store, baseFormat)[0] === hostId() &&
     // This is checked last, because `list` is rebuilt after each change of a member.
@@ -105,13 +109,13 @@ export function serveEarlierAgents(store: Store, hostId: () => string): () => vo
       })
     isWriting = false
   }
-  const matters: ReadonlySet<string> = new Set(['hostAlive', 'hostFormat', 'groupedAddress'])
+  const relevantKinds: ReadonlySet<string> = new Set(['hostAlive', 'hostFormat', 'groupedAddress'])
   const stop = store.watch(({ changes }) => {
-    if (changes.some(({ kind }) => matters.has(kind))) void write()
+    if (changes.some(({ kind }) => relevantKinds.has(kind))) void write()
   })
   void write()
   return () => {
-    isOver = true
+    isStopped = true
     stop()
   }
 }
@@ -121,16 +125,16 @@ function writeFirstList(draft: Draft): void {
   if (first === undefined) return
   const group = draft.get('addressGroup', first.group)
   if (group === undefined) draft.delete('groupedAddress', first.id)
-  else writeList(draft, group, besideList(draft, group.id))
+  else writeList(draft, group, deltasOf(draft, group.id))
 }
 
-function writeList(draft: Draft, group: AddressGroup, beside: readonly GroupedAddress[]): void {
-  draft.put('addressGroup', { ...group, addresses: correct(group.addresses, beside) })
-  for (const { id } of beside) draft.delete('groupedAddress', id)
+function writeList(draft: Draft, group: AddressGroup, deltas: readonly GroupedAddress[]): void {
+  draft.put('addressGroup', { ...group, addresses: applyDeltas(group.addresses, deltas) })
+  for (const { id } of deltas) draft.delete('groupedAddress', id)
 }
 
-/** What stands beside a group's list. */
-function besideList(draft: Draft, group: string): readonly GroupedAddress[] {
+/** Returns the deltas of a group, ordered by id. */
+function deltasOf(draft: Draft, group: string): readonly GroupedAddress[] {
   return [...draft.holders(referenceMark('addressGroup', group))]
     .flatMap(({ kind, id }) =>
       kind === 'groupedAddress' ? (draft.get('groupedAddress', id) ?? []) : [],
@@ -138,8 +142,13 @@ function besideList(draft: Draft, group: string): readonly GroupedAddress[] {
     .sort((a, b) => (a.id < b.id ? -1 : 1))
 }
 
-/** Writes that an address is in the group, or is not, unless that is so. */
-function move(draft: Draft, group: AddressGroup, address: string, isMember: boolean): void {
+/** Records that an address is or is not a member, unless that is already the case. */
+function setMembership(
+  draft: Draft,
+  group: AddressGroup,
+  address: string,
+  isMember: boolean,
+): void {
   const id = idOf(group.id, address)
   const existing = draft.get('groupedAddress', id)
   if ((existing?.isMember ?? isListed(group, address)) === isMember) return
@@ -149,20 +158,20 @@ function move(draft: Draft, group: AddressGroup, address: string, isMember: bool
 
 function isListed({ addresses }: AddressGroup, address: string): boolean {
   if (addresses.includes(address)) return true
-  // Of IPv6 there are many ways to write one.
+  // An IPv6 address has several text forms.
   return address.includes(':') && addresses.some((one) => canonicalAddress(one) === address)
 }
 
-/** A list with what stands beside it. */
-function correct(addresses: readonly string[], beside: readonly GroupedAddress[]): string[] {
-  const gone = new Set(beside.flatMap(({ address, isMember }) => (isMember ? [] : address)))
-  const come = beside.flatMap(({ address, isMember }) => (isMember ? address : []))
-  const kept =
-    gone.size === 0 ? addresses : addresses.filter((one) => !gone.has(canonicalAddress(one)))
-  return [...kept, ...come]
+/** Applies deltas to an address list. */
+function applyDeltas(addresses: readonly string[], deltas: readonly GroupedAddress[]): string[] {
+  const removed = new Set(deltas.flatMap(({ address, isMember }) => (isMember ? [] : address)))
+  const added = deltas.flatMap(({ address, isMember }) => (isMember ? address : []))
+  const remaining =
+    removed.size === 0 ? addresses : addresses.filter((one) => !removed.has(canonicalAddress(one)))
+  return [...remaining, ...added]
 }
 
-/** Readable, unless the group's own id is too long for that. */
+/** Returns the id of a delta. The id is a hash if the readable form would be too long. */
 function idOf(group: string, address: string): string {
   const id = `${group}_${address}`
   return id.length <= 192 ? id : createHash('sha256').update(id).digest('hex')

@@ -8,25 +8,25 @@ import { createHash } from 'node:crypto'
 import { contains, parseCidr, parseIp } from '../packet/address.ts'
 import type { BgpPeer, Binding, RouterPort } from './model.ts'
 
-/** The weights of learned routes: administrative distances, as routers give them by custom. */
+/** The weights of learned routes, which are the customary administrative distances. */
 export const learnedWeights = { external: 20, internal: 200 } as const
 
-/** The datapath's end of the link between a router port and the daemon that speaks for it. */
+/** Returns the name of the datapath's end of the link between a router port and its BGP daemon. */
 export function speakerInterface(port: string): string {
   return `mb${shortHash(port)}`
 }
 
-/** Whether a binding says from which host a linked port speaks, rather than what its interface is. */
+/** Returns whether a binding selects the BGP host of a linked port instead of naming an interface. */
 export function isSpeakerBinding({ id, interface: name }: Binding): boolean {
   return name.startsWith('mb') && name === speakerInterface(id)
 }
 
-/** A name of 11 hexadecimal digits for what belongs to an object. */
+/** Returns 11 hexadecimal digits derived from an id, for use in interface names. */
 export function shortHash(id: string): string {
   return createHash('sha256').update(`bgp/${id}`).digest('hex').slice(0, 11)
 }
 
-/** Those of a router's peers that are on the network of its port. */
+/** Returns the router's peers that are in a subnet of the port. */
 export function peersAt(port: RouterPort, peers: readonly BgpPeer[]): readonly BgpPeer[] {
   const cidrs = port.addresses.flatMap((text) => parseCidr(text) ?? [])
   return peers.filter(({ router, address }) => {

@@ -3,7 +3,7 @@ import { TopologyError } from './error.ts'
 import type { Kind, ObjectOf } from './model.ts'
 import type { Draft, Reader } from './store/store.ts'
 
-/** By kind of the part: the field that names the whole, and the whole's kind. */
+/** Ownership: an object of `kind` belongs to the object of kind `of` that its `field` references. */
 const parts: readonly { readonly kind: Kind; readonly field: string; readonly of: Kind }[] = [
   { kind: 'port', field: 'bridge', of: 'bridge' },
   { kind: 'port', field: 'router', of: 'router' },
@@ -29,33 +29,33 @@ const parts: readonly { readonly kind: Kind; readonly field: string; readonly of
   { kind: 'vtepBinding', field: 'bridge', of: 'bridge' },
 ]
 
-/** Objects that one deletion may take along; more are refused. */
+/** The maximum number of objects in one cascading deletion. */
 const deletedMax = 20_000
 
 /**
- * Deletes an object and its parts: a router's ports and routes, a port's binding, a chain's rules.
- * A link to a port that goes is undone. What merely uses the object (a filter, a condition) still
- * keeps it from going: the rules of the topology refuse the transaction then.
- * @throws TopologyError INVALID when that would be more than 20 000 objects
+ * Deletes an object and the objects that it owns, such as a router's ports and routes or a chain's rules.
+ * Deleted ports are unlinked from their peers. Other references, such as from a filter or a condition, still
+ * cause validation to reject the transaction.
+ * @throws TopologyError INVALID if more than 20,000 objects would be deleted
  */
 export function deleteWhole(draft: Draft, kind: Kind, id: string): void {
-  const gone = new Set<string>()
-  const waiting: { readonly kind: Kind; readonly id: string }[] = [{ kind, id }]
-  for (let next = waiting.pop(); next !== undefined; next = waiting.pop()) {
+  const deleted = new Set<string>()
+  const pending: { readonly kind: Kind; readonly id: string }[] = [{ kind, id }]
+  for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
     const name = `${next.kind}/${next.id}`
-    if (gone.has(name)) continue
-    gone.add(name)
-    if (gone.size > deletedMax) {
+    if (deleted.has(name)) continue
+    deleted.add(name)
+    if (deleted.size > deletedMax) {
       const message = `${kind} ${id} has more than ${deletedMax} dependent objects; delete some of them first`
       throw new TopologyError('INVALID', message)
     }
     if (next.kind === 'port') unlink(draft, next.id)
-    waiting.push(...partsOf(draft, next.kind, next.id))
+    pending.push(...partsOf(draft, next.kind, next.id))
     draft.delete(next.kind, next.id)
   }
 }
 
-/** The objects that exist only as part of this one. */
+/** Returns the objects that an object owns directly. */
 export function partsOf(
   reader: Reader,
   kind: Kind,
@@ -71,7 +71,7 @@ export function partsOf(
     )
 }
 
-/** A field by its name, which not every kind has. */
+/** Reads a field that not every kind has. */
 function fieldOf(value: ObjectOf<Kind>, field: string): unknown {
   return Object.getOwnPropertyDescriptor(value, field)?.value
 }

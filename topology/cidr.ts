@@ -3,23 +3,23 @@ import { formatIp, formatIpv6, parseCidr, parseIp, parseIpv6 } from '../packet/a
 import { parseCidr6 } from '../packet/address6.ts'
 import { TopologyError } from './error.ts'
 
-/** Bits of an address: IPv4 or IPv6. */
+/** The width of an IPv4 or IPv6 address. */
 export type Bits = 32 | 128
 
-/** An address as a number with its family. */
+/** A numeric address and its family. */
 export interface BlockAddress {
   readonly bits: Bits
   readonly value: bigint
 }
 
-/** All addresses from `first` to `last`, with the address the text gave. */
+/** The addresses from `first` to `last`. `value` is the address as written, including host bits. */
 export interface Block extends BlockAddress {
   readonly prefixLength: number
   readonly first: bigint
   readonly last: bigint
 }
 
-/** An IPv4 or IPv6 network; undefined when the text is neither. */
+/** Parses an IPv4 or IPv6 CIDR. Returns undefined for invalid text. */
 export function parseBlock(text: string): Block | undefined {
   const cidr = parseCidr(text)
   if (cidr !== undefined) return blockOf(32, BigInt(cidr.address), cidr.prefixLength)
@@ -28,19 +28,19 @@ export function parseBlock(text: string): Block | undefined {
   return undefined
 }
 
-/** The block of `prefixLength` that `value` is in. */
+/** Returns the block of `prefixLength` that contains `value`. */
 export function blockOf(bits: Bits, value: bigint, prefixLength: number): Block {
   const hostMask = (1n << BigInt(bits - prefixLength)) - 1n
   const last = value | hostMask
   return { bits, value, prefixLength, first: last - hostMask, last }
 }
 
-/** The canonical text of a block, without host bits. */
+/** Returns the canonical text of a block, without host bits. */
 export function formatBlock({ bits, first, prefixLength }: Block): string {
   return `${formatAddress({ bits, value: first })}/${prefixLength}`
 }
 
-/** An IPv4 or IPv6 address; undefined when the text is neither. */
+/** Parses an IPv4 or IPv6 address. Returns undefined for invalid text. */
 export function parseAddress(text: string): BlockAddress | undefined {
   const ip = parseIp(text)
   if (ip !== undefined) return { bits: 32, value: BigInt(ip) }
@@ -48,30 +48,30 @@ export function parseAddress(text: string): BlockAddress | undefined {
   return ip6 === undefined ? undefined : { bits: 128, value: ip6 }
 }
 
-/** The canonical text of an address. */
+/** Returns the canonical text of an address. */
 export function formatAddress({ bits, value }: BlockAddress): string {
   return bits === 32 ? formatIp(Number(value)) : formatIpv6(value)
 }
 
 /** Returns the canonical text of an address. Other text is returned unchanged. */
 export function canonicalAddress(text: string): string {
-  // IPv4 has one form only.
+  // A valid IPv4 address is already canonical.
   if (!text.includes(':')) return text
   const address = parseAddress(text)
   return address === undefined ? text : formatAddress(address)
 }
 
-/** Whether two blocks share an address. */
+/** Returns whether two blocks share an address. */
 export function blocksOverlap(a: Block, b: Block): boolean {
   return a.bits === b.bits && a.first <= b.last && b.first <= a.last
 }
 
-/** Whether `inner` is all within `outer`. */
+/** Returns whether `outer` contains all of `inner`. */
 export function blockCovers(outer: Block, inner: Block): boolean {
   return outer.bits === inner.bits && outer.first <= inner.first && inner.last <= outer.last
 }
 
-/** Whether an address is in a block. */
+/** Returns whether a block contains an address. */
 export function blockHas(block: Block, { bits, value }: BlockAddress): boolean {
   return block.bits === bits && block.first <= value && value <= block.last
 }

@@ -7,12 +7,13 @@
  */
 import type { PausedDeletion, PausedDeletionProblem } from '../text/problem/deletion.ts'
 
+/** Thresholds and bounds of the guard. */
 export const limits = {
-  /** So few may always go: one network of two is everyday. */
+  /** Deletions up to this size are always allowed, because deleting one of two networks is routine. */
   fewMax: 2,
-  /** A confirmation serves looks for this long. */
+  /** How long a confirmation is valid. */
   confirmedMs: 10 * 60_000,
-  /** Who compares: Docker's networks, the store, … */
+  /** The maximum number of sources with a paused deletion. */
   sourcesMax: 64,
 } as const
 
@@ -21,71 +22,73 @@ type WithoutSize<P> = P extends unknown ? Omit<P, keyof PausedDeletion> : never
 /** Identifies what is missing where. The guard adds the source and the size to make it a problem. */
 export type DeletionCause = WithoutSize<PausedDeletionProblem>
 
-/** What one look would remove. */
+/** The deletion that one reconciliation would perform. */
 export interface Deletion {
-  /** How many would go, and of how many. */
+  /** The number of objects to delete, out of `all`. */
   readonly gone: number
   readonly all: number
   readonly cause: DeletionCause
-  /** Whoever was asked may be the wrong one: then it is held however few would go. */
+  /** The source of the list may be the wrong one, so the deletion is paused regardless of its size. */
   readonly doubtful?: boolean
 }
 
-interface Held extends Deletion {
+interface Paused extends Deletion {
   readonly confirmed?: { readonly untilMs: number; readonly gone: number }
 }
 
 /** The deletions of one agent that are paused until an operator confirms them. */
 export class HeldRemovals {
-  readonly #held = new Map<string, Held>()
+  readonly #paused = new Map<string, Paused>()
   readonly #now: () => number
 
-  /** `now`: milliseconds of any steady clock. */
+  /** `now` returns milliseconds of a monotonic clock. */
   constructor(now: () => number = () => performance.now()) {
     this.#now = now
   }
 
   /**
-   * Whether `source` may remove what its look says. Ask at each look, also when nothing is gone: that
-   * ends what was held.
+   * Returns whether `source` may perform a deletion. Call this on every reconciliation, even if nothing is
+   * missing, because that clears a paused deletion.
    */
   allows(source: string, deletion: Deletion): boolean {
     const { gone, all, doubtful = false } = deletion
-    const confirmed = this.#held.get(source)?.confirmed
+    const confirmed = this.#paused.get(source)?.confirmed
     if (!doubtful && (gone <= limits.fewMax || gone * 2 <= all)) {
-      this.#held.delete(source)
+      this.#paused.delete(source)
       return true
     }
-    // What was confirmed was that much, not whatever is missing since.
+    // A confirmation does not cover a deletion that has grown since.
     if (confirmed !== undefined && this.#now() < confirmed.untilMs && gone <= confirmed.gone)
       return true
-    if (this.#held.size < limits.sourcesMax || this.#held.has(source))
-      this.#held.set(source, deletion)
+    if (this.#paused.size < limits.sourcesMax || this.#paused.has(source))
+      this.#paused.set(source, deletion)
     return false
   }
 
   /** Returns whether an operator has recently confirmed the deletions of `source`. */
   isConfirmed(source: string): boolean {
-    const confirmed = this.#held.get(source)?.confirmed
+    const confirmed = this.#paused.get(source)?.confirmed
     return confirmed !== undefined && this.#now() < confirmed.untilMs
   }
 
   /** The paused deletions. */
   get problems(): readonly PausedDeletionProblem[] {
-    return this.#waiting().map(([source, deletion]) => pausedProblem(source, deletion))
+    return this.#unconfirmed().map(([source, deletion]) => pausedProblem(source, deletion))
   }
 
   /** Confirms the deletions of one source, or of all sources. Returns the sources that were paused. */
   confirm(source?: string): readonly string[] {
-    const waiting = this.#waiting().filter(([name]) => source === undefined || name === source)
+    const unconfirmed = this.#unconfirmed().filter(
+      ([name]) => source === undefined || name === source,
+    )
     const untilMs = this.#now() + limits.confirmedMs
-    for (const [name, deletion] of waiting)
-      this.#held.set(name, { ...deletion, confirmed: { untilMs, gone: deletion.gone } })
-    return waiting.map(([name]) => name)
+    for (const [name, deletion] of unconfirmed)
+      this.#paused.set(name, { ...deletion, confirmed: { untilMs, gone: deletion.gone } })
+    return unconfirmed.map(([name]) => name)
   }
 
-  #waiting(): (readonly [string, Held])[] {
-    return [...this.#held].filter(
+  #unconfirmed(): (readonly [string, Paused])[] {
+    return [...this.#paused].filter(
       ([, { confirmed }]) => confirmed === undefined || this.#now() >= confirmed.untilMs,
     )
   }

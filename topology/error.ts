@@ -1,7 +1,7 @@
 /** The errors of the topology and its store. */
 import { formatProblem, type Problem } from '../text/problem/index.ts'
 
-/** An object does not fit its schema. `field` is the path within it, such as `addresses.0`. */
+/** An object does not match its schema. `field` is the path of the invalid field, such as `addresses.0`. */
 export class InvalidObjectError extends Error {
   override readonly name = 'InvalidObjectError'
   readonly code = 'INVALID_OBJECT'
@@ -13,7 +13,7 @@ export class InvalidObjectError extends Error {
   }
 }
 
-/** A transaction would break a rule of the topology; the message says what to do. */
+/** A transaction would make the topology invalid. The message includes a remedy. */
 export class TopologyError extends Error {
   override readonly name = 'TopologyError'
   readonly code: 'MISSING_REFERENCE' | 'IN_USE' | 'CONFLICT' | 'INVALID'

@@ -1,14 +1,14 @@
 /** A replacement for `Map.groupBy`, which Node.js 20 lacks. */
 export function groupBy<T>(
-  all: readonly T[],
-  keyOf: (one: T) => string,
+  items: readonly T[],
+  keyOf: (item: T) => string,
 ): ReadonlyMap<string, readonly T[]> {
   const groups = new Map<string, T[]>()
-  for (const one of all) {
-    const key = keyOf(one)
+  for (const item of items) {
+    const key = keyOf(item)
     const group = groups.get(key)
-    if (group === undefined) groups.set(key, [one])
-    else group.push(one)
+    if (group === undefined) groups.set(key, [item])
+    else group.push(item)
   }
   return groups
 }

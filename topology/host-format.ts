@@ -22,19 +22,19 @@ export const allowedAddressesFormat = 7
 /** The format that can read `uplink.egress`. */
 export const egressFormat = 7
 
-/** Says that a host's agent runs, since when, and what it reads. */
+/** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {
   draft.put('hostAlive', { id, since })
   draft.put('hostFormat', { id, since, format: formatRead })
 }
 
-/** The hosts whose agents say that they read a format. */
+/** Returns the ids of the hosts whose running agents can read a format. */
 export function readersOf(reader: Reader, format: number): readonly string[] {
   return reader
     .list('hostAlive')
     .filter((alive) => {
       const announced = reader.get('hostFormat', alive.id)
-      // What a later version said stands for a while when an earlier one is started after it.
+      // After a downgrade, the announcement of the later version remains until its lease expires.
       return (
         announced !== undefined && announced.since === alive.since && announced.format >= format
       )
@@ -42,12 +42,12 @@ export function readersOf(reader: Reader, format: number): readonly string[] {
     .map(({ id }) => id)
 }
 
-/** Whether all agents that run read a format. */
+/** Returns whether all running agents can read a format. */
 export function isReadByAll(reader: Reader, format: number): boolean {
   return readersOf(reader, format).length === reader.list('hostAlive').length
 }
 
-/** The names of the hosts whose agents run and do not read a format. */
+/** Returns the names of the hosts whose running agents cannot read a format. */
 export function hostsBefore(reader: Reader, format: number): readonly string[] {
   const readers = new Set(readersOf(reader, format))
   const older = reader.list('hostAlive').filter(({ id }) => !readers.has(id))

@@ -1,4 +1,4 @@
-/** The outbound chain of a bridge whose networks have `enable_icc=false`; driver/model/icc.ts writes it. */
+/** Returns the id of a bridge's outbound chain for `enable_icc=false`. driver/model/icc.ts writes the chain. */
 export function apartChain(bridge: string): string {
   return `${bridge}:apart`
 }

@@ -22,28 +22,28 @@ import type { Address, Pool } from './model.ts'
 import type { Draft } from './store/store.ts'
 import { addressId, subnetOf } from './validate/pool.ts'
 
-/** What a pool is asked for with. */
+/** The parameters of a pool request. */
 export interface PoolRequest {
   readonly space: string
-  /** Absent: a free one is chosen; also of 0.0.0.0/24 and ::/64, which wish for one of that size. */
+  /** If absent, a free subnet is chosen. 0.0.0.0/24 and ::/64 request a free subnet of that size. */
   readonly subnet?: string | undefined
-  /** Addresses are given from here only. */
+  /** Restricts dynamic allocation to this part of the subnet. */
   readonly range?: string | undefined
   readonly v6?: boolean | undefined
-  /** Networks that a chosen subnet must not overlap with, such as the host's own. */
+  /** Networks that a chosen subnet must not overlap, such as the host's networks. */
   readonly avoid?: readonly string[] | undefined
 }
 
-/** What an address is asked for with. */
+/** The parameters of an address request. */
 export interface AddressRequest {
-  /** Absent: the next free one is given. */
+  /** If absent, the next free address is allocated. */
   readonly address?: string | undefined
   readonly gateway?: boolean | undefined
-  /** Who asks. */
+  /** The id of the requesting host. */
   readonly host?: string | undefined
 }
 
-/** Where subnets are chosen from when none is asked for, in this order, and how long they are. */
+/** The default address pools in order of preference, with the prefix length of their subnets. */
 const defaults = [
   { within: '172.30.0.0/15', prefixLength: 24, v6: false },
   { within: '10.64.0.0/10', prefixLength: 24, v6: false },
@@ -51,17 +51,18 @@ const defaults = [
 ] as const
 
 /**
- * Adds a reference to the pool of a subnet, or creates the pool. @throws TopologyError CONFLICT if another
- * pool of the address space overlaps, INVALID if the request is invalid or no subnet is free
+ * Adds a reference to the pool of a subnet, or creates the pool.
+ * @throws TopologyError CONFLICT if another pool of the address space overlaps, INVALID if the request is
+ * invalid or no subnet is free
  */
 export function requestPool(draft: Draft, request: PoolRequest): Pool {
-  const wish = request.subnet === undefined ? undefined : parseSubnet(request.subnet, request)
-  const subnet = isAnySubnet(request.subnet) ? undefined : wish
+  const requested = request.subnet === undefined ? undefined : parseSubnet(request.subnet, request)
+  const subnet = isAnySubnet(request.subnet) ? undefined : requested
   if (subnet === undefined && request.range !== undefined) {
     throw invalid(`range ${request.range}: a range needs a subnet; specify the subnet too`)
   }
   const others = draft.list('pool').filter(({ space }) => space === request.space)
-  const block = subnet ?? chooseSubnet(request, others, wish?.prefixLength || undefined)
+  const block = subnet ?? chooseSubnet(request, others, requested?.prefixLength || undefined)
   const text = formatBlock(block)
   const range = request.range === undefined ? undefined : parseRange(request.range, block)
   const id = `${request.space}_${text.replace('/', '-')}`
@@ -82,14 +83,14 @@ export function requestPool(draft: Draft, request: PoolRequest): Pool {
 }
 
 /**
- * Whether the choice of a subnet is left to us. Docker 29 and later asks so for 0.0.0.0/24, "a free one of
- * this size", where it asked for nothing before.
+ * Returns whether a request leaves the choice of the subnet to the driver. Docker 29 and later requests a
+ * free subnet of a given size as 0.0.0.0/24. Earlier versions send no subnet.
  */
 export function isAnySubnet(subnet: string | undefined): boolean {
   return !subnet || parseBlock(subnet)?.value === 0n
 }
 
-/** Gives a pool back; with the last reference it goes, and whatever addresses it still had. */
+/** Releases a reference to a pool. The last release deletes the pool and its remaining addresses. */
 export function releasePool(draft: Draft, id: string): void {
   const pool = draft.get('pool', id)
   if (pool === undefined) return
@@ -104,9 +105,9 @@ export function releasePool(draft: Draft, id: string): void {
 }
 
 /**
- * Takes an address of a pool, the one asked for or the next free one, and returns its text.
- * @throws TopologyError MISSING_REFERENCE without such a pool, CONFLICT when the address is taken,
- * INVALID when it is none of the pool's or no address is free.
+ * Allocates and returns the requested address, or the next free address of the pool.
+ * @throws TopologyError MISSING_REFERENCE if the pool does not exist, CONFLICT if the address is in use,
+ * INVALID if the address is outside the pool or the pool is exhausted
  */
 export function requestAddress(draft: Draft, poolId: string, request: AddressRequest = {}): string {
   const pool = draft.get('pool', poolId)
@@ -114,28 +115,29 @@ export function requestAddress(draft: Draft, poolId: string, request: AddressReq
     const message = `pool ${poolId} does not exist; request the pool first`
     throw new TopologyError('MISSING_REFERENCE', message)
   }
-  // Each host's Docker asks for the gateway of the network that all of them share.
+  // Docker on each host requests the gateway address of a shared network.
   const shared = sharedGateway(draft, pool, request)
   if (shared !== undefined) {
-    // The network of who asked last is not there yet, and would not keep others from giving it back.
+    // The last requester becomes the owner. Its network does not exist yet, so nothing else would prevent the
+    // previous owner from releasing the address.
     draft.put('address', { ...shared, host: request.host })
     return shared.address
   }
-  const given =
+  const allocated =
     request.address === undefined
       ? takeNext(draft, pool)
       : formatAddress(checkRequested(draft, pool, request.address))
   const gateway = request.gateway ?? false
   const { host } = request
-  const id = addressId(poolId, given)
-  draft.put('address', { id, pool: poolId, address: given, gateway, ...(host && { host }) })
-  return given
+  const id = addressId(poolId, allocated)
+  draft.put('address', { id, pool: poolId, address: allocated, gateway, ...(host && { host }) })
+  return allocated
 }
 
-/** A gateway that another host has asked for stands for this host's as well. */
+/** Returns the gateway address that another host has allocated, if this request can share it. */
 function sharedGateway(draft: Draft, pool: Pool, request: AddressRequest): Address | undefined {
   if (request.gateway !== true || request.host === undefined) return undefined
-  // Without --gateway Docker leaves the choice to us: the one that is there.
+  // Without --gateway, Docker leaves the choice to the driver, which reuses the existing gateway.
   const existing =
     request.address === undefined
       ? draft
@@ -153,20 +155,21 @@ function sharedGateway(draft: Draft, pool: Pool, request: AddressRequest): Addre
 export function releaseAddress(draft: Draft, poolId: string, address: string, host?: string): void {
   const existing = draft.get('address', addressId(poolId, address))
   if (existing === undefined || (existing.host ?? host) !== (host ?? existing.host)) return
-  const heir = existing.gateway && host !== undefined ? heirOf(draft, existing) : undefined
-  if (heir === undefined) draft.delete('address', existing.id)
-  else draft.put('address', { ...existing, host: heir })
+  const successor =
+    existing.gateway && host !== undefined ? successorOf(draft, existing) : undefined
+  if (successor === undefined) draft.delete('address', existing.id)
+  else draft.put('address', { ...existing, host: successor })
 }
 
-function heirOf(draft: Draft, { pool, address }: Address): string | undefined {
+function successorOf(draft: Draft, { pool, address }: Address): string | undefined {
   const gateway = `${address}/${draft.get('pool', pool)?.subnet.split('/')[1]}`
-  const heir = draft
+  const successor = draft
     .list('network')
     .find(
       ({ host, subnets, subnets6 }) =>
         host !== undefined && [...subnets, ...subnets6].some((one) => one.gateway === gateway),
     )
-  return heir?.host
+  return successor?.host
 }
 
 function parseSubnet(text: string, { v6 }: PoolRequest): Block {
@@ -212,7 +215,7 @@ function chooseSubnet(
   throw invalid(`${what} is free; specify one with --subnet`)
 }
 
-/** The first block of `prefixLength` in `within` that overlaps with none of `taken`, in order. */
+/** Returns the first block of `prefixLength` in `within` that does not overlap the sorted blocks `taken`. */
 function firstGap(within: Block, prefixLength: number, taken: readonly Block[]): Block | undefined {
   let free = blockOf(within.bits, within.first, prefixLength)
   for (const block of taken) {
@@ -221,7 +224,7 @@ function firstGap(within: Block, prefixLength: number, taken: readonly Block[]):
   return blockCovers(within, free) ? free : undefined
 }
 
-/** The first block of the size of `block` that begins after `last`. */
+/** Returns the first block of the same size that begins after `last`. */
 function blockAfter({ bits, prefixLength }: Block, last: bigint): Block {
   const inside = blockOf(bits, last, prefixLength)
   return blockOf(bits, inside.last + 1n, prefixLength)
@@ -242,7 +245,7 @@ function takeNext(draft: Draft, pool: Pool): string {
   )
 }
 
-/** The addresses a pool gives out, from where the last search ended, once around. */
+/** Yields each address of a pool once, starting where the last search ended. */
 function* freeOrder(pool: Pool): Generator<{ readonly value: bigint; readonly after: bigint }> {
   const { first, last } = hostsOf(subnetOf(pool))
   const range = parseBlock(pool.range ?? pool.subnet)
@@ -257,8 +260,9 @@ function* freeOrder(pool: Pool): Generator<{ readonly value: bigint; readonly af
 }
 
 /**
- * What of a subnet hosts may have: in IPv4 not the network's own address nor the broadcast, in IPv6
- * not the routers' anycast address (RFC 4291 section 2.6.1). Links of one or two are used whole.
+ * Returns the host addresses of a subnet. IPv4 excludes the network and broadcast addresses. IPv6 excludes
+ * the subnet-router anycast address (RFC 4291 section 2.6.1). Subnets of one or two addresses exclude
+ * nothing.
  */
 function hostsOf({ bits, first, last, prefixLength }: Block): { first: bigint; last: bigint } {
   if (bits - prefixLength < 2) return { first, last }

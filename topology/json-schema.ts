@@ -2,7 +2,7 @@
 import { z } from 'zod'
 import { type Kind, schemas } from './model.ts'
 
-/** What an object of `kind` looks like. Rules beyond shape (a valid MAC address, say) are in texts. */
+/** Returns the JSON Schema of a kind. Refinements, such as the validity of a MAC address, are not included. */
 export function jsonSchemaOf(kind: Kind): Readonly<Record<string, unknown>> {
   const { $schema, ...schema } = z.toJSONSchema(schemas[kind], { io: 'input' })
   return schema

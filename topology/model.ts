@@ -30,7 +30,7 @@ import {
   endpointSchema,
   networkSchema,
   poolSchema,
-  type publicationSchema,
+  type portMappingSchema,
   uplinkSchema,
 } from './schema/docker.ts'
 import {
@@ -61,7 +61,7 @@ import {
 } from './schema/host.ts'
 import { mirrorSchema } from './schema/mirror.ts'
 import { natShareSchema } from './schema/nat-share.ts'
-import { machineSchema, neutronSchema } from './schema/neutron.ts'
+import { neutronSchema, vmSchema } from './schema/neutron.ts'
 import {
   addressGroupSchema,
   chainSchema,
@@ -75,6 +75,7 @@ import { qosPolicySchema, traceRequestSchema } from './schema/qos.ts'
 import { hostReportSchema, reportRequestSchema } from './schema/report.ts'
 import { vtepBindingSchema, vtepPortSchema, vtepSchema, vtepStateSchema } from './schema/vtep.ts'
 
+/** A virtual Ethernet switch. */
 export const bridgeSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
@@ -82,12 +83,13 @@ export const bridgeSchema = z.strictObject({
   /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
-  /** Of ports that name no other. */
+  /** The default policy for the bridge's ports. */
   qosPolicy: idSchema.optional(),
-  /** The largest IP packet that its links carry. */
+  /** The maximum size of an IP packet on the bridge. */
   mtu: mtuSchema.optional(),
 })
 
+/** A virtual IP router. */
 export const routerSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
@@ -95,28 +97,29 @@ export const routerSchema = z.strictObject({
   /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
-  /** Its autonomous system: with one it speaks BGP to its `bgpPeer`s. */
+  /** The AS number. Setting it enables BGP sessions with the router's `bgpPeer` objects. */
   asn: asnSchema.optional(),
 })
 
+/** A port of a bridge. */
 export const bridgePortSchema = z.strictObject({
   id: idSchema,
   kind: z.literal('bridge'),
   bridge: idSchema,
   adminUp: z.boolean(),
   /**
-   * Makes this an access port, and its bridge VLAN-aware: frames are tagged with this VLAN inside.
-   * Ports without are trunks then.
+   * Makes this an access port of the VLAN, and makes its bridge VLAN-aware. Frames are tagged inside the
+   * bridge, and ports without a VLAN become trunks.
    */
   vlan: vlanSchema.optional(),
-  /** The other port of the link; both name each other. */
+  /** The port at the other end of the link. Both ports must reference each other. */
   peer: idSchema.optional(),
   /** The chains that filter inbound and outbound packets. */
   inboundChain: idSchema.optional(),
   outboundChain: idSchema.optional(),
   portGroups: z.array(idSchema).max(64).optional(),
   qosPolicy: idSchema.optional(),
-  /** Who is known to be behind this port: nothing is flooded or asked for to find them. */
+  /** Static MAC and IP entries for the endpoints behind this port, which avoid flooding and ARP. */
   stations: z
     .array(
       z.strictObject({
@@ -127,9 +130,10 @@ export const bridgePortSchema = z.strictObject({
     )
     .max(64)
     .optional(),
-  machine: machineSchema.optional(),
+  machine: vmSchema.optional(),
 })
 
+/** A port of a router. */
 export const routerPortSchema = z.strictObject({
   id: idSchema,
   kind: z.literal('router'),
@@ -141,19 +145,19 @@ export const routerPortSchema = z.strictObject({
   outboundChain: idSchema.optional(),
   portGroups: z.array(idSchema).max(64).optional(),
   qosPolicy: idSchema.optional(),
-  /** The largest IP packet that may leave by it; else the MTU of the bridge that it is linked to. */
+  /** The maximum size of outbound IP packets. The default is the MTU of the linked bridge. */
   mtu: mtuSchema.optional(),
   mac: macSchema,
-  /** The router's own on this link. Each gives a LOCAL /32 route and a connected route. */
+  /** The router's addresses on this link. Each adds a local /32 route and a connected route. */
   addresses: z.array(cidrSchema).max(1024),
   /** Announces new addresses of the port with gratuitous ARP. */
   gratuitousArp: z.boolean().optional(),
   /**
-   * Likewise. With such, be it an empty list, the port speaks IPv6 and has besides a link-local
-   * address made of its MAC address.
+   * The router's IPv6 addresses on this link. Even an empty list enables IPv6 on the port, with a link-local
+   * address derived from the MAC address.
    */
   addresses6: z.array(cidr6Schema).max(64).optional(),
-  /** Static neighbours on this link: never asked for by ARP or neighbour discovery. */
+  /** Static neighbours, which are never resolved with ARP or neighbour discovery. */
   neighbors: z
     .array(z.strictObject({ address: ipSchema, mac: macSchema }))
     .max(64)
@@ -162,36 +166,37 @@ export const routerPortSchema = z.strictObject({
     .array(z.strictObject({ address: ip6Schema, mac: macSchema }))
     .max(64)
     .optional(),
-  /** None by default. */
+  /** Router advertisements are off by default. */
   advertisement: advertisementSchema.optional(),
 })
 
+/** A port of a bridge or router. */
 export const portSchema = z.discriminatedUnion('kind', [bridgePortSchema, routerPortSchema])
 
 /**
- * What a router does with a packet whose longest matching prefix this is; lower weight wins, equals
- * share (ECMP).
+ * A route. The longest matching prefix wins, and then the lowest weight. Routes of equal weight share the
+ * traffic (ECMP).
  */
 export const routeSchema = z.strictObject({
   id: idSchema,
   router: idSchema,
-  /** Networks and gateway are of one family. */
+  /** `src`, `dst` and `gateway` must be of the same address family. */
   src: eitherCidrSchema,
   dst: eitherCidrSchema,
   action: z.enum(['port', 'blackhole', 'reject', 'local']),
-  /** With action `port`: the port the packet leaves by. */
+  /** The egress port, for the action `port`. */
   port: idSchema.optional(),
-  /** With action `port`: the next hop; without it the destination itself is on the link. */
+  /** The next hop, for the action `port`. If absent, the destination is on the link. */
   gateway: eitherIpSchema.optional(),
   weight: z.int().min(0).max(0xffff_ffff),
 })
 
-/** Exterior port `id` is interface `interface` of host `host`: one binding a port. */
+/** Binds the port with the same id to an interface of a host. */
 export const bindingSchema = z.strictObject({
   id: idSchema,
   host: idSchema,
   interface: interfaceSchema,
-  /** Names the port as egress in tunnels between hosts; no other port of the cluster has it. */
+  /** Identifies the egress port in tunnels between hosts. It is unique in the cluster. */
   tunnelKey: tunnelKeySchema.optional(),
 })
 
@@ -244,55 +249,102 @@ export const schemas = {
   natShare: natShareSchema,
 } as const
 
+/** The name of an object type. */
 export type Kind = keyof typeof schemas
-/** What each kind's objects are. */
+/** The object type of each kind. */
 export type Objects = { readonly [K in Kind]: z.infer<(typeof schemas)[K]> }
+/** An object of kind `K`. */
 export type ObjectOf<K extends Kind> = Objects[K]
 
+/** A host that runs an agent. */
 export type Host = ObjectOf<'host'>
+/** A virtual Ethernet switch. */
 export type Bridge = ObjectOf<'bridge'>
+/** A virtual IP router. */
 export type Router = ObjectOf<'router'>
+/** A port of a bridge or router. */
 export type Port = ObjectOf<'port'>
+/** A port of a bridge. */
 export type BridgePort = z.infer<typeof bridgePortSchema>
+/** A port of a router. */
 export type RouterPort = z.infer<typeof routerPortSchema>
+/** A static route. */
 export type Route = ObjectOf<'route'>
+/** The attachment of a port to a host interface. */
 export type Binding = ObjectOf<'binding'>
+/** An IPAM pool. */
 export type Pool = ObjectOf<'pool'>
+/** An allocated address of a pool. */
 export type Address = ObjectOf<'address'>
-export type Publication = z.infer<typeof publicationSchema>
+/** A mapping of a host port to a container port. */
+export type Publication = z.infer<typeof portMappingSchema>
+/** A Docker or CNI network. */
 export type Network = ObjectOf<'network'>
+/** A container's attachment to a network. */
 export type Endpoint = ObjectOf<'endpoint'>
+/** The Docker names of a network or container. */
 export type DockerName = ObjectOf<'dockerName'>
+/** A router's connection to a host. */
 export type Uplink = ObjectOf<'uplink'>
+/** An ordered list of rules. */
 export type Chain = ObjectOf<'chain'>
+/** A condition and an action in a chain. */
 export type Rule = ObjectOf<'rule'>
+/** The match criteria of a rule, mirror or trace request. */
 export type Condition = z.infer<typeof conditionSchema>
+/** The action of a rule. */
 export type RuleAction = z.infer<typeof ruleActionSchema>
+/** A set of ports that rules can match. */
 export type PortGroup = ObjectOf<'portGroup'>
+/** A set of addresses that rules can match. */
 export type AddressGroup = ObjectOf<'addressGroup'>
+/** A change to an address group's list. */
 export type GroupedAddress = ObjectOf<'groupedAddress'>
+/** The DHCP settings of a subnet. */
 export type DhcpSubnet = ObjectOf<'dhcpSubnet'>
+/** A static DHCP lease. */
 export type DhcpHost = ObjectOf<'dhcpHost'>
+/** DSCP marking and a bandwidth limit. */
 export type QosPolicy = ObjectOf<'qosPolicy'>
+/** A request to trace matching packets. */
 export type TraceRequest = ObjectOf<'traceRequest'>
+/** The load balancer of a router. */
 export type LoadBalancer = ObjectOf<'loadBalancer'>
+/** A pool of backend servers. */
 export type BalancerPool = ObjectOf<'balancerPool'>
+/** A backend server. */
 export type PoolMember = ObjectOf<'poolMember'>
+/** A virtual IP address and port of a load balancer. */
 export type Vip = ObjectOf<'vip'>
+/** The health check of a backend pool. */
 export type HealthMonitor = ObjectOf<'healthMonitor'>
+/** A port mirror. */
 export type Mirror = ObjectOf<'mirror'>
+/** A BGP neighbour of a router. */
 export type BgpPeer = ObjectOf<'bgpPeer'>
+/** A prefix that a router advertises. */
 export type BgpNetwork = ObjectOf<'bgpNetwork'>
+/** A route learned from a routing protocol. */
 export type LearnedRoute = ObjectOf<'learnedRoute'>
+/** A hardware VXLAN tunnel endpoint. */
 export type Vtep = ObjectOf<'vtep'>
+/** The attachment of a VTEP's port and VLAN to a bridge. */
 export type VtepBinding = ObjectOf<'vtepBinding'>
+/** The bridge port that represents a VTEP. */
 export type VtepPort = ObjectOf<'vtepPort'>
+/** A Neutron object and the result of its translation. */
 export type NeutronRecord = ObjectOf<'neutron'>
+/** A host's share of SNAT source ports. */
 export type NatShare = ObjectOf<'natShare'>
+/** The status of a VTEP. */
 export type VtepState = ObjectOf<'vtepState'>
 
+/** A set of hosts with tunnels between them. */
 export type TunnelZone = ObjectOf<'tunnelZone'>
+/** The data format that a host's agent can read. */
 export type HostFormat = ObjectOf<'hostFormat'>
+/** A host's membership in a tunnel zone. */
 export type ZoneMember = ObjectOf<'zoneMember'>
 
+/** All kinds, in the order of `schemas`. */
 export const kinds = Object.keys(schemas) as readonly Kind[]

@@ -18,18 +18,19 @@ import { natZoneMark } from './references.ts'
 import { natShareLimits } from './schema/nat-share.ts'
 import type { Draft } from './store/store.ts'
 
+/** The sizes of blocks and reserves. */
 export const limits = {
-  /** Ports of a block at most. */
+  /** The maximum number of ports in a block. */
   blockSize: 256,
-  /** Ports that make a range wide. */
+  /** The minimum number of ports in a wide range. */
   wideSize: 16_384,
-  /** Where reserves are taken, from the top down; blocks are taken from the bottom up. */
+  /** Reserves are allocated downwards from the top of this range. Blocks are allocated upwards. */
   reserves: { first: 49_152, last: 65_535 },
-  /** A reserve has this many ports divided by the number of hosts, between the next two. */
+  /** The size of a reserve is this number divided by the number of hosts, within the next two bounds. */
   reserveSum: 2048,
   reserveSizeMin: 8,
   reserveSizeMax: 512,
-  /** This part of a range is left to hosts that have less than an equal part of it. */
+  /** One part in this many of a range is left for hosts that have less than an equal share. */
   sparePart: 8,
 } as const
 
@@ -37,16 +38,16 @@ export const limits = {
 export interface PortWish {
   readonly range: Span
   readonly count: number
-  /** What hosts that take no blocks give out. */
+  /** Ports that are reserved for older agents, which do not request blocks. */
   readonly avoided: readonly Span[]
 }
 
-/** What a host asks of the store. */
+/** A host's request to change its share. */
 export type NatRequest =
-  /** Takes a reserve if the host has none, and says that it still uses its blocks. */
+  /** Allocates a reserve if the host has none, and confirms that the host still uses its blocks. */
   | { readonly kind: 'renew' }
   | { readonly kind: 'take'; readonly zone: string; readonly wish: PortWish }
-  /** Closes blocks, and keeps `kept` instead of `keptBefore`. */
+  /** Closes blocks, and replaces `keptBefore` with `kept`. */
   | {
       readonly kind: 'tidy'
       readonly zone: string
@@ -57,27 +58,27 @@ export type NatRequest =
   /** Removes a share, unless its host's reserve has been renewed since it was at `renewals`. */
   | { readonly kind: 'remove'; readonly id: string; readonly renewals: number | undefined }
 
-/** All that bears on the ports of one zone. */
+/** The shares and reserves that determine which ports of a zone are free. */
 export interface ZoneShares {
-  /** Whose view it is. */
+  /** The requesting host. */
   readonly host: string
   readonly hostCount: number
   readonly shares: readonly NatShare[]
   readonly reserves: readonly NatShare[]
 }
 
-/** The id of a host's share of a zone, or of its reserve. Both ids together may be too long. */
+/** Returns the id of a host's reserve, or of its share of a zone. The latter is hashed to bound its length. */
 export function natShareId(host: string, zone: string | undefined): string {
   if (zone === undefined) return host
   return createHash('sha256').update(`${zone} ${host}`).digest('hex').slice(0, 32)
 }
 
-/** Whether hosts give out their reserves in a range. */
+/** Returns whether a range is large enough for hosts to use their reserves in it. */
 export function isWide(range: Span): boolean {
   return countPorts([range]) >= limits.wideSize
 }
 
-/** How many ports of a range make a block: small ranges are to suffice for all hosts. */
+/** Returns the block size for a range. A small range gets small blocks, so that every host can have some. */
 export function blockSizeOf(range: Span, hostCount: number): number {
   const size = Math.floor(countPorts([range]) / (4 * hostCount))
   return Math.max(1, Math.min(size, limits.blockSize))
@@ -106,17 +107,17 @@ export function chooseBlocks(zone: ZoneShares, wish: PortWish): readonly Span[] 
  */
 function freePorts({ host, shares, reserves }: ZoneShares, { range, avoided }: PortWish) {
   const reserved = reserves.flatMap(({ blocks }) => blocks)
-  const keptHere = shares.flatMap((one) => (one.host === host ? one.kept : []))
-  const keptThere = shares.flatMap((one) => (one.host === host ? [] : one.kept))
+  const keptLocally = shares.flatMap((one) => (one.host === host ? one.kept : []))
+  const keptRemotely = shares.flatMap((one) => (one.host === host ? [] : one.kept))
   const taken = [...avoided, ...shares.flatMap(({ blocks }) => blocks)]
   const all = without(
     [range],
-    [...taken, ...without(keptThere, keptHere), ...(isWide(range) ? reserved : [])],
+    [...taken, ...without(keptRemotely, keptLocally), ...(isWide(range) ? reserved : [])],
   )
-  return { all, best: without(all, [...keptThere, ...reserved]) }
+  return { all, best: without(all, [...keptRemotely, ...reserved]) }
 }
 
-/** Does what `host` asks for, as far as it can be done. */
+/** Applies a host's request as far as possible. */
 export function writeNatRequest(draft: Draft, host: string, request: NatRequest): void {
   if (draft.get('host', host) === undefined) return
   switch (request.kind) {
@@ -150,7 +151,7 @@ export function writeNatRequest(draft: Draft, host: string, request: NatRequest)
   }
 }
 
-/** With no ports when none are left: it also says that the host takes blocks. */
+/** Returns a new reserve. It may be empty, and still signals that the host uses blocks. */
 function newReserve(draft: Draft, host: string): NatShare {
   const taken = sharesOf(draft, undefined).flatMap(({ blocks }) => blocks)
   const free = without([limits.reserves], taken).at(-1)

@@ -53,16 +53,14 @@ const parsers: Parsers = {
   natShare: parser('natShare', schemas.natShare),
 }
 
-/**
- * A frozen copy of `value` as an object of `kind`.
- * @throws InvalidObjectError that names the first field that does not fit.
- */
+/** Validates `value` as an object of `kind`, and returns a frozen copy. @throws InvalidObjectError */
 export function parseObject<K extends Kind>(kind: K, value: unknown): ObjectOf<K> {
   return parsers[kind](value)
 }
 
 function parser<T>(kind: Kind, schema: z.ZodType<T>): (value: unknown) => T {
-  // Code made for the one schema is several times as quick; most programs meet few of the kinds.
+  // A compiled schema is several times faster. It is compiled on first use, because most programs use few
+  // kinds.
   let compiled: z.ZodType<T> | undefined
   return (value) => {
     compiled ??= z.compile(schema)

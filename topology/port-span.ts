@@ -1,17 +1,17 @@
 /** Sets of TCP or UDP ports, as lists of ranges. */
 
-/** Ports from `first` to `last`; none if `last` is the lower one. */
+/** The ports from `first` to `last` inclusive. The span is empty if `last` is less than `first`. */
 export interface Span {
   readonly first: number
   readonly last: number
 }
 
-/** How many ports there are in spans that do not overlap. */
+/** Returns the number of ports in disjoint spans. */
 export function countPorts(spans: readonly Span[]): number {
   return spans.reduce((sum, { first, last }) => sum + last - first + 1, 0)
 }
 
-/** What of the spans lies in a range, in their order. */
+/** Returns the intersection of the spans with a range, in their original order. */
 export function within(spans: readonly Span[], range: Span): Span[] {
   return spans
     .map(({ first, last }) => ({
@@ -21,7 +21,7 @@ export function within(spans: readonly Span[], range: Span): Span[] {
     .filter(({ first, last }) => first <= last)
 }
 
-/** The same ports in ascending order, in as few spans as can be. */
+/** Sorts the spans, and merges those that overlap or are adjacent. */
 export function joined(spans: readonly Span[]): Span[] {
   const all: { first: number; last: number }[] = []
   for (const { first, last } of [...spans].sort((a, b) => a.first - b.first)) {
@@ -33,23 +33,23 @@ export function joined(spans: readonly Span[]): Span[] {
   return all
 }
 
-/** What is left of the spans, in their order, without the ports of `cuts`. */
-export function without(spans: readonly Span[], cuts: readonly Span[]): Span[] {
-  const sorted = joined(cuts)
-  const left: Span[] = []
+/** Subtracts the `excluded` ports from the spans, and preserves their order. */
+export function without(spans: readonly Span[], excluded: readonly Span[]): Span[] {
+  const sorted = joined(excluded)
+  const remaining: Span[] = []
   for (const span of spans) {
     let { first } = span
-    for (const cut of sorted) {
-      if (cut.first > span.last) break
-      if (cut.first > first) left.push({ first, last: cut.first - 1 })
-      first = Math.max(first, cut.last + 1)
+    for (const gap of sorted) {
+      if (gap.first > span.last) break
+      if (gap.first > first) remaining.push({ first, last: gap.first - 1 })
+      first = Math.max(first, gap.last + 1)
     }
-    if (first <= span.last) left.push({ first, last: span.last })
+    if (first <= span.last) remaining.push({ first, last: span.last })
   }
-  return left
+  return remaining
 }
 
-/** At most `count` spans that have all these ports: the narrowest gaps between them are closed. */
+/** Returns at most `count` spans that cover all the ports, by closing the narrowest gaps. */
 export function covering(spans: readonly Span[], count: number): Span[] {
   const all = joined(spans)
   if (all.length <= count) return all
@@ -58,15 +58,15 @@ export function covering(spans: readonly Span[], count: number): Span[] {
   return joined([...all, ...gaps.slice(0, all.length - count)])
 }
 
-/** The lowest `count` ports of ascending spans, in pieces of at most `size`. */
+/** Returns the lowest `count` ports of sorted spans, in pieces of at most `size` ports. */
 export function piecesOf(spans: readonly Span[], count: number, size: number): Span[] {
   const pieces: Span[] = []
-  let left = count
+  let remaining = count
   for (const span of spans)
-    for (let { first } = span; first <= span.last && left > 0; first += size) {
-      const last = Math.min(span.last, first + Math.min(size, left) - 1)
+    for (let { first } = span; first <= span.last && remaining > 0; first += size) {
+      const last = Math.min(span.last, first + Math.min(size, remaining) - 1)
       pieces.push({ first, last })
-      left -= last - first + 1
+      remaining -= last - first + 1
     }
   return pieces
 }

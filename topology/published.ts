@@ -7,22 +7,25 @@
  */
 import { parseIp, parseIpv6 } from '../packet/address.ts'
 
+/** The wildcard for both address families. */
 export const everyAddress = '0.0.0.0'
+/** The wildcard for IPv4 only. */
 export const everyIpv4 = '0.0.0.0/0'
+/** The wildcard for IPv6 only. */
 export const everyIpv6 = '::'
-/** No packet from or to it leaves the host, so none of its ports can be led elsewhere. */
+/** The IPv6 loopback address. Its packets never leave the host, so its ports cannot be forwarded. */
 export const loopback6 = '::1'
 
-/** Addresses of the host, by family. */
-export interface Reach {
+/** A set of host addresses. */
+export interface AddressScope {
   readonly ipv4: boolean
   readonly ipv6: boolean
-  /** The one address; undefined for every one. */
+  /** A single address, or undefined for all addresses of the families. */
   readonly address: string | undefined
 }
 
-/** What a host address stands for; neither family when it is none. */
-export function reachOf(hostAddress: string): Reach {
+/** Returns the addresses that a host address or wildcard covers. Invalid text covers neither family. */
+export function reachOf(hostAddress: string): AddressScope {
   if (hostAddress === everyAddress || hostAddress === '')
     return { ipv4: true, ipv6: true, address: undefined }
   if (hostAddress === everyIpv4) return { ipv4: true, ipv6: false, address: undefined }
@@ -34,14 +37,14 @@ export function reachOf(hostAddress: string): Reach {
   }
 }
 
-/** Whether two host addresses have one in common. */
+/** Returns whether two host addresses or wildcards share an address. */
 export function hostAddressesOverlap(a: string, b: string): boolean {
   const [one, other] = [reachOf(a), reachOf(b)]
   if (!(one.ipv4 && other.ipv4) && !(one.ipv6 && other.ipv6)) return false
   return one.address === undefined || other.address === undefined || one.address === other.address
 }
 
-/** Packets are compared with one address first, then with those of a family, then with all. */
+/** Orders host addresses for matching: single addresses, then one-family wildcards, then the full wildcard. */
 export function compareReach(a: string | undefined, b: string | undefined): number {
   return rankOf(a) - rankOf(b)
 }

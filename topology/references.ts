@@ -15,50 +15,50 @@ import type {
 } from './model.ts'
 import type { Entry } from './store/store.ts'
 
-/** A field that names another object. */
+/** A field that references another object. */
 export interface Reference {
   readonly field: string
   readonly kind: Kind
   readonly id: string
 }
 
-/** Something only one object may have; `problem` says what to do when two want it. */
+/** A value that must be unique. `problem` is the error message for a conflict. */
 export interface Claim {
   readonly mark: string
   readonly problem: string
 }
 
-/** The mark of everything that refers to object `id` of `kind`. */
+/** Returns the mark of all objects that reference object `id` of `kind`. */
 export function referenceMark(kind: Kind, id: string): string {
   return `reference ${kind}/${id}`
 }
 
-/** The mark of the station with this MAC or address on a bridge. */
+/** Returns the mark of the bridge port that has a static entry for a MAC or IP address. */
 export function stationMark(bridge: string, macOrAddress: string): string {
   return `station ${bridge} ${macOrAddress}`
 }
 
-/** The mark of router ports with this MAC or address, on whatever link. */
+/** Returns the mark of the router ports that have a MAC or IP address, on any link. */
 export function routerPortMark(macOrAddress: string): string {
   return `router port ${macOrAddress}`
 }
 
-/** The mark of the port that tunnels name by this key. */
+/** Returns the mark of the port that has a tunnel key. */
 export function tunnelKeyMark(key: number): string {
   return `tunnel key ${key}`
 }
 
-/** The mark of the pools of one address space. */
+/** Returns the mark of the pools of an address space. */
 export function spaceMark(space: string): string {
   return `space ${space}`
 }
 
-/** The mark of the hosts' shares of a zone's source ports; without a zone, of their reserves. */
+/** Returns the mark of the shares of a zone's source ports, or of the reserves if `zone` is undefined. */
 export function natZoneMark(zone: string | undefined): string {
   return `nat zone ${zone ?? ''}`
 }
 
-/** Everything an object is indexed by; a mark may come twice. */
+/** Returns all index keys of an object, possibly with duplicates. */
 export function marksOf(entry: Entry): readonly string[] {
   const marks: string[] = []
   for (const { kind, id } of referencesOf(entry)) marks.push(referenceMark(kind, id))
@@ -67,7 +67,7 @@ export function marksOf(entry: Entry): readonly string[] {
   return marks
 }
 
-/** The objects that must stand for this one to stand. */
+/** Returns the references of an object. Their targets must exist. */
 export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
   switch (kind) {
     case 'host':
@@ -78,7 +78,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
     case 'qosPolicy':
     case 'tunnelZone':
     case 'healthMonitor':
-    // An earlier version, which does not know them, may delete what they name.
+    // An earlier version ignores the following kinds, so it may delete the objects that they refer to.
     case 'dockerName':
     case 'natShare':
     case 'neutron':
@@ -188,7 +188,7 @@ export function referencesOf({ kind, id, value }: Entry): readonly Reference[] {
   }
 }
 
-/** What no other object may claim as well. */
+/** Returns the values that an object claims exclusively. */
 export function claimsOf({ kind, value }: Entry): readonly Claim[] {
   switch (kind) {
     case 'loadBalancer':
@@ -235,7 +235,7 @@ export function claimsOf({ kind, value }: Entry): readonly Claim[] {
         },
       ]
     case 'port':
-      return value.kind === 'bridge' ? stationClaims(value) : []
+      return value.kind === 'bridge' ? staticEntryClaims(value) : []
     case 'rule': {
       const problem = `position ${value.position} of chain ${value.chain} is already in use; choose another position`
       return [{ mark: `rule ${value.chain} ${value.position}`, problem }]
@@ -297,8 +297,8 @@ function keyClaims({ tunnelKey }: { tunnelKey?: number | undefined }): readonly 
   return [{ mark: tunnelKeyMark(tunnelKey), problem }]
 }
 
-/** The MACs and addresses of the stations behind a bridge port. */
-export function stationNamesOf({ stations }: BridgePort): readonly string[] {
+/** Returns the MAC and IP addresses of a bridge port's static entries. */
+export function staticAddressesOf({ stations }: BridgePort): readonly string[] {
   const names: string[] = []
   for (const { mac, addresses, addresses6 } of stations ?? []) {
     names.push(mac, ...addresses)
@@ -307,8 +307,8 @@ export function stationNamesOf({ stations }: BridgePort): readonly string[] {
   return names
 }
 
-/** The router's own addresses on a port, without prefix lengths. */
-export function ownAddressesOf({ addresses, addresses6 }: RouterPort): readonly string[] {
+/** Returns the addresses of a router port, without prefix lengths. */
+export function routerAddressesOf({ addresses, addresses6 }: RouterPort): readonly string[] {
   return [...addresses, ...(addresses6 ?? [])].map((cidr) =>
     canonicalAddress(cidr.slice(0, cidr.indexOf('/'))),
   )
@@ -324,18 +324,18 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
       ...(value.interface === undefined ? [] : [referenceMark('binding', value.id)]),
     ]
   if (kind !== 'port' || value.kind !== 'router') return []
-  return [value.mac, ...ownAddressesOf(value)].map(routerPortMark)
+  return [value.mac, ...routerAddressesOf(value)].map(routerPortMark)
 }
 
-function stationClaims(port: BridgePort): readonly Claim[] {
-  return stationNamesOf(port).map((name) => ({
+function staticEntryClaims(port: BridgePort): readonly Claim[] {
+  return staticAddressesOf(port).map((name) => ({
     mark: stationMark(port.bridge, name),
     problem: `${name} is already in use on bridge ${port.bridge}; choose another value`,
   }))
 }
 
-function learnedReferences(fact: { port: string; host: string }): readonly Reference[] {
-  return [named('port', 'port', fact.port), named('host', 'host', fact.host)]
+function learnedReferences(learned: { port: string; host: string }): readonly Reference[] {
+  return [named('port', 'port', learned.port), named('host', 'host', learned.host)]
 }
 
 function named(field: string, kind: Kind, id: string): Reference {
@@ -385,21 +385,21 @@ function conditionReferences(condition: Condition = {}): readonly Reference[] {
   ]
 }
 
-/** A router has one load balancer. */
+/** Returns the claim that limits a router to one load balancer. */
 export function routerClaims({ router }: LoadBalancer): readonly Claim[] {
   if (router === undefined) return []
   const problem = `router ${router} already has a load balancer; use the existing load balancer`
   return [{ mark: `load balancer ${router}`, problem }]
 }
 
-/** One VIP listens on an address, protocol and port. */
+/** Returns a VIP's claim on its address, protocol and port. */
 export function listenClaim({ loadBalancer, address, protocol, port }: Vip): Claim {
   const where = `${protocol} ${canonicalAddress(address)}:${port}`
   const problem = `${where} is already in use on loadBalancer ${loadBalancer}; choose another port`
   return { mark: `vip ${loadBalancer} ${where}`, problem }
 }
 
-/** A server is once in a pool. */
+/** Returns the claim that prevents a server from being in a pool twice. */
 export function serverClaim({ pool, address, port }: PoolMember): Claim {
   const where = `${canonicalAddress(address)}:${port}`
   return {

@@ -6,10 +6,10 @@ import { tunnelKeyMark } from './references.ts'
 import { isTunnelKey, tunnelKeyMax, tunnelKeysLike } from './schema/host.ts'
 import type { Draft, Reader } from './store/store.ts'
 
-/** Keys tried before giving up: with half of all keys taken, one in 2^64 searches fails. */
+/** The number of keys to try. With half of all keys in use, one search in 2^64 fails. */
 const triesMax = 64
 
-/** What stands between the underlay's MTU and the inner frame's payload, without IP's header. */
+/** The encapsulation overhead in bytes, excluding the outer IP header. */
 const overheads = {
   // Outer UDP and VXLAN, inner Ethernet.
   vxlan: 8 + 8 + 14,
@@ -20,22 +20,22 @@ const overheads = {
 } as const
 
 /**
- * Binds a port to an interface, with a tunnel key of its own that no other port of the cluster
- * has. A port that is bound already keeps its key, also when it moves to another host.
- * @throws TopologyError when no key is free
+ * Binds a port to an interface, and allocates a tunnel key that is unique in the cluster. A bound port
+ * retains its key, even if it moves to another host.
+ * @throws TopologyError if no key is free
  */
 export function bindPort(draft: Draft, binding: Binding): Binding {
-  const standing = draft.get('binding', binding.id)?.tunnelKey
-  const kept = standing !== undefined && isTunnelKey(standing) ? standing : undefined
-  const tunnelKey = binding.tunnelKey ?? kept ?? freeTunnelKey(draft, binding.id)
+  const existing = draft.get('binding', binding.id)?.tunnelKey
+  const reusable = existing !== undefined && isTunnelKey(existing) ? existing : undefined
+  const tunnelKey = binding.tunnelKey ?? reusable ?? freeTunnelKey(draft, binding.id)
   const bound = { ...binding, tunnelKey }
   draft.put('binding', bound)
   return bound
 }
 
 /**
- * A key for a port. Its id says where the search begins, so hosts that allocate at once rarely collide.
- * @throws TopologyError when no key is free
+ * Returns a free key. The search depends on the port's id, so concurrent allocations rarely collide.
+ * @throws TopologyError if no key is free
  */
 export function freeTunnelKey(draft: Draft, port: string): number {
   for (let step = 0; step < triesMax; step++) {
@@ -49,8 +49,8 @@ export function freeTunnelKey(draft: Draft, port: string): number {
 }
 
 /**
- * The largest MTU that fits into every tunnel of a host's zones: that of the interface with the
- * host's address in the zone, less the tunnel's headers. Undefined without zones.
+ * Returns the largest MTU that fits into the tunnels of all of a host's zones, or undefined if it is in no
+ * zone. This is the MTU of the underlay interface minus the encapsulation overhead.
  */
 export function overlayMtu(reader: Reader, hostId: string): number | undefined {
   const mtus = reader
@@ -66,19 +66,19 @@ export function overlayMtu(reader: Reader, hostId: string): number | undefined {
   return mtus.length === 0 ? undefined : Math.min(...mtus)
 }
 
-/** The smallest `overlayMtu` of all hosts: what a network that may be on each of them can carry. */
+/** Returns the smallest `overlayMtu` of all hosts, which is safe for a network that spans them. */
 export function clusterMtu(reader: Reader): number | undefined {
   const hosts = new Set(reader.list('zoneMember').map(({ host }) => host))
   const mtus = [...hosts].flatMap((host) => overlayMtu(reader, host) ?? [])
   return mtus.length === 0 ? undefined : Math.min(...mtus)
 }
 
-/** The bytes that a zone's tunnel adds to a packet of the overlay. */
+/** Returns the number of bytes that a zone's encapsulation adds to a packet. */
 export function overheadOf({ encapsulation }: TunnelZone, address: string): number {
   return overheads[encapsulation] + (address.includes(':') ? 40 : 20)
 }
 
-/** The MTU of the host's interface that has an address. */
+/** Returns the MTU of the host interface that has an address. */
 export function underlayMtu(host: Host | undefined, address: string): number | undefined {
   return host?.interfaces?.find(({ addresses }) =>
     addresses.some((cidr) => cidr.slice(0, cidr.indexOf('/')) === address),

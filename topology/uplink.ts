@@ -7,13 +7,13 @@ import { createHash } from 'node:crypto'
 import type { Route, Uplink } from './model.ts'
 import type { Draft } from './store/store.ts'
 
-/** A tenant's router has one link to its provider's: the ids of its ends. */
+/** Returns the ids of the two ports that link a tenant router to its provider router. */
 export function tenantLink(router: string): { readonly id: string; readonly peer: string } {
   const id = createHash('sha256').update(`tenant/${router}`).digest('hex').slice(0, 32)
   return { id, peer: `${id}-provider` }
 }
 
-/** Removes the link of a tenant's router, if it has one. */
+/** Removes a tenant router's link to its provider router, if it exists. */
 export function removeTenantLink(draft: Draft, router: string): void {
   const { id, peer } = tenantLink(router)
   if (draft.get('port', id) === undefined) return
@@ -22,19 +22,20 @@ export function removeTenantLink(draft: Draft, router: string): void {
   removeLinkEnd(draft, id)
 }
 
-/** The chains of an uplink's port: what comes from the outside, what leaves, published ports. */
+/** The ids of the chains of an uplink's port. */
 export interface UplinkChains {
   readonly inbound: string
   readonly outbound: string
-  /** The inbound one jumps to it. */
+  /** The chain for published ports, to which the inbound chain jumps. */
   readonly published: string
 }
 
+/** Returns the chain ids of an uplink. */
 export function uplinkChains(id: string): UplinkChains {
   return { inbound: `${id}-in`, outbound: `${id}-out`, published: `${id}-published` }
 }
 
-/** The router's default route by an uplink. */
+/** Returns the id of the default route through an uplink. */
 export function uplinkRoute(id: string): string {
   return `${id}-default`
 }
@@ -49,11 +50,11 @@ export function withoutEgress({ egress: _, ...uplink }: Uplink): Uplink {
   return uplink
 }
 
-/** Removes an uplink and what it consists of. */
+/** Removes an uplink with its port, binding, routes and chains. */
 export function removeUplink(draft: Draft, id: string): void {
   for (const route of draft.list('route')) if (route.port === id) draft.delete('route', route.id)
   draft.delete('binding', id)
-  // Its host may not be there to take it back.
+  // The host may be offline and unable to delete this object.
   draft.delete('portActive', id)
   draft.delete('uplink', id)
   removeLinkEnd(draft, id)

@@ -1,16 +1,16 @@
 /** An index of Neutron records by the keys in their lists. */
 import type { NeutronRecord } from './model.ts'
 
-/** A list of words that each record has. */
+/** The name of an indexed list in a Neutron record. */
 export type WordList = 'keys' | 'reads' | 'made'
 
 /**
- * A record has more words than all that is made of it has marks, and only the agent that Neutron talks
- * to looks for any. So a list is indexed from the first time that it is asked for.
+ * The index of one list. It is built on first use, because it is larger than the index of the derived objects
+ * and only the agent that serves Neutron needs it.
  */
 export class WordIndex {
   readonly #list: WordList
-  /** Ids by word. Most words have one record, for which a set would take several times its space. */
+  /** Record ids by key. Most keys have one record, which is stored without a set to save memory. */
   readonly #ids = new Map<string, string | Set<string>>()
 
   constructor(list: WordList, records: Iterable<NeutronRecord>) {
@@ -23,7 +23,7 @@ export class WordIndex {
     return typeof found === 'string' ? [found] : (found ?? [])
   }
 
-  /** Follows one record that comes, changes or goes. */
+  /** Updates the index for a record that was added, changed or deleted. */
   change(before: NeutronRecord | undefined, after: NeutronRecord | undefined): void {
     if (before !== undefined) {
       const kept = new Set(after?.[this.#list])

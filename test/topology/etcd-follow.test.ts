@@ -1,23 +1,26 @@
 /** Resuming after a pause, when the host's copy is far behind or from a replaced history. */
 import test from 'ava'
 import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
-import { Follow, type Follower } from '../../topology/store/etcd/follow.ts'
+import { type Follower, ReplicationLoop } from '../../topology/store/etcd/follow.ts'
 import { Guards, headKey, type Origin } from '../../topology/store/etcd/history.ts'
-import type { KeyValue, RangeQuery, WatchAnswer } from '../../topology/store/etcd/message.ts'
+import type { KeyValue, RangeQuery, WatchResponse } from '../../topology/store/etcd/message.ts'
 import { VirtualClock } from './virtual-clock.ts'
 
-const alive: WatchAnswer = {
-  ...{ created: false, canceled: false, compacted: 0, reason: '' },
+const alive: WatchResponse = {
+  created: false,
+  canceled: false,
+  compacted: 0,
+  reason: '',
   events: [],
 }
 
-/** An etcd whose members read what a watch has missed at so many revisions a second. */
+/** A fake etcd that replays a watch's backlog at a given number of revisions per second. */
 class SlowEtcd {
   readonly clock = new VirtualClock()
   readonly revision: number
   readonly perSecond: number
   head = 'now'
-  /** How often everything was read. */
+  /** The number of snapshots that were read. */
   reads = 0
 
   constructor(revision: number, perSecond: number) {
@@ -27,7 +30,10 @@ class SlowEtcd {
 
   client(): EtcdCalls {
     return {
-      ...{ rotate() {}, close() {}, grantLease: async () => {}, keepLease: async () => 10 },
+      rotate() {},
+      close() {},
+      grantLease: async () => {},
+      renewLease: async () => 10,
       txn: async () => ({ revision: this.revision, succeeded: true, seen: 0 }),
       range: async (query) => this.#range(query),
       watch: async (_key, _end, start, listener) => this.#watch(start, listener),
@@ -41,7 +47,7 @@ class SlowEtcd {
     return { cluster: 'a1', revision: this.revision, entries, more: false }
   }
 
-  /** As etcd does from 3.4.25 and 3.5.8 on, and in all of 3.6: no sign of life before all is read. */
+  /** Sends nothing until the watch has caught up, like etcd since 3.4.25 and 3.5.8. */
   #watch(start: number, listener: WatchListener) {
     listener.answer({ ...alive, created: true })
     let isSynced = false
@@ -58,7 +64,7 @@ class SlowEtcd {
   }
 }
 
-/** Follows from `origin` until the follower is online, for at most a minute. */
+/** Replicates from `origin` until the follower is online, for at most a minute. */
 async function follow(etcd: SlowEtcd, origin: Origin) {
   let isOnline = false
   const seen = { origin, replaced: 0 }
@@ -77,10 +83,10 @@ async function follow(etcd: SlowEtcd, origin: Origin) {
       isOnline = is
     },
   }
-  const following = new Follow(etcd.client(), follower, etcd.clock)
+  const following = new ReplicationLoop(etcd.client(), follower, etcd.clock)
   const isWell = await etcd.clock.until(() => isOnline)
   const afterMs = etcd.clock.now()
-  // It stays so: no watch is taken for dead.
+  // The follower must stay online, so a healthy watch must not time out.
   await etcd.clock.until(() => false, 10_000)
   const closing = following.close()
   await etcd.clock.until(() => false, 1_000)
@@ -90,7 +96,7 @@ async function follow(etcd: SlowEtcd, origin: Origin) {
 
 const guardsOf = (head: string) => new Guards().replace([{ key: headKey, value: head }])
 
-test('a host that missed a million revisions reads all instead of waiting for them', async (t) => {
+test('a host that missed a million revisions reads a snapshot', async (t) => {
   const etcd = new SlowEtcd(1_000_000, 10_000)
   const origin = { cluster: 'a1', revision: 10, guards: guardsOf('now') }
   const { isWell, afterMs, replaced } = await follow(etcd, origin)
@@ -99,8 +105,8 @@ test('a host that missed a million revisions reads all instead of waiting for th
   t.is(replaced, 1)
 })
 
-test('a watch that does not come to the present is given up, and all is read', async (t) => {
-  // Few revisions of many keys each: by their number they look near.
+test('a watch that does not catch up is replaced with a snapshot', async (t) => {
+  // There are few revisions with many keys each, so the lag appears small.
   const etcd = new SlowEtcd(5_000, 100)
   const origin = { cluster: 'a1', revision: 1_000, guards: guardsOf('now') }
   const { isWell, afterMs, replaced } = await follow(etcd, origin)
@@ -109,7 +115,7 @@ test('a watch that does not come to the present is given up, and all is read', a
   t.is(replaced, 1)
 })
 
-test('a watch that takes three seconds to come to the present is waited for', async (t) => {
+test('a watch that catches up within three seconds is used', async (t) => {
   const etcd = new SlowEtcd(4_000, 1_000)
   const origin = { cluster: 'a1', revision: 1_000, guards: guardsOf('now') }
   const { isWell, afterMs, replaced } = await follow(etcd, origin)
@@ -118,7 +124,7 @@ test('a watch that takes three seconds to come to the present is waited for', as
   t.is(replaced, 0)
 })
 
-test('the same revision of another history is not gone on from', async (t) => {
+test('a watch does not resume from the same revision of a different history', async (t) => {
   const etcd = new SlowEtcd(100, 10_000)
   const known = { cluster: 'a1', revision: 100, guards: guardsOf('now') }
   t.is((await follow(etcd, known)).replaced, 0)

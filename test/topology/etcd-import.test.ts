@@ -1,4 +1,4 @@
-/** Topologies of more objects than a transaction holds, imported into an etcd in memory. */
+/** Imports that exceed one transaction, against an in-memory etcd. */
 
 import test from 'ava'
 import { formatProblem } from '../../text/problem/index.ts'
@@ -20,16 +20,19 @@ const text = [header, ...lines, ''].join('\n')
 async function begin() {
   const world = new ScaleWorld(size)
   const { store } = await world.openWhole(0)
-  const heard: ChangeBatch[] = []
-  store.watch((batch) => heard.push(batch))
-  return { world, store, heard }
+  const received: ChangeBatch[] = []
+  store.watch((batch) => received.push(batch))
+  return { world, store, received }
 }
 
-/** A client that breaks off for good after so many transactions. */
+/** Returns a client that fails permanently after a number of transactions. */
 function breaking(client: EtcdCalls, after: number): EtcdCalls {
   let left = after
   return {
-    ...{ rotate() {}, close() {}, grantLease: async () => {}, keepLease: async () => 0 },
+    rotate() {},
+    close() {},
+    grantLease: async () => {},
+    renewLease: async () => 0,
     watch: (...all) => client.watch(...all),
     range: (query) => client.range(query),
     async txn(compare, then) {
@@ -40,11 +43,11 @@ function breaking(client: EtcdCalls, after: number): EtcdCalls {
 }
 
 test('agents see an import of any size as one change', async (t) => {
-  const { world, store, heard } = await begin()
+  const { world, store, received } = await begin()
   t.is(await world.settle(() => importToEtcd(world.etcd.client(), text)), count)
-  t.true(await world.clock.until(() => heard.length > 0 && store.problem === undefined, 5_000))
+  t.true(await world.clock.until(() => received.length > 0 && store.problem === undefined, 5_000))
   t.deepEqual(
-    heard.map(({ changes }) => changes.length),
+    received.map(({ changes }) => changes.length),
     [count],
   )
   await world.settle(() => store.transact((draft) => draft.delete('bridge', 'b7')))
@@ -52,24 +55,24 @@ test('agents see an import of any size as one change', async (t) => {
   await world.close()
 })
 
-test('an import that broke off is not seen, and the next one replaces it', async (t) => {
-  const { world, store, heard } = await begin()
+test('an interrupted import is invisible, and the next import replaces it', async (t) => {
+  const { world, store, received } = await begin()
   const client = world.etcd.client()
   const broken = () => importToEtcd(breaking(client, 3), text)
   await t.throwsAsync(world.settle(broken), { code: 'UNREACHABLE' })
   await world.clock.until(() => false, 3_000)
-  t.deepEqual(heard, [])
+  t.deepEqual(received, [])
   t.regex(store.problem ? formatProblem(store.problem) : '', /being imported/)
   const late = await world.openWhole(1).catch(() => undefined)
   t.is(late?.store.list('bridge').length, 0, 'nor by a host that starts now')
   const other = [header, line('only'), ''].join('\n')
   t.is(await world.settle(() => importToEtcd(client, other)), 1)
-  t.true(await world.clock.until(() => heard.length > 0, 5_000))
+  t.true(await world.clock.until(() => received.length > 0, 5_000))
   t.deepEqual(store.list('bridge'), [{ id: 'only', adminUp: true }])
   await world.close()
 })
 
-test('of two imports at once one is refused, and so is a store that is not empty', async (t) => {
+test('a concurrent import and an import into a non-empty store are rejected', async (t) => {
   const { world, store } = await begin()
   const run = () => importToEtcd(world.etcd.client(), text)
   const both = await world.settle(() => Promise.allSettled([run(), run()]))
@@ -87,10 +90,13 @@ test('of two imports at once one is refused, and so is a store that is not empty
   await world.close()
 })
 
-/** A client whose etcd takes so many bytes in a transaction. */
+/** Returns a client whose etcd limits a transaction to `bytesMax`. */
 function narrow(client: EtcdCalls, bytesMax: number): EtcdCalls {
   return {
-    ...{ rotate() {}, close() {}, grantLease: async () => {}, keepLease: async () => 0 },
+    rotate() {},
+    close() {},
+    grantLease: async () => {},
+    renewLease: async () => 0,
     watch: (...all) => client.watch(...all),
     range: (query) => client.range(query),
     async txn(compare, then) {
@@ -109,7 +115,7 @@ const group = (id: string, count: number) => {
   return JSON.stringify({ kind: 'addressGroup', value: { id, addresses } })
 }
 
-test('an import is written in parts that etcd takes, whatever its objects have', async (t) => {
+test('an import is split into batches within the request size limit', async (t) => {
   const { world, store } = await begin()
   const groups = Array.from({ length: 40 }, (_, at) => group(`g${at}`, 5_000))
   const client = narrow(world.etcd.client(), 1_572_864)
@@ -120,7 +126,7 @@ test('an import is written in parts that etcd takes, whatever its objects have',
   await world.close()
 })
 
-test('an object that etcd does not take is named before agents have to wait', async (t) => {
+test('an oversized object is reported before the import blocks agents', async (t) => {
   const { world, store } = await begin()
   const client = narrow(world.etcd.client(), 30_000)
   const large = [header, line('small'), group('huge', 5_000), ''].join('\n')
@@ -137,8 +143,8 @@ test('an object that etcd does not take is named before agents have to wait', as
   await world.close()
 })
 
-test('an import that etcd refuses on its way is taken back', async (t) => {
-  const { world, store, heard } = await begin()
+test('an import that etcd rejects midway is rolled back', async (t) => {
+  const { world, store, received } = await begin()
   const client = world.etcd.client()
   let puts = 0
   const full: EtcdCalls = {
@@ -158,7 +164,7 @@ test('an import that etcd refuses on its way is taken back', async (t) => {
     { code: 'NO_SPACE' },
   )
   t.true(await world.clock.until(() => store.problem === undefined, 5_000))
-  t.deepEqual(heard, [])
+  t.deepEqual(received, [])
   await world.settle(() =>
     store.transact((draft) => draft.put('bridge', { id: 'a', adminUp: true })),
   )

@@ -1,4 +1,4 @@
-/** What a host keeps of etcd on its disk: gathered, in order, whole. */
+/** The on-disk replica of etcd: batching, ordering and recovery. */
 
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -25,7 +25,7 @@ function folder(t: ExecutionContext): string {
   return dir
 }
 
-test('what is written until it is closed is there afterwards, the last of each', async (t) => {
+test('a closed replica has the last value of each object', async (t) => {
   const dir = folder(t)
   const { file } = await openReplicaFile(dir)
   for (let n = 1; n <= 20; n++) {
@@ -33,8 +33,8 @@ test('what is written until it is closed is there afterwards, the last of each',
       cluster: 'c1',
       revision: 100 + n,
     })
-    // Some come within one write, some after it, some while one is under way.
-    if (n % 7 === 0) await sleep(limits.gatherMs + n)
+    // Changes arrive within a batch, after a batch, and during a write.
+    if (n % 7 === 0) await sleep(limits.batchMs + n)
   }
   await file.close()
   const { file: again, snapshot, origin } = await openReplicaFile(dir)
@@ -63,7 +63,7 @@ class Disk implements LevelReplica {
     this.writes.push({ revision, count: changes.length, origin })
   }
 
-  async mend(now: () => State): Promise<void> {
+  async rewrite(now: () => State): Promise<void> {
     if (this.failure !== undefined) throw this.failure
     this.mended.push(now())
   }
@@ -73,17 +73,16 @@ class Disk implements LevelReplica {
   }
 }
 
-test('changes of one moment go to the disk in one write', async (t) => {
+test('simultaneous changes are written in one batch', async (t) => {
   const disk = new Disk()
   const file = new ReplicaFile(disk)
   for (let n = 1; n <= 10; n++) file.write(n, [put('a', `n${n}`)], { cluster: 'c', revision: n })
-  t.is(disk.writes.length, 0, 'who makes a change does not wait for the disk')
+  t.is(disk.writes.length, 0, 'the caller does not wait for the disk')
   await file.close()
   t.deepEqual(disk.writes, [{ revision: 10, count: 10, origin: '{"cluster":"c","revision":10}' }])
   t.true(disk.isClosed)
 })
 
-/** Waits until it holds, for ten seconds at most. */
 test('a failing disk is reported, and rewritten when it recovers', async (t) => {
   const disk = new Disk()
   disk.failure = new RangeError('no room')

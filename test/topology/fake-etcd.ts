@@ -1,8 +1,8 @@
 /**
- * An etcd in memory on a clock of one's own: revisions, transactions, ranges and watches as etcd
- * has them, and what they cost in time by a simple model of three members.
+ * An in-memory etcd on a virtual clock. It has etcd's revisions, transactions, ranges and watches, and models
+ * the latency of a three-member cluster.
  *
- *   client ── network ── member ── commit, one after the other ── each watch of the member in turn
+ *   client ── network ── member ── serialized commits ── each watch of the member in turn
  */
 
 import type { EtcdCalls, WatchListener } from '../../topology/store/etcd/client.ts'
@@ -13,23 +13,23 @@ import {
   encodeTxn,
   type KeyValue,
   type Operation,
-  type RangeAnswer,
   type RangeQuery,
-  type TxnAnswer,
+  type RangeResponse,
+  type TxnResponse,
 } from '../../topology/store/etcd/message.ts'
 import { MessageWriter } from '../../topology/store/etcd/protobuf.ts'
 
-/** Milliseconds, and bytes in a millisecond. */
+/** The latency model, in milliseconds and bytes per millisecond. */
 export const costs = {
   network: 0.25,
-  /** From a transaction's arrival to its answer, and how far apart two of them are. */
+  /** The latency of a transaction, and the minimum interval between two transactions. */
   commit: 3,
   apart: 0.05,
   members: 3,
-  /** A watch's message at its member: making it, and sending it over 10 Gbit/s. */
+  /** The cost of building a watch message, and of sending it at 10 Gbit/s. */
   message: 0.005,
   bandwidth: 1_250_000,
-  /** Around a message: gRPC 5, HTTP/2 9, TLS 29, TCP and IP 52. */
+  /** The overhead per message in bytes: gRPC 5, HTTP/2 9, TLS 29, TCP and IP 52. */
   frame: 95,
 } as const
 
@@ -44,6 +44,7 @@ interface Watch {
   readonly listener: WatchListener
 }
 
+/** The server's state. */
 export class FakeEtcd {
   readonly clock: Clock
   readonly #keys = new Map<string, Version[]>()
@@ -52,7 +53,7 @@ export class FakeEtcd {
   #commitFree = 0
   #clients = 0
   revision = 1
-  /** Transactions that changed something, and those that came too late. */
+  /** The numbers of committed and of conflicting transactions. */
   commits = 0
   refusals = 0
 
@@ -64,7 +65,7 @@ export class FakeEtcd {
     return new FakeClient(this, this.#clients++ % costs.members)
   }
 
-  /** Bytes of all keys and values as they are now. */
+  /** The current size of all keys and values in bytes. */
   get size(): number {
     let size = 0
     for (const [key, versions] of this.#keys)
@@ -72,7 +73,7 @@ export class FakeEtcd {
     return size
   }
 
-  range({ key, end, limit, revision = this.revision }: RangeQuery): RangeAnswer {
+  range({ key, end, limit, revision = this.revision }: RangeQuery): RangeResponse {
     const found: KeyValue[] = []
     const keys = end === undefined ? [key] : this.#sorted()
     let more = false
@@ -88,14 +89,14 @@ export class FakeEtcd {
     return { cluster: 'fa', revision: this.revision, entries: found, more }
   }
 
-  /** When a transaction that arrives now is answered. */
+  /** Returns the response time of a transaction that arrives now. */
   admit(): number {
     const now = this.clock.now()
     this.#commitFree = Math.max(now, this.#commitFree) + costs.apart
     return this.#commitFree + costs.commit - now
   }
 
-  commit(compare: readonly Comparison[], operations: readonly Operation[]): TxnAnswer {
+  commit(compare: readonly Comparison[], operations: readonly Operation[]): TxnResponse {
     const last = (key: string) => this.#keys.get(key)?.at(-1)
     const seen = Math.max(0, ...compare.map(({ key }) => last(key)?.revision ?? 0))
     const holds = compare.every((one) =>
@@ -114,7 +115,7 @@ export class FakeEtcd {
       new MessageWriter().number(3, this.revision).finish(),
     )
     for (const operation of operations) response.message(11, this.#write(operation))
-    this.#tell(response.finish())
+    this.#broadcast(response.finish())
     return { revision: this.revision, succeeded: true, seen }
   }
 
@@ -140,7 +141,7 @@ export class FakeEtcd {
       .finish()
   }
 
-  #tell(message: Buffer): void {
+  #broadcast(message: Buffer): void {
     const size = message.length + costs.frame
     const now = this.clock.now()
     for (const watch of this.#watches) {
@@ -167,7 +168,7 @@ export class FakeEtcd {
   }
 }
 
-/** Where the first key stands that is not before `key`. */
+/** Returns the index of the first key that is not less than `key`. */
 function placeOf(keys: readonly string[], key: string): number {
   let [low, high] = [0, keys.length]
   while (low < high) {
@@ -178,15 +179,16 @@ function placeOf(keys: readonly string[], key: string): number {
   return low
 }
 
+/** A client of `FakeEtcd` that counts its traffic. */
 export class FakeClient implements EtcdCalls {
   readonly #etcd: FakeEtcd
   readonly #member: number
-  /** Bytes and messages of watches, bytes of snapshots, bytes sent. */
+  /** Counters for watch bytes and messages, snapshot bytes, and sent bytes. */
   received = 0
   messages = 0
   read = 0
   sent = 0
-  /** Time of a processor that the watches' messages took. */
+  /** The CPU time spent on watch messages. */
   busyMs = 0
 
   constructor(etcd: FakeEtcd, member: number) {
@@ -196,7 +198,7 @@ export class FakeClient implements EtcdCalls {
 
   rotate(): void {}
 
-  async range(query: RangeQuery): Promise<RangeAnswer> {
+  async range(query: RangeQuery): Promise<RangeResponse> {
     await this.#etcd.clock.sleep(costs.network)
     const answer = this.#etcd.range(query)
     const size = answer.entries.reduce((sum, { key, value }) => sum + key.length + value.length, 0)
@@ -205,7 +207,7 @@ export class FakeClient implements EtcdCalls {
     return answer
   }
 
-  async txn(compare: readonly Comparison[], then: readonly Operation[]): Promise<TxnAnswer> {
+  async txn(compare: readonly Comparison[], then: readonly Operation[]): Promise<TxnResponse> {
     this.sent += encodeTxn(compare, then).length + costs.frame
     await this.#etcd.clock.sleep(costs.network)
     await this.#etcd.clock.sleep(this.#etcd.admit())
@@ -224,7 +226,7 @@ export class FakeClient implements EtcdCalls {
 
   async grantLease(): Promise<void> {}
 
-  async keepLease(): Promise<number> {
+  async renewLease(): Promise<number> {
     return 10
   }
 

@@ -1,8 +1,8 @@
 /**
- * A cluster of many hosts in one process, on a virtual clock: the store of three hosts whole (all
- * objects, and compiled for forwarding as its agent does), of the others what follows etcd. Their
- * objects would be the same again, and do not fit into one machine. Transactions, rules, messages
- * and watches are the real ones; etcd and the network are a model (fake-etcd.ts).
+ * A cluster of many hosts in one process, on a virtual clock. Three hosts have a full store and a compiled
+ * topology, as an agent does. The others only run the watch, because their identical copies would not fit
+ * into memory. Transactions, validation, messages and watches are real. etcd and the network are a model
+ * (fake-etcd.ts).
  */
 import { bindEndpoint, createEndpoint, linkNames } from '../../driver/model/endpoint.ts'
 import { createNetwork } from '../../driver/model/network.ts'
@@ -10,7 +10,7 @@ import { readNetworkOptions } from '../../driver/model/options.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { requestAddress, requestPool } from '../../topology/ipam.ts'
 import { kinds } from '../../topology/model.ts'
-import { Follow, type Follower } from '../../topology/store/etcd/follow.ts'
+import { type Follower, ReplicationLoop } from '../../topology/store/etcd/follow.ts'
 import type { Origin } from '../../topology/store/etcd/history.ts'
 import { Lease } from '../../topology/store/etcd/lease.ts'
 import { ReplicaFile } from '../../topology/store/etcd/replica.ts'
@@ -20,10 +20,11 @@ import type { Change, Draft } from '../../topology/store/store.ts'
 import { type FakeClient, FakeEtcd } from './fake-etcd.ts'
 import { VirtualClock } from './virtual-clock.ts'
 
+/** The dimensions of a cluster. */
 export interface Size {
   readonly hosts: number
   readonly ports: number
-  /** Ports of a network, and the hosts that they are on. */
+  /** The number of ports per network, and the number of hosts that they are on. */
   readonly networkPorts: number
   readonly networkHosts: number
 }
@@ -31,26 +32,28 @@ export interface Size {
 const perTransaction = 250
 const joined = '2026-01-01T00:00:00Z'
 
+/** Returns the id of a host. */
 export const hostId = (at: number): string => `host-${String(at).padStart(4, '0')}`
 const networkId = (at: number): string => at.toString(16).padStart(8, '0').repeat(8)
 const endpointId = (at: number): string => `e${at.toString(16).padStart(7, '0')}`.repeat(8)
 
-/** A host's store with all objects, and what forwards by it. */
+/** A host with a full store and a compiled topology. */
 export interface Whole {
   readonly client: FakeClient
   readonly store: EtcdStore
   readonly topology: VirtualTopology
 }
 
-/** A host that follows etcd, and counts. */
+/** A host that only counts watch events. */
 export interface Listener {
   readonly client: FakeClient
-  readonly follow: Follow
+  readonly follow: ReplicationLoop
   revision: number
   events: number
   atMs: number
 }
 
+/** The simulated cluster. */
 export class ScaleWorld {
   readonly clock = new VirtualClock()
   readonly etcd = new FakeEtcd(this.clock)
@@ -64,7 +67,7 @@ export class ScaleWorld {
     this.size = size
   }
 
-  /** Waits on the virtual clock, which one at a time lets pass. @throws what the work throws */
+  /** Runs `run` while advancing the virtual clock, one caller at a time, and rethrows its error. */
   async settle<T>(run: () => Promise<T>): Promise<T> {
     if (this.#isDriven) return run()
     this.#isDriven = true
@@ -79,12 +82,16 @@ export class ScaleWorld {
     return work
   }
 
-  /** A host's store, empty until it has read etcd. */
+  /** Opens a host's store, which is empty until it has read etcd. */
   async openWhole(at: number): Promise<Whole> {
     const host = hostId(at)
     const client = this.etcd.client()
     const store = new EtcdStore({
-      ...{ client, host, objects: new Objects(), revision: 0, origin: undefined },
+      client,
+      host,
+      objects: new Objects(),
+      revision: 0,
+      origin: undefined,
       lease: new Lease(client, host),
       replica: new ReplicaFile(undefined),
       clock: this.clock,
@@ -97,7 +104,7 @@ export class ScaleWorld {
 
   /** Compiles the store's content and follows its changes. */
   compile({ store, topology }: Whole): void {
-    // Kind and value come from the same list; the type system cannot see it.
+    // TypeScript cannot relate the value's type to the kind.
     const changes = kinds.flatMap((kind) =>
       store.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
     )
@@ -105,7 +112,7 @@ export class ScaleWorld {
     store.watch((batch) => topology.apply(batch))
   }
 
-  /** A host that has seen all there is so far. */
+  /** Adds a counting host that is up to date. */
   openFollower(): void {
     const client = this.etcd.client()
     const { clock, etcd } = this
@@ -126,10 +133,12 @@ export class ScaleWorld {
         counts.atMs = clock.now()
       },
     }
-    this.others.push(Object.assign(counts, { follow: new Follow(client, follower, clock) }))
+    this.others.push(
+      Object.assign(counts, { follow: new ReplicationLoop(client, follower, clock) }),
+    )
   }
 
-  /** Hosts, networks and all ports, written by the first host. */
+  /** Writes all hosts, networks and ports through one store. */
   async fill({ store }: Whole): Promise<void> {
     const { hosts, ports, networkPorts } = this.size
     await this.settle(() =>
@@ -155,7 +164,7 @@ export class ScaleWorld {
     }
   }
 
-  /** One more endpoint on a host, in the three transactions that Docker's calls are. */
+  /** Adds an endpoint with the three transactions that Docker's calls cause. */
   async addEndpoint({ store }: Whole): Promise<void> {
     const at = this.#endpoints++
     const { host, network } = this.#placeOf(at)
@@ -172,7 +181,7 @@ export class ScaleWorld {
     )
   }
 
-  /** Waits until all hosts have seen the last revision; returns how long after `sinceMs`. */
+  /** Waits until all hosts have the last revision, and returns the time since `sinceMs`. */
   async seenByAll(sinceMs: number): Promise<number> {
     const last = this.others.at(-1)
     const { revision } = this.etcd
@@ -225,14 +234,23 @@ function putNetwork(draft: Draft, at: number): void {
   const { id } = requestPool(draft, { space: 'midonet', subnet })
   requestAddress(draft, id, { address: gateway, gateway: true })
   createNetwork(draft, {
-    ...{ id: networkId(at), options: readNetworkOptions({}), host: [], subnets6: [] },
-    ...{ subnets: [{ subnet, gateway: `${gateway}/24` }], newId: () => networkId(at) },
+    id: networkId(at),
+    options: readNetworkOptions({}),
+    host: [],
+    subnets6: [],
+    subnets: [{ subnet, gateway: `${gateway}/24` }],
+    newId: () => networkId(at),
   })
 }
 
 function create(draft: Draft, at: number, network: number, host: string, address: string): void {
   createEndpoint(draft, {
-    ...{ id: endpointId(at), network: networkId(network), host, address: `${address}/24` },
-    ...{ address6: undefined, mac: undefined, securityGroups: [] },
+    id: endpointId(at),
+    network: networkId(network),
+    host,
+    address: `${address}/24`,
+    address6: undefined,
+    mac: undefined,
+    securityGroups: [],
   })
 }

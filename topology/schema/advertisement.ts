@@ -1,19 +1,20 @@
 /** The schema of a router port's IPv6 router advertisements (RFC 4861). */
 import { z } from 'zod'
 
+/** The settings of router advertisements. */
 export const advertisementSchema = z.strictObject({
-  /** What is disabled says nothing, and answers no solicitation. */
+  /** If false, the port sends no advertisements and ignores solicitations. */
   enabled: z.boolean(),
-  /** 200 by default. */
+  /** The default is 200. */
   intervalSeconds: z.int().min(4).max(1800).optional(),
-  /** How long the router serves as a default router; 0: not at all. Three intervals by default. */
+  /** The router lifetime, where 0 means that it is not a default router. The default is three intervals. */
   lifetimeSeconds: z.int().min(0).max(9000).optional(),
-  /** Stations get addresses, or other things, from a DHCPv6 server. */
+  /** The M and O flags, which direct clients to DHCPv6 for addresses or for other settings. */
   managed: z.boolean().optional(),
   otherConfiguration: z.boolean().optional(),
-  /** Stations make addresses of their own out of prefixes of 64 bits; true by default. */
+  /** The A flag, which enables SLAAC for /64 prefixes. The default is true. */
   autonomous: z.boolean().optional(),
-  /** Of these addresses: 30 days, and 7 days, by default. */
+  /** The lifetimes of SLAAC addresses. The defaults are 30 days and 7 days. */
   validSeconds: z.int().min(0).max(0xffff_ffff).optional(),
   preferredSeconds: z.int().min(0).max(0xffff_ffff).optional(),
 })

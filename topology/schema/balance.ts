@@ -7,16 +7,16 @@
 import { z } from 'zod'
 import { idSchema, ipSchema, nameSchema } from './field.ts'
 
-/** 0: every port. */
+/** A TCP or UDP port, or 0 for all ports. */
 const tpPortSchema = z.int().min(0).max(65_535)
 
 const portSchema = z.int().min(1).max(65_535)
 
-/** A router has one at most; down is as if it were not there. */
+/** A load balancer. A router has at most one, and ignores it while it is down. */
 export const loadBalancerSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
-  /** Without one it does nothing. */
+  /** The load balancer is inactive without a router. */
   router: idSchema.optional(),
   adminUp: z.boolean(),
 })
@@ -26,26 +26,26 @@ export const balancerPoolSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   loadBalancer: idSchema,
-  /** Down: no new connections, as with each member down. */
+  /** A pool that is down accepts no new connections, as if all its members were down. */
   adminUp: z.boolean(),
   healthMonitor: idSchema.optional(),
 })
 
-/** A server: address and port; with port 0 the one that was asked for. */
+/** A backend server. Port 0 preserves the connection's destination port. */
 export const poolMemberSchema = z.strictObject({
   id: idSchema,
   pool: idSchema,
   address: ipSchema,
   port: tpPortSchema,
-  /** Its part of new connections among the weights of all; none with 0. */
+  /** The member's relative share of new connections. Weight 0 receives none. */
   weight: z.int().min(0).max(65_535),
   /** A member that is down gets no new connections. Established ones continue unless their VIP is sticky. */
   adminUp: z.boolean(),
-  /** What is known of its health, by whoever looks; without it it is taken to be well. */
+  /** The result of health checks. A member without a status counts as healthy. */
   status: z.enum(['active', 'inactive']).optional(),
 })
 
-/** An address and port (0: all that no other VIP has) whose connections go to a pool's members. */
+/** An address and port whose connections are balanced over a pool. Port 0 matches ports without another VIP. */
 export const vipSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
@@ -54,25 +54,25 @@ export const vipSchema = z.strictObject({
   address: ipSchema,
   protocol: z.enum(['tcp', 'udp']),
   port: tpPortSchema,
-  /** `sourceIp`: a client's connections all go to one member. */
+  /** `sourceIp` sends all connections of a client to the same member. */
   persistence: z.enum(['none', 'sourceIp']),
-  /** Ports of each host with an uplink of the router that lead to it: to which of its ports. */
+  /** Host ports that are forwarded to the VIP on every host where the router has an uplink. */
   published: z
     .array(z.strictObject({ hostPort: portSchema, port: portSchema }))
     .max(256)
     .optional(),
-  /** Down is as if it were not there. */
+  /** A VIP that is down is ignored. */
   adminUp: z.boolean(),
 })
 
-/** How members of pools are looked after: a TCP connection each `delaySeconds`. */
+/** A health check that opens a TCP connection to each member every `delaySeconds`. */
 export const healthMonitorSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   kind: z.literal('tcp'),
   delaySeconds: z.int().min(1).max(3600),
   timeoutSeconds: z.int().min(1).max(600),
-  /** Failures in a row that make a member inactive; one success makes it active again. */
+  /** The number of consecutive failures that make a member inactive. One success reactivates it. */
   maxRetries: z.int().min(1).max(100),
   adminUp: z.boolean(),
 })

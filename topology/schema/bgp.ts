@@ -8,28 +8,29 @@
 import { z } from 'zod'
 import { cidrSchema, idSchema, ipSchema } from './field.ts'
 
-/** RFC 6793; 0 and the last one are reserved (RFC 7607, RFC 7300), 23456 stands for "too long". */
+/** A four-byte AS number (RFC 6793), except AS_TRANS and the reserved first and last (RFC 7607, RFC 7300). */
 export const asnSchema = z
   .int()
   .min(1)
   .max(0xffff_fffe)
   .refine((asn) => asn !== 23_456, { message: 'must not be 23456 (AS_TRANS)' })
 
+/** A BGP neighbour of a router. */
 export const bgpPeerSchema = z.strictObject({
   id: idSchema,
   router: idSchema,
-  /** Of the peer; the router's own makes it an internal one. */
+  /** The peer's AS number. The session is iBGP if it equals the router's. */
   asn: asnSchema,
   address: ipSchema,
-  /** Seconds without a word after which the session is over; 180 without, 0 is never (RFC 4271). */
+  /** The hold time in seconds (RFC 4271). The default is 180, and 0 disables the timer. */
   holdTime: z
     .int()
     .max(65_535)
     .refine((seconds) => seconds === 0 || seconds >= 3, { message: 'must be 0, or at least 3' })
     .optional(),
-  /** Seconds between words to the peer; 60 without. */
+  /** The keepalive interval in seconds. The default is 60. */
   keepAlive: z.int().min(0).max(65_535).optional(),
-  /** Seconds between tries to connect; 10 without. */
+  /** The interval between connection attempts in seconds. The default is 10. */
   connectRetry: z.int().min(1).max(65_535).optional(),
   /**
    * The TCP MD5 key (RFC 2385). The API accepts it but never returns it. It must not contain spaces or
@@ -39,11 +40,11 @@ export const bgpPeerSchema = z.strictObject({
     .string()
     .regex(/^[!-~]{1,80}$/, 'must be 1 to 80 printable characters without spaces')
     .optional(),
-  /** Whether BFD watches over the link (RFC 5882): 200 ms, three times. */
+  /** Enables BFD (RFC 5882) with an interval of 200 ms and a multiplier of 3. */
   bfd: z.boolean().optional(),
 })
 
-/** A network that the router says it reaches. */
+/** A prefix that a router advertises. */
 export const bgpNetworkSchema = z.strictObject({
   id: idSchema,
   router: idSchema,

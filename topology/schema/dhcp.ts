@@ -20,22 +20,22 @@ export const dhcpSubnetSchema = z.strictObject({
   enabled: z.boolean(),
   subnet: cidrSchema,
   gateway: ipSchema.optional(),
-  /** Whom clients know as the server; the gateway by default. A host of the subnet, or 169.254.169.254. */
+  /** The server identifier: an address in the subnet, or 169.254.169.254. The default is the gateway. */
   server: ipSchema.optional(),
   dnsServers: z.array(ipSchema).max(16).optional(),
   /** Clients receive the smaller of this value and the bridge's MTU. */
   mtu: z.int().min(576).max(65_535).optional(),
-  /** Option 121; the way by the gateway is added to it. A gateway of 0.0.0.0 is the link itself. */
+  /** Static routes (option 121), to which the default route is added. Gateway 0.0.0.0 means on-link. */
   routes: z
     .array(z.strictObject({ dst: cidrSchema, gateway: ipSchema }))
     .max(32)
     .optional(),
-  /** A day by default. */
+  /** The default is one day. */
   leaseSeconds: z.int().min(60).max(0xffff_ffff).optional(),
   domain: domainSchema.optional(),
 })
 
-/** A station that a subnet knows. */
+/** A static lease in a subnet. */
 export const dhcpHostSchema = z.strictObject({
   id: idSchema,
   subnet: idSchema,

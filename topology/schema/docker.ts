@@ -13,60 +13,61 @@ import {
   nameSchema,
 } from './field.ts'
 
-/** An IPAM pool. Its addresses are objects of their own, so that one is taken once. */
+/** An IPAM pool. Each allocated address is a separate object, which makes it unique. */
 export const poolSchema = z.strictObject({
   id: idSchema,
   space: z
     .string()
     .regex(/^[0-9A-Za-z][0-9A-Za-z._-]{0,63}$/, 'must be 1 to 64 letters, digits or . _ -'),
   subnet: z.union([cidrSchema, cidr6Schema]),
-  /** Addresses are handed out from here only; within the subnet. */
+  /** Restricts dynamic allocation to this part of the subnet. */
   range: z.union([cidrSchema, cidr6Schema]).optional(),
-  /** Docker asks for a pool once per network; it is gone when as many releases came. */
+  /** A reference count. Docker requests and releases a pool once per network. */
   references: z.int().min(1),
   /** Where the search for a free address resumes, so that a released address is not reused immediately. */
   next: z.string().optional(),
 })
 
+/** An allocated address of a pool. */
 export const addressSchema = z.strictObject({
   /** `<pool>_<address>`. */
   id: idSchema,
   pool: idSchema,
   address: z.union([ipSchema, ip6Schema]),
   gateway: z.boolean(),
-  /** Whose Docker asked for it; that host alone gives it back. */
+  /** The host that requested the address. Only that host can release it. */
   host: idSchema.optional(),
 })
 
-/** A published port of a container: host side to container side. */
-export const publicationSchema = z.strictObject({
+/** A mapping of a host port to a container port. */
+export const portMappingSchema = z.strictObject({
   protocol: z.enum(['tcp', 'udp', 'sctp']),
   hostAddress: z.string().max(45),
   hostPort: z.int().min(1).max(65535),
   port: z.int().min(1).max(65535),
 })
 
-/** A Docker network, and what stands for it in the topology. */
+/** A Docker network and the virtual devices that implement it. */
 export const networkSchema = z.strictObject({
   id: idSchema,
-  /** Whose Docker has it; engines that share no Swarm have each a network of their own. */
+  /** The host whose Docker Engine has the network. Outside a Swarm, each engine has a separate network. */
   host: idSchema.optional(),
-  /** Made by Swarm: one for all hosts, which no host has alone. */
+  /** Swarm created the network, so it belongs to all hosts. */
   swarm: z.boolean().optional(),
   /** Swarm has freed the network. It is deleted with its last endpoint. */
   freed: z.boolean().optional(),
   bridge: idSchema,
-  /** Whether the bridge was made for Docker's networks and goes with the last of them. */
+  /** The driver created the bridge, and deletes it with its last network. */
   ownsBridge: z.boolean(),
-  /** Absent for an internal network that named no router. */
+  /** Absent for an internal network that specifies no router. */
   router: idSchema.optional(),
-  /** Whether the router was made for Docker's networks and goes with the last of them. */
+  /** The driver created the router, and deletes it with its last network. */
   ownsRouter: z.boolean().optional(),
-  /** The router by which the network's own router reaches the outside; without it by itself. */
+  /** The upstream router of the network's router. If absent, the network's router has the uplinks. */
   provider: idSchema.optional(),
-  /** Whether the provider was made for Docker's networks and goes with the last of them. */
+  /** The driver created the provider router, and deletes it with its last network. */
   ownsProvider: z.boolean().optional(),
-  /** The router's port that is the network's gateway. */
+  /** The router port that is the network's gateway. */
   routerPort: idSchema.optional(),
   subnets: z.array(z.strictObject({ subnet: cidrSchema, gateway: cidrSchema.optional() })).max(16),
   subnets6: z
@@ -77,11 +78,11 @@ export const networkSchema = z.strictObject({
   gatewayMode: z.enum(['virtual', 'docker']),
   mtu: z.int().min(576).max(65535),
   options: z.record(z.string().max(256), z.string().max(4096)),
-  /** Present when it stands for a network configuration of CNI: Docker knows nothing of it. */
+  /** Present if the network comes from a CNI configuration instead of Docker. */
   cni: z
     .strictObject({
       name: z.string().min(1).max(255),
-      /** Pools it holds a reference of, and addresses it has taken for its gateways. */
+      /** The pools that the network references, and the addresses that it has allocated for its gateways. */
       pools: z.array(idSchema).max(2),
       reserved: z.array(idSchema).max(2),
     })
@@ -99,13 +100,13 @@ export const endpointSchema = z.strictObject({
   mac: macSchema,
   address: cidrSchema.optional(),
   address6: cidr6Schema.optional(),
-  /** The host end of the veth pair; the other end is given to Docker at Join. */
+  /** The host's end of the veth pair. Join hands the other end to Docker. */
   interface: interfaceSchema.optional(),
   sandbox: z.string().max(4096).optional(),
-  publications: z.array(publicationSchema).max(4096),
-  /** Names of the groups that its port is in. */
+  publications: z.array(portMappingSchema).max(4096),
+  /** The names of the port's security groups. */
   securityGroups: z.array(nameSchema).min(1).max(16).optional(),
-  /** The container's label that says so, as it is given: not all it names need be there. */
+  /** The container's security group label, verbatim. It may name groups that do not exist. */
   groupsLabel: z.string().max(4096).optional(),
   /** Exceptions to source validation: networks and MAC addresses, or `any` to turn it off. */
   allowedAddresses: z
@@ -113,12 +114,12 @@ export const endpointSchema = z.strictObject({
     .min(1)
     .max(64)
     .optional(),
-  /** Present when it was made by CNI's ADD: whose it is, and the addresses it has from our pools. */
+  /** Present if CNI ADD created the endpoint. It identifies the container and its allocated addresses. */
   cni: z
     .strictObject({
       container: z.string().min(1).max(255),
       interface: interfaceSchema,
-      /** The network namespace's file as the runtime named it. */
+      /** The path of the network namespace, as the runtime specified it. */
       netns: z.string().max(4096),
       addresses: z.array(idSchema).max(16),
     })
@@ -126,14 +127,14 @@ export const endpointSchema = z.strictObject({
 })
 
 /**
- * By what names a host's Docker knows a network, or a container on one. Other hosts, whose Docker does not,
- * have them from here. A kind of its own: earlier versions pass over it.
+ * The Docker names of a network or container, published for the other hosts. This is a separate kind so that
+ * earlier versions ignore it.
  */
 export const dockerNameSchema = z.strictObject({
-  /** The network's, or the endpoint's. */
+  /** The id of the network or endpoint. */
   id: idSchema,
   host: idSchema,
-  /** First its own; then those by which Docker's name server finds the container, too. */
+  /** The primary name, followed by the aliases that Docker's DNS server resolves. */
   names: z.array(hostNameSchema).min(1).max(32),
 })
 
@@ -148,7 +149,7 @@ export const uplinkSchema = z.strictObject({
   id: idSchema,
   router: idSchema,
   host: idSchema,
-  /** The host's end, with the host's address on the link. */
+  /** The host's end of the veth pair. */
   interface: interfaceSchema,
   hostAddress: cidrSchema,
   hostMac: macSchema,

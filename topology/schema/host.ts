@@ -19,15 +19,15 @@ import {
   nameSchema,
 } from './field.ts'
 
-/** An address of the underlay. */
+/** An underlay address. */
 const underlayAddressSchema = z.union([ipSchema, ip6Schema])
 
-/** What a host says of itself when its agent starts, and whenever that changes. */
+/** A host. Its agent writes the object at startup and after each change. */
 export const hostSchema = z.strictObject({
-  /** Kept in the agent's state directory. */
+  /** The id is persisted in the agent's state directory. */
   id: idSchema,
   name: z.string().min(1).max(253),
-  /** The host's own interfaces; those that the agent made are not among them. */
+  /** The host's interfaces, except those that the agent created. */
   interfaces: z
     .array(
       z.strictObject({
@@ -42,58 +42,60 @@ export const hostSchema = z.strictObject({
     .optional(),
 })
 
-/** How the hosts of a zone reach each other. */
+/** A set of hosts, and the encapsulation of the tunnels between them. */
 export const tunnelZoneSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   encapsulation: z.enum(['vxlan', 'gre', 'geneve']),
-  /** Of VXLAN (4789 without) or Geneve (6081 without). */
+  /** The default is 4789 for VXLAN and 6081 for Geneve. */
   udpPort: z.int().min(1).max(65535).optional(),
 })
 
-/** A host in a zone. A host may be in several zones, once in each. */
+/** A host's membership in a tunnel zone. A host may be in several zones. */
 export const zoneMemberSchema = z.strictObject({
   /** `<zone>_<host>`. */
   id: idSchema,
   zone: idSchema,
   host: idSchema,
-  /** Source of what the host sends, destination of what is sent to it: one host's in a zone. */
+  /** The host's tunnel endpoint address, which is unique in the zone. */
   address: underlayAddressSchema,
 })
 
 /**
- * Bits 0 to 22 of the 24 on the wire; bit 23 says that the packet is for all ports of the named
- * port's bridge that the host has. 0 and the flow-state key, all ones, name no port.
+ * The largest tunnel key of a port. A key uses bits 0 to 22 of the 24 on the wire. Bit 23 requests flooding
+ * to all ports that the receiving host has on the port's bridge. Zero and all ones (the flow state key) are
+ * reserved.
  */
 export const tunnelKeyMax = 0x7f_fffe
 /**
- * Bits that the sender turns over to say what is left to do with a packet. Keys are given out so
- * that no two differ in these only, and none is all zeros or all ones but for them.
+ * Bits that the sender flips in a tunnel key to indicate the processing that remains for a packet. Keys are
+ * allocated so that they are unique without these bits, and so that the other bits are neither all zeros nor
+ * all ones.
  */
 export const tunnelErrands = { again: 0x20_0000, past: 0x40_0000, copy: 0x60_0000 } as const
-/** Earlier versions gave out larger ones, too: the port's host replaces them. */
+/** A stored tunnel key. Earlier versions allocated keys above `tunnelKeyMax`, which the port's host replaces. */
 export const tunnelKeySchema = z.int().min(1).max(0xff_fffe)
 
-/** The keys that are like a port's but for the errand. */
+/** Returns the keys that differ from `key` only in the action bits. */
 export function tunnelKeysLike(key: number): readonly number[] {
-  return Object.values(tunnelErrands).map((errand) => key ^ errand)
+  return Object.values(tunnelErrands).map((action) => key ^ action)
 }
 
-/** Whether a port may have a key, whatever others have. */
+/** Returns whether a key is valid for a port. This does not check for collisions. */
 export function isTunnelKey(key: number): boolean {
   const rest = key & 0x1f_ffff
   return key <= tunnelKeyMax && rest !== 0 && rest !== 0x1f_ffff
 }
 
-/** The host's agent runs and reaches the store. */
+/** Exists while a host's agent is running and connected to the store. */
 export const hostAliveSchema = z.strictObject({
   /** The host's id. */
   id: idSchema,
-  /** When the agent came up; ISO 8601, UTC. */
+  /** The agent's start time in ISO 8601, UTC. */
   since: z.iso.datetime(),
 })
 
-/** What the host's agent reads of what others write (topology/host-format.ts). */
+/** The data format that a host's agent can read (topology/host-format.ts). */
 export const hostFormatSchema = z.strictObject({
   /** The host's id. */
   id: idSchema,
@@ -102,14 +104,14 @@ export const hostFormatSchema = z.strictObject({
   format: z.int().min(1),
 })
 
-/** The port's interface is in the host's datapath. */
+/** Exists while a port's interface is attached to the host's datapath. */
 export const portActiveSchema = z.strictObject({
   /** The port's id. */
   id: idSchema,
   host: idSchema,
 })
 
-/** A station seen behind a bridge's port. */
+/** A MAC address learned on a bridge port. */
 export const learnedMacSchema = z.strictObject({
   /** `<bridge>_<vlan>_<mac>`, see `learnedMacId`. */
   id: idSchema,
@@ -121,7 +123,7 @@ export const learnedMacSchema = z.strictObject({
   host: idSchema,
 })
 
-/** Who answered a router's ARP request or neighbour solicitation. */
+/** A neighbour that a router has learned through ARP or neighbour discovery. */
 export const learnedNeighborSchema = z.strictObject({
   /** `<router>_<address>`. */
   id: idSchema,
@@ -132,7 +134,7 @@ export const learnedNeighborSchema = z.strictObject({
   host: idSchema,
 })
 
-/** A route that a routing protocol of the host brought. */
+/** A route that a host has learned from a routing protocol. */
 export const learnedRouteSchema = z.strictObject({
   /** `<router>_<host>_<anything>`. */
   id: idSchema,
@@ -144,7 +146,7 @@ export const learnedRouteSchema = z.strictObject({
   host: idSchema,
 })
 
-/** The kinds whose objects live only while the host that wrote them does. */
+/** The kinds whose objects expire with the lease of the host that wrote them. */
 export const ephemeralKinds = [
   'hostAlive',
   'hostFormat',
@@ -157,22 +159,22 @@ export const ephemeralKinds = [
   'hostReport',
 ] as const
 
-/** Whether objects of this kind are tied to the writing host's lease. */
+/** Returns whether objects of a kind are attached to a host's lease. */
 export function isEphemeral(kind: string): boolean {
   return ephemeralKinds.some((one) => one === kind)
 }
 
-/** The id of a host's membership in a zone. */
+/** Returns the id of a `zoneMember`. */
 export function zoneMemberId(zone: string, host: string): string {
   return `${zone}_${host}`
 }
 
-/** The id of what is known of a MAC on a bridge. */
+/** Returns the id of a `learnedMac`. */
 export function learnedMacId(bridge: string, vlan: number, mac: string): string {
   return `${bridge}_${vlan}_${mac}`
 }
 
-/** The id of what is known of an address next to a router. */
+/** Returns the id of a `learnedNeighbor`. */
 export function learnedNeighborId(router: string, address: string): string {
   return `${router}_${address}`
 }

@@ -3,15 +3,16 @@ import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'
 
+/** A port mirror. */
 export const mirrorSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
-  /** Without one it copies nothing. */
+  /** The mirror is inactive without a device. */
   device: z.strictObject({ kind: z.enum(['bridge', 'router', 'port']), id: idSchema }).optional(),
-  /** Before or after the device's inbound chain, before or after its outbound one. */
+  /** The capture point: before or after the device's inbound or outbound chain. */
   point: z.enum(['preIn', 'postIn', 'preOut', 'postOut']),
-  /** A packet that meets one of them is copied; without any, every packet. */
+  /** A packet is copied if it matches any condition, or if there are no conditions. */
   conditions: z.array(conditionSchema).max(16).optional(),
-  /** Where copies leave. They pass no chains, are never answered or mirrored, and end at routers. */
+  /** The egress port of the copies. They bypass chains and mirrors, cause no replies, and are not routed. */
   toPort: idSchema,
 })

@@ -2,7 +2,7 @@
 import { z } from 'zod'
 import { idSchema } from './field.ts'
 
-/** How many ranges a share lists at most. */
+/** The maximum number of ranges in a share. */
 export const natShareLimits = { blocks: 1024, kept: 256 } as const
 
 const portSchema = z.int().min(1).max(65_535)
@@ -16,12 +16,12 @@ export const natShareSchema = z.strictObject({
   /** See `natShareId`. */
   id: idSchema,
   host: idSchema,
-  /** Such as `router/<id>`. Without one this is the host's reserve, which it has in all zones. */
+  /** A zone such as `router/<id>`. A share without a zone is the host's reserve, which is valid in all zones. */
   zone: z.string().min(1).max(256).optional(),
-  /** The ports that the host gives out, in the order in which it took them. */
+  /** The ports that the host allocates from, in the order in which they were granted. */
   blocks: z.array(spanSchema).max(natShareLimits.blocks),
   /** Ports outside of all blocks that connections known to this host still use. */
   kept: z.array(spanSchema).max(natShareLimits.kept),
-  /** Of a reserve: grows while the host reaches the store, and so keeps all its blocks. */
+  /** A counter in the reserve. The host increments it periodically to retain all its blocks. */
   renewals: z.int().min(0).optional(),
 })

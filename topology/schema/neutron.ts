@@ -16,7 +16,7 @@ export const neutronResources = [
   'loadbalancers',
 ] as const
 
-/** One check for the list: a record has some twenty words. */
+/** A record has about 20 keys, so one refinement for the list is faster than one per key. */
 const wordsSchema = z
   .array(z.string())
   .refine(
@@ -24,7 +24,7 @@ const wordsSchema = z
     'each entry must have at most 512 characters',
   )
 
-/** Any object, itself: `z.record` would copy its thirty fields one by one, into a form that is slow to write. */
+/** Any object, passed through. `z.record` would copy its fields into an object that is slow to serialize. */
 export const givenSchema = z
   .unknown()
   .refine(isObject, 'must be an object')
@@ -34,35 +34,36 @@ function isObject(value: unknown): boolean {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }
 
-/** An object of Neutron's, and what came of it. */
+/** A Neutron object and the result of its translation. */
 export const neutronSchema = z.strictObject({
-  /** `<resource>:<its id>`. */
+  /** `<resource>:<Neutron id>`. */
   id: idSchema,
   resource: z.enum(neutronResources),
   revision: z.int().min(0),
-  /** As Neutron's API has it; of a port, the fields that are read. */
+  /** The object as Neutron's API returns it. A port has only the fields that the translation reads. */
   given: givenSchema.optional(),
-  /** In place of it for some minutes, so that a late update does not bring it back; ISO 8601, UTC. */
+  /** A tombstone (ISO 8601, UTC) that replaces `given` for a few minutes, so that late updates are ignored. */
   deletedAt: z.iso.datetime().optional(),
-  /** What other translations find it by, and what its own has looked for. */
+  /** The keys under which other translations find this record, and the keys that its translation looked up. */
   keys: wordsSchema,
   reads: wordsSchema,
-  /** `<kind>/<id>`; a chain stands for its rules. Several objects may have made the same one. */
+  /** The derived objects as `<kind>/<id>`, which records may share. A chain includes its rules. */
   made: wordsSchema,
-  /** What of it has no effect, in sentences. */
+  /** Descriptions of the settings that have no effect. */
   leftOut: z.array(z.string().max(2048)).max(8).optional(),
 })
 
+/** The maximum number of allowed source addresses of a VM port. */
 export const sourcesMax = 256
 
 /**
- * Of a bridge port whose first station is a cloud's machine. It gets DHCP also where the port is a
- * linked one, and reaches the metadata service of its host.
+ * Marks a bridge port whose first static entry is a VM. The VM gets DHCP even if the port is linked, and can
+ * reach the metadata service of its host.
  */
-export const machineSchema = z.strictObject({
+export const vmSchema = z.strictObject({
   /**
-   * Port security: it sends, and answers for, these addresses only, and is neither a DHCP server nor an
-   * IPv6 router. Without it nothing is checked.
+   * Port security. The VM may send from, and claim, only these addresses, and may not act as a DHCP server or
+   * IPv6 router. If absent, port security is off.
    */
   sources: z
     .array(z.strictObject({ mac: macSchema, cidr: eitherCidrSchema }))

@@ -4,7 +4,7 @@ import { parseMac } from '../../packet/address.ts'
 import { cidr6Schema, eitherCidrSchema, eitherIpSchema, idSchema, nameSchema } from './field.ts'
 import { redirectSchema } from './redirect.ts'
 
-/** A list of rules; its end lets pass. */
+/** An ordered list of rules. A packet that reaches the end is accepted. */
 export const chainSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
@@ -12,16 +12,17 @@ export const chainSchema = z.strictObject({
   observes: z.boolean().optional(),
 })
 
+/** The maximum number of addresses in a group. */
 export const addressesMax = 65_536
 
-/** A set of addresses that rules name. */
+/** A set of addresses that rules can match. */
 export const addressGroupSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   addresses: z.array(eitherIpSchema).max(addressesMax),
 })
 
-/** Whether an address is in a group, where that is not what the group's list says (topology/address-group.ts). */
+/** A delta that adds an address to a group's list or removes it (topology/address-group.ts). */
 export const groupedAddressSchema = z.strictObject({
   id: idSchema,
   group: idSchema,
@@ -29,15 +30,15 @@ export const groupedAddressSchema = z.strictObject({
   isMember: z.boolean(),
 })
 
-/** A set of ports that rules name; each port says which groups it is in. */
+/** A set of ports that rules can match. Membership is stored in each port. */
 export const portGroupSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
-  /** Answers to what went out by one of the ports may come back by another. */
+  /** The ports share connection state, so replies may return through a different port. */
   stateful: z.boolean().optional(),
 })
 
-/** What a field must be, or with `not` must not be. */
+/** Returns the schema of an optional match on a field, which `not` negates. */
 function match<T extends z.ZodType>(schema: T) {
   return z.strictObject({ is: schema, not: z.boolean().optional() }).optional()
 }
@@ -50,7 +51,7 @@ const maskedMacSchema = z.strictObject({
   address: z.string().refine((text) => parseMac(text) !== undefined, {
     message: 'must be a MAC address such as 02:00:00:00:00:0a',
   }),
-  /** Bits that count; all of them by default. */
+  /** The bits to compare. The default is all bits. */
   mask: z
     .string()
     .refine((text) => parseMac(text) !== undefined, {
@@ -60,22 +61,22 @@ const maskedMacSchema = z.strictObject({
 })
 const portIdsSchema = z.array(idSchema).min(1).max(256)
 
-/** All that is given must hold; `invert` turns the whole over. Nothing given holds always. */
+/** Matches a packet if all specified fields match, so an empty condition always matches. `invert` negates it. */
 export const conditionSchema = z.strictObject({
   invert: z.boolean().optional(),
-  /** Ports of the device the packet is in: where it came in, where it leaves. */
+  /** The packet's ingress and egress ports on the current device. */
   inPorts: match(portIdsSchema),
   outPorts: match(portIdsSchema),
   inPortGroup: match(idSchema),
   outPortGroup: match(idSchema),
-  /** Either of both ports is in the group. */
+  /** Matches if the ingress or egress port is in the group. */
   portGroup: match(idSchema),
-  /** Devices and ports the packet has come through. */
+  /** Matches a device or port that the packet has traversed. */
   traversed: match(z.strictObject({ kind: z.enum(['bridge', 'router', 'port']), id: idSchema })),
   ethType: match(z.int().min(0).max(0xffff)),
   ethSrc: match(maskedMacSchema),
   ethDst: match(maskedMacSchema),
-  /** VLAN of the tag, or `none` for a frame without. */
+  /** The VLAN id, or `none` for untagged frames. */
   vlan: match(z.union([z.int().min(0).max(4095), z.literal('none')])),
   tos: match(z.int().min(0).max(255)),
   protocol: match(z.int().min(0).max(255)),
@@ -83,16 +84,16 @@ export const conditionSchema = z.strictObject({
   dst: match(eitherCidrSchema),
   srcGroup: match(idSchema),
   dstGroup: match(idSchema),
-  /** Of ICMP: type, and code. */
+  /** For ICMP, these match the type and the code. */
   srcPorts: match(tpPortsSchema),
   dstPorts: match(tpPortsSchema),
-  /** Never inverted. Without it `header` when ports are asked for, else `any`. */
+  /** `invert` does not apply to this field. The default is `header` if ports are matched, and otherwise `any`. */
   fragments: z.enum(['any', 'header', 'nonHeader', 'unfragmented']).optional(),
-  /** Whether the packet opens or continues a connection's way there, or its way back. */
+  /** The packet's direction within its connection. */
   flow: match(z.enum(['forward', 'return'])),
-  /** Whether this device has given the packet another destination. */
+  /** Matches whether this device has rewritten the packet's destination. */
   dstRewritten: z.boolean().optional(),
-  /** Addresses of the packet that an ICMP error is about. */
+  /** The addresses of the packet that is quoted in an ICMP error. */
   icmpDataSrc: match(eitherCidrSchema),
   icmpDataDst: match(eitherCidrSchema),
 })
@@ -100,12 +101,12 @@ export const conditionSchema = z.strictObject({
 const natTargetSchema = z.strictObject({
   first: eitherIpSchema,
   last: eitherIpSchema,
-  /** A destination keeps its port without; a source needs them. */
+  /** Required for SNAT. Without it, DNAT preserves the destination port. */
   ports: tpPortsSchema.optional(),
 })
 const natVerdictSchema = z.enum(['accept', 'continue', 'return'])
 
-/** What a rule does with what meets its condition. */
+/** The action that a rule applies to matching packets. */
 export const ruleActionSchema = z.discriminatedUnion('kind', [
   z.strictObject({ kind: z.literal('accept') }),
   z.strictObject({ kind: z.literal('drop') }),
@@ -114,15 +115,15 @@ export const ruleActionSchema = z.discriminatedUnion('kind', [
   z.strictObject({ kind: z.literal('return') }),
   z.strictObject({ kind: z.literal('continue') }),
   z.strictObject({ kind: z.literal('jump'), chain: idSchema }),
-  /** One address for another, without any state. */
+  /** Stateless one-to-one NAT. */
   z.strictObject({
     kind: z.enum(['staticSnat', 'staticDnat']),
     address: eitherIpSchema,
     verdict: natVerdictSchema,
   }),
   /**
-   * One IPv6 prefix for another of its length, without any state and so that no checksum changes
-   * (RFC 6296). What is not in `from` does not meet the rule.
+   * Stateless, checksum-neutral translation between IPv6 prefixes of equal length (RFC 6296). Addresses
+   * outside `from` do not match the rule.
    */
   z.strictObject({
     kind: z.enum(['prefixSnat', 'prefixDnat']),
@@ -130,27 +131,28 @@ export const ruleActionSchema = z.discriminatedUnion('kind', [
     to: cidr6Schema,
     verdict: natVerdictSchema,
   }),
-  /** An address and port for each connection. */
+  /** Stateful NAT, which selects an address and port for each connection. */
   z.strictObject({
     kind: z.enum(['snat', 'dnat']),
     targets: z.array(natTargetSchema).min(1).max(64),
     verdict: natVerdictSchema,
   }),
-  /** A source address of the port the packet leaves by. */
+  /** SNAT to an address of the egress port. */
   z.strictObject({
     kind: z.literal('masquerade'),
     ports: tpPortsSchema,
     verdict: natVerdictSchema,
   }),
-  /** What belongs to a connection that such a rule changed is changed back; else no match. */
+  /** Reverses stateful NAT on reply packets. Other packets do not match the rule. */
   z.strictObject({ kind: z.enum(['reverseSnat', 'reverseDnat']), verdict: natVerdictSchema }),
   redirectSchema,
 ])
 
+/** A rule of a chain. */
 export const ruleSchema = z.strictObject({
   id: idSchema,
   chain: idSchema,
-  /** Lower comes first; one rule a position. */
+  /** Rules are evaluated in ascending order. A position is unique in its chain. */
   position: z.int().min(0).max(0x7fff_ffff),
   condition: conditionSchema.optional(),
   action: ruleActionSchema,

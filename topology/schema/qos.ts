@@ -3,23 +3,23 @@ import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'
 
-/** Of ports, and of bridges for those of their ports that name none. */
+/** A QoS policy of a port, or of a bridge as the default for its ports. */
 export const qosPolicySchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
-  /** Written into IPv4 packets that enter; their ECN bits stay. */
+  /** The DSCP value to set in inbound IPv4 packets. The ECN bits are preserved. */
   dscp: z.int().min(0).max(63).optional(),
-  /** What may enter by each port; the rest is dropped. */
+  /** The inbound rate limit of each port. Excess packets are dropped. */
   bandwidth: z
     .strictObject({
       kbps: z.int().min(1).max(400_000_000),
-      /** What may come at once. Default: 100 ms of the rate, 128 at least. */
+      /** The burst size. The default is 100 ms at the rate, and at least 128. */
       burstKb: z.int().min(1).max(32_000_000).optional(),
     })
     .optional(),
 })
 
-/** The walks of packets that meet the condition at a device or port are kept, up to the limit. */
+/** A request to record the traces of packets that match a condition at a device or port. */
 export const traceRequestSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),

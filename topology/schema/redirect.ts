@@ -11,11 +11,11 @@ export const redirectSchema = z.strictObject({
   kind: z.literal('redirect'),
   port: idSchema,
   direction: z.enum(['out', 'in']),
-  /** While the port leads nowhere: passes this rule over; else the packet is dropped. */
+  /** If the port is unavailable, skips the rule instead of dropping the packet. */
   failOpen: z.boolean().optional(),
   /** A tag is popped before a new tag is pushed. The service uses the tag to classify its packets. */
   popVlan: z.boolean().optional(),
   pushVlan: vlanSchema.optional(),
-  /** Of the tag put on. */
+  /** The priority of the pushed tag. */
   pushPriority: z.int().min(0).max(7).optional(),
 })

@@ -5,7 +5,7 @@
 import { z } from 'zod'
 import { idSchema } from './field.ts'
 
-/** Of one report; the rest is left out. */
+/** The maximum length of each list in a report. Longer lists are truncated. */
 export const reportLimits = {
   problems: 50,
   tunnels: 100,
@@ -19,17 +19,18 @@ const [text, count] = [z.string(), z.number()]
 /** Exists while a user is viewing this host's console. */
 export const reportRequestSchema = z.strictObject({ id: idSchema, host: idSchema })
 
+/** A host's status for the consoles on other hosts. */
 export const hostReportSchema = z.strictObject({
-  /** The host's id, as `host`. */
+  /** The host's id, which equals `host`. */
   id: idSchema,
   host: idSchema,
   version: text,
   datapath: text,
   store: text,
   problems: z.array(text).max(reportLimits.problems),
-  /** To other hosts, by name; `mtu` is 0 while all that is promised arrives. */
+  /** Tunnels by the name of the remote host. `mtu` is 0 unless the path MTU is smaller than expected. */
   tunnels: z.array(z.object({ to: text, isUp: z.boolean(), mtu: count })).max(reportLimits.tunnels),
-  /** Of BGP. */
+  /** BGP sessions. */
   sessions: z
     .array(z.object({ router: text, peer: text, state: text, received: count, advertised: count }))
     .max(reportLimits.sessions),
@@ -37,19 +38,31 @@ export const hostReportSchema = z.strictObject({
   refused: z
     .array(
       z.object({
-        ...{ from: text, to: text, src: text, dst: text, protocol: text, port: count },
-        ...{ verdict: text, cause: text, packets: count, first: text, last: text },
+        from: text,
+        to: text,
+        src: text,
+        dst: text,
+        protocol: text,
+        port: count,
+        verdict: text,
+        cause: text,
+        packets: count,
+        first: text,
+        last: text,
       }),
     )
     .max(reportLimits.refused),
-  /** Who has connections to which port. */
+  /** Connections, aggregated by source, destination and port. */
   talks: z
     .array(z.object({ src: text, dst: text, protocol: text, port: count }))
     .max(reportLimits.talks),
-  /** The host has more connections than were looked at. */
+  /** The list of connections is incomplete. */
   hasMoreTalks: z.boolean(),
 })
 
+/** A host's status for the consoles on other hosts. */
 export type HostReport = z.infer<typeof hostReportSchema>
+/** The connections from one source to one destination port. */
 export type Talk = HostReport['talks'][number]
+/** The connections in a host's report. */
 export type Talks = Pick<HostReport, 'talks' | 'hasMoreTalks'>

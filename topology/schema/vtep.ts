@@ -9,29 +9,32 @@ import { z } from 'zod'
 import { idSchema, ipSchema, nameSchema } from './field.ts'
 import { tunnelKeySchema } from './host.ts'
 
-/** What a switch may say of itself; the rest is cut off. */
+/** Bounds on the data that a switch reports. Longer values are truncated. */
 export const vtepLimits = { text: 400, ports: 1024, problems: 32 } as const
 
-/** Who copies a switch's floods for all hosts: the switch, or one host (vtep(5), `replication_mode`). */
+/** Selects whether the switch or one host replicates flooded frames (`replication_mode` in vtep(5)). */
 const replicationSchema = z.enum(['source_node', 'service_node'])
+/** The replication mode of a switch. */
 export type Replication = z.infer<typeof replicationSchema>
 
+/** A hardware switch that is managed through OVSDB. */
 export const vtepSchema = z.strictObject({
   id: idSchema,
   name: nameSchema.optional(),
   managementIp: ipSchema,
-  /** TCP port of OVSDB: the switch's, or the hosts' when the switch connects. 6640 without. */
+  /** The OVSDB port of the switch, or of the hosts if the switch connects. The default is 6640. */
   managementPort: z.int().min(1).max(65_535).optional(),
-  /** Whether hosts connect `to` the switch (without, too) or take connections `from` it. */
+  /** Hosts connect `to` the switch (the default), or accept connections `from` it. */
   connect: z.enum(['to', 'from']).optional(),
-  /** With certificates both ways. */
+  /** Enables mutual TLS. */
   tls: z.boolean().optional(),
-  /** Its hosts control the switch and have tunnels to it. */
+  /** The tunnel zone whose hosts control the switch and have tunnels to it. */
   zone: idSchema,
-  /** Without it `source_node` where the switch has that. */
+  /** The default is `source_node` if the switch supports it. */
   replication: replicationSchema.optional(),
 })
 
+/** The attachment of a switch's port and VLAN to a bridge. */
 export const vtepBindingSchema = z.strictObject({
   id: idSchema,
   vtep: idSchema,
@@ -47,37 +50,37 @@ export const vtepPortSchema = z.strictObject({
   id: idSchema,
   vtep: idSchema,
   bridge: idSchema,
-  /** Names the bridge in tunnels to switches; the same on all of them. */
+  /** Identifies the bridge in tunnels to switches. All switches use the same VNI for a bridge. */
   vni: z.int().min(1).max(0xff_fffe),
-  /** Names the port in tunnels between hosts. */
+  /** Identifies the port in tunnels between hosts. */
   tunnelKey: tunnelKeySchema,
   /** Written once the switch has been reached. It is durable, so traffic does not depend on the controller. */
   tunnel: z
     .strictObject({
       zone: idSchema,
-      /** The switch's end. */
+      /** The switch's tunnel endpoint address. */
       address: ipSchema,
       replication: replicationSchema,
-      /** The host that floods to the switch, and that has the bridge's routers for it. */
+      /** The host that floods to the switch, and that runs the bridge's routers for the switch's traffic. */
       proxy: idSchema,
     })
     .optional(),
 })
 
-const said = z.string().max(vtepLimits.text)
+const reportedText = z.string().max(vtepLimits.text)
 
-/** There is one while a host controls the switch. */
+/** The status of a switch, which exists while a host controls it. */
 export const vtepStateSchema = z.strictObject({
   /** The VTEP's id. */
   id: idSchema,
   host: idSchema,
-  /** As the switch calls itself. */
-  name: said,
-  description: said,
+  /** The name that the switch reports. */
+  name: reportedText,
+  description: reportedText,
   tunnelIp: ipSchema.optional(),
-  ports: z.array(said).max(vtepLimits.ports),
+  ports: z.array(reportedText).max(vtepLimits.ports),
   /** The numbers of MAC addresses that the switch has learned and that were advertised to it. */
   localMacs: z.int().min(0),
   remoteMacs: z.int().min(0),
-  problems: z.array(said).max(vtepLimits.problems),
+  problems: z.array(reportedText).max(vtepLimits.problems),
 })

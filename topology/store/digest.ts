@@ -10,16 +10,16 @@ export class Digest {
     return this.#sum.toString(16).padStart(32, '0')
   }
 
-  /** `value` undefined takes the key out. */
+  /** Sets a key, or removes it if `value` is undefined. */
   set(key: string, value: string | undefined): void {
     this.#sum ^= this.#hashes.get(key) ?? 0n
     if (value === undefined) {
       this.#hashes.delete(key)
       return
     }
-    const own = hashOf(key, value)
-    this.#hashes.set(key, own)
-    this.#sum ^= own
+    const pairHash = hashOf(key, value)
+    this.#hashes.set(key, pairHash)
+    this.#sum ^= pairHash
   }
 }
 

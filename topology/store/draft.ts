@@ -7,24 +7,24 @@ import type { WordList } from '../word-index.ts'
 import { type Indexed, Objects } from './objects.ts'
 import type { Change, Draft, Entry } from './store.ts'
 
-interface Place {
+interface ObjectKey {
   readonly kind: Kind
   readonly id: string
 }
 
-/** An object's kind and id in one word. */
-export function nameOf({ kind, id }: Place): string {
+/** Returns `<kind>/<id>`. */
+export function nameOf({ kind, id }: ObjectKey): string {
   return `${kind}/${id}`
 }
 
-/** A draft that shows its base with its own writes over it. The base must not change meanwhile. */
+/** A draft that overlays its writes on a base. The base must not change while the draft is in use. */
 export class Overlay implements Draft, Indexed {
   readonly #base: Indexed
-  /** What stands in place of the base's objects. */
-  readonly #own = new Objects()
-  /** Everything written, in the order of the first writes. */
-  readonly #places: Place[] = []
-  /** Their ids by kind. */
+  /** The written objects, which shadow those of the base. */
+  readonly #written = new Objects()
+  /** The keys of all written or deleted objects, in order of first write. */
+  readonly #keys: ObjectKey[] = []
+  /** The same keys, indexed by kind. */
   readonly #touched = new Map<Kind, Set<string>>()
   #sealed = false
   readonly #missed = new Set<string>()
@@ -34,15 +34,15 @@ export class Overlay implements Draft, Indexed {
   }
 
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined {
-    return this.#isTouched(kind, id) ? this.#own.get(kind, id) : this.#base.get(kind, id)
+    return this.#isTouched(kind, id) ? this.#written.get(kind, id) : this.#base.get(kind, id)
   }
 
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[] {
     const below = this.#base.list(kind)
     if (!this.#touched.has(kind)) return below
-    const kept = below.filter(({ id }) => !this.#isTouched(kind, id))
-    // Two runs in order: the sort merges them in linear time.
-    const values = [...kept, ...this.#own.list(kind)]
+    const untouched = below.filter(({ id }) => !this.#isTouched(kind, id))
+    // Both parts are sorted, so the sort merges them in linear time.
+    const values = [...untouched, ...this.#written.list(kind)]
     return Object.freeze(values.sort((a, b) => (a.id < b.id ? -1 : 1)))
   }
 
@@ -50,14 +50,14 @@ export class Overlay implements Draft, Indexed {
     for (const entry of this.#base.holders(mark)) {
       if (!this.#isTouched(entry.kind, entry.id)) yield entry
     }
-    yield* this.#own.holders(mark)
+    yield* this.#written.holders(mark)
   }
 
   recordsWith(list: WordList, word: string): Iterable<string> {
     const below = this.#base.recordsWith(list, word)
     const touched = this.#touched.get('neutron')
     if (touched === undefined) return below
-    return this.#recordsOver(below, touched, this.#own.recordsWith(list, word))
+    return this.#recordsOver(below, touched, this.#written.recordsWith(list, word))
   }
 
   isClaimed(mark: string): boolean {
@@ -74,42 +74,42 @@ export class Overlay implements Draft, Indexed {
     this.#write(kind, id, undefined)
   }
 
-  /** Names of what was to be deleted and was not there. */
+  /** The names of the objects that were deleted but did not exist. */
   get missed(): ReadonlySet<string> {
     return this.#missed
   }
 
-  /** Takes over the changes of a draft that was made over this one. */
+  /** Merges the changes of a draft whose base is this draft. */
   absorb(changes: readonly Change[]): void {
     for (const { kind, id } of changes) this.#touch(kind, id)
-    this.#own.apply(changes)
+    this.#written.apply(changes)
   }
 
   /** Returns the net changes. Writing an identical value is not a change. */
   changes(): readonly Change[] {
     const changes: Change[] = []
-    for (const { kind, id } of this.#places) {
+    for (const { kind, id } of this.#keys) {
       const change = this.#change(kind, id)
       if (!isDeepStrictEqual(change.value, change.before)) changes.push(change)
     }
     return Object.freeze(changes)
   }
 
-  /** Ends the draft: a write that comes late would be lost. */
+  /** Rejects further writes, which would be lost. */
   seal(): void {
     this.#sealed = true
   }
 
-  *#recordsOver(below: Iterable<string>, touched: ReadonlySet<string>, own: Iterable<string>) {
+  *#recordsOver(below: Iterable<string>, touched: ReadonlySet<string>, written: Iterable<string>) {
     for (const id of below) if (!touched.has(id)) yield id
-    yield* own
+    yield* written
   }
 
   #change<K extends Kind>(kind: K, id: string): Change<K> {
     return Object.freeze({
       kind,
       id,
-      value: this.#own.get(kind, id),
+      value: this.#written.get(kind, id),
       before: this.#base.get(kind, id),
     })
   }
@@ -117,8 +117,8 @@ export class Overlay implements Draft, Indexed {
   #write<K extends Kind>(kind: K, id: string, value: ObjectOf<K> | undefined): void {
     assert(!this.#sealed, 'a draft can be written only while its transaction runs')
     this.#touch(kind, id)
-    if (value === undefined) this.#own.delete(kind, id)
-    else this.#own.set(kind, value)
+    if (value === undefined) this.#written.delete(kind, id)
+    else this.#written.set(kind, value)
   }
 
   #touch(kind: Kind, id: string): void {
@@ -126,7 +126,7 @@ export class Overlay implements Draft, Indexed {
     if (ids?.has(id)) return
     if (ids === undefined) this.#touched.set(kind, new Set([id]))
     else ids.add(id)
-    this.#places.push({ kind, id })
+    this.#keys.push({ kind, id })
   }
 
   #isTouched(kind: Kind, id: string): boolean {

@@ -6,24 +6,24 @@
  */
 import { StoreError } from '../error.ts'
 
-/** An object as it is stored. Its kind may be one that this version does not have any more. */
+/** A stored object. Its kind may no longer exist in this version. */
 export interface Stored {
   readonly kind: string
   readonly value: unknown
 }
 
-/** Makes an object of one format one of the next; several, or none, where that takes it. */
+/** Converts an object to any number of objects of the next format. */
 export type Migration = (object: Stored) => readonly Stored[]
 
-/** The first makes objects of format 1 such of format 2, and so on. */
+/** The migrations in order. The first converts format 1 to format 2. */
 export const migrations: readonly Migration[] = []
 
-/** What is written with these migrations. */
+/** Returns the format that results from a list of migrations. */
 export function formatOf(steps: readonly Migration[] = migrations): number {
   return steps.length + 1
 }
 
-/** Takes an object of format `from` through all that came after. */
+/** Converts an object from format `from` to the current format. */
 export function migrate(
   object: Stored,
   from: number,
@@ -32,7 +32,7 @@ export function migrate(
   return steps.slice(from - 1).reduce<readonly Stored[]>((all, step) => all.flatMap(step), [object])
 }
 
-/** @throws StoreError code `FORMAT` for a topology of a later version than this one */
+/** @throws StoreError code `FORMAT` if `found` is newer than this version supports */
 export function rejectNewer(what: string, found: number, steps?: readonly Migration[]): void {
   const known = formatOf(steps)
   if (found <= known) return

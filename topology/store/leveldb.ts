@@ -27,13 +27,14 @@ import { Objects } from './objects.ts'
 import { type Journal, ReplicaStore, type Snapshot } from './replica.ts'
 import type { Change, Entry, Revision, Store } from './store.ts'
 
+/** The prefix of all object keys, in LevelDB and in etcd. */
 export const objectPrefix = '/midonet/v1/'
 const formatKey = '/midonet/meta/format'
 const revisionKey = '/midonet/meta/revision'
 const digestKey = '/midonet/meta/digest'
-/** Of a replica of etcd: which cluster, and which of its revisions. */
+/** In a replica, the position in etcd's history. */
 const originKey = '/midonet/meta/origin'
-/** A file beside LevelDB's own. */
+/** The marker file in LevelDB's directory. */
 const markName = 'midonet.data'
 const metaKeys: readonly string[] = [formatKey, revisionKey, digestKey, originKey]
 
@@ -46,33 +47,33 @@ interface Meta {
   readonly digest: Digest
 }
 
-/** A change with its value as JSON, where that has been made already. */
+/** A change, optionally with its value already serialized. */
 export type Written = Change & { readonly text?: string | undefined }
 
-/** Opens the store in folder `dir`, made when it is not there; one process at a time. */
+/** Opens or creates the store in `dir`. Only one process can have it open. */
 export async function openLevelDbStore(dir: string, steps?: readonly Migration[]): Promise<Store> {
   const { journal, snapshot } = await openJournal(dir, steps)
   return new ReplicaStore(journal, snapshot)
 }
 
-/** What an etcd engine keeps on this host, so that it can start without etcd. */
+/** The local copy of etcd's content, which lets a host start without etcd. */
 export interface LevelReplica {
   readonly snapshot: Snapshot
-  /** What was written with the last batch; undefined when it is new. */
+  /** The origin of the last write, or undefined for a new replica. */
   readonly origin: string | undefined
   write(revision: Revision, changes: readonly Written[], origin: string): Promise<void>
   /** Rewrites the disk from memory. `now` is called once the disk is writable. */
-  mend(now: () => State): Promise<void>
+  rewrite(now: () => State): Promise<void>
   close(): Promise<void>
 }
 
-/** Opens the replica in `dir`, made when it is not there. @throws StoreError */
+/** Opens or creates the replica in `dir`. @throws StoreError */
 export async function openLevelReplica(dir: string): Promise<LevelReplica> {
   const { journal, snapshot, origin } = await openJournal(dir)
   return replicaOf(journal, snapshot, origin)
 }
 
-/** A replica whose folder cannot be opened now; `mend` tries again. */
+/** Returns an empty replica for a directory that cannot be opened yet. `rewrite` tries to open it again. */
 export function unopenedReplica(dir: string): LevelReplica {
   const snapshot = { revision: 0, objects: new Objects() }
   return replicaOf(new LevelJournal(dir), snapshot, undefined)
@@ -87,7 +88,7 @@ function replicaOf(
     snapshot,
     origin,
     write: (revision, changes, at) => journal.write(revision, changes, at),
-    mend: (now) => journal.mend(now),
+    rewrite: (now) => journal.rewrite(now),
     close: () => journal.close(),
   }
 }
@@ -107,7 +108,7 @@ async function openJournal(dir: string, steps?: readonly Migration[]) {
   }
 }
 
-/** What memory has; `origin` is there for a replica only. */
+/** The state in memory. Only a replica has an `origin`. */
 export interface State extends Snapshot {
   readonly origin?: string | undefined
 }
@@ -120,7 +121,7 @@ interface Opened {
 class LevelJournal implements Journal {
   readonly #dir: string
   readonly #format: number
-  /** Undefined while the folder cannot be opened. */
+  /** Undefined while the directory cannot be opened. */
   #opened: Opened | undefined
   #isMarked: boolean
 
@@ -131,9 +132,9 @@ class LevelJournal implements Journal {
     this.#isMarked = existsSync(join(dir, markName))
   }
 
-  /** With `origin` everything is written, and the system may lose the last batches in a crash. */
+  /** A replica (with `origin`) also stores ephemeral objects, and does not sync, so a crash may lose writes. */
   async write(revision: Revision, changes: readonly Written[], origin?: string): Promise<void> {
-    const { level, digest } = this.#whole()
+    const { level, digest } = this.#requireOpen()
     const batch = level.batch()
     for (const { kind, id, value, text: known } of changes) {
       if (isEphemeral(kind) && origin === undefined) continue
@@ -146,7 +147,7 @@ class LevelJournal implements Journal {
     await this.#commit(batch, { revision, origin, digest })
   }
 
-  async mend(now: () => State): Promise<void> {
+  async rewrite(now: () => State): Promise<void> {
     await this.close()
     this.#opened = { level: await openLevel(this.#dir), digest: new Digest() }
     await this.overwrite(now)
@@ -154,9 +155,9 @@ class LevelJournal implements Journal {
 
   /** Replaces the content with the state that `now` returns, in one batch. */
   async overwrite(now: () => State): Promise<void> {
-    const { level } = this.#whole()
-    const held = new Map<string, string>()
-    for await (const [key, value] of level.iterator({ gte: objectPrefix })) held.set(key, value)
+    const { level } = this.#requireOpen()
+    const onDisk = new Map<string, string>()
+    for await (const [key, value] of level.iterator({ gte: objectPrefix })) onDisk.set(key, value)
     const { objects, revision, origin } = now()
     const digest = new Digest()
     const batch = level.batch()
@@ -165,10 +166,10 @@ class LevelJournal implements Journal {
         const key = objectKey(kind, value.id)
         const text = JSON.stringify(value)
         digest.set(key, text)
-        if (held.get(key) !== text) batch.put(key, text)
-        held.delete(key)
+        if (onDisk.get(key) !== text) batch.put(key, text)
+        onDisk.delete(key)
       }
-    for (const key of held.keys()) batch.del(key)
+    for (const key of onDisk.keys()) batch.del(key)
     this.#opened = { level, digest }
     await this.#commit(batch, { revision: Math.max(revision, 1), origin, digest })
   }
@@ -178,7 +179,7 @@ class LevelJournal implements Journal {
     this.#opened = undefined
   }
 
-  #whole(): Opened {
+  #requireOpen(): Opened {
     if (this.#opened !== undefined) return this.#opened
     throw new StoreError('OPEN_FAILED', `the store ${this.#dir} is not open`)
   }
@@ -195,14 +196,14 @@ class LevelJournal implements Journal {
   }
 }
 
-/** Where an object is kept, in every engine. */
+/** Returns an object's key, which is the same in all engines. */
 export function objectKey(kind: Kind, id: string): string {
   return `${objectPrefix}${kind}/${id}`
 }
 
 async function openLevel(dir: string): Promise<Level> {
   try {
-    // Of a read-only disk Node says ENOENT when it makes all folders, and the reason when it makes one.
+    // On a read-only disk, a recursive mkdir fails with ENOENT. A plain mkdir reports the real cause.
     await mkdir(dir, { recursive: true, mode: 0o700 }).catch(() => mkdir(dir, { mode: 0o700 }))
     const level: Level = new ClassicLevel(dir)
     await level.open()
@@ -212,7 +213,7 @@ async function openLevel(dir: string): Promise<Level> {
   }
 }
 
-/** What LevelDB says about a folder it cannot open is in the innermost cause. */
+/** Converts a failure to open LevelDB, whose reason is in the error's cause. */
 function openError(dir: string, error: unknown): StoreError {
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error
   const code = cause instanceof Error && 'code' in cause ? cause.code : undefined
@@ -279,7 +280,7 @@ async function load(
   return { revision, objects, isEarlier: format < formatOf(steps) }
 }
 
-/** The format of what the store has. @throws StoreError */
+/** Returns the store's format. @throws StoreError */
 function readFormat(
   dir: string,
   meta: ReadonlyMap<string, string>,
@@ -296,7 +297,7 @@ function readFormat(
   return format
 }
 
-/** What a key has, which an earlier version may have written. @throws StoreError */
+/** Parses and migrates the value of a key. @throws StoreError */
 function readObjects(
   dir: string,
   key: string,
@@ -320,6 +321,6 @@ function entryOf(dir: string, key: string, { kind: name, value }: Stored): Entry
   const kind = kinds.find((one) => one === name)
   if (kind === undefined) throw corrupt(dir, `${key} has an unknown object type`)
   const object = parseObject(kind, value)
-  // Kind and value belong together; the type system cannot see it.
+  // TypeScript cannot relate the value's type to the kind.
   return { kind, id: object.id, value: object } as Entry
 }

@@ -3,8 +3,8 @@ import { Objects } from './objects.ts'
 import { ReplicaStore } from './replica.ts'
 import type { Store } from './store.ts'
 
-/** An empty store in memory. */
+/** Opens an empty in-memory store. */
 export async function openMemoryStore(): Promise<Store> {
-  const journal = { write: async () => {}, mend: async () => {}, close: async () => {} }
+  const journal = { write: async () => {}, rewrite: async () => {}, close: async () => {} }
   return new ReplicaStore(journal, { revision: 0, objects: new Objects() })
 }

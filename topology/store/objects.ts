@@ -13,16 +13,16 @@ import type { Change, Entry, Reader } from './store.ts'
 /** A reader that also finds objects by mark, in the store or in a transaction's result. */
 export interface Indexed extends Reader {
   holders(mark: string): Iterable<Entry>
-  /** Ids of Neutron's records that have a word in a list. */
+  /** Returns the ids of the Neutron records that have a key in a list. */
   recordsWith(list: WordList, word: string): Iterable<string>
 }
 
 /** The objects of one kind. `list` is rebuilt only after a change. */
 class Table<K extends Kind> {
   readonly #entries = new Map<string, Entry<K>>()
-  /** In order, and those that have come since anybody needed the order. */
+  /** The sorted ids. New ids wait in `#unsorted` until the order is needed. */
   #ids: string[] = []
-  #fresh: string[] = []
+  #unsorted: string[] = []
   #list: readonly ObjectOf<K>[] | undefined
 
   get size(): number {
@@ -33,9 +33,9 @@ class Table<K extends Kind> {
     return this.#entries.get(id)
   }
 
-  /** One whose id is not there yet. */
+  /** Adds an entry with a new id. */
   add(entry: Entry<K>): void {
-    this.#fresh.push(entry.id)
+    this.#unsorted.push(entry.id)
     this.#entries.set(entry.id, entry)
     this.#list = undefined
   }
@@ -65,14 +65,14 @@ class Table<K extends Kind> {
     return this.#list
   }
 
-  /** Each insertion moves half of all ids, which pays for a few only. */
+  /** An insertion moves half of the ids on average, so many new ids are sorted in one pass instead. */
   #sort(): void {
-    if (this.#fresh.length > 64) this.#ids = this.#ids.concat(this.#fresh).sort()
-    else for (const id of this.#fresh) this.#ids.splice(this.#position(id), 0, id)
-    this.#fresh = []
+    if (this.#unsorted.length > 64) this.#ids = this.#ids.concat(this.#unsorted).sort()
+    else for (const id of this.#unsorted) this.#ids.splice(this.#position(id), 0, id)
+    this.#unsorted = []
   }
 
-  /** Where `id` stands or belongs. */
+  /** Returns the index at which `id` is or would be inserted. */
   #position(id: string): number {
     let low = 0
     let high = this.#ids.length
@@ -89,9 +89,9 @@ const none: readonly never[] = Object.freeze([])
 
 /** All committed objects. */
 export class Objects implements Indexed {
-  /** By kind, made when the first object comes: drafts touch few kinds. */
+  /** Tables are created on first use, because a draft touches few kinds. */
   readonly #tables = new Map<Kind, Table<Kind>>()
-  /** By mark. Most marks have one holder, for which a set would take several times its space. */
+  /** Entries by mark. Most marks have one holder, which is stored without a set to save memory. */
   readonly #index = new Map<string, Entry | Set<Entry>>()
   readonly #words = new Map<WordList, WordIndex>()
 
@@ -124,10 +124,10 @@ export class Objects implements Indexed {
   }
 
   set<K extends Kind>(kind: K, value: ObjectOf<K>): void {
-    const standing = this.#entry(kind, value.id)
-    const before = standing?.kind === 'neutron' ? standing.value : undefined
-    if (standing !== undefined) this.#replace(standing, value)
-    const entry = standing ?? this.#add(kind, value)
+    const existing = this.#entry(kind, value.id)
+    const before = existing?.kind === 'neutron' ? existing.value : undefined
+    if (existing !== undefined) this.#replace(existing, value)
+    const entry = existing ?? this.#add(kind, value)
     if (entry.kind === 'neutron')
       for (const index of this.#words.values()) index.change(before, entry.value)
   }
@@ -145,7 +145,7 @@ export class Objects implements Indexed {
     for (const change of changes) applyChange(this, change)
   }
 
-  /** The table of a kind has that kind's entries; the type system cannot see it. */
+  /** TypeScript cannot relate a table's type to its kind. */
   #table<K extends Kind>(kind: K): Table<K> | undefined {
     return this.#tables.get(kind) as Table<K> | undefined
   }
@@ -160,14 +160,14 @@ export class Objects implements Indexed {
       table = new Table()
       this.#tables.set(kind, table)
     }
-    // Kind and value belong together; the type system cannot see it.
+    // TypeScript cannot relate the value's type to the kind.
     const entry = { kind, id: value.id, value } as Entry
     table.add(entry)
     for (const mark of marksOf(entry)) this.#mark(entry, mark)
     return entry
   }
 
-  /** Most changes leave the marks as they are, of which some have thousands of holders. */
+  /** Updates only the marks that differ. Most changes affect none, and some marks have thousands of holders. */
   #replace(entry: Entry, value: ObjectOf<Kind>): void {
     const before = new Set(marksOf(entry))
     this.#tables.get(entry.kind)?.replace(entry, value)

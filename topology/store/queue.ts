@@ -4,23 +4,25 @@ import { StoreError } from '../error.ts'
 import type { Draft, Revision } from './store.ts'
 import type { Job } from './transaction.ts'
 
+/** Bounds of the queue. */
 export const limits = {
-  /** Transactions that may wait; one more is refused with `BUSY`. */
+  /** The maximum number of waiting transactions. Further transactions fail with `BUSY`. */
   waiting: 1024,
-  /** Transactions that share one commit. */
+  /** The maximum number of transactions in one commit. */
   group: 128,
 } as const
 
-/** What commits. */
+/** The engine that commits the queue's groups. */
 export interface Committer {
-  /** Where the store is once a transaction is resolved. */
+  /** The store's current revision. */
   readonly revision: Revision
-  /** Why nothing can be committed any more; undefined while it can. */
+  /** The reason why commits are currently impossible, if any. */
   readonly failure?: StoreError | undefined
-  /** Settles each job of a group; those left when it throws are rejected with that. */
+  /** Settles each job of a group. If it throws, the remaining jobs are rejected with that error. */
   commit(jobs: readonly Job[]): Promise<void>
 }
 
+/** Serializes transactions and batches them into groups. */
 export class TransactionQueue {
   readonly #committer: Committer
   readonly #jobs: Job[] = []
@@ -57,16 +59,16 @@ export class TransactionQueue {
   }
 
   #enqueue(job: Job): void {
-    const refusal = this.#refusal()
-    if (refusal !== undefined) {
-      job.reject(refusal)
+    const rejection = this.#rejection()
+    if (rejection !== undefined) {
+      job.reject(rejection)
       return
     }
     this.#jobs.push(job)
     this.#pump ??= this.#work()
   }
 
-  #refusal(): StoreError | undefined {
+  #rejection(): StoreError | undefined {
     if (this.#isClosed) return new StoreError('CLOSED', 'the store is closed')
     if (this.#committer.failure !== undefined) return this.#committer.failure
     if (this.#jobs.length < limits.waiting) return undefined
@@ -77,7 +79,7 @@ export class TransactionQueue {
   }
 
   async #work(): Promise<void> {
-    // What else is asked for in this turn joins the first group.
+    // Transactions that are queued in the same tick join the first group.
     await Promise.resolve()
     while (this.#jobs.length > 0) {
       const jobs = this.#jobs.splice(0, limits.group)

@@ -17,19 +17,19 @@ import { TransactionQueue } from './queue.ts'
 import type { Change, ChangeBatch, Draft, Revision, Store } from './store.ts'
 import { type Job, type Staged, stageJobs, Watchers } from './transaction.ts'
 
-/** Between attempts to write again after a failure. */
-const mendMs = 1_000
+/** The interval between attempts to rewrite the journal after a failure. */
+const rewriteMs = 1_000
 
-/** Where an engine makes changes durable. */
+/** The durable storage of an engine. */
 export interface Journal {
-  /** All or nothing, and durable when the promise resolves. */
+  /** Writes changes atomically. They are durable when the promise resolves. */
   write(revision: Revision, changes: readonly Change[]): Promise<void>
   /** Rewrites the journal from the snapshot that `now` returns, after a failed write. */
-  mend(now: () => Snapshot): Promise<void>
+  rewrite(now: () => Snapshot): Promise<void>
   close(): Promise<void>
 }
 
-/** What an engine found when it was opened. */
+/** The objects of a store at a revision. */
 export interface Snapshot {
   readonly revision: Revision
   readonly objects: Objects
@@ -43,10 +43,10 @@ export class ReplicaStore implements Store {
   readonly #queue: TransactionQueue
   #revision: Revision
   #closed: Promise<void> | undefined
-  /** Why nothing can be written, until the journal is mended. */
+  /** The write error that blocks commits until the journal is rewritten. */
   #failure: StoreError | undefined
   #timer: NodeJS.Timeout | undefined
-  #mending: Promise<void> | undefined
+  #rewriting: Promise<void> | undefined
 
   constructor(journal: Journal, { revision, objects }: Snapshot) {
     this.#journal = journal
@@ -94,7 +94,7 @@ export class ReplicaStore implements Store {
     this.#closed ??= (async () => {
       await this.#queue.close()
       clearTimeout(this.#timer)
-      await this.#mending
+      await this.#rewriting
       this.#watchers.clear()
       await this.#journal.close()
     })()
@@ -122,26 +122,26 @@ export class ReplicaStore implements Store {
       await this.#journal.write(revision, changes)
     } catch (cause) {
       this.#failure = notWritten(cause)
-      this.#mendLater()
+      this.#scheduleRewrite()
       throw this.#failure
     }
   }
 
-  #mendLater(): void {
+  #scheduleRewrite(): void {
     if (this.#closed !== undefined) return
     this.#timer = setTimeout(() => {
-      this.#mending = this.#mend()
-    }, mendMs)
+      this.#rewriting = this.#rewrite()
+    }, rewriteMs)
     this.#timer.unref()
   }
 
-  async #mend(): Promise<void> {
+  async #rewrite(): Promise<void> {
     try {
-      await this.#journal.mend(() => ({ revision: this.#revision, objects: this.#objects }))
+      await this.#journal.rewrite(() => ({ revision: this.#revision, objects: this.#objects }))
       this.#failure = undefined
     } catch (cause) {
       this.#failure = notWritten(cause)
-      this.#mendLater()
+      this.#scheduleRewrite()
     }
   }
 

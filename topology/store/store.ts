@@ -1,18 +1,17 @@
 /**
- * The topology's store: objects by kind and id, changed by transactions, watched in order.
+ * The interface of the topology store: objects by kind and id, transactions, and ordered watches.
  *
- * One interface, several engines (LevelDB in a folder, etcd, memory for tests), one suite.
- * Every engine keeps all objects in memory as well, so reads are synchronous and cheap; a commit is
- * durable before its promise resolves.
+ * The LevelDB, etcd and memory engines implement it and pass the same test suite. Every engine has all
+ * objects in memory, so reads are synchronous and cheap. A commit is durable before its promise resolves.
  */
 import type { Problem } from '../../text/problem/index.ts'
 import type { Kind, ObjectOf } from '../model.ts'
 import type { WordList } from '../word-index.ts'
 
-/** Counts commits; strictly rising over the life of a store. */
+/** A commit counter, which increases strictly over the life of a store. */
 export type Revision = number
 
-/** One object put or deleted (`value` undefined). `before` is what it replaced. */
+/** A write or deletion (`value` is undefined) of one object. `before` is the previous value. */
 export type Change<K extends Kind = Kind> = {
   [P in K]: {
     readonly kind: P
@@ -33,30 +32,31 @@ export interface ChangeBatch {
   readonly changes: readonly Change[]
 }
 
-/** What can be read; also inside a transaction, where it shows the transaction's own writes. */
+/** Read access to objects. Within a transaction, reads include the transaction's writes. */
 export interface Reader {
   get<K extends Kind>(kind: K, id: string): ObjectOf<K> | undefined
-  /** Ordered by id. */
+  /** Returns the objects of a kind, ordered by id. */
   list<K extends Kind>(kind: K): readonly ObjectOf<K>[]
 }
 
-/** A transaction in the making. Everything read must still stand when it commits. */
+/** An uncommitted transaction. It commits only if the data that it has read is still current. */
 export interface Draft extends Reader {
-  /** @throws InvalidObjectError that names the field, when the value does not fit its schema. */
+  /** Creates or replaces an object. @throws InvalidObjectError if the value does not match its schema */
   put<K extends Kind>(kind: K, value: ObjectOf<K>): void
   /** Deletes an object, and succeeds if it does not exist. */
   delete(kind: Kind, id: string): void
-  /** Whether an object has a claim or reference of this mark (mark.ts). */
+  /** Returns whether any object has a mark (topology/references.ts). */
   isClaimed(mark: string): boolean
-  /** The objects that have it, at a cost that does not grow with the topology. */
+  /** Returns the objects that have a mark, from an index. */
   holders(mark: string): Iterable<{ readonly kind: Kind; readonly id: string }>
-  /** Ids of Neutron's records that have a word in a list, at such a cost too. */
+  /** Returns the ids of the Neutron records that have a key in a list, from an index. */
   recordsWith(list: WordList, word: string): Iterable<string>
 }
 
+/** A transactional store of topology objects. */
 export interface Store extends Reader {
   readonly revision: Revision
-  /** What keeps the store from being all it should, with what to do; undefined when all is well. */
+  /** The store's current problem, if any. */
   readonly problem?: Problem | undefined
 
   /**

@@ -7,32 +7,32 @@ import type { Change, ChangeBatch, Draft } from './store.ts'
 
 const log = debug('midonet:topology')
 
-/** A transaction that waits. `run` may be called again when another one came between. */
+/** A queued transaction. `run` may be called again after a conflict. */
 export interface Job {
   readonly run: (draft: Draft) => void
   readonly resolve: () => void
   readonly reject: (reason: unknown) => void
 }
 
-/** A transaction that was run: what it changes, or why it failed. */
+/** A transaction that has run, with its changes or its error. */
 export interface Staged {
   readonly job: Job
   readonly changes: readonly Change[]
   readonly failure?: { readonly reason: unknown }
-  /** Names of what it was to delete and what is not there. */
+  /** The names of the objects that it deleted but that did not exist. */
   readonly missed: ReadonlySet<string>
 }
 
-/** What a group of transactions comes to. */
+/** The result of running a group of transactions. */
 export interface Group {
   readonly staged: readonly Staged[]
-  /** All changes as one: each object once. */
+  /** The net changes of the group, with one change per object. */
   readonly changes: readonly Change[]
 }
 
-/** Runs each job on the outcome of those before it; one that throws leaves nothing behind. */
+/** Runs each job on the result of the previous jobs. The writes of a job that throws are discarded. */
 export function stageJobs(base: Indexed, jobs: readonly Job[]): Group {
-  /** The first draft that holds takes in the others, so a job that is alone is not indexed again. */
+  /** The first successful draft absorbs the later drafts, so a single job is not indexed twice. */
   let group: Overlay | undefined
   const staged = jobs.map((job): Staged => {
     const draft = new Overlay(group ?? base)
@@ -58,13 +58,13 @@ export class Watchers {
   readonly #listeners = new Set<{ readonly notify: (batch: ChangeBatch) => void }>()
 
   add(listener: (batch: ChangeBatch) => void): () => void {
-    // An object of its own for each call: the same function may watch twice.
+    // Each call gets a separate entry, because the same function may be added twice.
     const entry = { notify: listener }
     this.#listeners.add(entry)
     return () => this.#listeners.delete(entry)
   }
 
-  /** One that throws harms neither the commit nor the others. */
+  /** Calls each listener. An exception affects neither the commit nor the other listeners. */
   notify(batch: ChangeBatch): void {
     for (const listener of [...this.#listeners]) {
       if (!this.#listeners.has(listener)) continue

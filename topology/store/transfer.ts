@@ -18,7 +18,7 @@ const headerPattern = /^\{"midonet":"topology","format":(\d+)\}$/
 /** Kinds that earlier versions would reject. They are exported within other objects, or recreated by agents. */
 const omitted: readonly Kind[] = ['groupedAddress', 'dockerName', 'natShare']
 
-/** All that is durable, as text. */
+/** Exports all durable objects as text. */
 export function exportText(reader: Reader): string {
   const lines = kinds
     .filter((kind) => !isEphemeral(kind) && !omitted.includes(kind))
@@ -33,8 +33,8 @@ function exported(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
 }
 
 /**
- * Writes all objects of a text into an empty store, in one transaction. Returns how many.
- * @throws StoreError NOT_EMPTY, FORMAT, or TOO_LARGE at etcd; TopologyError for what breaks a rule
+ * Imports an export into an empty store in one transaction, and returns the number of objects.
+ * @throws StoreError NOT_EMPTY, FORMAT or (with etcd) TOO_LARGE; TopologyError if the topology is invalid
  */
 export async function importText(
   store: Store,
@@ -65,9 +65,9 @@ export async function importText(
 }
 
 function requireEmpty(draft: Draft): void {
-  const held = kinds.find((kind) => !isEphemeral(kind) && draft.list(kind).length > 0)
-  if (held === undefined) return
-  const message = `the target already has objects (${held}); import into an empty store`
+  const nonEmpty = kinds.find((kind) => !isEphemeral(kind) && draft.list(kind).length > 0)
+  if (nonEmpty === undefined) return
+  const message = `the target already has objects (${nonEmpty}); import into an empty store`
   throw new StoreError('NOT_EMPTY', message)
 }
 

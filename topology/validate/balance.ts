@@ -4,7 +4,7 @@ import { TopologyError } from '../error.ts'
 import type { PoolMember, Vip } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 
-/** @throws TopologyError when the address can be no host's, or the pool is another balancer's */
+/** @throws TopologyError if the address is not unicast, or the pool belongs to another load balancer */
 export function checkVip({ id, address, pool, loadBalancer }: Vip, outcome: Reader): void {
   checkUnicast(`vip ${id}`, address)
   const owner = outcome.get('balancerPool', pool)?.loadBalancer
@@ -13,7 +13,7 @@ export function checkVip({ id, address, pool, loadBalancer }: Vip, outcome: Read
   throw new TopologyError('INVALID', `vip ${id}: ${problem}`)
 }
 
-/** @throws TopologyError when the address can be no host's */
+/** @throws TopologyError if the address is not unicast */
 export function checkPoolMember({ id, address }: PoolMember): void {
   checkUnicast(`poolMember ${id}`, address)
 }

@@ -5,7 +5,7 @@ import type { BgpNetwork, BgpPeer } from '../model.ts'
 import { routerPortMark } from '../references.ts'
 import type { Indexed } from '../store/objects.ts'
 
-/** @throws TopologyError for the first rule that the peer breaks */
+/** Checks a peer's address and timers. @throws TopologyError */
 export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
   const { id, router, address, holdTime = 180, keepAlive } = peer
   const first = (parseIp(address) ?? 0) >>> 24
@@ -26,7 +26,7 @@ export function checkBgpPeer(peer: BgpPeer, outcome: Indexed): void {
       )
 }
 
-/** @throws TopologyError when the prefix has host bits */
+/** @throws TopologyError if the prefix has host bits */
 export function checkBgpNetwork({ id, prefix }: BgpNetwork): void {
   const cidr = parseCidr(prefix)
   if (cidr === undefined || cidr.address === networkOf(cidr)) return

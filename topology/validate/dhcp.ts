@@ -15,12 +15,13 @@ import { metadataAddress } from '../metadata.ts'
 import type { DhcpHost, DhcpSubnet } from '../model.ts'
 import type { Indexed } from '../store/objects.ts'
 
+/** Bounds on DHCP settings. */
 export const limits = {
-  /** Bytes of a host's extra options: with the subnet's own they fit into one message. */
+  /** The maximum size of a host's options, which must fit into one message with the subnet's options. */
   optionBytes: 600,
 } as const
 
-/** @throws TopologyError for the first thing about the subnet that makes no sense. */
+/** Checks a subnet's prefix, gateway, server and routes. @throws TopologyError */
 export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSubnet): void {
   const cidr = parseCidr(subnet)
   if (cidr === undefined) return
@@ -31,7 +32,7 @@ export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSub
     throw invalid(`${name}: clients need a server's address; set a gateway or a server`)
   for (const [field, text] of [
     ['gateway', gateway],
-    // That one takes no address of the subnet.
+    // The metadata address is allowed although it is outside the subnet.
     ['server', server === metadataAddress ? undefined : server],
   ] as const)
     if (text !== undefined && !isHostOf(cidr, text))
@@ -45,7 +46,7 @@ export function checkDhcpSubnet({ id, subnet, gateway, server, routes }: DhcpSub
   }
 }
 
-/** @throws TopologyError for the first thing about the host that makes no sense. */
+/** Checks a static lease's address and options. @throws TopologyError */
 export function checkDhcpHost(host: DhcpHost, outcome: Indexed): void {
   const { id, address } = host
   const subnet = outcome.get('dhcpSubnet', host.subnet)
@@ -83,7 +84,7 @@ function checkOptions({ id, options = [] }: DhcpHost): void {
     throw invalid(`dhcpHost ${id}: options: over ${limits.optionBytes} bytes; shorten them`)
 }
 
-/** Of small subnets all addresses are hosts' (RFC 3021). */
+/** Returns whether an address is a host address of a subnet. In a /31 or /32, all are (RFC 3021). */
 export function isHostOf(cidr: Cidr, text: string): boolean {
   const address = parseIp(text)
   if (address === undefined || !contains(cidr, address)) return false

@@ -5,7 +5,7 @@ import { referenceMark } from '../references.ts'
 import { zoneMemberId } from '../schema/host.ts'
 import type { Indexed } from '../store/objects.ts'
 
-/** GRE has no ports, and its tunnels go over IPv4 only. */
+/** Checks that a GRE zone has no UDP port and no IPv6 members. */
 export function checkTunnelZone(zone: TunnelZone, outcome: Indexed): void {
   const { id, encapsulation, udpPort } = zone
   if (encapsulation !== 'gre') return
@@ -18,7 +18,7 @@ export function checkTunnelZone(zone: TunnelZone, outcome: Indexed): void {
 
 const greFamily = 'GRE supports only IPv4, so use vxlan or geneve'
 
-/** The id says zone and host, so a host is in a zone once; all hosts of a zone can reach it. */
+/** Checks a member's id, which makes it unique in the zone, and that the other members can reach its address. */
 export function checkZoneMember(member: ZoneMember, outcome: Indexed): void {
   const { id, zone, host, address } = member
   if (id !== zoneMemberId(zone, host))
@@ -39,7 +39,7 @@ export function checkZoneMember(member: ZoneMember, outcome: Indexed): void {
   }
 }
 
-/** Multicast, loopback, unspecified. */
+/** Returns whether an address is multicast, loopback or unspecified. */
 function isUnusable(address: string): boolean {
   if (address.includes(':')) return /^(::1?$|ff)/i.test(address)
   const first = Number(address.slice(0, address.indexOf('.')))

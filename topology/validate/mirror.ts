@@ -3,25 +3,25 @@ import { TopologyError } from '../error.ts'
 import type { Condition, Mirror } from '../model.ts'
 import { checkCondition } from './policy.ts'
 
-/** What a condition cannot ask beside the chains: it would have to look connections up. */
-const ofChains = ['flow', 'icmpDataSrc', 'icmpDataDst'] as const
-/** What is known only once a device has decided. */
-const ofEgress = ['outPorts', 'outPortGroup', 'dstRewritten'] as const
+/** Fields that need a connection lookup, which only chains perform. */
+const chainOnlyFields = ['flow', 'icmpDataSrc', 'icmpDataDst'] as const
+/** Fields that are known only after the device's forwarding decision. */
+const egressFields = ['outPorts', 'outPortGroup', 'dstRewritten'] as const
 
-/** @throws TopologyError for the first thing about the mirror that makes no sense. */
+/** Checks a mirror's target port and conditions. @throws TopologyError */
 export function checkMirror({ id, device, point, conditions = [], toPort }: Mirror): void {
   if (device?.kind === 'port' && device.id === toPort)
     throw invalid(`mirror ${id}: toPort: it is the mirrored port itself; choose another port`)
-  const isInward = point === 'preIn' || point === 'postIn'
+  const isIngress = point === 'preIn' || point === 'postIn'
   for (const [at, condition] of conditions.entries()) {
     const field = `condition ${at}`
     checkCondition(`mirror ${id}: ${field}`, condition)
-    refuse(id, field, condition, ofChains, 'is not available to mirrors')
-    if (isInward) refuse(id, field, condition, ofEgress, 'is not available at ingress')
+    rejectFields(id, field, condition, chainOnlyFields, 'is not available to mirrors')
+    if (isIngress) rejectFields(id, field, condition, egressFields, 'is not available at ingress')
   }
 }
 
-function refuse(
+function rejectFields(
   id: string,
   at: string,
   condition: Condition,

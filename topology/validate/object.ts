@@ -12,11 +12,11 @@ import { checkTunnelZone, checkZoneMember } from './host.ts'
 import { checkMirror } from './mirror.ts'
 import { checkChain, checkCondition, checkRule } from './policy.ts'
 import { checkAddress, checkPool } from './pool.ts'
-import { checkPort, speaksFrom } from './port.ts'
+import { checkPort, selectsBgpHost } from './port.ts'
 import { checkRoute, routerPortOf } from './route.ts'
 import { checkVtep, checkVtepPort } from './vtep.ts'
 
-/** @throws TopologyError for the first rule that `entry` breaks. */
+/** Runs the checks for an object's kind. @throws TopologyError */
 export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
   switch (kind) {
     case 'host':
@@ -110,7 +110,7 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
   }
 }
 
-/** Objects whose rules look at what `change` changed. */
+/** Returns the objects that must be validated again after a change. */
 export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> {
   const { kind, id } = change
   if (kind === 'port' || kind === 'dhcpSubnet' || kind === 'balancerPool')
@@ -123,11 +123,18 @@ export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> 
   return []
 }
 
-/** A condition is looked at where the packet enters: what is not known there cannot be asked. */
+/** The condition is evaluated at ingress, so it cannot match fields that are known only later. */
 function checkTraceRequest({ id, condition = {} }: TraceRequest): void {
   checkCondition(`traceRequest ${id}`, condition)
-  const late = ['flow', 'dstRewritten', 'outPorts', 'outPortGroup', 'icmpDataSrc', 'icmpDataDst']
-  const field = late.find((name) => Object.hasOwn(condition, name))
+  const unavailable = [
+    'flow',
+    'dstRewritten',
+    'outPorts',
+    'outPortGroup',
+    'icmpDataSrc',
+    'icmpDataDst',
+  ]
+  const field = unavailable.find((name) => Object.hasOwn(condition, name))
   if (field === undefined) return
   const problem = 'is not available at ingress; match on other fields'
   throw invalid(`traceRequest ${id}: condition.${field}: ${problem}`)
@@ -138,9 +145,9 @@ function checkBinding(binding: Binding, outcome: Indexed): void {
   const vtepPort = outcome.get('vtepPort', id)
   if (vtepPort !== undefined) checkVtepPort(vtepPort, outcome)
   const port = outcome.get('port', id)
-  if (port?.peer === undefined || speaksFrom(port, binding)) return
-  const speech = port.kind === 'router' ? ', or omit the interface to select the BGP host' : ''
-  throw invalid(`binding ${id}: the port is linked to port ${port.peer}; unlink it first${speech}`)
+  if (port?.peer === undefined || selectsBgpHost(port, binding)) return
+  const bgpHint = port.kind === 'router' ? ', or omit the interface to select the BGP host' : ''
+  throw invalid(`binding ${id}: the port is linked to port ${port.peer}; unlink it first${bgpHint}`)
 }
 
 function checkNetwork({ id, router, routerPort }: Network, outcome: Indexed): void {

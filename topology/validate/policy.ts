@@ -6,7 +6,7 @@ import { baseFormat, hostsBefore } from '../host-format.ts'
 import type { Chain, Condition, Rule, RuleAction } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 
-/** @throws TopologyError while an agent runs that would refuse what the chain only observes. */
+/** @throws TopologyError if the chain is in observe mode and a running agent does not support that mode */
 export function checkChain({ id, name, observes }: Chain, outcome: Reader): void {
   const hosts = observes === true ? hostsBefore(outcome, baseFormat).join(', ') : ''
   if (hosts === '') return
@@ -16,7 +16,7 @@ export function checkChain({ id, name, observes }: Chain, outcome: Reader): void
   )
 }
 
-/** @throws TopologyError for the first thing about the rule that makes no sense. */
+/** Checks a rule's condition and action. @throws TopologyError */
 export function checkRule({ id, condition = {}, action }: Rule): void {
   checkCondition(`rule ${id}`, condition)
   checkFragments(id, condition, action)
@@ -24,17 +24,17 @@ export function checkRule({ id, condition = {}, action }: Rule): void {
   checkRedirection(id, action)
 }
 
-/** @throws TopologyError for the first thing about `owner`'s condition that makes no sense. */
+/** Checks a condition. `owner` names its object in messages. @throws TopologyError */
 export function checkCondition(owner: string, condition: Condition = {}): void {
   for (const field of ['srcPorts', 'dstPorts'] as const) {
     const range = condition[field]?.is
     if (range === undefined || range.first <= range.last) continue
     throw invalidField(owner, `condition.${field}: last is before first; write ${range.last} first`)
   }
-  // Later fragments have no ports, so who asks for ports must not ask for them.
+  // Only the first fragment has ports, so a port match cannot include later fragments.
   const { fragments } = condition
-  const asksPorts = condition.srcPorts !== undefined || condition.dstPorts !== undefined
-  if (!asksPorts || (fragments !== 'any' && fragments !== 'nonHeader')) return
+  const matchesPorts = condition.srcPorts !== undefined || condition.dstPorts !== undefined
+  if (!matchesPorts || (fragments !== 'any' && fragments !== 'nonHeader')) return
   const problem = `${fragments} have no ports; use header, or omit it`
   throw invalidField(owner, `condition.fragments: ${problem}`)
 }
@@ -78,7 +78,7 @@ function checkRedirection(id: string, action: RuleAction): void {
   throw invalid(id, 'action.pushPriority: a priority needs a VLAN tag; set pushVlan too')
 }
 
-/** Addresses of an IPv6 target; more would only be searched longer. */
+/** The maximum number of addresses in an IPv6 target. A larger range would only prolong the search. */
 const rangeMax6 = 65_536n
 
 function numberOf(address: string): bigint {
@@ -87,7 +87,7 @@ function numberOf(address: string): bigint {
 
 type PrefixAction = Extract<RuleAction, { kind: 'prefixSnat' | 'prefixDnat' }>
 
-/** A longer prefix would leave no word to balance the checksum in. */
+/** Prefixes are limited to 64 bits, so that a word remains for the checksum adjustment. */
 function checkPrefixes(id: string, action: PrefixAction): void {
   const [from, to] = [parseCidr6(action.from), parseCidr6(action.to)]
   if (from?.prefixLength !== to?.prefixLength)

@@ -14,19 +14,19 @@ import type { Address, Pool } from '../model.ts'
 import { spaceMark } from '../references.ts'
 import type { Indexed } from '../store/objects.ts'
 
-/** The id of an address in its pool: the same address has the same id, so it is taken once. */
+/** Returns the id of an address in a pool. The id uses the canonical form, so it prevents duplicates. */
 export function addressId(pool: string, address: string): string {
   return `${pool}_${canonicalAddress(address)}`
 }
 
-/** The block of a pool's subnet. */
+/** Returns a pool's subnet as a block. */
 export function subnetOf({ id, subnet }: Pool): Block {
   const block = parseBlock(subnet)
   if (block !== undefined) return block
   throw new TopologyError('INVALID', `pool ${id}: subnet: ${subnet} is not a valid subnet`)
 }
 
-/** A pool's subnet is a network, and its range lies within it. */
+/** Checks that a pool's subnet is canonical and contains its range. */
 export function checkPool(pool: Pool): void {
   const subnet = subnetOf(pool)
   if (formatBlock(subnet) !== pool.subnet) {
@@ -42,7 +42,7 @@ export function checkPool(pool: Pool): void {
   )
 }
 
-/** Pools of one address space share no address. */
+/** Checks that a pool overlaps no other pool of its address space. */
 export function checkPoolOverlap(pool: Pool, outcome: Indexed): void {
   const subnet = subnetOf(pool)
   for (const { kind, id, value } of outcome.holders(spaceMark(pool.space))) {
@@ -54,7 +54,7 @@ export function checkPoolOverlap(pool: Pool, outcome: Indexed): void {
   }
 }
 
-/** An address is in its pool's subnet, and its id says which one it is. */
+/** Checks that an address is in its pool's subnet and matches its id. */
 export function checkAddress({ id, pool: poolId, address }: Address, outcome: Indexed): void {
   const pool = outcome.get('pool', poolId)
   const number = parseAddress(address)

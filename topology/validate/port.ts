@@ -13,35 +13,35 @@ import { TopologyError } from '../error.ts'
 import { baseFormat, hostsBefore } from '../host-format.ts'
 import type { Binding, BridgePort, Port, RouterPort } from '../model.ts'
 import {
-  ownAddressesOf,
   referenceMark,
+  routerAddressesOf,
   routerPortMark,
+  staticAddressesOf,
   stationMark,
-  stationNamesOf,
 } from '../references.ts'
 import type { Indexed } from '../store/objects.ts'
 import { checkAddresses6, checkNoOverlap6 } from './port6.ts'
 
-/** @throws TopologyError for the first rule that the port breaks. */
+/** Checks a port's link and addresses. @throws TopologyError */
 export function checkPort(port: Port, outcome: Indexed): void {
   checkPeer(port, outcome)
   checkReaders(port, outcome)
   switch (port.kind) {
     case 'bridge':
-      checkStations(port)
-      checkStationsAreNoRouter(port, outcome)
+      checkStaticEntries(port)
+      checkEntriesAgainstRouters(port, outcome)
       break
     case 'router':
       checkAddresses(port)
       checkAddresses6(port)
       checkNoOverlap(port, outcome)
       checkNoOverlap6(port, outcome)
-      checkRouterIsNoStation(port, outcome)
+      checkRouterAgainstEntries(port, outcome)
       break
   }
 }
 
-/** An agent of an earlier version would leave the port out. */
+/** Rejects fields that would make a running older agent ignore the port. */
 function checkReaders(port: Port, outcome: Indexed): void {
   const isLater =
     port.kind === 'bridge'
@@ -64,7 +64,7 @@ function checkPeer(port: Port, outcome: Indexed): void {
     throw invalid(message)
   }
   const binding = outcome.get('binding', port.id)
-  if (binding !== undefined && !speaksFrom(port, binding)) {
+  if (binding !== undefined && !selectsBgpHost(port, binding)) {
     const message = `port ${port.id}: peer: the port is bound to an interface; unbind it first`
     throw invalid(message)
   }
@@ -74,23 +74,23 @@ function checkPeer(port: Port, outcome: Indexed): void {
   )
 }
 
-/** Whether a binding only says which host speaks BGP by a router's port: that may be a linked one. */
-export function speaksFrom({ kind }: Port, binding: Binding): boolean {
+/** Returns whether a binding only selects the BGP host of a router port. Such a port may also be linked. */
+export function selectsBgpHost({ kind }: Port, binding: Binding): boolean {
   return kind === 'router' && isSpeakerBinding(binding)
 }
 
-function checkStations(port: BridgePort): void {
+function checkStaticEntries(port: BridgePort): void {
   const names = new Set<string>()
-  for (const name of stationNamesOf(port)) {
+  for (const name of staticAddressesOf(port)) {
     if (names.has(name))
       throw invalid(`port ${port.id}: stations: ${name} is listed twice; remove the duplicate`)
     names.add(name)
   }
 }
 
-/** A station must not take the MAC or address of a router on the same bridge. */
-function checkStationsAreNoRouter(port: BridgePort, outcome: Indexed): void {
-  for (const name of stationNamesOf(port)) {
+/** A static entry must not have the MAC or IP address of a router on the same bridge. */
+function checkEntriesAgainstRouters(port: BridgePort, outcome: Indexed): void {
+  for (const name of staticAddressesOf(port)) {
     for (const { kind, id, value } of outcome.holders(routerPortMark(name))) {
       if (kind !== 'port' || bridgeBehind(value, outcome) !== port.bridge) continue
       const message = `port ${port.id}: ${name} belongs to router port ${id}; choose another value`
@@ -99,10 +99,10 @@ function checkStationsAreNoRouter(port: BridgePort, outcome: Indexed): void {
   }
 }
 
-function checkRouterIsNoStation(port: RouterPort, outcome: Indexed): void {
+function checkRouterAgainstEntries(port: RouterPort, outcome: Indexed): void {
   const bridge = bridgeBehind(port, outcome)
   if (bridge === undefined) return
-  for (const name of [port.mac, ...ownAddressesOf(port)]) {
+  for (const name of [port.mac, ...routerAddressesOf(port)]) {
     for (const { id } of outcome.holders(stationMark(bridge, name))) {
       const message = `port ${port.id}: port ${id} of bridge ${bridge} already has ${name}; choose another value`
       throw new TopologyError('CONFLICT', message)
@@ -115,7 +115,7 @@ function bridgeBehind({ peer }: Port, outcome: Indexed): string | undefined {
   return other?.kind === 'bridge' ? other.bridge : undefined
 }
 
-/** First and last address of a network are no host's, save on /31 (RFC 1812 section 4.2.2.11). */
+/** Rejects network and broadcast addresses, except in a /31 or /32 (RFC 1812 section 4.2.2.11). */
 function checkAddresses(port: RouterPort): void {
   for (const [index, cidr] of cidrsOf(port).entries()) {
     if (cidr.prefixLength >= 31) continue

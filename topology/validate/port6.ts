@@ -13,10 +13,10 @@ import type { RouterPort } from '../model.ts'
 import { referenceMark } from '../references.ts'
 import type { Indexed } from '../store/objects.ts'
 
-/** What no host can have as its own, and what only makes sense with such addresses. */
+/** Checks that a port's IPv6 addresses are unicast, and that IPv6 is enabled if it has IPv6 settings. */
 export function checkAddresses6(port: RouterPort): void {
   for (const [index, cidr] of cidrsOf(port).entries()) {
-    const what = oddness(cidr)
+    const what = describeNonUnicast(cidr)
     if (what !== undefined)
       throw invalid(`port ${port.id}: addresses6.${index}: that is ${what}; choose a host address`)
   }
@@ -29,8 +29,8 @@ export function checkAddresses6(port: RouterPort): void {
       throw invalid(`port ${port.id}: ${field}: IPv6 is not enabled on the port; set addresses6`)
 }
 
-/** A subnet's first address is not odd: it is any of its routers' (RFC 4291 section 2.6.1). */
-function oddness({ address }: Cidr6): string | undefined {
+/** A subnet's first address is allowed, because it is the routers' anycast address (RFC 4291 section 2.6.1). */
+function describeNonUnicast({ address }: Cidr6): string | undefined {
   if (isGroup(address)) return 'a group'
   return address <= 1n ? 'the loopback or unspecified address' : undefined
 }

@@ -20,7 +20,7 @@ import { TopologyError } from '../error.ts'
 import type { Route, RouterPort } from '../model.ts'
 import type { Indexed } from '../store/objects.ts'
 
-/** @throws TopologyError for the first rule that the route breaks. */
+/** Checks a route's prefixes and next hop. @throws TopologyError */
 export function checkRoute(route: Route, outcome: Indexed): void {
   checkFamily(route)
   for (const field of ['src', 'dst'] as const) checkHostBits(route, field)
@@ -76,7 +76,7 @@ function checkNextHop({ id, router, port: portId, gateway }: Route, outcome: Ind
   )
 }
 
-/** A gateway is another station of one of the port's networks, or a static neighbour. */
+/** Returns whether a gateway is a static neighbour, or another host in one of the port's subnets. */
 function isOnLink(port: RouterPort, gateway: string): boolean {
   const address = parseIp(gateway)
   if (address === undefined) return isOnLink6(port, gateway)
@@ -86,7 +86,7 @@ function isOnLink(port: RouterPort, gateway: string): boolean {
   return cidrs.some((cidr) => contains(cidr, address))
 }
 
-/** Link-local addresses are on every link. */
+/** A link-local address is always on the link. */
 function isOnLink6(port: RouterPort, gateway: string): boolean {
   const address = parseIpv6(gateway)
   if (address === undefined || port.addresses6 === undefined) return false
@@ -98,7 +98,7 @@ function isOnLink6(port: RouterPort, gateway: string): boolean {
   return cidrs.some((cidr) => contains6(cidr, address))
 }
 
-/** The port if it is one of the router's. */
+/** Returns a port if it belongs to the router. */
 export function routerPortOf(id: string, router: string, outcome: Indexed): RouterPort | undefined {
   const port = outcome.get('port', id)
   return port?.kind === 'router' && port.router === router ? port : undefined

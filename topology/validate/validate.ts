@@ -13,7 +13,7 @@ import type { Change, Entry } from '../store/store.ts'
 import { checkObject, dependentsOf } from './object.ts'
 import { checkPoolOverlap } from './pool.ts'
 
-/** @throws TopologyError for the first rule that `outcome`, which has `changes` in it, breaks. */
+/** Validates `changes`. `outcome` is the topology with the changes applied. @throws TopologyError */
 export function checkRules(changes: readonly Change[], outcome: Indexed): void {
   for (const change of changes) {
     const entry = entryOf(change)
@@ -64,7 +64,7 @@ function checkClaims(entry: Entry, outcome: Indexed): void {
   }
 }
 
-/** For what is in use by an object that the agents keep. */
+/** Remedies for references from objects that the agents manage. */
 const remedies: Partial<Record<Kind, string>> = {
   endpoint: 'stop its container, or disconnect it from the network',
   vtepPort: 'delete the bindings of the switch first',
@@ -72,7 +72,7 @@ const remedies: Partial<Record<Kind, string>> = {
 
 function checkUnused(kind: Kind, id: string, outcome: Indexed): void {
   for (const { kind: user, id: userId } of outcome.holders(referenceMark(kind, id))) {
-    // They go with their host, or when it sees that what they name is gone.
+    // Ephemeral objects expire, or their host deletes them when it notices the deletion.
     if (isEphemeral(user)) continue
     const remedy = remedies[user] ?? 'delete or change that object first'
     const message = `${kind} ${id} is in use by ${user} ${userId}; ${remedy}`

@@ -6,7 +6,7 @@ import { vtepName } from '../vtep.ts'
 
 const vxlanPort = 4789
 
-/** Switches know one encapsulation only: `vxlan_over_ipv4` of vtep(5). */
+/** Checks that the zone uses `vxlan_over_ipv4`, the only encapsulation in vtep(5). */
 export function checkVtep(vtep: Vtep, outcome: Reader): void {
   const { encapsulation, udpPort = vxlanPort, name } = outcome.get('tunnelZone', vtep.zone) ?? {}
   const isOverIpv6 = outcome
@@ -20,7 +20,7 @@ export function checkVtep(vtep: Vtep, outcome: Reader): void {
   )
 }
 
-/** The port leads to the switch and nowhere else. */
+/** Checks that a VTEP's port is on its bridge, and is neither linked nor bound. */
 export function checkVtepPort({ id, bridge }: VtepPort, outcome: Reader): void {
   const port = outcome.get('port', id)
   const isFree = port?.peer === undefined && outcome.get('binding', id) === undefined

@@ -32,18 +32,18 @@ import {
   encodeTxn,
   encodeWatch,
   type Operation,
-  type RangeAnswer,
   type RangeQuery,
-  type TxnAnswer,
-  type WatchAnswer,
+  type RangeResponse,
+  type TxnResponse,
+  type WatchResponse,
 } from './message.ts'
 
 const log = debug('midonet:etcd')
 
-/** How to reach etcd. */
+/** The endpoints and credentials of an etcd cluster. */
 export interface EtcdAccess {
   readonly endpoints: readonly string[]
-  /** Files in PEM. With a CA (or certificate) the connection is TLS. */
+  /** Paths of PEM files. A CA or a certificate enables TLS. */
   readonly caFile?: string | undefined
   readonly certFile?: string | undefined
   readonly keyFile?: string | undefined
@@ -52,16 +52,16 @@ export interface EtcdAccess {
 }
 
 const limits = {
-  /** Until an endpoint has taken a connection, and the first attempt; doubled with each round. */
+  /** The timeouts for connecting and for the first attempt. They double with each round over the endpoints. */
   connectMs: 400,
   attemptMs: 600,
-  /** An attempt has a millisecond more for so many: sending much again slows a busy etcd further. */
+  /** An attempt gets 1 ms more per this many bytes, because resending a large request slows a busy etcd. */
   bytesPerMs: 1_000,
   sizeMsMax: 1_500,
-  /** The whole of a call. */
+  /** The timeout of a call, including all attempts. */
   callMs: 5_000,
   keepMs: 1_500,
-  /** Tokens that a call tries: they end by time, and with the member's memory. */
+  /** The number of new tokens that a call tries. Tokens expire, and a member loses them when it restarts. */
   tokens: 2,
   reconnectMs: 100,
   reconnectMsMax: 250,
@@ -74,7 +74,7 @@ const channelOptions = {
   'grpc.min_reconnect_backoff_ms': limits.reconnectMs,
   'grpc.max_reconnect_backoff_ms': limits.reconnectMsMax,
   'grpc.enable_retries': 0,
-  // `http_proxy` is for the web: what passes here is the hosts' own, with user and password.
+  // Topology data and credentials must not pass through the web proxy in `http_proxy`.
   'grpc.enable_http_proxy': 0,
   // Two clients of the same endpoint must not share a connection that one of them closes.
   'grpc.use_local_subchannel_pool': 1,
@@ -84,38 +84,39 @@ const channelOptions = {
  * The placeholder token while authentication is disabled. Agents get their credentials before `etcdctl auth
  * enable`, and request a token afterwards.
  */
-const openToAll = ''
+const authDisabled = ''
 
 /** The callbacks of a watch. `ended` is called once, last. */
 export interface WatchListener {
-  answer(answer: WatchAnswer): void
+  answer(response: WatchResponse): void
   ended(error: StoreError): void
 }
 
 /** A running watch. */
 export interface WatchHandle {
-  /** Asks for a sign of life, which comes as an answer without events. */
+  /** Requests a progress notification, which is a response without events. */
   probe(): void
   close(): void
 }
 
-/** What the store asks of etcd. */
+/** The etcd operations that the store uses. */
 export type EtcdCalls = Pick<
   EtcdClient,
-  'rotate' | 'range' | 'txn' | 'watch' | 'grantLease' | 'keepLease' | 'close'
+  'rotate' | 'range' | 'txn' | 'watch' | 'grantLease' | 'renewLease' | 'close'
 >
 
+/** A connection to an etcd cluster. A call that cannot reach an endpoint is retried on the next. */
 export class EtcdClient {
   readonly #access: EtcdAccess
   readonly #credentials: ChannelCredentials
   readonly #clients: Client[]
-  /** Under way, but for the streams. */
+  /** The pending unary calls. */
   readonly #calls = new Set<{ cancel(): void }>()
   #at = 0
   #isClosed = false
   #token: string | undefined
 
-  /** @throws StoreError code `OPEN_FAILED` when a TLS file cannot be read */
+  /** @throws StoreError code `OPEN_FAILED` if a TLS file cannot be read */
   constructor(access: EtcdAccess) {
     this.#access = access
     this.#credentials = credentialsOf(access)
@@ -127,12 +128,12 @@ export class EtcdClient {
     this.#at = (this.#at + 1) % this.#clients.length
   }
 
-  async range(query: RangeQuery): Promise<RangeAnswer> {
+  async range(query: RangeQuery): Promise<RangeResponse> {
     return decodeRange(await this.#call('/etcdserverpb.KV/Range', encodeRange(query)))
   }
 
-  /** A call that was answered by an error may have been done nevertheless. */
-  async txn(compare: readonly Comparison[], then: readonly Operation[]): Promise<TxnAnswer> {
+  /** Runs a transaction. It may have been applied even if the call fails. */
+  async txn(compare: readonly Comparison[], then: readonly Operation[]): Promise<TxnResponse> {
     return decodeTxn(await this.#call('/etcdserverpb.KV/Txn', encodeTxn(compare, then)))
   }
 
@@ -149,8 +150,8 @@ export class EtcdClient {
     }
   }
 
-  /** Seconds that the lease lives on; 0 when it is gone. */
-  async keepLease(id: bigint): Promise<number> {
+  /** Renews a lease. Returns its remaining seconds, or 0 if it has expired. */
+  async renewLease(id: bigint): Promise<number> {
     const metadata = await this.#metadata()
     const token = this.#token
     return new Promise((resolve, reject) => {
@@ -161,7 +162,7 @@ export class EtcdClient {
       })
       stream.on('error', (error: ServiceError) => {
         const reason = this.#storeError(error)
-        if (reason.code === 'UNAUTHENTICATED') this.#forget(token)
+        if (reason.code === 'UNAUTHENTICATED') this.#discardToken(token)
         reject(reason)
       })
       stream.write(encodeKeepAlive(id))
@@ -180,30 +181,30 @@ export class EtcdClient {
     // A member without a leader ends the watch instead of staying silent.
     metadata.set('hasleader', 'true')
     const stream = this.#duplex('/etcdserverpb.Watch/Watch', metadata)
-    let over = false
+    let isEnded = false
     const finish = (error: StoreError) => {
-      if (over) return
-      over = true
+      if (isEnded) return
+      isEnded = true
       listener.ended(error)
     }
     stream.on('data', (message: Buffer) => {
-      if (!over) listener.answer(decodeWatch(message))
+      if (!isEnded) listener.answer(decodeWatch(message))
     })
     stream.on('error', (error: ServiceError) => finish(this.#storeError(error)))
     stream.on('end', () => finish(unreachable('etcd ended the watch')))
     stream.write(encodeWatch(key, end, start))
     return {
       probe: () => {
-        if (!over) stream.write(encodeProgress())
+        if (!isEnded) stream.write(encodeProgress())
       },
       close: () => {
-        over = true
+        isEnded = true
         stream.cancel()
       },
     }
   }
 
-  /** Ends what is under way, too. */
+  /** Closes the connections and cancels pending calls. */
   close(): void {
     this.#isClosed = true
     for (const call of this.#calls) call.cancel()
@@ -214,7 +215,7 @@ export class EtcdClient {
     const deadline = performance.now() + limits.callMs
     const sizeMs = Math.min(Math.floor(request.length / limits.bytesPerMs), limits.sizeMsMax)
     let last: StoreError | undefined
-    let refusals = 0
+    let authFailures = 0
     for (let attempt = 0; performance.now() < deadline; attempt++) {
       if (attempt >= 2 * this.#clients.length || this.#isClosed) break
       const factor = 2 ** Math.floor(attempt / this.#clients.length)
@@ -227,8 +228,12 @@ export class EtcdClient {
       } catch (error) {
         if (!(error instanceof StoreError)) throw error
         last = error
-        if (error.code === 'UNAUTHENTICATED' && token !== undefined && refusals++ < limits.tokens)
-          this.#forget(token)
+        if (
+          error.code === 'UNAUTHENTICATED' &&
+          token !== undefined &&
+          authFailures++ < limits.tokens
+        )
+          this.#discardToken(token)
         else if (error.code === 'UNREACHABLE') this.rotate()
         else throw error
       }
@@ -241,16 +246,16 @@ export class EtcdClient {
     return new Promise((resolve, reject) => {
       const call = client.makeUnaryRequest(
         path,
-        same,
-        same,
+        identity,
+        identity,
         request,
         metadata,
         { deadline: Date.now() + ms },
-        (error, answer) => {
+        (error, response) => {
           this.#calls.delete(call)
-          if (error?.code === status.DEADLINE_EXCEEDED) this.#renew(client)
+          if (error?.code === status.DEADLINE_EXCEEDED) this.#reconnect(client)
           if (error !== null) reject(this.#storeError(error))
-          else resolve(answer ?? Buffer.alloc(0))
+          else resolve(response ?? Buffer.alloc(0))
         },
       )
       this.#calls.add(call)
@@ -259,7 +264,7 @@ export class EtcdClient {
 
   #duplex(path: string, metadata: Metadata, ms?: number): ClientDuplexStream<Buffer, Buffer> {
     const options = ms === undefined ? {} : { deadline: Date.now() + ms }
-    return this.#client.makeBidiStreamRequest(path, same, same, metadata, options)
+    return this.#client.makeBidiStreamRequest(path, identity, identity, metadata, options)
   }
 
   async #metadata(): Promise<Metadata> {
@@ -267,7 +272,7 @@ export class EtcdClient {
     const metadata = new Metadata()
     if (user === undefined) return metadata
     this.#token ??= await this.#authenticate(user, password ?? '')
-    if (this.#token !== openToAll) metadata.set('token', this.#token)
+    if (this.#token !== authDisabled) metadata.set('token', this.#token)
     return metadata
   }
 
@@ -277,13 +282,13 @@ export class EtcdClient {
     try {
       return decodeAuthenticate(await this.#unary(path, request, new Metadata(), limits.keepMs))
     } catch (error) {
-      if (error instanceof StoreError && error.code === 'OPEN_TO_ALL') return openToAll
+      if (error instanceof StoreError && error.code === 'OPEN_TO_ALL') return authDisabled
       throw error
     }
   }
 
-  /** Another call may have taken a new one already. */
-  #forget(token: string | undefined): void {
+  /** Discards a token, unless another call has already replaced it. */
+  #discardToken(token: string | undefined): void {
     if (this.#token === token) this.#token = undefined
   }
 
@@ -292,7 +297,8 @@ export class EtcdClient {
   }
 
   /**
-   * Waits for a connection of the endpoint at hand; one that refuses says so in the call itself.
+   * Waits for the connection to the current endpoint. If the endpoint refuses the connection, the next call
+   * reports that.
    * @throws StoreError code `UNREACHABLE`
    */
   async #connected(ms: number): Promise<void> {
@@ -306,16 +312,16 @@ export class EtcdClient {
         channel.watchConnectivityState(state, end, (error) => resolve(error !== undefined))
       })
       if (!isLate) continue
-      this.#renew(client)
+      this.#reconnect(client)
       throw unreachable(`${this.#access.endpoints[this.#at]}: cannot connect`)
     }
   }
 
   /**
-   * A new connection instead of one whose packets get no answer: after a partition TCP tries again
-   * only after a pause as long as the partition itself.
+   * Replaces an unresponsive connection. After a partition, TCP's backoff can delay the next retransmission
+   * for as long as the partition lasted.
    */
-  #renew(client: Client): void {
+  #reconnect(client: Client): void {
     const at = this.#clients.indexOf(client)
     const endpoint = this.#access.endpoints[at]
     if (endpoint === undefined || this.#isClosed) return
@@ -336,7 +342,7 @@ export class EtcdClient {
   }
 }
 
-function same(bytes: Buffer): Buffer {
+function identity(bytes: Buffer): Buffer {
   return bytes
 }
 

@@ -1,17 +1,19 @@
 /** The clock interface of the etcd engine, which tests replace with a virtual clock. */
 import { setTimeout as delay } from 'node:timers/promises'
 
+/** A source of time and timers. */
 export interface Clock {
-  /** Milliseconds that never go back; only differences matter. */
+  /** Returns monotonic milliseconds from an arbitrary origin. */
   now(): number
-  /** Resolves after `ms`, or at once when the signal says so. */
+  /** Resolves after `ms`, or as soon as the signal is aborted. */
   sleep(ms: number, signal?: AbortSignal): Promise<void>
-  /** Runs once after `ms`. Returns the way to stop it. */
+  /** Calls `run` once after `ms`. Returns a function that cancels the timer. */
   after(ms: number, run: () => void): () => void
-  /** Runs each `ms`. Returns the way to stop it. */
+  /** Calls `run` every `ms`. Returns a function that cancels the timer. */
   every(ms: number, run: () => void): () => void
 }
 
+/** The system's clock. */
 export const realClock: Clock = {
   now: () => performance.now(),
   async sleep(ms, signal) {

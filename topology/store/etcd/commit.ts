@@ -15,52 +15,64 @@ import { headKey } from './history.ts'
 import { type Comparison, comparisonsMax, type Operation, operationsMax } from './message.ts'
 
 /**
- * Holds of no key: what is written under it never is, while etcd refuses it as it would the rest. So
- * etcd itself says whether it has room, and takes that much at once.
+ * A comparison that always fails. A transaction with it writes nothing, but etcd still applies its quota and
+ * request size limit, so it serves as a dry run.
  */
 export const never: Comparison = { key: headKey, modifiedBy: -1 }
 
+/** The comparisons and operations of a commit. */
 export interface CommitPlan {
   readonly compare: readonly Comparison[]
   readonly operations: readonly Operation[]
   readonly needsLease: boolean
-  /** The changes as they are sent, which is how the replica keeps them. */
+  /** The changes with their serialized values, which the replica reuses. */
   readonly written: readonly Written[]
 }
 
-interface Place {
-  /** The host's own key. */
+interface CommitContext {
+  /** The per-host guard key. */
   readonly writer: string
-  /** The revision that the changes were made on. */
+  /** The revision on which the changes are based. */
   readonly modifiedBy: number
   readonly lease: bigint
 }
 
 /** Builds a commit. `id` identifies it in the watch. @throws StoreError code `TOO_LARGE` */
-export function planCommit(id: string, changes: readonly Change[], place: Place): CommitPlan {
+export function planCommit(
+  id: string,
+  changes: readonly Change[],
+  context: CommitContext,
+): CommitPlan {
   if (changes.length > operationsMax) {
     const message = `a transaction may change at most ${operationsMax} objects`
     throw new StoreError('TOO_LARGE', message)
   }
-  const { writer, modifiedBy, lease } = place
-  const facts = changes.every(({ kind }) => isEphemeral(kind)) ? factKeys(changes, place) : []
-  const isFacts = facts.length > 0 && facts.length <= comparisonsMax
-  const guard: Operation = isFacts ? { put: writer, value: id, lease } : { put: headKey, value: id }
+  const { writer, modifiedBy, lease } = context
+  const ephemeralCompare = changes.every(({ kind }) => isEphemeral(kind))
+    ? ephemeralComparisons(changes, context)
+    : []
+  const isEphemeralOnly = ephemeralCompare.length > 0 && ephemeralCompare.length <= comparisonsMax
+  const guard: Operation = isEphemeralOnly
+    ? { put: writer, value: id, lease }
+    : { put: headKey, value: id }
   const written = changes.map(withText)
   return {
-    compare: isFacts ? facts : [{ key: headKey, modifiedBy }],
+    compare: isEphemeralOnly ? ephemeralCompare : [{ key: headKey, modifiedBy }],
     operations: [guard, ...written.map((change) => operationOf(change, lease))],
     needsLease: changes.some(({ kind }) => isEphemeral(kind)),
     written,
   }
 }
 
-function factKeys(changes: readonly Change[], place: Place): readonly Comparison[] {
-  const { writer, modifiedBy } = place
+function ephemeralComparisons(
+  changes: readonly Change[],
+  context: CommitContext,
+): readonly Comparison[] {
+  const { writer, modifiedBy } = context
   const compare = new Map<string, Comparison>([[writer, { key: writer, modifiedBy }]])
   for (const { kind, id, value } of changes) {
-    const own = objectKey(kind, id)
-    compare.set(own, { key: own, modifiedBy })
+    const ownKey = objectKey(kind, id)
+    compare.set(ownKey, { key: ownKey, modifiedBy })
     if (value === undefined) continue
     for (const reference of referencesOf(entryOf(kind, id, value))) {
       const key = objectKey(reference.kind, reference.id)
@@ -71,7 +83,7 @@ function factKeys(changes: readonly Change[], place: Place): readonly Comparison
 }
 
 function withText({ kind, id, value, before }: Change): Written {
-  // Kind and values belong together; the type system cannot see it.
+  // TypeScript cannot relate the values' type to the kind.
   return { kind, id, value, before, text: value && JSON.stringify(value) } as Written
 }
 
@@ -81,34 +93,34 @@ function operationOf({ kind, id, text }: Written, lease: bigint): Operation {
   return isEphemeral(kind) ? { put: key, value: text, lease } : { put: key, value: text }
 }
 
-/** Kind and value belong together; the type system cannot see it. */
+/** TypeScript cannot relate the value's type to the kind. */
 function entryOf(kind: Kind, id: string, value: unknown): Entry {
   return { kind, id, value } as Entry
 }
 
-/** What of a transaction that etcd does not take is the most of it. */
+/** Describes the size of an oversized transaction and its largest object. */
 export function describeLargest(changes: readonly Change[]): string {
   const sizes = changes.map(({ value }) => Buffer.byteLength(JSON.stringify(value) ?? ''))
   const sum = sizes.reduce((all, size) => all + size, 0)
   const at = sizes.indexOf(Math.max(...sizes))
   const { kind, id } = changes[at] ?? { kind: 'object', id: '' }
   const inMegabytes = (bytes: number) => `${(bytes / 1e6).toFixed(1)} MB`
-  const whole = `the transaction has ${changes.length} objects of ${inMegabytes(sum)}`
-  return `${whole}, of which ${kind} ${id} has ${inMegabytes(sizes[at] ?? 0)}: more than etcd accepts in one request`
+  const summary = `the transaction has ${changes.length} objects of ${inMegabytes(sum)}`
+  return `${summary}, of which ${kind} ${id} has ${inMegabytes(sizes[at] ?? 0)}: more than etcd accepts in one request`
 }
 
-/** Whether a change took one of the host's facts from it. */
-export function isLostFact({ kind, value, before }: Change, host: string): boolean {
+/** Returns whether a change deletes an ephemeral object of `host`. */
+export function isLostEphemeral({ kind, value, before }: Change, host: string): boolean {
   if (!isEphemeral(kind) || value !== undefined || before === undefined) return false
   const isAgent = kind === 'hostAlive' || kind === 'hostFormat'
   return isAgent ? before.id === host : 'host' in before && before.host === host
 }
 
-/** Writes it again, but not when it is there already, or what it names is gone. */
+/** Restores a deleted object, unless it exists again or references an object that no longer exists. */
 export function restore<K extends Kind>(draft: Draft, { kind, id, before }: Change<K>): void {
   if (before === undefined || draft.get(kind, id) !== undefined) return
-  const stands = referencesOf(entryOf(kind, id, before)).every(
+  const isValid = referencesOf(entryOf(kind, id, before)).every(
     (one) => draft.get(one.kind, one.id) !== undefined,
   )
-  if (stands) draft.put(kind, before)
+  if (isValid) draft.put(kind, before)
 }

@@ -28,16 +28,16 @@ export function decodeObject(
   return isDeepStrictEqual(value, before) ? [] : [changeOf(kind, id, value, before)]
 }
 
-/** What turns the objects of `reader` into those of a snapshot. */
+/** Returns the changes that turn the objects of `reader` into those of a snapshot. */
 export function differences(reader: Reader, entries: readonly KeyValue[]): readonly Change[] {
   const present = new Set(entries.map(({ key }) => key))
-  const gone = kinds.flatMap((kind) =>
+  const deletions = kinds.flatMap((kind) =>
     reader
       .list(kind)
       .filter(({ id }) => !present.has(`${objectPrefix}${kind}/${id}`))
       .map((before) => changeOf(kind, before.id, undefined, before)),
   )
-  return [...gone, ...entries.flatMap(({ key, value }) => decodeObject(reader, key, value))]
+  return [...deletions, ...entries.flatMap(({ key, value }) => decodeObject(reader, key, value))]
 }
 
 function decode<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> | undefined {
@@ -51,7 +51,7 @@ function decode<K extends Kind>(kind: K, id: string, text: string): ObjectOf<K> 
   return undefined
 }
 
-/** Kind and values belong together; the type system cannot see it. */
+/** TypeScript cannot relate the values' type to the kind. */
 function changeOf(kind: Kind, id: string, value: unknown, before: unknown): Change {
   return Object.freeze({ kind, id, value, before }) as Change
 }

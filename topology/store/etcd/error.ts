@@ -2,10 +2,10 @@
 import { StoreError } from '../../error.ts'
 
 interface KnownError {
-  readonly words: RegExp
+  readonly pattern: RegExp
   readonly code: string
-  /** What etcd does, and what to do about it. */
-  readonly means?: readonly [string, string]
+  /** The problem and the remedy, for the message. */
+  readonly explanation?: readonly [string, string]
 }
 
 /**
@@ -13,24 +13,24 @@ interface KnownError {
  * `api/v3rpc/rpctypes/error.go` and are unchanged since 3.4.
  */
 const knownErrors: readonly KnownError[] = [
-  { words: /request is too large|larger than max|too many operations/, code: 'TOO_LARGE' },
-  // A token carries the revision of users and roles that it was made at.
-  { words: /revision of auth store is old/, code: 'UNAUTHENTICATED' },
-  { words: /authentication is not enabled/, code: 'OPEN_TO_ALL' },
-  { words: /lease already exists/, code: 'LEASE_EXISTS' },
+  { pattern: /request is too large|larger than max|too many operations/, code: 'TOO_LARGE' },
+  // A token becomes invalid when users or roles change.
+  { pattern: /revision of auth store is old/, code: 'UNAUTHENTICATED' },
+  { pattern: /authentication is not enabled/, code: 'OPEN_TO_ALL' },
+  { pattern: /lease already exists/, code: 'LEASE_EXISTS' },
   {
-    words: /user name is empty/,
+    pattern: /user name is empty/,
     code: 'UNAUTHENTICATED',
-    means: ['requires a user and password', 'set storeUser and storePassword'],
+    explanation: ['requires a user and password', 'set storeUser and storePassword'],
   },
   {
-    words: /authentication failed|invalid user/,
+    pattern: /authentication failed|invalid user/,
     code: 'PERMISSION_DENIED',
-    means: ['requires a user and password', 'set storeUser and storePassword'],
+    explanation: ['requires a user and password', 'set storeUser and storePassword'],
   },
 ]
 
-/** Answers that say nothing of what was asked: another member may do it, or a later moment. */
+/** The gRPC codes after which a request may succeed later or on another member. */
 const transient: ReadonlySet<string> = new Set([
   'UNAVAILABLE',
   'DEADLINE_EXCEEDED',
@@ -40,7 +40,7 @@ const transient: ReadonlySet<string> = new Set([
   'UNKNOWN',
 ])
 
-/** An error that etcd at `where` answered; `status` is the name of gRPC's code. */
+/** Converts an error from the etcd endpoint `where`. `status` is the name of the gRPC code. */
 export function etcdError(where: string, status: string, details: string): StoreError {
   if (/database space exceeded/.test(details))
     return new StoreError('NO_SPACE', {
@@ -48,10 +48,13 @@ export function etcdError(where: string, status: string, details: string): Store
       endpoint: where,
       reason: details,
     })
-  const known = knownErrors.find(({ words }) => words.test(details))
-  const [does, advice] = known?.means ?? []
-  if (does !== undefined)
-    return new StoreError(known?.code ?? status, `etcd at ${where} ${does}: ${details}; ${advice}`)
+  const known = knownErrors.find(({ pattern }) => pattern.test(details))
+  const [problem, remedy] = known?.explanation ?? []
+  if (problem !== undefined)
+    return new StoreError(
+      known?.code ?? status,
+      `etcd at ${where} ${problem}: ${details}; ${remedy}`,
+    )
   if (known === undefined && transient.has(status)) return unreachable(`${where}: ${details}`)
   if (status === 'UNAUTHENTICATED' || status === 'PERMISSION_DENIED')
     return new StoreError(
@@ -62,7 +65,7 @@ export function etcdError(where: string, status: string, details: string): Store
   return new StoreError(known?.code ?? code, `etcd at ${where}: ${details}`)
 }
 
-/** The error of everything that fails because etcd does not answer. */
+/** Returns the error for operations that fail because etcd does not respond. */
 export function unreachable(why: string): StoreError {
   return new StoreError('UNREACHABLE', { code: 'store-unreachable', reason: why })
 }

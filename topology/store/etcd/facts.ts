@@ -4,47 +4,48 @@ import { StoreError } from '../../error.ts'
 import { nameOf } from '../draft.ts'
 import type { Change, Store } from '../store.ts'
 import { type Clock, realClock } from './clock.ts'
-import { isLostFact, restore } from './commit.ts'
+import { isLostEphemeral, restore } from './commit.ts'
 import type { Lease } from './lease.ts'
 
 const log = debug('midonet:etcd')
 
 const limits = {
-  /** Facts in one transaction: etcd compares each and what it names. */
+  /** The number of objects per transaction. etcd compares each object and its references. */
   batch: 25,
-  /** Pause after the store has refused. */
+  /** The delay after a store error. */
   retryMs: 250,
 } as const
 
-export class LostFacts {
+/** Restores the ephemeral objects of this host that were deleted from outside. */
+export class EphemeralRestorer {
   readonly #store: Pick<Store, 'transact'>
   readonly #lease: Pick<Lease, 'lost'>
   readonly #host: string
   readonly #clock: Clock
-  /** By kind and id; as many as the host has facts. */
+  /** The objects to restore, by kind and id. The host's number of ephemeral objects bounds the size. */
   readonly #lost = new Map<string, Change>()
   #isWriting = false
   #isClosed = false
 
-  constructor(store: Pick<Store, 'transact'>, { lease, host, clock = realClock }: LostFactsParts) {
+  constructor(store: Pick<Store, 'transact'>, { lease, host, clock = realClock }: RestorerParts) {
     this.#store = store
     this.#lease = lease
     this.#host = host
     this.#clock = clock
   }
 
-  /** Looks for facts of this host that others saw go, among what was just applied. */
-  hear(changes: readonly Change[]): void {
+  /** Schedules the restoration of this host's ephemeral objects that `changes` deleted. */
+  handleChanges(changes: readonly Change[]): void {
     for (const change of changes)
-      if (isLostFact(change, this.#host)) this.#lost.set(nameOf(change), change)
+      if (isLostEphemeral(change, this.#host)) this.#lost.set(nameOf(change), change)
     if (this.#lost.size === 0 || this.#isWriting || this.#isClosed) return
     // Granting an existing lease costs one call, whereas writing with an expired lease costs an extra call.
     this.#lease.lost()
     void this.#write()
   }
 
-  /** Facts that the host has withdrawn itself meanwhile; whether one of them was to be written. */
-  forget(names: readonly string[]): boolean {
+  /** Cancels the restoration of objects that this host has deleted. Returns whether any was pending. */
+  cancel(names: readonly string[]): boolean {
     let isAny = false
     for (const name of names) if (this.#lost.delete(name)) isAny = true
     return isAny
@@ -69,7 +70,7 @@ export class LostFacts {
           await this.#clock.sleep(limits.retryMs)
           continue
         }
-        // What the topology has no place for any more stays away.
+        // Objects that are no longer valid in the topology are not retried.
       }
       for (const [name, change] of batch)
         if (this.#lost.get(name) === change) this.#lost.delete(name)
@@ -78,7 +79,7 @@ export class LostFacts {
   }
 }
 
-interface LostFactsParts {
+interface RestorerParts {
   readonly lease: Pick<Lease, 'lost'>
   readonly host: string
   readonly clock?: Clock | undefined

@@ -5,20 +5,22 @@
 import { randomUUID } from 'node:crypto'
 import debug from 'debug'
 import { StoreError } from '../../error.ts'
-import type { EtcdCalls, WatchHandle } from './client.ts'
+import type { EtcdCalls, WatchHandle, WatchListener } from './client.ts'
 import { type Clock, realClock } from './clock.ts'
 import { unreachable } from './error.ts'
 import { Guards, headKey, type Origin } from './history.ts'
-import type { KeyValue, Operation, WatchAnswer, WatchEvent } from './message.ts'
+import type { KeyValue, Operation, WatchEvent, WatchResponse } from './message.ts'
 
 const log = debug('midonet:etcd')
 
-/** All our keys lie from `prefix` up to `prefixEnd`. */
+/** The start of MidoNet's key range. */
 export const prefix = '/midonet/'
+/** The exclusive end of MidoNet's key range. */
 export const prefixEnd = '/midonet0'
-/** There while a topology is imported: what stands meanwhile is half of one (import.ts). */
+/** The import marker. While it exists, the topology in etcd is incomplete (import.ts). */
 export const importKey = '/midonet/import'
 
+/** Returns the operation that sets the import marker to a unique value. */
 export function importMark(): Operation {
   return { put: importKey, value: randomUUID() }
 }
@@ -30,28 +32,29 @@ const limits = {
   retryMs: 50,
   retryMsMax: 200,
   lastedMs: 1_000,
-  /** Between looks at an etcd whose topology would take away too much. */
+  /** The retry interval while the deletion guard rejects etcd's snapshot. */
   heldMs: 2_000,
   /**
-   * Revisions, of whatever keys etcd has, beyond which all is read instead: for a watch that begins
-   * far back etcd reads them again and again, and says nothing meanwhile.
+   * The lag, in revisions of any keys, beyond which a snapshot is read. For a watch that starts far back,
+   * etcd scans these revisions repeatedly and sends nothing in the meantime.
    */
   behind: 5_000,
-  /** How long a new watch may take to come to what etcd had when it began. */
+  /** The time that a new watch has to catch up. */
   catchUpMs: 5_000,
 } as const
 
-/** What follows: the store. */
+/** The receiver of replicated changes. */
 export interface Follower {
-  /** The last revision applied; undefined when nothing was yet. */
+  /** The last applied revision, or undefined before the first snapshot. */
   readonly origin: Origin | undefined
-  /** @throws StoreError code `HELD` when it would take away too much */
+  /** Applies a snapshot. @throws StoreError code `HELD` if it would delete too many objects */
   replace(entries: readonly KeyValue[], origin: Origin): void
   apply(events: readonly WatchEvent[], origin: Origin): void
   online(isOnline: boolean, why?: StoreError): void
 }
 
-export class Follow {
+/** The replication loop, which runs until it is closed. */
+export class ReplicationLoop {
   readonly #client: EtcdCalls
   readonly #clock: Clock
   readonly #follower: Follower
@@ -99,21 +102,21 @@ export class Follow {
   async #synchronize(): Promise<number> {
     const { origin } = this.#follower
     const { entries, cluster, revision } = await this.#client.range({ key: headKey })
-    const isNear =
+    const isRecent =
       origin?.cluster === cluster &&
       origin.revision <= revision &&
       revision - origin.revision <= limits.behind
     const [head] = entries
-    const isKnown =
-      isNear &&
+    const canResume =
+      isRecent &&
       head !== undefined &&
       !this.#mustRead &&
-      (await this.#guards.isOf(this.#client, origin))
-    if (!isKnown) await this.#readNow()
+      (await this.#guards.canResume(this.#client, origin))
+    if (!canResume) await this.#readNow()
     return head?.modRevision ?? 0
   }
 
-  /** Reads all as of a revision at which no import was under way. */
+  /** Reads a snapshot at a revision at which no import was in progress. */
   async #readNow(): Promise<void> {
     const { entries, revision, cluster } = await this.#client.range({ key: importKey })
     if (entries.length > 0) throw this.#importing()
@@ -147,34 +150,34 @@ export class Follow {
   }
 
   /**
-   * Ends by throwing, when the watch does; after a compaction all is read again. Changes are possible
-   * once all is seen up to revision `current`.
+   * Runs a watch, and throws when it fails. After a compaction, it reads a snapshot instead. The store goes
+   * online when the watch reaches revision `current`.
    */
   async #watch(current: number): Promise<void> {
     const start = (this.#follower.origin?.revision ?? 0) + 1
     const ended = deferred()
     let handle: WatchHandle | undefined
-    const pulse = new Pulse(this.#clock.now())
-    const answer = (one: WatchAnswer) => {
-      pulse.hear(this.#clock.now(), one)
-      if (pulse.isOver) return
+    const health = new WatchHealth(this.#clock.now())
+    const response = (message: WatchResponse) => {
+      health.record(this.#clock.now(), message)
+      if (health.isEnded) return
       try {
-        this.#take(one)
-        if (!pulse.isCurrent && (this.#follower.origin?.revision ?? 0) >= current) {
-          pulse.isCurrent = true
+        this.#handleResponse(message)
+        if (!health.isCurrent && (this.#follower.origin?.revision ?? 0) >= current) {
+          health.isCurrent = true
           this.#follower.online(true)
         }
       } catch (error) {
-        pulse.isOver = true
+        health.isEnded = true
         ended.reject(error instanceof StoreError ? error : unreachable(String(error)))
       }
     }
-    const listener = { answer, ended: (error: StoreError) => ended.reject(error) }
+    const listener: WatchListener = { answer: response, ended: (error) => ended.reject(error) }
     const stopProbes = this.#clock.every(limits.probeMs, () => {
-      const trouble = pulse.troubleAt(this.#clock.now())
-      if (trouble === undefined) return handle?.probe()
-      if (trouble === 'late') this.#mustRead = true
-      ended.reject(unreachable(`the watch is ${trouble}`))
+      const problem = health.problemAt(this.#clock.now())
+      if (problem === undefined) return handle?.probe()
+      if (problem === 'late') this.#mustRead = true
+      ended.reject(unreachable(`the watch is ${problem}`))
     })
     const abort = () => ended.resolve()
     this.#stop.signal.addEventListener('abort', abort)
@@ -193,7 +196,7 @@ export class Follow {
   }
 
   /** Delivers a watch response. @throws StoreError if the watch cannot continue */
-  #take({ canceled, compacted, reason, events }: WatchAnswer): void {
+  #handleResponse({ canceled, compacted, reason, events }: WatchResponse): void {
     if (canceled) {
       const code = compacted > 0 ? 'COMPACTED' : 'UNREACHABLE'
       throw new StoreError(code, `etcd ended the watch: ${reason}`)
@@ -224,30 +227,30 @@ export class Follow {
   }
 }
 
-/** Whether a watch is well: silent is one that says nothing, late one that does not catch up. */
-class Pulse {
+/** The health of a watch. A watch is silent if it stops responding, and late if it does not catch up. */
+class WatchHealth {
   readonly #began: number
-  #heard: number
-  #hasAnswered = false
-  /** All is seen that etcd had when the watch began. */
+  #lastResponse: number
+  #hasResponded = false
+  /** The watch has reached the revision that etcd had when it started. */
   isCurrent = false
-  isOver = false
+  isEnded = false
 
   constructor(now: number) {
     this.#began = now
-    this.#heard = now
+    this.#lastResponse = now
   }
 
-  hear(now: number, { created }: WatchAnswer): void {
-    this.#heard = now
-    if (!created) this.#hasAnswered = true
+  record(now: number, { created }: WatchResponse): void {
+    this.#lastResponse = now
+    if (!created) this.#hasResponded = true
   }
 
-  /** A member answers no probe (from 3.4.25 and 3.5.8 on) until the watch has come to the present. */
-  troubleAt(now: number): 'silent' | 'late' | undefined {
-    if (!this.isCurrent || !this.#hasAnswered)
+  /** Since etcd 3.4.25 and 3.5.8, a member ignores progress requests until the watch has caught up. */
+  problemAt(now: number): 'silent' | 'late' | undefined {
+    if (!this.isCurrent || !this.#hasResponded)
       return now - this.#began > limits.catchUpMs ? 'late' : undefined
-    return now - this.#heard > limits.silenceMs + limits.probeMs ? 'silent' : undefined
+    return now - this.#lastResponse > limits.silenceMs + limits.probeMs ? 'silent' : undefined
   }
 }
 

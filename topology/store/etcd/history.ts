@@ -10,21 +10,21 @@ import { StoreError } from '../../error.ts'
 import { Digest } from '../digest.ts'
 import type { EtcdCalls } from './client.ts'
 
-/** Changed by every transaction on what is durable. */
+/** The guard key that every transaction on durable objects writes. */
 export const headKey = '/midonet/head'
-/** Hosts' own keys lie from here up to `writersEnd`; each changes with the host's facts. */
+/** The range of the per-host guard keys, which transactions on ephemeral objects write. */
 const writersStart = '/midonet/writer/'
 const writersEnd = '/midonet/writer0'
 
-/** A revision of one history of one cluster. */
+/** A revision in a specific history of a cluster. */
 export interface Origin {
   readonly cluster: string
   readonly revision: number
-  /** A digest of the guards at that revision; earlier versions wrote none. */
+  /** The digest of the guard keys at that revision. Replicas of earlier versions lack it. */
   readonly guards?: string | undefined
 }
 
-/** The key that guards the facts of a host, whichever agent of it writes. */
+/** Returns the guard key for a host's ephemeral objects. It is the same after an agent restart. */
 export function writerKey(host: string): string {
   return `${writersStart}${host}`
 }
@@ -35,7 +35,7 @@ interface Pair {
   readonly value: string | undefined
 }
 
-/** The guards as of the last revision that was seen. */
+/** The digest of the guard keys at the last applied revision. */
 export class Guards {
   #digest = new Digest()
 
@@ -45,7 +45,7 @@ export class Guards {
     return this.follow(entries)
   }
 
-  /** Takes a revision's changes, and returns the digest after it. */
+  /** Applies the changes of a revision, and returns the new digest. */
   follow(changes: readonly Pair[]): string {
     for (const { key, value } of changes)
       if (key === headKey || key.startsWith(writersStart)) this.#digest.set(key, value)
@@ -56,7 +56,7 @@ export class Guards {
    * Returns whether etcd's history still contains `origin`, and resumes from it if so. A compacted revision
    * cannot be verified.
    */
-  async isOf(client: Pick<EtcdCalls, 'range'>, origin: Origin): Promise<boolean> {
+  async canResume(client: Pick<EtcdCalls, 'range'>, origin: Origin): Promise<boolean> {
     if (origin.guards === undefined) return false
     const { revision } = origin
     try {

@@ -26,38 +26,38 @@ const limits = {
   /** Operations and bytes per transaction. etcd accepts 1.5 MiB by default. */
   batch: 1_000,
   batchBytes: 1_000_000,
-  /** Keys of a page. */
+  /** The number of keys per range request. */
   page: 1_000,
-  /** How often a call that fails is sent again. */
+  /** The number of attempts per transaction. */
   tries: 5,
 } as const
 
 type Put = Extract<Operation, { readonly put: string }>
 
 /**
- * Returns how many objects there are.
- * @throws StoreError NOT_EMPTY, FORMAT, TOO_LARGE for an object that etcd does not take, CONFLICT
- * when another import runs or an agent wrote meanwhile, NO_SPACE, UNREACHABLE; TopologyError for what
- * breaks a rule. Until etcd is written, nothing is.
+ * Imports an exported topology, and returns the number of objects.
+ * @throws StoreError NOT_EMPTY, FORMAT, NO_SPACE, UNREACHABLE, TOO_LARGE for an oversized object, or CONFLICT
+ * if another import or an agent has written in the meantime; TopologyError, before anything is written, if
+ * the topology is invalid
  */
 export async function importToEtcd(client: EtcdCalls, text: string): Promise<number> {
   const puts = await operationsOf(text)
   const batches = batchesOf(puts)
-  await offerLargest(client, batches)
+  await checkLargest(client, batches)
   const guard = await begin(client)
   try {
     for (const batch of batches) await commit(client, guard, batch)
   } catch (error) {
     if (!(error instanceof StoreError) || error.code !== 'UNREACHABLE')
-      await takeBack(client, guard, puts).catch(() => {})
+      await rollBack(client, guard, puts).catch(() => {})
     throw error
   }
-  await commit(client, guard, lastOf())
+  await commit(client, guard, finalOperations())
   return puts.length
 }
 
-/** Takes the mark away, and shows agents that something has come. */
-function lastOf(): readonly Operation[] {
+/** Returns the operations that end an import: they remove the marker and notify agents through the head key. */
+function finalOperations(): readonly Operation[] {
   return [{ delete: importKey }, { put: headKey, value: randomUUID() }]
 }
 
@@ -82,8 +82,8 @@ function sizeOf({ put, value }: Put): number {
   return put.length + Buffer.byteLength(value)
 }
 
-/** Lets etcd say whether it takes the largest batch, by a transaction that is never done. */
-async function offerLargest(client: EtcdCalls, batches: readonly (readonly Put[])[]) {
+/** Checks with a dry run that etcd accepts the largest batch. */
+async function checkLargest(client: EtcdCalls, batches: readonly (readonly Put[])[]) {
   const sizes = batches.map((batch) => batch.reduce((sum, put) => sum + sizeOf(put), 0))
   const largest = batches[sizes.indexOf(Math.max(...sizes))] ?? []
   try {
@@ -98,8 +98,8 @@ async function offerLargest(client: EtcdCalls, batches: readonly (readonly Put[]
   }
 }
 
-/** Leaves etcd as it was, so that agents do not wait for an import that cannot be. */
-async function takeBack(client: EtcdCalls, guard: readonly Comparison[], puts: readonly Put[]) {
+/** Rolls back a failed import, so that agents do not wait for it. */
+async function rollBack(client: EtcdCalls, guard: readonly Comparison[], puts: readonly Put[]) {
   for (let at = 0; at < puts.length; at += limits.batch) {
     const batch = puts.slice(at, at + limits.batch)
     await commit(
@@ -108,10 +108,10 @@ async function takeBack(client: EtcdCalls, guard: readonly Comparison[], puts: r
       batch.map(({ put }) => ({ delete: put })),
     )
   }
-  await commit(client, guard, lastOf())
+  await commit(client, guard, finalOperations())
 }
 
-/** What the text puts. All rules are checked on it before anything is written. */
+/** Validates an export in memory, and returns the writes for its objects. */
 async function operationsOf(text: string): Promise<readonly Put[]> {
   const store = await openMemoryStore()
   try {
@@ -126,22 +126,22 @@ async function operationsOf(text: string): Promise<readonly Put[]> {
   }
 }
 
-/** Sets the mark, and removes what an import before left. Returns what keeps others out. */
+/** Sets the marker and removes leftovers of an earlier import. Returns the comparisons that guard each batch. */
 async function begin(client: EtcdCalls): Promise<readonly Comparison[]> {
   const [head] = (await client.range({ key: headKey })).entries
-  const [mark] = (await client.range({ key: importKey })).entries
-  const standing = await durableKeys(client)
-  if (mark === undefined && standing.length > 0)
+  const [marker] = (await client.range({ key: importKey })).entries
+  const existing = await durableKeys(client)
+  if (marker === undefined && existing.length > 0)
     throw new StoreError(
       'NOT_EMPTY',
-      `the target already has objects (${standing[0]}); import into an empty store`,
+      `the target already has objects (${existing[0]}); import into an empty store`,
     )
   const { succeeded, revision } = await client.txn(
     [
       { key: headKey, modifiedBy: head?.modRevision ?? 0 },
-      { key: importKey, modifiedBy: mark?.modRevision ?? 0 },
+      { key: importKey, modifiedBy: marker?.modRevision ?? 0 },
     ],
-    // The head as well: no agent's transaction that began before may come between.
+    // Writing the head key makes agents' pending transactions fail.
     [importMark(), { put: headKey, value: randomUUID() }],
   )
   if (!succeeded) throw takenOver()
@@ -149,16 +149,16 @@ async function begin(client: EtcdCalls): Promise<readonly Comparison[]> {
     { key: importKey, modifiedBy: revision },
     { key: importKey, exists: true },
   ]
-  for (let at = 0; at < standing.length; at += limits.batch)
+  for (let at = 0; at < existing.length; at += limits.batch)
     await commit(
       client,
       guard,
-      standing.slice(at, at + limits.batch).map((key) => ({ delete: key })),
+      existing.slice(at, at + limits.batch).map((key) => ({ delete: key })),
     )
   return guard
 }
 
-/** A call whose outcome is not known is sent again: it does the same, or finds itself done. */
+/** Commits a batch. Batches are idempotent, so a request with an unknown outcome is sent again. */
 async function commit(
   client: EtcdCalls,
   guard: readonly Comparison[],
@@ -169,7 +169,7 @@ async function commit(
     try {
       if ((await client.txn(guard, operations)).succeeded) return
       const { entries } = await client.range({ key: importKey })
-      // Sent again, the last finds the mark gone.
+      // If the last batch is retried, a missing marker means that the earlier attempt succeeded.
       if (isLast && tries > 1 && entries.length === 0) return
       throw takenOver()
     } catch (error) {
@@ -179,7 +179,7 @@ async function commit(
   }
 }
 
-/** Keys of objects that are no facts of hosts. */
+/** Returns the keys of all durable objects. */
 async function durableKeys(client: EtcdCalls): Promise<readonly string[]> {
   const found: string[] = []
   const end = `${objectPrefix.slice(0, -1)}0`

@@ -7,9 +7,10 @@ import type { EtcdCalls } from './client.ts'
 
 const log = debug('midonet:etcd')
 
-/** Facts of a host that is gone stay this long. */
+/** The time after which the ephemeral objects of a failed host expire. */
 const defaultLeaseMs = 10_000
 
+/** The lease to which a host's ephemeral objects are attached. */
 export class Lease {
   /** The id depends only on the host, so a restarted agent keeps the lease. */
   readonly id: bigint
@@ -22,11 +23,11 @@ export class Lease {
     this.#seconds = leaseMs / 1000
     this.#client = client
     this.id = createHash('sha256').update(host).digest().readBigUInt64BE() >> 1n
-    this.#timer = setInterval(() => void this.#keep(), leaseMs / 4)
+    this.#timer = setInterval(() => void this.#renew(), leaseMs / 4)
     this.#timer.unref()
   }
 
-  /** Resolves when the lease stands. @throws StoreError */
+  /** Acquires the lease, unless it is already held. @throws StoreError */
   take(): Promise<void> {
     this.#granted ??= this.#client.grantLease(this.id, this.#seconds).catch((error) => {
       this.#granted = undefined
@@ -35,7 +36,7 @@ export class Lease {
     return this.#granted
   }
 
-  /** It turned out to be gone. */
+  /** Marks the lease as expired, so that the next `take` requests it again. */
   lost(): void {
     this.#granted = undefined
   }
@@ -44,10 +45,10 @@ export class Lease {
     clearInterval(this.#timer)
   }
 
-  async #keep(): Promise<void> {
+  async #renew(): Promise<void> {
     if (this.#granted === undefined) return
     try {
-      if ((await this.#client.keepLease(this.id)) > 0) return
+      if ((await this.#client.renewLease(this.id)) > 0) return
       log('the lease was lost; requesting a new lease')
       this.lost()
       await this.take()

@@ -9,34 +9,34 @@ import { type Kind, kinds } from '../../model.ts'
 import { isEphemeral } from '../../schema/host.ts'
 import type { Change, Reader } from '../store.ts'
 
-/** What `midonet repair --confirm` calls it. */
+/** The argument of `midonet repair --confirm`. */
 const source = 'store'
 
 /** Checks a snapshot's deletions. @throws StoreError code `HELD` if they need an operator's confirmation */
 export function checkLoss(
-  held: HeldRemovals,
+  guard: HeldRemovals,
   reader: Reader,
   changes: readonly Change[],
   hasHead: boolean,
 ): void {
-  const durable = kinds.filter(isWanted)
+  const durable = kinds.filter(isGuarded)
   const all = durable.reduce((sum, kind) => sum + reader.list(kind).length, 0)
-  const gone = changes.filter(({ kind, value }) => value === undefined && isWanted(kind)).length
+  const gone = changes.filter(({ kind, value }) => value === undefined && isGuarded(kind)).length
   const removal: Deletion = {
     gone,
     all,
     cause: { code: hasHead ? 'etcd-objects-missing' : 'etcd-empty' },
     doubtful: !hasHead && gone > 0,
   }
-  if (!held.allows(source, removal)) throw new StoreError('HELD', pausedProblem(source, removal))
+  if (!guard.allows(source, removal)) throw new StoreError('HELD', pausedProblem(source, removal))
 }
 
 /** Returns whether the loss of such objects matters. Port shares are created and deleted automatically. */
-function isWanted(kind: Kind): boolean {
+function isGuarded(kind: Kind): boolean {
   return !isEphemeral(kind) && kind !== 'natShare'
 }
 
-/** What etcd has is right again. */
-export function endLoss(held: HeldRemovals): void {
-  held.allows(source, { gone: 0, all: 0, cause: { code: 'etcd-objects-missing' } })
+/** Clears a paused deletion after etcd's content has been accepted. */
+export function endLoss(guard: HeldRemovals): void {
+  guard.allows(source, { gone: 0, all: 0, cause: { code: 'etcd-objects-missing' } })
 }

@@ -4,12 +4,14 @@
  */
 import { lastField, MessageWriter, readFields, toNumber } from './protobuf.ts'
 
+/** A key with its value and the revision of its last change. */
 export interface KeyValue {
   readonly key: string
   readonly value: string
   readonly modRevision: number
 }
 
+/** A read of one key, or of the keys from `key` up to `end`. The default is the current revision. */
 export interface RangeQuery {
   readonly key: string
   readonly end?: string | undefined
@@ -17,29 +19,33 @@ export interface RangeQuery {
   readonly revision?: number
 }
 
-export interface RangeAnswer {
+/** The result of a read. `more` is true if the limit truncated it. */
+export interface RangeResponse {
   readonly cluster: string
   readonly revision: number
   readonly entries: readonly KeyValue[]
   readonly more: boolean
 }
 
-/** What must hold of a key for a transaction to be done. */
+/** A precondition of a transaction: a key is unchanged since revision `modifiedBy`, or it exists. */
 export type Comparison =
   | { readonly key: string; readonly modifiedBy: number }
   | { readonly key: string; readonly exists: true }
 
+/** A write of a transaction. */
 export type Operation =
   | { readonly put: string; readonly value: string; readonly lease?: bigint | undefined }
   | { readonly delete: string }
 
-export interface TxnAnswer {
+/** The result of a transaction. */
+export interface TxnResponse {
   readonly revision: number
   readonly succeeded: boolean
-  /** When it did not succeed: the latest revision of the keys that were compared. */
+  /** After a failed comparison, the latest revision of the compared keys. */
   readonly seen: number
 }
 
+/** A change of one key. */
 export interface WatchEvent {
   readonly key: string
   /** Undefined when the key was deleted. */
@@ -47,7 +53,8 @@ export interface WatchEvent {
   readonly revision: number
 }
 
-export interface WatchAnswer {
+/** A message of a watch stream. `compacted` is nonzero if the start revision is no longer available. */
+export interface WatchResponse {
   readonly created: boolean
   readonly canceled: boolean
   readonly compacted: number
@@ -55,16 +62,17 @@ export interface WatchAnswer {
   readonly events: readonly WatchEvent[]
 }
 
-/** What servers allow as they come: operations or comparisons of a level, and those of the next within. */
+/** etcd's default limit on operations or comparisons (--max-txn-ops). Nested levels count against it. */
 const serverMax = 128
-/** Operations that one level of a transaction holds. */
+/** The maximum number of operations on one level of a transaction. */
 const levelMax = 60
 
-/** Objects that one transaction may write. */
+/** The maximum number of objects that a transaction can write. */
 export const operationsMax = levelMax * (levelMax - 1)
-/** Keys that one transaction may compare; the level within, of operations, is to have room. */
+/** The maximum number of comparisons, which leaves room for a nested level of operations. */
 export const comparisonsMax = serverMax - levelMax
 
+/** Encodes a RangeRequest. */
 export function encodeRange({ key, end, limit, revision }: RangeQuery): Buffer {
   return new MessageWriter()
     .bytes(1, key)
@@ -74,7 +82,8 @@ export function encodeRange({ key, end, limit, revision }: RangeQuery): Buffer {
     .finish()
 }
 
-export function decodeRange(message: Buffer): RangeAnswer {
+/** Decodes a RangeResponse. */
+export function decodeRange(message: Buffer): RangeResponse {
   const entries: KeyValue[] = []
   let more = false
   for (const { number, value, bytes } of readFields(message)) {
@@ -84,7 +93,7 @@ export function decodeRange(message: Buffer): RangeAnswer {
   return { ...decodeHeader(message), entries, more }
 }
 
-/** More operations than fit on one level go into transactions within it. */
+/** Encodes a TxnRequest. Operations that do not fit on one level go into nested transactions. */
 export function encodeTxn(
   compare: readonly Comparison[],
   operations: readonly Operation[],
@@ -107,7 +116,8 @@ function writeTxn(compare: readonly Comparison[], operations: readonly Operation
   return writer
 }
 
-export function decodeTxn(message: Buffer): TxnAnswer {
+/** Decodes a TxnResponse. */
+export function decodeTxn(message: Buffer): TxnResponse {
   const succeeded = toNumber(lastField(message, 2)) !== 0
   let seen = 0
   if (!succeeded)
@@ -119,50 +129,57 @@ export function decodeTxn(message: Buffer): TxnAnswer {
   return { revision: decodeHeader(message).revision, succeeded, seen }
 }
 
+/** Encodes a CompactionRequest. */
 export function encodeCompaction(revision: number): Buffer {
   return new MessageWriter().number(1, revision).number(2, true).finish()
 }
 
+/** Encodes the WatchRequest that creates a watch. */
 export function encodeWatch(key: string, end: string, start: number): Buffer {
   const create = new MessageWriter().bytes(1, key).bytes(2, end).number(3, start)
   return new MessageWriter().message(1, create.finish()).finish()
 }
 
-/** Asks the watch for a sign of life. */
+/** Encodes the WatchRequest for a progress notification. */
 export function encodeProgress(): Buffer {
   return new MessageWriter().message(3, '').finish()
 }
 
-export function decodeWatch(message: Buffer): WatchAnswer {
-  const answer = { created: false, canceled: false, compacted: 0, reason: '' }
+/** Decodes a WatchResponse. */
+export function decodeWatch(message: Buffer): WatchResponse {
+  const response = { created: false, canceled: false, compacted: 0, reason: '' }
   const events: WatchEvent[] = []
   for (const field of readFields(message)) {
-    if (field.number === 3) answer.created = field.value !== 0n
-    if (field.number === 4) answer.canceled = field.value !== 0n
-    if (field.number === 5) answer.compacted = toNumber(field)
-    if (field.number === 6) answer.reason = field.bytes.toString()
+    if (field.number === 3) response.created = field.value !== 0n
+    if (field.number === 4) response.canceled = field.value !== 0n
+    if (field.number === 5) response.compacted = toNumber(field)
+    if (field.number === 6) response.reason = field.bytes.toString()
     if (field.number === 11) events.push(decodeEvent(field.bytes))
   }
-  return { ...answer, events }
+  return { ...response, events }
 }
 
+/** Encodes a LeaseGrantRequest. */
 export function encodeGrant(seconds: number, id: bigint): Buffer {
   return new MessageWriter().number(1, seconds).number(2, id).finish()
 }
 
+/** Encodes a LeaseKeepAliveRequest. */
 export function encodeKeepAlive(id: bigint): Buffer {
   return new MessageWriter().number(1, id).finish()
 }
 
-/** Seconds that the lease still lives; 0 when it is gone. */
+/** Returns the lease's remaining seconds from a LeaseKeepAliveResponse, or 0 if it has expired. */
 export function decodeKeepAlive(message: Buffer): number {
   return toNumber(lastField(message, 3))
 }
 
+/** Encodes an AuthenticateRequest. */
 export function encodeAuthenticate(name: string, password: string): Buffer {
   return new MessageWriter().bytes(1, name).bytes(2, password).finish()
 }
 
+/** Returns the token from an AuthenticateResponse. */
 export function decodeAuthenticate(message: Buffer): string {
   return lastField(message, 2)?.bytes.toString() ?? ''
 }

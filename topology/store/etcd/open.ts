@@ -7,9 +7,9 @@ import { Lease } from './lease.ts'
 import { openReplicaFile } from './replica.ts'
 import { EtcdStore } from './store.ts'
 
-/** What an etcd store needs besides its URL. */
+/** The settings of an etcd store besides its URL. */
 export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
-  /** Whose lease ephemeral facts are tied to; without it, this process's own. */
+  /** The host whose lease holds ephemeral objects. The default is a random id for this process. */
   readonly host?: string | undefined
   /** The replica's directory. Without a replica, the store cannot start while etcd is unreachable. */
   readonly replicaDir?: string | undefined
@@ -19,10 +19,10 @@ export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
   readonly leaseMs?: number | undefined
 }
 
-/** How long opening waits for etcd: with a replica at hand, and without. */
+/** How long opening waits for etcd, with and without a replica. */
 const limits = { withReplicaMs: 2_500, withoutMs: 10_000 } as const
 
-/** @throws StoreError: UNREACHABLE without etcd and replica, UNSUPPORTED for a URL that is none */
+/** Opens the store. @throws StoreError UNREACHABLE without etcd and replica, UNSUPPORTED for an invalid URL */
 export async function openEtcdStore(url: string, options: EtcdOptions = {}): Promise<EtcdStore> {
   const client = new EtcdClient({ ...options, endpoints: endpointsOf(url) })
   const { file, snapshot, origin } = await openReplicaFile(options.replicaDir)
@@ -31,8 +31,14 @@ export async function openEtcdStore(url: string, options: EtcdOptions = {}): Pro
   const { objects, revision } = snapshot
   const { held } = options
   const store = new EtcdStore({
-    ...{ client, lease, host, held, replica: file },
-    ...{ objects, revision, origin },
+    client,
+    lease,
+    host,
+    held,
+    replica: file,
+    objects,
+    revision,
+    origin,
   })
   const waitMs = origin === undefined ? limits.withoutMs : limits.withReplicaMs
   if ((await store.reached(waitMs)) || origin !== undefined) return store
@@ -41,7 +47,7 @@ export async function openEtcdStore(url: string, options: EtcdOptions = {}): Pro
   throw failure
 }
 
-/** The endpoints that a URL names. @throws StoreError code `UNSUPPORTED` */
+/** Returns the endpoints in a URL. @throws StoreError code `UNSUPPORTED` */
 export function endpointsOf(url: string): readonly string[] {
   const endpoints = url.slice('etcd://'.length).split(',')
   const isEndpoint = (one: string) => /^(\[[0-9a-fA-F:]+\]|[0-9A-Za-z.-]+):\d{1,5}$/.test(one)

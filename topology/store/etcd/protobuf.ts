@@ -1,19 +1,19 @@
-/** Protocol Buffers on the wire, as far as etcd's API needs it: varints, bytes, messages. */
+/** The subset of the Protocol Buffers wire format that etcd's API needs: varints, bytes and messages. */
 import assert from 'node:assert/strict'
 import { StoreError } from '../../error.ts'
 
-/** A varint, or what follows a length. */
+/** A varint, or the content of a length-delimited field. */
 type Part = number | string | Uint8Array | MessageWriter
 
 /**
- * Writes the fields of one message. Zero and empty values are left out, as the format has it. Nothing
- * is copied before `finish`: an object lies five messages deep in a transaction.
+ * Writes the fields of one message, and omits zero and empty values. Nothing is copied before `finish`,
+ * because an object can be five messages deep in a transaction.
  */
 export class MessageWriter {
   readonly #parts: Part[] = []
   #size = 0
 
-  /** A number up to 2^53, or a 64-bit one as bigint. */
+  /** Writes a varint. Values above 2^53 must be bigints. */
   number(field: number, value: number | bigint | boolean | undefined): this {
     if (!value) return this
     const bytes = wideVarint(BigInt.asUintN(64, BigInt(value)))
@@ -27,8 +27,8 @@ export class MessageWriter {
   }
 
   /**
-   * As `bytes`, but written also when it is empty: that a message is there says something. A writer
-   * must have all its fields by now.
+   * Like `bytes`, but also writes an empty value, because the presence of a message is significant. A nested
+   * writer must be complete.
    */
   message(field: number, value: string | Uint8Array | MessageWriter): this {
     const tag = (field << 3) | 2
@@ -44,7 +44,7 @@ export class MessageWriter {
     return message
   }
 
-  /** Returns where it ends. */
+  /** Returns the end offset. */
   #write(message: Buffer, start: number): number {
     let at = start
     for (const part of this.#parts)
@@ -59,7 +59,7 @@ export class MessageWriter {
   }
 }
 
-/** One field as it stands in a message. */
+/** A decoded field: a varint in `value`, or length-delimited content in `bytes`. */
 export interface Field {
   readonly number: number
   readonly value: bigint
@@ -68,10 +68,10 @@ export interface Field {
 
 const none = Buffer.alloc(0)
 
-/** The fields of a message, in order. @throws StoreError code `PROTOCOL` when it is cut or odd */
+/** Yields the fields of a message. @throws StoreError code `PROTOCOL` if it is truncated or malformed */
 export function* readFields(message: Buffer): Generator<Field> {
   let at = 0
-  /** Beyond 49 bits in whole numbers: tags, lengths and most values are far from that. */
+  /** Reads a varint. Only values beyond 49 bits, which are rare, need a bigint. */
   const next = (): number | bigint => {
     let value = 0
     for (let factor = 1; factor < 2 ** 49; factor *= 0x80) {
@@ -102,24 +102,24 @@ export function* readFields(message: Buffer): Generator<Field> {
   }
 }
 
-/** A field that may be there once; the last one counts. */
+/** Returns a singular field. If it is repeated, the last occurrence wins. */
 export function lastField(message: Buffer, number: number): Field | undefined {
   let found: Field | undefined
   for (const field of readFields(message)) if (field.number === number) found = field
   return found
 }
 
-/** Signed 64 bits as a number; revisions stay far below 2^53. */
+/** Converts an int64 to a number. Revisions stay far below 2^53. */
 export function toNumber(field: Field | undefined): number {
   return field === undefined ? 0 : Number(BigInt.asIntN(64, field.value))
 }
 
-/** Of a tag or a length, which have 32 bits at most. */
+/** Returns the encoded size of a tag or length, which has at most 32 bits. */
 function varintSize(value: number): number {
   return Math.ceil((32 - Math.clz32(value | 1)) / 7)
 }
 
-/** Returns where it ends. */
+/** Returns the end offset. */
 function writeVarint(message: Buffer, start: number, value: number): number {
   let at = start
   let rest = value

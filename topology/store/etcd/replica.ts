@@ -22,35 +22,37 @@ import type { Origin } from './history.ts'
 
 const log = debug('midonet:etcd')
 
+/** Timing and bounds of the replica's writes. */
 export const limits = {
-  /** What comes in this time goes to the disk in one write, out of the way of who waits for a change. */
-  gatherMs: 50,
-  /** Changes that may wait for the disk; beyond it they are dropped, and all is written later. */
+  /** Changes are batched for this long, which keeps disk writes off the commit path. */
+  batchMs: 50,
+  /** The maximum number of queued changes. Beyond it, they are dropped and the replica is rewritten later. */
   waiting: 1_000_000,
-  /** Between attempts to write all, after a failure. */
+  /** The interval between attempts to rewrite the replica after a failure. */
   recoverMs: 2_000,
 } as const
 
-/** Where the objects are: whole revisions of etcd, of which `origin` is the last. */
-interface Place {
+/** The store's revision and the corresponding position in etcd's history. */
+interface Position {
   readonly revision: Revision
   readonly origin: Origin | undefined
 }
 
+/** Writes the store's changes to the replica in the background. */
 export class ReplicaFile {
   readonly #level: LevelReplica | undefined
-  /** The store's own, which are ahead of the disk by what waits. */
+  /** The store's objects, which include the queued changes. */
   readonly #objects: Objects
-  #last: Place | undefined
-  /** What is not yet handed to the disk. */
+  #last: Position | undefined
+  /** The changes that have not been written yet. */
   #waiting: Written[] = []
   #isDue = false
-  /** The disk has failed: it is to get all, whatever has changed. */
+  /** A write has failed, so the replica needs a full rewrite. */
   #isBehind = false
   #writing: Promise<void> | undefined
   #timer: NodeJS.Timeout | undefined
   #isClosed = false
-  /** Why nothing is kept on disk; undefined while it is. */
+  /** The reason why the replica cannot be written, if any. */
   problem: Problem | undefined
 
   constructor(level?: LevelReplica, objects = new Objects()) {
@@ -65,7 +67,7 @@ export class ReplicaFile {
     this.#isDue = true
     if (!this.#isBehind) for (const change of changes) this.#waiting.push(change)
     if (this.#waiting.length > limits.waiting) this.fail('the disk is too slow')
-    this.#gather()
+    this.#scheduleFlush()
   }
 
   /** Reports a write failure, and schedules a full rewrite for when the disk recovers. */
@@ -76,7 +78,7 @@ export class ReplicaFile {
     this.#isBehind = true
     this.#isDue = true
     this.#waiting = []
-    this.#gather()
+    this.#scheduleFlush()
   }
 
   async close(): Promise<void> {
@@ -86,13 +88,13 @@ export class ReplicaFile {
     await this.#level?.close().catch((error) => log('closing the replica: %O', error))
   }
 
-  #gather(): void {
+  #scheduleFlush(): void {
     if (this.#isClosed || this.#writing !== undefined || this.#timer !== undefined) return
-    const ms = this.#isBehind ? limits.recoverMs : limits.gatherMs
+    const ms = this.#isBehind ? limits.recoverMs : limits.batchMs
     this.#timer = setTimeout(() => {
       this.#writing = this.#flush().then(() => {
         this.#writing = undefined
-        if (this.#isDue) this.#gather()
+        if (this.#isDue) this.#scheduleFlush()
       })
     }, ms)
   }
@@ -104,7 +106,7 @@ export class ReplicaFile {
     if (!this.#isDue || level === undefined || last === undefined) return
     this.#isDue = false
     try {
-      if (this.#isBehind) await level.mend(() => this.#all(last))
+      if (this.#isBehind) await level.rewrite(() => this.#fullState(last))
       else await level.write(last.revision, this.#take(), JSON.stringify(last.origin))
       if (this.problem !== undefined && !this.#isBehind) {
         this.problem = undefined
@@ -121,8 +123,8 @@ export class ReplicaFile {
     return changes
   }
 
-  /** All there is now; what changes from here on is written after it. */
-  #all(failed: Place): State {
+  /** Returns the current state for a full rewrite. Later changes are queued behind it. */
+  #fullState(failed: Position): State {
     const { revision, origin } = this.#last ?? failed
     this.#isBehind = false
     this.#isDue = false
@@ -131,23 +133,23 @@ export class ReplicaFile {
   }
 }
 
-/** What was found on disk. */
-export interface Found {
+/** An opened replica and its content. */
+export interface OpenedReplica {
   readonly file: ReplicaFile
   readonly snapshot: Snapshot
   readonly origin: Origin | undefined
 }
 
-/** Why a disk takes nothing, in the words of LevelDB and the system: the replica may be well. */
+/** Error texts of LevelDB and the system that indicate an unwritable disk rather than a damaged replica. */
 const unwritable = /no space|quota|read-only|permission denied|ENOSPC|EDQUOT|EROFS|EACCES/i
 
-/** Opens the replica in `dir`, or begins an empty one when it is damaged. */
-export async function openReplicaFile(dir: string | undefined): Promise<Found> {
-  if (dir === undefined) return found(undefined)
+/** Opens the replica in `dir`. A damaged replica is renamed and replaced with an empty one. */
+export async function openReplicaFile(dir: string | undefined): Promise<OpenedReplica> {
+  if (dir === undefined) return opened(undefined)
   try {
     const level = await openLevelReplica(dir)
     const origin = parseOrigin(level.origin)
-    if (origin !== undefined || level.snapshot.objects.count === 0) return found(level, origin)
+    if (origin !== undefined || level.snapshot.objects.count === 0) return opened(level, origin)
     await level.close()
     throw new StoreError('CORRUPT', `${dir} is not a valid etcd replica`)
   } catch (error) {
@@ -160,19 +162,19 @@ export async function openReplicaFile(dir: string | undefined): Promise<Found> {
     )
     await rm(backup, { recursive: true, force: true })
     await rename(dir, backup)
-    return found(await openLevelReplica(dir))
+    return opened(await openLevelReplica(dir))
   }
 }
 
-function found(level: LevelReplica | undefined, origin?: Origin): Found {
+function opened(level: LevelReplica | undefined, origin?: Origin): OpenedReplica {
   const snapshot = level?.snapshot ?? { revision: 0, objects: new Objects() }
   return { file: new ReplicaFile(level, snapshot.objects), snapshot, origin }
 }
 
-function unopened(dir: string, reason: string): Found {
-  const one = found(unopenedReplica(dir))
-  one.file.fail(reason)
-  return one
+function unopened(dir: string, reason: string): OpenedReplica {
+  const replica = opened(unopenedReplica(dir))
+  replica.file.fail(reason)
+  return replica
 }
 
 function parseOrigin(text = ''): Origin | undefined {

@@ -25,8 +25,8 @@ import type { EtcdCalls } from './client.ts'
 import { type Clock, realClock } from './clock.ts'
 import { decodeObject, differences } from './decode.ts'
 import { unreachable } from './error.ts'
-import { LostFacts } from './facts.ts'
-import { Follow, type Follower } from './follow.ts'
+import { EphemeralRestorer } from './facts.ts'
+import { type Follower, ReplicationLoop } from './follow.ts'
 import { headKey, type Origin } from './history.ts'
 import type { Lease } from './lease.ts'
 import { checkLoss, endLoss } from './loss.ts'
@@ -36,13 +36,13 @@ import { EtcdTransactions } from './transact.ts'
 
 const log = debug('midonet:etcd')
 
-/** How long a transaction waits for etcd that was there a moment ago. */
+/** How long after a disconnection transactions still wait for etcd to return. */
 const graceMs = 2_000
 
-/** Codes of errors that waiting does not mend. */
-const refusals: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENTICATED'])
+/** The codes of authentication errors, which waiting does not resolve. */
+const authErrors: ReadonlySet<string> = new Set(['PERMISSION_DENIED', 'UNAUTHENTICATED'])
 
-/** What an etcd store is made of. */
+/** The dependencies and initial state of an etcd store. */
 export interface EtcdParts {
   readonly client: EtcdCalls
   readonly replica: ReplicaFile
@@ -56,6 +56,7 @@ export interface EtcdParts {
   readonly held?: HeldRemovals | undefined
 }
 
+/** A store that is replicated from etcd and commits to etcd. */
 export class EtcdStore implements Store {
   readonly #parts: EtcdParts
   readonly #clock: Clock
@@ -63,10 +64,10 @@ export class EtcdStore implements Store {
   readonly #watchers = new Watchers()
   readonly #queue: TransactionQueue
   readonly #waits = new Set<() => void>()
-  readonly #follow: Follow
-  readonly #facts: LostFacts
+  readonly #replication: ReplicationLoop
+  readonly #restorer: EphemeralRestorer
   readonly #transactions: EtcdTransactions
-  readonly #held: HeldRemovals
+  readonly #guard: HeldRemovals
   #origin: Origin | undefined
   #revision: Revision
   #online = false
@@ -81,8 +82,8 @@ export class EtcdStore implements Store {
     this.#objects = parts.objects
     this.#revision = parts.revision
     this.#origin = parts.origin
-    this.#held = parts.held ?? new HeldRemovals(() => this.#clock.now())
-    this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#ground())
+    this.#guard = parts.held ?? new HeldRemovals(() => this.#clock.now())
+    this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#localState())
     const store = this
     this.#queue = new TransactionQueue({
       get revision() {
@@ -90,21 +91,21 @@ export class EtcdStore implements Store {
       },
       commit: (jobs) => this.#transactions.run(jobs),
     })
-    this.#facts = new LostFacts(this, { ...parts, clock: this.#clock })
-    this.#follow = new Follow(parts.client, this.#follower(), this.#clock)
+    this.#restorer = new EphemeralRestorer(this, { ...parts, clock: this.#clock })
+    this.#replication = new ReplicationLoop(parts.client, this.#follower(), this.#clock)
   }
 
   get revision(): Revision {
     return this.#revision
   }
 
-  /** Why etcd cannot be used, or what is wrong with the replica; undefined when all is well. */
+  /** The current problem with etcd or the replica, if any. */
   get problem(): Problem | undefined {
     if (!this.#online) return this.#why.problem
     return this.#transactions.problem ?? this.#parts.replica.problem
   }
 
-  /** The revision of etcd that the objects are those of. */
+  /** The etcd revision that the objects reflect. */
   get etcdRevision(): number {
     return this.#origin?.revision ?? 0
   }
@@ -129,13 +130,13 @@ export class EtcdStore implements Store {
 
   close(): Promise<void> {
     this.#closed ??= (async () => {
-      this.#facts.close()
+      this.#restorer.close()
       await this.#queue.close()
       this.#transactions.close()
       this.#watchers.clear()
       this.#parts.lease.close()
-      const followed = this.#follow.close()
-      // Ends the calls that it waits for.
+      const followed = this.#replication.close()
+      // Closing the client cancels the calls that the replication loop is waiting for.
       this.#parts.client.close()
       await followed
       await this.#parts.replica.close()
@@ -143,19 +144,19 @@ export class EtcdStore implements Store {
     return this.#closed
   }
 
-  /** Resolves when etcd is followed, refuses the user, or after `ms`; with whether it is followed. */
+  /** Waits until the store is online, authentication fails, or `ms` have passed. Returns whether it is online. */
   async reached(ms: number): Promise<boolean> {
-    const isRefused = () => refusals.has(this.#why.code)
-    await this.#until(() => this.#online || isRefused(), this.#clock.now() + ms)
+    const isRejected = () => authErrors.has(this.#why.code)
+    await this.#until(() => this.#online || isRejected(), this.#clock.now() + ms)
     return this.#online
   }
 
-  /** Why etcd could not be reached. */
+  /** The reason why the store was last offline. */
   get failure(): StoreError {
     return this.#why
   }
 
-  #ground() {
+  #localState() {
     const store = this
     return {
       objects: this.#objects,
@@ -166,8 +167,8 @@ export class EtcdStore implements Store {
         return store.failure
       },
       waitOnline: () => this.#waitOnline(),
-      until: (holds: () => boolean, deadline: number) => this.#until(holds, deadline),
-      forget: (names: readonly string[]) => this.#facts.forget(names),
+      until: (condition: () => boolean, deadline: number) => this.#until(condition, deadline),
+      cancelRestore: (names: readonly string[]) => this.#restorer.cancel(names),
     }
   }
 
@@ -187,37 +188,37 @@ export class EtcdStore implements Store {
     if (this.#online && !isOnline) this.#offlineSince = this.#clock.now()
     if (this.#online !== isOnline) log(isOnline ? 'watching etcd' : 'etcd is unreachable')
     this.#online = isOnline
-    if (isOnline) endLoss(this.#held)
+    if (isOnline) endLoss(this.#guard)
     if (why !== undefined) this.#why = why
     this.#wake()
   }
 
-  /** @throws StoreError code `HELD` when that would take away what users surely want */
+  /** Applies a snapshot. @throws StoreError code `HELD` if it would delete too many objects */
   #replace(entries: readonly KeyValue[], origin: Origin): void {
     const changes = differences(this.#objects, entries)
     const hasHead = entries.some(({ key }) => key === headKey)
-    checkLoss(this.#held, this.#objects, changes, hasHead)
+    checkLoss(this.#guard, this.#objects, changes, hasHead)
     log('read revision %d: %d keys, %d changes', origin.revision, entries.length, changes.length)
     this.#origin = origin
-    const commit = this.#transactions.underWay
+    const commit = this.#transactions.inProgress
     if (commit !== undefined && entries.some(({ value }) => value === commit.id))
-      commit.landed = true
+      commit.isApplied = true
     this.#publish(changes)
     this.#parts.replica.write(this.#revision, changes, this.#origin)
     this.#wake()
-    this.#facts.hear(changes)
-    if (commit?.landed) this.#facts.forget(withdrawnBy(commit.group))
+    this.#restorer.handleChanges(changes)
+    if (commit?.isApplied) this.#restorer.cancel(deletedBy(commit.group))
   }
 
   #apply(events: readonly WatchEvent[], origin: Origin): void {
     this.#origin = origin
-    const commit = this.#transactions.underWay
+    const commit = this.#transactions.inProgress
     let changes: readonly Change[]
     if (commit !== undefined && events.some(({ value }) => value === commit.id)) {
-      commit.landed = true
+      commit.isApplied = true
       changes = commit.written
-      // They may have gone with the lease before.
-      this.#facts.forget(withdrawnBy(commit.group))
+      // The deleted objects may have expired with the lease, and must not be restored.
+      this.#restorer.cancel(deletedBy(commit.group))
       for (const one of commit.group.staged) {
         this.#publish(one.changes)
         if (one.failure === undefined) one.job.resolve()
@@ -225,7 +226,7 @@ export class EtcdStore implements Store {
     } else {
       changes = events.flatMap((event) => decodeObject(this.#objects, event.key, event.value))
       this.#publish(changes)
-      this.#facts.hear(changes)
+      this.#restorer.handleChanges(changes)
     }
     this.#parts.replica.write(this.#revision, changes, this.#origin)
     this.#wake()
@@ -244,8 +245,8 @@ export class EtcdStore implements Store {
     return this.#online
   }
 
-  async #until(holds: () => boolean, deadline: number): Promise<void> {
-    while (!holds()) {
+  async #until(condition: () => boolean, deadline: number): Promise<void> {
+    while (!condition()) {
       const left = deadline - this.#clock.now()
       if (left <= 0) return
       await new Promise<void>((resolve) => {
@@ -265,6 +266,6 @@ export class EtcdStore implements Store {
   }
 }
 
-function withdrawnBy({ changes }: Group): readonly string[] {
+function deletedBy({ changes }: Group): readonly string[] {
   return changes.filter(({ value }) => value === undefined).map(nameOf)
 }

@@ -26,11 +26,11 @@ const limits = {
   attempts: 200,
   backoffMs: 4,
   backoffMsMax: 200,
-  /** Between looks whether etcd without space takes changes again. */
+  /** The interval between checks whether a full etcd accepts writes again. */
   spaceMs: 5_000,
 } as const
 
-/** Codes of refusals for what other objects are now. */
+/** The codes of rejections that depend on the current state of other objects. */
 const doubtful: ReadonlySet<string> = new Set(['CONFLICT', 'IN_USE', 'PRECONDITION_FAILED'])
 
 /** A commit in progress, which the store expects in the watch. */
@@ -39,19 +39,19 @@ export interface Commit {
   readonly group: Group
   /** The group's changes. */
   readonly written: readonly Written[]
-  landed: boolean
+  isApplied: boolean
 }
 
-/** What the store knows, and how to wait for more. */
-export interface Ground {
+/** The store's local state, and functions that wait for it to advance. */
+export interface LocalState {
   readonly objects: Objects
   readonly etcdRevision: number
-  /** Why etcd cannot be reached. */
+  /** The reason why etcd is unreachable. */
   readonly failure: StoreError
   waitOnline(): Promise<boolean>
-  until(holds: () => boolean, deadline: number): Promise<void>
-  /** Facts that the host withdraws; whether one of them was to be written again. */
-  forget(names: readonly string[]): boolean
+  until(condition: () => boolean, deadline: number): Promise<void>
+  /** Cancels the restoration of ephemeral objects. Returns whether any was pending. */
+  cancelRestore(names: readonly string[]): boolean
 }
 
 interface Parts {
@@ -61,25 +61,26 @@ interface Parts {
   readonly clock: Clock
 }
 
+/** Commits groups of transactions to etcd, one group at a time. */
 export class EtcdTransactions {
   readonly #parts: Parts
-  readonly #ground: Ground
+  readonly #local: LocalState
   readonly #clock: Clock
   #commit: Commit | undefined
-  /** Why etcd takes no changes, and how to stop looking whether it does again. */
+  /** Set while etcd is out of space. `stop` cancels the periodic check. */
   #full: { readonly why: StoreError; readonly stop: () => void } | undefined
 
-  constructor(parts: Parts, ground: Ground) {
+  constructor(parts: Parts, local: LocalState) {
     this.#parts = parts
-    this.#ground = ground
+    this.#local = local
     this.#clock = parts.clock
   }
 
-  get underWay(): Commit | undefined {
+  get inProgress(): Commit | undefined {
     return this.#commit
   }
 
-  /** Why etcd is followed, but takes no changes. */
+  /** The reason why etcd rejects writes although it is reachable. */
   get problem(): Problem | undefined {
     return this.#full?.why.problem
   }
@@ -88,18 +89,18 @@ export class EtcdTransactions {
     this.#full?.stop()
   }
 
-  /** Runs the group until nothing came between, which is bounded. */
+  /** Commits a group, with a bounded number of retries after conflicts. */
   async run(jobs: readonly Job[]): Promise<void> {
     const deadline = this.#clock.now() + limits.outcomeMs
     let isCurrent = false
     for (let attempt = 0; attempt < limits.attempts; attempt++) {
-      const isOnline = await this.#ground.waitOnline()
-      if (!isOnline) return this.#refuse(jobs)
-      const group = stageJobs(this.#ground.objects, jobs)
-      // What is withdrawn while it is to be written again stays away: the group may do both.
-      if (this.#ground.forget(group.staged.flatMap(({ missed }) => [...missed]))) continue
+      const isOnline = await this.#local.waitOnline()
+      if (!isOnline) return this.#settleOffline(jobs)
+      const group = stageJobs(this.#local.objects, jobs)
+      // A group may both restore and delete an object. The deletion must win, so the group runs again.
+      if (this.#local.cancelRestore(group.staged.flatMap(({ missed }) => [...missed]))) continue
       const writes = group.staged.filter(({ changes }) => changes.length > 0).length
-      // What failed or found nothing to do must not have looked at what is old.
+      // A job that fails or changes nothing has no commit to verify it, so it must have read current data.
       if (writes < jobs.length && !isCurrent) {
         isCurrent = await this.#catchUp(deadline)
         continue
@@ -108,7 +109,7 @@ export class EtcdTransactions {
         if (writes === 0 || (await this.#try(group, deadline))) return settle(group)
       } catch (error) {
         if (codeOf(error) !== 'TOO_LARGE') throw error
-        if (jobs.length > 1) return this.#runApart(jobs)
+        if (jobs.length > 1) return this.#runSplit(jobs)
         throw tooLarge(group, error)
       }
       isCurrent = false
@@ -123,8 +124,8 @@ export class EtcdTransactions {
     )
   }
 
-  /** Each half for itself: together they are more than etcd takes at once. */
-  async #runApart(jobs: readonly Job[]): Promise<void> {
+  /** Splits a group that is too large for one request, and commits each half separately. */
+  async #runSplit(jobs: readonly Job[]): Promise<void> {
     const middle = jobs.length >> 1
     for (const half of [jobs.slice(0, middle), jobs.slice(middle)])
       await this.run(half).catch((error) => {
@@ -137,57 +138,57 @@ export class EtcdTransactions {
    * it changes nothing. That copy may be stale, so it justifies neither a rejection nor the claim that an
    * object is already deleted.
    */
-  #refuse(jobs: readonly Job[]): void {
+  #settleOffline(jobs: readonly Job[]): void {
     for (const job of jobs) {
-      const { staged } = stageJobs(this.#ground.objects, [job])
+      const { staged } = stageJobs(this.#local.objects, [job])
       const isDoubtful = staged.some(
         ({ changes, failure, missed }) =>
           changes.length > 0 || missed.size > 0 || doubtful.has(codeOf(failure?.reason)),
       )
-      if (isDoubtful) job.reject(this.#ground.failure)
+      if (isDoubtful) job.reject(this.#local.failure)
       else settle({ staged })
     }
   }
 
-  /** Waits until all that etcd has now is seen. True when there was nothing to wait for or it came. */
+  /** Waits for the watch to deliver the last change of the head key. Returns whether the copy is current. */
   async #catchUp(deadline: number): Promise<boolean> {
-    const before = this.#ground.etcdRevision
+    const before = this.#local.etcdRevision
     const { entries } = await this.#parts.client.range({ key: headKey })
     const last = entries[0]?.modRevision ?? 0
     await this.#seen(last, deadline)
-    return before === this.#ground.etcdRevision || this.#ground.etcdRevision >= last
+    return before === this.#local.etcdRevision || this.#local.etcdRevision >= last
   }
 
-  /** Commits; false when another transaction came between. @throws StoreError */
+  /** Attempts a commit. Returns false after a conflict. @throws StoreError */
   async #try(group: Group, deadline: number): Promise<boolean> {
     const id = randomUUID()
     const { compare, operations, needsLease, written } = planCommit(id, group.changes, {
       writer: writerKey(this.#parts.host),
-      modifiedBy: this.#ground.etcdRevision,
+      modifiedBy: this.#local.etcdRevision,
       lease: this.#parts.lease.id,
     })
-    const commit: Commit = { id, group, written, landed: false }
+    const commit: Commit = { id, group, written, isApplied: false }
     if (needsLease) await this.#parts.lease.take()
     this.#commit = commit
     try {
       while (true) {
-        const answer = await this.#send(compare, operations, deadline)
-        if (answer !== undefined) {
-          await this.#seen(answer.succeeded ? answer.revision : answer.seen, deadline)
-          if (commit.landed || !answer.succeeded) return commit.landed
+        const response = await this.#send(compare, operations, deadline)
+        if (response !== undefined) {
+          await this.#seen(response.succeeded ? response.revision : response.seen, deadline)
+          if (commit.isApplied || !response.succeeded) return commit.isApplied
         }
         if (this.#clock.now() > deadline) throw outcomeUnknown()
         await this.#clock.sleep(limits.backoffMs)
         // The reply was lost. Unless the watch has confirmed the commit, it is sent again, and its
         // comparisons prevent it from being applied twice.
-        if (commit.landed) return true
+        if (commit.isApplied) return true
       }
     } finally {
       this.#commit = undefined
     }
   }
 
-  /** Undefined when it is not known whether it was done. */
+  /** Sends a transaction. Returns undefined if it must be sent again. */
   async #send(compare: readonly Comparison[], operations: readonly Operation[], deadline: number) {
     try {
       return await this.#parts.client.txn(compare, operations)
@@ -195,7 +196,7 @@ export class EtcdTransactions {
       if (!(error instanceof StoreError)) throw error
       if (error.code === 'NO_SPACE') this.#noteFull(error)
       if (error.code === 'NOT_FOUND') {
-        // The lease is gone; the transaction was refused for it, so it can be sent again.
+        // etcd rejected the transaction because the lease has expired, so it is safe to send it again.
         this.#parts.lease.lost()
         await this.#parts.lease.take()
         return undefined
@@ -207,10 +208,10 @@ export class EtcdTransactions {
     }
   }
 
-  /** Says so until etcd would take a change: one is offered that can never be done. */
+  /** Reports that etcd is full until a periodic dry run succeeds. */
   #noteFull(why: StoreError): void {
     this.#full?.stop()
-    log('%s', why.problem)
+    log('%s', why.message)
     const stop = this.#clock.every(limits.spaceMs, async () => {
       try {
         await this.#parts.client.txn([never], [{ put: headKey, value: '' }])
@@ -224,12 +225,12 @@ export class EtcdTransactions {
   }
 
   async #seen(revision: number, deadline: number): Promise<void> {
-    await this.#ground.until(() => this.#ground.etcdRevision >= revision, deadline)
-    if (this.#ground.etcdRevision < revision) throw outcomeUnknown()
+    await this.#local.until(() => this.#local.etcdRevision >= revision, deadline)
+    if (this.#local.etcdRevision < revision) throw outcomeUnknown()
   }
 }
 
-/** Answers those that are not answered with the commit itself. */
+/** Settles the jobs that the watch has not already resolved. */
 function settle({ staged }: { readonly staged: readonly Staged[] }): void {
   for (const { job, failure } of staged) {
     if (failure === undefined) job.resolve()
