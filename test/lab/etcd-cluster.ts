@@ -1,4 +1,4 @@
-/** A real etcd of some members on the loopback, whose members can be killed, paused and restarted. */
+/** A real etcd cluster on loopback, whose members can be killed, paused and restarted. */
 import { type ChildProcess, spawn, spawnSync } from 'node:child_process'
 import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { connect, createServer } from 'node:net'
@@ -8,7 +8,7 @@ import { waitFor } from '../wait.ts'
 import { root, Secrets, user } from './etcd-secure.ts'
 import { canonical } from './fault-call.ts'
 
-/** The tests' etcd did not do what it should. */
+/** A failure of the test cluster. */
 export class ClusterError extends Error {
   override readonly name = 'ClusterError'
   readonly code = 'CLUSTER'
@@ -21,6 +21,7 @@ interface Member {
   process: ChildProcess | undefined
 }
 
+/** A cluster of etcd processes. */
 export class EtcdCluster {
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-etcd-'))
   readonly #members: readonly Member[]
@@ -43,8 +44,8 @@ export class EtcdCluster {
   }
 
   /**
-   * Members that listen at an address of this machine; secure ones need TLS, user and password.
-   * `options` are more words for each member.
+   * Starts members on a local address. A secure cluster requires TLS and a password. `options` are additional
+   * arguments for each member.
    */
   static async start(
     count = 3,
@@ -66,7 +67,7 @@ export class EtcdCluster {
     return cluster
   }
 
-  /** The settings that an agent needs for this cluster. */
+  /** The agent settings for this cluster. */
   get settings(): Readonly<Record<string, string>> {
     return { MIDONET_STORE: this.url, ...this.#secrets?.settings }
   }
@@ -87,7 +88,7 @@ export class EtcdCluster {
     return this.ports.map((port) => `${this.#address}:${port}`).join(',')
   }
 
-  /** Starts a member on the data it left. */
+  /** Starts a member with its existing data. */
   run(at: number): void {
     const member = this.#member(at)
     const client = `${this.#secrets === undefined ? 'http' : 'https'}://${this.#address}:${member.client}`
@@ -118,7 +119,7 @@ export class EtcdCluster {
     this.#member(at).process?.kill(signal)
   }
 
-  /** Which member leads, after an election if one is under way. @throws WaitError */
+  /** Returns the index of the leader, and waits for an election if necessary. @throws WaitError */
   leader(): Promise<number> {
     const read = (): number => {
       const all: unknown = JSON.parse(this.ctl('endpoint', 'status', '-w', 'json'))
@@ -130,7 +131,7 @@ export class EtcdCluster {
     return waitFor('a leader of etcd', read, (member) => member >= 0)
   }
 
-  /** Runs etcdctl and returns what it says. @throws ClusterError */
+  /** Runs etcdctl and returns its output. @throws ClusterError */
   ctl(...words: readonly string[]): string {
     return this.#ctlAt(this.endpoints, words)
   }
@@ -147,7 +148,7 @@ export class EtcdCluster {
     throw new ClusterError(`etcdctl ${words.join(' ')}: ${stderr}`)
   }
 
-  /** All objects that the topology has in etcd, by `kind/id`. @throws ClusterError */
+  /** Returns all topology objects in etcd by `kind/id`. @throws ClusterError */
   objects(): Map<string, string> {
     const { kvs = [] } = JSON.parse(this.ctl('get', '--prefix', '/midonet/v1/', '-w', 'json'))
     const text = (base64: string): string => Buffer.from(base64, 'base64').toString()
@@ -159,7 +160,7 @@ export class EtcdCluster {
     )
   }
 
-  /** Leases and writers' keys beyond one of each host. @throws ClusterError */
+  /** Reports leases and per-host keys in excess of one per host. @throws ClusterError */
   leftovers(hosts: number): readonly string[] {
     const leases = this.ctl('lease', 'list').split('\n').slice(1).filter(Boolean)
     const writers = this.ctl('get', '--prefix', '/midonet/writer/', '--keys-only')
@@ -170,7 +171,7 @@ export class EtcdCluster {
     ]
   }
 
-  /** Waits until all members answer. @throws WaitError */
+  /** Waits until all members respond. @throws WaitError */
   async healthy(): Promise<void> {
     const health = async (): Promise<string> => {
       // etcdctl blocks this process, and waits a second before it tries a closed port again.
@@ -186,7 +187,7 @@ export class EtcdCluster {
     await waitFor('etcd', health, 'healthy', 60_000)
   }
 
-  /** Saves a snapshot, as an operator does. Returns its file. */
+  /** Saves a snapshot with etcdctl, and returns its path. */
   save(): string {
     const file = join(this.#dir, `snapshot-${performance.now()}`)
     this.#ctlAt(`${this.#address}:${this.ports[0]}`, ['snapshot', 'save', file])
@@ -196,7 +197,7 @@ export class EtcdCluster {
   /** Destroys all members and their data, and restores a snapshot as etcd's manual describes. */
   async restore(file: string): Promise<void> {
     for (let at = 0; at < this.size; at++) await this.kill(at)
-    // From 3.6 on only etcdutl restores.
+    // Since etcd 3.6, only etcdutl can restore a snapshot.
     const newer = program('etcdutl')
     const tool = existsSync(newer) ? newer : program('etcdctl')
     for (const member of this.#members) {
@@ -231,7 +232,7 @@ export class EtcdCluster {
     this.#needsPassword = true
   }
 
-  /** Who a member is, for itself and for a snapshot that becomes its data. */
+  /** Returns the arguments that identify a member, for etcd and for a snapshot restore. */
   #words({ name, peer }: Member): readonly string[] {
     const url = (one: number) => `http://${this.#address}:${one}`
     const all = this.#members.map((member) => `${member.name}=${url(member.peer)}`)
@@ -248,7 +249,7 @@ export class EtcdCluster {
   }
 }
 
-/** Of the release whose folder `MIDONET_ETCD_ROOT` names, or of this machine. */
+/** Returns the path of a program in the release at `MIDONET_ETCD_ROOT`, or of the installed program. */
 function program(name: string): string {
   const root = process.env.MIDONET_ETCD_ROOT ?? ''
   return root === '' ? name : `${root}/usr/bin/${name}`

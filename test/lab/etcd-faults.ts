@@ -1,11 +1,12 @@
-/** What befalls a cluster of etcd while stores are at work. */
+/** Faults that tests inject into an etcd cluster under load. */
 
 import { setTimeout as delay } from 'node:timers/promises'
 import { isLong } from '../effort.ts'
 import type { EtcdCluster } from './etcd-cluster.ts'
 
+/** A fault and its recovery. */
 export interface ClusterFault {
-  /** In words that follow `while`. */
+  /** A description that completes a test title after "while". */
   readonly what: string
   befall(cluster: EtcdCluster): Promise<void>
 }
@@ -16,7 +17,7 @@ const stopMs = isLong && process.env.MIDONET_ETCD_ROOT === undefined ? 30_000 : 
 /** Each delay is the length of an outage. */
 export const clusterFaults: readonly ClusterFault[] = [
   {
-    what: 'a member is killed and comes back',
+    what: 'a member is killed and restarted',
     async befall(cluster) {
       await cluster.kill(0)
       await delay(500)
@@ -24,7 +25,7 @@ export const clusterFaults: readonly ClusterFault[] = [
     },
   },
   {
-    what: 'the leader is killed and comes back',
+    what: 'the leader is killed and restarted',
     async befall(cluster) {
       const leader = await cluster.leader()
       await cluster.kill(leader)
@@ -33,7 +34,7 @@ export const clusterFaults: readonly ClusterFault[] = [
     },
   },
   {
-    what: 'the leader is stopped for a while',
+    what: 'the leader is paused',
     async befall(cluster) {
       const leader = await cluster.leader()
       cluster.signal(leader, 'SIGSTOP')
@@ -42,7 +43,7 @@ export const clusterFaults: readonly ClusterFault[] = [
     },
   },
   {
-    what: 'all members are lost and come back with their data',
+    what: 'all members are killed and restarted with their data',
     async befall(cluster) {
       for (let at = 0; at < cluster.size; at++) await cluster.kill(at)
       await delay(500)

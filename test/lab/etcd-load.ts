@@ -2,10 +2,12 @@
 import { EtcdClient } from '../../topology/store/etcd/client.ts'
 import { ClusterError, type EtcdCluster } from './etcd-cluster.ts'
 
-/** Options of etcd for `exhaustQuota` and for `writeRevisions`. */
+/** The etcd options for `exhaustQuota`. */
 export const smallQuota = ['--quota-backend-bytes', '8000000'] as const
+/** The etcd options for `writeRevisions`. */
 export const largeQuota = ['--quota-backend-bytes', '8000000000'] as const
 
+/** The number of keys in each revision of `writeRevisions`. */
 export const keysPerRevision = 60
 
 /** An address group that exceeds etcd's request size. */

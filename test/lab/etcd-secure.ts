@@ -1,24 +1,27 @@
-/** What a test's etcd needs to be reached by TLS alone, both ways, and by user and password. */
+/** Certificates and credentials for a test cluster with mutual TLS and password authentication. */
 import { spawnSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { daysAgo } from './wall-clock.ts'
 
-/** The certificates of a test cannot be made. */
+/** The test certificates cannot be created. */
 export class CertificateError extends Error {
   override readonly name = 'CertificateError'
   readonly code = 'CERTIFICATE'
 }
 
+/** The agents' etcd user. */
 export const user = { name: 'midonet', password: 'correct-horse' } as const
+/** The etcd administrator. */
 export const root = { name: 'root', password: 'battery-staple' } as const
 
+/** The TLS files of a test cluster. */
 export class Secrets {
   readonly ca: string
   readonly cert: string
   readonly key: string
 
-  /** Makes an authority, and one certificate for members at `address` and for their clients. */
+  /** Creates a CA, and one certificate that the members at `address` and their clients share. */
   constructor(dir: string, address: string) {
     const file = (name: string): string => join(dir, name)
     this.ca = file('ca.crt')
@@ -38,20 +41,20 @@ export class Secrets {
     openssl('x509', '-req', '-in', request, ...signer, '-extfile', extensions, '-out', this.cert)
   }
 
-  /** For a member. */
+  /** The arguments for an etcd member. */
   get options(): readonly string[] {
     const own = ['--cert-file', this.cert, '--key-file', this.key]
-    // Tokens that end while the test runs, and passwords that are compared fast.
+    // Tokens expire during the test, and password hashing is cheap.
     const auth = ['--auth-token-ttl', '5', '--bcrypt-cost', '4']
     return [...own, '--client-cert-auth', '--trusted-ca-file', this.ca, ...auth]
   }
 
-  /** For etcdctl. */
+  /** The arguments for etcdctl. */
   get words(): readonly string[] {
     return ['--cacert', this.ca, '--cert', this.cert, '--key', this.key]
   }
 
-  /** For an agent. */
+  /** The settings for an agent. */
   get settings(): Readonly<Record<string, string>> {
     return {
       MIDONET_STORE_CA: this.ca,
@@ -64,7 +67,7 @@ export class Secrets {
 }
 
 function openssl(...words: readonly string[]): void {
-  // From yesterday: a clock that is set back must not come before the certificates.
+  // The certificates are valid from yesterday, in case the clock is set back.
   const env = { ...process.env, ...daysAgo(1) }
   const { status, stderr } = spawnSync('openssl', words, { encoding: 'utf8', env })
   if (status !== 0) throw new CertificateError(`openssl ${words.join(' ')}: ${stderr}`)

@@ -1,6 +1,7 @@
-/** Calls of an agent's sockets that end in bounded time, whatever befalls the agent. */
+/** Requests to an agent's sockets that finish in bounded time, even if the agent fails. */
 import { request } from 'node:http'
 
+/** The outcome of a request. */
 export interface Called {
   /** Undefined if the call's outcome is unknown; `none` if it never started. */
   readonly outcome: 'answered' | 'none' | undefined
@@ -8,13 +9,14 @@ export interface Called {
   readonly text: string
 }
 
+/** The parameters of a request. */
 export interface CallRequest {
   readonly body?: object
   readonly headers?: Readonly<Record<string, string>>
   readonly ms?: number
 }
 
-/** Calls, and says what came of it. Never rejects. */
+/** Sends a request and returns its outcome. It never rejects. */
 export function call(
   socketPath: string,
   method: string,
@@ -41,7 +43,7 @@ export function call(
   })
 }
 
-/** All objects of an agent, by `kind/id`; undefined when it does not answer in time. */
+/** Returns all objects of an agent by `kind/id`, or undefined after a timeout. */
 export function objectsOf(
   socketPath: string,
   ms = 1_000,
@@ -75,7 +77,7 @@ function parse(text: string): Map<string, string> {
   return found
 }
 
-/** The same text for the same value, whatever the order of its fields. */
+/** Serializes a value independently of the order of its fields. */
 export function canonical(value: unknown): string {
   return JSON.stringify(value, (_, part: unknown) =>
     typeof part === 'object' && part !== null && !Array.isArray(part)

@@ -1,8 +1,9 @@
 /**
- * Three hosts under faults, and what must hold once they have settled:
- *
- *   every agent's topology is the store's      every pair of stations talks
- *   no address, no tunnel key twice            no link, namespace, process, lease, flow is left over
+ * Three hosts under faults, and the invariants that must be true after they recover:
+ * - Every agent's topology equals the store's.
+ * - Every pair of endpoints can communicate.
+ * - No address or tunnel key is allocated twice.
+ * - No link, namespace, process, lease or flow has leaked.
  */
 import { spawnSync } from 'node:child_process'
 import { waitFor } from '../wait.ts'
@@ -15,12 +16,13 @@ import type { Stage } from './stage.ts'
 const mtu = 1450
 const convergenceMs = 60_000
 
-/** What is counted before and after: more of it afterwards has leaked. */
+/** The resources that are counted before and after a test to detect leaks. */
 interface Inventory {
   readonly links: readonly (readonly string[])[]
   readonly namespaces: readonly string[]
 }
 
+/** The hosts, with checks for the invariants. */
 export class FaultWorld {
   readonly hosts: Hosts
   readonly mesh: Mesh
@@ -49,8 +51,9 @@ export class FaultWorld {
   }
 
   /**
-   * Waits until all agents have etcd's topology and all stations reach each other. Returns when the
-   * first check that succeeded began, as a value of `performance.now()`. @throws WaitError
+   * Waits until all agents have etcd's topology and all endpoints reach each other. Returns the start time of
+   * the first successful check, as a value of `performance.now()`.
+   * @throws WaitError
    */
   async converge(): Promise<number> {
     let checkedMs = 0
@@ -68,7 +71,7 @@ export class FaultWorld {
     return (await Promise.all(this.stages.map((stage, at) => staleFlows(stage, at)))).flat()
   }
 
-  /** Where an agent's topology is not the store's, and what is there twice. */
+  /** Reports differences between the agents' topologies and the store, and duplicate allocations. */
   async topologies(): Promise<readonly string[]> {
     const [store, ...agents] = await Promise.all([
       this.#stored(),
@@ -93,7 +96,7 @@ export class FaultWorld {
     }
   }
 
-  /** Links, namespaces, processes and leases without a reason. An agent's commands come and go. */
+  /** Reports leaked links, namespaces, processes and leases. An agent's short-lived subprocesses can appear. */
   leaks(): readonly string[] {
     const { links, namespaces } = this.#inventory()
     const more = links.flatMap((names, at) => {
@@ -123,7 +126,7 @@ export class FaultWorld {
     )
     const list = ip('netns', 'list').split('\n')
     const names = list.map((line) => line.split(' ')[0] ?? '')
-    // What else runs on this machine has namespaces of its own.
+    // Namespaces of other programs on this machine are ignored.
     return { links, namespaces: names.filter((name) => /^(hs-|mn)/.test(name)) }
   }
 }
@@ -146,7 +149,7 @@ function differences(
   ]
 }
 
-/** Tunnel keys and addresses of pools that two objects have. */
+/** Reports tunnel keys and pool addresses that two objects share. */
 function twice(store: ReadonlyMap<string, string>): readonly string[] {
   const seen = new Set<string>()
   return [...store].flatMap(([key, text]) => {

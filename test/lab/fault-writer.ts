@@ -1,6 +1,6 @@
 /**
- * Writers at the agents of all hosts, seeded, that note what they did: objects replaced if they are
- * as they were read, addresses taken and given back, ports bound and unbound.
+ * Seeded writers that call the agents of all hosts and record their operations: conditional replacement of
+ * objects, allocation and release of addresses, and binding and unbinding of ports.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { etagOf } from '../../api/etag.ts'
@@ -18,8 +18,8 @@ import { type Random, randomOf } from './random.ts'
 
 const registers = ['r0', 'r1', 'r2'] as const
 const limits = { workersPerHost: 2, pauseMs: 60, bound: 3, held: 3, addresses: 8 } as const
-/** A port whose station talks, which comes and goes. */
-const comesAndGoes = { port: 'f', host: 2 } as const
+/** A port with traffic that is repeatedly unbound and bound. */
+const transientPort = { port: 'f', host: 2 } as const
 /** Within this time, an agent reports a change's outcome or that it is unknown. */
 const outcomeMs = 15_000
 
@@ -36,6 +36,7 @@ interface Worker {
   readonly bound: string[]
 }
 
+/** The concurrent writers and their history. */
 export class Writers {
   readonly registers = new Recorder<{ readonly from: string; readonly to: string }, boolean>()
   readonly leases = new Recorder<'take' | 'release', boolean>()
@@ -49,7 +50,7 @@ export class Writers {
   #next = 0
   /** Whether the transient port may still be deleted by a call with an unknown outcome. */
   #mayGo = false
-  /** Calls that were answered as they should be. */
+  /** The number of calls that got the expected response. */
   done = 0
 
   constructor(hosts: Hosts, seed: number) {
@@ -63,7 +64,7 @@ export class Writers {
     )
   }
 
-  /** Makes what they write to. */
+  /** Creates the objects that the writers use. */
   async prepare(): Promise<void> {
     const subnet = { Pool: `${this.#net}.0/24`, SubPool: '', Options: null, V6: false }
     const body = { AddressSpace: 'midonet-local', ...subnet }
@@ -90,27 +91,27 @@ export class Writers {
     )
   }
 
-  /** Ends when all calls have; the port that comes and goes is there. */
+  /** Waits for all calls to finish, and leaves the transient port bound. */
   async stop(): Promise<void> {
     this.#isRunning = false
     await Promise.all(this.#running)
     this.#running = []
-    const { port, host } = comesAndGoes
+    const { port, host } = transientPort
     const value = { host: this.#hosts.ids[host], interface: `v-${port}` }
     const dir = this.#hosts.stage(0).dir
-    // What was sent before is refused when it comes: the binding is another then.
+    // A delayed earlier request will be rejected, because the binding has changed by then.
     if (this.#mayGo) await call(`${dir}/run/agent.sock`, 'DELETE', `/v1/binding/${port}`)
     this.#mayGo = false
     const bind = async (): Promise<string> => {
       const put = await call(`${dir}/run/agent.sock`, 'PUT', `/v1/binding/${port}`, { body: value })
       if (put.status !== 200 && put.status !== 201) return `${put.status} ${put.text}`
-      // An agent without etcd says so of what is there as far as it knows.
+      // An agent without etcd may report success from a stale copy.
       return this.#hosts.etcd.objects().has(`binding/${port}`) ? 'bound' : 'not in etcd'
     }
     await waitFor(`port ${port} to be bound again`, bind, 'bound')
   }
 
-  /** Histories that no order explains, in words. */
+  /** Describes the histories that are not linearizable. */
   unexplained(): readonly string[] {
     return [...verdicts(comparedRegister, this.registers), ...verdicts(lease, this.leases)]
   }
@@ -126,7 +127,7 @@ export class Writers {
     }
   }
 
-  /** Replaces what the own agent said, which may be old: then it must be refused. */
+  /** Replaces the value that the local agent returned. If that value is stale, the request must be rejected. */
   async #replace({ name, dir }: Worker): Promise<void> {
     const id = this.#random.pick(registers) ?? 'r0'
     const path = `/v1/bridge/${id}`
@@ -163,7 +164,7 @@ export class Writers {
     else if (done === true) held.add(address)
   }
 
-  /** Ports get tunnel keys; their interfaces are none. */
+  /** Binds a port to a nonexistent interface, which allocates a tunnel key. */
   async #bind({ name, host, dir, bound }: Worker): Promise<void> {
     const id = `w${name}-${this.#next++}`
     const oldest = bound.length >= limits.bound ? bound.shift() : undefined
@@ -184,7 +185,7 @@ export class Writers {
   }
 
   async #comeAndGo({ dir }: Worker): Promise<void> {
-    const { port, host } = comesAndGoes
+    const { port, host } = transientPort
     const body = { host: this.#hosts.ids[host], interface: `v-${port}` }
     const path = `/v1/binding/${port}`
     const isGoing = this.#random.below(2) === 0

@@ -1,4 +1,4 @@
-/** Text and JSON as people save it. */
+/** Decoding of text files and parsing of handwritten JSON. */
 import test from 'ava'
 import { damagedLine, decodePieces, decodeText } from '../../text/decode.ts'
 import { parseJson } from '../../text/json.ts'
@@ -8,15 +8,15 @@ const text = 'erste Zeile: Straße\nline 2'
 /** The same text in the encodings that editors write. */
 const encodings: Readonly<Record<string, Buffer>> = {
   'UTF-8': Buffer.from(text),
-  'UTF-8 with a mark': Buffer.from(`\uFEFF${text}`),
-  'UTF-16LE with a mark': Buffer.from(`\uFEFF${text}`, 'utf16le'),
+  'UTF-8 with a BOM': Buffer.from(`\uFEFF${text}`),
+  'UTF-16LE with a BOM': Buffer.from(`\uFEFF${text}`, 'utf16le'),
   'UTF-16LE': Buffer.from(text, 'utf16le'),
-  'UTF-16BE with a mark': Buffer.from(`\uFEFF${text}`, 'utf16le').swap16(),
+  'UTF-16BE with a BOM': Buffer.from(`\uFEFF${text}`, 'utf16le').swap16(),
   'UTF-16BE': Buffer.from(text, 'utf16le').swap16(),
 }
 
 for (const [name, bytes] of Object.entries(encodings))
-  test(`a file in ${name} is read, at once and byte by byte`, async (t) => {
+  test(`a file in ${name} is decoded in one piece and byte by byte`, async (t) => {
     t.is(decodeText(bytes), text)
     const pieces = async function* () {
       for (const byte of bytes) yield Buffer.of(byte)
@@ -31,7 +31,7 @@ test('the line with invalid bytes is reported', (t) => {
   t.is(damagedLine(text), undefined)
 })
 
-test('every start of a text is read without a fault of ours', (t) => {
+test('every truncation of valid JSON causes a text error', (t) => {
   const whole = '{"a": [1, -2.5e3, true, null, "x\\n\\u00e9"], "b": {"c": {}, "d": []}}'
   t.deepEqual(parseJson(whole), JSON.parse(whole))
   for (let end = 0; end < whole.length; end++)
@@ -39,7 +39,7 @@ test('every start of a text is read without a fault of ours', (t) => {
   t.throws(() => parseJson('['.repeat(100_000)), { message: /deeper than 200 levels/ })
 })
 
-test('files of settings may have comments, and commas at the end', (t) => {
+test('settings files may have comments and trailing commas', (t) => {
   const file = `# first
 {
   // where "hosts" meet

@@ -1,4 +1,4 @@
-/** Groups whose members come and go: what is written of it, and who can read it. */
+/** Incremental updates of address groups: their size, and their compatibility with older agents. */
 
 import type { ExecutionContext } from 'ava'
 import test from 'ava'
@@ -29,16 +29,16 @@ function move(draft: Draft, come: readonly string[], gone: readonly string[] = [
   moveAddresses(draft, group, { come, gone })
 }
 
-/** What the group has, for whoever knows how it is written. */
+/** Returns the members with deltas applied. */
 function members(reader: Reader): readonly string[] {
   const group = reader.get('addressGroup', 'web')
   return group === undefined ? [] : wholeGroup(reader, group).addresses.toSorted()
 }
 
-/** What agents of the first version read. */
+/** Returns the members that agents of the first release see. */
 const listed = (reader: Reader) => reader.get('addressGroup', 'web')?.addresses.toSorted() ?? []
 
-test('what joining and leaving write does not grow with the square of the members', async (t) => {
+test('the bytes written per membership change do not grow with the group', async (t) => {
   const world = new ScaleWorld({ hosts: 1, ports: 0, networkPorts: 1, networkHosts: 1 })
   const { store, client } = await world.openWhole(0)
   const count = scaled(3_000)
@@ -57,7 +57,7 @@ test('what joining and leaving write does not grow with the square of the member
   await world.close()
 })
 
-/** A store with a group of `count` members, the last of them beside its list. */
+/** Returns a store with a group of `count` members, the last of which are stored as deltas. */
 async function large(t: ExecutionContext, count = 100): Promise<Store> {
   const store = await openMemoryStore()
   const all = Array.from({ length: count }, (_, at) => addressOf(at))
@@ -72,7 +72,7 @@ async function large(t: ExecutionContext, count = 100): Promise<Store> {
   return store
 }
 
-test('while an agent of an earlier version runs, lists have all members', async (t) => {
+test('lists are complete while an older agent runs', async (t) => {
   const store = await large(t)
   t.teardown(serveEarlierAgents(store, () => 'h1'))
   await store.transact((draft) => {
@@ -90,7 +90,7 @@ test('while an agent of an earlier version runs, lists have all members', async 
   t.false(listed(store).includes('10.9.9.8'), 'upgraded')
   t.true(members(store).includes('10.9.9.8'))
 
-  // Its lease, and what the later version said, outlive the change back.
+  // The lease and the announcement of the later version survive the downgrade.
   await store.transact((draft) =>
     draft.put('hostAlive', { id: 'h2', since: '2026-01-03T00:00:00Z' }),
   )
@@ -101,7 +101,7 @@ test('while an agent of an earlier version runs, lists have all members', async 
   )
 })
 
-test('a group is put whole, and is the same however it is written', async (t) => {
+test('putting a complete group gives the same members in either representation', async (t) => {
   const store = await large(t)
   const before = members(store)
   await store.transact((draft) =>
@@ -127,12 +127,12 @@ test('an exported group has all its members in its list', async (t) => {
   t.deepEqual(listed(other), members(store))
 })
 
-test('the simulator knows who is in a group, however that is written', async (t) => {
+test("the simulator matches a group's members in either representation", async (t) => {
   const store = await large(t)
   const memberships = new Memberships()
   const tags: Tag[] = []
   const snapshot = (['addressGroup', 'groupedAddress'] as const).flatMap((kind) =>
-    // Kind and value come from the same list; the type system cannot see it.
+    // TypeScript cannot relate the value's type to the kind.
     store.list(kind).map((value) => ({ kind, id: value.id, value, before: undefined }) as Change),
   )
   followGroups(memberships, snapshot, tags)

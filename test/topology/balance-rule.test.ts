@@ -1,3 +1,4 @@
+/** Validation of load balancers. */
 import test, { type ExecutionContext } from 'ava'
 import { deleteWhole } from '../../topology/cascade.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -50,7 +51,7 @@ async function refuses(
   t.is(Reflect.get(error ?? {}, 'code'), code)
 }
 
-test('what no packet could reach is refused with what to write instead', async (t) => {
+test('unreachable VIPs and members are rejected with a remedy', async (t) => {
   const other = { ...balancer, id: 'lb2', router: 'r2' }
   await refuses(t, 'INVALID', /vip v: 224\.0\.0\.1 is not a valid host address/, (d) =>
     d.put('vip', { ...vip, address: '224.0.0.1' }),
@@ -62,14 +63,14 @@ test('what no packet could reach is refused with what to write instead', async (
     d.put('loadBalancer', other)
     d.put('vip', { ...vip, loadBalancer: 'lb2' })
   })
-  // A pool that moves must not leave its VIPs behind.
+  // A pool cannot move to another load balancer without its VIPs.
   await refuses(t, 'INVALID', /vip v: pool web belongs to loadBalancer lb2/, (d) => {
     d.put('loadBalancer', other)
     d.put('balancerPool', { ...pool, loadBalancer: 'lb2' })
   })
 })
 
-test('one balancer a router, one VIP a port, a server once in a pool', async (t) => {
+test("a router's load balancer, a VIP's port and a pool's servers are unique", async (t) => {
   await refuses(t, 'CONFLICT', /router r already has a load balancer/, (d) =>
     d.put('loadBalancer', { ...balancer, id: 'lb2' }),
   )
@@ -84,7 +85,7 @@ test('one balancer a router, one VIP a port, a server once in a pool', async (t)
   t.is(store.list('vip').length, 2)
 })
 
-test('a monitor in use stays; a balancer goes with all that is its', async (t) => {
+test('a monitor in use cannot be deleted, and deleting a load balancer cascades', async (t) => {
   await refuses(t, 'IN_USE', /healthMonitor hm is in use by balancerPool web/, (d) =>
     d.delete('healthMonitor', 'hm'),
   )

@@ -1,4 +1,4 @@
-/** Rules about BGP. */
+/** Validation of BGP peers and networks. */
 import test from 'ava'
 import { deleteWhole } from '../../topology/cascade.ts'
 import { InvalidObjectError } from '../../topology/error.ts'
@@ -35,7 +35,7 @@ testRefusals([
     /bgpPeer peer: router: router none does not exist/,
   ],
   [
-    'a router has a peer once',
+    'a router cannot have the same peer twice',
     (d) => {
       putPeer(d, {})
       d.put('bgpPeer', { ...peer, id: 'again' })
@@ -56,7 +56,7 @@ testRefusals([
     /bgpPeer peer: address: 224\.0\.0\.5 is not a valid unicast address/,
   ],
   [
-    'words come three times in a hold time',
+    'the keepalive interval is at most a third of the hold time',
     (d) => putPeer(d, { holdTime: 9, keepAlive: 4 }),
     'INVALID',
     /bgpPeer peer: keepAlive: .* use 3/,
@@ -82,7 +82,7 @@ testRefusals([
   ],
 ])
 
-test('what does not fit names its field', (t) => {
+test('a schema error names the field', (t) => {
   const refused = (changed: object) =>
     t.throws(() => parseObject('bgpPeer', { ...peer, ...changed }), {
       instanceOf: InvalidObjectError,
@@ -93,12 +93,12 @@ test('what does not fit names its field', (t) => {
   t.is(refused({ address: 'fd00::1' }), 'address')
   t.is(refused({ holdTime: 2 }), 'holdTime')
   t.is(refused({ connectRetry: 0 }), 'connectRetry')
-  // Nothing that would be another line of a configuration.
+  // A password must not be able to add a line to the daemon's configuration.
   for (const password of ['', 'a b', 'a\nneighbor 10.0.9.9 remote-as 1', 'a\0', 'x'.repeat(81)])
     t.is(refused({ password }), 'password')
 })
 
-test('peers and networks go with their router', async (t) => {
+test('peers and networks are deleted with their router', async (t) => {
   const store = await openMemoryStore()
   await store.transact((draft) => {
     putPeer(draft, {})

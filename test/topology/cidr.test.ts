@@ -1,3 +1,4 @@
+/** Parsing, formatting and comparison of address blocks. */
 import test from 'ava'
 import {
   blockCovers,
@@ -12,7 +13,7 @@ import {
 } from '../../topology/cidr.ts'
 import fc from '../fast-check.ts'
 
-test('a block is known by either family’s text', (t) => {
+test('IPv4 and IPv6 blocks are parsed', (t) => {
   t.deepEqual(parseBlock('10.1.0.7/24'), {
     bits: 32,
     value: 0x0a010007n,
@@ -39,7 +40,7 @@ const block = bits.chain((width) =>
     .map(([value, prefixLength]) => blockOf(width, value, prefixLength)),
 )
 
-test('text and numbers of a block agree', (t) => {
+test('a block survives formatting and parsing', (t) => {
   const agree = fc.property(block, (one) => {
     t.deepEqual(parseBlock(formatBlock(one)), { ...one, value: one.first })
     t.deepEqual(parseAddress(formatAddress(one)), { bits: one.bits, value: one.value })
@@ -48,7 +49,7 @@ test('text and numbers of a block agree', (t) => {
   t.notThrows(() => fc.assert(agree))
 })
 
-test('blocks overlap when one covers the other, and only then', (t) => {
+test('blocks overlap if and only if one covers the other', (t) => {
   const agree = fc.property(block, block, (a, b) => {
     t.is(blocksOverlap(a, b), blockCovers(a, b) || blockCovers(b, a))
   })

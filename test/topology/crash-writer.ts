@@ -1,23 +1,23 @@
 /**
- * A process to be killed: writes numbered transactions into the store in argv[2], from number
- * argv[3] on, each on several objects that must agree, and prints a number when it is acknowledged.
+ * The process that crash.test.ts kills. It writes numbered transactions to the store in argv[2], starting at
+ * argv[3], and prints each number when it is acknowledged. Each transaction changes several objects.
  */
 import { writeSync } from 'node:fs'
 import { openLevelDbStore } from '../../topology/store/leveldb.ts'
 import type { Draft } from '../../topology/store/store.ts'
 
-/** Objects that one transaction touches, all of them with its number. */
+/** The number of objects into which each transaction writes its number. */
 export const partCount = 5
-/** Transactions that are on their way together: some share a write, some do not. */
+/** The number of concurrent transactions, so that only some of them share a write. */
 const togetherCount = 3
 
-/** The transaction with this number. */
+/** Writes the transaction with this number. */
 export function writeNumber(draft: Draft, number: number): void {
   for (let part = 0; part < partCount; part += 1) {
     draft.put('host', { id: `part${part}`, name: String(number) })
   }
   draft.put('bridge', { id: `n${number}`, adminUp: true })
-  // What a transaction deletes must agree as well.
+  // Deletions must be atomic with the writes.
   if (number > 10) draft.delete('bridge', `n${number - 10}`)
 }
 

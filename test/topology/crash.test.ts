@@ -1,3 +1,4 @@
+/** Durability and atomicity of the LevelDB store when its process is killed. */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -12,11 +13,11 @@ import { partCount } from './crash-writer.ts'
 const rounds = scaled(25)
 const seed = 20_261
 const keptCount = 10
-/** From the first acknowledged number on. */
+/** Measured from the first acknowledged transaction. */
 const killWithinMs = 120
 const startWithinMs = 20_000
 
-/** Numbers from 0 to below 1 that are the same for the same seed (mulberry32). */
+/** Returns a seeded generator of numbers in [0, 1) (mulberry32). */
 function dice(start: number): () => number {
   let state = start
   return () => {
@@ -27,7 +28,7 @@ function dice(start: number): () => number {
   }
 }
 
-/** Lets a writer run until it is killed, `delayMs` after its first transaction; what it printed. */
+/** Kills a writer `delayMs` after its first transaction, and returns the last number that it printed. */
 async function writeAndDie(dir: string, first: number, delayMs: number): Promise<number> {
   const path = new URL('./crash-writer.js', import.meta.url).pathname
   const child: ChildProcess = fork(path, [dir, String(first)], {
@@ -47,7 +48,7 @@ async function writeAndDie(dir: string, first: number, delayMs: number): Promise
   return Math.max(0, ...whole.split('\n').map(Number))
 }
 
-/** The number of the last transaction in the store, all of whose traces must agree. */
+/** Checks that the last transaction in the store is complete, and returns its number. */
 async function checkWhole(t: ExecutionContext, dir: string): Promise<number> {
   const store = await openLevelDbStore(dir)
   try {
@@ -69,7 +70,7 @@ async function checkWhole(t: ExecutionContext, dir: string): Promise<number> {
   }
 }
 
-test('a writer killed at any moment loses nothing acknowledged, leaves nothing half', async (t) => {
+test('a killed writer loses no acknowledged transaction and leaves no partial transaction', async (t) => {
   const dir = await mkdtemp(join(tmpdir(), 'midonet-crash-'))
   t.teardown(() => rm(dir, { recursive: true }))
   const roll = dice(seed)

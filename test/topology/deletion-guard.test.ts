@@ -1,9 +1,10 @@
+/** The guard against mass deletion. */
 import test from 'ava'
 import { HeldRemovals, limits } from '../../topology/deletion-guard.ts'
 
 const cause = { code: 'store-endpoints-missing' } as const
 
-test('an unusual share waits for a word, a usual one does not', (t) => {
+test('only an unusually large deletion needs confirmation', (t) => {
   const held = new HeldRemovals(() => 0)
   t.true(held.allows('docker', { gone: 0, all: 0, cause }))
   t.true(held.allows('docker', { gone: 2, all: 2, cause }))
@@ -13,7 +14,7 @@ test('an unusual share waits for a word, a usual one does not', (t) => {
   t.deepEqual(held.problems, [{ ...cause, source: 'docker', gone: 4, all: 6 }])
 })
 
-test('what shows up again ends the wait', (t) => {
+test('a paused deletion is cleared when the objects reappear', (t) => {
   const held = new HeldRemovals(() => 0)
   held.allows('docker', { gone: 6, all: 6, cause })
   t.true(held.allows('docker', { gone: 0, all: 6, cause }))

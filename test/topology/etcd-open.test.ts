@@ -7,7 +7,7 @@ import test, { type ExecutionContext } from 'ava'
 import { openEtcdStore } from '../../topology/store/etcd/open.ts'
 import { openLevelReplica } from '../../topology/store/leveldb.ts'
 
-/** The URL of a server that takes connections, and says nothing or ends them. */
+/** Returns the URL of a server that accepts connections, and then ignores or closes them. */
 async function silent(t: ExecutionContext, isEnding: boolean): Promise<string> {
   const sockets = new Set<Socket>()
   const server = createServer((socket) => {
@@ -24,13 +24,13 @@ async function silent(t: ExecutionContext, isEnding: boolean): Promise<string> {
 }
 
 for (const isEnding of [false, true])
-  test(`opening ends with an error where connections are ${isEnding ? 'ended' : 'taken'}`, async (t) => {
+  test(`opening fails if connections are ${isEnding ? 'closed' : 'ignored'}`, async (t) => {
     t.timeout(60_000)
     const url = await silent(t, isEnding)
     await t.throwsAsync(openEtcdStore(url), { code: 'UNREACHABLE', message: /127\.0\.0\.1/ })
   })
 
-test('with a replica it opens nevertheless, and closes', async (t) => {
+test('a store with a replica opens and closes without etcd', async (t) => {
   t.timeout(60_000)
   const dir = mkdtempSync(join(tmpdir(), 'midonet-replica-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
@@ -50,7 +50,7 @@ test('with a replica it opens nevertheless, and closes', async (t) => {
   for (const one of done)
     t.is(one.status === 'rejected' ? Object(one.reason).code : one.status, 'UNREACHABLE')
   t.is((await store.transact((draft) => draft.get('bridge', 'br')?.id)).value, 'br')
-  // What the replica does not know may have come after it was written.
+  // An object that the replica lacks may have been created since the replica was written.
   const absent = store.transact((draft) => draft.delete('bridge', 'unknown'))
   await t.throwsAsync(absent, { code: 'UNREACHABLE' })
   await store.close()

@@ -2,10 +2,12 @@
 import type { BridgePort, Endpoint, Network, Route, RouterPort } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 
+/** Returns a port of the fixture's bridge. */
 export function bridgePort(id: string, over: Partial<BridgePort> = {}): BridgePort {
   return { id, kind: 'bridge', bridge: 'br', adminUp: true, ...over }
 }
 
+/** Returns a port of the fixture's router. */
 export function routerPort(id: string, over: Partial<RouterPort> = {}): RouterPort {
   return {
     id,
@@ -18,6 +20,7 @@ export function routerPort(id: string, over: Partial<RouterPort> = {}): RouterPo
   }
 }
 
+/** Returns a route of the fixture's router. */
 export function route(id: string, over: Partial<Route> = {}): Route {
   return {
     id,
@@ -31,6 +34,7 @@ export function route(id: string, over: Partial<Route> = {}): Route {
   }
 }
 
+/** Returns a network on the fixture's bridge. */
 export function network(id: string, over: Partial<Network> = {}): Network {
   return {
     id,
@@ -48,6 +52,7 @@ export function network(id: string, over: Partial<Network> = {}): Network {
   }
 }
 
+/** Returns an endpoint of the fixture's network. */
 export function endpoint(id: string, over: Partial<Endpoint> = {}): Endpoint {
   return { id, network: 'net', host: 'h1', mac: '02:00:00:00:00:0a', publications: [], ...over }
 }
@@ -65,11 +70,13 @@ export function putNetwork(draft: Draft): void {
   draft.put('endpoint', endpoint('web'))
 }
 
+/** Returns a static entry with numbered addresses. */
 export function station(number: number): NonNullable<BridgePort['stations']>[number] {
   const hex = number.toString(16).padStart(2, '0')
   return { mac: `02:00:00:00:00:${hex}`, addresses: [`10.1.0.${number}`] }
 }
 
+/** An uplink of the fixture's router. */
 export const uplink = {
   id: 'gw',
   router: 'ro',
@@ -79,6 +86,7 @@ export const uplink = {
   hostMac: '02:00:00:00:00:02',
 }
 
+/** Adds a second router. */
 export function putSecondRouter(draft: Draft): void {
   draft.put('router', { id: 'r2', name: 'second', adminUp: true })
 }

@@ -1,4 +1,4 @@
-/** Stores and texts of an earlier format become today's; those of a later one are refused. */
+/** Migration of stores and exports from earlier formats, and rejection of later formats. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -8,7 +8,7 @@ import { openLevelDbStore } from '../../topology/store/leveldb.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 
-/** A format whose bridges have no names, and one in which each has a router. */
+/** Two migrations: one removes the names of bridges, and one adds a router for each bridge. */
 const steps: readonly Migration[] = [
   ({ kind, value }) => [{ kind, value: withoutName(value) }],
   ({ kind, value }) => [
@@ -22,7 +22,7 @@ function withoutName(value: unknown): unknown {
   return rest
 }
 
-test('an object goes through all migrations that came after it', (t) => {
+test('an object passes through all later migrations', (t) => {
   const bridge = { kind: 'bridge', value: { id: 'a', name: 'x' } }
   t.deepEqual(migrate(bridge, 3, steps), [bridge])
   t.is(migrate(bridge, 2, steps).length, 2)
@@ -33,7 +33,7 @@ test('an object goes through all migrations that came after it', (t) => {
   t.is(formatOf(steps), 3)
 })
 
-test('a store is migrated when it is opened, once, and refused by the version before', async (t) => {
+test('a store is migrated once when it is opened, and the previous version then rejects it', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-format-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const before = await openLevelDbStore(dir)
@@ -50,13 +50,13 @@ test('a store is migrated when it is opened, once, and refused by the version be
   await store.transact((draft) => draft.delete('router', 'a'))
   await store.close()
   const again = await openLevelDbStore(dir, steps)
-  t.deepEqual(again.list('router'), [], 'what is deleted later does not come back')
+  t.deepEqual(again.list('router'), [], 'the migration does not run again')
   await again.close()
   const message = /has format 3, but this version supports up to 1; upgrade MidoNet/
   await t.throwsAsync(openLevelDbStore(dir), { code: 'FORMAT', message })
 })
 
-test('so is an exported text', async (t) => {
+test('an export is migrated when it is imported', async (t) => {
   const from = await openMemoryStore()
   await from.transact((draft) => draft.put('bridge', { id: 'a', name: 'x', adminUp: true }))
   const text = exportText(from)

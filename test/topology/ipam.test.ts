@@ -1,3 +1,4 @@
+/** Allocation of pools and addresses. */
 import test from 'ava'
 import { TopologyError } from '../../topology/error.ts'
 import {
@@ -36,7 +37,7 @@ async function takeMany(store: Store, pool: Pool, count: number): Promise<readon
   return taken
 }
 
-test('a pool has an id that follows from its space and subnet', async (t) => {
+test("a pool's id is derived from its address space and subnet", async (t) => {
   const { pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.64/26' })
   t.deepEqual(pool, {
     id: 'local_10.1.0.0-24',
@@ -50,7 +51,7 @@ test('a pool has an id that follows from its space and subnet', async (t) => {
   t.is(v6.pool.subnet, 'fd00:9::/64')
 })
 
-test('a pool asked for again is the same one, gone with the last release', async (t) => {
+test('a pool is shared between requests, and deleted with the last release', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24' })
   const again = await run(store, (draft) => requestPool(draft, { space, subnet: '10.1.0.0/24' }))
   t.deepEqual(again, { ...pool, references: 2 })
@@ -65,7 +66,7 @@ test('a pool asked for again is the same one, gone with the last release', async
   t.deepEqual(store.list('address'), [])
 })
 
-test('overlapping subnets are refused in one space and stand in two', async (t) => {
+test('subnets may overlap only in different address spaces', async (t) => {
   const { store } = await storeWithPool({ subnet: '10.1.0.0/24' })
   const wider = (other: string) =>
     run(store, (draft) => requestPool(draft, { space: other, subnet: '10.1.0.0/16' }))
@@ -76,7 +77,7 @@ test('overlapping subnets are refused in one space and stand in two', async (t) 
   t.is((await wider('other')).id, 'other_10.1.0.0-16')
 })
 
-test('a pool is given out from one range', async (t) => {
+test('a pool has a single allocation range', async (t) => {
   const { store } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.64/26' })
   const all = run(store, (draft) => requestPool(draft, { space, subnet: '10.1.0.0/24' }))
   await t.throwsAsync(all, { code: 'CONFLICT', message: /already allocates from 10\.1\.0\.64\/26/ })
@@ -93,12 +94,12 @@ const senseless: readonly (readonly [Omit<PoolRequest, 'space'>, RegExp])[] = [
 ]
 
 for (const [request, message] of senseless) {
-  test(`a pool that makes no sense is refused: ${JSON.stringify(request)}`, async (t) => {
+  test(`an invalid pool request is rejected: ${JSON.stringify(request)}`, async (t) => {
     await t.throwsAsync(storeWithPool(request), { code: 'INVALID', message })
   })
 }
 
-test('a subnet is chosen where nothing is, neither a pool nor what is to be avoided', async (t) => {
+test('a chosen subnet overlaps neither a pool nor an avoided network', async (t) => {
   const { store, pool } = await storeWithPool({})
   const choose = (request: Omit<PoolRequest, 'space'>) =>
     run(store, (draft) => requestPool(draft, { space, ...request }).subnet)
@@ -113,7 +114,7 @@ test('a subnet is chosen where nothing is, neither a pool nor what is to be avoi
   await t.throwsAsync(none, { code: 'INVALID', message: /specify one with --subnet/ })
 })
 
-test('neither the network address nor the broadcast address is given out', async (t) => {
+test('the network and broadcast addresses are never allocated', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/29' })
   t.deepEqual(
     await takeMany(store, pool, 6),
@@ -131,7 +132,7 @@ test('neither the network address nor the broadcast address is given out', async
   }
 })
 
-test('links of two and of one address are used whole', async (t) => {
+test('all addresses of a subnet with one or two addresses are usable', async (t) => {
   const two = await storeWithPool({ subnet: '10.1.0.0/31' })
   t.deepEqual(await takeMany(two.store, two.pool, 2), ['10.1.0.0', '10.1.0.1'])
   const one = await storeWithPool({ subnet: 'fd00::7/128' })
@@ -139,14 +140,14 @@ test('links of two and of one address are used whole', async (t) => {
   await t.throwsAsync(take(one.store, one.pool), { code: 'INVALID' })
 })
 
-test('addresses are given from the range, and asked for from all of the subnet', async (t) => {
+test('dynamic addresses come from the range, and static addresses from the entire subnet', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24', range: '10.1.0.0/30' })
   t.deepEqual(await takeMany(store, pool, 3), ['10.1.0.1', '10.1.0.2', '10.1.0.3'])
   await t.throwsAsync(take(store, pool), { code: 'INVALID', message: /10\.1\.0\.0\/30/ })
   t.is(await take(store, pool, '10.1.0.254'), '10.1.0.254')
 })
 
-test('an address that is taken, or not of the pool, is refused', async (t) => {
+test('an address that is in use or outside the pool is rejected', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24' })
   t.is(await take(store, pool, '10.1.0.9'), '10.1.0.9')
   await t.throwsAsync(take(store, pool, '10.1.0.9'), {
@@ -160,7 +161,7 @@ test('an address that is taken, or not of the pool, is refused', async (t) => {
   await t.throwsAsync(nowhere, { code: 'MISSING_REFERENCE', message: /request the pool first/ })
 })
 
-test('an IPv6 address is taken however it is written', async (t) => {
+test('an IPv6 address is in use in all of its text forms', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: 'fd00:9::/64' })
   t.is(await take(store, pool, 'FD00:9:0::0005'), 'fd00:9::5')
   await t.throwsAsync(take(store, pool, 'fd00:9::5'), { code: 'CONFLICT' })
@@ -168,7 +169,7 @@ test('an IPv6 address is taken however it is written', async (t) => {
   t.is(await take(store, pool, 'fd00:9::5'), 'fd00:9::5')
 })
 
-test('a gateway is marked as one', async (t) => {
+test('a gateway address is flagged', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24' })
   const given = await run(store, (draft) => requestAddress(draft, pool.id, { gateway: true }))
   t.deepEqual(store.list('address'), [
@@ -176,7 +177,7 @@ test('a gateway is marked as one', async (t) => {
   ])
 })
 
-test('a released address rests until the pool has been gone through', async (t) => {
+test('a released address is not reused until the pool wraps around', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/29' })
   await takeMany(store, pool, 3)
   await run(store, (draft) => releaseAddress(draft, pool.id, '10.1.0.2'))
@@ -184,7 +185,7 @@ test('a released address rests until the pool has been gone through', async (t) 
   t.deepEqual(await takeMany(store, pool, 4), ['10.1.0.4', '10.1.0.5', '10.1.0.6', '10.1.0.2'])
 })
 
-test('large pools are not walked through', async (t) => {
+test('allocation does not scan large pools', async (t) => {
   const start = process.cpuUsage()
   for (const [subnet, first] of [
     ['10.0.0.0/8', '10.0.0.1'],
@@ -194,11 +195,11 @@ test('large pools are not walked through', async (t) => {
     const { store, pool } = await storeWithPool({ subnet })
     t.is(await take(store, pool), first)
   }
-  // The time of a processor that may be busy with other tests, too; a walk would take hours.
+  // CPU time is independent of other load. A scan would take hours.
   t.true(process.cpuUsage(start).user < 2_000_000)
 })
 
-test('a hundred requests at once get a hundred addresses', async (t) => {
+test('100 concurrent requests get 100 different addresses', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '10.1.0.0/24' })
   const given = await Promise.all(Array.from({ length: 100 }, () => take(store, pool)))
   t.is(new Set(given).size, 100)
@@ -216,7 +217,7 @@ const subnets = [
 
 for (const { subnet, prefix, base, hosts } of subnets) {
   const [low, high] = hosts
-  test(`random requests and releases never give an address of ${subnet} twice`, async (t) => {
+  test(`random requests and releases never allocate an address of ${subnet} twice`, async (t) => {
     const play = fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
       const { store, pool } = await storeWithPool({ subnet })
       const taken = new Set<string>()
@@ -255,7 +256,7 @@ for (const { subnet, prefix, base, hosts } of subnets) {
   })
 }
 
-test('0.0.0.0/26 and ::/80 wish for a free subnet of this size', async (t) => {
+test('0.0.0.0/26 and ::/80 request a free subnet of that size', async (t) => {
   const { store, pool } = await storeWithPool({ subnet: '0.0.0.0/26' })
   t.is(pool.subnet, '172.30.0.0/26')
   const ask = (request: Omit<PoolRequest, 'space'>) =>

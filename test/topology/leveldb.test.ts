@@ -1,3 +1,4 @@
+/** Persistence, locking and corruption detection of the LevelDB store. */
 import { cp, mkdtemp, readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -14,7 +15,7 @@ async function folder(t: ExecutionContext): Promise<string> {
   return join(dir, 'store')
 }
 
-/** A store with a network in it, closed, and changed behind its back. */
+/** Creates a store with a network, closes it, and modifies its database directly. */
 async function damaged(
   t: ExecutionContext,
   damage: (level: ClassicLevel<string, string>) => Promise<void>,
@@ -29,7 +30,7 @@ async function damaged(
   return dir
 }
 
-test('what was committed stands after closing and opening', async (t) => {
+test('commits survive closing and reopening', async (t) => {
   const dir = await folder(t)
   const first = await openLevelDbStore(dir)
   await first.transact(putNetwork)
@@ -52,14 +53,14 @@ test('what was committed stands after closing and opening', async (t) => {
   )
 })
 
-test('the folder is for its owner alone', async (t) => {
+test('only the owner can access the directory', async (t) => {
   const dir = await folder(t)
   const store = await openLevelDbStore(dir)
   t.teardown(() => store.close())
   t.is((await stat(dir)).mode & 0o777, 0o700)
 })
 
-test('a store that is open already says so, and a folder that cannot be made too', async (t) => {
+test('a locked store and a directory that cannot be created are reported', async (t) => {
   const dir = await folder(t)
   const store = await openLevelDbStore(dir)
   t.teardown(() => store.close())
@@ -67,7 +68,7 @@ test('a store that is open already says so, and a folder that cannot be made too
   await t.throwsAsync(openLevelDbStore('/dev/null/store'), { code: 'OPEN_FAILED' })
 })
 
-test('a store of a newer format is left alone', async (t) => {
+test('a store of a newer format is rejected', async (t) => {
   const dir = await damaged(t, (level) => level.put('/midonet/meta/format', '2'))
   await t.throwsAsync(openLevelDbStore(dir), { code: 'FORMAT', message: /format 2/ })
   await t.throwsAsync(openLevelDbStore(dir), { code: 'FORMAT' })
@@ -84,19 +85,14 @@ const damages: readonly (readonly [
   ['has the wrong id', '/midonet/v1/bridge/x', '{"id":"br","adminUp":true}', /has the id br/],
   ['is of an unknown kind', '/midonet/v1/tenant/x', '{"id":"x"}', /has an unknown object type/],
   ['is lost', '/midonet/v1/binding/web', undefined, /do not match revision 1/],
-  [
-    'is another one',
-    '/midonet/v1/bridge/br',
-    '{"id":"br","adminUp":false}',
-    /do not match revision/,
-  ],
+  ['was replaced', '/midonet/v1/bridge/br', '{"id":"br","adminUp":false}', /do not match revision/],
   ['is not a valid revision', '/midonet/meta/revision', 'one', /meta\/revision/],
   ['is not a valid format', '/midonet/meta/format', 'one', /meta\/format/],
   ['is unknown metadata', '/midonet/meta/lease', '7', /meta\/lease is not a known metadata key/],
 ]
 
 for (const [title, key, value, message] of damages) {
-  test(`a damaged store is refused, naming what: ${key} ${title}`, async (t) => {
+  test(`a damaged store is rejected with the cause: ${key} ${title}`, async (t) => {
     const dir = await damaged(t, (level) =>
       value === undefined ? level.del(key) : level.put(key, value),
     )
@@ -112,13 +108,13 @@ test('a store whose files are all damaged does not start empty', async (t) => {
   for (const name of (await readdir(dir)).filter((one) => one.endsWith('.log')))
     await writeFile(join(dir, name), 'damaged on purpose')
   const message = /none of its contents can be read/
-  // LevelDB has thrown the log away by the second time.
+  // LevelDB has discarded the log by the second attempt.
   await t.throwsAsync(openLevelDbStore(dir), { code: 'CORRUPT', message })
   await t.throwsAsync(openLevelDbStore(dir), { code: 'CORRUPT', message })
 })
 
 /** LevelDB itself skips the records that it cannot read. */
-test('a bit turned over in the log is found, or leaves an earlier whole state', async (t) => {
+test('a flipped bit in the log is detected, or leaves an earlier consistent state', async (t) => {
   const dir = await folder(t)
   const store = await openLevelDbStore(dir)
   for (let number = 1; number <= 100; number += 1) {

@@ -1,3 +1,4 @@
+/** Tests of the linearizability checker. */
 import test from 'ava'
 import { scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -21,12 +22,12 @@ function swap(
   return { client, input, output, calledMs: span[0], returnedMs: span[1] }
 }
 
-test('one after the other', (t) => {
+test('a sequential history is linearizable', (t) => {
   const history = [swap('a', '1', '', [0, 1]), swap('b', '2', '1', [2, 3])]
   t.is(checkHistory(swapRegister, history).kind, 'linearizable')
 })
 
-test('a stale read is found', (t) => {
+test('a stale read is detected', (t) => {
   // b begins after a's write has ended, and does not see it.
   const history = [
     swap('a', '1', '', [0, 1]),
@@ -36,7 +37,7 @@ test('a stale read is found', (t) => {
   t.is(checkHistory(swapRegister, history).kind, 'not')
 })
 
-test('calls at the same time may come in either order, but in one', (t) => {
+test('concurrent calls may have either order, but only one order', (t) => {
   const both = [swap('a', '1', '2', [0, 9]), swap('b', '2', '', [0, 9])]
   t.is(checkHistory(swapRegister, both).kind, 'linearizable')
   const lost = [swap('a', '1', '', [0, 9]), swap('b', '2', '', [0, 9])]
@@ -49,11 +50,11 @@ test('a call with an unknown outcome may take effect late or never', (t) => {
   t.is(checkHistory(swapRegister, after('')).kind, 'linearizable')
   t.is(checkHistory(swapRegister, after('1')).kind, 'linearizable')
   t.is(checkHistory(swapRegister, [...after(''), swap('b', '3', '1', [7, 8])]).kind, 'linearizable')
-  // Not before it was called.
+  // It cannot take effect before its call.
   t.is(checkHistory(swapRegister, [swap('b', '2', '1', [-2, -1]), unknown]).kind, 'not')
 })
 
-test('an address that two have at once is found', (t) => {
+test('an address with two simultaneous holders is detected', (t) => {
   const take = (client: string, from: number, to: number) =>
     ({ client, input: 'take', output: true, calledMs: from, returnedMs: to }) as const
   const release = { client: 'a', input: 'release', output: true } as const
@@ -62,7 +63,7 @@ test('an address that two have at once is found', (t) => {
   t.is(checkHistory(lease, [take('a', 0, 1), between, take('b', 2, 3)]).kind, 'linearizable')
 })
 
-test('a comparison with what is old is found, whether it succeeds or is refused', (t) => {
+test('a comparison with a stale value is detected, whether it succeeds or fails', (t) => {
   const call = (from: string, to: string, output: boolean, at: number) => {
     const span = { calledMs: at, returnedMs: at + 1 }
     return { client: 'a', input: { from, to }, output, ...span } as const
@@ -76,7 +77,7 @@ test('a comparison with what is old is found, whether it succeeds or is refused'
   t.is(verdict(call('1', '2', false, 2)), 'not')
 })
 
-test('an address that is refused although it is free is found', (t) => {
+test('the rejection of a free address is detected', (t) => {
   const take = { client: 'a', input: 'take', calledMs: 0, returnedMs: 1 } as const
   t.is(checkHistory(lease, [{ ...take, output: false }]).kind, 'not')
   const second = { ...take, output: false, calledMs: 2, returnedMs: 3 } as const
@@ -91,7 +92,7 @@ interface Call {
   readonly isUnknown: boolean
 }
 
-/** Calls of some clients on a register that does each at one moment: its history, and its order. */
+/** Runs calls of several clients on an atomic register, and returns the history in execution order. */
 function play(calls: readonly Call[]): Swap[] {
   const free = new Map<number, number>()
   const planned = calls.map(({ client, gapMs, tookMs, atPart, isUnknown }, at) => {
@@ -121,7 +122,7 @@ const calls = fc.array(
   { minLength: 3, maxLength: 18 },
 )
 
-test('every history of a register that keeps its promise passes; one stale read does not', (t) => {
+test('every history of a correct register passes, and fails with one stale read', (t) => {
   fc.assert(
     fc.property(calls, fc.nat(), (given, which) => {
       const history = play(given)
@@ -132,7 +133,7 @@ test('every history of a register that keeps its promise passes; one stale read 
       const stale = known.find(({ output }) => output !== undefined && output !== meant?.output)
       if (meant === undefined || stale === undefined) return
       const planted = history.map((one) => (one === meant ? { ...one, output: stale.output } : one))
-      // Two calls cannot both have replaced one value, of which there was one.
+      // A value that was written once cannot have been replaced by two calls.
       t.is(checkHistory(swapRegister, planted).kind, 'not')
     }),
     { numRuns: scaled(300) },

@@ -1,37 +1,41 @@
 /**
- * Whether a recorded history is linearizable: whether each operation can be given one moment between
- * its call and its return so that, in the order of these moments, a sequential model gives the same
- * results. The search is Wing and Gong's with Lowe's memory of configurations already tried ("Testing
- * for linearizability", 2017): at each point any operation may come next that was called before the
- * earliest return among those left; a set of operations done, in a state seen before, leads nowhere.
+ * A linearizability checker. A history is linearizable if each operation can be assigned an instant between
+ * its call and its return, such that a sequential model gives the same results in that order.
+ *
+ * The search is Wing and Gong's algorithm with Lowe's cache of visited configurations ("Testing for
+ * linearizability", 2017). The next operation can be any that was called before the earliest remaining
+ * return. A configuration (the completed operations and the state) is explored only once.
  */
 
-/** One call of one client. Times are of one clock. */
+/** One call of one client. All times come from the same clock. */
 export interface Operation<I, O> {
   readonly client: string
   readonly input: I
   /** Undefined if the outcome is unknown. The operation may then take effect at any time after its call. */
   readonly output: O | undefined
   readonly calledMs: number
-  /** Infinity without an output. */
+  /** Infinity if there is no output. */
   readonly returnedMs: number
 }
 
+/** The sequential specification of an object. */
 export interface Model<S, I, O> {
   readonly initial: S
-  /** The state after an operation; undefined when it cannot have this output in this state. */
+  /** Returns the state after an operation, or undefined if the output is impossible in this state. */
   step(state: S, input: I, output: O | undefined): S | undefined
-  /** Equal for equal states only. */
+  /** Returns a text that identifies the state. */
   nameOf(state: S): string
 }
 
+/** The result of a check. */
 export type Verdict<I, O> =
   | { readonly kind: 'linearizable'; readonly order: readonly Operation<I, O>[] }
-  /** With the longest order that could be found. */
+  /** `order` is the longest valid prefix that was found. */
   | { readonly kind: 'not'; readonly order: readonly Operation<I, O>[] }
-  /** Given up: too many configurations. */
+  /** The search exceeded its limit. */
   | { readonly kind: 'unknown' }
 
+/** Bounds of the search. */
 export const limits = {
   configurations: 200_000,
 } as const
@@ -41,7 +45,7 @@ interface Frame<S> {
   readonly before: S
 }
 
-/** Looks for an order. */
+/** Searches for a linearization. */
 export function checkHistory<S, I, O>(
   model: Model<S, I, O>,
   history: readonly Operation<I, O>[],
@@ -101,7 +105,7 @@ function findNext<S, I, O>(
   return undefined
 }
 
-/** What has no output need not have been done. */
+/** Operations without an output need not have taken effect. */
 function isComplete<I, O>(operations: readonly Operation<I, O>[], done: Uint8Array): boolean {
   return operations.every(({ output }, at) => done[at] === 1 || output === undefined)
 }
@@ -113,7 +117,7 @@ function orderOf<S, I, O>(
   return stack.flatMap(({ at }) => operations[at] ?? [])
 }
 
-/** The operations done: all up to a first gap, and the rest one by one. */
+/** Encodes the completed operations as the length of the complete prefix and the indexes of the rest. */
 function nameOf(done: Uint8Array): string {
   let first = done.indexOf(0)
   if (first < 0) first = done.length
@@ -122,14 +126,14 @@ function nameOf(done: Uint8Array): string {
   return `${first}${rest}`
 }
 
-/** An object whose value is replaced: the output is the value that stood before. */
+/** A register whose swap operation returns the previous value. */
 export const swapRegister: Model<string, string, string> = {
   initial: '',
   step: (state, input, output) => (output === undefined || output === state ? input : undefined),
   nameOf: (state) => state,
 }
 
-/** An object whose value is replaced if it is the one expected; whether it was is the output. */
+/** A register whose compare-and-swap operation returns whether it succeeded. */
 export const comparedRegister: Model<
   string,
   { readonly from: string; readonly to: string },
@@ -143,7 +147,7 @@ export const comparedRegister: Model<
   nameOf: (state) => state,
 }
 
-/** An address that is taken and released; `false` when that could not be done. */
+/** An address that can be allocated and released. The output is whether the operation succeeded. */
 export const lease: Model<boolean, 'take' | 'release', boolean> = {
   initial: false,
   step: (isTaken, input, output) => {
@@ -154,11 +158,11 @@ export const lease: Model<boolean, 'take' | 'release', boolean> = {
   nameOf: String,
 }
 
-/** Notes what clients do, with the times. */
+/** Records the operations of clients with their times. */
 export class Recorder<I, O> {
   readonly operations: (Operation<I, O> & { readonly key: string })[] = []
 
-  /** Runs an operation on `key`; what it throws is looked at by `isKnown`: then it was not done. */
+  /** Runs and records an operation on `key`. An error that `isKnown` accepts means that it had no effect. */
   async run(
     client: string,
     key: string,
@@ -179,7 +183,7 @@ export class Recorder<I, O> {
     }
   }
 
-  /** The histories of the keys: each object for itself is linearizable if and only if all are. */
+  /** Returns the history of each key. The combined history is linearizable if and only if each of these is. */
   histories(): ReadonlyMap<string, readonly Operation<I, O>[]> {
     const found = new Map<string, Operation<I, O>[]>()
     for (const operation of this.operations) {

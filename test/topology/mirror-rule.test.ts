@@ -1,4 +1,4 @@
-/** Rules about mirrors, and about VLANs of ports. */
+/** Validation of mirrors and of port VLANs. */
 import test from 'ava'
 import { InvalidObjectError } from '../../topology/error.ts'
 import type { Mirror } from '../../topology/model.ts'
@@ -44,26 +44,26 @@ testRefusals([
     /mirror m: toPort: it is the mirrored port itself; choose another/,
   ],
   [
-    'a mirror looks no connections up',
+    'a mirror cannot match on connection state',
     (d) => putMirror(d, { conditions: [{}, { flow: { is: 'return' } }] }),
     'INVALID',
     /mirror m: condition 1: flow is not available to mirrors/,
   ],
   [
-    'where a packet enters its egress is not known',
+    'an ingress mirror cannot match on the egress port',
     (d) => putMirror(d, { point: 'postIn', conditions: [{ outPorts: { is: ['two'] } }] }),
     'INVALID',
     /mirror m: condition 0: outPorts is not available at ingress/,
   ],
   [
-    'a mirror of a condition that makes no sense',
+    "a mirror's condition must be valid",
     (d) => putMirror(d, { conditions: [{ srcPorts: { is: { first: 2, last: 1 } } }] }),
     'INVALID',
     /mirror m: condition 0: condition.srcPorts: last is before first/,
   ],
 ])
 
-test('a mirrored device and the port of a mirror stay', async (t) => {
+test("a mirrored device and a mirror's target port cannot be deleted", async (t) => {
   const store = await openMemoryStore()
   await store.transact((d) =>
     putMirror(d, { point: 'preOut', conditions: [{ outPorts: { is: ['two'] } }] }),
@@ -77,7 +77,7 @@ test('a mirrored device and the port of a mirror stay', async (t) => {
     )
 })
 
-test('a VLAN is one of 4094', async (t) => {
+test('a VLAN id is between 1 and 4094', async (t) => {
   const store = await openMemoryStore()
   await store.transact(putPorts)
   const port = { id: 'one', kind: 'bridge', bridge: 'lan', adminUp: true } as const

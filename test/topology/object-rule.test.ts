@@ -1,3 +1,4 @@
+/** Validation of ports, routes, networks, uplinks and pools. */
 import {
   bridgePort,
   network,
@@ -17,7 +18,7 @@ const invalid: readonly Refusal[] = [
     /cannot be linked to itself/,
   ],
   [
-    'a peer must name the port back',
+    'a link must be mutual',
     (draft) => draft.put('port', bridgePort('p', { peer: 'web' })),
     'INVALID',
     /port web does not link back; link both at once/,
@@ -57,7 +58,7 @@ const invalid: readonly Refusal[] = [
     /port web: .*(bound|linked)/,
   ],
   [
-    'the stations of a port differ',
+    'a port has no duplicate static entries',
     (draft) => draft.put('port', bridgePort('p', { stations: [station(11), station(11)] })),
     'INVALID',
     /is listed twice/,
@@ -87,7 +88,7 @@ const invalid: readonly Refusal[] = [
     /src: .* use 0\.0\.0\.0\/0/,
   ],
   [
-    'a route by a port has one',
+    'a route with the action port needs a port',
     (draft) => {
       const { port: _, ...rest } = route('r')
       draft.put('route', rest)
@@ -96,7 +97,7 @@ const invalid: readonly Refusal[] = [
     /needs a port/,
   ],
   [
-    'a route leaves by a port of its router',
+    "a route's port belongs to its router",
     (draft) => draft.put('route', route('r', { port: 'web' })),
     'INVALID',
     /port web does not belong to router ro/,
@@ -120,7 +121,7 @@ const invalid: readonly Refusal[] = [
     /use an address in those subnets/,
   ],
   [
-    'a port keeps the network that the gateway of a route is in',
+    "a port cannot lose the subnet of a route's gateway",
     (draft) => {
       draft.put('route', route('r', { gateway: '10.1.0.9' }))
       draft.put('port', routerPort('gw', { peer: 'up', addresses: ['10.3.0.1/24'] }))
@@ -129,7 +130,7 @@ const invalid: readonly Refusal[] = [
     /^route r: gateway/,
   ],
   [
-    'a port does not leave the router of its routes',
+    'a port with routes cannot move to another router',
     (draft) => {
       putSecondRouter(draft)
       draft.put('route', route('r'))
@@ -139,7 +140,7 @@ const invalid: readonly Refusal[] = [
     /does not belong to (router ro|its router)/,
   ],
   [
-    'a network’s port is of the network’s router',
+    "a network's port belongs to the network's router",
     (draft) => {
       putSecondRouter(draft)
       draft.put('network', network('net', { router: 'r2' }))
@@ -148,7 +149,7 @@ const invalid: readonly Refusal[] = [
     /network net: routerPort gw does not belong to its router/,
   ],
   [
-    'an uplink’s port is of the uplink’s router',
+    "an uplink's port belongs to the uplink's router",
     (draft) => {
       putSecondRouter(draft)
       draft.put('uplink', { ...uplink, router: 'r2' })
@@ -193,7 +194,7 @@ const pools: readonly Refusal[] = [
     /10\.6\.0\.9 is not in 10\.5\.0\.0\/24/,
   ],
   [
-    'an address has the id that makes it taken once',
+    'an address has its canonical id',
     (draft) => {
       draft.put('pool', pool)
       draft.put('address', { ...address, id: 'other' })
@@ -202,7 +203,7 @@ const pools: readonly Refusal[] = [
     /write 10\.5\.0\.9, id po_10\.5\.0\.9/,
   ],
   [
-    'a pool with addresses keeps its subnet',
+    'the subnet of a pool with addresses cannot change',
     (draft) => {
       draft.put('pool', pool)
       draft.put('address', address)

@@ -1,4 +1,4 @@
-/** The compiled schemas, against zod's interpreter. */
+/** Comparison of the compiled schemas with zod's interpreter. */
 import test from 'ava'
 import { type Kind, schemas } from '../../topology/model.ts'
 import { parseObject } from '../../topology/parse.ts'
@@ -17,7 +17,7 @@ const samples: readonly (readonly [Kind, object])[] = [
 ]
 const odd = [undefined, null, '', 'a b', 'word', -1, 0.5, 1500, true, [], ['word'], {}]
 
-/** The value with one part, at any depth, replaced, left out or added. */
+/** Yields variants of a value in which one field, at any depth, is replaced, removed or added. */
 function* variantsOf(value: unknown): Generator<unknown> {
   yield* structuredClone(odd)
   if (typeof value !== 'object' || value === null) return
@@ -35,7 +35,7 @@ function partsOf(value: unknown): readonly object[] {
   return [value, ...Object.values(value).flatMap(partsOf)]
 }
 
-test('an object is taken or refused as its schema says, and what is taken is a frozen copy', (t) => {
+test('parsing agrees with the schema and returns a frozen copy', (t) => {
   for (const [kind, sample] of samples) {
     t.notThrows(() => parseObject(kind, sample))
     for (const value of [sample, ...variantsOf(sample)]) {

@@ -1,3 +1,4 @@
+/** Validation of chains, rules and groups. */
 import test from 'ava'
 import type { Condition, RuleAction } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -18,49 +19,49 @@ const anywhere = { first: '10.0.0.1', last: '10.0.0.1' }
 
 const refusals: readonly Refusal[] = [
   [
-    'a rule is of a chain that exists',
+    "a rule's chain must exist",
     (draft) => draft.put('rule', { id: 'r', chain: 'none', position: 1, action: accept }),
     'MISSING_REFERENCE',
     /rule r: chain: chain none does not exist/,
   ],
   [
-    'a jump is to a chain that exists',
+    'a jump target must exist',
     putRule({}, { kind: 'jump', chain: 'none' }),
     'MISSING_REFERENCE',
     /action\.chain: chain none does not exist/,
   ],
   [
-    'a redirection is to a port that exists',
+    'a redirect target must exist',
     putRule({}, { kind: 'redirect', port: 'none', direction: 'out' }),
     'MISSING_REFERENCE',
     /action\.port: port none does not exist/,
   ],
   [
-    'a priority is of a tag',
+    'a VLAN priority needs a VLAN tag',
     putRule({}, { kind: 'redirect', port: 'up', direction: 'out', pushPriority: 3 }),
     'INVALID',
     /action\.pushPriority: a priority needs a VLAN tag/,
   ],
   [
-    'a filter is a chain that exists',
+    'a filter chain must exist',
     (draft) => draft.put('bridge', { id: 'x', adminUp: true, inboundChain: 'none' }),
     'MISSING_REFERENCE',
     /inboundChain: chain none does not exist/,
   ],
   [
-    'a port is in groups that exist',
+    "a port's groups must exist",
     (draft) => draft.put('port', bridgePort('p', { portGroups: ['none'] })),
     'MISSING_REFERENCE',
     /portGroups\.0: portGroup none does not exist/,
   ],
   [
-    'a condition names what exists',
+    'a group in a condition must exist',
     putRule({ dstGroup: { is: 'none' } }),
     'MISSING_REFERENCE',
     /condition\.dstGroup: addressGroup none does not exist/,
   ],
   [
-    'a condition names a device that exists',
+    'a device in a condition must exist',
     putRule({ traversed: { is: { kind: 'router', id: 'none' } } }),
     'MISSING_REFERENCE',
     /condition\.traversed: router none does not exist/,
@@ -91,7 +92,7 @@ const refusals: readonly Refusal[] = [
     /rule r: action\.targets\.0: snat needs ports.*use staticSnat/,
   ],
   [
-    'a target is not written backwards',
+    'a target range must be ascending',
     putRule(
       {},
       { kind: 'dnat', targets: [{ first: '10.0.0.2', last: '10.0.0.1' }], verdict: 'accept' },
@@ -106,19 +107,19 @@ const refusals: readonly Refusal[] = [
     /port 0 cannot be used/,
   ],
   [
-    'a range of ports is not written backwards',
+    'a port range must be ascending',
     putRule({ dstPorts: { is: { first: 2, last: 1 } } }),
     'INVALID',
     /condition\.dstPorts: last is before first/,
   ],
   [
-    'ports are not asked of later fragments',
+    'ports cannot be matched in later fragments',
     putRule({ dstPorts: { is: { first: 1, last: 2 } }, fragments: 'any' }),
     'INVALID',
     /any have no ports/,
   ],
   [
-    'a datagram is translated as a whole',
+    'NAT cannot be limited to first fragments',
     putRule(
       { fragments: 'header' },
       { kind: 'masquerade', ports: { first: 1, last: 9 }, verdict: 'accept' },
@@ -130,7 +131,7 @@ const refusals: readonly Refusal[] = [
 
 testRefusals(refusals)
 
-test('a chain with its rules and groups is taken, and its users keep it', async (t) => {
+test('a chain with rules and groups is accepted, and cannot be deleted while in use', async (t) => {
   const store = await openMemoryStore()
   await store.transact(putNetwork)
   await store.transact((draft) => {

@@ -1,9 +1,9 @@
-/** Numbers and bytes on the wire, against a slow reading of the same. */
+/** The Protocol Buffers writer and reader. */
 import test from 'ava'
 import { MessageWriter, readFields } from '../../topology/store/etcd/protobuf.ts'
 import fc from '../fast-check.ts'
 
-/** Around where a varint gets longer, and where numbers end. */
+/** Random 64-bit values, and values around the boundaries of varint lengths. */
 const number = fc.oneof(
   fc.bigInt(1n, (1n << 64n) - 1n),
   fc
@@ -11,7 +11,7 @@ const number = fc.oneof(
     .map(([bytes, by]) => (1n << BigInt(7 * bytes)) + BigInt(by)),
 )
 
-test('what is written is read again, whatever its size', (t) => {
+test('values of any size survive encoding and decoding', (t) => {
   fc.assert(
     fc.property(fc.array(fc.tuple(fc.integer({ min: 1, max: 5000 }), number)), (all) => {
       const writer = new MessageWriter()
@@ -28,7 +28,7 @@ test('what is written is read again, whatever its size', (t) => {
   )
 })
 
-test('a message within another is the same whether it was finished before or not', (t) => {
+test('a nested writer gives the same bytes as a finished message', (t) => {
   const size = fc.constantFrom(0, 1, 60, 125, 126, 127, 128, 16_380, 16_383, 16_384)
   fc.assert(
     fc.property(size, fc.string({ unit: 'binary', maxLength: 3 }), (count, end) => {
@@ -40,7 +40,7 @@ test('a message within another is the same whether it was finished before or not
   )
 })
 
-test('a message that is cut is refused, wherever', (t) => {
+test('a message that is truncated within a field is rejected', (t) => {
   const whole = new MessageWriter()
     .number(3, (1n << 63n) + 5n)
     .bytes(300, 'abc')

@@ -1,3 +1,4 @@
+/** Referential integrity and uniqueness constraints. */
 import { bridgePort, endpoint, network, route, routerPort, station, uplink } from './fixture.ts'
 import { type Refusal, testRefusals } from './refusal.ts'
 
@@ -58,7 +59,7 @@ const missing: readonly Refusal[] = [
     /bridge none does not exist/,
   ],
   [
-    'a network needs its port of the router',
+    'a network needs its router port',
     (draft) => draft.put('network', network('n', { routerPort: 'none' })),
     'MISSING_REFERENCE',
     /routerPort: port none does not exist/,
@@ -79,19 +80,19 @@ const missing: readonly Refusal[] = [
 
 const inUse: readonly Refusal[] = [
   [
-    'a bridge with ports stays',
+    'a bridge with ports cannot be deleted',
     (draft) => draft.delete('bridge', 'br'),
     'IN_USE',
     /^bridge br is in use by (port|network) \w+; delete or change that object first/,
   ],
   [
-    'a router with ports stays',
+    'a router with ports cannot be deleted',
     (draft) => draft.delete('router', 'ro'),
     'IN_USE',
     /router ro is in use/,
   ],
   [
-    'a port that is linked stays',
+    'a linked port cannot be deleted',
     (draft) => {
       draft.delete('network', 'net')
       draft.delete('endpoint', 'web')
@@ -101,13 +102,13 @@ const inUse: readonly Refusal[] = [
     /port gw is in use by port up/,
   ],
   [
-    'a port that is bound stays',
+    'a bound port cannot be deleted',
     (draft) => draft.delete('port', 'web'),
     'IN_USE',
     /port web is in use by binding web/,
   ],
   [
-    'a container keeps its port',
+    "a container's port cannot be deleted",
     (draft) => {
       draft.delete('binding', 'web')
       draft.delete('port', 'web')
@@ -116,7 +117,7 @@ const inUse: readonly Refusal[] = [
     /port web is in use by endpoint web; stop its container/,
   ],
   [
-    'a container that runs keeps its binding',
+    "a running container's binding cannot be deleted",
     (draft) => {
       draft.put('endpoint', endpoint('web', { interface: 'mn00000000001' }))
       draft.delete('binding', 'web')
@@ -125,7 +126,7 @@ const inUse: readonly Refusal[] = [
     /binding web is in use by endpoint web; stop its container/,
   ],
   [
-    'a network keeps the link to its router',
+    "a network's link to its router cannot be removed",
     (draft) => {
       draft.delete('port', 'up')
       draft.put('port', routerPort('gw'))
@@ -134,13 +135,13 @@ const inUse: readonly Refusal[] = [
     /port up is in use by network net, which connects to its router through it/,
   ],
   [
-    'a host with bindings stays',
+    'a host with bindings cannot be deleted',
     (draft) => draft.delete('host', 'h1'),
     'IN_USE',
     /host h1 is in use/,
   ],
   [
-    'a network with endpoints stays',
+    'a network with endpoints cannot be deleted',
     (draft) => draft.delete('network', 'net'),
     'IN_USE',
     /network net is in use by endpoint web/,
@@ -149,13 +150,13 @@ const inUse: readonly Refusal[] = [
 
 const taken: readonly Refusal[] = [
   [
-    'a name is one router’s',
+    'router names are unique',
     (draft) => draft.put('router', { id: 'r2', name: 'main', adminUp: true }),
     'CONFLICT',
     /name main is already in use; choose another name \(used by router ro\)/,
   ],
   [
-    'a name is one bridge’s',
+    'bridge names are unique',
     (draft) => draft.put('bridge', { id: 'b2', name: 'red', adminUp: true }),
     'CONFLICT',
     /name red is already in use/,
@@ -177,7 +178,7 @@ const taken: readonly Refusal[] = [
     /02:00:00:00:00:0a is already in use on bridge br; .* \(used by port web\)/,
   ],
   [
-    'an address is one station’s on a bridge',
+    'a static IP address is unique on a bridge',
     (draft) =>
       draft.put(
         'port',
@@ -187,7 +188,7 @@ const taken: readonly Refusal[] = [
     /10\.1\.0\.10 is already in use on bridge br/,
   ],
   [
-    'an IPv6 address is the same however it is written',
+    'IPv6 addresses are compared in canonical form',
     (draft) => {
       const mac = (number: number) => station(number).mac
       const one = { mac: mac(20), addresses: [], addresses6: ['fd00::5'] }
@@ -199,7 +200,7 @@ const taken: readonly Refusal[] = [
     /fd00::5 is already in use on bridge br/,
   ],
   [
-    'a station does not take the address of the router on its bridge',
+    'a static entry cannot have the address of a router on its bridge',
     (draft) =>
       draft.put(
         'port',
@@ -209,13 +210,13 @@ const taken: readonly Refusal[] = [
     /10\.1\.0\.1 belongs to router port gw/,
   ],
   [
-    'a router does not take the MAC address of a station on its bridge',
+    'a router cannot have the MAC address of a static entry on its bridge',
     (draft) => draft.put('port', routerPort('gw', { peer: 'up', mac: station(10).mac })),
     'CONFLICT',
     /port web of bridge br already has 02:00:00:00:00:0a/,
   ],
   [
-    'two ports of a router are on networks of their own',
+    "the subnets of a router's ports cannot overlap",
     (draft) => draft.put('port', routerPort('p', { addresses: ['10.1.0.129/25'] })),
     'CONFLICT',
     /10\.1\.0\.129\/25 overlaps with 10\.1\.0\.1\/24 of port gw on router ro/,

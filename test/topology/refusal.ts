@@ -1,10 +1,11 @@
-/** Transactions that a rule refuses, as rows of tables. */
+/** Table-driven tests of transactions that validation rejects. */
 import test from 'ava'
 import { TopologyError } from '../../topology/error.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { putNetwork } from './fixture.ts'
 
+/** A test title, a transaction and its expected error. */
 export type Refusal = readonly [
   title: string,
   work: (draft: Draft) => void,
@@ -12,7 +13,7 @@ export type Refusal = readonly [
   message: RegExp,
 ]
 
-/** One test a row: the work is refused on the network of the fixture, and nothing of it stays. */
+/** Defines a test for each row, in which the transaction is rejected on the fixture and changes nothing. */
 export function testRefusals(rows: readonly Refusal[]): void {
   for (const [title, work, code, message] of rows) {
     test(title, async (t) => {

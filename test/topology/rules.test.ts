@@ -1,3 +1,4 @@
+/** Transactions that validation must accept. */
 import test from 'ava'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
@@ -5,7 +6,7 @@ import { bridgePort, putNetwork, putSecondRouter, route, routerPort, station } f
 
 const allowed: readonly (readonly [title: string, work: (draft: Draft) => void])[] = [
   [
-    'all of a topology goes in one transaction, in any order',
+    'a topology can be deleted in one transaction, in any order',
     (draft) => {
       for (const kind of ['host', 'bridge', 'router', 'port', 'network'] as const) {
         for (const { id } of draft.list(kind)) draft.delete(kind, id)
@@ -22,35 +23,35 @@ const allowed: readonly (readonly [title: string, work: (draft: Draft) => void])
     },
   ],
   [
-    'a link without hosts has two addresses, or one',
+    'a router port can have a /31 or /32 address',
     (draft) => {
       draft.put('port', routerPort('p', { addresses: ['10.8.0.0/31'] }))
       draft.put('port', routerPort('q', { addresses: ['10.8.0.2/32'] }))
     },
   ],
   [
-    'routers that do not know each other have the same networks',
+    'unconnected routers can have the same subnets',
     (draft) => {
       putSecondRouter(draft)
       draft.put('port', routerPort('p', { router: 'r2' }))
     },
   ],
   [
-    'a station keeps its MAC address and address when it moves in one transaction',
+    'a static entry can move to another port in one transaction',
     (draft) => {
       draft.put('port', bridgePort('web'))
       draft.put('port', bridgePort('p', { stations: [station(10)] }))
     },
   ],
   [
-    'the same station is on two bridges',
+    'the same static entry can be on two bridges',
     (draft) => {
       draft.put('bridge', { id: 'b2', adminUp: true })
       draft.put('port', bridgePort('p', { bridge: 'b2', stations: [station(10)] }))
     },
   ],
   [
-    'a gateway outside of the networks is a static neighbour',
+    'a static neighbour can be a gateway outside the subnets',
     (draft) => {
       const neighbors = [{ address: '169.254.7.7', mac: '02:00:00:00:00:77' }]
       draft.put('port', routerPort('gw', { peer: 'up', neighbors }))
@@ -65,7 +66,7 @@ const allowed: readonly (readonly [title: string, work: (draft: Draft) => void])
     },
   ],
   [
-    'a name goes to another object',
+    'a name can move to another object',
     (draft) => {
       draft.put('router', { id: 'ro', name: 'old', adminUp: true })
       draft.put('router', { id: 'r2', name: 'main', adminUp: true })

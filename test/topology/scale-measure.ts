@@ -1,29 +1,30 @@
-/** What a cluster of some size costs, measured (scale.ts). */
+/** Cost measurements on a simulated cluster (scale.ts). */
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { ScaleWorld, type Size, type Whole } from './scale.ts'
 
-/** Bytes, and milliseconds of a processor (cpu) or of the model's clock. */
+/** Sizes in bytes, and times in milliseconds of CPU (cpu) or of the virtual clock. */
 export interface ScaleFigures {
   readonly objects: number
   readonly etcdBytes: number
-  /** Memory of an agent for each port: of the store, and of what forwards. */
+  /** An agent's memory per port, for the store and for the compiled topology. */
   readonly storeBytesPerPort: number
   readonly compiledBytesPerPort: number
-  /** Reading all at the start. */
+  /** The cost of the initial snapshot. */
   readonly startBytes: number
   readonly startCpuMs: number
-  /** A new endpoint, which is three transactions: until the last host has seen the last of them. */
+  /** The time until the last host has received all three transactions of a new endpoint. */
   readonly changeMs: number
-  /** What each host receives of an endpoint, and what taking it in costs. */
+  /** The bytes that each host receives per endpoint, and the cost of applying them. */
   readonly changeBytes: number
   readonly changeCpuMs: number
-  /** Of the hosts, those that have a port on the endpoint's network. */
+  /** The hosts that have a port on the endpoint's network. */
   readonly concerned: number
-  /** Hosts that saw another number of events than all others. */
+  /** The hosts that received a different number of events than the others. */
   readonly unequal: number
 }
 
+/** Builds a cluster, and measures its startup and a number of changes. */
 export async function measureScale(size: Size, changes: number): Promise<ScaleFigures> {
   const world = new ScaleWorld(size)
   try {
@@ -49,7 +50,7 @@ export async function measureScale(size: Size, changes: number): Promise<ScaleFi
   }
 }
 
-/** A second host starts: what it reads, and what memory that takes. */
+/** Measures the traffic and memory of a second host's startup. */
 async function measureStart(world: ScaleWorld) {
   const { ports } = world.size
   const memory = [heapUsed()]
@@ -106,17 +107,18 @@ function heapUsed(): number {
   return process.memoryUsage().heapUsed
 }
 
+/** The result of `measureContention`. */
 export interface Contention {
   readonly hosts: number
-  /** Until the last endpoint stands, on the model's clock. */
+  /** The virtual time until the last endpoint exists. */
   readonly ms: number
-  /** Transactions that etcd took, that it refused, and endpoints that were given up. */
+  /** The numbers of committed transactions, conflicts and failed endpoints. */
   readonly commits: number
   readonly refusals: number
   readonly failed: number
 }
 
-/** All hosts create an endpoint in the same moment; each has the whole of a small topology. */
+/** Makes all hosts create an endpoint simultaneously. Each host has a full copy of a small topology. */
 export async function measureContention(hosts: number): Promise<Contention> {
   const size = { hosts, ports: hosts, networkPorts: 100, networkHosts: hosts }
   const world = new ScaleWorld(size)

@@ -1,3 +1,4 @@
+/** Cost bounds in a simulated cluster. */
 import test from 'ava'
 import { measureContention, measureScale } from './scale-measure.ts'
 
@@ -11,12 +12,12 @@ test('every host of a simulated cluster sees every change, each at a bounded cos
   t.true(figures.etcdBytes / size.ports < 2_000, 'bytes in etcd')
   t.true(figures.changeBytes > 500 && figures.changeBytes < 4_000, 'bytes of a change')
   t.true(figures.storeBytesPerPort < 8_000, 'memory of the store')
-  t.true(figures.compiledBytesPerPort < 8_000, 'memory of what forwards')
-  // Three transactions, each of which its host waits for.
+  t.true(figures.compiledBytesPerPort < 8_000, 'memory of the compiled topology')
+  // The host waits for each of three transactions.
   t.true(figures.changeMs > 9 && figures.changeMs < 30, `${figures.changeMs} ms until all saw it`)
 })
 
-test('hosts that create endpoints in the same moment all succeed', async (t) => {
+test('simultaneous endpoint creations on all hosts succeed', async (t) => {
   t.timeout(60_000)
   const { hosts, ms, commits, failed } = await measureContention(10)
   t.is(failed, 0)

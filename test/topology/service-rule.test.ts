@@ -1,3 +1,4 @@
+/** Validation of DHCP settings, QoS policies and trace requests. */
 import test, { type ExecutionContext } from 'ava'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft } from '../../topology/store/store.ts'
@@ -28,7 +29,7 @@ const net = {
 } as const
 const host = { id: 'h', subnet: 'net', mac: '02:00:00:00:00:0a', address: '10.1.0.10' } as const
 
-test('what no client could use is refused with what to write instead', async (t) => {
+test('unusable settings are rejected with a remedy', async (t) => {
   const { gateway: _, ...bare } = net
   const no = (message: RegExp, work: (draft: Draft) => void) => refuses(t, 'INVALID', message, work)
   await no(/host bits; use 10\.1\.0\.0\/24/, (d) =>
@@ -47,7 +48,7 @@ test('what no client could use is refused with what to write instead', async (t)
   await no(/is the address of the gateway/, (d) =>
     d.put('dhcpHost', { ...host, address: '10.1.0.1' }),
   )
-  // A subnet that moves must not leave its hosts behind.
+  // A subnet's prefix must continue to contain its hosts.
   await no(/dhcpHost h: address/, (d) =>
     d.put('dhcpSubnet', { ...net, subnet: '10.2.0.0/24', gateway: '10.2.0.1' }),
   )
@@ -74,7 +75,7 @@ test('what no client could use is refused with what to write instead', async (t)
   )
 })
 
-test('a MAC or address is given once in a subnet', async (t) => {
+test('MAC and IP addresses are unique in a subnet', async (t) => {
   await refuses(t, 'CONFLICT', /02:00:00:00:00:0a is already in use in dhcpSubnet net/, (d) =>
     d.put('dhcpHost', { ...host, id: 'h2', address: '10.1.0.11' }),
   )
@@ -83,7 +84,7 @@ test('a MAC or address is given once in a subnet', async (t) => {
   )
 })
 
-test('what is in use stays, and names what is missing', async (t) => {
+test('objects in use cannot be deleted, and missing references are named', async (t) => {
   await refuses(t, 'IN_USE', /dhcpHost h/, (d) => d.delete('dhcpSubnet', 'net'))
   await refuses(t, 'MISSING_REFERENCE', /qosPolicy gold does not exist/, (d) =>
     d.put('bridge', { id: 'red', adminUp: true, qosPolicy: 'gold' }),

@@ -1,10 +1,11 @@
-/** What every engine must do; store.test.ts runs it on each. */
+/** The tests that every store engine must pass. store.test.ts runs them on each engine. */
 import type { ExecutionContext } from 'ava'
 import { InvalidObjectError, StoreError, TopologyError } from '../../topology/error.ts'
 import type { Bridge } from '../../topology/model.ts'
 import type { ChangeBatch, Draft, Store } from '../../topology/store/store.ts'
 import { bridgePort, putNetwork } from './fixture.ts'
 
+/** A test that runs on an empty store. */
 export interface StoreCase {
   readonly title: string
   readonly run: (t: ExecutionContext, store: Store) => Promise<void>
@@ -24,7 +25,7 @@ function watched(store: Store): ChangeBatch[] {
 
 const readsAndWrites: readonly StoreCase[] = [
   {
-    title: 'what a transaction wrote can be read after it, with what its work returned',
+    title: 'a transaction returns its result, and its writes are readable afterwards',
     async run(t, store) {
       const done = await store.transact((draft) => {
         draft.put('bridge', bridge('a', { name: 'red' }))
@@ -36,7 +37,7 @@ const readsAndWrites: readonly StoreCase[] = [
     },
   },
   {
-    title: 'objects are listed in the order of their ids, whatever order they came in',
+    title: 'objects are listed by id, regardless of insertion order',
     async run(t, store) {
       for (const id of ['m', 'z', 'a', 'B', 'k']) {
         await store.transact((draft) => draft.put('bridge', bridge(id)))
@@ -49,7 +50,7 @@ const readsAndWrites: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a draft shows its own writes over what stands',
+    title: 'a draft overlays its writes on the stored objects',
     async run(t, store) {
       await store.transact((draft) => {
         draft.put('bridge', bridge('a'))
@@ -78,7 +79,7 @@ const readsAndWrites: readonly StoreCase[] = [
     },
   },
   {
-    title: 'objects and lists cannot be changed by those who read them',
+    title: 'returned objects and lists are immutable',
     async run(t, store) {
       const given = bridgePort('p', { stations: [{ mac: '02:00:00:00:00:0a', addresses: [] }] })
       await store.transact((draft) => {
@@ -96,7 +97,7 @@ const readsAndWrites: readonly StoreCase[] = [
 
 const refusals: readonly StoreCase[] = [
   {
-    title: 'nothing of a transaction stays when its work throws',
+    title: 'a transaction that throws changes nothing',
     async run(t, store) {
       const batches = watched(store)
       const reason = new StoreError('TEST', 'stop')
@@ -111,7 +112,7 @@ const refusals: readonly StoreCase[] = [
     },
   },
   {
-    title: 'nothing of a transaction stays when it breaks a rule',
+    title: 'a transaction that fails validation changes nothing',
     async run(t, store) {
       const refused = store.transact((draft) => {
         draft.put('bridge', bridge('a'))
@@ -123,7 +124,7 @@ const refusals: readonly StoreCase[] = [
     },
   },
   {
-    title: 'an object that does not fit its schema is refused by the name of its field',
+    title: 'an object that does not match its schema is rejected with the name of the field',
     async run(t, store) {
       const refused = store.transact((draft) =>
         draft.put('port', bridgePort('p', { stations: [{ mac: 'x', addresses: [] }] })),
@@ -134,7 +135,7 @@ const refusals: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a draft cannot be written when its work is over',
+    title: 'a draft cannot be written after its transaction',
     async run(t, store) {
       let kept: Draft | undefined
       await store.transact((draft) => {
@@ -194,7 +195,7 @@ const watching: readonly StoreCase[] = [
     },
   },
   {
-    title: 'a watcher that throws harms neither the commit nor the other watchers',
+    title: 'a watcher that throws affects neither the commit nor other watchers',
     async run(t, store) {
       store.watch(() => {
         throw new StoreError('TEST', 'a broken watcher')
@@ -211,39 +212,39 @@ const watching: readonly StoreCase[] = [
   {
     title: 'a stopped watcher receives nothing, even if another watcher stopped it',
     async run(t, store) {
-      const heard: string[] = []
+      const received: string[] = []
       let stopSecond = () => {}
       const stopFirst = store.watch(() => {
-        heard.push('first')
+        received.push('first')
         stopSecond()
       })
-      stopSecond = store.watch(() => heard.push('second'))
+      stopSecond = store.watch(() => received.push('second'))
       await store.transact((draft) => draft.put('bridge', bridge('a')))
       stopFirst()
       await store.transact((draft) => draft.put('bridge', bridge('b')))
-      t.deepEqual(heard, ['first'])
+      t.deepEqual(received, ['first'])
     },
   },
   {
     title: 'a transaction that a watcher starts is delivered after the current commit',
     async run(t, store) {
-      const heard: number[] = []
+      const received: number[] = []
       let follow: Promise<unknown> = Promise.resolve()
       store.watch(({ revision }) => {
-        heard.push(revision)
+        received.push(revision)
         if (revision > 1) return
         follow = store.transact((draft) => draft.put('bridge', bridge('b')))
       })
       await store.transact((draft) => draft.put('bridge', bridge('a')))
       await follow
-      t.deepEqual(heard, [1, 2])
+      t.deepEqual(received, [1, 2])
     },
   },
 ]
 
 const concurrency: readonly StoreCase[] = [
   {
-    title: 'a hundred transactions at once each count one up',
+    title: '100 concurrent increments are all applied',
     async run(t, store) {
       await store.transact((draft) => draft.put('host', { id: 'h', name: '0' }))
       const done = await Promise.all(
@@ -268,7 +269,7 @@ const concurrency: readonly StoreCase[] = [
     },
   },
   {
-    title: 'of many that want the same thing one gets it, and the others stand',
+    title: 'one of several conflicting transactions succeeds, and unrelated ones are unaffected',
     async run(t, store) {
       const settled = await Promise.allSettled(
         Array.from({ length: 20 }, (_, index) =>
@@ -284,7 +285,7 @@ const concurrency: readonly StoreCase[] = [
     },
   },
   {
-    title: 'more transactions than may wait are refused, and those that wait are done',
+    title: 'transactions beyond the queue limit are rejected, and queued ones are committed',
     async run(t, store) {
       const settled = await Promise.allSettled(
         Array.from({ length: waitingMax + 10 }, (_, index) =>
@@ -298,7 +299,7 @@ const concurrency: readonly StoreCase[] = [
     },
   },
   {
-    title: 'closing waits for the transactions that were asked for',
+    title: 'closing waits for queued transactions',
     async run(t, store) {
       const asked = store.transact(putNetwork)
       await store.close()
@@ -307,6 +308,7 @@ const concurrency: readonly StoreCase[] = [
   },
 ]
 
+/** All tests of the suite. */
 export const storeCases: readonly StoreCase[] = [
   ...readsAndWrites,
   ...refusals,

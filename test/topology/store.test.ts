@@ -1,3 +1,4 @@
+/** The common store suite on the local engines, and the parsing of store URLs. */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -21,7 +22,7 @@ for (const { title, run } of storeCases) {
   })
 }
 
-test('a store that this version does not have is refused with what to use', async (t) => {
+test('an unsupported store URL is rejected with a remedy', async (t) => {
   await t.throwsAsync(openStore('etcd://user:secret@h1'), {
     code: 'UNSUPPORTED',
     message: /^specify the host and port/,

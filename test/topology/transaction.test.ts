@@ -1,4 +1,4 @@
-/** Groups of transactions and what their drafts find, against going through all objects. */
+/** Comparison of transaction groups and index lookups with a full scan. */
 import test from 'ava'
 import type { NeutronRecord } from '../../topology/model.ts'
 import { Objects } from '../../topology/store/objects.ts'
@@ -20,7 +20,7 @@ const groups = fc.array(fc.array(job, { maxLength: 4 }))
 const jobOf = (run: (draft: Draft) => void): Job => ({ run, resolve() {}, reject() {} })
 const failure = new Error('the work fails')
 
-test('records are found by their words whenever that is first asked, and a group is the sum of what held', (t) => {
+test('the record index is correct whenever it is built, and a group equals its successful transactions', (t) => {
   fc.assert(
     fc.property(groups, (all) => {
       const objects = new Objects()

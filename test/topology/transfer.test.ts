@@ -1,10 +1,10 @@
-/** A topology to text and back, and what is refused. */
+/** Export and import of a topology. */
 import test from 'ava'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { exportText, importText } from '../../topology/store/transfer.ts'
 import { putNetwork } from './fixture.ts'
 
-test('what was exported is the same after the import, but facts of hosts', async (t) => {
+test('an import restores everything except ephemeral objects', async (t) => {
   const from = await openMemoryStore()
   await from.transact(putNetwork)
   const text = exportText(from)
@@ -17,7 +17,7 @@ test('what was exported is the same after the import, but facts of hosts', async
   t.is(exportText(to), text)
 })
 
-test('a full target, a cut file and a broken topology are refused as a whole', async (t) => {
+test('a non-empty target, a truncated file and an invalid topology are rejected entirely', async (t) => {
   const from = await openMemoryStore()
   await from.transact(putNetwork)
   const text = exportText(from)
@@ -30,7 +30,7 @@ test('a full target, a cut file and a broken topology are refused as a whole', a
   t.is(to.revision, 0)
 })
 
-test('a text that another system has given its ends of lines is imported', async (t) => {
+test('an export with CRLF line endings is imported', async (t) => {
   const from = await openMemoryStore()
   await from.transact((draft) => draft.put('bridge', { id: 'a', name: 'x', adminUp: true }))
   const to = await openMemoryStore()

@@ -1,4 +1,4 @@
-/** Hosts in tunnel zones, and tunnel keys: each taken once, kept by a port that moves. */
+/** Tunnel zones, the allocation of tunnel keys, and the overlay MTU. */
 import test from 'ava'
 import { TopologyError } from '../../topology/error.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -23,7 +23,7 @@ function putHost(draft: Draft, id: string, address: string, mtu: number): void {
   draft.put('host', { id, name: id, interfaces })
 }
 
-test('ports of the cluster get tunnel keys of their own, also in one transaction', async (t) => {
+test('ports get unique tunnel keys, even within one transaction', async (t) => {
   const store = await open()
   await store.transact((draft) => {
     for (let n = 0; n < 500; n++) {
@@ -47,7 +47,7 @@ test('a port keeps its key when it moves to another host', async (t) => {
   t.is(store.get('binding', 'p')?.host, 'h2')
 })
 
-test('a tunnel key that another port has is refused', async (t) => {
+test('a duplicate tunnel key is rejected', async (t) => {
   const store = await open()
   const refused = store.transact((draft) => {
     for (const id of ['p', 'q']) {
@@ -61,7 +61,7 @@ test('a tunnel key that another port has is refused', async (t) => {
   })
 })
 
-test('what makes no sense in a zone is refused with what to do', async (t) => {
+test('invalid zones and members are rejected with a remedy', async (t) => {
   const store = await open()
   const refuse = async (work: (draft: Draft) => void, message: RegExp) =>
     t.throwsAsync(store.transact(work), { instanceOf: TopologyError, message })
@@ -79,7 +79,7 @@ test('what makes no sense in a zone is refused with what to do', async (t) => {
   await refuse((draft) => draft.delete('tunnelZone', 'z'), /in use by zoneMember z_h1/)
 })
 
-test('GRE is refused where hosts are reached by IPv6, which its tunnels do not go over', async (t) => {
+test('GRE is rejected on an IPv6 underlay', async (t) => {
   const store = await open()
   const refuse = async (work: (draft: Draft) => void) =>
     t.throwsAsync(store.transact(work), {
@@ -96,7 +96,7 @@ test('GRE is refused where hosts are reached by IPv6, which its tunnels do not g
   await refuse((draft) => draft.put('tunnelZone', { id: 'g', encapsulation: 'gre' }))
 })
 
-test('the MTU is that of the underlay less the headers, the least of all hosts', async (t) => {
+test('the overlay MTU is the smallest underlay MTU minus the encapsulation overhead', async (t) => {
   const store = await open()
   t.is(overlayMtu(store, 'h1'), 1450)
   t.is(overlayMtu(store, 'h2'), undefined)
@@ -109,7 +109,7 @@ test('the MTU is that of the underlay less the headers, the least of all hosts',
   t.is(overlayMtu(store, 'h1'), 1458)
 })
 
-test('facts of a host keep nothing from being deleted', async (t) => {
+test('ephemeral objects do not prevent deletions', async (t) => {
   const store = await open()
   await store.transact((draft) => {
     draft.put('host', { id: 'h3', name: 'three' })

@@ -9,6 +9,7 @@ interface Due {
   stopped: boolean
 }
 
+/** A `Clock` for deterministic tests. */
 export class VirtualClock implements Clock {
   /** A binary heap, earliest first. */
   readonly #heap: Due[] = []

@@ -1,4 +1,4 @@
-/** A disk that fills up under the store, or under a replica of etcd, and is given room again. */
+/** A disk that fills up under the store or an etcd replica, and later has free space again. */
 
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
@@ -13,7 +13,7 @@ import { Objects } from '../../../topology/store/objects.ts'
 import type { Change, Reader } from '../../../topology/store/store.ts'
 import { eventually, waitFor } from '../../wait.ts'
 
-/** A file system of its own, of 6 MB. */
+/** A dedicated 6 MB file system. */
 class Disk {
   readonly dir = mkdtempSync(join(tmpdir(), 'midonet-disk-'))
 
@@ -25,7 +25,7 @@ class Disk {
     })
   }
 
-  /** Takes all room but so many bytes, in whole pages. */
+  /** Fills the disk except for `left` bytes, in whole pages. */
   fill(left: number): void {
     const { bavail, bsize } = statfsSync(this.dir)
     writeFileSync(join(this.dir, 'ballast'), Buffer.alloc(Math.max(0, bavail * bsize - left)))
@@ -78,14 +78,14 @@ test.serial('a store reports a full disk and recovers by itself', async (t) => {
         },
       )
     t.is(Object(refusal).code, 'WRITE_FAILED')
-    t.regex(String(refusal), /make room/)
+    t.regex(String(refusal), /free up space on its disk/)
     t.is(store.problem?.code, 'store-write-failed')
     // The length of the outage: the store tries to repair itself once a second, and must fail.
     await delay(1_500)
-    t.is(dump(store), before, 'nothing of what was refused is there')
+    t.is(dump(store), before, 'the rejected write is not visible')
     disk.free()
     await eventually(t, () => store.problem, undefined)
-    t.is(dump(store), before, 'the repair brings back nothing that was refused')
+    t.is(dump(store), before, 'the repair does not apply the rejected write')
     await write()
     const after = dump(store)
     await store.close()
@@ -94,7 +94,7 @@ test.serial('a store reports a full disk and recovers by itself', async (t) => {
   }
 })
 
-test.serial('a replica on a disk that is full for a while has all again afterwards', async (t) => {
+test.serial('a replica is complete again after its disk was temporarily full', async (t) => {
   const disk = new Disk(t)
   const dir = join(disk.dir, 'replica')
   const { file, snapshot } = await openReplicaFile(dir)
@@ -119,7 +119,7 @@ test.serial('a replica on a disk that is full for a while has all again afterwar
     write()
     return file.problem?.code
   }
-  await eventually(t, problemAfterWrite, /make room/)
+  await eventually(t, problemAfterWrite, /free up disk space/)
   for (let n = 0; n < 20; n++) write()
   disk.free()
   await eventually(t, () => file.problem, undefined)
@@ -140,7 +140,7 @@ test.serial('a disk that is read-only at startup is reported', async (t) => {
   const message = /cannot be opened: .*read-only.*MIDONET_STATE_DIR/i
   await t.throwsAsync(openLevelDbStore(store), { code: 'OPEN_FAILED', message })
   await t.throwsAsync(openLevelDbStore(join(disk.dir, 'new')), { code: 'OPEN_FAILED', message })
-  // With etcd the agent can do without.
+  // With etcd, the agent can run without a replica.
   const { file, snapshot } = await openReplicaFile(replica)
   t.regex(file.problem ? formatProblem(file.problem) : '', /read-only.*continues from memory/i)
   t.deepEqual(snapshot.objects, new Objects())

@@ -1,4 +1,4 @@
-/** A real etcd of three members that is killed, paused, lost and compacted under three agents' stores. */
+/** The stores of three agents on a real three-member etcd that is killed, paused, wiped and compacted. */
 import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -26,7 +26,7 @@ test.before(async () => {
 })
 test.after.always(() => cluster?.stop())
 
-/** Stores of several hosts on the cluster, emptied first. */
+/** Empties the cluster, and opens a store for each host. */
 async function openHosts(t: ExecutionContext, count = 3): Promise<readonly EtcdStore[]> {
   cluster.wipe()
   const stores = await Promise.all(
@@ -36,7 +36,7 @@ async function openHosts(t: ExecutionContext, count = 3): Promise<readonly EtcdS
   return stores
 }
 
-/** Every replica equals what a store opened now reads from etcd. */
+/** Every store must equal a newly opened store. */
 async function checkSettled(t: ExecutionContext, stores: readonly EtcdStore[]): Promise<void> {
   const fresh = await openEtcdStore(cluster.url)
   t.teardown(() => fresh.close())
@@ -52,7 +52,11 @@ function follow(store: EtcdStore): ChangeBatch[] {
 }
 
 /** The delivered changes must form an unbroken sequence from an empty store to the current state. */
-function checkTold(t: ExecutionContext, store: EtcdStore, batches: readonly ChangeBatch[]): void {
+function checkDelivered(
+  t: ExecutionContext,
+  store: EtcdStore,
+  batches: readonly ChangeBatch[],
+): void {
   const seen = new Map<string, string | undefined>()
   let last = 0
   for (const { revision, changes } of batches) {
@@ -70,10 +74,10 @@ function checkTold(t: ExecutionContext, store: EtcdStore, batches: readonly Chan
 
 for (const { what, befall } of clusterFaults) {
   test.serial(
-    `no address twice, none lost, nothing missed or repeated while ${what}`,
+    `no address is duplicated and no change is lost or repeated while ${what}`,
     async (t) => {
       const stores = await openHosts(t)
-      const heard = stores.map(follow)
+      const received = stores.map(follow)
       const [first] = stores
       const made = await first?.transact((draft) =>
         requestPool(draft, { space: 'local', subnet: '10.1.0.0/16' }),
@@ -111,34 +115,37 @@ for (const { what, befall } of clusterFaults) {
       await Promise.all(workers)
       await checkSettled(t, stores)
       t.log({ given: given.length, refused })
-      t.is(new Set(given).size, given.length, 'an address was given twice')
+      t.is(new Set(given).size, given.length, 'an address was allocated twice')
       const stand = new Set(first?.list('address').map(({ address }) => address))
       t.true(
         given.every((address) => stand.has(address)),
         'an address was lost',
       )
-      for (const [n, store] of stores.entries()) checkTold(t, store, heard[n] ?? [])
+      for (const [n, store] of stores.entries()) checkDelivered(t, store, received[n] ?? [])
     },
   )
 }
 
-test.serial('write skew: of a reference and the deletion of what it names one fails', async (t) => {
-  const [one, two] = await openHosts(t, 2)
-  if (one === undefined || two === undefined) return t.fail()
-  for (let round = 0; round < 30; round++) {
-    const bridge = `br${round}`
-    await one.transact((draft) => draft.put('bridge', { id: bridge, adminUp: true }))
-    await eventually(t, () => two.get('bridge', bridge)?.id, bridge)
-    const done = await Promise.allSettled([
-      one.transact((draft) => draft.delete('bridge', bridge)),
-      two.transact((draft) => draft.put('port', bridgePort(`p${round}`, { bridge }))),
-    ])
-    t.is(done.filter(({ status }) => status === 'fulfilled').length, 1)
-  }
-  await checkSettled(t, [one, two])
-})
+test.serial(
+  'write skew: a new reference and the deletion of its target cannot both succeed',
+  async (t) => {
+    const [one, two] = await openHosts(t, 2)
+    if (one === undefined || two === undefined) return t.fail()
+    for (let round = 0; round < 30; round++) {
+      const bridge = `br${round}`
+      await one.transact((draft) => draft.put('bridge', { id: bridge, adminUp: true }))
+      await eventually(t, () => two.get('bridge', bridge)?.id, bridge)
+      const done = await Promise.allSettled([
+        one.transact((draft) => draft.delete('bridge', bridge)),
+        two.transact((draft) => draft.put('port', bridgePort(`p${round}`, { bridge }))),
+      ])
+      t.is(done.filter(({ status }) => status === 'fulfilled').length, 1)
+    }
+    await checkSettled(t, [one, two])
+  },
+)
 
-test.serial('two hosts that take the same name, and keys, at once never share one', async (t) => {
+test.serial('concurrent hosts never get the same name or tunnel key', async (t) => {
   const [one, two] = await openHosts(t, 2)
   if (one === undefined || two === undefined) return t.fail()
   await one.transact((draft) => {
@@ -159,30 +166,33 @@ test.serial('two hosts that take the same name, and keys, at once never share on
   t.is(new Set(one.list('binding').map(({ tunnelKey }) => tunnelKey)).size, 20)
 })
 
-test.serial('facts of a host go with it, and come back with it', async (t) => {
-  const [one, two] = await openHosts(t, 2)
-  if (one === undefined || two === undefined) return t.fail()
-  await one.transact((draft) => {
-    draft.put('host', { id: 'h0', name: 'zero' })
-    draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:00Z' })
-  })
-  const aliveSince = () => two.get('hostAlive', 'h0')?.since
-  await eventually(t, aliveSince, '2020-01-01T00:00:00Z')
-  await one.close()
-  // The lease has its real lifetime of 10 s here.
-  await eventually(t, aliveSince, undefined, 60_000)
-  t.truthy(two.get('host', 'h0'))
-  const again = await openEtcdStore(cluster.url, { host: 'h0' })
-  t.teardown(() => again.close())
-  await again.transact((draft) =>
-    draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:01Z' }),
-  )
-  await eventually(t, aliveSince, '2020-01-01T00:00:01Z')
-  t.is(cluster.ctl('del', '/midonet/v1/hostAlive/h0'), '1\n')
-  await eventually(t, () => cluster.objects().get('hostAlive/h0'), /2020-01-01T00:00:01Z/)
-})
+test.serial(
+  "a host's ephemeral objects expire with its lease and are restored when it returns",
+  async (t) => {
+    const [one, two] = await openHosts(t, 2)
+    if (one === undefined || two === undefined) return t.fail()
+    await one.transact((draft) => {
+      draft.put('host', { id: 'h0', name: 'zero' })
+      draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:00Z' })
+    })
+    const aliveSince = () => two.get('hostAlive', 'h0')?.since
+    await eventually(t, aliveSince, '2020-01-01T00:00:00Z')
+    await one.close()
+    // The lease has its real lifetime of 10 s here.
+    await eventually(t, aliveSince, undefined, 60_000)
+    t.truthy(two.get('host', 'h0'))
+    const again = await openEtcdStore(cluster.url, { host: 'h0' })
+    t.teardown(() => again.close())
+    await again.transact((draft) =>
+      draft.put('hostAlive', { id: 'h0', since: '2020-01-01T00:00:01Z' }),
+    )
+    await eventually(t, aliveSince, '2020-01-01T00:00:01Z')
+    t.is(cluster.ctl('del', '/midonet/v1/hostAlive/h0'), '1\n')
+    await eventually(t, () => cluster.objects().get('hostAlive/h0'), /2020-01-01T00:00:01Z/)
+  },
+)
 
-test.serial('an agent starts from its replica, refuses writes, and catches up', async (t) => {
+test.serial('an agent starts from its replica, rejects writes, and catches up', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-replica-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const [one] = await openHosts(t, 1)
@@ -199,12 +209,12 @@ test.serial('an agent starts from its replica, refuses writes, and catches up', 
   t.truthy(store.get('bridge', 'a'))
   const refused = store.transact((draft) => draft.put('bridge', { id: 'c', adminUp: true }))
   await t.throwsAsync(refused, { code: 'UNREACHABLE', message: /forwarding continues/ })
-  const heard = follow(store)
+  const received = follow(store)
   for (let at = 0; at < cluster.size; at++) cluster.run(at)
   await cluster.healthy()
   await eventually(t, () => store.get('bridge', 'b')?.id, 'b')
   t.is(store.get('bridge', 'a'), undefined)
-  t.is(heard.length, 1)
+  t.is(received.length, 1)
   await store.close()
 
   for (const name of readdirSync(dir).filter((one) => /\.(log|ldb)$/.test(one)))
@@ -223,11 +233,11 @@ test.serial('a topology moves from LevelDB into etcd, and back', async (t) => {
   const moved = 5_000
   const local = await openStore(from)
   await local.transact((draft) => {
-    // More than one transaction of etcd holds.
+    // This exceeds the capacity of one etcd transaction.
     for (let n = 0; n < moved; n++) draft.put('bridge', { id: `b${n}`, adminUp: true })
   })
   const text = exportText(local)
-  // The store is open, as it is beside a running agent, which is asked instead.
+  // The store is locked, as it is while an agent runs, so the export must come from the agent.
   const ask = async () => exportText(local)
   t.is(await importTopology(settings, from, cluster.url, ask), moved)
   await local.close()
@@ -238,7 +248,7 @@ test.serial('a topology moves from LevelDB into etcd, and back', async (t) => {
   await target.close()
 })
 
-test.serial('an etcd that lost everything takes nothing from a host', async (t) => {
+test.serial('a wiped etcd deletes nothing on a host', async (t) => {
   const [one] = await openHosts(t, 1)
   await one?.transact((draft) => draft.put('bridge', { id: 'a', adminUp: true }))
   const dir = mkdtempSync(join(tmpdir(), 'midonet-replica-'))

@@ -1,6 +1,6 @@
 /**
- * The history of what several hosts wrote at once, under faults of a real etcd, is that of one store
- * that did one transaction after the other. Seeded: SEED=<seed> makes the same choices again.
+ * Linearizability of concurrent writes from several hosts while a real etcd has faults. SEED=<seed> repeats
+ * the same random choices.
  */
 
 import { setTimeout as delay } from 'node:timers/promises'
@@ -33,7 +33,7 @@ test.before(async () => {
 })
 test.after.always(() => cluster?.stop())
 
-/** Refused by the rules, before anything was sent: certainly not done. */
+/** Returns whether validation rejected a transaction, which is then known to have had no effect. */
 function isRefused(error: unknown): boolean {
   return error instanceof TopologyError || error instanceof InvalidObjectError
 }
@@ -61,7 +61,7 @@ class Workers {
     for (let at = 0; this.isRunning; at++) {
       if (this.#random.below(2) === 0) await this.#swap(store, name, `${name}-${at}`)
       else await this.#lease(store, name, held)
-      // Else one host that is quick to fail fills the history with calls of unknown end.
+      // Without a pause, a host that fails quickly would fill the history with unknown outcomes.
       if (store.problem !== undefined) await delay(50)
       await delay(this.#random.below(8))
     }
@@ -114,7 +114,7 @@ function checkAll<S, I, O>(t: ExecutionContext, model: Model<S, I, O>, recorder:
 const chosen = isLong ? clusterFaults : clusterFaults.slice(1, 4)
 
 for (const { what, befall } of chosen)
-  test.serial(`objects and addresses have one history while ${what}`, async (t) => {
+  test.serial(`objects and addresses are linearizable while ${what}`, async (t) => {
     cluster.wipe()
     const stores = await Promise.all(
       Array.from({ length: hosts }, (_, n) => openEtcdStore(cluster.url, { host: `h${n}` })),

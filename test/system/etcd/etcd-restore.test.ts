@@ -1,4 +1,4 @@
-/** etcd restored from its snapshot, or far ahead, while hosts are there, away, or come and go. */
+/** Hosts that are online, offline or restarting while etcd is restored from a snapshot or runs far ahead. */
 
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -16,7 +16,7 @@ import { eventually, waitFor } from '../../wait.ts'
 
 const hostCount = 3
 
-/** Hosts that come and go, each with its replica. */
+/** Hosts that can be started and stopped, each with a replica. */
 class Hosts {
   readonly cluster: EtcdCluster
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-restore-'))
@@ -46,12 +46,12 @@ class Hosts {
     this.stores.delete(host)
   }
 
-  /** What each host knows that is there. */
+  /** Returns the view of each running host. */
   names(): readonly string[] {
     return [...this.stores.values()].map((store) => namesOf(store))
   }
 
-  /** Waits until all know the same as who reads etcd now. */
+  /** Waits until all hosts equal a newly opened store. */
   async agree(t: ExecutionContext, what: string): Promise<void> {
     const fresh = await openEtcdStore(this.cluster.url)
     const wanted = namesOf(fresh)
@@ -73,7 +73,7 @@ function namesOf(store: EtcdStore): string {
     .join(' ')
 }
 
-/** Commits once the store follows etcd again. Any other refusal fails the test. */
+/** Commits as soon as the store is online again. Any other error fails the test. */
 async function commit(store: EtcdStore, work: (draft: Draft) => void): Promise<void> {
   const attempt = () =>
     store.transact(work).then(
@@ -91,59 +91,59 @@ const put = (store: EtcdStore, ...ids: readonly string[]) =>
     for (const id of ids) draft.put('bridge', { id, adminUp: true })
   })
 
+test.serial('a host that was offline during a restore converges with the others', async (t) => {
+  const cluster = await EtcdCluster.start(1)
+  t.teardown(() => cluster.stop())
+  const hosts = new Hosts(t, cluster)
+  const first = await hosts.come(0)
+  await put(first, ...Array.from({ length: 8 }, (_, n) => `old${n}`))
+  const snapshot = cluster.save()
+  for (const id of ['lost1', 'lost2', 'lost3']) await put(first, id)
+  await hosts.leave(0)
+  await cluster.restore(snapshot)
+  // This passes the first host's revision, so revision numbers alone would let it resume.
+  const other = await hosts.come(1)
+  for (let n = 0; n < 6; n++) await put(other, `new${n}`)
+  const again = await hosts.come(0)
+  await hosts.agree(t, 'after it came back')
+  await put(again, 'latest')
+  await hosts.agree(t, 'after it changed something')
+})
+
 test.serial(
-  'a host that was off while etcd was restored comes to what the others have',
+  'all hosts converge after repeated restores, whichever hosts were offline',
   async (t) => {
     const cluster = await EtcdCluster.start(1)
     t.teardown(() => cluster.stop())
     const hosts = new Hosts(t, cluster)
-    const first = await hosts.come(0)
-    await put(first, ...Array.from({ length: 8 }, (_, n) => `old${n}`))
-    const snapshot = cluster.save()
-    for (const id of ['lost1', 'lost2', 'lost3']) await put(first, id)
-    await hosts.leave(0)
-    await cluster.restore(snapshot)
-    // This passes the first host's revision, so revision numbers alone would let it resume.
-    const other = await hosts.come(1)
-    for (let n = 0; n < 6; n++) await put(other, `new${n}`)
-    const again = await hosts.come(0)
-    await hosts.agree(t, 'after it came back')
-    await put(again, 'latest')
-    await hosts.agree(t, 'after it changed something')
+    const { below } = randomOf(seed)
+    t.log({ seed })
+    const rounds = isLong ? 20 : 4
+    let made = 0
+    const work = async (count: number) => {
+      for (let n = 0; n < count; n++) {
+        const present = [...hosts.stores.values()]
+        const store = present[below(present.length)] ?? (await hosts.come(below(hostCount)))
+        await put(store, `b${String(made++).padStart(4, '0')}`)
+        const some = store.list('bridge')
+        if (below(4) === 0 && some.length > 20)
+          await commit(store, (draft) => draft.delete('bridge', some[below(some.length)]?.id ?? ''))
+        const host = below(hostCount)
+        if (below(3) === 0) await (hosts.stores.has(host) ? hosts.leave(host) : hosts.come(host))
+      }
+    }
+    await put(await hosts.come(0), ...Array.from({ length: 30 }, (_, n) => `first${n}`))
+    for (let round = 0; round < rounds; round++) {
+      await work(5 + below(10))
+      const snapshot = cluster.save()
+      await work(below(10))
+      await cluster.restore(snapshot)
+      await work(5 + below(15))
+      for (let host = 0; host < hostCount; host++) await hosts.come(host)
+      await hosts.agree(t, `in round ${round}, SEED=${seed}`)
+    }
   },
 )
-
-test.serial('restored again and again, all hosts agree, whoever was away', async (t) => {
-  const cluster = await EtcdCluster.start(1)
-  t.teardown(() => cluster.stop())
-  const hosts = new Hosts(t, cluster)
-  const { below } = randomOf(seed)
-  t.log({ seed })
-  const rounds = isLong ? 20 : 4
-  let made = 0
-  const work = async (count: number) => {
-    for (let n = 0; n < count; n++) {
-      const present = [...hosts.stores.values()]
-      const store = present[below(present.length)] ?? (await hosts.come(below(hostCount)))
-      await put(store, `b${String(made++).padStart(4, '0')}`)
-      const some = store.list('bridge')
-      if (below(4) === 0 && some.length > 20)
-        await commit(store, (draft) => draft.delete('bridge', some[below(some.length)]?.id ?? ''))
-      const host = below(hostCount)
-      if (below(3) === 0) await (hosts.stores.has(host) ? hosts.leave(host) : hosts.come(host))
-    }
-  }
-  await put(await hosts.come(0), ...Array.from({ length: 30 }, (_, n) => `first${n}`))
-  for (let round = 0; round < rounds; round++) {
-    await work(5 + below(10))
-    const snapshot = cluster.save()
-    await work(below(10))
-    await cluster.restore(snapshot)
-    await work(5 + below(15))
-    for (let host = 0; host < hostCount; host++) await hosts.come(host)
-    await hosts.agree(t, `in round ${round}, SEED=${seed}`)
-  }
-})
 
 test.serial('an old snapshot or an empty etcd deletes nothing without confirmation', async (t) => {
   const cluster = await EtcdCluster.start(1)
@@ -160,7 +160,7 @@ test.serial('an old snapshot or an empty etcd deletes nothing without confirmati
   t.deepEqual([store.problem, ...hosts.held.problems], [loss, loss])
   t.is(namesOf(store), before)
   await t.throwsAsync(put(store, 'now'), { code: 'HELD' })
-  // Nor after a restart.
+  // A restart deletes nothing either.
   await hosts.leave(0)
   const again = await hosts.come(0)
   t.is(namesOf(again), before)
@@ -175,7 +175,7 @@ test.serial('an old snapshot or an empty etcd deletes nothing without confirmati
   t.is(namesOf(again), 'a b')
 })
 
-// Etcd reads all that a watch has missed for each thousand revisions of it, and is silent meanwhile.
+// etcd rescans a watch's backlog for every 1,000 revisions, and sends nothing in the meantime.
 for (const revisions of [4_900, 20_000])
   if (isLong)
     test.serial(

@@ -1,4 +1,4 @@
-/** The suite of all stores, on a real etcd of one member. */
+/** The common store suite on a real single-member etcd. */
 import test from 'ava'
 import { learnedMacId } from '../../../topology/schema/host.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
@@ -22,8 +22,8 @@ for (const { title, run } of storeCases) {
   })
 }
 
-// Servers count what is compared and what is written against one limit.
-test.serial('etcd: a host writes any number of its facts in one transaction', async (t) => {
+// etcd counts comparisons and writes against the same limit.
+test.serial('etcd: a host writes any number of ephemeral objects in one transaction', async (t) => {
   cluster.wipe()
   const host = 'h1'
   const store = await openEtcdStore(cluster.url, { host })

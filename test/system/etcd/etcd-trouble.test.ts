@@ -1,4 +1,4 @@
-/** What etcd refuses, and for what reason: size, space, users that change, a proxy in between. */
+/** etcd's request size limit and quota, changes to its users, and proxy settings. */
 import { spawnSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
@@ -14,7 +14,7 @@ import { EtcdCluster } from '../../lab/etcd-cluster.ts'
 import { exhaustQuota, hugeGroup, smallQuota } from '../../lab/etcd-load.ts'
 import { eventually } from '../../wait.ts'
 
-/** An etcd of one member, and a store on it. */
+/** Starts a single-member etcd and opens a store on it. */
 async function begin(
   t: ExecutionContext,
   words: readonly string[] = [],
@@ -36,7 +36,7 @@ const addresses = (count: number) =>
 const codesOf = (done: readonly PromiseSettledResult<unknown>[]) =>
   done.map((one) => (one.status === 'rejected' ? String(Object(one.reason).code) : 'done'))
 
-test.serial('transactions asked for at once are not refused for their sum', async (t) => {
+test.serial('concurrent transactions are not rejected for their combined size', async (t) => {
   const { store } = await begin(t)
   const many = (of: number) =>
     store.transact((draft) => {
@@ -59,21 +59,24 @@ test.serial('transactions asked for at once are not refused for their sum', asyn
   t.is(store.list('bridge').length, 5_000)
 })
 
-test.serial('an object that etcd does not take is refused alone, and by name', async (t) => {
-  const { store } = await begin(t)
-  const done = await Promise.allSettled([
-    bridge(store, 'before'),
-    store.transact((draft) => draft.put('addressGroup', hugeGroup)),
-    bridge(store, 'after'),
-  ])
-  t.deepEqual(codesOf(done), ['done', 'TOO_LARGE', 'done'])
-  const [, refused] = done
-  t.regex(
-    String(refused?.status === 'rejected' && refused.reason),
-    /addressGroup huge has 2\.\d MB/,
-  )
-  t.is(store.problem, undefined)
-})
+test.serial(
+  'an oversized object is named in the error, and other transactions succeed',
+  async (t) => {
+    const { store } = await begin(t)
+    const done = await Promise.allSettled([
+      bridge(store, 'before'),
+      store.transact((draft) => draft.put('addressGroup', hugeGroup)),
+      bridge(store, 'after'),
+    ])
+    t.deepEqual(codesOf(done), ['done', 'TOO_LARGE', 'done'])
+    const [, refused] = done
+    t.regex(
+      String(refused?.status === 'rejected' && refused.reason),
+      /addressGroup huge has 2\.\d MB/,
+    )
+    t.is(store.problem, undefined)
+  },
+)
 
 test.serial('large objects are imported, and an oversized object blocks no agent', async (t) => {
   const { cluster, store } = await begin(t)
@@ -90,7 +93,7 @@ test.serial('large objects are imported, and an oversized object blocks no agent
     code: 'TOO_LARGE',
     message: /^addressGroup\/huge is more than etcd accepts/,
   })
-  // Agents stop following etcd while the mark of an import exists.
+  // Agents stop replicating while the import marker exists.
   t.deepEqual((await client.range({ key: importKey })).entries, [])
   await store.transact(() => {})
   t.is(store.problem, undefined)
@@ -102,7 +105,7 @@ test.serial('large objects are imported, and an oversized object blocks no agent
   await eventually(t, () => store.list('addressGroup').length, 30)
 })
 
-test.serial('etcd without space says so, and takes changes again when it has some', async (t) => {
+test.serial('a full etcd is reported, and accepts changes again when space is freed', async (t) => {
   const { cluster, store } = await begin(t, smallQuota)
   await bridge(store, 'a')
   const revision = await exhaustQuota(cluster)
@@ -115,7 +118,7 @@ test.serial('etcd without space says so, and takes changes again when it has som
   await bridge(store, 'b')
 })
 
-test.serial('users may change, and authentication begin, while agents run', async (t) => {
+test.serial('users can change and authentication can be enabled while agents run', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-token-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const [key, pub] = [join(dir, 'key.pem'), join(dir, 'pub.pem')]
@@ -138,9 +141,9 @@ test.serial('users may change, and authentication begin, while agents run', asyn
   cluster.ctl('user', 'grant-role', 'midonet', 'midonet')
   cluster.ctl('auth', 'enable')
   await bridge(store, 'with-a-token')
-  cluster.ctl(...root, 'user', 'add', 'somebody:else')
+  cluster.ctl(...root, 'user', 'add', 'other:secret')
   await bridge(store, 'with-a-new-token')
-  // Facts need the lease, which is kept by calls of their own.
+  // Ephemeral objects need the lease, which is renewed with separate calls.
   await store.transact((draft) => {
     draft.put('host', { id: 'h1', name: 'one' })
     draft.put('hostAlive', { id: 'h1', since: '2020-01-01T00:00:00Z' })
@@ -163,7 +166,7 @@ test.serial('users may change, and authentication begin, while agents run', asyn
 
 const proxies = ['http_proxy', 'https_proxy', 'grpc_proxy']
 
-test.serial('a proxy that the environment names is not for etcd', async (t) => {
+test.serial('the HTTP proxy in the environment is not used for etcd', async (t) => {
   const sockets = new Set<Socket>()
   const asked: string[] = []
   const proxy = createServer((socket) => {
