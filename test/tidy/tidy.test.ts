@@ -89,6 +89,7 @@ const folders = layers.map(([folder]) => folder)
 const packages: Record<string, readonly string[]> = {
   koffi: ['datapath/linux/syscall.ts'],
   '@grpc/grpc-js': ['topology/store/etcd/client.ts'],
+  protobufjs: ['topology/store/etcd/protobuf.ts'],
   'classic-level': ['topology/store/leveldb.ts'],
   zod: [
     'topology/',

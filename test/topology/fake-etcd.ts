@@ -17,7 +17,7 @@ import {
   type RangeResponse,
   type TxnResponse,
 } from '../../topology/store/etcd/message.ts'
-import { MessageWriter } from '../../topology/store/etcd/protobuf.ts'
+import { encode } from '../../topology/store/etcd/protobuf.ts'
 
 /** The latency model, in milliseconds and bytes per millisecond. */
 export const costs = {
@@ -110,12 +110,8 @@ export class FakeEtcd {
     }
     this.commits++
     this.revision++
-    const response = new MessageWriter().message(
-      1,
-      new MessageWriter().number(3, this.revision).finish(),
-    )
-    for (const operation of operations) response.message(11, this.#write(operation))
-    this.#broadcast(response.finish())
+    const events = operations.map((operation) => this.#write(operation))
+    this.#broadcast(encode('WatchResponse', { header: { revision: this.revision }, events }))
     return { revision: this.revision, succeeded: true, seen }
   }
 
@@ -124,21 +120,13 @@ export class FakeEtcd {
     return () => this.#watches.delete(watch)
   }
 
-  #write(operation: Operation): Buffer {
+  #write(operation: Operation): object {
     const [key, value] =
       'delete' in operation ? [operation.delete, undefined] : [operation.put, operation.value]
     const versions = this.#keys.get(key) ?? []
     if (versions.length === 0) this.#order = undefined
     this.#keys.set(key, [...versions.slice(-1), { revision: this.revision, value }])
-    const entry = new MessageWriter()
-      .bytes(1, key)
-      .number(2, this.revision)
-      .number(3, this.revision)
-    const kv = entry.number(4, 1).bytes(5, value).finish()
-    return new MessageWriter()
-      .number(1, value === undefined)
-      .message(2, kv)
-      .finish()
+    return { type: value === undefined ? 1 : 0, kv: { key, modRevision: this.revision, value } }
   }
 
   #broadcast(message: Buffer): void {

@@ -1,6 +1,6 @@
 /** Selection of the store engine from the `store` setting. */
 import { StoreError } from '../error.ts'
-import { type EtcdOptions, openEtcdStore } from './etcd/open.ts'
+import type { EtcdOptions } from './etcd/open.ts'
 import { openLevelDbStore } from './leveldb.ts'
 import { openMemoryStore } from './memory.ts'
 import type { Store } from './store.ts'
@@ -16,8 +16,11 @@ export async function openStore(url: string, options: EtcdOptions = {}): Promise
     }
     case 'memory:':
       return openMemoryStore()
-    case 'etcd:':
+    case 'etcd:': {
+      // gRPC and protobufjs are slow to load, and a single-host agent does not need them.
+      const { openEtcdStore } = await import('./etcd/open.js')
       return openEtcdStore(url, options)
+    }
     default:
       throw new StoreError(
         'UNSUPPORTED',

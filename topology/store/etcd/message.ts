@@ -1,8 +1,5 @@
-/**
- * The messages of etcd's v3 API that the store uses, field numbers from the API's documentation:
- * KV (Range, Txn, Compact), Watch, Lease and Auth.
- */
-import { lastField, MessageWriter, readFields, toNumber } from './protobuf.ts'
+/** The requests and responses of etcd's v3 API that the store uses: KV, Watch, Lease and Auth. */
+import { decode, encode, toHex, toNumber, type WireKeyValue } from './protobuf.ts'
 
 /** A key with its value and the revision of its last change. */
 export interface KeyValue {
@@ -72,161 +69,123 @@ export const operationsMax = levelMax * (levelMax - 1)
 /** The maximum number of comparisons, which leaves room for a nested level of operations. */
 export const comparisonsMax = serverMax - levelMax
 
+/** Values of the enums Compare.CompareResult, Compare.CompareTarget and Event.EventType. */
+const results = { greater: 1, less: 2 } as const
+const targets = { create: 1, mod: 2 } as const
+const deleteEvent = 1
+
 /** Encodes a RangeRequest. */
 export function encodeRange({ key, end, limit, revision }: RangeQuery): Buffer {
-  return new MessageWriter()
-    .bytes(1, key)
-    .bytes(2, end)
-    .number(3, limit)
-    .number(4, revision)
-    .finish()
+  return encode('RangeRequest', { key, rangeEnd: end, limit, revision })
 }
 
 /** Decodes a RangeResponse. */
 export function decodeRange(message: Buffer): RangeResponse {
-  const entries: KeyValue[] = []
-  let more = false
-  for (const { number, value, bytes } of readFields(message)) {
-    if (number === 2) entries.push(decodeEntry(bytes))
-    if (number === 3) more = value !== 0n
-  }
-  return { ...decodeHeader(message), entries, more }
+  const { header, kvs, more } = decode('RangeResponse', message)
+  const [cluster, revision] = [toHex(header?.clusterId), toNumber(header?.revision)]
+  return { cluster, revision, entries: kvs.map(toKeyValue), more }
 }
 
-/** Encodes a TxnRequest. Operations that do not fit on one level go into nested transactions. */
+/** Encodes a TxnRequest. If a comparison fails, the transaction reads the compared keys instead. */
 export function encodeTxn(
   compare: readonly Comparison[],
   operations: readonly Operation[],
 ): Buffer {
-  return writeTxn(compare, operations).finish()
-}
-
-function writeTxn(compare: readonly Comparison[], operations: readonly Operation[]): MessageWriter {
-  const writer = new MessageWriter()
-  for (const one of compare) writer.message(1, encodeComparison(one))
-  const [direct, nested] =
-    operations.length <= levelMax ? [operations, []] : [operations.slice(0, 1), operations.slice(1)]
-  for (const one of direct) writer.message(2, writeOperation(one))
-  for (let at = 0; at < nested.length; at += levelMax) {
-    const inner = writeTxn([], nested.slice(at, at + levelMax))
-    writer.message(2, new MessageWriter().message(4, inner))
-  }
-  for (const { key } of compare)
-    writer.message(3, new MessageWriter().message(1, encodeRange({ key })))
-  return writer
+  return encode('TxnRequest', {
+    compare: compare.map(toCompare),
+    success: toRequestOps(operations),
+    failure: compare.map(({ key }) => ({ requestRange: { key } })),
+  })
 }
 
 /** Decodes a TxnResponse. */
 export function decodeTxn(message: Buffer): TxnResponse {
-  const succeeded = toNumber(lastField(message, 2)) !== 0
-  let seen = 0
-  if (!succeeded)
-    for (const { number, bytes } of readFields(message)) {
-      const range = number === 3 ? lastField(bytes, 1) : undefined
-      for (const entry of range === undefined ? [] : decodeRange(range.bytes).entries)
-        seen = Math.max(seen, entry.modRevision)
-    }
-  return { revision: decodeHeader(message).revision, succeeded, seen }
+  const { header, succeeded, responses } = decode('TxnResponse', message)
+  const compared = succeeded
+    ? []
+    : responses.flatMap(({ responseRange }) => responseRange?.kvs ?? [])
+  const seen = Math.max(0, ...compared.map(({ modRevision }) => toNumber(modRevision)))
+  return { revision: toNumber(header?.revision), succeeded, seen }
 }
 
 /** Encodes a CompactionRequest. */
 export function encodeCompaction(revision: number): Buffer {
-  return new MessageWriter().number(1, revision).number(2, true).finish()
+  return encode('CompactionRequest', { revision, physical: true })
 }
 
 /** Encodes the WatchRequest that creates a watch. */
 export function encodeWatch(key: string, end: string, start: number): Buffer {
-  const create = new MessageWriter().bytes(1, key).bytes(2, end).number(3, start)
-  return new MessageWriter().message(1, create.finish()).finish()
+  return encode('WatchRequest', { createRequest: { key, rangeEnd: end, startRevision: start } })
 }
 
 /** Encodes the WatchRequest for a progress notification. */
 export function encodeProgress(): Buffer {
-  return new MessageWriter().message(3, '').finish()
+  return encode('WatchRequest', { progressRequest: {} })
 }
 
 /** Decodes a WatchResponse. */
 export function decodeWatch(message: Buffer): WatchResponse {
-  const response = { created: false, canceled: false, compacted: 0, reason: '' }
-  const events: WatchEvent[] = []
-  for (const field of readFields(message)) {
-    if (field.number === 3) response.created = field.value !== 0n
-    if (field.number === 4) response.canceled = field.value !== 0n
-    if (field.number === 5) response.compacted = toNumber(field)
-    if (field.number === 6) response.reason = field.bytes.toString()
-    if (field.number === 11) events.push(decodeEvent(field.bytes))
+  const response = decode('WatchResponse', message)
+  return {
+    created: response.created,
+    canceled: response.canceled,
+    compacted: toNumber(response.compactRevision),
+    reason: response.cancelReason,
+    events: response.events.map(({ type, kv }) => ({
+      key: kv.key,
+      value: type === deleteEvent ? undefined : kv.value,
+      revision: toNumber(kv.modRevision),
+    })),
   }
-  return { ...response, events }
 }
 
 /** Encodes a LeaseGrantRequest. */
 export function encodeGrant(seconds: number, id: bigint): Buffer {
-  return new MessageWriter().number(1, seconds).number(2, id).finish()
+  return encode('LeaseGrantRequest', { ttl: seconds, id: id.toString() })
 }
 
 /** Encodes a LeaseKeepAliveRequest. */
 export function encodeKeepAlive(id: bigint): Buffer {
-  return new MessageWriter().number(1, id).finish()
+  return encode('LeaseKeepAliveRequest', { id: id.toString() })
 }
 
 /** Returns the lease's remaining seconds from a LeaseKeepAliveResponse, or 0 if it has expired. */
 export function decodeKeepAlive(message: Buffer): number {
-  return toNumber(lastField(message, 3))
+  return toNumber(decode('LeaseKeepAliveResponse', message).ttl)
 }
 
 /** Encodes an AuthenticateRequest. */
 export function encodeAuthenticate(name: string, password: string): Buffer {
-  return new MessageWriter().bytes(1, name).bytes(2, password).finish()
+  return encode('AuthenticateRequest', { name, password })
 }
 
 /** Returns the token from an AuthenticateResponse. */
 export function decodeAuthenticate(message: Buffer): string {
-  return lastField(message, 2)?.bytes.toString() ?? ''
+  return decode('AuthenticateResponse', message).token
 }
 
-function decodeHeader(message: Buffer): { readonly cluster: string; readonly revision: number } {
-  const header = lastField(message, 1)?.bytes ?? Buffer.alloc(0)
-  const cluster = (lastField(header, 1)?.value ?? 0n).toString(16)
-  return { cluster, revision: toNumber(lastField(header, 3)) }
+function toKeyValue({ key, value, modRevision }: WireKeyValue): KeyValue {
+  return { key, value, modRevision: toNumber(modRevision) }
 }
 
-function decodeEntry(message: Buffer): KeyValue {
-  let [key, value, modRevision] = ['', '', 0]
-  for (const field of readFields(message)) {
-    if (field.number === 1) key = field.bytes.toString()
-    if (field.number === 3) modRevision = toNumber(field)
-    if (field.number === 5) value = field.bytes.toString()
-  }
-  return { key, value, modRevision }
-}
-
-function decodeEvent(message: Buffer): WatchEvent {
-  let isDelete = false
-  let entry: KeyValue = { key: '', value: '', modRevision: 0 }
-  for (const field of readFields(message)) {
-    if (field.number === 1) isDelete = field.value === 1n
-    if (field.number === 2) entry = decodeEntry(field.bytes)
-  }
-  const { key, value, modRevision } = entry
-  return { key, value: isDelete ? undefined : value, revision: modRevision }
-}
-
-function encodeComparison(comparison: Comparison): Buffer {
-  const [greater, less, create, mod] = [1, 2, 1, 2]
-  const writer = new MessageWriter()
+function toCompare(comparison: Comparison): object {
+  const { key } = comparison
   if ('exists' in comparison)
-    return writer.number(1, greater).number(2, create).bytes(3, comparison.key).finish()
-  return writer
-    .number(1, less)
-    .number(2, mod)
-    .bytes(3, comparison.key)
-    .number(6, comparison.modifiedBy + 1)
-    .finish()
+    return { key, target: targets.create, result: results.greater, createRevision: 0 }
+  return { key, target: targets.mod, result: results.less, modRevision: comparison.modifiedBy + 1 }
 }
 
-function writeOperation(operation: Operation): MessageWriter {
-  if ('delete' in operation)
-    return new MessageWriter().message(3, new MessageWriter().bytes(1, operation.delete))
-  const put = new MessageWriter().bytes(1, operation.put).bytes(2, operation.value)
-  return new MessageWriter().message(2, put.number(3, operation.lease))
+/** If the operations do not fit on one level, all but the first go into nested transactions. */
+function toRequestOps(operations: readonly Operation[]): object[] {
+  if (operations.length <= levelMax) return operations.map(toRequestOp)
+  const requests = operations.slice(0, 1).map(toRequestOp)
+  for (let at = 1; at < operations.length; at += levelMax)
+    requests.push({ requestTxn: { success: operations.slice(at, at + levelMax).map(toRequestOp) } })
+  return requests
+}
+
+function toRequestOp(operation: Operation): object {
+  if ('delete' in operation) return { requestDeleteRange: { key: operation.delete } }
+  const { put: key, value, lease } = operation
+  return { requestPut: { key, value, lease: lease?.toString() } }
 }

@@ -1,144 +1,119 @@
-/** The subset of the Protocol Buffers wire format that etcd's API needs: varints, bytes and messages. */
-import assert from 'node:assert/strict'
+/**
+ * The Protocol Buffers schema of etcd's v3 API, reduced to the fields that the store uses.
+ *
+ * Field numbers come from etcd's rpc.proto and kv.proto. Keys and values are `bytes` there. They are declared
+ * as `string` here, which has the same wire format, because the store writes only text.
+ */
+
+import protobuf from 'protobufjs'
 import { StoreError } from '../../error.ts'
 
-/** A varint, or the content of a length-delimited field. */
-type Part = number | string | Uint8Array | MessageWriter
+const schema = `
+  syntax = "proto3";
 
-/**
- * Writes the fields of one message, and omits zero and empty values. Nothing is copied before `finish`,
- * because an object can be five messages deep in a transaction.
- */
-export class MessageWriter {
-  readonly #parts: Part[] = []
-  #size = 0
+  message ResponseHeader { uint64 cluster_id = 1; int64 revision = 3; }
+  message KeyValue { string key = 1; int64 mod_revision = 3; string value = 5; }
 
-  /** Writes a varint. Values above 2^53 must be bigints. */
-  number(field: number, value: number | bigint | boolean | undefined): this {
-    if (!value) return this
-    const bytes = wideVarint(BigInt.asUintN(64, BigInt(value)))
-    this.#parts.push(field << 3, bytes)
-    this.#size += varintSize(field << 3) + bytes.length
-    return this
+  message RangeRequest { string key = 1; string range_end = 2; int64 limit = 3; int64 revision = 4; }
+  message RangeResponse { ResponseHeader header = 1; repeated KeyValue kvs = 2; bool more = 3; }
+  message PutRequest { string key = 1; string value = 2; int64 lease = 3; }
+  message DeleteRangeRequest { string key = 1; }
+  message CompactionRequest { int64 revision = 1; bool physical = 2; }
+
+  message Compare {
+    int32 result = 1;
+    int32 target = 2;
+    string key = 3;
+    oneof target_union { int64 create_revision = 5; int64 mod_revision = 6; }
+  }
+  message RequestOp {
+    RangeRequest request_range = 1;
+    PutRequest request_put = 2;
+    DeleteRangeRequest request_delete_range = 3;
+    TxnRequest request_txn = 4;
+  }
+  message ResponseOp { RangeResponse response_range = 1; }
+  message TxnRequest { repeated Compare compare = 1; repeated RequestOp success = 2; repeated RequestOp failure = 3; }
+  message TxnResponse { ResponseHeader header = 1; bool succeeded = 2; repeated ResponseOp responses = 3; }
+
+  message WatchCreateRequest { string key = 1; string range_end = 2; int64 start_revision = 3; }
+  message WatchProgressRequest {}
+  message WatchRequest { WatchCreateRequest create_request = 1; WatchProgressRequest progress_request = 3; }
+  message Event { int32 type = 1; KeyValue kv = 2; }
+  message WatchResponse {
+    ResponseHeader header = 1;
+    bool created = 3;
+    bool canceled = 4;
+    int64 compact_revision = 5;
+    string cancel_reason = 6;
+    repeated Event events = 11;
   }
 
-  bytes(field: number, value: string | Uint8Array | undefined): this {
-    return value === undefined || value.length === 0 ? this : this.message(field, value)
-  }
+  message LeaseGrantRequest { int64 ttl = 1; int64 id = 2; }
+  message LeaseKeepAliveRequest { int64 id = 1; }
+  message LeaseKeepAliveResponse { int64 ttl = 3; }
 
-  /**
-   * Like `bytes`, but also writes an empty value, because the presence of a message is significant. A nested
-   * writer must be complete.
-   */
-  message(field: number, value: string | Uint8Array | MessageWriter): this {
-    const tag = (field << 3) | 2
-    const size = value instanceof MessageWriter ? value.#size : Buffer.byteLength(value)
-    this.#parts.push(tag, size, value)
-    this.#size += varintSize(tag) + varintSize(size) + size
-    return this
-  }
+  message AuthenticateRequest { string name = 1; string password = 2; }
+  message AuthenticateResponse { string token = 2; }
+`
 
-  finish(): Buffer {
-    const message = Buffer.allocUnsafe(this.#size)
-    assert.equal(this.#write(message, 0), message.length)
-    return message
-  }
+/** A decoded 64-bit integer, as two 32-bit halves. */
+export type Int64 = protobuf.Long
 
-  /** Returns the end offset. */
-  #write(message: Buffer, start: number): number {
-    let at = start
-    for (const part of this.#parts)
-      if (typeof part === 'number') at = writeVarint(message, at, part)
-      else if (typeof part === 'string') at += message.write(part, at)
-      else if (part instanceof MessageWriter) at = part.#write(message, at)
-      else {
-        message.set(part, at)
-        at += part.length
-      }
-    return at
-  }
+/** A decoded KeyValue message. */
+export interface WireKeyValue {
+  readonly key: string
+  readonly modRevision: Int64
+  readonly value: string
 }
 
-/** A decoded field: a varint in `value`, or length-delimited content in `bytes`. */
-export interface Field {
-  readonly number: number
-  readonly value: bigint
-  readonly bytes: Buffer
+type Header = { readonly clusterId: Int64; readonly revision: Int64 } | null
+
+/** The decoded responses. An absent message is null, and an absent scalar has its default value. */
+interface Responses {
+  RangeResponse: { header: Header; kvs: WireKeyValue[]; more: boolean }
+  TxnResponse: {
+    header: Header
+    succeeded: boolean
+    responses: { responseRange: Responses['RangeResponse'] | null }[]
+  }
+  WatchResponse: {
+    created: boolean
+    canceled: boolean
+    compactRevision: Int64
+    cancelReason: string
+    events: { type: number; kv: WireKeyValue }[]
+  }
+  LeaseKeepAliveResponse: { ttl: Int64 }
+  AuthenticateResponse: { token: string }
 }
 
-const none = Buffer.alloc(0)
+const { root } = protobuf.parse(schema)
 
-/** Yields the fields of a message. @throws StoreError code `PROTOCOL` if it is truncated or malformed */
-export function* readFields(message: Buffer): Generator<Field> {
-  let at = 0
-  /** Reads a varint. Only values beyond 49 bits, which are rare, need a bigint. */
-  const next = (): number | bigint => {
-    let value = 0
-    for (let factor = 1; factor < 2 ** 49; factor *= 0x80) {
-      const byte = message[at++]
-      if (byte === undefined) throw malformed()
-      value += (byte & 0x7f) * factor
-      if (byte < 0x80) return value
-    }
-    let large = BigInt(value)
-    for (let shift = 49n; shift < 70n; shift += 7n) {
-      const byte = message[at++]
-      if (byte === undefined) break
-      large |= BigInt(byte & 0x7f) << shift
-      if (byte < 0x80) return large
-    }
-    throw malformed()
-  }
-  while (at < message.length) {
-    const tag = Number(next())
-    const number = tag >>> 3
-    if ((tag & 7) === 0) yield { number, value: BigInt(next()), bytes: none }
-    else if ((tag & 7) === 2) {
-      const length = Number(next())
-      if (at + length > message.length) throw malformed()
-      yield { number, value: 0n, bytes: message.subarray(at, at + length) }
-      at += length
-    } else throw malformed()
-  }
+/** Encodes a message. Field names are in camel case, and an integer above 2^53 must be a decimal string. */
+export function encode(name: string, fields: object): Buffer {
+  const bytes = root.lookupType(name).encode(fields).finish()
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length)
 }
 
-/** Returns a singular field. If it is repeated, the last occurrence wins. */
-export function lastField(message: Buffer, number: number): Field | undefined {
-  let found: Field | undefined
-  for (const field of readFields(message)) if (field.number === number) found = field
-  return found
+/** Decodes a response. @throws StoreError code `PROTOCOL` if it is malformed */
+export function decode<N extends keyof Responses>(name: N, bytes: Buffer): Responses[N] {
+  try {
+    const message: object = root.lookupType(name).decode(bytes)
+    return message as Responses[N]
+  } catch (cause) {
+    const message = 'etcd sent an invalid response; check that the server is etcd 3.4 or later'
+    throw new StoreError('PROTOCOL', message, { cause })
+  }
 }
 
 /** Converts an int64 to a number. Revisions stay far below 2^53. */
-export function toNumber(field: Field | undefined): number {
-  return field === undefined ? 0 : Number(BigInt.asIntN(64, field.value))
+export function toNumber(value: Int64 | undefined): number {
+  return value === undefined ? 0 : value.high * 2 ** 32 + (value.low >>> 0)
 }
 
-/** Returns the encoded size of a tag or length, which has at most 32 bits. */
-function varintSize(value: number): number {
-  return Math.ceil((32 - Math.clz32(value | 1)) / 7)
-}
-
-/** Returns the end offset. */
-function writeVarint(message: Buffer, start: number, value: number): number {
-  let at = start
-  let rest = value
-  for (; rest >= 0x80; rest >>>= 7) message[at++] = (rest & 0x7f) | 0x80
-  message[at] = rest
-  return at + 1
-}
-
-function wideVarint(value: bigint): Uint8Array {
-  const bytes: number[] = []
-  let rest = value
-  for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80)
-  bytes.push(Number(rest))
-  return Uint8Array.from(bytes)
-}
-
-function malformed(): StoreError {
-  return new StoreError(
-    'PROTOCOL',
-    'etcd sent an invalid response; check that the server is etcd 3.4 or later',
-  )
+/** Formats a uint64 in hexadecimal, without leading zeros. */
+export function toHex(value: Int64 | undefined): string {
+  const { high = 0, low = 0 } = value ?? {}
+  return ((BigInt(high >>> 0) << 32n) | BigInt(low >>> 0)).toString(16)
 }
