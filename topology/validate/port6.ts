@@ -21,8 +21,10 @@ export function checkAddresses6(port: RouterPort): void {
       throw invalid(`port ${port.id}: addresses6.${index}: that is ${what}; choose a host address`)
   }
   for (const [index, { address }] of (port.neighbors6 ?? []).entries())
-    if (isGroup(parseIpv6(address) ?? 0n))
-      throw invalid(`port ${port.id}: neighbors6.${index}: ${address} is a group; name a host`)
+    if (isMulticast(parseIpv6(address) ?? 0n))
+      throw invalid(
+        `port ${port.id}: neighbors6.${index}: ${address} is multicast; use a unicast address`,
+      )
   if (port.addresses6 !== undefined) return
   for (const field of ['neighbors6', 'advertisement'] as const)
     if (port[field] !== undefined)
@@ -31,11 +33,11 @@ export function checkAddresses6(port: RouterPort): void {
 
 /** A subnet's first address is allowed, because it is the routers' anycast address (RFC 4291 section 2.6.1). */
 function describeNonUnicast({ address }: Cidr6): string | undefined {
-  if (isGroup(address)) return 'a group'
+  if (isMulticast(address)) return 'a multicast address'
   return address <= 1n ? 'the loopback or unspecified address' : undefined
 }
 
-function isGroup(address: bigint): boolean {
+function isMulticast(address: bigint): boolean {
   return address >> 120n === 0xffn
 }
 
