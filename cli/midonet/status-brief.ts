@@ -19,8 +19,7 @@ const limits = { lines: 22, networks: 5, switches: 3, cell: 24, line: 80 } as co
 
 /** Formats the status. `isAll` includes all hosts and disables truncation. */
 export function formatBrief(status: Status, isAll = false): string {
-  const { host, datapath, store, repairs } = status
-  const problems = [...status.problems, ...deadTunnels(status)]
+  const { host, datapath, store, repairs, problems } = status
   const endpoints = status.endpoints.filter((one) => isAll || one.host === host.name)
   const networks = isAll ? status.networks : networksHere(status, endpoints)
   const [kept] = store.url.split(':')
@@ -84,12 +83,6 @@ function networksHere(
 function summaryOf(isReady: boolean, problems: number): string {
   if (problems > 0) return problems === 1 ? '1 problem' : `${problems} problems`
   return isReady ? 'no problems' : 'the agent is not ready yet'
-}
-
-function deadTunnels({ forwarding }: Status): readonly string[] {
-  return (forwarding?.forwarder?.tunnels ?? []).flatMap(({ interface: name, problem }) =>
-    problem === undefined ? [] : [`tunnel ${name}: ${problem}`],
-  )
 }
 
 /** Formats the containers as a table without empty columns. */

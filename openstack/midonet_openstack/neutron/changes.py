@@ -40,10 +40,10 @@ def subscribe() -> None:
     """Subscribes to all EVENTS."""
     for resource in EVENTS:
         for event in (events.AFTER_CREATE, events.AFTER_UPDATE, events.AFTER_DELETE):
-            registry.subscribe(_hear, resource, event)
+            registry.subscribe(_on_change, resource, event)
 
 
-def _hear(resource: str, event: str, trigger: Any, payload: Any) -> None:
+def _on_change(resource: str, event: str, trigger: Any, payload: Any) -> None:
     name, find_id = EVENTS[resource]
     notify(payload.context, name, find_id(payload))
     if resource == 'port_forwarding':

@@ -56,10 +56,10 @@ class MidonetMechanismDriver(api.MechanismDriver):
                 context.set_binding(segment[api.ID], NAME, details)
                 return
 
-    def _tell_network(self, context: Any) -> None:
+    def _notify_network(self, context: Any) -> None:
         changes.notify(context._plugin_context, 'networks', context.current['id'])
 
-    def _tell_subnet(self, context: Any) -> None:
+    def _notify_subnet(self, context: Any) -> None:
         changes.notify(context._plugin_context, 'subnets', context.current['id'])
         # The revision of that object has increased too.
         changes.notify(context._plugin_context, 'networks', context.current['network_id'])
@@ -67,19 +67,19 @@ class MidonetMechanismDriver(api.MechanismDriver):
     def _notify_port(self, context: Any) -> None:
         changes.notify(context._plugin_context, 'ports', context.current['id'])
 
-    create_network_postcommit = update_network_postcommit = _tell_network
-    delete_network_postcommit = _tell_network
-    create_subnet_postcommit = update_subnet_postcommit = delete_subnet_postcommit = _tell_subnet
+    create_network_postcommit = update_network_postcommit = _notify_network
+    delete_network_postcommit = _notify_network
+    create_subnet_postcommit = update_subnet_postcommit = delete_subnet_postcommit = _notify_subnet
     create_port_postcommit = update_port_postcommit = delete_port_postcommit = _notify_port
 
 
 class QosDriver(qos_base.DriverBase):
     """Makes Neutron reject rules that are not in QOS_RULES for MidoNet ports."""
 
-    def _tell(self, context: Any, policy: Any) -> None:
+    def _notify(self, context: Any, policy: Any) -> None:
         changes.notify(context, 'qos_policies', policy.id)
 
-    create_policy = update_policy = delete_policy = _tell
+    create_policy = update_policy = delete_policy = _notify
 
 
 class TrunkDriver(trunk_base.DriverBase):

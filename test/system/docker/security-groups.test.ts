@@ -126,7 +126,7 @@ scenario('a label puts a container into groups, and diagnostics show its name', 
   t.is(await tryFrom('red1', '10.1.0.33'), 'timeout', 'no member')
 
   await witness('alone', 'red', '--ip', '10.1.0.34', ...labelled('absent'))
-  await eventually(t, labels, ['db', 'absent'])
+  await eventually(t, labels, ['absent', 'db'])
   t.is(await tryFrom('front', '10.1.0.34'), 'timeout')
   t.true(await engine.isBlocked('alone', outsideAddress))
   const problems = async () => (await engine.status()).problems.join('\n')
