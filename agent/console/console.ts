@@ -109,19 +109,14 @@ async function collectReport(
     forwarding?.status(),
     forwarding?.call('connections').catch(() => undefined),
   ])
-  const { paths = [], tunnels = [] } = status?.forwarder ?? {}
+  const { paths = [] } = status?.forwarder ?? {}
   return {
     id,
     host: id,
     version,
     datapath: status?.datapath?.kind ?? 'none',
     store: `${settings.store.split(':')[0]}${store.problem === undefined ? '' : ' (degraded)'}`,
-    problems: [
-      ...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem)),
-      ...tunnels.flatMap((one) =>
-        one.problem === undefined ? [] : `tunnel ${one.interface}: ${one.problem}`,
-      ),
-    ],
+    problems: [...new Set(problemsOf(parts, status, driver?.reconciler.known).map(formatProblem))],
     tunnels: paths
       .map(({ host, isSilent, mtu }) => ({
         to: store.get('host', host)?.name ?? host,

@@ -80,7 +80,7 @@ export function findDenyReason(reader: Reader, reason: Reason, deniedBy: string)
       return { code: 'route', reason, route: route.id, router, dst: route.dst }
     }
     case 'no-healthy-member': {
-      const pool = reader.get('pool', reader.get('vip', deniedBy)?.pool ?? '')
+      const pool = reader.get('balancerPool', reader.get('vip', deniedBy)?.pool ?? '')
       if (pool === undefined) break
       return { code: 'no-healthy-member', pool: ref(pool) }
     }

@@ -113,5 +113,5 @@ export function describeReady({
 }: Status): string | undefined {
   if (!ready || datapath.kind === 'none') return undefined
   const counts = `${networks.length} networks, ${endpoints.length} containers`
-  return `ready: version ${version}, ${datapath.kind} forwards, store ${store.url}, ${counts}`
+  return `ready: version ${version}, datapath ${datapath.kind}, store ${store.url}, ${counts}`
 }

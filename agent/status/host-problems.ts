@@ -6,8 +6,6 @@ import type { Problem } from '../../text/problem/index.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { underlayAddress } from '../host/underlay.ts'
 
-export { tunnelRemedy as openTunnel } from '../../text/problem/agent.ts'
-
 /** Returns a problem if the host has no address in the underlay subnet. */
 export function findUnderlayProblems(
   reader: Reader,

@@ -5,9 +5,9 @@ import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import type { TraceStep } from '../../simulator/explain/step.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
+import { tunnelRemedy } from '../../text/problem/agent.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { type DenyReason, denyReasonText, findDenyReason } from '../flows/deny-reason.ts'
-import { openTunnel } from '../status/host-problems.ts'
 
 /** A tunnel that carries smaller packets than the network's MTU. */
 export type ReducedMtu = Pick<PathStatus, 'host' | 'mtu' | 'promised'>
@@ -73,7 +73,7 @@ export function verdictText(
     case 'handled-by-router':
       return `${from} can reach ${to}${verdict.reason === undefined ? '' : `: ${reasonText(verdict.reason)}`}`
     case 'tunnel-down':
-      return `${from} cannot reach ${to}: ${tunnelDownText(verdict.host, names)}; ${openTunnel}`
+      return `${from} cannot reach ${to}: ${tunnelDownText(verdict.host, names)}; ${tunnelRemedy}`
   }
 }
 

@@ -24,7 +24,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
   const names = new Set(view.topology.containers.slice(0, offeredMax).map(({ name }) => name))
   return (
     <>
-      <h1>Why can A not reach B?</h1>
+      <h1>Trace a connection</h1>
       <Form
         name="Trace"
         submit={(fields) => {

@@ -169,7 +169,7 @@ test.serial('a denial on another host is explained with one click from the overv
   await signIn()
   t.false(await deny())
   await shows(t, /web\s+10.7.0.10\s+db\s+10.8.0.10\s+tcp 5432\s+security group store.*\s+on m2/)
-  await page.getByRole('link', { name: 'Why?' }).click()
+  await page.getByRole('main').getByRole('link', { name: 'Trace' }).click()
   await shows(t, /web cannot reach db:5432/)
   await page.reload()
   await shows(t, /front.*shop.*back.*m2.*not reached/s, '.path')
@@ -182,7 +182,7 @@ test.serial('a denial on another host is explained with one click from the overv
 
 test.serial('tables filter on any field and link to the map', async (t) => {
   await signIn()
-  await go('Refused')
+  await go('Denied')
   await page.getByLabel('In the last').selectOption('5m')
   await page.getByLabel('Filter').fill('udp')
   await shows(t, /Nothing that matches “udp” was denied in the last 5 minutes/)

@@ -136,7 +136,7 @@ test.serial('doctor runs all checks and leaves nothing behind', async (t) => {
 })
 
 test.serial('the log records readiness, new problems and resolved problems', async (t) => {
-  t.regex(engine.log('node'), /midonet: ready: version \S+, ebpf forwards, store leveldb:/)
+  t.regex(engine.log('node'), /midonet: ready: version \S+, datapath ebpf, store leveldb:/)
   await cli('bridge', await bridgeOf('back'), 'set', 'state', 'down')
   await eventually(t, () => engine.log('node'), /midonet: problem: .*back/)
   await cli('bridge', await bridgeOf('back'), 'set', 'state', 'up')
