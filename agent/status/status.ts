@@ -113,7 +113,7 @@ export function formatStatus(status: Status): string {
     ),
     '',
     ...table(
-      ['UPLINK OF', 'INTERFACE', 'ADDRESS'],
+      ['UPLINK ROUTER', 'INTERFACE', 'ADDRESS'],
       status.uplinks.map((uplink) => [uplink.router, uplink.interface, uplink.address]),
     ),
     ...formatConnections(status),
@@ -127,7 +127,7 @@ export function formatStatus(status: Status): string {
       ? []
       : [
           '',
-          ...Object.entries(forwarder)
+          ...Object.entries({ ...forwarder, drops: forwarder.dropsByCode, dropsByCode: undefined })
             .filter(isCounter)
             .map(([name, value]) => `${words(name)}: ${formatCounter(value)}`),
         ]),
@@ -185,7 +185,7 @@ export function formatSessions(sessions: readonly SessionStatus[]): readonly str
   return [
     '',
     ...table(
-      ['BGP OF', 'AS', 'PEER', 'PEER AS', 'STATE', 'FOR', 'RECEIVED', 'ADVERTISED', 'BFD'],
+      ['BGP ROUTER', 'AS', 'PEER', 'PEER AS', 'STATE', 'DURATION', 'RECEIVED', 'ADVERTISED', 'BFD'],
       sessions.map((one) => [
         one.router,
         String(one.asn),
@@ -212,7 +212,7 @@ function formatConnections({ forwarding, endpoints }: Status): readonly string[]
   )
   return rows.length === 0
     ? []
-    : ['', ...table(['CONNECTIONS OF', 'OPEN', 'LIMIT', 'REFUSED'], rows)]
+    : ['', ...table(['CONTAINER', 'CONNECTIONS', 'LIMIT', 'DENIED'], rows)]
 }
 
 /** Formats the hardware switches as a table after an empty line. Returns no lines if there are no switches. */

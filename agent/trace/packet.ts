@@ -128,7 +128,7 @@ function macsFor(reader: Reader, portId: string, src: string, dst: string) {
   if (srcMac === undefined || dstMac === undefined) {
     const address = srcMac === undefined ? src : dst
     throw new TracePacketError(
-      `no MAC address is known for ${address}; give the packet as a flow key: eth(src=…,dst=…),…`,
+      `no MAC address is known for ${address}; specify the packet as a flow key: eth(src=…,dst=…),…`,
     )
   }
   return { srcMac, dstMac }

@@ -120,7 +120,8 @@ export async function ensureLinks(
   const wanted = new Set(ports.map((port) => port.inner))
   for (const { name } of inner.list())
     if (/^p[0-9a-f]{11}$/.test(name) && !wanted.has(name)) inner.remove(name)
-  for (const port of ports) if (await ensureLink(sides, port)) notes.push(`link ${port.link} made`)
+  for (const port of ports)
+    if (await ensureLink(sides, port)) notes.push(`link ${port.link} created`)
   return notes
 }
 

@@ -104,7 +104,7 @@ function guardRules({ router, subnets, routerAddress, link6 }: DesiredUplink): r
   const foreign = `counter drop ${comment(`not a source of ${router}`)}`
   return [
     `${isForeign} ${foreign}`,
-    `ip daddr 127.0.0.0/8 counter drop ${comment('loopback is not for containers')}`,
+    `ip daddr 127.0.0.0/8 counter drop ${comment('container to loopback')}`,
     link6 === undefined
       ? `meta nfproto ipv6 counter drop ${comment('no network has IPv6')}`
       : `ip6 saddr != { ${[...ipv6, link6.inside, 'fe80::/10'].join(', ')} } ${foreign}`,
@@ -185,7 +185,7 @@ function tunnelChains(
   lookalikes: readonly string[],
 ): readonly string[] {
   if (tunnels.length === 0) return []
-  const drop = `counter drop ${comment('tunnels are for hosts')}`
+  const drop = `counter drop ${comment('container to tunnel port')}`
   const bridges = [
     ...(closed.length === 0 ? [] : [`iifname ${setOf(closed)}`]),
     newBridges('iifname', lookalikes),
@@ -219,7 +219,7 @@ function forwardRules(closed: readonly string[], lookalikes: readonly string[]):
     `iifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct state established,related accept`,
     `oifname ${anyUplink} ct status dnat counter accept ${comment('published ports')}`,
-    `oifname ${anyUplink} counter drop ${comment('neither published nor asked for')}`,
+    `oifname ${anyUplink} counter drop ${comment('unpublished port')}`,
     ...(closed.length === 0 ? [] : close(`oifname ${setOf(closed)}`, 'networks of Docker')),
     ...close(newBridges('oifname', lookalikes), 'new networks of Docker'),
   ]

@@ -97,7 +97,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 	}
 	chain from_mu00000000001 {
 		ip saddr != 10.1.0.0/24 ip saddr != 10.2.0.0/24 ip saddr != 169.254.1.2 counter drop comment "not a source of quickstart"
-		ip daddr 127.0.0.0/8 counter drop comment "loopback is not for containers"
+		ip daddr 127.0.0.0/8 counter drop comment "container to loopback"
 		meta nfproto ipv6 counter drop comment "no network has IPv6"
 	}
 	chain prerouting {
@@ -119,7 +119,7 @@ test('the table guards, publishes, isolates and masquerades', (t) => {
 		iifname "mu*" ct state established,related accept
 		oifname "mu*" ct state established,related accept
 		oifname "mu*" ct status dnat counter accept comment "published ports"
-		oifname "mu*" counter drop comment "neither published nor asked for"
+		oifname "mu*" counter drop comment "unpublished port"
 		iifname "mu*" oifname { "docker0" } ct status dnat accept
 		iifname "mu*" oifname { "docker0" } counter drop comment "networks of Docker"
 		iifname "mu*" oifname "br-*" ct status dnat accept
