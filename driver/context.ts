@@ -7,6 +7,7 @@ import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
 import type { Aside } from './pending-deletion.ts'
 
+/** The state that every driver call receives. */
 export interface DriverContext {
   readonly store: Store
   readonly links: Links
@@ -15,29 +16,30 @@ export interface DriverContext {
   readonly recent: Recent
   /** The objects that are pending deletion. A new use takes precedence over them. */
   readonly aside: Aside
-  /** One call at a time for one network or endpoint. */
+  /** Serializes the calls for each network or endpoint. */
   readonly turns: Turns
-  /** Of this host, as far as containers publish them. */
+  /** The host ports that are reserved for published container ports. */
   readonly ports: HostPorts
-  /** Called before a container that is to start on a network has its first process. */
+  /** Called before the first process of a container on the network starts. */
   readonly greet?: (network: Network) => void
-  /** Whether the container of a new endpoint may carry the label of security groups. Never rejects. */
+  /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   readonly expectsLabel?: () => Promise<boolean>
   /** Records a repair. */
   readonly report: (what: string) => void
 }
 
+/** Timeouts of driver calls. */
 export const limits = {
-  /** The datapath and the gateway have taken a change by then, or the call is taken back. */
+  /** A call is rolled back if the datapath and the gateway have not applied its change within this time. */
   settleMs: 12_000,
 } as const
 
-/** Answers a call; an undefined body means that none was sent. */
+/** A handler for a driver call. `body` is undefined if the request had no body. */
 export type Call = (context: DriverContext, body: unknown) => Promise<object> | object
 
 /**
- * When calls last touched an id. What was touched a moment ago may be half-way between Docker and
- * us, and is not judged yet. Ids never touched are as old as can be.
+ * The ids that driver calls have touched recently. Docker may still be in the middle of an operation on these
+ * objects, so the reconciler skips them.
  */
 export class Recent {
   readonly #touched = new Map<string, number>()
@@ -53,7 +55,7 @@ export class Recent {
     const now = this.#now()
     this.#touched.delete(id)
     this.#touched.set(id, now)
-    // Oldest first: what is over the grace goes, so the map holds a few seconds of calls.
+    // The map is ordered oldest first. Dropping expired entries limits it to a few seconds of calls.
     for (const [old, at] of this.#touched) {
       if (now - at < this.#graceMs) break
       this.#touched.delete(old)
@@ -66,7 +68,7 @@ export class Recent {
   }
 }
 
-/** Runs work that has the same key one after another, in the order it came. */
+/** A mutex for each key. Tasks with the same key run in arrival order. */
 export class Turns {
   readonly #last = new Map<string, Promise<unknown>>()
 
@@ -82,7 +84,7 @@ export class Turns {
   }
 }
 
-/** Waits until packets and the host see a revision. @throws DriverError code `TIMEOUT` */
+/** Waits until the datapath and the host have applied a revision. @throws DriverError code `TIMEOUT` */
 export function settle(
   { settled }: DriverContext,
   revision: Revision,

@@ -29,47 +29,50 @@ import { Reconciler, type ReconcilerTimers } from './reconcile/reconciler.ts'
 import { ServiceWatch } from './swarm/service-watch.ts'
 import { allocateNetwork, lenientSwarmCalls, swarmCalls } from './swarm/swarm.ts'
 
-/** Whose networks a socket makes: one host's, or a Swarm's. */
+/** The scope of the networks that a socket creates: a single host or a Swarm. */
 export type Scope = 'local' | 'global'
 
+/** The socket of the managed plugin. */
 export interface ManagedSettings {
   readonly socketPath: string
   readonly scope: Scope
-  /** The socket, where it is open already. */
+  /** The socket, if it is already open. */
   readonly waiting?: WaitingSocket | undefined
 }
 
+/** The configuration and dependencies of the driver. */
 export interface DriverSettings {
-  /** Where Docker finds the driver; the file's name without `.sock` is the driver's name. */
+  /** The socket through which Docker discovers the driver. Its base name without `.sock` is the driver name. */
   readonly socketPath: string
-  /** The managed plugin's own socket and the scope of its networks; absent outside of one. */
+  /** Set only when the agent runs as a managed plugin. */
   readonly managed?: ManagedSettings | undefined
   /** Early calls wait up to 5 s for the store. If it fails to open, Docker receives the error. */
   readonly store: Promise<Store>
   readonly links: Links
   readonly hostId: string | Promise<string>
-  /** Resolves when datapath and gateway reflect a revision; Join and ports wait for it. */
+  /** Resolves when the datapath and the gateway have applied a revision. Join and port publishing wait for it. */
   readonly settled: (revision: Revision) => Promise<void>
   readonly timed?: PluginCalls['timed']
-  /** How containers' network namespaces are entered; without it CNI is not served. */
+  /** Opens a container's network namespace. If undefined, CNI is disabled. */
   readonly openContainer?: OpenContainer | undefined
-  /** By which address and port this host reaches a TCP port that it publishes. */
+  /** Resolves the address and port through which this host reaches a published TCP port. */
   readonly wayTo?: WayTo | undefined
   /** The agent's guard against mass deletion. */
   readonly held?: HeldRemovals | undefined
-  /** Where the number of the Docker Engine is kept that made what is here. */
+  /** The file that stores the id of the Docker Engine that created this host's networks. */
   readonly engineFile?: string | undefined
-  /** Where names of containers on other hosts are written, for those of this one. */
+  /** Access to the hosts files of local containers, which receive the names of remote containers. */
   readonly hostsFiles?: HostsFiles | undefined
-  /** Where a name server answers for them. */
+  /** Access to the namespaces in which the DNS servers for those names run. */
   readonly sandboxes?: Sandboxes | undefined
-  /** `openDocker(path)` of docker.ts. Without it nothing is compared with Docker. */
+  /** The Docker API client from `openDocker`. If undefined, nothing is reconciled with Docker. */
   readonly docker?: DockerView | undefined
   readonly limits?: PluginLimits
-  /** Periods in milliseconds that replace the defaults; for tests. */
+  /** Overrides of the default intervals in milliseconds, for tests. */
   readonly timers?: ReconcilerTimers & { readonly grace?: number }
 }
 
+/** A running driver. */
 export interface Driver {
   /** Returns the names of all hosts' networks and containers. `networks` replaces Docker's last listing. */
   names(networks?: readonly DockerNetwork[]): Names
@@ -81,13 +84,13 @@ export interface Driver {
   readonly containers: Containers
   readonly otherHosts: OtherHosts
   readonly services: ServiceWatch | undefined
-  /** Stops answering; links and the store stay as they are. The store is not closed. */
+  /** Stops serving. Links and stored objects are unchanged, and the store stays open. */
   close(): Promise<void>
 }
 
 /**
- * Opens both sockets at once and resolves when they listen; the store may come later.
- * @throws SocketError code `IN_USE` when another agent listens there
+ * Opens both sockets immediately and resolves when they are listening. The store may open later.
+ * @throws SocketError code `IN_USE` if another agent is listening on a socket
  */
 export async function startDriver(settings: DriverSettings): Promise<Driver> {
   let openStore: Store | undefined
@@ -180,7 +183,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   }
 }
 
-/** Docker asks each socket whose networks it makes: those of one host, or Swarm's. */
+/** Returns the handlers for a socket, which depend on the scope that it reports to Docker. */
 function callsFor(scope: Scope, links: Links, ready: Promise<DriverContext>): PluginCalls {
   const capabilities = { Scope: scope, ConnectivityScope: scope }
   const plain: PluginCalls['plain'] = {
@@ -204,7 +207,7 @@ async function prepare(
 ): Promise<DriverContext> {
   const [store, host] = await Promise.all([settings.store, settings.hostId])
   await store.transact((draft) => {
-    // Endpoints and bindings refer to it.
+    // Endpoints and bindings refer to the host object.
     if (draft.get('host', host) === undefined) draft.put('host', { id: host, name: hostname() })
   })
   return {

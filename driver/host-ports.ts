@@ -16,19 +16,20 @@ import { everyAddress, everyIpv6, loopback6, reachOf } from '../topology/publish
 
 const log = createDebug('midonet:driver')
 
+/** Limits on the sockets that reserve ports. */
 export const limits = {
-  /** Of the files that the agent may have open, this part may be ports. */
+  /** The fraction of the agent's file descriptor limit that reservations may use. */
   share: 0.25,
-  /** Connections to one port by [::1] at a time. */
+  /** The maximum number of concurrent connections to a port on [::1]. */
   connectionsMax: 256,
 } as const
 
-/** What the host itself reaches a published TCP port by. */
+/** Resolves the address and port through which the host reaches a published TCP port. */
 export type WayTo = (
   hostPort: number,
 ) => Promise<{ readonly host: string; readonly port: number } | undefined>
 
-/** One port of one address, or of every address of a family. */
+/** A socket address. `address` may be the wildcard address of its family. */
 interface Place {
   readonly protocol: 'tcp' | 'udp'
   readonly address: string
@@ -39,6 +40,7 @@ interface Held {
   close(): void
 }
 
+/** The set of reserved host ports. */
 export class HostPorts {
   readonly #wayTo: WayTo
   readonly #held = new Map<string, Held>()
@@ -60,7 +62,7 @@ export class HostPorts {
       if (this.#held.has(key)) continue
       const held = await hold(place, this.#wayTo)
       if (typeof held === 'string') {
-        // A host without IPv6 has none of its ports to hold.
+        // A host without IPv6 has no IPv6 ports to reserve.
         if (place.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
         for (const one of taken) this.#release(one)
         const { protocol, address, port } = place
@@ -76,7 +78,7 @@ export class HostPorts {
     return undefined
   }
 
-  /** Lets go of all that these do not need. */
+  /** Releases every port that the given mappings do not need. */
   keep(published: readonly Publication[]): void {
     const needed = new Set(published.flatMap((one) => placesOf(one).map(keyOf)))
     for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
@@ -96,7 +98,7 @@ function keyOf({ protocol, address, port }: Place): string {
   return `${protocol} ${address} ${port}`
 }
 
-/** SCTP has no sockets here. */
+/** Returns the socket addresses to reserve for a mapping. Node has no SCTP sockets. */
 function placesOf(publication: Publication): readonly Place[] {
   const { protocol, hostAddress, hostPort: port } = publication
   if (protocol === 'sctp') return []
@@ -121,7 +123,7 @@ function reasonOf(error: Error): string {
   return Object.entries(reasons).find(([name]) => name === code)?.[1] ?? (code || error.message)
 }
 
-/** Takes a port as any server does, or says why not. */
+/** Binds a port. Returns the socket, or the reason for the failure. */
 function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | string> {
   const ipv6Only = address.includes(':')
   return new Promise((resolve) => {
@@ -162,7 +164,7 @@ async function proxy(client: Socket, find: () => ReturnType<WayTo>): Promise<voi
   pipeline(container, client, done)
 }
 
-/** The soft limit of this process, which Node has raised to the hard one. */
+/** Returns the soft limit on open files, which Node has raised to the hard limit. */
 function openFilesMax(): number {
   try {
     const line = /^Max open files\s+(\d+|unlimited)/m.exec(

@@ -5,22 +5,24 @@
  */
 import type { Problem } from '../text/problem/index.ts'
 
+/** The kinds of objects that can be pending deletion. */
 export type PendingKind = 'endpoint' | 'network' | 'address' | 'pool' | 'link'
 
-/** One thing that was put aside. */
+/** An object in its grace period. */
 export interface PendingDeletion {
   readonly kind: PendingKind
   readonly id: string
-  /** Why, for people. */
+  /** The reason for the deletion, for display. */
   readonly what: string
-  /** Until it is removed. */
+  /** The time until the deletion. */
   readonly leftMs: number
 }
 
+/** The set of objects that are pending deletion. */
 export class Aside {
   #entries: ReadonlyMap<string, PendingDeletion> = new Map()
 
-  /** What is aside from now on, and nothing else. */
+  /** Replaces the whole set. */
   replace(entries: readonly PendingDeletion[]): void {
     this.#entries = new Map(entries.map((entry) => [keyOf(entry.kind, entry.id), entry]))
   }
@@ -33,7 +35,7 @@ export class Aside {
     return this.#entries.size
   }
 
-  /** In sentences, the first of them. */
+  /** A problem for each of the first entries, and a count of the rest. */
   get problems(): readonly Problem[] {
     const all = [...this.#entries.values()]
     const listed = all.slice(0, listedMax).map(({ what, leftMs }): Problem => {

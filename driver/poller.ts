@@ -1,18 +1,18 @@
 /** A periodic task that can be rescheduled early, for example to query Docker after an event. */
 
+/** The cooldown between passes. */
 export const limits = {
-  /** After a pass on its own: so many times as long as it took, no longer than … */
+  /** The cooldown lasts this many times the duration of the last pass, and at most `cooldownMs`. */
   restTimes: 9,
   restMs: 1_000,
 } as const
 
 /**
- * Work that is done again and again, a pass at a time: some time after the one before, or soon when
- * something happens. However much happens, one pass follows it, and passes take a tenth of the time at
- * most: they ask Docker, which has the more to do the more happens.
+ * Runs a task periodically, or sooner on request. Requests are coalesced into a single pass. A cooldown
+ * limits passes to a tenth of the time, because they query Docker, which is busiest when events are frequent.
  */
 export class Poller {
-  /** One pass; answers after how many milliseconds the next is due. Never rejects. */
+  /** Runs a pass and returns the delay until the next pass in milliseconds. Never rejects. */
   readonly #work: () => Promise<number>
   readonly #now: () => number
   #timer: NodeJS.Timeout | undefined
@@ -21,7 +21,7 @@ export class Poller {
   #running: Promise<number> | undefined
   #started = false
 
-  /** `work` must not reject; `now` counts milliseconds of any steady clock. */
+  /** `work` must not reject. `now` returns monotonic time in milliseconds. */
   constructor(work: () => Promise<number>, now: () => number = () => performance.now()) {
     this.#work = work
     this.#now = now
@@ -31,7 +31,7 @@ export class Poller {
     return this.#started
   }
 
-  /** The first pass is `ms` from now. */
+  /** Starts polling. The first pass begins after `ms`. */
   start(ms = 0): void {
     if (this.#started) return
     this.#started = true
@@ -44,7 +44,7 @@ export class Poller {
     this.#dueAt = Number.POSITIVE_INFINITY
   }
 
-  /** A pass is to begin in so many milliseconds at the latest, while they are started. */
+  /** Schedules a pass within `ms`, or at the end of the cooldown. Does nothing while the poller is stopped. */
   within(ms: number): void {
     const now = this.#now()
     const dueAt = Math.max(now + ms, this.#restsUntil)
@@ -55,7 +55,7 @@ export class Poller {
     this.#timer.unref()
   }
 
-  /** One pass now, or the one that runs. */
+  /** Runs a pass now, or waits for the pass that is running. */
   async run(): Promise<void> {
     await this.#pass()
   }
@@ -72,7 +72,7 @@ export class Poller {
 
   async #fire(): Promise<void> {
     this.#dueAt = Number.POSITIVE_INFINITY
-    // What happens from now on may not be in what a pass under way has seen.
+    // A running pass may have missed the event that caused this request.
     await this.#running
     if (this.#now() < this.#restsUntil) this.within(0)
     else this.within(await this.#pass())

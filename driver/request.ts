@@ -10,7 +10,7 @@ const id = z
   .string()
   .regex(/^[0-9A-Za-z][0-9A-Za-z._-]{0,127}$/, 'must be 1 to 128 letters, digits or . _ -')
 const text = z.string().max(4096)
-/** Go sends null for a map without entries. */
+/** Go encodes a nil map as null. */
 const options = z
   .record(z.string().max(256), z.unknown())
   .nullish()
@@ -60,7 +60,7 @@ export const requests = {
     Options: options,
   }),
   releaseAddress: z.object({ PoolID: z.string().min(1).max(192), Address: text }),
-  /** No request, but how Docker describes a container, over its API and in a file of its own. */
+  /** Docker's description of a container, in both its API and its configuration file. */
   container: z.object({
     Name: text,
     HostsPath: text.nullish(),
@@ -84,7 +84,7 @@ export const requests = {
   }),
 } as const
 
-/** CreateNetwork's body. */
+/** The body of CreateNetwork. */
 export type NetworkRequest = z.infer<typeof requests.createNetwork>
 
 /** The store's limit on the port mappings of one container. */
@@ -100,7 +100,7 @@ const portMapSchema = z.array(
   }),
 )
 
-/** One published port as Docker asks for it; `hostPort` 0 leaves the choice to us. */
+/** A port that Docker requests to publish. If `hostPort` is 0, the driver chooses the port. */
 export interface PortRequest {
   readonly protocol: 'tcp' | 'udp' | 'sctp'
   readonly hostAddress: string
@@ -111,10 +111,7 @@ export interface PortRequest {
 
 const protocols = { 6: 'tcp', 17: 'udp', 132: 'sctp' } as const
 
-/**
- * The published ports among the options of ProgramExternalConnectivity; `binding` is for those that name
- * no address.
- */
+/** Parses the port mappings in the options of ProgramExternalConnectivity. `binding` is the default host address. */
 export function readPortMap(
   values: Readonly<Record<string, unknown>>,
   binding = everyAddress,
@@ -135,7 +132,7 @@ export function readPortMap(
   }))
 }
 
-/** @throws DriverError code `INVALID_OPTION` */
+/** Returns the canonical form of a host address. @throws DriverError code `INVALID_OPTION` */
 export function readHostAddress(text: string): string {
   if (parseIp(text) !== undefined) return text
   const ipv6 = parseIpv6(text)

@@ -15,7 +15,10 @@ interface Checked {
   readonly container: ContainerLinks
 }
 
-/** @throws CniError code `differs` that says what is not as it was; `unknownContainer` */
+/**
+ * Verifies that an attachment still matches the result of ADD.
+ * @throws CniError code `differs`, which names the difference, or `unknownContainer`
+ */
 export function checkAttachment(checked: Checked): void {
   const { context, request, endpoint, container } = checked
   const { ifname = '', previous } = request
@@ -39,7 +42,7 @@ export function checkAttachment(checked: Checked): void {
 function checkAddresses({ request, container }: Checked, at: number): void {
   const { ifname = '', previous } = request
   const addresses = container.addresses(ifname).map(canonical)
-  // Results of CNI before 0.3 do not say which interface has an address.
+  // Results before CNI 0.3 do not specify the interface of an address.
   const own = previous?.ips.filter((ip) => ip.interface === undefined || ip.interface === at) ?? []
   for (const { address } of own)
     if (!addresses.includes(canonical(address)))
@@ -68,7 +71,7 @@ function macText(text: string): string {
   return mac === undefined ? text : formatMac(mac)
 }
 
-/** One text for one network. */
+/** Returns the canonical form of a CIDR, for comparison. */
 function canonical(cidr: string): string {
   const ipv6 = parseCidr6(cidr)
   if (ipv6 === undefined) return parseCidr(cidr) === undefined ? cidr : cidr.toLowerCase()

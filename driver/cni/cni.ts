@@ -44,16 +44,18 @@ import {
   type Wishes,
 } from './request.ts'
 
+/** Timeouts for a whole call, for the store to open, and for STATUS. */
 export const limits = { answerMs: 40_000, readyMs: 5_000, statusMs: 5_000 } as const
 
+/** The dependencies of the CNI operations. */
 export interface CniSettings {
   readonly ready: Promise<DriverContext>
   readonly openContainer: OpenContainer
-  /** Of networks and containers, by network's and endpoint's id, for refusals. */
+  /** Returns network and container names by network or endpoint id, for error messages. */
   readonly names?: () => ReadonlyMap<string, string>
 }
 
-/** The result of ADD, in the form of CNI 1.1 less its version and DNS. */
+/** The result of ADD in the format of CNI 1.1, without the version and DNS fields. */
 export interface CniResult {
   readonly interfaces: readonly {
     readonly name: string
@@ -65,6 +67,7 @@ export interface CniResult {
   readonly routes: readonly CniRoute[]
 }
 
+/** The agent's response to `midonet-cni`. */
 export type CniAnswer =
   | { readonly error: CniErrorAnswer }
   | { readonly result?: CniResult; readonly removed?: readonly Attachment[] }
@@ -76,7 +79,7 @@ export interface Attachment {
   readonly netns: string
 }
 
-/** Answers one call, in bounded time. Never rejects. */
+/** Handles a CNI call in bounded time. Never rejects. */
 export async function answerCni(settings: CniSettings, body: unknown): Promise<CniAnswer> {
   try {
     const late = 'the agent timed out; delete the attachment and add it again'
@@ -158,10 +161,10 @@ async function attach(context: DriverContext, work: Work): Promise<CniResult> {
   const ifname = need('ifname', request.ifname)
   if (container.find(ifname) !== undefined)
     throw new CniError('exists', `CNI_IFNAME: the container already has an interface ${ifname}`)
-  // What an ADD before left whose runtime, or whose container, is gone.
+  // An earlier ADD may have left an endpoint behind if its runtime or container died.
   if (context.store.get('endpoint', id) !== undefined) await detach(context, id)
   const plan = {
-    ...{ request, config, wishes, ifname, host: context.host },
+    request, config, wishes, ifname, host: context.host,
     container: need('container', request.container),
     netns: need('netns', request.netns).path,
     hostSpace: takenByHost(context.links),
@@ -187,7 +190,7 @@ async function attach(context: DriverContext, work: Work): Promise<CniResult> {
   }
 }
 
-/** Sets up the container's end. Returns the routes that were added. */
+/** Configures the container's end of the veth pair. Returns the routes that were added. */
 function configure(work: Work, endpoint: Endpoint, network: Network): readonly CniRoute[] {
   const { container, request } = work
   const ifname = need('ifname', request.ifname)
@@ -202,7 +205,7 @@ function addressesOf(endpoint: Endpoint, { ipam }: CniRequest): readonly string[
   return [...new Set([...own, ...others])]
 }
 
-/** The IPAM plugin's, the configuration's, and the default routes unless those have one. */
+/** Returns the IPAM plugin's routes, the configured routes, and any default route that both lack. */
 function routesOf({ request, config }: Work, endpoint: Endpoint, network: Network) {
   const { ipv4, ipv6 } = gatewaysFor(network, endpoint)
   const gateways = gatewaysOf(network, endpoint)
@@ -219,7 +222,7 @@ function routesOf({ request, config }: Work, endpoint: Endpoint, network: Networ
   ]
 }
 
-/** Also where no router of ours is: who has the address of a gateway is the user's business. */
+/** Returns the gateways even without a virtual router, because the user may provide the gateway. */
 function gatewaysOf(network: Network, endpoint: Endpoint) {
   const { ipv4, ipv6 } = gatewaysFor(network, endpoint)
   const named = (list: Network['subnets']) => list[0]?.gateway?.split('/')[0]

@@ -5,7 +5,7 @@ import { errorMessage } from '../../text/error.ts'
 import { StoreError, TopologyError } from '../../topology/error.ts'
 import { DriverError } from '../error.ts'
 
-/** CNI specification 1.1, "Error"; from `exists` on they are our own. */
+/** Error codes from section "Error" of CNI specification 1.1. Codes from 101 are specific to MidoNet. */
 export const cniCodes = {
   unsupportedField: 2,
   unknownContainer: 3,
@@ -34,13 +34,13 @@ export class CniError extends Error {
   }
 }
 
-/** As the specification has it. */
+/** An error in the format of the CNI specification. */
 export interface CniErrorAnswer {
   readonly code: number
   readonly msg: string
 }
 
-/** Any fault as the answer of a CNI command: its code (specification, section 5) and a sentence. */
+/** Converts any error to a CNI error code (specification, section 5) and a message. */
 export function describeCniError(error: unknown): CniErrorAnswer {
   const msg = errorMessage(error)
   return { code: error instanceof CniError ? error.number : cniCodes[codeOf(error)], msg }

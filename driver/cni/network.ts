@@ -18,7 +18,7 @@ import type { TakenSpace } from '../model/subnet.ts'
 import { CniError } from './error.ts'
 import type { CniConfig, CniRequest, Wishes } from './request.ts'
 
-/** One attachment to be made. */
+/** The parameters of a new attachment. */
 export interface AttachmentPlan {
   readonly request: CniRequest
   readonly config: CniConfig
@@ -30,12 +30,12 @@ export interface AttachmentPlan {
   readonly hostSpace: readonly TakenSpace[]
 }
 
-/** Of a configuration's name, on one host. */
+/** Returns the network id for a configuration name on a host. */
 export function networkId(host: string, name: string): string {
   return digest(['cni', host, name])
 }
 
-/** Of who is attached by which interface. */
+/** Returns the endpoint id for a container's interface on a network. */
 export function attachmentId(host: string, name: string, container: string, ifname: string) {
   return digest(['cni', host, name, container, ifname])
 }
@@ -44,13 +44,13 @@ function digest(parts: readonly string[]): string {
   return createHash('sha256').update(JSON.stringify(parts)).digest('hex')
 }
 
-/** What the CNI runtimes of a host have attached to networks called `name`. */
+/** Returns a host's CNI attachments to the network called `name`. */
 export function attachmentsOf(reader: Reader, host: string, name: string): readonly Endpoint[] {
   const id = networkId(host, name)
   return reader.list('endpoint').filter(({ network, cni }) => network === id && cni !== undefined)
 }
 
-/** Writes the attachment, its addresses, and its network if it is the first. */
+/** Stores an attachment and its addresses. The first attachment also creates the network. */
 export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const network = ensureNetwork(draft, plan)
   const taken = takeAddresses(draft, network, plan)
@@ -71,7 +71,7 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   return { ...endpoint, cni }
 }
 
-/** Removes an endpoint, and of CNI's what was made for it. Returns links left without a use. */
+/** Deletes an endpoint and the objects that CNI created for it. Returns the links that are now unused. */
 export function removeAttachment(draft: Draft, id: string): readonly string[] {
   const endpoint = draft.get('endpoint', id)
   const links = releaseEndpoint(draft, id)
@@ -81,14 +81,14 @@ export function removeAttachment(draft: Draft, id: string): readonly string[] {
   return others.length > 0 ? links : [...links, ...removeNetwork(draft, endpoint.network)]
 }
 
-/** Removes a network, and gives back what CNI's has of pools. Returns links left without a use. */
+/** Deletes a network and releases its CNI addresses and pools. Returns the links that are now unused. */
 export function removeNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
   const held = draft.list('endpoint').filter((one) => one.network === id && one.cni !== undefined)
   const links = deleteNetwork(draft, id)
   for (const { cni } of held)
     for (const address of cni?.addresses ?? []) draft.delete('address', address)
-  // Other hosts' networks of that name may have the same gateway.
+  // A network of the same name on another host may share the gateway.
   for (const reserved of network?.cni?.reserved ?? []) {
     const { pool, address } = draft.get('address', reserved) ?? {}
     if (pool && address) releaseAddress(draft, pool, address, network?.host)
@@ -145,7 +145,7 @@ function ensureNetwork(draft: Draft, plan: AttachmentPlan): Network {
     const pool = pools[at]?.id
     const address = gateway?.split('/')[0]
     if (pool === undefined || address === undefined) return []
-    // Another host's network, or Docker's, may have it already.
+    // Another host's network or a Docker network may have reserved the gateway already.
     if (draft.get('address', addressId(pool, address)) !== undefined) return []
     requestAddress(draft, pool, { address, gateway: true, host })
     return [addressId(pool, address)]
@@ -159,12 +159,12 @@ function withGateway({ subnet, gateway }: Subnet): { subnet: string; gateway?: s
   return gateway === undefined ? { subnet } : { subnet, gateway }
 }
 
-/** A bridge's name has 63 characters at most, of a pool's space 4 go for the word before it. */
+/** Shortens a name to fit the 63-character limit of bridges and address spaces, including the `cni.` prefix. */
 function nameOfDevice(name: string): string {
   return name.length > 58 ? digest([name]).slice(0, 32) : name
 }
 
-/** Networks of one name have one space, so that tenants may use the same addresses. */
+/** Returns the address space. Each network name has a separate space, so tenants can use overlapping addresses. */
 function spaceOf({ config, request }: AttachmentPlan): string {
   return config.space ?? `cni.${nameOfDevice(request.network)}`
 }
@@ -205,9 +205,9 @@ function subnetSix({ config, request }: AttachmentPlan): readonly Subnet[] {
 }
 
 interface Taken {
-  /** With prefix lengths. */
+  /** The addresses in CIDR notation. */
   readonly ips: readonly string[]
-  /** Ids of address objects. */
+  /** The ids of the address objects. */
   readonly addresses: readonly string[]
 }
 
@@ -224,7 +224,7 @@ function takeAddresses(draft: Draft, network: Network, plan: AttachmentPlan): Ta
     addresses.push(addressId(id, address))
     return `${address}/${subnet.split('/')[1]}`
   })
-  // Without a subnet of ours, addresses are what the runtime says.
+  // In an address family without a configured subnet, the runtime's addresses are used as given.
   const free = wishes.ips.filter((ip) => !pools.some(({ subnet }) => isSix(subnet) === isSix(ip)))
   for (const ip of free)
     if (parseCidr(ip) === undefined && parseCidr6(ip) === undefined)

@@ -46,7 +46,7 @@ const requestSchema = z.object({
   /** CNI_ARGS: `KEY=VALUE;…`. */
   args: text.default(''),
   config: z.record(z.string().max(256), z.unknown()),
-  /** What another IPAM plugin has given. */
+  /** The result of a third-party IPAM plugin. */
   ipam: z.object({ ips: ips.max(16), routes: routes.default([]) }).optional(),
   /** The result of ADD, for CHECK. */
   previous: z
@@ -59,14 +59,16 @@ const requestSchema = z.object({
       routes: z.array(z.object({ dst: eitherCidrSchema })).max(256),
     })
     .optional(),
-  /** Of GC: who is still there. */
+  /** The attachments that are still valid, for GC. */
   attachments: z.array(attachment).max(100_000).optional(),
 })
 
+/** A request from `midonet-cni`. */
 export type CniRequest = z.infer<typeof requestSchema>
+/** A route in the format of the CNI specification. */
 export type CniRoute = z.infer<typeof routeSchema>
 
-/** @throws CniError code `invalidConfig` that names the field */
+/** Parses a request. @throws CniError code `invalidConfig`, which names the field */
 export function readCniRequest(body: unknown): CniRequest {
   return read(requestSchema, body, '')
 }
@@ -93,7 +95,7 @@ const portMapping = z.object({
   hostIP: z.string().max(45).optional(),
 })
 
-/** Keys that are ours; of `ipam`, when that is ours as well, they may stand there. */
+/** The addressing keys. They may also appear under `ipam` if the IPAM type is `midonet`. */
 const addressKeys = {
   subnet: cidrSchema.optional(),
   gateway: cidrSchema.or(eitherIpSchema).optional(),
@@ -122,18 +124,19 @@ const configSchema = z.object({
   isDefaultGateway: z.boolean().default(true),
   securityGroups: groups.default([]),
   allowedAddresses: allowedAddresses.optional(),
-  /** Only what we do anyhow: packets leave by NAT, unless the network is internal. */
+  /** Only `true` is accepted, because egress is always masqueraded unless the network is internal. */
   ipMasq: z.literal(true).optional(),
   runtimeConfig: z.object(capabilityKeys).default({}),
   args: z.record(z.string(), z.unknown()).nullish(),
 })
 
+/** A parsed network configuration. */
 export type CniConfig = z.infer<typeof configSchema>
 
-/** Keys of every configuration, which are not ours to judge. */
+/** Keys that any configuration may have. They are not validated here. */
 const commonKeys = new Set([
-  ...['cniVersion', 'cniVersions', 'name', 'type', 'ipam', 'dns', 'capabilities', 'prevResult'],
-  ...['disableCheck', 'disableGC', 'loadOnlyInlinedPlugins', 'agentSocket'],
+  'cniVersion', 'cniVersions', 'name', 'type', 'ipam', 'dns', 'capabilities', 'prevResult',
+  'disableCheck', 'disableGC', 'loadOnlyInlinedPlugins', 'agentSocket',
 ])
 
 /**
@@ -180,7 +183,7 @@ function refuseUnknown(
 const mesosSchema = z.object({
   network_info: z.object({
     ip_addresses: z.array(z.object({ ip_address: z.string().optional() })).default([]),
-    // A list that is empty is left out, and the object around it stays.
+    // Mesos omits an empty list but keeps the enclosing object.
     labels: z
       .object({
         labels: z.array(z.object({ key: z.string(), value: z.string().optional() })).default([]),
@@ -200,9 +203,9 @@ const mesosSchema = z.object({
 })
 const argsSchema = z.object({ ips: z.array(z.string()).max(16).optional(), mac: mac.optional() })
 
-/** What is wished for one container, from wherever the runtime says it. */
+/** The settings that the runtime requests for a container. */
 export interface Wishes {
-  /** With or without prefix length. */
+  /** The requested addresses, with or without a prefix length. */
   readonly ips: readonly string[]
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
@@ -210,7 +213,7 @@ export interface Wishes {
   readonly portMappings: readonly z.infer<typeof portMapping>[]
 }
 
-/** What a runtime asks for besides, in whichever of three places. @throws CniError */
+/** Merges the container settings from `runtimeConfig`, `args` and CNI_ARGS. @throws CniError */
 export function readWishes(config: CniConfig, args: string): Wishes {
   const variables = readVariables(args)
   const own = config.args?.cni === undefined ? {} : read(argsSchema, config.args.cni, 'args.cni.')
@@ -244,7 +247,7 @@ export function readWishes(config: CniConfig, args: string): Wishes {
   }
 }
 
-/** CNI_ARGS; who sends more than a plugin need know says IgnoreUnknown. @throws CniError */
+/** Parses CNI_ARGS. Unknown keys are rejected unless IgnoreUnknown is set. @throws CniError */
 function readVariables(args: string): ReadonlyMap<string, string> {
   const variables = new Map(args.split(';').map((one) => split(one, '=')))
   const isLenient = /^(1|true)$/i.test(variables.get('IgnoreUnknown') ?? '')
@@ -255,7 +258,7 @@ function readVariables(args: string): ReadonlyMap<string, string> {
   throw new CniError('invalidEnvironment', `${what}; set IgnoreUnknown=1 to ignore other keys`)
 }
 
-/** Names with commas between them, or `+`. */
+/** Splits a list of names at commas or `+`. */
 function namesIn(text: string): readonly string[] {
   return text.split(/[,+]/).map((name) => name.trim())
 }

@@ -9,17 +9,18 @@ import { readRequest, requests } from '../request.ts'
 /** Docker recreates a hosts file just before the container joins its networks. */
 const freshMs = 30_000
 
+/** A container and its DNS names on each network. */
 export interface NamedContainer {
   readonly id: string
-  /** Where Docker has its hosts file. */
+  /** The path of the container's hosts file on the host. */
   readonly hostsPath: string | undefined
   readonly networks: readonly {
-    /** Empty before the container has been on it. */
+    /** The network id. It is empty until the container has first joined the network. */
     readonly id: string
     readonly name: string
-    /** Empty while it does not run. */
+    /** The endpoint id. It is empty while the container is stopped. */
     readonly endpoint: string
-    /** Its own first. */
+    /** The container name, followed by its aliases. */
     readonly names: readonly string[]
   }[]
 }
@@ -44,12 +45,12 @@ export function readContainer(id: string, description: unknown): NamedContainer 
   return { id, hostsPath: HostsPath || undefined, networks }
 }
 
-/** What was found out about a hosts file, by the container's id. */
+/** The last observed modification time of each hosts file, by container id. */
 export type Seen = Map<string, number>
 
 /**
- * Containers of a folder of Docker's that it may be starting: their hosts files are new. One whose file is as it
- * was `seen` is passed over.
+ * Returns the containers in Docker's container directory that may be starting, because their hosts files are
+ * new. Skips a container whose file has not changed since it was recorded in `seen`.
  */
 export function findStarting(folder: string, seen: Seen): readonly NamedContainer[] {
   const since = Date.now() - freshMs
@@ -65,7 +66,7 @@ export function findStarting(folder: string, seen: Seen): readonly NamedContaine
       const text = readFileSync(join(folder, id, 'config.v2.json'), 'utf8')
       found.push(readContainer(id, JSON.parse(text)))
     } catch {
-      // It is being made, or goes.
+      // The container is being created or removed.
     }
   }
   return found

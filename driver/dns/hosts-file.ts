@@ -18,38 +18,40 @@ import {
   writeSync,
 } from 'node:fs'
 
+/** Size limits for hosts files. */
 export const limits = {
   /** Some C libraries read lines of 512 bytes. */
   lineLength: 400,
-  /** A larger file is left as it is. */
+  /** A larger file is not modified. */
   size: 1 << 20,
 } as const
 
 const mark = ' # kept by midonet'
 
-/** Whom names lead to. */
+/** An address and its names. */
 export interface HostEntry {
   readonly address: string
   /** Empty while the names are unknown. The file then keeps its existing names for the address. */
   readonly names: readonly string[]
 }
 
+/** The desired content of the agent's lines. */
 export interface Wanted {
   readonly entries: readonly HostEntry[]
   /** Returns whether another resolver is responsible for a lower-case name. */
   readonly isTaken: (name: string) => boolean
-  /** Lines for addresses that no entry has stay. */
+  /** Whether to keep the agent's lines for addresses that have no entry. */
   readonly keepsOthers: boolean
 }
 
-/** Whether a text has lines of ours. */
+/** Returns whether a hosts file contains lines that the agent wrote. */
 export function hasEntries(text: string): boolean {
   return text.includes(mark)
 }
 
 /**
- * The text with our lines as they should be, and everybody else's as they are. Names in those are theirs.
- * What is new comes last.
+ * Returns the text with the agent's lines updated. Other lines are unchanged, and their names take
+ * precedence. New lines are appended.
  */
 export function withEntries(text: string, { entries, isTaken, keepsOthers }: Wanted): string {
   const lines = text.split('\n')
@@ -61,7 +63,7 @@ export function withEntries(text: string, { entries, isTaken, keepsOthers }: Wan
   const isNamed = new Map(entries.map(({ address, names }) => [address, names.length > 0]))
   const kept = lines.filter((line) => {
     if (!isOurs(line)) return true
-    // The first of two that are the same stays.
+    // Only the first of two identical lines is kept.
     return missing.delete(line) || !(isNamed.get(line.split(' ', 1)[0] ?? '') ?? !keepsOthers)
   })
   if (missing.size === 0) return kept.join('\n')
@@ -89,7 +91,7 @@ function linesOf(address: string, names: readonly string[]): readonly string[] {
   return lines.map((line) => `${line}${mark}`)
 }
 
-/** Keeps everybody else from opening a file until it is closed; false where that cannot be. */
+/** Blocks other processes from opening a file until it is closed. Returns false if that is not possible. */
 export type HoldFile = (fd: number) => boolean
 
 /**
@@ -99,7 +101,7 @@ export type HoldFile = (fd: number) => boolean
 export function renewFile(path: string, hold: HoldFile, renew: (text: string) => string): boolean {
   const fd = openSync(path, 'r+')
   try {
-    // Read without a lock first: mostly all is well, and readers need not wait.
+    // The file is usually up to date, so the first read takes no lock and does not block readers.
     const glance = readText(fd)
     if (glance === undefined || renew(glance) === glance) return true
     const isHeld = hold(fd)
@@ -116,7 +118,7 @@ export function renewFile(path: string, hold: HoldFile, renew: (text: string) =>
   }
 }
 
-/** Byte for byte, whatever others have written; undefined when it is too long. */
+/** Reads a file without altering any byte. Returns undefined if the file is too large. */
 function readText(fd: number): string | undefined {
   const { size } = fstatSync(fd)
   if (size > limits.size) return undefined
@@ -128,7 +130,7 @@ function replaceText(fd: number, before: string, after: string): void {
   try {
     putText(fd, after)
   } catch (error) {
-    // The disk is full: what was there has its room still.
+    // The disk is full, but the previous content still fits in the allocated blocks.
     putText(fd, before)
     throw error
   }

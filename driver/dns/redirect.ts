@@ -5,17 +5,17 @@
  */
 import { groupBy } from '../../topology/group-by.ts'
 
-/** Where containers ask for names. */
+/** The address of Docker's embedded DNS server in each container. */
 export const dockerResolver = '127.0.0.11'
 
-/** Behind the headers of UDP and DNS (RFC 1035, 4.1). */
+/** The offset of the query name, after the UDP and DNS headers (RFC 1035, 4.1). */
 const nameOffset = 8 + 12
-/** The most bytes that nftables compares at once, and the last offset that it reads at. */
+/** The maximum size of an nftables comparison in bytes, and the highest offset that nftables can read. */
 const [chunkSize, offsetMax] = [16, 255]
 /** A mask that clears the case bit of an ASCII letter. */
 const caseless = 0xdf
 
-/** A script for `nft -f` that replaces the table; without names it removes it. */
+/** Returns a script for `nft -f` that replaces the table, or deletes it if there are no names. */
 export function nameFilter(names: readonly string[], port: number): string {
   const removal = 'table ip midonet\ndelete table ip midonet\n'
   if (names.length === 0) return removal
@@ -34,7 +34,7 @@ ${questions.join('')}  }
 `
 }
 
-/** One for each rule. Names of a size share one, and a set, when they differ in one chunk only. */
+/** Returns the match of each rule. Names of equal length that differ in only one chunk share a rule with a set. */
 function matchesOf(names: readonly string[]): readonly string[] {
   const sizes = groupBy(names.flatMap(chunksOf), (chunks) => String(chunks.join('').length))
   return [...sizes.values()].flatMap((alike) => {
@@ -53,7 +53,7 @@ function matchesOf(names: readonly string[]): readonly string[] {
   })
 }
 
-/** A name as questions have it, in chunks of hex digits; nothing for what no question can hold. */
+/** Encodes a name in wire format as chunks of hex digits. Returns nothing for a name that cannot be matched. */
 function chunksOf(name: string): readonly (readonly string[])[] {
   const labels = name.split('.').map((label) => Buffer.from(label))
   const bytes = [...labels.flatMap((label) => [label.length, ...label]), 0]

@@ -10,26 +10,29 @@ import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
 const limits = {
-  /** Objects of one transaction. */
+  /** The maximum number of objects in a transaction. */
   written: 500,
   names: 32,
 } as const
 
-/** As the store and hosts files take them: one word. */
+/** The names that both the store and hosts files accept. */
 const namePattern = /^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/
 
-/** Whose networks and containers are this host's. */
+/** The store and the id of this host. */
 interface Here {
   readonly store: Reader
   readonly host: string
 }
 
-/** A network of one engine: Docker knows all containers of Swarm's, and none of CNI's. */
+/**
+ * Returns whether a network belongs to a single engine. Docker resolves Swarm networks itself, and CNI has no
+ * names.
+ */
 function isOfEngine(network: Network | undefined): network is Network {
   return network !== undefined && network.swarm !== true && network.cni === undefined
 }
 
-/** This host's networks that other hosts have, too, by their bridges. */
+/** Returns this host's networks whose bridge is also used by another host. */
 export function sharedNetworks({ store, host }: Here): readonly Network[] {
   const networks = store.list('network').filter(isOfEngine)
   const elsewhere = new Set(
@@ -38,7 +41,7 @@ export function sharedNetworks({ store, host }: Here): readonly Network[] {
   return networks.filter((one) => one.host === host && elsewhere.has(one.bridge))
 }
 
-/** The containers that other hosts have on virtual bridges that they share with this one, by the bridge. */
+/** Returns the remote containers on each bridge that this host shares, by bridge id. */
 export function farContainers(here: Here): ReadonlyMap<string, readonly HostEntry[]> {
   const { store, host } = here
   const found = new Map<string, HostEntry[]>(sharedNetworks(here).map(({ bridge }) => [bridge, []]))
@@ -54,7 +57,7 @@ export function farContainers(here: Here): ReadonlyMap<string, readonly HostEntr
   return found
 }
 
-/** Writes by what names this host's Docker knows its networks and containers, for other hosts. */
+/** Publishes the Docker names of this host's networks and containers for other hosts. */
 export async function writeNames(
   { store, host }: Here & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
@@ -78,7 +81,7 @@ export async function writeNames(
   for (const { name, endpoints } of store.list('host').length > 1 ? listed : [])
     for (const { id, network } of endpoints)
       if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])
-  // An earlier version has removed what they name.
+  // An earlier version may have deleted an object without deleting its names.
   const left = store
     .list('dockerName')
     .filter((one) => one.host === host && !isNamed(store, one.id))

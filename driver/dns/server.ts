@@ -15,33 +15,34 @@ import { dockerResolver, nameFilter } from './redirect.ts'
 const log = createDebug('midonet:driver')
 
 const limits = {
-  /** Short, since a name goes with its container. */
+  /** The TTL is short because a name disappears with its container. */
   ttlS: 5,
   /** RFC 1035, 4.2.1. */
   messageSize: 512,
-  /** Of one container in a second; further ones are dropped. */
+  /** The maximum queries per second from a container. Further queries are dropped. */
   questions: 1_000,
 } as const
 
 const serverFailure = 2
 
-/** Addresses of both families by name, in lower case. */
+/** IPv4 and IPv6 addresses by lower-case name. */
 export type NameTable = ReadonlyMap<string, readonly string[]>
 
-/** How containers' network namespaces are reached, by the paths that Docker has for them. */
+/** Access to the network namespaces of containers, by Docker's sandbox path. */
 export interface Sandboxes {
-  /** Runs `work`, which must not wait, in a namespace. */
+  /** Runs `work` in a namespace. `work` must be synchronous. */
   enter<T>(sandbox: string, work: () => T): T
-  /** Runs `nft -f` where it is called. */
+  /** Runs `nft -f` in the current namespace. */
   nft(script: string): Promise<{ readonly code: number | undefined; readonly stderr: string }>
 }
 
-/** Questions cannot be led to the name server; the message has the words of nft. */
+/** A failure to redirect queries to the server. The message includes the output of nft. */
 export class NameServerError extends Error {
   override readonly name = 'NameServerError'
   readonly code = 'NAME_FILTER'
 }
 
+/** The DNS server of a single container. */
 export class NameServer {
   readonly sandbox: string
   readonly #sandboxes: Sandboxes
@@ -56,7 +57,7 @@ export class NameServer {
     this.sandbox = sandbox
   }
 
-  /** Answers for these names from now on; with none, nothing of ours stays. Rejects with why not. */
+  /** Replaces the names that the server resolves. An empty table removes the redirect. Rejects on failure. */
   async serve(names: NameTable): Promise<void> {
     if (names.size > 0) this.#socket ??= await this.#listen()
     this.#names = names
@@ -70,14 +71,15 @@ export class NameServer {
     this.#filtered = filtered
   }
 
-  /** The socket would keep the namespace of a container that has gone. */
+  /** Closes the socket, which would otherwise keep the namespace of a removed container alive. */
   close(): void {
     this.#socket?.close()
     this.#socket = undefined
   }
 
   async #listen(): Promise<Socket> {
-    // Node makes the socket after looking its address up; that must happen before the thread is back.
+    // Node creates the socket after the address lookup, which must finish before the thread leaves the
+    // namespace.
     const socket = createSocket({
       type: 'udp4',
       lookup: (address, _, found) => found(null, address, 4),
@@ -119,14 +121,14 @@ export function respondToQuery(message: Buffer, names: NameTable): Buffer | unde
         ({ name, type: data.includes(':') ? 'AAAA' : 'A', ttl: limits.ttlS, data }) as const,
     )
     .filter((record) => record.type === type)
-  // Clients take the first, and their ids are random: so they spread over a service's containers.
+  // Clients use the first record. Rotating by the random query id spreads them over a service's containers.
   const first = id % (all.length || 1)
-  // A name that has just gone may be Docker's now: its client is to ask again, and not remember.
+  // Docker may now own a name that was just removed. SERVFAIL makes the client retry instead of caching.
   const outcome = addresses === undefined ? serverFailure : dns.AUTHORITATIVE_ANSWER
   const flags = (asked & dns.RECURSION_DESIRED) | dns.RECURSION_AVAILABLE | outcome
   const answers: dns.Answer[] = []
   const response = { id, type: 'response', flags, questions, answers } as const
-  // As many as fit, and no word of the rest: a question by TCP would go to Docker.
+  // Records that do not fit are omitted without the TC flag, because a retry over TCP would reach Docker.
   for (const record of [...all.slice(first), ...all.slice(0, first)]) {
     if (dns.encodingLength({ ...response, answers: [...answers, record] }) > limits.messageSize)
       break

@@ -26,61 +26,64 @@ import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
 const log = createDebug('midonet:driver')
 
+/** Intervals and size limits of the name synchronization. */
 export const limits = {
-  /** From a change to the pass. */
+  /** The delay between a change and the next pass. */
   changeMs: 50,
-  /** Between passes without a change, for what was missed. */
+  /** The interval of periodic passes, which catch missed changes. */
   passMs: 30_000,
-  /** After one that could not do all; doubles up to `passMs`. */
+  /** The delay after an incomplete pass. It doubles up to `passMs`. */
   retryMs: 250,
-  /** Addresses in one file. */
+  /** The maximum number of addresses in a hosts file. */
   entries: 2_000,
-  /** Whose names are remembered; those that are gone are among them. */
+  /** The maximum number of cached network names, including those of deleted networks. */
   networks: 10_000,
 } as const
 
-/** How the hosts files of containers are reached. */
+/** Access to the hosts files of containers. */
 export interface HostsFiles {
-  /** Where the host's root directory is seen; empty for `/`. */
+  /** The path at which the host's root directory is mounted, or empty for `/`. */
   readonly root: string
   readonly hold: HoldFile
 }
 
+/** The dependencies of the name synchronization. */
 export interface OtherHostsSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
-  /** Our name among Docker's drivers. */
+  /** The name under which Docker uses this driver. */
   readonly driver: string
   /** If undefined, local names are still published, but no hosts file is written. */
   readonly files: HostsFiles | undefined
-  /** Without it the names are in hosts files only. */
+  /** If undefined, names are available only through hosts files. */
   readonly sandboxes?: Sandboxes | undefined
   /** Replaces `limits.passMs`. */
   readonly passMs?: number | undefined
 }
 
-/** A container with what its description was read for: a new name, or another network, needs a new one. */
+/** A cached container description. `key` changes with the container's name or endpoints, which invalidates it. */
 interface Known {
   readonly key: string
   readonly container: NamedContainer
 }
 
+/** Makes the containers of other hosts resolvable in the containers of this host. */
 export class OtherHosts {
   readonly #settings: OtherHostsSettings
   readonly #stops: (() => void)[] = []
-  /** All that run, as Docker said last. */
+  /** The running containers from Docker's last listing. */
   #listed: readonly DockerContainer[] | undefined
   #known = new Map<string, Known>()
   /** Docker's names of networks by id. */
   readonly #networkNames = new Map<string, string>()
-  /** Where Docker keeps its containers: each has a folder, with its hosts file in it. */
+  /** Docker's container directory. Each container has a subdirectory with its hosts file. */
   #folder = '/var/lib/docker/containers'
-  /** Containers whose files may have lines of ours; undefined before the first look. */
+  /** The containers whose files may have the agent's lines, or undefined before the first pass. */
   #written: ReadonlySet<string> | undefined
   readonly #started: Seen = new Map()
-  /** By container. */
+  /** The DNS servers by container id. */
   readonly #servers = new Map<string, NameServer>()
-  /** Containers whose files had lines of an agent before this one, and so may have its filter. */
+  /** The containers whose files had lines from a previous agent, and which may still have its redirect. */
   readonly #inherited = new Set<string>()
   #problem: Problem | undefined
   #failures = 0
@@ -92,7 +95,7 @@ export class OtherHosts {
     this.#passMs = settings.passMs ?? limits.passMs
   }
 
-  /** Why containers here lack names, with what to do; undefined when all is well. */
+  /** The reason why local containers cannot resolve remote names, if any. */
   get problem(): Problem | undefined {
     return this.#problem
   }
@@ -117,7 +120,7 @@ export class OtherHosts {
     for (const stop of this.#stops.splice(0)) stop()
   }
 
-  /** Takes what Docker has said: all containers that run. */
+  /** Replaces the list of running containers and schedules a pass. */
   hear(containers: readonly DockerContainer[]): void {
     this.#listed = containers
     if (this.#networkNames.size > limits.networks) this.#networkNames.clear()
@@ -126,14 +129,14 @@ export class OtherHosts {
     this.#passes.within(0)
   }
 
-  /** Looks once; resolves when all that can be is written. Never rejects. */
+  /** Runs a pass and resolves when it has finished writing. Never rejects. */
   pass(): Promise<void> {
     return this.#passes.run()
   }
 
   /**
-   * Gives the containers that Docker is starting on a network their names, before their first process may ask
-   * for one. Docker waits for us meanwhile and cannot be asked.
+   * Writes the hosts files of containers that Docker is starting on a network, before their first process can
+   * look up a name. Docker is waiting for the driver at this point, so its API cannot be used.
    */
   greet(context: DriverContext, { id, bridge }: Network): void {
     const { files } = this.#settings
@@ -171,7 +174,7 @@ export class OtherHosts {
     return Math.min(this.#passMs, limits.retryMs * 2 ** this.#failures++)
   }
 
-  /** Asks Docker for names that are not known yet. False when it lacks a network still. */
+  /** Fetches missing names from Docker. Returns false if the name of a shared network is still unknown. */
   async #learn({ store, host }: DriverContext): Promise<boolean> {
     const { docker, driver } = this.#settings
     const shared = sharedNetworks({ store, host })
@@ -182,7 +185,7 @@ export class OtherHosts {
     const isOn = (ids: ReadonlySet<string>) => (one: DockerContainer) =>
       one.endpoints.some(({ network }) => ids.has(network))
     const members = (this.#listed ?? []).filter(isOn(new Set(shared.map(({ id }) => id))))
-    // What they find on their other networks is this engine's to answer, too; on its default one it answers nothing.
+    // The local engine also resolves names on the members' other networks, except on the default bridge.
     const networks = new Set(
       members.flatMap(({ endpoints }) =>
         endpoints.filter((one) => one.networkName !== 'bridge').map(({ network }) => network),
@@ -223,7 +226,7 @@ export class OtherHosts {
     if (hostsPath?.endsWith(`/${id}/hosts`)) this.#folder = dirname(dirname(hostsPath))
   }
 
-  /** False when a file was busy. */
+  /** Updates all hosts files. Returns false if a file was busy. */
   async #renewAll(context: DriverContext): Promise<boolean> {
     const { files } = this.#settings
     const listed = this.#listed
@@ -239,7 +242,7 @@ export class OtherHosts {
       if (length > limits.entries)
         this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
       if (!isMember && this.#written?.has(id) === false) continue
-      // Of a container that the store does not know it cannot say that anything is gone.
+      // If the store lacks a container's endpoint, it cannot prove that any of the entries is obsolete.
       const isUnknown = (endpoint: string) =>
         context.store.get('endpoint', endpoint) === undefined &&
         context.links.find(linkNames(endpoint).host) !== undefined
@@ -253,7 +256,7 @@ export class OtherHosts {
     return isWhole
   }
 
-  /** False when the file was busy. */
+  /** Updates a container's hosts file. Returns false if the file was busy. */
   #renew(
     { root, hold }: HostsFiles,
     context: DriverContext,
@@ -281,7 +284,7 @@ export class OtherHosts {
     }
   }
 
-  /** Has a name server in each container that has names to find, and in no other. False when one failed. */
+  /** Runs a DNS server in exactly the containers that have remote names to resolve. Returns false on a failure. */
   async #serveAll(context: DriverContext): Promise<boolean> {
     const { sandboxes } = this.#settings
     if (sandboxes === undefined) return true
@@ -306,7 +309,7 @@ export class OtherHosts {
       await server?.serve(names).catch((error) => {
         isWhole = false
         unused.delete(listed.id)
-        // The first time its container has most likely just ended.
+        // A first failure usually means that the container has just stopped.
         if (this.#failures > 0)
           this.#problem ??= {
             code: 'dns-server-failed',
@@ -324,7 +327,7 @@ export class OtherHosts {
     return isWhole
   }
 
-  /** A container that was started again has another namespace. */
+  /** Returns a container's server. A restarted container has a new namespace and needs a new server. */
   #serverOf(
     { store }: DriverContext,
     sandboxes: Sandboxes,
@@ -339,7 +342,7 @@ export class OtherHosts {
     return server
   }
 
-  /** Whether this engine's name server answers for a name, in lower case, when a container asks. */
+  /** Returns a test for whether Docker's DNS server resolves a lower-case name for this container. */
   #answeredFor(self: NamedContainer): (name: string) => boolean {
     const networks = new Set(self.networks.map(({ id }) => id))
     const names = new Set<string>()
@@ -352,7 +355,7 @@ export class OtherHosts {
   }
 }
 
-/** What a container is to find on its networks' bridges at other hosts. */
+/** Returns the remote containers on the bridges of a container's networks. */
 function entriesFor(
   { store }: DriverContext,
   { networks }: NamedContainer,
@@ -367,7 +370,7 @@ function entriesFor(
   })
 }
 
-/** The same by name, and by `NAME.NETWORK` as Docker has it. Of several networks the first with a name counts. */
+/** Returns a container's remote entries by `NAME` and by `NAME.NETWORK`. The first network with a name wins. */
 function nameTableOf(
   context: DriverContext,
   container: NamedContainer,

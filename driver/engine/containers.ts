@@ -19,20 +19,22 @@ import type { DockerContainer, DockerView } from './docker.ts'
 
 const log = createDebug('midonet:driver')
 
+/** Intervals and size limits of the container watcher. */
 export const limits = {
-  /** From an event to the question. */
+  /** The delay between an event and the listing request. */
   eventMs: 50,
-  /** Between questions without an event, for what was missed. */
+  /** The interval of periodic listings, which catch missed events. */
   passMs: 30_000,
   namesMax: 65_536,
-  /** How long a new endpoint waits for Docker to say whether a container has the label. */
+  /** How long a new endpoint waits for Docker to report whether any container has the label. */
   labelMs: 1_500,
-  /** Between questions while an endpoint is held. */
+  /** The interval of listings while an endpoint is held. */
   heldMs: 250,
   /** A longer hold is reported as a problem. */
   longHoldMs: 15_000,
 } as const
 
+/** The dependencies of the container watcher. */
 export interface ContainersSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
@@ -42,16 +44,17 @@ export interface ContainersSettings {
   readonly passMs?: number | undefined
 }
 
+/** Tracks the names of Docker's containers and applies their security group labels. */
 export class Containers {
   readonly #settings: ContainersSettings
   readonly #stops: (() => void)[] = []
   #names: Names = new Map()
   #problems: readonly Problem[] = []
-  /** When each endpoint that is held was first seen to be. */
+  /** The time at which each held endpoint was first observed. */
   #held: ReadonlyMap<string, number> = new Map()
-  /** A question for the label that has outlasted `limits.labelMs`. */
+  /** A label query that has exceeded `limits.labelMs` and is still pending. */
   #overdue: Promise<boolean> | undefined
-  /** Why the last such question failed. */
+  /** The failure of the last label query, if any. */
   #labelProblem: Problem | undefined
   readonly #poller = new Poller(async () => {
     await this.#pass()
@@ -62,12 +65,12 @@ export class Containers {
     this.#settings = settings
   }
 
-  /** As Docker said last; empty until it has said something. */
+  /** The names from Docker's last listing. The table is empty before the first listing. */
   get names(): Names {
     return this.#names
   }
 
-  /** What labels ask for and cannot get, in sentences. */
+  /** The labels that could not be applied. */
   get problems(): readonly Problem[] {
     const isLong = ([, sinceMs]: [string, number]) =>
       performance.now() - sinceMs > limits.longHoldMs
@@ -78,8 +81,8 @@ export class Containers {
   }
 
   /**
-   * Whether a new endpoint must be held (hold.ts). At boot Docker starts containers before it answers
-   * requests, so no answer means yes.
+   * Returns whether a new endpoint must be held (model/label-hold.ts). At boot, Docker starts containers
+   * before it serves requests, so a timeout counts as true.
    */
   async expectsLabel({ store }: DriverContext): Promise<boolean> {
     const { docker } = this.#settings
@@ -116,7 +119,7 @@ export class Containers {
     this.#poller.start(limits.eventMs)
     const soon = () => this.#poller.within(limits.eventMs)
     this.#stops.push(docker.watch(soon, ['network', 'container']))
-    // A group that was missing is made.
+    // A missing group may just have been created.
     const watching = ready.then(({ store }) =>
       store.watch((batch) => {
         if (batch.changes.some(({ kind }) => kind === 'chain') && this.#problems.length > 0) soon()
@@ -133,7 +136,7 @@ export class Containers {
     for (const stop of this.#stops.splice(0)) stop()
   }
 
-  /** Asks once and acts on the answer; with Docker silent all stays as it was. Never rejects. */
+  /** Lists the containers and applies the result. Changes nothing if Docker does not respond. Never rejects. */
   pass(): Promise<void> {
     return this.#poller.run()
   }
@@ -171,7 +174,7 @@ function namesOf(containers: readonly DockerContainer[]): Names {
   return new Map(names.slice(0, limits.namesMax))
 }
 
-/** Puts ports into the groups that labels name. Returns what is wrong. */
+/** Adds ports to the groups that their containers' labels name. Returns the problems found. */
 async function followLabels(
   context: DriverContext,
   containers: readonly DockerContainer[],
@@ -185,7 +188,7 @@ async function followLabels(
     for (const { id } of endpoints) {
       const endpoint = context.store.get('endpoint', id)
       if (endpoint === undefined || endpoint.host !== context.host) continue
-      // What was said at the endpoint itself counts more.
+      // An endpoint option takes precedence over the label.
       if (endpoint.securityGroups !== undefined && endpoint.groupsLabel === undefined) continue
       const label = readLabel(container)
       if (label === undefined) {

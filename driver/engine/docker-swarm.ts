@@ -2,60 +2,60 @@
 import type Dockerode from 'dockerode'
 import { within } from '../error.ts'
 
-/** A service of Swarm. */
+/** A Swarm service. */
 export interface DockerService {
   readonly id: string
   readonly name: string
   /**
-   * Its own address on each network; none in endpoint mode dnsrr. First the network by which its
-   * tasks answer the world.
+   * The VIP on each network, or none in endpoint mode dnsrr. The first network carries the default route of
+   * the tasks.
    */
   readonly virtualIps: readonly DockerAddress[]
-  /** What is published on all hosts (mode ingress). */
+  /** The ports that are published on all hosts (ingress mode). */
   readonly ports: readonly DockerPort[]
   readonly tasks: readonly DockerTask[]
-  /** Tasks that Docker says are over, or whose node it says is down. */
+  /** The ids of tasks that have ended or whose node is down. */
   readonly ended?: readonly string[]
 }
 
-/** A task of a service: one container, on one host. */
+/** A task of a service, which is a single container. */
 export interface DockerTask {
   readonly id: string
-  /** Docker says so; of a container with a health check when that succeeds. */
+  /** Whether Docker reports the task as running. With a health check, this implies that the check has passed. */
   readonly running: boolean
-  /** It is to end, or to make room for another. */
+  /** Whether the task is being shut down or replaced. */
   readonly ending: boolean
-  /** On each network, without prefix length. */
+  /** The address on each network, without a prefix length. */
   readonly addresses: readonly DockerAddress[]
 }
 
+/** An address on a network. */
 export interface DockerAddress {
   readonly network: string
   readonly address: string
 }
 
-/** A port of the hosts, and the port of a service that it leads to. */
+/** A mapping from a host port to a service port. */
 export interface DockerPort {
   readonly protocol: string
   readonly hostPort: number
   readonly port: number
 }
 
-/** Who answers for Docker, and how much that answer says of a Swarm. */
+/** The identity of a Docker Engine and the extent of its view of the Swarm. */
 export interface DockerEngine {
-  /** The engine's own number; it keeps that over restarts and upgrades. */
+  /** The engine id, which is stable across restarts and upgrades. */
   readonly id: string
   /**
-   * Which of a Swarm's networks it knows now: it is in no Swarm; those of its own tasks, like a manager
-   * without a leader; or all of them.
+   * The Swarm networks that the engine currently lists. `none`: it is not in a Swarm. `own`: only the
+   * networks of its tasks, as on a worker or on a manager without a leader. `all`: every network.
    */
   readonly swarm: 'none' | 'own' | 'all'
 }
 
 /**
- * What the engine is. A manager whose Swarm has no leader answers with its own networks alone, and
- * without an error, so the Swarm's nodes are asked for, too, for at most `nodesMs`: that question fails
- * then.
+ * Reads the engine's identity. A manager without a leader lists only the networks of its tasks and reports no
+ * error. Listing the nodes fails in that state, so it serves as a probe, with a timeout of `nodesMs`.
  */
 export async function readEngine(docker: Dockerode, nodesMs: number): Promise<DockerEngine> {
   const { ID: id = '', Swarm }: { ID?: string; Swarm?: SwarmInfo } = await docker.info()
@@ -68,7 +68,7 @@ export async function readEngine(docker: Dockerode, nodesMs: number): Promise<Do
   return { id, swarm: (await isLed) ? 'all' : 'own' }
 }
 
-/** What of `GET /info` is read. */
+/** The fields of `GET /info` that are used. */
 interface SwarmInfo {
   readonly LocalNodeState?: string
   readonly ControlAvailable?: boolean
@@ -86,7 +86,7 @@ export async function unlessGone<T>(answer: Promise<T>): Promise<T | undefined> 
   }
 }
 
-/** Asks for one thing of the Swarm, which only its leader can answer for. */
+/** Returns whether a service or task no longer exists. The request succeeds only while the Swarm has a leader. */
 export async function isGone(
   docker: Dockerode,
   kind: 'service' | 'task',
@@ -96,7 +96,7 @@ export async function isGone(
   return (await unlessGone(one.inspect())) === undefined
 }
 
-/** Reads services where the Swarm is led; the number of this node is asked for once. */
+/** Returns a function that reads the services if this node is the leader. The node id is cached. */
 export function servicesReader(
   docker: Dockerode,
 ): () => Promise<readonly DockerService[] | undefined> {
@@ -110,13 +110,13 @@ export function servicesReader(
     try {
       const nodes: SwarmNode[] = await docker.listNodes()
       const own = nodes.find(({ ID }) => ID === self)
-      // It has left, and may have joined another Swarm.
+      // The node has left, and may have joined another Swarm.
       if (own === undefined) self = undefined
       if (own?.ManagerStatus?.Leader !== true) return undefined
       return await readServices(docker, nodes)
     } catch (error) {
       self = undefined
-      // It manages no Swarm any more, or its Swarm has no leader.
+      // The node is no longer a manager, or the Swarm has no leader.
       if (error instanceof Error && 'statusCode' in error && error.statusCode === 503)
         return undefined
       throw error
@@ -150,12 +150,12 @@ async function readServices(
   return described.some(needsOrder) ? inOrder(docker, described) : described
 }
 
-/** Besides `ingress`, which has an address of each service that publishes, too. */
+/** Returns whether a service publishes ports and has several networks besides `ingress`. */
 function needsOrder({ ports, virtualIps }: DockerService): boolean {
   return ports.length > 0 && virtualIps.length > 2
 }
 
-/** Of several networks, Docker gives a container its default route by the one whose name is first. */
+/** Sorts the VIPs by network name, because Docker puts a container's default route on the first network by name. */
 async function inOrder(
   docker: Dockerode,
   services: readonly DockerService[],
@@ -178,14 +178,14 @@ function describePort({
   return [{ protocol: Protocol, hostPort: PublishedPort, port: TargetPort }]
 }
 
-/** What of Docker's nodes is read; its types have less. */
+/** The node fields that are used. Dockerode's types lack some of them. */
 interface SwarmNode {
   readonly ID: string
   readonly Status?: { readonly State?: string }
   readonly ManagerStatus?: { readonly Leader?: boolean }
 }
 
-/** What of Docker's tasks is read; its types have none. */
+/** The task fields that are used. Dockerode has no type for tasks. */
 interface Task {
   readonly ID: string
   readonly ServiceID?: string
@@ -198,7 +198,7 @@ interface Task {
   }[]
 }
 
-/** Those that have ended stay in Docker's list for a while. */
+/** Separates live tasks from ended tasks, which stay in Docker's list for a while. */
 function describeTasks(
   all: readonly Task[],
   isLost: (task: Task) => boolean,
@@ -220,7 +220,7 @@ function describeTask({ ID, DesiredState, Status, NetworksAttachments }: Task): 
   return { id: ID, running, ending, addresses }
 }
 
-/** Of an address as Docker writes it. */
+/** Removes the prefix length from an address in Docker's format. */
 export function withoutPrefix(address: string | undefined): string {
   return address?.split('/')[0] ?? ''
 }

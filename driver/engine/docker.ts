@@ -20,111 +20,114 @@ import {
 
 const log = createDebug('midonet:driver')
 
+/** Timeouts of the Docker API client. */
 export const limits = {
-  /** For one answer; a hung engine must not hang the reconciler. */
+  /** The timeout of a request. A hung engine must not block the reconciler. */
   answerMs: 10_000,
-  /** Pause before events are asked for again; doubles up to the second figure. */
+  /** The delay before the event stream is reopened. It doubles up to `retryMsMax`. */
   retryMs: 1_000,
   retryMsMax: 30_000,
 } as const
 
-/** An endpoint as Docker knows it. */
+/** An endpoint in Docker's listing. */
 export interface DockerEndpoint {
   readonly id: string
-  /** Container name; the endpoint's own id when no container has it yet. */
+  /** The container name, or the endpoint id if no container uses the endpoint yet. */
   readonly container: string
-  /** Without prefix lengths. */
+  /** The addresses, without prefix lengths. */
   readonly addresses: readonly string[]
 }
 
-/** A network as Docker knows it, with what uses its addresses. */
+/** A network in Docker's listing, with the users of its addresses. */
 export interface DockerNetwork {
   readonly id: string
   readonly name: string
   readonly driver: string
   readonly ipamDriver: string
-  /** Of all hosts of a Swarm: known to its managers, and to hosts with tasks on it. */
+  /** Whether the network has Swarm scope. Only managers and hosts with tasks on the network list it. */
   readonly swarm?: boolean
   readonly subnets: readonly string[]
   /** Gateways and auxiliary addresses, without prefix lengths. */
   readonly reserved: readonly string[]
   readonly endpoints: readonly DockerEndpoint[]
-  /** Labels in our name. Docker's drivers read none: what they say was meant as an option. */
+  /** The labels with MidoNet's prefix. Drivers never receive labels, so the user probably meant options. */
   readonly labels?: readonly string[]
 }
 
-/** A container that runs, and what it has of networks. */
+/** A running container and its endpoints. */
 export interface DockerContainer {
   readonly id: string
   readonly name: string
   readonly labels: Readonly<Record<string, string>>
-  /** Docker merges these into `labels`. Read only for a container that has a label of ours. */
+  /** The image's labels, which Docker merges into `labels`. Read only if the container has a MidoNet label. */
   readonly imageLabels?: Readonly<Record<string, string>> | undefined
   readonly endpoints: readonly {
     readonly id: string
     readonly network: string
     readonly networkName: string
-    /** Without prefix lengths. */
+    /** The addresses, without prefix lengths. */
     readonly addresses: readonly string[]
   }[]
 }
 
-/** Where to ask Docker. Tests give their own. */
+/** The part of the Docker API that the driver uses. Tests provide a fake. */
 export interface DockerView {
   /**
-   * All networks that have `driver` (or `driver:<tag>`) as their driver or for their addresses. Those of
-   * `expected` that Docker's list lacks are asked for by themselves: one that is not among the answer
-   * is gone, as far as this engine knows.
-   * @throws DockerError when Docker cannot be asked
+   * Returns all networks that use `driver` (or `driver:<tag>`) as their network or IPAM driver. Networks in
+   * `expected` that are missing from Docker's list are inspected individually, so a network that is absent
+   * from the result does not exist on this engine.
+   * @throws DockerError if Docker is unreachable
    */
   networks(driver: string, expected?: readonly string[]): Promise<readonly DockerNetwork[]>
-  /** Ask it after the question whose answer it is to weigh. @throws DockerError */
+  /** Returns the engine's identity. Call it after the request whose result it qualifies. @throws DockerError */
   engine?(): Promise<DockerEngine>
-  /** All that run. @throws DockerError when Docker cannot be asked */
+  /** Returns the running containers. @throws DockerError if Docker is unreachable */
   containers?(): Promise<readonly DockerContainer[]>
-  /** Whether any container, running or not, has a label. @throws DockerError */
+  /** Returns whether any container, running or stopped, has a label. @throws DockerError */
   hasLabel?(key: string): Promise<boolean>
-  /** One of them as `docker inspect` shows it; undefined when there is none. @throws DockerError */
+  /** Returns the output of `docker inspect`, or undefined if the container does not exist. @throws DockerError */
   describe?(id: string): Promise<unknown>
-  /** The Swarm's services; undefined where it is not led. @throws DockerError */
+  /** Returns the Swarm's services, or undefined if this node is not the leader. @throws DockerError */
   services?(): Promise<readonly DockerService[] | undefined>
   /** Returns whether a service or task no longer exists, by requesting it directly. @throws DockerError */
   isGone?(kind: 'service' | 'task', id: string): Promise<boolean>
   /**
-   * Calls `changed` whenever Docker may have changed a network, or something else of `types`.
-   * Returns the way to stop.
+   * Calls `changed` whenever Docker may have changed an object of `types`, by default a network. Returns a
+   * function that stops watching.
    */
   watch(changed: () => void, types?: readonly EventType[]): () => void
 }
 
+/** The object types whose events can be watched. */
 export type EventType = 'network' | 'container' | 'service' | 'node'
 
-/** Docker cannot be asked. `cause` is what came instead of an answer. */
+/** A failed request to Docker. `cause` is the underlying error. */
 export class DockerError extends Error {
   override readonly name = 'DockerError'
   readonly code = 'DOCKER_UNREACHABLE'
 }
 
 /**
- * Whether a driver's name, as Docker shows it, is `driver`: managed plugins carry their tag, and
- * without an alias where they came from.
+ * Returns whether a driver name in Docker's output refers to `driver`. The name of a managed plugin includes
+ * its tag, and also its repository if it has no alias.
  */
 export function isDriver(name: string | undefined, driver: string): boolean {
   const last = name?.split('/').at(-1)
   return last === driver || last?.startsWith(`${driver}:`) === true
 }
 
+/** Options of the Docker API client. */
 export interface DockerSettings {
   readonly answerMs?: number
-  /** Whether this is a managed plugin, whose plain name Docker must be made to see. */
+  /** Whether the agent is a managed plugin. Docker must then be prompted to discover the untagged driver name. */
   readonly managed?: boolean
 }
 
-/** Docker at a unix socket. Nothing is asked until it is used, so Docker may come later. */
+/** Returns a client for Docker's Unix socket. It connects on demand, so Docker may start later. */
 export function openDocker(socketPath: string, settings: DockerSettings = {}): DockerView {
   const { answerMs = limits.answerMs, managed = false } = settings
   const docker = clientOf({ socketPath, timeout: answerMs })
-  // Events come when they come: no timeout.
+  // The event stream can be idle for any length of time, so it has no timeout.
   const events = clientOf({ socketPath })
   const services = servicesReader(docker)
   const containers = containersReader(docker)
@@ -162,8 +165,8 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
 }
 
 /**
- * Asks at the socket that it is given, whatever DOCKER_HOST says: docker-modem prefers that, and with it
- * reads the other variables of Docker's command line.
+ * Creates a client for the given socket. DOCKER_HOST is hidden meanwhile, because docker-modem would prefer
+ * it and would then also read the other variables of the Docker CLI.
  */
 function clientOf(options: Dockerode.DockerOptions): Dockerode {
   const { DOCKER_HOST } = process.env
@@ -177,7 +180,7 @@ function clientOf(options: Dockerode.DockerOptions): Dockerode {
 
 type Labels = DockerContainer['labels']
 
-/** Images do not change, so the labels of those in use are read once. */
+/** Returns a function that lists containers. Images are immutable, so their labels are cached while in use. */
 function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
   let known = new Map<string, Labels>()
   return async () => {
@@ -214,14 +217,14 @@ function describeContainers(
   }))
 }
 
-/** Its own; others are of links, such as `/web/db`. */
+/** Returns the container's name. The other names belong to links, such as `/web/db`. */
 function nameOf(names: readonly string[]): string | undefined {
   return names.map((name) => name.replace(/^\//, '')).find((name) => !name.includes('/'))
 }
 
 /**
- * Makes Docker look for drivers by their sockets, which it does for a list of volumes. It finds a
- * driver of a plain name by itself, but not beside a managed plugin called the same with `:latest`.
+ * Lists volumes, which makes Docker scan for plugin sockets. Docker normally discovers a driver on demand,
+ * but not if a managed plugin has the same name with the tag `:latest`.
  */
 function activate(docker: Dockerode): void {
   docker.listVolumes().catch((error) => log('cannot trigger driver discovery: %s', error))
@@ -275,13 +278,13 @@ function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   }
 }
 
-/** Docker up to 28 shows subnets and addresses as they were typed. */
+/** Returns the canonical form of a subnet. Docker 28 and earlier shows subnets as they were typed. */
 function canonicalSubnet(text: string): string {
   const block = parseBlock(text)
   return block === undefined ? text : formatBlock(block)
 }
 
-/** Follows Docker's events for as long as wanted, also over Docker's own restarts. */
+/** Subscribes to Docker's events and reconnects after Docker restarts. Returns a function that unsubscribes. */
 function watchEvents(
   docker: Dockerode,
   changed: () => void,
@@ -305,7 +308,7 @@ function watchEvents(
       stream = await docker.getEvents({ filters: { type: [...types] } })
       if (stopped) return end(stream)
       retryMs = limits.retryMs
-      // Docker is here (again): it may have changed anything meanwhile.
+      // Anything may have changed while the stream was disconnected.
       changed()
       stream.on('data', changed)
       stream.once('error', again)

@@ -11,11 +11,12 @@ import type { DockerEngine } from './docker-swarm.ts'
 
 const log = createDebug('midonet:driver')
 
+/** The persisted id of this host's Docker Engine. */
 export class KnownEngine {
   readonly #path: string | undefined
   #id: string | undefined
 
-  /** `path`: a file that outlives agents; without it the engine is known to this one alone. */
+  /** `path` is the file that persists the id. Without it, the id is kept only in memory. */
   constructor(path?: string) {
     this.#path = path
     try {
@@ -25,17 +26,17 @@ export class KnownEngine {
     }
   }
 
-  /** Whether an engine with this number is it, or none is known yet. */
+  /** Returns whether the id matches, or no id is recorded yet. */
   mayBe(id: string): boolean {
     return this.#id === undefined || this.#id === id
   }
 
-  /** Whether an engine with this number is it for certain. */
+  /** Returns whether the id matches the recorded id. */
   is(id: string): boolean {
     return this.#id === id
   }
 
-  /** A disk that is full costs the file, not the memory of this agent. */
+  /** Records the id. If the file cannot be written, the id is still kept in memory. */
   remember(id: string): void {
     if (id === this.#id || id === '') return
     this.#id = id
@@ -49,7 +50,7 @@ export class KnownEngine {
   }
 }
 
-/** What this host's Docker has asked for, which its next answers could take away. */
+/** Returns the objects that this host's Docker created, which reconciliation could delete. */
 export function madeHere({ store, host }: Pick<DriverContext, 'store' | 'host'>) {
   const all = store.list('network')
   const networks = all.filter(({ cni }) => cni === undefined)
@@ -65,8 +66,8 @@ export function madeHere({ store, host }: Pick<DriverContext, 'store' | 'host'>)
 }
 
 /**
- * Whether an engine with another number is the one of this host all the same: it has something that only
- * that one can have. Its number is new when its files were put back without it.
+ * Returns whether an engine with a different id is nevertheless this host's engine, because it lists an
+ * object that only that engine can have. The id changes when Docker's data is restored without the id file.
  */
 export function isRecognized(
   made: ReturnType<typeof madeHere>,

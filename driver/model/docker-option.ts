@@ -13,24 +13,24 @@ import { readHostAddress } from '../request.ts'
 const docker = 'com.docker.network.'
 const bridge = `${docker}bridge.`
 
-/** What is kept with the network, as it was given. */
+/** The supported options that are stored with the network as given. */
 export const dockerKeys = {
   mtu: `${docker}driver.mtu`,
-  /** Whether containers of the network talk to each other. */
+  /** Whether inter-container communication is allowed. */
   talk: `${bridge}enable_icc`,
   binding: `${bridge}host_binding_ipv4`,
   prefix: `${docker}container_iface_prefix`,
-  /** As Docker's documentation had it. */
+  /** The name of the same option in older Docker documentation. */
   prefixBefore: `${docker}container_interface_prefix`,
 } as const
 
-/** Those of the network's that count for the others. */
+/** The network settings that affect whether an option is valid. */
 interface Around {
   readonly internal: boolean
   readonly gatewayMode: 'virtual' | 'docker'
 }
 
-/** Says what is wrong with a value, and what to do; undefined when it is obeyed. */
+/** Returns the problem with a value and a remedy, or undefined if the value is supported. */
 type Check = (value: string, around: Around) => string | undefined
 
 const checks: Readonly<Record<string, Check>> = {
@@ -39,7 +39,7 @@ const checks: Readonly<Record<string, Check>> = {
   [dockerKeys.binding]: checkBinding,
   [dockerKeys.prefix]: checkPrefix,
   [dockerKeys.prefixBefore]: checkPrefix,
-  // Docker does these itself.
+  // Docker implements these options itself.
   [`${docker}advertise_addr_nmsgs`]: () => undefined,
   [`${docker}advertise_addr_ms`]: () => undefined,
   [`${bridge}name`]: never(
@@ -82,7 +82,7 @@ const checks: Readonly<Record<string, Check>> = {
 }
 
 /**
- * Checks what a new network is given besides our own options. `own` are the names of those.
+ * Validates the options of a new network, except MidoNet's options, which are listed in `known`.
  * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
 export function checkOthers(
@@ -102,7 +102,7 @@ export function checkOthers(
 }
 
 /**
- * Checks what an endpoint is given besides our own options: Docker's own word on it, and what was typed.
+ * Validates the options of an endpoint, except MidoNet's options. They come from both Docker and the user.
  * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
 export function checkEndpointOthers(
@@ -126,7 +126,7 @@ export function checkEndpointOthers(
   }
 }
 
-/** Names the option that was meant, when only the first part of its name is missing. */
+/** Returns the error for an unknown option. It suggests a known option if only the prefix differs. */
 export function unknownOption(key: string, known: readonly string[]): DriverError {
   const meant = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
   const list =
@@ -137,23 +137,23 @@ export function unknownOption(key: string, known: readonly string[]): DriverErro
   return new DriverError('UNKNOWN_OPTION', `midonet: unknown option ${key.slice(0, 80)}; ${hint}`)
 }
 
-/** Whether containers are kept apart: `enable_icc=false`. */
+/** Returns whether a network has `enable_icc=false`. */
 export function isApart({ options }: Pick<Network, 'options'>): boolean {
   return readBoolean(options[dockerKeys.talk] ?? '') === false
 }
 
-/** Where ports are published that name no address. */
+/** Returns the default host address for published ports. */
 export function bindingOf(network: Pick<Network, 'options'> | undefined): string {
   const value = network?.options[dockerKeys.binding]
   return value === undefined ? everyAddress : readHostAddress(value)
 }
 
-/** What containers' interfaces are called, before their number. */
+/** Returns the prefix of interface names in containers. */
 export function interfacePrefixOf({ options }: Pick<Network, 'options'>): string {
   return options[dockerKeys.prefix] ?? options[dockerKeys.prefixBefore] ?? 'eth'
 }
 
-/** As Go's `strconv.ParseBool`, by which Docker reads them. */
+/** Parses a boolean like Go's `strconv.ParseBool`, which Docker uses. */
 function readBoolean(value: string): boolean | undefined {
   if (['1', 't', 'T', 'true', 'TRUE', 'True'].includes(value)) return true
   if (['0', 'f', 'F', 'false', 'FALSE', 'False'].includes(value)) return false
@@ -181,7 +181,7 @@ function checkBinding(value: string, { gatewayMode }: Around): string | undefine
   return "with org.midonet.gateway=docker, Docker's gateway bridge publishes ports; set each address with -p"
 }
 
-/** Docker adds a number, and a name has 15 characters. */
+/** Validates an interface prefix. Docker appends a number, and a name is limited to 15 characters. */
 function checkPrefix(value: string): string | undefined {
   return /^[^\s/:%]{1,12}$/.test(value) ? undefined : 'must be 1 to 12 characters without / : %'
 }

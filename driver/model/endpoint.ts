@@ -20,26 +20,27 @@ import { refuseNeutronAddress } from './neutron-network.ts'
 import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
 import { subnetOf } from './subnet.ts'
 
+/** The parameters of a new endpoint. */
 export interface EndpointPlan {
   readonly id: string
   readonly network: string
   readonly host: string
-  /** With prefix length. */
+  /** The IPv4 address in CIDR notation. */
   readonly address: string | undefined
   readonly address6: string | undefined
-  /** Undefined leaves the choice to us. */
+  /** If undefined, the MAC address is derived from the IP address. */
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
   readonly allowedAddresses?: readonly string[] | undefined
 }
 
-/** Names of the veth pair: the end that stays and the end that Docker takes. */
+/** Returns the names of an endpoint's veth pair. Docker moves `peer` into the container. */
 export function linkNames(id: string): { readonly host: string; readonly peer: string } {
   const hex = /^[0-9a-f]{11}/.exec(id)?.[0] ?? createHash('sha256').update(id).digest('hex')
   return { host: `mn${hex.slice(0, 11)}`, peer: `mp${hex.slice(0, 11)}` }
 }
 
-/** An endpoint that must be there. @throws DriverError code `NOT_FOUND` */
+/** Returns an existing endpoint. @throws DriverError code `NOT_FOUND` */
 export function requireEndpoint(reader: Reader, network: string, id: string): Endpoint {
   const endpoint = reader.get('endpoint', id)
   if (endpoint !== undefined && endpoint.network === network) return endpoint
@@ -47,7 +48,7 @@ export function requireEndpoint(reader: Reader, network: string, id: string): En
   throw new DriverError('NOT_FOUND', `${what}; restart the container`)
 }
 
-/** A network that must be there. @throws DriverError code `NOT_FOUND` */
+/** Returns an existing network. @throws DriverError code `NOT_FOUND` */
 export function requireNetwork(reader: Reader, id: string): Network {
   const network = reader.get('network', id)
   if (network !== undefined) return network
@@ -55,7 +56,7 @@ export function requireNetwork(reader: Reader, id: string): Network {
   throw new DriverError('NOT_FOUND', `${what}; remove it (docker network rm) and create it again`)
 }
 
-/** Writes an endpoint; the same again changes nothing. @throws DriverError code `CONFLICT` */
+/** Stores an endpoint and its port. It is idempotent. @throws DriverError code `CONFLICT` */
 export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   const network = requireNetwork(draft, plan.network)
   const mac = plan.mac ?? macOfEndpoint(plan.address, plan.address6 ?? plan.id)
@@ -100,14 +101,17 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
 
 function isSame(a: Endpoint, b: Endpoint): boolean {
   const facts = (e: Endpoint) => [
-    ...[e.network, e.host, e.mac, e.address, e.address6, e.allowedAddresses],
-    // Of a label the driver's calls know nothing.
+    e.network, e.host, e.mac, e.address, e.address6, e.allowedAddresses,
+    // Groups that come from a label are not part of the driver call.
     e.groupsLabel === undefined ? e.securityGroups : undefined,
   ]
   return JSON.stringify(facts(a)) === JSON.stringify(facts(b))
 }
 
-/** Whether Docker's own gateway bridge carries a network's egress and published ports, past our filters. */
+/**
+ * Returns whether Docker's gateway bridge carries a network's egress and published ports, bypassing security
+ * groups.
+ */
 export function bypassesGroups({ gatewayMode, internal }: Network): boolean {
   return gatewayMode === 'docker' && !internal
 }
@@ -138,7 +142,7 @@ function refuseAddress(network: Network, address: string | undefined): void {
   )
 }
 
-/** Who holds an address of either family on a network. Its port, which has the endpoint's id, claims it. */
+/** Returns the endpoint that has an address on a network. The lookup uses its port, which has the same id. */
 export function holderOf(draft: Draft, network: Network, address: string): Endpoint | undefined {
   for (const { kind, id } of draft.holders(stationMark(network.bridge, hostPart(address)))) {
     const endpoint = kind === 'port' ? draft.get('endpoint', id) : undefined
@@ -163,7 +167,7 @@ export function changeMac(draft: Draft, id: string, from: string, to: string): v
   draft.put('endpoint', { ...endpoint, mac: to })
 }
 
-/** Takes its IPv6 address from an endpoint, which keeps all else. */
+/** Removes the IPv6 address of an endpoint. */
 export function dropAddress6(draft: Draft, endpoint: Endpoint): void {
   const { address6: _, ...rest } = endpoint
   const port = draft.get('port', endpoint.id)
@@ -176,7 +180,7 @@ export function dropAddress6(draft: Draft, endpoint: Endpoint): void {
   renewGroups(draft, endpoint, rest)
 }
 
-/** Writes that a container has the endpoint, by the link `name`. */
+/** Binds an endpoint's port to the host interface `name`, and records the container's sandbox. */
 export function bindEndpoint(
   draft: Draft,
   endpoint: Endpoint,
@@ -191,7 +195,7 @@ export function bindEndpoint(
   bindPort(draft, { id: endpoint.id, host: endpoint.host, interface: name })
 }
 
-/** Writes that no container has the endpoint. */
+/** Unbinds an endpoint's port and removes its port mappings. */
 export function unbindEndpoint(draft: Draft, id: string): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return
@@ -201,7 +205,7 @@ export function unbindEndpoint(draft: Draft, id: string): void {
   draft.put('endpoint', { ...rest, publications: [] })
 }
 
-/** Removes an endpoint. Returns the links that are left without a use. */
+/** Deletes an endpoint. Returns the links that are now unused. */
 export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return []
@@ -209,14 +213,14 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   draft.delete('endpoint', id)
   draft.delete('dockerName', id)
   draft.delete('port', id)
-  // Its host may not be there to take it back, or may have written it again with a new lease.
+  // The host may be down and unable to delete this entry, or may have rewritten it under a new lease.
   draft.delete('portActive', id)
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
   return [endpoint.interface ?? linkNames(id).host]
 }
 
-/** Writes an endpoint's published ports. @throws DriverError code `PORT_IN_USE` */
+/** Replaces an endpoint's port mappings. @throws DriverError code `PORT_IN_USE` */
 export function publish(draft: Draft, id: string, publications: readonly Publication[]): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return
@@ -228,7 +232,7 @@ export function publish(draft: Draft, id: string, publications: readonly Publica
     draft.put('endpoint', { ...endpoint, publications: [...publications] })
 }
 
-/** The endpoint of another container of the same host that publishes the same port of it. */
+/** Returns the endpoint of another container on the same host that publishes a conflicting host port. */
 export function publisherOf(
   reader: Reader,
   endpoint: Endpoint,
@@ -245,19 +249,19 @@ export function publisherOf(
     )
 }
 
-/** Whether both are one container's, by Docker's word. */
+/** Returns whether two Docker endpoints belong to the same container. */
 export function isSibling(a: Endpoint, b: Endpoint): boolean {
   if (a.sandbox === undefined || a.cni !== undefined || b.cni !== undefined) return false
   return a.id !== b.id && a.host === b.host && a.sandbox === b.sandbox
 }
 
-/** Whether two published ports would be the same port of the host. */
+/** Returns whether two port mappings conflict on the host. */
 export function collides(a: Publication, b: Publication): boolean {
   if (a.protocol !== b.protocol || a.hostPort !== b.hostPort) return false
   return hostAddressesOverlap(a.hostAddress, b.hostAddress)
 }
 
-/** The sentence that Docker's users know. */
+/** Returns the error for a port conflict, in Docker's wording. */
 export function portTaken({ hostAddress, hostPort }: Publication): DriverError {
   const what = `Bind for ${hostAddress}:${hostPort} failed: port is already allocated`
   return new DriverError('PORT_IN_USE', what)

@@ -12,7 +12,7 @@ import { DriverError } from '../error.ts'
 import { isApart } from './docker-option.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 
-/** Gives a bridge the chain that its networks ask for, or takes it away. @throws DriverError */
+/** Creates or deletes a bridge's isolation chain to match the options of its networks. @throws DriverError */
 export function keepApart(draft: Draft, bridge: string): void {
   const id = apartChain(bridge)
   const device = draft.get('bridge', bridge)
@@ -33,7 +33,10 @@ export function keepApart(draft: Draft, bridge: string): void {
   }
 }
 
-/** A bridge has one chain for all that is on it. @throws DriverError code `CONFLICT` */
+/**
+ * Checks that the bridge can be isolated. Its single chain applies to all networks. @throws DriverError
+ * `CONFLICT`
+ */
 function refuseOthers(networks: readonly Network[], isFree: boolean): void {
   const one = networks.find((network) => !isApart(network))
   const why = isFree
@@ -57,7 +60,7 @@ function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): r
   ])
 }
 
-/** What the gateway itself says is let through; what it only hands back to the subnet is not. */
+/** Accepts traffic to and from the gateway, except traffic that the gateway routes back into its source subnet. */
 function byGateway(is: string[], subnets: Network['subnets']): readonly Line[] {
   const inPorts = { is }
   const lines = subnets.flatMap(({ subnet, gateway }): Line[] => {

@@ -14,12 +14,12 @@ function chainsOf(id: string) {
 
 function rulesOf(id: string) {
   const { outboundChain, inboundChain } = chainsOf(id)
-  // Asking for the direction makes the datapath track the connection, so that its replies pass.
+  // Matching on the direction makes the datapath track the connection, so that its replies pass.
   const egress = numbered(inboundChain, [[{ flow: { is: 'return' } }, { kind: 'accept' }]])
   return [...memberRules(outboundChain, []), ...egress]
 }
 
-/** Holds an endpoint that has no chains. */
+/** Puts an endpoint on hold, unless its port already has chains. */
 export function hold(draft: Draft, id: string): void {
   const port = draft.get('port', id)
   if (port === undefined || (port.inboundChain ?? port.outboundChain) !== undefined) return
@@ -29,7 +29,7 @@ export function hold(draft: Draft, id: string): void {
   draft.put('port', { ...port, ...chains })
 }
 
-/** Removes the hold of an endpoint, if it has one. Its port may be gone. */
+/** Removes an endpoint's hold, if any. The port may already be deleted. */
 export function liftHold(draft: Draft, id: string): void {
   if (!isHeld(draft, id)) return
   const [port, chains] = [draft.get('port', id), chainsOf(id)]
@@ -45,10 +45,12 @@ export function liftHold(draft: Draft, id: string): void {
   for (const chain of Object.values(chains)) draft.delete('chain', chain)
 }
 
+/** Returns whether an endpoint is on hold. */
 export function isHeld(reader: Pick<Reader, 'get'>, id: string): boolean {
   return reader.get('chain', chainsOf(id).outboundChain) !== undefined
 }
 
+/** Returns whether a chain id is the id of a hold's ingress chain. */
 export function isHoldChain(chain: string): boolean {
   return /^[0-9a-f]{64}-hold$/.test(chain)
 }

@@ -5,21 +5,21 @@ import { formatMac, parseCidr } from '../../packet/address.ts'
 /** Locally administered prefixes. The second octet is "m", "n" or "6", and the last four encode the address. */
 const prefixes = { endpoint: 0x026d, gateway: 0x026e, other: 0x0236 } as const
 
-/** The MAC of an endpoint for which Docker gave none; from `seed` when it has no IPv4 address. */
+/** Derives an endpoint's MAC address from its IPv4 address, or from `seed` if it has none. */
 export function macOfEndpoint(address: string | undefined, seed: string): string {
   const parsed = parseCidr(address ?? '')
   if (parsed !== undefined) return make(prefixes.endpoint, parsed.address)
   return make(prefixes.other, createHash('sha256').update(seed).digest().readUInt32BE())
 }
 
-/** The MAC of the router's port with this address. */
+/** Derives the MAC address of a router port from its gateway address. */
 export function macOfGateway(gateway: string): string {
   const parsed = parseCidr(gateway)
   if (parsed !== undefined) return make(prefixes.gateway, parsed.address)
   return make(prefixes.gateway, createHash('sha256').update(gateway).digest().readUInt32BE())
 }
 
-/** Whether a MAC address has one of the prefixes of this file. */
+/** Returns whether a MAC address has a prefix that is reserved for derived addresses. */
 export function isDerivedMac(mac: string): boolean {
   return Object.values(prefixes).some((prefix) => mac.startsWith(make(prefix, 0).slice(0, 6)))
 }

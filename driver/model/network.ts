@@ -25,24 +25,25 @@ import { findProvider, putProvider } from './provider.ts'
 import { removeServices } from './service.ts'
 import { refuseOverlap, subnetOf, type TakenSpace } from './subnet.ts'
 
+/** The parameters of a new network. */
 export interface NetworkPlan {
   readonly id: string
   readonly options: NetworkOptions
   readonly subnets: Network['subnets']
   readonly subnets6: Network['subnets6']
-  /** What this host uses of the address space. */
+  /** The address ranges that are in use on this host. */
   readonly host: readonly TakenSpace[]
-  /** Whose Docker asks; none for Swarm's networks. */
+  /** The host whose engine creates the network. It is undefined for Swarm networks. */
   readonly hostId?: string | undefined
-  /** One for all hosts of a Swarm. */
+  /** Whether all hosts of a Swarm share the network. */
   readonly swarm?: boolean
-  /** Whether a CNI runtime asks, and not Docker. */
+  /** Whether a CNI runtime creates the network, rather than Docker. */
   readonly isCni?: boolean
-  /** Ids for a named bridge or router that must be made. */
+  /** Generates the id of a named bridge or router that does not exist yet. */
   readonly newId: () => string
 }
 
-/** Writes a network; the same again changes nothing. @throws DriverError `OVERLAP`, `CONFLICT` */
+/** Stores a network and its devices. It is idempotent. @throws DriverError `OVERLAP`, `CONFLICT` */
 export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   const existing = draft.get('network', plan.id)
   if (existing !== undefined) {
@@ -88,7 +89,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   return network
 }
 
-/** What was asked for; else what fits into the tunnels between hosts; else the usual. */
+/** Returns the requested MTU, or else the MTU that fits the tunnels between hosts, or else the default. */
 function mtuOf(draft: Draft, { options }: NetworkPlan): number {
   const isAsked = Object.keys(options.given).some((key) => key.endsWith('mtu'))
   const fits = isAsked ? undefined : clusterMtu(draft)
@@ -101,8 +102,8 @@ interface Twin {
 }
 
 /**
- * The same network of another host, or of Docker beside CNI: same bridge, same subnets; it shares
- * the gateway.
+ * Finds a network with the same bridge and subnets, whose gateway the new network shares. It belongs to
+ * another host, or to the other runtime (Docker or CNI) on this host.
  */
 function findTwin(draft: Draft, plan: NetworkPlan, bridge: string): Twin | undefined {
   for (const other of draft.list('network')) {
@@ -119,14 +120,14 @@ function findTwin(draft: Draft, plan: NetworkPlan, bridge: string): Twin | undef
   return undefined
 }
 
-/** Whether a network was made from the same request. */
+/** Returns whether a network was created from an equivalent request. */
 function isSame(network: Network, plan: NetworkPlan): boolean {
   const { options } = plan
   // A network that was created before an option had any effect keeps working without it.
   const meant = Object.entries(options.given).filter(
     ([key]) => key in network.options || !key.startsWith('com.docker.'),
   )
-  // An MTU that was asked for is among the options.
+  // A requested MTU is compared as part of the options.
   const asked = [plan.subnets, plan.subnets6, options.internal, sorted(Object.fromEntries(meant))]
   const made = [network.subnets, network.subnets6, network.internal, sorted(network.options)]
   return JSON.stringify(asked) === JSON.stringify(made)
@@ -138,7 +139,7 @@ function sorted(record: Readonly<Record<string, string>>): readonly (readonly st
 
 interface Found<T> {
   readonly device: T
-  /** Made for Docker's networks, now or by an earlier one. */
+  /** Whether the driver created the device, for this network or for an earlier network. */
   readonly owned: boolean
 }
 
@@ -163,7 +164,7 @@ function findRouter(draft: Draft, plan: NetworkPlan): Found<Router> | undefined 
   const all = [...plan.subnets, ...plan.subnets6]
   const hasGateway = all.some(({ gateway }) => gateway !== undefined)
   if (name === undefined) {
-    // Of Swarm's an internal one needs it for the addresses of its services.
+    // An internal Swarm network still needs a router for its service VIPs.
     if (!hasGateway || (plan.options.internal && plan.swarm !== true)) return undefined
     return { device: { id: plan.id, adminUp: true }, owned: true }
   }
@@ -179,7 +180,7 @@ function findRouter(draft: Draft, plan: NetworkPlan): Found<Router> | undefined 
   return { device, owned: users.some((network) => network.ownsRouter === true) }
 }
 
-/** Links bridge and router, with the gateway addresses on the router's side. */
+/** Links the bridge to the router and assigns the gateway addresses to the router port. */
 function putGateway(draft: Draft, network: Network, router: string): void {
   const gateways = network.subnets.flatMap(({ gateway }) => gateway ?? [])
   const gateways6 = network.subnets6.flatMap(({ gateway }) => gateway ?? [])
@@ -201,8 +202,8 @@ function putGateway(draft: Draft, network: Network, router: string): void {
     peer: bridgePort,
     mac,
     addresses: gateways,
-    // No router advertisements: Docker sets addresses and routes itself, and a container does not
-    // start when its kernel has learned the same default route just before.
+    // Router advertisements stay off. Docker configures addresses and routes itself, and a container fails to
+    // start if its kernel has just learned the same default route.
     ...(gateways6.length > 0 && { addresses6: gateways6 }),
   })
   if (network.internal) blockEgress(draft, network, router)
@@ -218,19 +219,19 @@ function blockEgress(draft: Draft, network: Network, router: string): void {
       src: networkText(subnet),
       dst: subnet.includes(':') ? '::/0' : '0.0.0.0/0',
       action: 'reject',
-      // Before any default route: at equal prefixes the lowest weight wins.
+      // This route overrides any default route, because the lowest weight wins among equal prefixes.
       weight: 0,
     })
   })
 }
 
-/** Docker may give an IPv6 network with host bits. */
+/** Clears the host bits, which Docker may leave in an IPv6 subnet. */
 function networkText(subnet: string): string {
   const cidr = parseCidr6(subnet)
   return cidr === undefined ? subnet : formatCidr6({ ...cidr, address: networkOf6(cidr) })
 }
 
-/** Removes a network with all that is its own. Returns the links that are left without a use. */
+/** Deletes a network with its endpoints and the devices that it owns. Returns the links that are now unused. */
 export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
   if (network === undefined) return []
@@ -258,7 +259,7 @@ export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   return links
 }
 
-/** Removes an endpoint, and with the last of a network that Swarm has freed the network. */
+/** Deletes an endpoint. If it is the last endpoint of a network that Swarm has freed, deletes the network too. */
 export function releaseEndpoint(draft: Draft, id: string): readonly string[] {
   const network = draft.get('endpoint', id)?.network
   const links = deleteEndpoint(draft, id)
@@ -279,7 +280,7 @@ export function freeNetwork(draft: Draft, id: string): readonly string[] {
   return []
 }
 
-/** Takes back that Swarm has freed a network: it has it, or has it again. */
+/** Clears the freed mark of a network that still exists in the Swarm, or exists again. */
 export function regainNetwork(draft: Draft, id: string): Network | undefined {
   const network = draft.get('network', id)
   if (network?.freed !== true) return network
@@ -288,7 +289,7 @@ export function regainNetwork(draft: Draft, id: string): Network | undefined {
   return regained
 }
 
-/** The first of the hosts' networks gave its id to what the last of them takes away. */
+/** Deletes the gateway link. Its ids derive from the first network that used it, which may be another network. */
 function deleteGateway(draft: Draft, network: Network): void {
   const base = (network.routerPort ?? `${network.id}:router`).replace(/:router$/, '')
   const own = [...network.subnets, ...network.subnets6]
@@ -316,7 +317,7 @@ function deleteRouter(draft: Draft, id: string): void {
   draft.delete('router', id)
 }
 
-/** The subnets behind the same router, with the next hop of each for an endpoint at `address`. */
+/** Returns routes to the other subnets on the network's router, through the given gateways. */
 export function siblingRoutes(
   draft: { list: Draft['list'] },
   network: Network,
@@ -332,15 +333,15 @@ export function siblingRoutes(
     .flatMap((other) => [...by(other.subnets, ipv4), ...by(other.subnets6, ipv6)])
 }
 
-/** The gateway of an endpoint in each family, without prefix length. */
+/** An endpoint's gateway in each address family, without a prefix length. */
 export interface Gateways {
   readonly ipv4: string | undefined
   readonly ipv6: string | undefined
 }
 
-/** The gateways of the subnets that an endpoint's addresses are in. */
+/** Returns the gateways of the subnets that contain an endpoint's addresses. */
 export function gatewaysFor(network: Network, endpoint: Endpoint): Gateways {
-  // One that is not internal and has no router has Neutron's, or no gateway.
+  // A non-internal network without a router either uses a Neutron router or has no gateway.
   if (network.routerPort === undefined && network.internal)
     return { ipv4: undefined, ipv6: undefined }
   const ipv4 = parseCidr(endpoint.address ?? '')

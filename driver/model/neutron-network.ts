@@ -18,12 +18,12 @@ import { Cloud, findObject } from '../neutron/objects/cloud.ts'
 import { keys } from '../neutron/objects/key.ts'
 import { Records } from '../neutron/objects/records.ts'
 
-/** Whether a bridge stands for a network of Neutron's. */
+/** Returns whether a bridge represents a Neutron network. */
 export function isNeutronBridge(reader: Reader, bridge: string): boolean {
   return findObject(reader, 'networks', bridge) !== undefined
 }
 
-/** A Docker network there must be of Neutron's subnets. @throws DriverError code `INVALID_OPTION` */
+/** Checks that a Docker network matches its Neutron network's subnets. @throws DriverError code `INVALID_OPTION` */
 export function checkNeutronNetwork(draft: Draft, network: Network): void {
   const invalid = (problem: string) =>
     new DriverError(
@@ -48,7 +48,7 @@ export function checkNeutronNetwork(draft: Draft, network: Network): void {
   }
 }
 
-/** @throws DriverError code `CONFLICT` for an address (with its length) that Neutron has, or may give */
+/** Rejects an address that Neutron has assigned or may assign. @throws DriverError code `CONFLICT` */
 export function refuseNeutronAddress(draft: Draft, bridge: string, cidr: string | undefined): void {
   const text = addressOf(cidr ?? '')
   const address = parseAddress(text)

@@ -6,18 +6,19 @@ import { macSchema, nameSchema } from '../../topology/schema/field.ts'
 import { DriverError } from '../error.ts'
 import { checkEndpointOthers, checkOthers, dockerKeys, unknownOption } from './docker-option.ts'
 
+/** The parsed options of a network. */
 export interface NetworkOptions {
-  /** A router's name; it is made when no router has it. */
+  /** The name of the network's router. It is created if it does not exist. */
   readonly router: string | undefined
-  /** The name of the router by which the network's own reaches the outside; made if absent. */
+  /** The name of the upstream router for the network's router. It is created if it does not exist. */
   readonly provider: string | undefined
-  /** A bridge's name or id; it is made when no bridge has it. */
+  /** The name or id of the bridge. It is created if it does not exist. */
   readonly bridge: string | undefined
   readonly mtu: number
   readonly gatewayMode: 'virtual' | 'docker'
   /** `--internal`: the network has no egress. */
   readonly internal: boolean
-  /** Those that we obey as given, to be kept with the network. */
+  /** The supported options as given, which are stored with the network. */
   readonly given: Readonly<Record<string, string>>
 }
 
@@ -26,10 +27,12 @@ const genericKey = 'com.docker.network.generic'
 const internalKey = 'com.docker.network.internal'
 
 const networkKeys = ['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key)
+/** The name of the endpoint option and container label that assigns security groups. */
 export const groupsKey = `${prefix}security-groups`
 const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey]
 const poolKeys = [`${prefix}space`]
 
+/** Limits and defaults of option values. */
 export const limits = {
   mtuMin: 576,
   mtuMax: 65_535,
@@ -38,7 +41,7 @@ export const limits = {
   allowedAddressesMax: 64,
 } as const
 
-/** Reads CreateNetwork's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
+/** Parses the options of CreateNetwork. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readNetworkOptions(options: Readonly<Record<string, unknown>>): NetworkOptions {
   const generic = options[genericKey]
   const values = { ...(isRecord(generic) ? generic : {}), ...options }
@@ -61,8 +64,9 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
 }
 
 /**
- * Checks what was typed for a new network and is not ours. Those that are there keep what they were made
- * with, whatever that was. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ * Validates the user's options that lack MidoNet's prefix. This applies only to new networks, so that an
+ * existing network keeps working with its original options.
+ * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
 export function checkTyped(
   options: Readonly<Record<string, unknown>>,
@@ -72,13 +76,14 @@ export function checkTyped(
   if (isRecord(typed)) checkOthers(typed, network, networkKeys)
 }
 
+/** The parsed options of an endpoint. */
 export interface EndpointOptions {
-  /** In the order given, each once. */
+  /** The group names in the given order, without duplicates. */
   readonly securityGroups: readonly string[]
   readonly allowedAddresses: readonly string[] | undefined
 }
 
-/** Reads CreateEndpoint's options. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
+/** Parses the options of CreateEndpoint. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
   rejectUnknown(options, endpointKeys)
   checkEndpointOthers(options, endpointKeys)
@@ -92,7 +97,7 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
   }
 }
 
-/** Reads the value of option `key`, in canonical form. @throws DriverError code `INVALID_OPTION` */
+/** Parses a list of allowed addresses into canonical form. @throws DriverError code `INVALID_OPTION` */
 export function readAllowedAddresses(key: string, text: string): readonly string[] {
   const reject = (problem: string): never => {
     const example = 'example: 10.1.0.50+10.8.0.0/24+00:00:5e:00:01:33, or any'
@@ -114,7 +119,7 @@ export function readAllowedAddresses(key: string, text: string): readonly string
     : reject(`at most ${max} entries are allowed`)
 }
 
-/** The label of a container that says the same. @throws DriverError code `INVALID_OPTION` */
+/** Parses a container's security group label. @throws DriverError code `INVALID_OPTION` */
 export function readGroupsLabel(
   labels: Readonly<Record<string, string>>,
 ): { readonly text: string; readonly names: readonly string[] } | undefined {
@@ -129,10 +134,10 @@ export function unknownLabels(labels: Readonly<Record<string, string>>): readonl
     .map((key) => key.slice(0, 80))
 }
 
-/** Names with commas between them, or with `+`, which needs no quotes in `--network name=…,…`. */
+/** Parses group names that are separated by commas or by `+`, which needs no quoting in `--network name=…,…`. */
 function readGroups(text: string): readonly string[] {
   const names = new Set(text.split(/[,+]/).map((name) => name.trim()))
-  // A name ends in -out where the group has a chain for what its members send.
+  // The length limit leaves room for the `-out` suffix of the egress chain.
   const isName = (name: string) => nameSchema.safeParse(name).success && name.length <= 59
   if (names.size <= limits.groupsMax && [...names].every(isName)) return [...names]
   const want = `1 to ${limits.groupsMax} names of 1 to 59 letters, digits, spaces or _ . -`
@@ -143,8 +148,9 @@ function readGroups(text: string): readonly string[] {
 }
 
 /**
- * The address space of a pool: Docker's, or with `--ipam-opt org.midonet.space=NAME` one of its own,
- * whose subnets may be others' too. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
+ * Returns the address space of a pool. `--ipam-opt org.midonet.space=NAME` selects a separate space, whose
+ * subnets may overlap those of other spaces.
+ * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
 export function readSpace(space: string, options: Readonly<Record<string, unknown>>): string {
   rejectUnknown(options, poolKeys)
@@ -185,7 +191,7 @@ function readProvider(given: Readonly<Record<string, string>>): string | undefin
   throw new DriverError('INVALID_OPTION', `${what}; the provider must be a different router`)
 }
 
-/** A bridge may also be named by its id, which is longer than a name may be. */
+/** Reads the bridge option. It also accepts an id, which can be longer than a name. */
 function readBridge(given: Readonly<Record<string, string>>): string | undefined {
   const value = given[`${prefix}bridge`]
   if (value !== undefined && /^[0-9A-Za-z._:-]{64,192}$/.test(value)) return value

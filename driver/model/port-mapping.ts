@@ -7,21 +7,22 @@ import { DriverError } from '../error.ts'
 import type { PortRequest } from '../request.ts'
 import { collides, isSibling, portTaken, publisherOf } from './endpoint.ts'
 
+/** Limits of the search for a free host port. */
 export const limits = {
-  /** Linux's own ephemeral ports, as Docker uses them for `-P`. */
+  /** Linux's ephemeral port range, which Docker also uses for `-P`. */
   chosenMin: 32_768,
   chosenMax: 60_999,
-  /** Ports tried for one publication before giving up. */
+  /** The maximum number of ports to try for a mapping. */
   triesMax: 256,
 } as const
 
 /** Reserves a host port. Returns the reason for a failure, or undefined on success. */
 export type TakePort = (publication: Publication) => Promise<string | undefined>
 
-/** Port requests as an endpoint can serve them. */
+/** Port requests, split by whether an endpoint can serve them. */
 export interface Placed {
   readonly requests: readonly PortRequest[]
-  /** What neither this endpoint nor another one of the container can serve. */
+  /** The requests that no endpoint of the container can serve. */
   readonly left: readonly PortRequest[]
 }
 
@@ -36,7 +37,7 @@ export function placeRequests(
   requests: readonly PortRequest[],
   hasOtherGateway6 = false,
 ): Placed {
-  // Docker 28 says so to the other gateway, too.
+  // Docker 28 also sends this option to the endpoint that is the IPv6 gateway.
   const isIpv4Only = hasOtherGateway6 && endpoint.address !== undefined
   const others = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
   const left: PortRequest[] = []
@@ -75,19 +76,19 @@ function placeOf(
   { ipv4, ipv6, isDual }: Families & { readonly isDual: boolean },
 ): string | undefined {
   const reach = reachOf(hostAddress)
-  // The agent itself hands on what comes to this one, by either family.
+  // The agent proxies connections to [::1], over either address family.
   if (hostAddress === loopback6)
     return protocol === 'tcp' && (ipv4 || ipv6) ? hostAddress : undefined
   const [isFour, isSix] = [reach.ipv4 && ipv4, reach.ipv6 && ipv6]
   if (!isFour && !isSix) return undefined
   if (reach.address !== undefined) return hostAddress
   if (!isFour) return everyIpv6
-  // Without an IPv6 address there is nothing to leave out.
+  // The mapping needs a restriction to IPv4 only if the endpoint also has an IPv6 address.
   return isSix || !isDual ? everyAddress : everyIpv4
 }
 
 /**
- * Chooses a host port for each request; what the endpoint has already stays as it is.
+ * Chooses a host port for each request. The endpoint's existing mappings are preserved.
  * @throws DriverError code `PORT_IN_USE`
  */
 export async function choosePublications(
@@ -106,7 +107,7 @@ export async function choosePublications(
       publisherOf(reader, endpoint, candidate) !== undefined
     if (kept !== undefined && !isTaken(kept)) chosen.push(kept)
     else {
-      // Of both families a container has the same port.
+      // A container uses the same host port in both address families.
       const first = known.find((publication) => isFor(publication, request))?.hostPort
       chosen.push(await choose(request, first, isTaken, take))
     }
@@ -118,7 +119,7 @@ function answers(publication: Publication, request: PortRequest): boolean {
   return isFor(publication, request) && publication.hostAddress === request.hostAddress
 }
 
-/** Whether a publication is of the container's port and within the host's ports that are asked for. */
+/** Returns whether a mapping has the requested container port and a host port in the requested range. */
 function isFor({ protocol, port, hostPort }: Publication, request: PortRequest): boolean {
   const range = rangeOf(request)
   if (protocol !== request.protocol || port !== request.port) return false

@@ -5,7 +5,7 @@ import type { Draft } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import type { NetworkOptions } from './options.ts'
 
-/** What a network that is to be made says of it. */
+/** The part of a network plan that selects the provider. */
 interface Wish {
   readonly options: Pick<NetworkOptions, 'provider'>
   readonly newId: () => string
@@ -14,8 +14,9 @@ interface Wish {
 type Provided = Pick<Network, 'provider' | 'ownsProvider'>
 
 /**
- * What a network says of its provider. A router has one provider or none: later networks of it
- * need not name it, and must not name another. @throws DriverError code `CONFLICT`
+ * Returns the provider fields of a new network. A router has at most one provider. Later networks on the
+ * router may omit the option, but must not name a different provider.
+ * @throws DriverError code `CONFLICT`
  */
 export function findProvider(draft: Draft, plan: Wish, router: Router): Provided {
   const name = plan.options.provider
@@ -40,7 +41,7 @@ export function findProvider(draft: Draft, plan: Wish, router: Router): Provided
   }
 }
 
-/** Makes the provider's router when it is not there. */
+/** Creates the provider router if it does not exist. */
 export function putProvider(draft: Draft, { provider }: Network, name: string | undefined): void {
   if (provider === undefined || draft.get('router', provider) !== undefined) return
   draft.put('router', { id: provider, adminUp: true, ...(name !== undefined && { name }) })

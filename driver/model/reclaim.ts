@@ -14,7 +14,7 @@ import type { PortRequest } from '../request.ts'
 import { publish } from './endpoint.ts'
 import { deleteNetwork } from './network.ts'
 
-/** Removes networks that are aside and in the way of these subnets. Returns links left without a use. */
+/** Deletes networks that are pending deletion and overlap the new subnets. Returns the links that are now unused. */
 export function clearSubnets(
   draft: Draft,
   pending: Aside,
@@ -30,7 +30,7 @@ export function clearSubnets(
     .flatMap(({ id }) => deleteNetwork(draft, id))
 }
 
-/** Removes pools that are aside and in the way of a subnet, with the addresses given out of them. */
+/** Deletes pools that are pending deletion and overlap a subnet, together with their addresses. */
 export function clearPools(draft: Draft, context: ReclaimContext, subnet: string): void {
   if (context.aside.size === 0) return
   for (const pool of draft.list('pool')) {
@@ -64,7 +64,7 @@ export function takeAddress(
   }
 }
 
-/** Takes one of those that are aside; the others stay whose they are. @throws TopologyError */
+/** Reallocates the first suitable address that is pending deletion, and leaves the rest. @throws TopologyError */
 function takeHeld(
   draft: Draft,
   pool: string,
@@ -84,7 +84,7 @@ function takeHeld(
   throw failure
 }
 
-/** Whether it is aside still: what was given again a moment ago has the same id. */
+/** Returns whether an object is still pending deletion. An object that was just reallocated has the same id. */
 function isPending(
   { aside: pending, recent }: ReclaimContext,
   kind: PendingKind,
@@ -95,7 +95,7 @@ function isPending(
 
 type ReclaimContext = Pick<DriverContext, 'aside' | 'recent'>
 
-/** Withdraws published ports of this host from endpoints that are aside, if they are wanted. */
+/** Removes the port mappings of local endpoints that are pending deletion and have a requested host port. */
 export async function clearPorts(
   { store, aside: pending, host }: DriverContext,
   wanted: readonly PortRequest[],

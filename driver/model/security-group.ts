@@ -17,7 +17,7 @@ import { referenceMark } from '../../topology/references.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 
-/** What a member's port names. */
+/** The fields that make a port a member of its groups. */
 export interface Membership {
   readonly inboundChain: string
   readonly outboundChain: string
@@ -26,15 +26,16 @@ export interface Membership {
 
 type Member = Pick<Endpoint, 'id' | 'address' | 'address6'>
 
+/** The EtherTypes that rules match on. */
 export const etherTypes = {
   ipv4: etherTypeIpv4,
   arp: etherTypeArp,
   ipv6: etherTypeIpv6,
 } as const
-/** Neighbour discovery, RFC 4861: its ICMPv6 types stand where ports would. */
+/** The ICMPv6 types of neighbour discovery (RFC 4861). Rules match an ICMP type as the source port. */
 const discovery = { first: 133, last: 137 } as const
 
-/** Puts an endpoint into groups: makes its chains. @throws DriverError code `NOT_FOUND` */
+/** Adds an endpoint to groups and creates its chains. @throws DriverError code `NOT_FOUND` */
 export function joinGroups(draft: Draft, member: Member, names: readonly string[]): Membership {
   const groups = names.map((name) => ({
     to: requireChain(draft, name),
@@ -58,7 +59,7 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
   }
 }
 
-/** Takes an endpoint, whose port is gone, out of its groups, and away what was made for it. */
+/** Removes an endpoint from its groups and deletes its chains. Its port must no longer refer to them. */
 export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   const names = endpoint.securityGroups ?? []
   if (names.length === 0 && endpoint.groupsLabel === undefined) return
@@ -94,8 +95,8 @@ export function renewGroups(draft: Draft, before: Endpoint, now: Endpoint): void
 }
 
 /**
- * Puts an endpoint into the groups that a container's label names, and into no others. Groups that
- * are not there let nothing pass; with none of them there the port is on its own.
+ * Replaces an endpoint's groups with the groups in its container's label. A missing group allows no traffic,
+ * so the port is isolated if all groups are missing.
  */
 export function labelGroups(draft: Draft, endpoint: Endpoint, label: GroupsLabel): void {
   const port = draft.get('port', endpoint.id)
@@ -114,13 +115,13 @@ export function labelGroups(draft: Draft, endpoint: Endpoint, label: GroupsLabel
   })
 }
 
-/** What a label says: as it is given, and the names in it; none when they cannot be names. */
+/** A security group label and the names in it. `names` is empty if the label is invalid. */
 export interface GroupsLabel {
   readonly text: string
   readonly names: readonly string[]
 }
 
-/** Those of the names that are no group. */
+/** Returns the names for which no group exists. */
 export function missingGroups(reader: Reader, names: readonly string[]): readonly string[] {
   const chains = new Set(reader.list('chain').map(({ name }) => name))
   return names.filter((name) => !chains.has(name))
@@ -130,7 +131,7 @@ function chainsOf(id: string) {
   return { to: `${id}-to`, from: `${id}-from` } as const
 }
 
-/** Ids of what is made here, by which it is known again. */
+/** Returns the id of a group's generated objects, which distinguishes them from user-created objects. */
 function ownId(name: string): string {
   return `security-group:${name.replaceAll(' ', ':')}`
 }
@@ -201,7 +202,7 @@ function addressesOf({ address, address6 }: Pick<Endpoint, 'address' | 'address6
   return [address, address6].flatMap((cidr) => cidr?.split('/')[0] ?? [])
 }
 
-/** The rules of either chain of a member; `groups` are the chains to jump to. */
+/** Returns the rules of a member's ingress or egress chain. `groups` are the chains to jump to. */
 export function memberRules(chain: string, groups: readonly string[]): readonly Rule[] {
   return numbered(chain, [
     [{ flow: { is: 'return' } }, { kind: 'accept' }],
@@ -212,10 +213,10 @@ export function memberRules(chain: string, groups: readonly string[]): readonly 
   ])
 }
 
-/** A rule to be: what it looks for, and what it does then. */
+/** The condition and action of a rule that has no id or position yet. */
 export type Line = readonly [condition: Condition | undefined, action: RuleAction]
 
-/** Neighbour discovery of IPv6. */
+/** Matches IPv6 neighbour discovery. */
 export const ofDiscovery: Condition = {
   ethType: { is: etherTypes.ipv6 },
   protocol: { is: protoIcmpv6 },
@@ -226,7 +227,7 @@ function jumps(chains: readonly string[]): readonly Line[] {
   return chains.map((chain) => [undefined, { kind: 'jump', chain }])
 }
 
-/** The rules of a chain, in order. */
+/** Converts conditions and actions to the rules of a chain, numbered in order. */
 export function numbered(chain: string, lines: readonly Line[]): readonly Rule[] {
   return lines.map(([condition, action], position) => ({
     id: `${chain}-${position}`,

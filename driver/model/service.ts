@@ -15,34 +15,32 @@ import type { Kind, Network, ObjectOf } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../engine/docker-swarm.ts'
 
-/** Ids of what is made here begin so. */
+/** The id prefix of the objects that are created for services. */
 const prefix = 'swarm:'
 const protocols = ['tcp', 'udp'] as const
 
+/** Size limits of a service. */
 export const limits = {
-  /** Members of one service. */
+  /** The maximum number of pool members. */
   tasks: 4096,
-  /** Ports that a service publishes, of each protocol. */
+  /** The maximum number of published ports for each protocol. */
   ports: 256,
 } as const
 
-/**
- * The networks whose services we serve: Swarm's that have a router, also those that are marked as freed,
- * until their services have gone.
- */
+/** Returns the Swarm networks that have a router. Freed networks are included until their services are removed. */
 export function networksServed(reader: Reader): readonly Network[] {
   return reader
     .list('network')
     .filter(({ swarm, router }) => swarm === true && router !== undefined)
 }
 
-/** Services and tasks by their ids. */
+/** The ids of services and tasks that are missing from Docker's listing. */
 export interface Absent {
   readonly services: readonly string[]
   readonly tasks: readonly string[]
 }
 
-/** What is served and is not in Docker's list, not even as ended: there may be less in it than there is. */
+/** Returns the stored services and tasks that Docker does not list, even as ended. The listing may be incomplete. */
 export function findAbsent(reader: Reader, services: readonly DockerService[]): Absent {
   const listed = new Set(services.map(({ id }) => id))
   const tasks = new Set(
@@ -66,12 +64,12 @@ export function findAbsent(reader: Reader, services: readonly DockerService[]): 
   }
 }
 
-/** The service's or task's own id, of a pool or member that is made here. */
+/** Extracts the service or task id from the id of a pool or member. */
 function idOf(id: string): string {
   return id.split(':')[1] ?? ''
 }
 
-/** Whether `planServices` would write anything. */
+/** Returns whether `planServices` would change anything. */
 export function needsServices(
   reader: Reader,
   services: readonly DockerService[],
@@ -97,14 +95,14 @@ export function needsServices(
   return needed
 }
 
-/** Ids of services and tasks that the list lacks and that may be there. */
+/** The ids of services and tasks that are missing from the listing but may still exist. */
 export type Kept = ReadonlySet<string>
 
 const nothing: Kept = new Set()
 
 /**
- * Makes balancers, VIPs and members what the services are, and removes those of services gone; of those
- * `kept` all stays as it is.
+ * Updates load balancers, VIPs and members to match the services, and deletes those of removed services.
+ * Objects whose ids are in `kept` are unchanged.
  */
 export function planServices(
   draft: Draft,
@@ -128,7 +126,7 @@ export function planServices(
       draft.delete('loadBalancer', id)
 }
 
-/** Docker frees no network that a service is on: it was marked so by mistake. */
+/** Clears the freed mark. Docker never frees a network that has a service, so the mark was wrong. */
 function regain(draft: Draft, id: string): void {
   const network = draft.get('network', id)
   if (network?.freed !== true) return
@@ -174,7 +172,10 @@ function putService(
   return pool
 }
 
-/** Whether a network is the first of a service's that leads to the hosts: no other serves its ports. */
+/**
+ * Returns whether a network publishes a service's ports. That is the first of its networks with egress to the
+ * hosts.
+ */
 function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
   const leads = (one: Network | undefined) =>
     one?.swarm === true &&
@@ -185,7 +186,7 @@ function publishes(reader: Reader, network: Network, { virtualIps }: DockerServi
   return virtualIps.find((one) => leads(reader.get('network', one.network)))?.network === network.id
 }
 
-/** A router has one balancer: the operator's, if there is one, or ours. */
+/** Returns the router's only load balancer, which may be the operator's. Creates it if it does not exist. */
 function balancerOf(draft: Draft, router: string): string {
   const found = draft.list('loadBalancer').find((balancer) => balancer.router === router)
   if (found !== undefined) return found.id
@@ -219,12 +220,12 @@ function sorted(value: object | undefined): readonly unknown[] {
   return Object.entries(value ?? {}).sort(([a], [b]) => (a < b ? -1 : 1))
 }
 
-/** Removes what serves a router's services; the operator's own balancer keeps the router. */
+/** Deletes the load balancer that was created for a router's services. An operator's load balancer is left alone. */
 export function removeServices(draft: Draft, router: string): void {
   deleteWhole(draft, 'loadBalancer', `${prefix}${router}`)
 }
 
-/** Whether an object of load balancing is kept for a service of Swarm's. */
+/** Returns whether a load balancing object belongs to a Swarm service. */
 export function isOfService(id: string): boolean {
   return id.startsWith(prefix)
 }

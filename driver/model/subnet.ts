@@ -6,17 +6,17 @@ import { overlaps6, parseCidr6 } from '../../packet/address6.ts'
 import type { Network } from '../../topology/model.ts'
 import { DriverError } from '../error.ts'
 
-/** A piece of address space that something on this host uses already. */
+/** An address range that is already in use on this host. */
 export interface TakenSpace {
   readonly cidr: string
-  /** Said after "overlaps 10.0.0.0/8 of". */
+  /** The user of the range. It completes the message "overlaps 10.0.0.0/8 of". */
   readonly owner: string
 }
 
 const remedyForWayOut =
   'choose another --subnet, or use --internal or -o org.midonet.gateway=docker for one of them'
 
-/** The host's own addresses and routes, less ours and the default route (also in two halves). */
+/** Returns the host's addresses and routes, except MidoNet's and the default route (including its /1 halves). */
 export function takenByHost(links: Links): readonly TakenSpace[] {
   const ours = /^m[npu][0-9a-f]{11}$/
   const addresses = links
@@ -37,7 +37,7 @@ function routeName(name: string | undefined, gateway: string | undefined): strin
   return gateway === undefined ? `to ${name ?? 'it'}` : `via ${gateway}`
 }
 
-/** Refuses a network whose subnets collide. @throws DriverError code `OVERLAP` */
+/** Rejects a network whose subnets overlap a range that is in use. @throws DriverError code `OVERLAP` */
 export function refuseOverlap(
   network: Network,
   others: readonly Network[],
@@ -63,7 +63,7 @@ export function refuseOverlap(
   })
 }
 
-/** Spaces of the host that came after a network whose subnets they share. */
+/** Returns the host's address ranges that overlap an existing network, because they were added later. */
 export function findOverlaps(network: Network, host: readonly TakenSpace[]): readonly TakenSpace[] {
   if (!hasWayOut(network)) return []
   const subnets = network.subnets.flatMap(({ subnet }) => parseCidr(subnet) ?? [])
@@ -73,15 +73,15 @@ export function findOverlaps(network: Network, host: readonly TakenSpace[]): rea
   })
 }
 
-/** Whether the host has a route to the network, where no other router has the same subnet. */
+/** Returns whether a network has egress through the host. The host routes to such a subnet if it is unique. */
 function hasWayOut(network: Network): boolean {
   return !network.internal && network.gatewayMode === 'virtual' && network.router !== undefined
 }
 
 function refuseNetwork(network: Network, subnet: Cidr, other: Network): void {
-  // The same network, of another host's Docker.
+  // This is the same network on another host.
   if (network.routerPort !== undefined && network.routerPort === other.routerPort) return
-  // Each router's networks are behind its own NAT: only who shares a router must keep apart.
+  // Each router has a separate NAT, so only subnets on the same router must not overlap.
   if (network.router === undefined || network.router !== other.router) return
   for (const taken of other.subnets) {
     const space = parseCidr(taken.subnet)
@@ -95,7 +95,7 @@ function refuseNetwork(network: Network, subnet: Cidr, other: Network): void {
   }
 }
 
-/** Of IPv6, only networks of one router must keep apart. */
+/** Rejects IPv6 subnets that overlap on the same router. */
 function refuseOverlap6(network: Network, others: readonly Network[]): void {
   for (const other of others) {
     if (other.id === network.id || network.router === undefined) continue
@@ -118,7 +118,7 @@ function overlap(subnet: Cidr, space: string, owner: string, remedy: string): Dr
   return new DriverError('OVERLAP', `${what}; ${remedy}`)
 }
 
-/** The subnet of a network that an address is in. */
+/** Returns the subnet of a network that contains an address. */
 export function subnetOf(
   network: Network,
   address: number,

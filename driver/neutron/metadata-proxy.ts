@@ -18,9 +18,9 @@ const log = createDebug('midonet:neutron')
 
 const limits = {
   connections: 1_024,
-  /** Of one machine. */
+  /** The maximum number of connections from a single VM. */
   ownConnections: 16,
-  /** Machines post nothing but a password. */
+  /** The only body that a VM posts is a password. */
   bodySize: 16 * 1024,
   requestMs: 10_000,
   answerMs: 30_000,
@@ -29,11 +29,11 @@ const limits = {
 /** Nova's metadata service. */
 export interface Nova {
   readonly url: string
-  /** Its `metadata_proxy_shared_secret`. */
+  /** Nova's `metadata_proxy_shared_secret`. */
   readonly secret: string
 }
 
-/** A server that is yet to listen. */
+/** Creates the proxy server. The caller starts listening. */
 export function createMetadataProxy(reader: Reader, nova: Nova): Server {
   const bounds = { requestTimeout: limits.requestMs, headersTimeout: limits.requestMs }
   const server = http.createServer(bounds, (request, response) => {
@@ -69,7 +69,7 @@ function aliasOf({ remoteAddress = '' }: Socket): ReturnType<typeof readAlias> {
   return readAlias(parseIp(remoteAddress.replace('::ffff:', '')) ?? 0)
 }
 
-/** The headers by which nova knows an instance. */
+/** Returns the headers that identify the requesting instance to nova. */
 function identify(
   reader: Reader,
   socket: Socket,
@@ -81,7 +81,7 @@ function identify(
   const address = port?.kind === 'bridge' ? port.stations?.[0]?.addresses[index] : undefined
   const given = reader.get('neutron', recordId('ports', id))?.given
   const [instance, project] = [`${given?.device_id ?? ''}`, `${given?.project_id ?? ''}`]
-  // A port's owner may write anything as its device.
+  // A port's owner can set the device id to any text.
   if (address === undefined || ![instance, project].every((one) => /^[\w-]+$/.test(one)))
     return undefined
   return {

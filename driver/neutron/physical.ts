@@ -11,12 +11,12 @@ import { bindPort } from '../../topology/tunnel.ts'
 import { objectOf } from './objects/cloud.ts'
 import { cableId } from './translate/network.ts'
 
-/** What a host has of physical networks. */
+/** A host's connections to physical networks. */
 export interface Cabling {
   readonly store: Store
   readonly hostId: string
   readonly links: Pick<Links, 'find'>
-  /** Interfaces by the names of physical networks. */
+  /** Interface names by physical network name. */
   readonly interfaces: ReadonlyMap<string, string>
 }
 
@@ -41,7 +41,7 @@ export async function tendCables({ store, hostId, links, interfaces }: Cabling):
   }
 }
 
-/** A sentence for each physical network that is used and that no host has. */
+/** Returns a problem for each physical network that is in use but not bound on any host. */
 export function findLooseCables(reader: Reader): readonly Problem[] {
   const names = reader
     .list('neutron')

@@ -19,47 +19,47 @@ import { findObject } from './objects/cloud.ts'
 const log = createDebug('midonet:neutron')
 
 const limits = {
-  /** Neutron's word of a port may still be on its way. */
+  /** How long to wait for a port, because Neutron's update may still be in transit. */
   portMs: 10_000,
   lookMs: 20,
-  /** How long libvirt's device is looked for that often. One that comes unannounced is found by a survey. */
+  /** How long to poll for libvirt's device at that interval. The periodic scan finds an unexpected device. */
   tapMs: 60_000,
   surveyMs: 1_000,
 } as const
 
-/** This host. */
+/** The dependencies of port binding on this host. */
 export interface PluggingHost {
   readonly store: Store
   readonly hostId: string
   readonly links: Pick<Links, 'find' | 'list' | 'remove' | 'setMtu'>
   readonly forwarding: {
-    /** Resolves when the datapath reflects a revision. */
+    /** Resolves when the datapath has applied a revision. */
     settled(revision: Revision): Promise<void>
     handleNewLink(): void
   }
-  /** Frames that each interface has received. */
+  /** Returns the number of frames that each interface has received. */
   readonly received: () => ReadonlyMap<string, number>
 }
 
-/** The machines of one host. */
+/** Binds and unbinds the VM ports of a host. */
 export class Plugging {
   readonly #host: PluggingHost
-  /** By port: its interface here, and what that had received. */
+  /** The local interface of each standby port, and its frame count when standby began. */
   readonly #standby = new Map<string, { readonly name: string; readonly frames: number }>()
-  /** By port: until when its TAP device is expected. */
+  /** The deadline for the expected TAP device of each port. */
   readonly #expected = new Map<string, number>()
-  /** Indexes of the TAP devices that the last survey saw. */
+  /** The interface indexes of the TAP devices in the last scan. */
   #seen = new Set<number>()
   #surveys: NodeJS.Timeout | undefined
   #isWatching = false
 
-  /** Stands by again where the agent before did. */
+  /** Resumes the standby state of the previous agent. */
   constructor(host: PluggingHost) {
     this.#host = host
     if (host.store.list('neutron').length > 0) this.#survey()
   }
 
-  /** The same again changes nothing. @throws ApiError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
+  /** Binds a port. It is idempotent. @throws ApiError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
   async plug(port: string, name: string): Promise<void> {
     const { store, links } = this.#host
     if (name !== tapOf(port) && links.find(name) === undefined)
@@ -119,7 +119,7 @@ export class Plugging {
     this.#standby.set(port, { name, frames: this.#host.received().get(name) ?? 0 })
   }
 
-  /** Nova and libvirt leave it at 1500. */
+  /** Applies the network's MTU to an interface. Nova and libvirt leave it at 1500. */
   #fitMtu(port: string, name: string): void {
     const { store, links } = this.#host
     const value = store.get('port', port)
@@ -127,7 +127,7 @@ export class Plugging {
     if (mtu !== undefined) links.setMtu(name, mtu)
   }
 
-  /** Finds new TAP devices, from now on: a soft reboot makes one without a word from nova. */
+  /** Scans for new TAP devices, now and periodically. A soft reboot creates a device without a call from nova. */
   #survey(): void {
     this.#surveys ??= setInterval(() => this.#survey(), limits.surveyMs).unref()
     try {
@@ -165,7 +165,7 @@ export class Plugging {
     this.#isWatching = false
   }
 
-  /** Takes a port that this host stands by for, if its time has come. */
+  /** Binds a standby port if the VM has arrived or the port was released. */
   async #takeOver(port: string, received: ReadonlyMap<string, number>): Promise<void> {
     const standby = this.#standby.get(port)
     if (standby === undefined) return
@@ -179,17 +179,20 @@ export class Plugging {
   }
 }
 
-/** The name that nova gives a port's device. */
+/** Returns the name that nova gives a port's device. */
 function tapOf(port: string): string {
   return `tap${port.slice(0, 11)}`
 }
 
-/** A TAP device that is up has a carrier as long as a process has it open; drivers/net/tun.c. */
+/** Returns whether no process has a TAP device open. Such a device is up but has no carrier (drivers/net/tun.c). */
 function isUnopened({ kind, up, carrier }: Link): boolean {
   return kind === 'tun' && up && carrier === false
 }
 
-/** Nova's name of a host may have the domain where the kernel's has not. */
+/**
+ * Returns whether Neutron assigns a port to a host. Nova's host name may include a domain that the kernel's
+ * lacks.
+ */
 function isNamedByNeutron(reader: Reader, port: string, host: string): boolean {
   const short = (name = '') => name.toLowerCase().split('.')[0]
   return (

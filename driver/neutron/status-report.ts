@@ -10,8 +10,9 @@ import { findObject, neutronIdOf, objectOf } from './objects/cloud.ts'
 import { containerOwner, roleOf } from './objects/key.ts'
 import type { Resource } from './objects/resource.ts'
 
+/** The updates that the plugin must write to Neutron. */
 export interface News {
-  /** Names of the hosts whose agents run. */
+  /** The names of the hosts whose agents are running. */
   readonly hosts: readonly string[]
   readonly statuses: readonly {
     readonly resource: Resource
@@ -28,7 +29,7 @@ interface Reservation {
   readonly address: string
 }
 
-/** Everything that the plugin is to write into Neutron. */
+/** Collects the pending updates for Neutron. */
 export function collectNews(reader: Reader): News {
   const records = reader.list('neutron')
   const isActive = activityOf(reader)
@@ -65,7 +66,7 @@ function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefi
     const port = objectOf('ports', record)
     if (port !== undefined) {
       const role = roleOf(port)
-      // Other mechanism drivers speak for the ports that they have bound.
+      // Other mechanism drivers report the status of the ports that they have bound.
       const isOurs = /^(midonet|unbound|binding_failed)$/.test(
         `${record.given?.['binding:vif_type'] ?? 'unbound'}`,
       )

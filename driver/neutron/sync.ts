@@ -17,36 +17,36 @@ import type { NeutronChange, Resource } from './objects/resource.ts'
 import { Writer } from './writer.ts'
 
 const limits = {
-  /** Objects in one transaction. */
+  /** The maximum number of objects in a transaction. */
   batch: 250,
   /** How long a deleted id is remembered. */
   deletedMs: 10 * 60_000,
-  /** A refusal that is not repeated within this time has been mended by way of another agent. */
+  /** A rejection that does not recur within this time was resolved through another agent. */
   rejectedMs: 2 * 60_000,
   rejections: 1_000,
   repairs: 100,
 } as const
 
-/** Revisions by id, of all objects of the resources that are named. */
+/** The revisions of all objects of the included resources, by id. */
 export type Revisions = { readonly [R in Resource]?: Readonly<Record<string, number>> }
 
-/** An object that the plugin is to read again and send. */
+/** An object that the plugin must read and send again. */
 export type Difference = Omit<NeutronChange, 'object'>
 
-/** Of one agent; any number of agents and of Neutron's servers may work at once. */
+/** The synchronization state of an agent. Any number of agents and Neutron servers may run concurrently. */
 export class NeutronSync {
-  /** Oldest first; times are ISO 8601. */
+  /** The recent repairs, oldest first. Times are in ISO 8601 format. */
   readonly repairs: Repair[] = []
   readonly close: () => void
   readonly #store: Store
   readonly #held: HeldRemovals
   readonly #now: () => number
-  /** By record. */
+  /** The recent rejections by record id. */
   readonly #rejections = new Map<string, { readonly why: string; readonly atMs: number }>()
-  /** Nothing has changed since all objects were last found to be what they translate to. */
+  /** Whether the store is unchanged since all translations were last verified. */
   #isVerified = false
 
-  /** `now`: milliseconds of the wall clock. */
+  /** `now` returns the wall clock time in milliseconds. */
   constructor(store: Store, held: HeldRemovals, now: () => number = Date.now) {
     this.#store = store
     this.#held = held
@@ -56,7 +56,7 @@ export class NeutronSync {
     })
   }
 
-  /** What of Neutron's is not in the topology, in sentences. */
+  /** The Neutron objects that were rejected or only partly translated. */
   get problems(): readonly Problem[] {
     for (const [id, { atMs }] of this.#rejections)
       if (this.#now() - atMs > limits.rejectedMs) this.#rejections.delete(id)
@@ -73,8 +73,8 @@ export class NeutronSync {
   }
 
   /**
-   * Takes objects as Neutron has them now. One that the topology refuses keeps no other from being
-   * taken. Returns why for each of those, by Neutron's id.
+   * Applies the current state of Neutron objects. A rejected object does not block the others. Returns the
+   * reason for each rejection, by Neutron id.
    * @throws StoreError
    */
   async apply(
@@ -121,8 +121,8 @@ export class NeutronSync {
   }
 
   /**
-   * Translates everything again, which undoes what was changed by hand and brings in what a later version
-   * makes of the same objects. Forgets ids that were deleted long ago.
+   * Translates all objects again. This reverts manual changes and applies the translation of a newer version.
+   * It also removes the records of objects that were deleted long ago.
    * @throws StoreError
    */
   async verify(): Promise<void> {
@@ -146,7 +146,7 @@ export class NeutronSync {
     this.#noteRepair('translated again', [...(await this.#write(ids))])
   }
 
-  /** Takes changes, and translates records that are given by id. Returns the records that changed. */
+  /** Applies changes and retranslates the records that are given by id. Returns the ids of the changed records. */
   async #write(work: readonly (NeutronChange | string)[]): Promise<ReadonlySet<string>> {
     const changed = new Set<string>()
     const batches = batchesOf(work, limits.batch)
@@ -170,7 +170,7 @@ export class NeutronSync {
         if (batch.length > 1) batches.unshift(...batchesOf(batch, Math.ceil(batch.length / 2)))
         else this.#recordRejection(ids[0] ?? '', error.message)
       }
-      // A transaction that changes nothing waits for nothing, and others must have their turn.
+      // A transaction without changes never yields to the event loop, which would starve other work.
       await setImmediate()
     }
     return changed

@@ -10,38 +10,38 @@ import { Records } from './objects/records.ts'
 import type { NeutronChange } from './objects/resource.ts'
 import { translate } from './translate/translate.ts'
 
-/** No further translation begins after so many writes: etcd takes some 3500 in a transaction. */
+/** No translation starts after this many writes, because an etcd transaction is limited to about 3500. */
 const writesMax = 2_000
 
-/** For one run of one transaction. */
+/** Writes and translates Neutron objects during a single attempt of a transaction. */
 export class Writer {
-  /** Records whose object was taken, or whose translation changed something. */
+  /** The ids of the records that were updated, or whose translation changed the topology. */
   readonly changed = new Set<string>()
   readonly #draft: Draft
   readonly #records: Records
-  /** Ids of the records that are to be translated. */
+  /** The ids of the records that need translation. */
   readonly #due: Set<string>
-  /** What has changed of all that translations read. */
+  /** The dependencies that have changed. */
   readonly #touched = new Set<string>()
   /** The `<kind>/<id>` of the objects that were written, and of those that a record no longer produces. */
   readonly #written = new Set<string>()
   readonly #dropped = new Set<string>()
   #writes = 0
 
-  /** `due` are records to be translated whether or not they change. */
+  /** `due` lists records to translate even if they do not change. */
   constructor(draft: Draft, due: Iterable<string> = []) {
     this.#draft = draft
     this.#records = new Records(draft)
     this.#due = new Set(due)
   }
 
-  /** Keeps an object, unless a later word about it is known. `now` is ISO 8601. @throws ApiError */
+  /** Stores an object, unless a newer revision is already stored. `now` is in ISO 8601 format. @throws ApiError */
   take({ resource, id: own, object: given, replaces }: NeutronChange, now: string): void {
     const id = recordId(resource, own)
     const before = this.#records.get(id)
     const revision = Number(given?.revision_number ?? before?.revision ?? 0)
     if (before !== undefined) {
-      // Neutron gives the same revision to different contents at times.
+      // Neutron sometimes uses the same revision for different contents.
       const isLate = before.given === undefined || revision < before.revision
       if (isLate && replaces !== before.revision) return
       if (isDeepStrictEqual(given ?? undefined, before.given)) return
@@ -62,7 +62,7 @@ export class Writer {
     if (old === undefined || object === undefined) this.#touched.add(existenceOf(id))
   }
 
-  /** Translates what is due. Returns the records that are left for another transaction. */
+  /** Translates the due records. Returns the ids of the records that need another transaction. */
   finish(): readonly string[] {
     for (const read of this.#touched)
       for (const id of this.#draft.recordsWith('reads', read)) this.#due.add(id)
@@ -102,7 +102,7 @@ export class Writer {
     if (this.#writes > writes) this.changed.add(record.id)
   }
 
-  /** Keeps what is not Neutron's to say. */
+  /** Writes a translated object and preserves the fields that Neutron does not own. */
   #putMade({ kind, id, value }: Entry): void {
     const draft = this.#draft
     if (kind === 'router') {
@@ -123,7 +123,7 @@ export class Writer {
     while (this.#delete('rule', `${chain}-${position}`)) position++
   }
 
-  /** What an operator has built on it keeps it from going: the transaction is refused then. */
+  /** Deletes an object. The transaction fails if an operator's object still refers to it. */
   #remove(name: string): void {
     const [word, id = ''] = name.split('/')
     const kind = kinds.find((one) => one === word)
@@ -138,7 +138,7 @@ export class Writer {
     this.#writes++
   }
 
-  /** Says whether it was there. */
+  /** Deletes an object and returns whether it existed. */
   #delete(kind: Kind, id: string): boolean {
     if (this.#draft.get(kind, id) === undefined) return false
     this.#draft.delete(kind, id)

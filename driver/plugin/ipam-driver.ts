@@ -14,12 +14,12 @@ import { readRequest, requests } from '../request.ts'
 
 const addressType = 'RequestAddressType'
 const gatewayType = 'com.docker.network.gateway'
-/** Where Docker wants the subnets of a Swarm's networks. */
+/** The address space in which Docker requests the subnets of Swarm networks. */
 export const globalSpace = 'midonet-global'
 
-/** Answered without a store. */
+/** The handlers that need no store. */
 export const plainIpamCalls: Readonly<Record<string, () => object>> = {
-  // A replay would ask for addresses that are taken already: our store keeps them.
+  // The store persists allocations, so a replay would request addresses that are already allocated.
   'IpamDriver.GetCapabilities': () => ({
     RequiresMACAddress: false,
     RequiresRequestReplay: false,
@@ -30,7 +30,7 @@ export const plainIpamCalls: Readonly<Record<string, () => object>> = {
   }),
 }
 
-/** By name, as Docker calls them. */
+/** The handlers that need the store, by call name. */
 export const ipamCalls: Readonly<Record<string, Call>> = {
   'IpamDriver.RequestPool': requestPoolCall,
   'IpamDriver.ReleasePool': releasePoolCall,
@@ -41,7 +41,7 @@ export const ipamCalls: Readonly<Record<string, Call>> = {
 async function requestPoolCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('RequestPool', requests.requestPool, body)
   const { store } = context
-  // A subnet that we choose must be usable: free on the host and among all networks.
+  // An automatically chosen subnet must not overlap the host's ranges or any network.
   const isChosen = isAnySubnet(request.Pool ?? '')
   const avoid = isChosen ? takenByHost(context.links).map(({ cidr }) => cidr) : []
   const { value } = await store.transact((draft) => {
@@ -93,7 +93,7 @@ async function releaseAddressCall({ store, host }: DriverContext, body: unknown)
   const { PoolID, Address } = readRequest('ReleaseAddress', requests.releaseAddress, body)
   await store.transact((draft) => {
     const pool = draft.get('pool', PoolID)
-    // Of Swarm's networks the one that leads knows all; each new leader asks for all gateways again.
+    // The Swarm leader allocates for all hosts, and each new leader requests all gateways again.
     const isOfSwarm = pool?.space.startsWith(globalSpace) === true
     const isGateway = draft.get('address', addressId(PoolID, Address))?.gateway === true
     if (isOfSwarm && isGateway && pool.references > 1) return

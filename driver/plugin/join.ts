@@ -31,7 +31,7 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
   })
 }
 
-/** Makes the veth pair and binds it; takes everything back when a step fails. */
+/** Creates and binds the veth pair. Rolls back if a step fails. */
 async function attach(
   context: DriverContext,
   endpoint: Endpoint,
@@ -68,7 +68,7 @@ async function attach(
   }
 }
 
-/** Looked for only when it is in the way: on a busy host the kernel answers each question late. */
+/** Creates a veth pair without first checking for an old pair, because netlink requests are slow on a busy host. */
 function createPair(links: Links, request: VethRequest): void {
   try {
     links.createVeth(request)
@@ -108,9 +108,9 @@ function joinAnswer({ store }: DriverContext, endpoint: Endpoint, network: Netwo
 }
 
 /**
- * Answers Leave at once: Docker does nothing about an error. The link stays until DeleteEndpoint: the
- * kernel takes tens of milliseconds to remove one, and Docker, which takes the container's end back
- * next, would wait for that.
+ * Handles Leave and responds immediately, because Docker ignores errors. The link stays until DeleteEndpoint.
+ * Deleting it takes tens of milliseconds and would delay Docker, which next moves the container's end back to
+ * the host.
  */
 export function leaveCall(context: DriverContext, body: unknown): object {
   const { EndpointID } = readRequest('Leave', requests.endpointRef, body)
@@ -131,7 +131,7 @@ async function unbind({ store }: DriverContext, id: string): Promise<void> {
     await store.transact((draft) => unbindEndpoint(draft, id))
 }
 
-/** Removes what an endpoint had once its call is answered: Docker need not wait for the kernel. */
+/** Deletes an endpoint's links after the response is sent, so that Docker does not wait for the kernel. */
 export async function removeLinksLater(
   context: DriverContext,
   id: string,
@@ -144,7 +144,7 @@ export async function removeLinksLater(
   })
 }
 
-/** What cannot be removed now is found by the reconciler later. */
+/** Deletes links and reports failures. The reconciler deletes the remaining links later. */
 export function removeLinks({ links, report }: DriverContext, names: readonly string[]): void {
   for (const name of names) {
     try {

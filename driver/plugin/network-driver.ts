@@ -30,7 +30,7 @@ import { type NetworkRequest, readRequest, requests } from '../request.ts'
 import { joinCall, leaveCall, removeLinks, removeLinksLater } from './join.ts'
 import { publishCall, revokeCall } from './ports.ts'
 
-/** By name, as Docker calls them. */
+/** The handlers by call name. */
 export const networkCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.CreateNetwork': createNetworkCall,
   'NetworkDriver.DeleteNetwork': deleteNetworkCall,
@@ -56,6 +56,7 @@ export const lenientNetworkCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.DiscoverDelete': () => ({}),
 }
 
+/** Handles CreateNetwork for a local network. */
 export async function createNetworkCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateNetwork', requests.createNetwork, body)
   const plan = { ...planOf(context, request), hostId: context.host }
@@ -72,7 +73,7 @@ export async function createNetworkCall(context: DriverContext, body: unknown): 
   return {}
 }
 
-/** Of a network that is there Docker may ask again, with whatever it was made. @throws DriverError */
+/** Validates the options of a new network. Docker may repeat the call for an existing network. @throws DriverError */
 export function checkNew(
   { store }: DriverContext,
   { NetworkID, Options }: NetworkRequest,
@@ -81,7 +82,7 @@ export function checkNew(
   if (store.get('network', NetworkID) === undefined) checkTyped(Options, options)
 }
 
-/** What a network is to be. @throws DriverError when Docker asks for what cannot be */
+/** Converts a CreateNetwork request to a plan. @throws DriverError if the request is invalid */
 export function planOf(
   { links }: Pick<DriverContext, 'links'>,
   request: NetworkRequest,
@@ -115,6 +116,7 @@ function readSubnet({ Pool, Gateway }: { Pool: string; Gateway?: string | null |
   return [{ subnet: formatCidr(pool), gateway: formatCidr(gateway) }]
 }
 
+/** Handles DeleteNetwork for a local network. */
 export async function deleteNetworkCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
   await context.turns.take(NetworkID, async () => {
@@ -153,15 +155,15 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     for (const what of value.repairs) context.report(`${what}: Docker reassigned the address`)
     return value.endpoint
   })
-  // A value that Docker gave must not be repeated to it.
+  // Docker rejects a response that repeats a value from its request.
   return { Interface: given === undefined ? { MacAddress: endpoint.mac } : {} }
 }
 
 /**
- * Takes a new endpoint's addresses from those of this host (of Swarm: of any) that hold them. Docker
- * gives an address again only after it has forgotten who had it, whatever it still owes us of its
- * farewell (it owes some after it was killed); the new one must not be refused for that. An IPv6 address
- * it also takes back from a container that lives on by IPv4, where a setting turns IPv6 off.
+ * Removes a new endpoint's addresses from stale endpoints on this host, or on any host for a Swarm network.
+ * Docker reuses an address only after it has dropped the previous endpoint, but a killed Docker skips the
+ * cleanup calls. Docker also reuses the IPv6 address of a running container in which a setting disables IPv6.
+ * That container keeps its IPv4 address.
  */
 function clearHolders(draft: Draft, host: string, plan: EndpointPlan) {
   const links: string[] = []
@@ -191,7 +193,7 @@ function staleHolder(
   if (address === undefined || network === undefined) return undefined
   const holder = holderOf(draft, network, address)
   if (holder === undefined || holder.id === plan.id) return undefined
-  // Swarm's addresses are given by one for all hosts: who held it may be on one that is lost.
+  // Swarm allocates addresses for all hosts, and the previous holder may be on a failed host.
   return holder.host === host || network.swarm === true ? holder : undefined
 }
 

@@ -18,13 +18,13 @@ import {
   requests,
 } from '../request.ts'
 
-/** The turn of those who choose host ports; no id of Docker's looks like it. */
+/** The lock key that serializes host port selection. It cannot collide with a Docker id. */
 const publishing = '/publications'
 
-/** A container stops also on a host whose rules cannot be changed. */
+/** The timeout for revoking ports. A container must be able to stop even if the host's rules cannot be changed. */
 const revokeMs = 2_000
 
-/** Answers ProgramExternalConnectivity. */
+/** Handles ProgramExternalConnectivity. */
 export async function publishCall(context: DriverContext, body: unknown): Promise<object> {
   const call = 'ProgramExternalConnectivity'
   const request = readRequest(call, requests.external, body)
@@ -38,7 +38,7 @@ export async function publishCall(context: DriverContext, body: unknown): Promis
   return {}
 }
 
-/** Publishes these ports of an endpoint and no others, within the endpoint's turn. */
+/** Replaces an endpoint's published ports. The caller must hold the endpoint's lock. */
 export async function publishPorts(
   context: DriverContext,
   endpoint: Endpoint,
@@ -52,7 +52,7 @@ export async function publishPorts(
       'INVALID_OPTION',
       "midonet: Neutron networks do not support published ports; assign a floating IP to the container's port",
     )
-  // One at a time chooses, so that two do not choose the same port.
+  // The lock prevents two calls from choosing the same port.
   const { revision } = await context.turns.take(publishing, async () => {
     try {
       await clearPorts(context, wanted)
@@ -90,8 +90,8 @@ function leaveOut({ report }: DriverContext, endpoint: Endpoint, request: PortRe
 }
 
 /**
- * Answers RevokeExternalConnectivity, once the host's rules are changed: a client that they still led to
- * the container would wait in vain instead of being refused, however often it tries.
+ * Handles RevokeExternalConnectivity and waits until the host's rules are updated. Otherwise a client could
+ * still be forwarded to the container, and would time out on every retry instead of being refused.
  */
 export async function revokeCall(context: DriverContext, body: unknown): Promise<object> {
   const call = 'RevokeExternalConnectivity'
@@ -107,7 +107,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
   return {}
 }
 
-/** Returns the revision of the change; undefined when there was nothing to withdraw. */
+/** Reduces an endpoint's mappings to `rest`. Returns the revision, or undefined if there were no mappings. */
 async function withdraw(
   context: DriverContext,
   id: string,
@@ -117,12 +117,12 @@ async function withdraw(
   const endpoint = store.get('endpoint', id)
   if (endpoint === undefined || endpoint.publications.length + rest.length === 0) return undefined
   const { revision } = await store.transact((draft) => publish(draft, id, rest))
-  // Who is given the port next may bind it as soon as Docker has our answer.
+  // The port's next user may bind it as soon as Docker receives the response.
   await letGoOfPorts(context)
   return revision
 }
 
-/** Lets go of ports that no container of this host publishes any more. */
+/** Releases the host ports that no local container publishes any longer. */
 export async function letGoOfPorts(context: DriverContext): Promise<void> {
   await context.turns.take(publishing, async () => keepPorts(context))
 }
@@ -131,7 +131,10 @@ function keepPorts(context: DriverContext): void {
   context.ports.keep(publishedHere(context))
 }
 
-/** Those that are held. Runtimes of CNI hold their ports themselves: podman binds them after ADD. */
+/**
+ * Returns the mappings whose ports the agent reserves. CNI runtimes reserve their ports: podman binds them
+ * after ADD.
+ */
 function publishedHere({ store, host }: DriverContext): readonly Publication[] {
   return store
     .list('endpoint')
@@ -140,8 +143,8 @@ function publishedHere({ store, host }: DriverContext): readonly Publication[] {
 }
 
 /**
- * Holds what containers publish that an agent before has left, and lets go of what goes with its
- * endpoint. Returns the way to stop.
+ * Reserves the ports of existing containers at startup, and releases ports when their endpoint is deleted.
+ * Returns a function that stops watching and releases all ports.
  */
 export function followPorts(context: DriverContext): () => void {
   const { store, host, ports, turns, report } = context

@@ -16,35 +16,37 @@ import { DriverError, within } from '../error.ts'
 
 const log = createDebug('midonet:driver')
 
+/** Size limits and timeouts of plugin calls. */
 export const limits = {
   /** Each call lists every port that the image exposes: 26 bytes per port, or 2 MB for all ports. */
   bodySizeMax: 16 * 1024 * 1024,
-  /** A call is answered by then, whatever happens. */
+  /** Every call receives a response within this time. */
   answerMs: 20_000,
-  /** A call waits this long for the store to be open. */
+  /** How long a call waits for the store to open. */
   readyMs: 5_000,
   callsMax: 1024,
 } as const
 
+/** The handlers of a plugin socket. */
 export interface PluginCalls {
   /** Calls that need no store. `body` parses the request, and throws if it is not valid JSON. */
   readonly plain: Readonly<Record<string, (body: () => unknown) => object>>
-  /** By name, such as `NetworkDriver.Join`. */
+  /** The handlers by call name, such as `NetworkDriver.Join`. */
   readonly calls: Readonly<Record<string, Call>>
-  /** Calls whose error would harm: answered `{}` without a body, or when something goes wrong. */
+  /** Calls that must not fail. They accept a missing body and return `{}` on any error. */
   readonly lenient: Readonly<Record<string, Call>>
-  /** Of networks and containers, by network's and endpoint's id, for refusals. */
+  /** Returns network and container names by network or endpoint id, for error messages. */
   readonly names?: () => ReadonlyMap<string, string>
   /** Receives the duration of each call that needed the store. */
   readonly timed?: ((call: string, outcome: 'ok' | 'error', seconds: number) => void) | undefined
 }
 
-/** Other bounds than `limits`, for tests. */
+/** Overrides of `limits`, for tests. */
 export type PluginLimits = Partial<Record<keyof typeof limits, number>>
 
 const contentType = 'application/vnd.docker.plugins.v1.1+json'
 
-/** The express application for the plugin's socket. */
+/** Creates the Express application for a plugin socket. */
 export function createPluginApp(
   { plain, calls, lenient, names = () => new Map(), timed }: PluginCalls,
   ready: Promise<DriverContext>,
@@ -55,7 +57,7 @@ export function createPluginApp(
   app.disable('x-powered-by')
   app.disable('etag')
   app.use((_, response, next) => {
-    // No connection is kept: Docker's next call then finds a new agent with its body unspent.
+    // After an agent restart, a reused connection would fail and Docker would retry without the body.
     response.set('Connection', 'close')
     next()
   })
@@ -118,7 +120,7 @@ async function withContext(
   return work(await within(readyMs, starting, ready))
 }
 
-/** @throws DriverError code `INVALID_REQUEST` for an empty body and for what is not JSON */
+/** Parses a JSON body. @throws DriverError code `INVALID_REQUEST` if the body is empty or invalid */
 function parseBody(call: string, body: unknown): unknown {
   if (!Buffer.isBuffer(body) || body.length === 0)
     throw new DriverError(
@@ -146,7 +148,7 @@ function statusOf(error: unknown): number {
   return error instanceof DriverError && error.code === 'INVALID_REQUEST' ? 400 : 200
 }
 
-/** Of errors of the body parser: 413 for a body over the limit, and so on. */
+/** Returns the HTTP status for an error of the body parser, such as 413 for an oversized body. */
 function httpStatus(error: unknown): number {
   const status = error instanceof Error && 'status' in error ? error.status : undefined
   return typeof status === 'number' && status >= 400 && status < 500 ? status : 500

@@ -6,7 +6,7 @@
 import { LinkError, type OpenContainer } from '../../datapath/link.ts'
 import type { Finding, HasEnd, Snapshot } from './finding.ts'
 
-/** What CNI has left. Docker has no part in it. */
+/** Returns the findings for CNI attachments and networks. They do not depend on Docker. */
 export function findAttachments(picture: Snapshot): readonly Finding[] {
   const links = new Set(picture.links.map((link) => link.name))
   const own = picture.store.list('endpoint').filter(({ host }) => host === picture.host)
@@ -30,14 +30,14 @@ export function findAttachments(picture: Snapshot): readonly Finding[] {
   return [...lost, ...unused]
 }
 
-/** Looks into the container's namespace. */
+/** Returns a function that checks for the container's end of a veth pair in its namespace. */
 export function endFinder(open: OpenContainer): HasEnd {
   return ({ cni, mac }) => {
     if (cni === undefined) return false
     try {
       const container = open({ path: cni.netns })
       try {
-        // The name of a namespace may be another container's by now.
+        // Another container may have reused the namespace name.
         return container.find(cni.interface)?.mac === mac
       } finally {
         container.close()

@@ -3,7 +3,7 @@ import type { Deletion } from '../../topology/deletion-guard.ts'
 import { isAttached, isJudgedHere } from './diff.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
-/** Of what Docker lacks: networks, containers that are attached, and pools with addresses given out. */
+/** Returns the share of networks, attached containers and used pools that are missing from Docker. */
 export function shareOfDocker(picture: Snapshot, findings: readonly Finding[]): Deletion {
   const { store, host, links } = picture
   const attached = new Set(links.filter(isAttached).map(({ name }) => name))
@@ -31,7 +31,7 @@ export function shareOfDocker(picture: Snapshot, findings: readonly Finding[]): 
   return { gone: sum(gone), all: sum(counts), cause }
 }
 
-/** Of links that containers have and the store lacks. */
+/** Returns the share of attached links that are missing from the store. */
 export function shareOfLinks({ links }: Snapshot, findings: readonly Finding[]): Deletion {
   const gone = findings.filter(({ kind, inUse }) => kind === 'link' && inUse === true).length
   const ours = links.filter((link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link))

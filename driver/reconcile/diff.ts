@@ -7,7 +7,7 @@ import { globalSpace } from '../plugin/ipam-driver.ts'
 import { findAttachments } from './cni.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
-/** Every disagreement, in an order in which they can be put right. */
+/** Returns all differences, in an order in which they can be repaired. */
 export function findDifferences(picture: Snapshot): readonly Finding[] {
   const docker =
     picture.docker === undefined
@@ -53,7 +53,7 @@ function findEndpoints(picture: Snapshot, docker: readonly DockerNetwork[]): Fin
   return [...gone, ...broken]
 }
 
-/** Whether a container has the other end of a link: with its network namespace both would go. */
+/** Returns whether a link's peer is in a container. Deleting the container's namespace would delete both ends. */
 export function isAttached(link: Link | undefined): boolean {
   return link?.peerElsewhere === true
 }
@@ -72,13 +72,13 @@ function findNetworks(picture: Snapshot, docker: readonly DockerNetwork[]): Find
     .filter((network) => isJudgedHere(picture, network) && !known.has(network.id))
     .map((network): Finding => {
       const what = `network ${short(network.id)}${subnetsOf(network)}: it no longer exists in Docker`
-      // Of Swarm's, removing takes no endpoint away.
+      // Freeing a Swarm network deletes no endpoints.
       const inUse = network.swarm !== true && used.has(network.id)
       return { kind: 'network', id: network.id, what, ...(inUse && { inUse }) }
     })
   const unknown = ours
     .filter(({ id, swarm, endpoints }) => {
-      // Of Swarm's the first host with a task writes it.
+      // A Swarm network is stored only when its first task starts.
       if (swarm === true && endpoints.length === 0) return false
       return picture.store.get('network', id) === undefined
     })
@@ -113,7 +113,7 @@ function findRegained(picture: Snapshot, ours: readonly DockerNetwork[]): Findin
     }))
 }
 
-/** Whether this host's Docker would know the network, if it is there. */
+/** Returns whether this host's Docker must list the network if it exists. */
 export function isJudgedHere(
   { host, swarm, store }: Pick<Snapshot, 'host' | 'swarm' | 'store'>,
   network: Network,
@@ -121,7 +121,7 @@ export function isJudgedHere(
   if (network.cni !== undefined) return false
   if (network.swarm !== true) return (network.host ?? host) === host
   if (network.freed === true) return false
-  // Without a Swarm here it may be that of other hosts.
+  // If this host is not in a Swarm, the network may belong to a Swarm of other hosts.
   return swarm === 'all' || (swarm === 'none' && store.list('host').length <= 1)
 }
 
@@ -129,7 +129,7 @@ function subnetsOf({ subnets }: Network): string {
   return subnets.length === 0 ? '' : ` (${subnets.map(({ subnet }) => subnet).join(', ')})`
 }
 
-/** Any driver's networks may have their addresses from us. */
+/** Finds orphaned pools and addresses. Networks of any driver may use MidoNet's IPAM driver. */
 function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
   const ours = docker.filter((network) => isDriver(network.ipamDriver, picture.driver))
   const addresses = new Map<string, Address[]>()
@@ -146,7 +146,7 @@ function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding
     const users = ours.filter((network) => network.subnets.includes(pool.subnet))
     const held = addresses.get(pool.id) ?? []
     if (users.length === 0 && isOfCni) return []
-    // Of a Swarm's networks, which this engine may not know at present.
+    // This engine may currently not list the Swarm network that uses the pool.
     if (users.length === 0 && picture.swarm === 'own' && isOfSwarm(pool)) return []
     if (users.length === 0 && isOfOthers(picture, pool.subnet, held)) return []
     if (users.length === 0) {
@@ -154,7 +154,7 @@ function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding
       const what = `pool ${pool.subnet}: no Docker network uses it`
       return [{ kind: 'pool', id: pool.id, what, ...(inUse && { inUse }) }]
     }
-    // Each engine shows the endpoints of its own host.
+    // An engine lists only the endpoints on its host.
     if (users.some(({ swarm }) => swarm === true)) return []
     const used = new Set(
       users.flatMap((network) => [
@@ -174,7 +174,7 @@ function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding
   })
 }
 
-/** By the address space that Docker asks for its Swarm's networks in. */
+/** Returns whether a pool is in the address space of Swarm networks. */
 function isOfSwarm({ space }: Pool): boolean {
   return space.split('.')[0] === globalSpace
 }
@@ -198,7 +198,7 @@ function attachedAddresses(picture: Snapshot) {
     )
 }
 
-/** Whether another host's Docker has a network with the subnet, or addresses of its pool. */
+/** Returns whether another host has a network with the subnet, or an address from its pool. */
 function isOfOthers({ store, host }: Snapshot, subnet: string, held: readonly Address[]): boolean {
   const others = [...held, ...store.list('network').filter((network) => has(network, subnet))]
   return others.some((one) => one.host !== undefined && one.host !== host)
@@ -209,8 +209,8 @@ function has({ subnets, subnets6 }: Network, subnet: string): boolean {
 }
 
 /**
- * Links with our names that nothing in the store stands for. One whose endpoint Docker has belongs to a
- * container that runs: then it is the store that lacks something, and may have it again.
+ * Finds links that have MidoNet's names but are missing from the store. A link whose endpoint Docker lists is
+ * skipped: its container is running, and the store may recover the endpoint.
  */
 function findLinks(picture: Snapshot): Finding[] {
   const used = new Set(

@@ -6,35 +6,35 @@ import type { Reader } from '../../topology/store/store.ts'
 import type { DockerNetwork } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
 
-/** What is compared. */
+/** The state that a pass compares. */
 export interface Snapshot {
   readonly store: Reader
   readonly links: readonly Link[]
-  /** Undefined when Docker is not compared with. */
+  /** Docker's networks, or undefined if Docker is not part of the comparison. */
   readonly docker: readonly DockerNetwork[] | undefined
   readonly host: string
-  /** Which networks of a Swarm Docker knows; none of them is judged by one that knows its own only. */
+  /** The engine's view of the Swarm. An engine with a partial view cannot prove that a Swarm network is gone. */
   readonly swarm?: DockerEngine['swarm'] | undefined
-  /** Our name among Docker's drivers. */
+  /** The name under which Docker uses this driver. */
   readonly driver: string
   /** Checks the container end of a missing link. If undefined, only the host's links are considered. */
   readonly hasEnd?: HasEnd | undefined
 }
 
 /**
- * One disagreement. All but `report` and `freed` are put right by removing `id`; `freed` is a network that
- * Swarm has, though it was taken for freed.
+ * A difference. Most kinds are repaired by deleting `id`. `report` is only reported, and `freed` is a network
+ * that is marked as freed but still exists in the Swarm.
  */
 export interface Finding {
   readonly kind: 'endpoint' | 'network' | 'address' | 'pool' | 'link' | 'freed' | 'report'
   readonly id: string
-  /** What is wrong, and for `report` what the user can do. */
+  /** The description. For `report`, it includes a remedy. */
   readonly what: string
-  /** Whose list lacks it; undefined when the kernel itself shows that it is gone. */
+  /** The source that lacks the object, or undefined if the kernel proves that the object is gone. */
   readonly lackedBy?: 'docker' | 'store'
   /** The object may carry traffic, so the listing that omits it may be wrong. */
   readonly inUse?: boolean
 }
 
-/** Whether a container still has its end of the link. */
+/** Returns whether a container still has its end of the veth pair. */
 export type HasEnd = (endpoint: Endpoint) => boolean

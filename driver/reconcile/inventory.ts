@@ -26,7 +26,7 @@ export async function withContainers(
   })
 }
 
-/** Whether an endpoint or an address that this host's Docker was given is in no network's list. */
+/** Returns whether an endpoint or address of this host's Docker is missing from all network listings. */
 function lacksAny(
   networks: readonly DockerNetwork[],
   { store, host }: Pick<DriverContext, 'store' | 'host'>,

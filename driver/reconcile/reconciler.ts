@@ -26,24 +26,25 @@ import { withContainers } from './inventory.ts'
 
 const log = createDebug('midonet:driver')
 
+/** Intervals and size limits of reconciliation. */
 export const limits = {
   passMs: 30_000,
-  /** From an event to the pass; events come in swarms. */
+  /** The delay between an event and the next pass. Events arrive in bursts. */
   eventMs: 2_000,
-  /** A disagreement must last this long, seen at its beginning and its end. */
+  /** The minimum time between two observations of a difference before it is repaired. */
   confirmMs: 3_000,
   /** The grace period for an orphaned object that may still carry traffic. */
   gracePeriodMs: 180_000,
-  /** Repairs in one pass; the rest waits for the next. */
+  /** The maximum number of repairs in a pass. The rest wait for the next pass. */
   repairsPerPass: 1_000,
-  /** Repairs remembered. */
+  /** The length of the repair history. */
   repairsKept: 200,
 } as const
 
-/** What Docker says; nothing of it where there is none. */
+/** Docker's part of a snapshot. It is empty if the agent runs without Docker. */
 type DockerState = { -readonly [K in 'docker' | 'swarm']?: Snapshot[K] }
 
-/** A disagreement since it was first seen. */
+/** The state of a finding across passes. */
 interface Seen {
   readonly since: number
   /** The finding has been reported. */
@@ -52,7 +53,7 @@ interface Seen {
   isWaiting: boolean
 }
 
-/** What people call those who lack something, in `midonet repair --confirm`. */
+/** The source names that `midonet repair --confirm` accepts. */
 const sources = { docker: 'docker', store: 'links' } as const
 
 /** Periods in milliseconds that replace `passMs`, `confirmMs` and `gracePeriodMs` of `limits`. */
@@ -62,27 +63,29 @@ export interface ReconcilerTimers {
   readonly pendingDeletion?: number
 }
 
+/** The dependencies of the reconciler. */
 export interface ReconcilerSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
-  /** Our name among Docker's drivers. */
+  /** The name under which Docker uses this driver. */
   readonly driver: string
-  /** Whether the container of an attachment still has its end of a link. */
+  /** Checks whether the container of a CNI attachment still has its end of the veth pair. */
   readonly hasEnd?: HasEnd | undefined
-  /** The agent's own, which people confirm; tests may do without. */
+  /** The agent's guard against mass deletion. Tests may omit it. */
   readonly held?: HeldRemovals | undefined
-  /** Which engine made what is here. */
+  /** The engine that created this host's networks. */
   readonly engine?: KnownEngine | undefined
-  /** Milliseconds of any steady clock. */
+  /** Returns monotonic time in milliseconds. */
   readonly now?: () => number
   readonly timers?: ReconcilerTimers | undefined
 }
 
+/** Finds and repairs differences between Docker, the store and the kernel's links. */
 export class Reconciler {
   readonly #settings: ReconcilerSettings
   readonly #now: () => number
   readonly #repairs: Repair[] = []
-  /** What is wrong, by kind and id, and since when it has been seen. */
+  /** The current findings by kind and id. */
   #seen = new Map<string, Seen>()
   #problem: Problem | undefined
   #known: readonly DockerNetwork[] | undefined
@@ -119,27 +122,27 @@ export class Reconciler {
     return this.#completed
   }
 
-  /** Oldest first; bounded. */
+  /** The most recent repairs, oldest first. */
   get repairs(): readonly Repair[] {
     return this.#repairs
   }
 
-  /** Why nothing is compared at present, if so. */
+  /** The reason why reconciliation is currently failing, if any. */
   get problem(): Problem | undefined {
     return this.#problem
   }
 
-  /** What is put aside and will be removed, in sentences. */
+  /** The problems that describe objects pending deletion. */
   get pendingProblems(): readonly Problem[] {
     return this.#pending?.problems ?? []
   }
 
-  /** What Docker said last; undefined until it has said something. */
+  /** The networks from Docker's last listing, or undefined before the first listing. */
   get known(): readonly DockerNetwork[] | undefined {
     return this.#known
   }
 
-  /** Adds to the repairs. */
+  /** Records a repair. */
   report(what: string): void {
     log('repair: %s', what)
     recordRepair(this.#repairs, limits.repairsKept, what)
@@ -156,12 +159,12 @@ export class Reconciler {
     this.#stopWatch?.()
   }
 
-  /** Compares again in a moment. */
+  /** Schedules a pass as soon as possible. */
   soon(): void {
     this.#poller.within(0)
   }
 
-  /** Compares once; resolves when the repairs are done. Never rejects. */
+  /** Runs a pass and resolves when its repairs are done. Never rejects. */
   pass(): Promise<void> {
     return this.#poller.run()
   }
@@ -180,8 +183,8 @@ export class Reconciler {
         driver: this.#settings.driver,
         hasEnd: this.#settings.hasEnd,
       }
-      // While Docker cannot be asked nothing is judged but what is none of its business. What was
-      // wrong before the gap must be seen twice again.
+      // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
+      // again afterwards.
       const findings = asked === undefined ? findAttachments(picture) : findDifferences(picture)
       const lasting = this.#persistent(context, findings)
       const allowed = asked === undefined ? lasting : this.#allowed(picture, lasting)
@@ -191,19 +194,19 @@ export class Reconciler {
     } catch (error) {
       this.#problem = { code: 'docker-sync-failed', reason: errorMessage(error) }
       log('reconciliation failed: %s', errorMessage(error))
-      // What was wrong before the gap must be seen twice again.
+      // Findings from before the failure must be observed twice again.
       this.#seen.clear()
     }
   }
 
-  /** Undefined when Docker does not answer, or another engine does. */
+  /** Returns Docker's state, or undefined if Docker does not respond or is a different engine. */
   async #queryDocker(context: DriverContext): Promise<DockerState | undefined> {
     try {
       const { docker: view, driver } = this.#settings
       const made = madeHere(context)
       const tasks = new Set(made.endpoints.map(({ network }) => network))
       const ofSwarm = made.swarm.filter(({ id }) => this.#managesSwarm || tasks.has(id))
-      // Other drivers' networks, too, may have their addresses from us.
+      // The last listing is included because networks of other drivers may use MidoNet's IPAM driver.
       const all = [...made.local, ...ofSwarm, ...(this.#known ?? [])]
       const expected = [...new Set(all.map(({ id }) => id))]
       const listed = await view?.networks(driver, expected)
@@ -243,7 +246,7 @@ export class Reconciler {
     return true
   }
 
-  /** Those that have lasted; remembers the others. */
+  /** Returns the findings that have persisted long enough, and tracks the others. */
   #persistent(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const seen = new Map<string, Seen>()
@@ -262,7 +265,7 @@ export class Reconciler {
     return lasting
   }
 
-  /** Without those of a list that lacks so much that it is the likelier mistake. */
+  /** Drops the findings of a source that lacks so many objects that the source is more likely to be wrong. */
   #allowed(picture: Snapshot, findings: readonly Finding[]): readonly Finding[] {
     const shares = { docker: shareOfDocker, store: shareOfLinks } as const
     const isHeld = (by: keyof typeof shares) => {
@@ -294,7 +297,7 @@ export class Reconciler {
     const due = findings.filter((finding) => leftMs(finding) <= 0)
     for (const finding of due) {
       const seen = this.#seen.get(keyOf(finding))
-      // What is not done in this pass is not to wait for long.
+      // If this pass does not repair the finding, the next pass must follow soon.
       if (seen?.isReported === false) seen.isWaiting = false
     }
     return due
@@ -312,7 +315,7 @@ export class Reconciler {
   }
 }
 
-/** Where something else is done than removing. */
+/** The message suffixes for findings that are not repaired by deletion. */
 const outcomes: Partial<Record<Finding['kind'], string>> = {
   report: '',
   freed: '; no longer marked as freed',
@@ -342,7 +345,7 @@ async function remove({ store, links }: DriverContext, { kind, id }: Finding): P
   }
 }
 
-/** Returns the links that are left without a use. */
+/** Deletes a stored object. Returns the links that are now unused. */
 function removeObject(
   draft: Draft,
   kind: 'endpoint' | 'network' | 'pool' | 'address',

@@ -20,20 +20,22 @@ import { Poller } from '../poller.ts'
 
 const log = createDebug('midonet:driver')
 
+/** Intervals and size limits of the service watcher. */
 export const limits = {
-  /** Between two looks; Docker has no events for tasks. */
+  /** The polling interval. Docker has no events for tasks. */
   passMs: 1_000,
-  /** After an event of a service or a node, whose tasks then change: from it to the first look … */
+  /** The delay between a service or node event and the next pass. */
   eventMs: 50,
-  /** … between looks, and for how long. */
+  /** After such an event, tasks change. Polling then uses `changeMs` for the duration of `changingMs`. */
   changeMs: 250,
   changingMs: 3_000,
-  /** While this host does not lead, or nothing is to be looked after. */
+  /** The polling interval while this host is not the leader or has no Swarm networks. */
   idleMs: 5_000,
-  /** Services and tasks that are asked for one by one. */
+  /** The maximum number of services and tasks that a pass inspects individually. */
   askedPerPass: 64,
 } as const
 
+/** Keeps the load balancers of Swarm services up to date. */
 export class ServiceWatch {
   readonly #ready: Promise<DriverContext>
   readonly #docker: DockerView
@@ -53,7 +55,7 @@ export class ServiceWatch {
     this.#engine = engine
   }
 
-  /** Why services are not looked after at present, if they should be. */
+  /** The reason why services cannot currently be synchronized, if any. */
   get problem(): Problem | undefined {
     return this.#problem
   }
@@ -73,7 +75,7 @@ export class ServiceWatch {
     this.#stopWatch?.()
   }
 
-  /** Looks once. Says whether this host looks after services. Never rejects. */
+  /** Runs a pass. Returns whether this host is responsible for services. Never rejects. */
   async pass(): Promise<boolean> {
     try {
       const { store } = await this.#ready
@@ -93,8 +95,8 @@ export class ServiceWatch {
   }
 
   /**
-   * Of what the list lacks, all but those that Docker, asked for each of them, says are gone. The rest
-   * of many waits for the next look.
+   * Returns the unlisted services and tasks that Docker does not individually confirm as deleted. Those
+   * beyond the limit of a pass are kept until the next pass.
    */
   async #kept({ services, tasks }: Absent): Promise<ReadonlySet<string>> {
     const { isGone, engine } = this.#docker
@@ -106,14 +108,14 @@ export class ServiceWatch {
     ]
     for (const [kind, id] of all.slice(0, limits.askedPerPass))
       if ((await isGone?.(kind, id)) !== false) kept.delete(id)
-    // Asked after the answers that it is to weigh.
+    // The engine is identified last, to verify that the expected engine gave the responses above.
     const answered = await engine?.()
     const isSure = answered === undefined || (this.#engine?.is(answered.id) ?? true)
     return isSure ? kept : new Set(all.map(([, id]) => id))
   }
 }
 
-/** Whether something of services stands that have gone since. */
+/** Returns whether the store still has objects of Swarm services. */
 function hasLeft(store: DriverContext['store']): boolean {
   return store.list('balancerPool').some(({ id }) => id.startsWith('swarm:'))
 }

@@ -20,15 +20,15 @@ import { type NetworkRequest, readRequest, requests } from '../request.ts'
 
 const log = createDebug('midonet:driver')
 
-/** In place of those of networks of one host. */
+/** The handlers that replace those for local networks. */
 export const swarmCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.CreateNetwork': createCall,
   'NetworkDriver.DeleteNetwork': deleteCall,
 }
 
 /**
- * After an error of it Docker's leader keeps the subnet until another one leads. What could not be freed
- * is found by the reconciler.
+ * The handlers that must not fail. After an error in FreeNetwork, Docker keeps the subnet allocated until the
+ * leader changes. The reconciler finds networks that could not be freed.
  */
 export const lenientSwarmCalls: Readonly<Record<string, Call>> = {
   'NetworkDriver.FreeNetwork': freeCall,
@@ -46,7 +46,7 @@ export function allocateNetwork(
 ): object {
   const request = readRequest('AllocateNetwork', requests.createNetwork, body)
   const { id } = planOf({ links }, families(request))
-  // Each new leader asks for all networks there are.
+  // Each new leader allocates all existing networks again.
   ready.then((context) => regain(context, id)).catch((error) => log('%s: %s', id, error))
   return { Options: request.Options }
 }
@@ -59,7 +59,7 @@ async function regain({ recent, store, turns }: DriverContext, id: string): Prom
   })
 }
 
-/** Docker gives the subnets of both families as those of IPv4, and the options bare. */
+/** Splits the subnets by address family, because AllocateNetwork lists all of them as IPv4. */
 function families(request: NetworkRequest): NetworkRequest {
   const isSix = ({ Pool }: { readonly Pool: string }) => Pool.includes(':')
   return {
@@ -90,7 +90,7 @@ async function createCall(context: DriverContext, body: unknown): Promise<object
   return {}
 }
 
-/** The last task of this host has left, or Docker has forgotten those that it had. */
+/** Handles DeleteNetwork, which means that this host's last task has left or Docker has lost its tasks. */
 async function deleteCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
   if (isOfHost(NetworkID)) return deleteNetworkCall(context, body)

@@ -12,7 +12,7 @@ import { first, link, red, startReconciler } from './reconcile-world.ts'
 const published = { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort: 8080, port: 80 } as const
 const alive = dockerNetwork(red, '10.1.0.0/24', [first])
 
-/** More of them, with nothing attached, on subnets 10.N.0.0/24. */
+/** Adds networks without endpoints on the subnets 10.N.0.0/24. */
 async function addNetworks(store: Store, numbers: readonly number[]): Promise<void> {
   await store.transact((draft) => {
     const network = draft.get('network', red)
@@ -26,7 +26,7 @@ async function addNetworks(store: Store, numbers: readonly number[]): Promise<vo
   })
 }
 
-test('what a container is attached to is put aside, and removed when its time is over', async (t) => {
+test('objects with an attached container are deleted only after the grace period', async (t) => {
   const { store, links, reconciler, twice, later, reports } = await startReconciler(t, [])
   const before = contents(store)
   await twice()
@@ -73,7 +73,7 @@ test('a different engine is not reconciled with until an operator confirms it', 
   t.deepEqual([contents(store), held.problems], [[], []])
 })
 
-test('an engine with a new number that has our networks is the one of before', async (t) => {
+test('an engine with a new id is recognized by its networks', async (t) => {
   const { store, fake, held, known, twice } = await startReconciler(t, [alive])
   await twice()
   fake.engine = { id: 'engine-2', swarm: 'none' }
@@ -104,7 +104,7 @@ test('nothing is deleted without confirmation if Docker lacks most objects', asy
   t.deepEqual(contents(store), [`bridge/${dockerId(5)}`, `network/${dockerId(5)}`])
 })
 
-test('a pool with addresses given out is put aside', async (t) => {
+test('a pool with allocated addresses gets a grace period', async (t) => {
   const { store, reconciler, twice, later } = await startReconciler(t, [alive])
   await store.transact((draft) => {
     draft.put('pool', { id: 'p', space: 's', subnet: '10.6.0.0/24', references: 1 })
@@ -120,7 +120,7 @@ test('a pool with addresses given out is put aside', async (t) => {
   t.deepEqual([store.list('pool'), store.list('address')], [[], []])
 })
 
-test('pools of a Swarm’s networks are judged by an engine that knows all of these', async (t) => {
+test('Swarm pools are reconciled only with an engine that lists all Swarm networks', async (t) => {
   const { store, fake, twice, later } = await startReconciler(t, [alive])
   await store.transact((draft) => {
     draft.put('pool', { id: 'p', space: 'midonet-global', subnet: '10.6.0.0/24', references: 1 })
@@ -133,7 +133,7 @@ test('pools of a Swarm’s networks are judged by an engine that knows all of th
   t.is(store.list('pool').length, 0)
 })
 
-test('an address that a container has is given to another when no other is free, or by its name', async (t) => {
+test('an address pending deletion is reallocated on request or when the pool is full', async (t) => {
   const lacking = { ...dockerNetwork(red, '10.1.0.0/24'), ipamDriver: 'midonet' }
   const { store, context, reconciler, twice } = await startReconciler(t, [lacking])
   const put = (address: string) =>
@@ -154,7 +154,7 @@ test('an address that a container has is given to another when no other is free,
   t.deepEqual(
     store.list('address').map(({ address }) => address),
     ['10.1.0.2'],
-    'the one that no container has is free again',
+    'the unused address is free again',
   )
   t.is(reconciler.pendingProblems.length, 2)
   const ask = async (Address?: string) =>
@@ -167,7 +167,7 @@ test('an address that a container has is given to another when no other is free,
   await t.throwsAsync(ask(), { message: /in use/ })
 })
 
-test('a container that only Docker’s list of containers has keeps its endpoint', async (t) => {
+test('a container that appears only in the container list keeps its endpoint', async (t) => {
   const forgetful = { ...alive, endpoints: [] }
   const { store, fake, reconciler, twice, later } = await startReconciler(t, [forgetful])
   const endpoints = [{ id: first, network: red, networkName: 'red', addresses: ['10.1.0.2'] }]
@@ -179,7 +179,7 @@ test('a container that only Docker’s list of containers has keeps its endpoint
   t.is(reconciler.pendingProblems.length, 1)
 })
 
-test('of the addresses that are aside a full pool gives one, and the others stay', async (t) => {
+test('a full pool reallocates a single address that is pending deletion', async (t) => {
   const ofBridge = {
     ...dockerNetwork(dockerId(9), '10.9.0.0/24'),
     driver: 'bridge',
@@ -201,7 +201,7 @@ test('of the addresses that are aside a full pool gives one, and the others stay
   t.deepEqual([store.list('address').length, left.length], [3, 2])
 })
 
-test('a store that has lost its endpoints takes no link from a container that runs', async (t) => {
+test('running containers keep their links if the store loses its endpoints', async (t) => {
   const { store, links, later } = await startReconciler(t, [alive])
   await store.transact((draft) => {
     for (const kind of ['binding', 'endpoint', 'port'] as const) draft.delete(kind, first)
@@ -210,7 +210,7 @@ test('a store that has lost its endpoints takes no link from a container that ru
   t.not(links.find(link), undefined)
 })
 
-test('links of containers that Docker does not know are held when the store lacks most', async (t) => {
+test('links unknown to Docker are not deleted if the store lacks most of them', async (t) => {
   const { links, held, later } = await startReconciler(t, [alive])
   for (const number of [1, 2, 3, 4]) {
     links.createVeth({
@@ -230,7 +230,7 @@ test('links of containers that Docker does not know are held when the store lack
   t.is(links.list().length, 1)
 })
 
-test('a network of Swarm is judged by who knows all of them, and regained from a freed one', async (t) => {
+test('only an engine that lists all Swarm networks frees or restores a Swarm network', async (t) => {
   const { store, fake, twice } = await startReconciler(t, [alive])
   const id = 'p7ldgz1at1oycs1qk0sx22gy7'
   await store.transact((draft) => {
@@ -262,7 +262,7 @@ test('a network of Swarm is judged by who knows all of them, and regained from a
   t.is(store.get('endpoint', 'far')?.host, 'other')
 })
 
-test('new use of a subnet or a port goes before what is aside', async (t) => {
+test('a new use of a subnet or port takes precedence over a pending deletion', async (t) => {
   const others = [5, 6, 7]
   const has = others.map((number) => dockerNetwork(dockerId(number), `10.${number}.0.0/24`))
   const { store, links, context, twice } = await startReconciler(t, has)
@@ -296,11 +296,11 @@ test('new use of a subnet or a port goes before what is aside', async (t) => {
   t.deepEqual(
     store.list('pool').map(({ references }) => references),
     [2],
-    'the one that was made a moment ago is not aside',
+    'the network that was just created is not pending deletion',
   )
 })
 
-test('what was there at the last look is asked for by itself, if its addresses are ours alone, too', async (t) => {
+test('a previously listed network is inspected individually, even if it uses only the IPAM driver', async (t) => {
   const bridge = {
     ...dockerNetwork(dockerId(4), '10.4.0.0/24'),
     driver: 'bridge',

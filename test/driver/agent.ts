@@ -1,4 +1,4 @@
-/** A driver on sockets of its own, store and links in memory, and a client that plays Docker. */
+/** A driver fixture with temporary sockets, an in-memory store, fake links, and a client that acts as Docker. */
 
 import { mkdtempSync, rmSync } from 'node:fs'
 import { request } from 'node:http'
@@ -16,12 +16,14 @@ import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { FakeLinks } from './fake-links.ts'
 
+/** An HTTP response from the driver. */
 export interface Answer {
   readonly status: number
   /** Undefined when the body is not JSON. */
   readonly body: Record<string, unknown> | undefined
 }
 
+/** A running driver and its dependencies. */
 export interface Agent {
   readonly dir: string
   readonly socketPath: string
@@ -29,13 +31,14 @@ export interface Agent {
   readonly store: Store
   readonly links: FakeLinks
   readonly driver: Driver
-  /** Calls as Docker does; a string or nothing is sent as it is. */
+  /** Sends a call as Docker does. A string or an undefined body is sent without encoding. */
   call(name: string, body?: object | string): Promise<Answer>
 }
 
+/** The id of the fixture's host. */
 export const hostId = 'host-1'
 
-/** Starts an agent for one test; it ends with the test. */
+/** Starts an agent that stops at the end of the test. */
 export async function startAgent(
   t: ExecutionContext,
   settings: Partial<DriverSettings & Pick<ApiServerSettings, 'status' | 'trace'>> = {},
@@ -64,7 +67,7 @@ export async function startAgent(
   return { dir, socketPath, apiSocketPath, store, links, driver, call }
 }
 
-/** What calls work with, without sockets. */
+/** Creates a driver context without sockets. */
 export async function contextOf(t: ExecutionContext, now = () => 0): Promise<MemoryContext> {
   const store = await openMemoryStore()
   t.teardown(() => store.close())
@@ -81,12 +84,15 @@ export async function contextOf(t: ExecutionContext, now = () => 0): Promise<Mem
   }
 }
 
+/** A driver context with fake links. */
 export type MemoryContext = DriverContext & { readonly links: FakeLinks }
 
+/** Sends a POST request to a Unix socket. */
 export function post(socketPath: string, path: string, body?: object | string): Promise<Answer> {
   return send(socketPath, 'POST', path, body)
 }
 
+/** Sends an HTTP request to a Unix socket. */
 export function send(
   socketPath: string,
   method: string,
@@ -116,14 +122,14 @@ function tryParse(text: string): Record<string, unknown> | undefined {
   }
 }
 
-/** Everything in the store but the host itself, as `kind/id`. */
+/** Returns all stored objects except the host, as `kind/id`. */
 export function contents(store: Store): readonly string[] {
   return kinds
     .filter((kind) => kind !== 'host')
     .flatMap((kind) => store.list(kind).map(({ id }) => `${kind}/${id}`))
 }
 
-/** Ids as Docker makes them, from a small number. */
+/** Derives an id in Docker's format from a small number. */
 export function dockerId(seed: number): string {
   return seed.toString(16).padStart(8, '0').repeat(8)
 }
@@ -136,7 +142,7 @@ interface NetworkRequest {
   readonly internal?: boolean
 }
 
-/** CreateNetwork's body as Docker 20.10 sends it. */
+/** Returns a CreateNetwork body as Docker 20.10 sends it. */
 export function networkBody({ id, subnet, gateway, options, internal }: NetworkRequest): object {
   const [base = '', length = ''] = subnet.split('/')
   return {
@@ -157,7 +163,7 @@ export function networkBody({ id, subnet, gateway, options, internal }: NetworkR
   }
 }
 
-/** CreateEndpoint's body as Docker 20.10 sends it. */
+/** Returns a CreateEndpoint body as Docker 20.10 sends it. */
 export function endpointBody(
   network: string,
   id: string,
@@ -176,6 +182,7 @@ export function endpointBody(
   }
 }
 
+/** Returns a Join body. */
 export function joinBody(network: string, id: string): object {
   return {
     NetworkID: network,
@@ -188,11 +195,12 @@ export function joinBody(network: string, id: string): object {
   }
 }
 
+/** Returns the body of a call that only identifies an endpoint. */
 export function refBody(network: string, id: string): object {
   return { NetworkID: network, EndpointID: id }
 }
 
-/** ProgramExternalConnectivity's body with `-p` options as `[hostPort, port]`. */
+/** Returns a ProgramExternalConnectivity body for `-p` options that are given as `[hostPort, port]`. */
 export function portsBody(
   network: string,
   id: string,
@@ -215,7 +223,7 @@ export function portsBody(
   }
 }
 
-/** A network as `DockerView` returns it. */
+/** Returns a network in the format of `DockerView`. */
 export function dockerNetwork(id: string, subnet: string, endpoints: readonly string[] = []) {
   return {
     id,

@@ -1,4 +1,4 @@
-/** What the agent does for `midonet-cni`: attachments in the store, beside those of Docker. */
+/** The agent's CNI operations, and their coexistence with Docker networks. */
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
 import { answerCni } from '../../driver/cni/cni.ts'
@@ -30,7 +30,7 @@ async function start(t: ExecutionContext) {
   return { ...context, clock, context, containers, call }
 }
 
-test('addresses are given in turn, and everything goes with the last attachment', async (t) => {
+test('addresses are allocated in order, and the last DEL removes everything', async (t) => {
   const { call, store, links, containers } = await start(t)
   const before = contents(store)
   const first = await call('ADD', 'a')
@@ -45,7 +45,7 @@ test('addresses are given in turn, and everything goes with the last attachment'
 })
 
 for (const failing of ['addAddress', 'setUp', 'addRoute'] as const)
-  test(`nothing is left of an ADD whose ${failing} failed`, async (t) => {
+  test(`an ADD in which ${failing} fails leaves nothing behind`, async (t) => {
     const { call, store, links, containers } = await start(t)
     const before = contents(store)
     containers.failing.add(failing)
@@ -55,16 +55,16 @@ for (const failing of ['addAddress', 'setUp', 'addRoute'] as const)
     t.is(containers.opened, 0)
   })
 
-test('an ADD whose container is gone is replaced by the next', async (t) => {
+test('an ADD replaces the attachment of a container that no longer exists', async (t) => {
   const { call, store, containers } = await start(t)
   await call('ADD', 'a')
   containers.inside.delete('/run/netns/a')
   t.is((await call('ADD', 'a')).code, 0)
   t.is(store.list('endpoint').length, 1)
-  t.is((await call('ADD', 'a')).code, 101, 'the interface is there')
+  t.is((await call('the interface already exists', 'a')).code, 101, 'the interface is there')
 })
 
-test('networks of one name cannot have different settings at once', async (t) => {
+test('networks with the same name cannot have different settings', async (t) => {
   const { call } = await start(t)
   await call('ADD', 'a')
   const other = { config: { ...config, ipam: { subnet: '10.8.0.0/24' } } }
@@ -127,7 +127,7 @@ test('labels, addresses and ports are read from the Mesos format', async (t) => 
     return { code, groups }
   }
   t.deepEqual(await labelled('c', several), { code: 0, groups: ['web', 'db'] })
-  t.deepEqual(await labelled('d', {}), { code: 0, groups: undefined }, 'labels without any')
+  t.deepEqual(await labelled('d', {}), { code: 0, groups: undefined }, 'an empty label list')
   const asked = await call('ADD', 'b', {
     args: 'IgnoreUnknown=1;IP=10.9.0.50;MAC=02:00:00:00:00:AA',
   })
@@ -135,7 +135,7 @@ test('labels, addresses and ports are read from the Mesos format', async (t) => 
   t.like(store.list('endpoint')[0], { address: '10.9.0.50/24', mac: '02:00:00:00:00:aa' })
 })
 
-test('CHECK finds what has changed', async (t) => {
+test('CHECK reports what has changed', async (t) => {
   const { call, containers, links } = await start(t)
   const added = await call('ADD', 'a')
   const previous = 'result' in added ? added.result : undefined
@@ -154,7 +154,7 @@ test('CHECK finds what has changed', async (t) => {
   t.is((await call('CHECK', 'b', { previous })).code, 3)
 })
 
-test('GC removes of one network what is not named', async (t) => {
+test('GC removes the unlisted attachments of a single network', async (t) => {
   const { call, store } = await start(t)
   for (const container of ['a', 'b']) await call('ADD', container)
   await call('ADD', 'c', { network: 'red' })
@@ -172,7 +172,7 @@ test('GC removes of one network what is not named', async (t) => {
   t.is((await call('GC', 'x')).code, 4)
 })
 
-test('STATUS is 50 when nothing forwards, and 7 for a wrong configuration', async (t) => {
+test('STATUS returns 50 if forwarding is down, and 7 for an invalid configuration', async (t) => {
   const { call, context, containers } = await start(t)
   t.is((await call('STATUS', 'x')).code, 0)
   t.is((await call('STATUS', 'x', { config: { ...config, mtu: -1 } })).code, 7)
@@ -182,7 +182,7 @@ test('STATUS is 50 when nothing forwards, and 7 for a wrong configuration', asyn
   t.like(answer, { error: { code: 50 } })
 })
 
-test('Docker knows nothing of attachments, and they stay; without a link they go', async (t) => {
+test('attachments survive reconciliation with Docker, but not the loss of their link', async (t) => {
   const { call, context, store, links, clock } = await start(t)
   await call('ADD', 'a')
   const picture = { store, links: links.list(), host: hostId, driver: 'midonet' }
@@ -191,7 +191,7 @@ test('Docker knows nothing of attachments, and they stay; without a link they go
   const [finding] = findAttachments({ ...picture, links: [], docker: undefined })
   t.is(finding?.what, 'attachment a/eth0 (10.9.0.2/24): its network namespace no longer exists')
 
-  // Also while Docker cannot be asked.
+  // This also works while Docker is unreachable.
   const docker = { networks: () => Promise.reject(new RangeError('gone')), watch: () => () => {} }
   const ready = Promise.resolve(context)
   const reconciler = new Reconciler({ ready, docker, driver: 'midonet', now: () => clock.ms })
@@ -203,7 +203,7 @@ test('Docker knows nothing of attachments, and they stay; without a link they go
   t.like(reconciler.problem, { code: 'docker-sync-failed', reason: 'gone' })
 })
 
-test('a link that is taken out of the host for a while does not end its attachment', async (t) => {
+test('an attachment survives while its link is moved out of the host namespace', async (t) => {
   const { call, context, containers, store, links, clock } = await start(t)
   await call('ADD', 'a')
   const before = contents(store)
@@ -225,11 +225,11 @@ test('a link that is taken out of the host for a while does not end its attachme
   links.take(link?.name ?? '')
   const said = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
   t.is(await pass(), `${said}; move it back, or restart the container`)
-  t.is(reconciler.repairs.length, 1, 'said once')
+  t.is(reconciler.repairs.length, 1, 'reported once')
   t.deepEqual(contents(store), before)
   t.is(containers.opened, 0, 'no namespace stays open')
 
-  // Another container has a namespace of that name now.
+  // Another container has reused the namespace name.
   const inside = containers.inside.get('/run/netns/a')?.get('eth0')
   if (inside !== undefined) inside.link.mac = '02:00:00:00:00:ff'
   t.is(
@@ -239,7 +239,7 @@ test('a link that is taken out of the host for a while does not end its attachme
   t.deepEqual(contents(store), [])
 })
 
-test('the agent answers at /cni, and beside Docker’s networks', async (t) => {
+test('the agent serves /cni alongside Docker networks', async (t) => {
   const { FakeLinks } = await import('./fake-links.ts')
   const links = new FakeLinks()
   const containers = new FakeContainers(links)
@@ -260,7 +260,7 @@ test('the agent answers at /cni, and beside Docker’s networks', async (t) => {
   })
 })
 
-test('the examples are configurations that are understood', (t) => {
+test('the example configurations are valid', (t) => {
   const folder = new URL('../../../examples/cni/', import.meta.url)
   for (const name of ['midonet.conflist', 'podman.conflist', 'mesos.json', 'host-local.json']) {
     const read = JSON.parse(readFileSync(new URL(name, folder), 'utf8'))

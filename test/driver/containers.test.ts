@@ -1,4 +1,4 @@
-/** What Docker's events bring: names, and the groups that containers' labels ask for. */
+/** The container watcher: names and security group labels. */
 
 import test, { type ExecutionContext } from 'ava'
 import { Containers, limits } from '../../driver/engine/containers.ts'
@@ -26,7 +26,7 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     draft.put('host', { id: hostId, name: 'h' })
     for (const name of ['web', 'db']) draft.put('chain', { id: name, name })
     createNetwork(draft, {
-      ...{ id: network, options: readNetworkOptions({}), subnets6: [], host: [], hostId },
+      id: network, options: readNetworkOptions({}), subnets6: [], host: [], hostId,
       subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }],
       newId: () => 'x',
     })
@@ -61,7 +61,7 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
   return { context, store, fake, containers, says, before }
 }
 
-test('endpoints and networks have Docker’s names, also while it is silent', async (t) => {
+test('endpoints and networks keep their Docker names while Docker is unreachable', async (t) => {
   const { containers, fake, says } = await start(t)
   t.is(containers.names.size, 0)
   await says()
@@ -72,7 +72,7 @@ test('endpoints and networks have Docker’s names, also while it is silent', as
   t.is(containers.names.get(endpoint), 'shop')
 })
 
-test('a label puts a port into groups, once', async (t) => {
+test('a label adds a port to its groups, and a second pass changes nothing', async (t) => {
   const { store, says } = await start(t)
   t.like(await says('web+db'), { securityGroups: ['web', 'db'], groupsLabel: 'web+db' })
   const port = store.get('port', endpoint)
@@ -87,7 +87,7 @@ test('a label puts a port into groups, once', async (t) => {
   )
 })
 
-test('nothing is left of a label when the endpoint goes', async (t) => {
+test('deleting an endpoint removes the objects created for its label', async (t) => {
   for (const label of ['web', 'nobody', 'web,nobody', '***']) {
     const { store, says, before } = await start(t)
     await says(label)
@@ -118,7 +118,7 @@ test('an invalid group name is reported and blocks traffic', async (t) => {
   t.like(containers.problems, [{ code: 'label-invalid', container: 'shop' }])
 })
 
-test('groups of the endpoint’s own option count more than a label', async (t) => {
+test('the endpoint option takes precedence over a label', async (t) => {
   const { says, containers } = await start(t, ['db'])
   const kept = await says('web')
   t.deepEqual(kept?.securityGroups, ['db'])
@@ -126,7 +126,7 @@ test('groups of the endpoint’s own option count more than a label', async (t) 
   t.deepEqual(containers.problems, [])
 })
 
-test('a swarm of events is one question', async (t) => {
+test('a burst of events causes a single request', async (t) => {
   const { containers, fake } = await start(t)
   let asked = 0
   fake.containers = new Proxy([], {
@@ -184,7 +184,7 @@ test('a hold lasts until Docker lists the container, and leaves nothing behind',
   }
 })
 
-test('an endpoint is held if a container has the label or Docker does not answer', async (t) => {
+test('an endpoint is held if a container has the label or Docker does not respond', async (t) => {
   const { context } = await start(t)
   const ask = async (hasLabel: () => Promise<boolean>) => {
     const docker = { networks: async () => [], watch: () => () => {}, hasLabel }

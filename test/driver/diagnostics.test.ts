@@ -17,7 +17,7 @@ const cases: readonly (readonly [string, (draft: Draft) => void, Problem])[] = [
     { code: 'router-down', network: 'net', router: 'ro' },
   ],
   [
-    'the link between them',
+    'the link between bridge and router',
     (draft) => draft.put('port', routerPort('gw', { peer: 'up', adminUp: false })),
     { code: 'router-link-down', network: 'net', port: 'gw' },
   ],

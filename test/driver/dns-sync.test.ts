@@ -1,4 +1,4 @@
-/** Two engines that share a store and no Swarm: each one's containers find the other's by name. */
+/** Name resolution between the containers of two engines that share a store without a Swarm. */
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -17,15 +17,15 @@ const hosts = ['h1', 'h2'] as const
 type HostName = (typeof hosts)[number]
 const networks = { h1: dockerId(1), h2: dockerId(2) }
 
-/** An engine with a folder for its containers, as Docker has one. */
+/** A fake engine with a container directory like Docker's. */
 class FakeEngine {
   readonly root = mkdtempSync(join(tmpdir(), 'midonet-other-'))
   readonly containers: DockerContainer[] = []
-  /** What was given to nft in its containers. */
+  /** The nft scripts that were run in its containers. */
   readonly filters: string[] = []
   readonly #aliases = new Map<string, readonly string[]>()
 
-  /** What `docker create` leaves, and, with an endpoint, `docker start`. */
+  /** Simulates `docker create`, and also `docker start` if an endpoint is given. */
   add(id: string, name: string, network: string, endpoint: string, aliases: readonly string[]) {
     mkdirSync(join(this.root, 'var/lib/docker/containers', id), { recursive: true })
     this.#aliases.set(id, aliases)
@@ -63,7 +63,7 @@ interface Host {
   readonly context: DriverContext
   readonly engine: FakeEngine
   readonly names: OtherHosts
-  /** Starts a container; its id, and its endpoint's, follow from the number. */
+  /** Starts a container. Its id and its endpoint id are derived from the number. */
   run(number: number, name: string, ...aliases: string[]): Promise<string>
   look(): Promise<void>
 }
@@ -103,8 +103,8 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
       docker: {
         networks: async () => [
           {
-            ...{ id: networks[host], name: 'shop', driver: 'midonet', ipamDriver: 'default' },
-            ...{ subnets: [], reserved: [], endpoints: [] },
+            id: networks[host], name: 'shop', driver: 'midonet', ipamDriver: 'default',
+            subnets: [], reserved: [], endpoints: [],
           },
         ],
         describe: async (id) => {
@@ -122,8 +122,8 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
         const [id, endpoint] = [dockerId(number), dockerId(number + 100)]
         await store.transact((draft) =>
           createEndpoint(draft, {
-            ...{ id: endpoint, network: networks[host], host, address: `10.7.0.${number}/24` },
-            ...{ address6: undefined, mac: undefined, securityGroups: [] },
+            id: endpoint, network: networks[host], host, address: `10.7.0.${number}/24`,
+            address6: undefined, mac: undefined, securityGroups: [],
           }),
         )
         engine.add(id, name, networks[host], endpoint, aliases)
@@ -154,14 +154,14 @@ test('a description that is newer than the list is read again', async (t) => {
   t.regex(h1.engine.hosts(id), /web1/)
 })
 
-test('a container of another host is found until the store says that it is gone', async (t) => {
+test('a remote container resolves until it is deleted from the store', async (t) => {
   const { store, h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1', 'db')
   for (const host of [h1, h2, h1]) await host.look()
   const text = `${own}10.7.0.20 web1 db ${dockerId(20).slice(0, 12)} # kept by midonet\n`
   t.is(h1.engine.hosts(id), text)
-  // Docker over there lists nothing, as after its restart.
+  // The remote engine lists nothing, as after a restart.
   h2.engine.containers.length = 0
   await h2.look()
   await h1.look()
@@ -175,7 +175,7 @@ test('a container of another host is found until the store says that it is gone'
   )
 })
 
-test('a list that lacks a container’s endpoint takes no name from it', async (t) => {
+test('a container keeps its names if a listing omits its endpoint', async (t) => {
   const { h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
@@ -188,7 +188,7 @@ test('a list that lacks a container’s endpoint takes no name from it', async (
   t.is(h1.engine.hosts(id), text)
 })
 
-test('a store that cannot be reached removes nothing', async (t) => {
+test('no names are removed while the store is unreachable', async (t) => {
   const { store, h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
@@ -205,7 +205,7 @@ test('a store that cannot be reached removes nothing', async (t) => {
   t.is(h1.engine.hosts(id), own)
 })
 
-test('a container has the names before it runs, but those that its own engine answers', async (t) => {
+test('a container has remote names before it starts, except those that its engine resolves', async (t) => {
   const { h1, h2 } = await start(t)
   await h2.run(20, 'web-2', 'web')
   await h2.run(21, 'db')
@@ -220,7 +220,7 @@ test('a container has the names before it runs, but those that its own engine an
   if (network !== undefined) h1.names.greet(h1.context, network)
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
-  t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'it is one of those called web itself')
+  t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
   t.is(h1.engine.hosts(dockerId(11)), own)
 })
 
@@ -250,7 +250,7 @@ test('inaccessible hosts files are reported as a problem', async (t) => {
   t.is(h2.names.problem, undefined)
 })
 
-test('a name server ends with its container’s endpoint, not when a list lacks the container', async (t) => {
+test('a DNS server stops when its endpoint is deleted, not when a listing omits the container', async (t) => {
   const { store, h1, h2 } = await start(t)
   await h1.run(10, 'here')
   await h2.run(20, 'db')

@@ -1,4 +1,4 @@
-/** Whom the agent asks, whatever its environment says about Docker. */
+/** The choice of Docker's socket, which must not depend on the environment. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import test from 'ava'
 import { openDocker } from '../../driver/engine/docker.ts'
 
-test('Docker is asked at the socket that is set, whatever DOCKER_… says', async (t) => {
+test('the configured socket is used regardless of DOCKER_ variables', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-docker-'))
   const before = { ...process.env }
   const asked = { here: 0, elsewhere: 0 }

@@ -1,4 +1,4 @@
-/** Options that people keep from Docker's own drivers. */
+/** Options of Docker's built-in drivers on MidoNet networks. */
 import test from 'ava'
 import {
   type Agent,
@@ -36,7 +36,7 @@ async function attach(agent: Agent, id: string, address: string) {
   return must(agent, 'Join', joinBody(red, id))
 }
 
-test('enable_icc=false: containers reach their gateway, and it them, but not each other', async (t) => {
+test('with enable_icc=false, containers can reach the gateway but not each other', async (t) => {
   const agent = await startAgent(t)
   await create(agent, apart)
   await attach(agent, a, '10.1.0.2/24')
@@ -57,13 +57,13 @@ test('enable_icc=false: containers reach their gateway, and it them, but not eac
     dropped,
     'by a broadcast',
   )
-  t.regex(outcome(a, mac(a), gateway, '10.1.0.2', '10.1.0.3'), dropped, 'by way of the gateway')
+  t.regex(outcome(a, mac(a), gateway, '10.1.0.2', '10.1.0.3'), dropped, 'through the gateway')
   t.notRegex(outcome(a, mac(a), gateway, '10.1.0.2', '10.1.0.1'), dropped)
   const inward = outcome(`${red}:bridge`, gateway, mac(b), '192.0.2.7', '10.1.0.3')
   t.regex(inward, /^forward/, 'as for a published port')
 })
 
-test('networks of one bridge keep containers apart, or none of them does', async (t) => {
+test('networks on the same bridge must agree on enable_icc', async (t) => {
   const agent = await startAgent(t)
   const lan = { 'org.midonet.bridge': 'lan' }
   await create(agent, { ...lan, ...apart })
@@ -77,7 +77,7 @@ test('networks of one bridge keep containers apart, or none of them does', async
   t.deepEqual(contents(agent.store), [])
 })
 
-test('a bridge that was there gets its chain back to nothing, and keeps one of its own', async (t) => {
+test('an existing bridge loses the isolation chain again, and its outbound chain is never replaced', async (t) => {
   const agent = await startAgent(t)
   await agent.store.transact((draft) =>
     draft.put('bridge', { id: 'b1', name: 'lan', adminUp: true }),
@@ -93,7 +93,7 @@ test('a bridge that was there gets its chain back to nothing, and keeps one of i
   await t.throwsAsync(create(agent, options), { message: /already has an outbound chain/ })
 })
 
-test('host_binding_ipv4 is where ports are published that name no address', async (t) => {
+test('host_binding_ipv4 is the default address of published ports', async (t) => {
   const agent = await startAgent(t)
   await create(agent, { 'com.docker.network.bridge.host_binding_ipv4': '127.0.0.1' })
   await attach(agent, a, '10.1.0.2/24')
@@ -106,7 +106,7 @@ test('host_binding_ipv4 is where ports are published that name no address', asyn
   t.deepEqual(published(), ['0.0.0.0'])
 })
 
-test('a prefix of interfaces is handed to Docker', async (t) => {
+test('the interface prefix is passed to Docker', async (t) => {
   const agent = await startAgent(t)
   await create(agent, { 'com.docker.network.container_iface_prefix': 'lan' })
   t.like(await attach(agent, a, '10.1.0.2/24'), { InterfaceName: { DstPrefix: 'lan' } })
@@ -132,13 +132,13 @@ const refused = [
 ] as const
 
 for (const [key, value, message] of refused)
-  test(`${key}=${value} is refused with what to do`, async (t) => {
+  test(`${key}=${value} is rejected with a remedy`, async (t) => {
     const agent = await startAgent(t)
     await t.throwsAsync(create(agent, { [key]: value }), { message })
     t.deepEqual(contents(agent.store), [])
   })
 
-test('options that say what is so anyhow are taken', async (t) => {
+test('options that match the default behaviour are accepted', async (t) => {
   const agent = await startAgent(t)
   const bridge = 'com.docker.network.bridge.'
   await create(agent, {
@@ -159,7 +159,7 @@ test('an existing network keeps working with its original options', async (t) =>
   t.is(agent.store.get('bridge', red)?.outboundChain, undefined)
 })
 
-test('options of a container that mean nothing are refused', async (t) => {
+test('unsupported endpoint options are rejected', async (t) => {
   const agent = await startAgent(t)
   await create(agent, {})
   const connect = (key: string) =>

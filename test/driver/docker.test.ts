@@ -6,7 +6,7 @@ import test, { type ExecutionContext } from 'ava'
 import { openDocker } from '../../driver/engine/docker.ts'
 import { eventually } from '../wait.ts'
 
-/** A Docker that answers by `handler`; returns its socket. */
+/** Starts a fake Docker API that `handler` serves. Returns its socket path. */
 async function startDocker(t: ExecutionContext, handler: RequestListener): Promise<string> {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-docker-'))
   const server = createServer(handler)
@@ -85,7 +85,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
   t.deepEqual(asked, ['/networks', `/networks/${red.Id}`, '/networks/p'])
 })
 
-test('a network that goes while it is asked for is gone, another fault is a fault', async (t) => {
+test('a network deleted during the listing is omitted, and other errors are propagated', async (t) => {
   let status = 404
   const path = await startDocker(t, (request, response) => {
     if (request.url?.startsWith('/networks?') || request.url === '/networks')
@@ -98,7 +98,7 @@ test('a network that goes while it is asked for is gone, another fault is a faul
   await t.throwsAsync(openDocker(path).networks('midonet'), { code: 'DOCKER_UNREACHABLE' })
 })
 
-test('a Docker that is absent, hangs or answers nonsense is unreachable', async (t) => {
+test('Docker is unreachable if it is absent, hangs or returns an invalid response', async (t) => {
   const refused = { code: 'DOCKER_UNREACHABLE', message: /cannot query Docker .* for its networks/ }
   await t.throwsAsync(openDocker('/nonexistent/docker.sock').networks('midonet'), refused)
   const hanging = await startDocker(t, () => {})
@@ -107,7 +107,7 @@ test('a Docker that is absent, hangs or answers nonsense is unreachable', async 
   await t.throwsAsync(openDocker(nonsense).networks('midonet'), refused)
 })
 
-test('a managed plugin makes Docker look for its plain name, each time that Docker is there', async (t) => {
+test('a managed plugin triggers discovery of its untagged name whenever Docker starts', async (t) => {
   const asked: string[] = []
   const path = await startDocker(t, ({ url = '' }, response) => {
     asked.push(url)
@@ -129,7 +129,7 @@ test('a managed plugin makes Docker look for its plain name, each time that Dock
   await eventually(t, isLooking, true)
 })
 
-test('events are followed, also after Docker ended them', async (t) => {
+test('the event stream is reopened after Docker closes it', async (t) => {
   let streams = 0
   const path = await startDocker(t, (_, response) => {
     streams++
@@ -161,7 +161,7 @@ test('subnets and addresses are returned in canonical form', async (t) => {
   t.deepEqual(network?.reserved, ['fd00:9::1', 'fd00:9::a'])
 })
 
-test('a network that the list lacks is asked for by itself', async (t) => {
+test('a network that is missing from the list is inspected individually', async (t) => {
   const path = await startDocker(t, ({ url = '' }, response) => {
     if (url.startsWith(`/networks/${red.Id}`)) return response.end(JSON.stringify(red))
     response.statusCode = url.startsWith('/networks/') ? 404 : 200
@@ -174,7 +174,7 @@ test('a network that the list lacks is asked for by itself', async (t) => {
   )
 })
 
-test('only a manager whose Swarm answers knows all of its networks', async (t) => {
+test('only a manager in a responsive Swarm lists all Swarm networks', async (t) => {
   let swarm: object = {}
   let nodes: number | undefined = 200
   const path = await startDocker(t, ({ url = '' }, response) => {
@@ -198,12 +198,12 @@ test('only a manager whose Swarm answers knows all of its networks', async (t) =
   swarm = manager
   nodes = 503
   t.is(await says(), 'own')
-  // Its first question in such a state Docker answers after 20 seconds.
+  // In this state, Docker takes 20 seconds to respond to the first request.
   nodes = undefined
   t.is(await says(), 'own')
 })
 
-test('a service or task is gone when Docker, asked for it, says so', async (t) => {
+test('a service or task is gone only if inspecting it returns 404', async (t) => {
   let status = 404
   const path = await startDocker(t, (_, response) => {
     response.statusCode = status

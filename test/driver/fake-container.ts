@@ -1,4 +1,4 @@
-/** A container's network namespace in memory, beside the host's links in memory. */
+/** In-memory network namespaces of containers, connected to the fake host links. */
 import {
   type ContainerLinks,
   type ContainerRoute,
@@ -14,11 +14,12 @@ interface Inside {
   readonly routes: string[]
 }
 
+/** A fake of the container namespaces that CNI opens. */
 export class FakeContainers {
   readonly #links: FakeLinks
-  /** By the namespace's path, then by the interface's name. */
+  /** The interfaces by namespace path and then by name. */
   readonly inside = new Map<string, Map<string, Inside>>()
-  /** Names of calls that fail from now on. */
+  /** The names of the methods that currently fail. */
   readonly failing = new Set<keyof ContainerLinks>()
   opened = 0
 

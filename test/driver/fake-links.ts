@@ -1,4 +1,4 @@
-/** Links in memory: as the kernel would answer, with faults on demand. */
+/** An in-memory fake of the kernel's links, with fault injection. */
 
 import {
   type HostRoute,
@@ -16,16 +16,17 @@ interface FakeLink {
   mtu: number
   up: boolean
   peer: FakeLink | undefined
-  /** Docker has taken it into a container's namespace. */
+  /** Whether Docker has moved the link into a container's namespace. */
   elsewhere: boolean
 }
 
+/** A fake of the host's links. */
 export class FakeLinks implements Links {
   readonly #links: FakeLink[] = []
   readonly #addresses: { interface: string; cidr: string }[] = []
   readonly #routes: HostRoute[] = []
   #nextIndex = 2
-  /** Names of calls that fail from now on. */
+  /** The names of the methods that currently fail. */
   readonly failing = new Set<keyof Links>()
   created = 0
 
@@ -63,7 +64,7 @@ export class FakeLinks implements Links {
     }
   }
 
-  /** What Docker does after Join: the end is in the container now. */
+  /** Moves a link into a container, as Docker does after Join. */
   take(name: string): void {
     const link = this.#links.find((entry) => entry.name === name)
     if (link !== undefined) link.elsewhere = true
@@ -137,7 +138,7 @@ function describe(link: FakeLink): Link {
   }
 }
 
-/** The names, once there are `count` of them: an endpoint's go a moment after its call is answered. */
+/** Waits until `count` links remain and returns their names. Links are deleted shortly after the response. */
 export async function linksLeft(links: FakeLinks, count: number): Promise<readonly string[]> {
   const names = () => links.list().map(({ name }) => name)
   return await waitFor(`${count} links`, names, ({ length }) => length === count)

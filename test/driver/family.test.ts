@@ -13,7 +13,7 @@ const dual = dockerId(3)
 const [a, b, c] = [dockerId(11), dockerId(12), dockerId(13)]
 const noProxy = { 'com.docker.network.driver.private.no_proxy_6to4': true }
 
-/** Networks as Docker 28 makes them: IPv4 alone, IPv6 alone (`--ipv4=false --ipv6`), and both. */
+/** Creates networks as Docker 28 does: IPv4-only, IPv6-only (`--ipv4=false --ipv6`) and dual-stack. */
 async function start(t: ExecutionContext, settings: Parameters<typeof startAgent>[1] = {}) {
   const agent = await startAgent(t, settings)
   const pool = (Pool: string, Gateway: string) => ({ AddressSpace: 'LocalDefault', Pool, Gateway })
@@ -39,13 +39,13 @@ async function must(agent: Pick<Agent, 'call'>, name: string, body: object): Pro
   if (answer?.Err !== undefined) throw new RangeError(`${name}: ${answer.Err}`)
 }
 
-/** ProgramExternalConnectivity's body, with Docker's word on who has IPv6's gateway. */
+/** Returns a ProgramExternalConnectivity body with extra options, such as the IPv6 gateway hint. */
 function publishBody(network: string, id: string, port: number, options: object = {}) {
   const body = portsBody(network, id, [[port, 80]])
   return { ...body, Options: { ...Object(body).Options, ...options } }
 }
 
-test('gateways of IPv4 and IPv6 on two networks: each serves its family (Docker 28)', async (t) => {
+test('with IPv4 and IPv6 gateways on different networks, each serves its family (Docker 28)', async (t) => {
   const agent = await start(t)
   const { attach, published } = agent
   const port = await freePort()
@@ -58,7 +58,7 @@ test('gateways of IPv4 and IPv6 on two networks: each serves its family (Docker 
   t.deepEqual([published(a), published(b)], [[`0.0.0.0 ${port}`], [`:: ${port}`]])
 })
 
-test('a network of both families keeps the one that no other network has (Docker 29)', async (t) => {
+test('a dual-stack network serves the family that no other network serves (Docker 29)', async (t) => {
   const agent = await start(t)
   const { attach, published, store } = agent
   const port = await freePort()
@@ -69,7 +69,7 @@ test('a network of both families keeps the one that no other network has (Docker
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
   t.deepEqual([published(a), published(c)], [[`0.0.0.0 ${port}`], [`:: ${port}`]])
 
-  // docker network disconnect four: the other one is the gateway of both.
+  // docker network disconnect four: the dual-stack network becomes the gateway for both families.
   await must(agent, 'RevokeExternalConnectivity', refBody(ipv4, a))
   await must(agent, 'Leave', refBody(ipv4, a))
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
@@ -80,7 +80,7 @@ test('a network of both families keeps the one that no other network has (Docker
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port))
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv4, a, port, noProxy))
   t.deepEqual([published(a), published(c)], [[`0.0.0.0 ${port}`], [`0.0.0.0 ${port}`]])
-  t.is(store.get('endpoint', a)?.address6, undefined, 'so IPv6 is the other one’s')
+  t.is(store.get('endpoint', a)?.address6, undefined, 'the other endpoint serves IPv6')
 })
 
 test('IPv6 is left to the network of another driver that has its gateway', async (t) => {
@@ -93,11 +93,11 @@ test('IPv6 is left to the network of another driver that has its gateway', async
   await must(agent, 'ProgramExternalConnectivity', publishBody(dual, c, port, noProxy))
   t.deepEqual(agent.published(c), [`0.0.0.0/0 ${port}`])
   const bridge = await listen(port, '::')
-  t.is(typeof bridge, 'object', 'Docker’s bridge takes it')
+  t.is(typeof bridge, 'object', 'Docker’s bridge driver can bind the port')
   if (typeof bridge !== 'string') bridge.close()
 })
 
-test('two containers never publish one port, of whatever family', async (t) => {
+test('two containers cannot publish the same port in any address family', async (t) => {
   const agent = await start(t)
   const port = await freePort()
   await agent.attach(ipv4, a, '10.1.0.2/24', '')
@@ -111,7 +111,7 @@ test('two containers never publish one port, of whatever family', async (t) => {
   })
 })
 
-test('an IPv6 address that Docker gives again is the new endpoint’s', async (t) => {
+test('an IPv6 address that Docker reassigns moves to the new endpoint', async (t) => {
   const agent = await start(t)
   await agent.attach(ipv6, a, '', 'fd00:6::2/64')
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
@@ -127,7 +127,7 @@ test('an IPv6 address that Docker gives again is the new endpoint’s', async (t
     ['10.3.0.2/24', undefined],
     ['10.3.0.9/24', 'fd00:3::2/64'],
   ])
-  t.not(agent.links.find(linkNames(c).host), undefined, 'it may live on by IPv4')
+  t.not(agent.links.find(linkNames(c).host), undefined, 'the container may still use IPv4')
   t.deepEqual(
     agent.driver.reconciler.repairs.map(({ what }) => what),
     [
@@ -155,7 +155,7 @@ test('a mapping for which the endpoint has no address is rejected or reported', 
   })
 })
 
-test('a published port is held as long as it is published', async (t) => {
+test('a host port is reserved while it is published', async (t) => {
   const agent = await start(t)
   const port = await freePort()
   await agent.attach(ipv4, a, '10.1.0.2/24', '')
@@ -163,7 +163,7 @@ test('a published port is held as long as it is published', async (t) => {
   t.is(await listen(port, '0.0.0.0'), 'EADDRINUSE')
   await must(agent, 'RevokeExternalConnectivity', refBody(ipv4, a))
   const other = await listen(port, '0.0.0.0')
-  t.is(typeof other, 'object', 'free as soon as Docker has the answer')
+  t.is(typeof other, 'object', 'the port is free when Docker receives the response')
   const body = publishBody(ipv4, a, port)
   await t.throwsAsync(must(agent, 'ProgramExternalConnectivity', body), {
     message: `ProgramExternalConnectivity: listen tcp4 0.0.0.0:${port}: bind: address already in use`,
@@ -171,7 +171,7 @@ test('a published port is held as long as it is published', async (t) => {
   if (typeof other !== 'string') other.close()
 })
 
-test('an agent that starts again holds what containers publish', async (t) => {
+test('a restarted agent reserves the published ports again', async (t) => {
   const before = await start(t)
   const port = await freePort()
   await before.attach(ipv4, a, '10.1.0.2/24', '')
@@ -181,13 +181,13 @@ test('an agent that starts again holds what containers publish', async (t) => {
   if (typeof between === 'string') return t.fail(between)
   await new Promise((resolve) => between.close(resolve))
   const { call } = await startAgent(t, { store: Promise.resolve(before.store) })
-  // Behind the first look.
+  // This call waits for the initial reservation.
   await must({ call }, 'RevokeExternalConnectivity', refBody(ipv4, b))
   await must({ call }, 'ProgramExternalConnectivity', publishBody(ipv4, a, port))
   t.is(await listen(port, '0.0.0.0'), 'EADDRINUSE')
 })
 
-test('connections to [::1] are handed on to where the port leads', async (t) => {
+test('connections to [::1] are proxied to the container', async (t) => {
   const container = createServer({ allowHalfOpen: true }, (socket) => {
     let asked = ''
     socket.on('data', (part) => {

@@ -17,7 +17,7 @@ import { linksLeft } from './fake-links.ts'
 const red = dockerId(1)
 const first = dockerId(2)
 
-test('a Join whose veth pair cannot be made leaves no binding', async (t) => {
+test('a Join that cannot create its veth pair leaves no binding', async (t) => {
   const { call, links, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
@@ -31,24 +31,24 @@ test('a Join whose veth pair cannot be made leaves no binding', async (t) => {
   t.true('InterfaceName' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))
 })
 
-test('a Join that forwarding does not take is taken back', async (t) => {
+test('a Join is rolled back if the forwarder does not apply it', async (t) => {
   let refuse = true
   const settled = async () => {
-    if (refuse) throw new DriverError('TIMEOUT', 'forwarding stands still')
+    if (refuse) throw new DriverError('TIMEOUT', 'forwarding is stalled')
   }
   const { call, links, store } = await startAgent(t, { settled })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   const before = contents(store)
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
-  t.is(body?.Err, 'forwarding stands still')
+  t.is(body?.Err, 'forwarding is stalled')
   t.deepEqual(contents(store), before)
   t.deepEqual(links.list(), [])
   refuse = false
   t.true('Gateway' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))
 })
 
-test('published ports that the gateway does not take are taken back', async (t) => {
+test('published ports are rolled back if the gateway does not apply them', async (t) => {
   let refuse = false
   const settled = async () => {
     if (refuse) throw new DriverError('TIMEOUT', 'install nftables')
@@ -64,7 +64,7 @@ test('published ports that the gateway does not take are taken back', async (t) 
   t.deepEqual(store.get('endpoint', first)?.publications, [])
 })
 
-test('ports are revoked when the host leads nothing there, or cannot be made to', async (t) => {
+test('revoking ports waits for the host rules, and succeeds if they cannot be updated', async (t) => {
   let gateway = async () => {}
   const { call, store, driver } = await startAgent(t, { settled: () => gateway() })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
@@ -89,7 +89,7 @@ test('ports are revoked when the host leads nothing there, or cannot be made to'
   )
 })
 
-test('a link left from before does not stop a Join', async (t) => {
+test('a leftover link does not block a Join', async (t) => {
   const { call, links } = await startAgent(t)
   links.createVeth({ name: 'mn00000002000', peerName: 'other', mtu: 1500 })
   links.createVeth({ name: 'another', peerName: 'mp00000002000', mtu: 1500 })
@@ -113,7 +113,7 @@ test('a link that cannot be removed is reported, and the call succeeds', async (
   await call('NetworkDriver.Join', joinBody(red, first))
   links.failing.add('remove')
   t.deepEqual((await call('NetworkDriver.DeleteEndpoint', refBody(red, first))).body, {})
-  // Docker is answered before it is done.
+  // Docker receives the response before the link is deleted.
   await eventually(
     t,
     () => driver.reconciler.repairs,
@@ -123,7 +123,7 @@ test('a link that cannot be removed is reported, and the call succeeds', async (
   t.regex(driver.reconciler.repairs[0]?.what ?? '', /link mn00000002000 could not be removed/)
 })
 
-test('calls for one endpoint that come at once are done one after another', async (t) => {
+test('concurrent calls for an endpoint are serialized', async (t) => {
   const settled = () => new Promise<void>((resolve) => setTimeout(resolve, 100))
   const { call, store, links } = await startAgent(t, { settled })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
@@ -144,7 +144,7 @@ test('calls for one endpoint that come at once are done one after another', asyn
   t.deepEqual(await linksLeft(links, 0), [])
 })
 
-test('a hundred endpoints at once are all joined, each with its own link', async (t) => {
+test('a hundred concurrent endpoints all join with separate links', async (t) => {
   const { call, store, links } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const answers = await Promise.all(

@@ -1,4 +1,4 @@
-/** A forwarder over a datapath in memory, with the topology that a driver has written. */
+/** A forwarder with an in-memory datapath, for the topology that a driver has written. */
 
 import { Forwarder } from '../../forwarder/forwarder.ts'
 import { noDevices } from '../../forwarder/tunnels.ts'
@@ -7,7 +7,7 @@ import type { Change, Store } from '../../topology/store/store.ts'
 import { MemoryDatapath } from '../datapath/memory-datapath.ts'
 import { hostId } from './agent.ts'
 
-/** What forwards by what the store has. */
+/** Creates a forwarder from the contents of a store. */
 export function forwarderOf(store: Store): Forwarder {
   const datapath = new MemoryDatapath({ now: () => 0 })
   const forwarder = new Forwarder({

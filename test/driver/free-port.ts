@@ -3,7 +3,7 @@ import { randomInt } from 'node:crypto'
 import { once } from 'node:events'
 import { createServer, type Server } from 'node:net'
 
-/** Outside of the range that ports are chosen from when none is asked for. */
+/** Returns a free port outside the range from which the driver chooses ports. */
 export async function freePort(): Promise<number> {
   for (;;) {
     const port = randomInt(10_000, 32_000)
@@ -14,7 +14,7 @@ export async function freePort(): Promise<number> {
   }
 }
 
-/** Takes a port as any program does, or says by which code that fails. */
+/** Listens on a port. Returns the server, or the error code on failure. */
 export async function listen(port: number, host: string): Promise<Server | string> {
   const server = createServer()
   server.listen({ port, host, ipv6Only: true })

@@ -1,4 +1,4 @@
-/** Random bytes, random JSON, random orders of calls. SEED=<seed in the title> runs one again. */
+/** Fuzz tests with random bytes, JSON and call orders. Set SEED to the seed in a title to reproduce a run. */
 
 import { connect } from 'node:net'
 import test from 'ava'
@@ -25,7 +25,7 @@ const names = [
   ...Object.keys(ipamCalls),
 ]
 
-/** Sends bytes and resolves when the other side has closed, or after `ms` of nothing. */
+/** Sends bytes and resolves when the peer closes the connection, or after `ms` of inactivity. */
 function throwBytes(path: string, bytes: Uint8Array, ms: number): Promise<void> {
   return new Promise((resolve) => {
     const socket = connect(path, () => socket.end(bytes))
@@ -56,7 +56,7 @@ test(`raw bytes do no harm (seed ${seed})`, async (t) => {
   t.deepEqual(contents(store), [])
 })
 
-test(`random JSON is refused or done, never half (seed ${seed})`, async (t) => {
+test(`random JSON is either rejected or applied completely (seed ${seed})`, async (t) => {
   const { call, store, links } = await startAgent(t)
   const id = fc.constantFrom(dockerId(1), dockerId(2), '', 'x', '../../etc', 'x'.repeat(200), 7)
   const text = fc.constantFrom(
@@ -90,7 +90,7 @@ test(`random JSON is refused or done, never half (seed ${seed})`, async (t) => {
   await fc.assert(
     fc.asyncProperty(fc.constantFrom(...names), body, async (name, value) => {
       const answer = await call(name, JSON.stringify(value))
-      // 500 would be a fault of ours; a refusal has a sentence.
+      // Status 500 would be a bug in the driver. A rejection must have a message.
       if (![200, 400].includes(answer.status)) return false
       return answer.body !== undefined
     }),
@@ -108,10 +108,10 @@ test(`random JSON is refused or done, never half (seed ${seed})`, async (t) => {
 /** The expected state after a call, computed by a simple model. */
 interface Model {
   readonly networks: Set<number>
-  /** Endpoint to its network. */
+  /** The network of each endpoint. */
   readonly endpoints: Map<number, number>
   readonly joined: Set<number>
-  /** Those that were joined once: a link stays over Leave. */
+  /** The endpoints that have ever joined. A link survives Leave. */
   readonly linked: Set<number>
 }
 
@@ -174,7 +174,7 @@ function forget(model: Model, endpoint: number): void {
   model.linked.delete(endpoint)
 }
 
-test(`calls in any order do what a model says (seed ${seed})`, async (t) => {
+test(`calls in any order match the model (seed ${seed})`, async (t) => {
   const step = fc.record({
     name: fc.constantFrom(
       'CreateNetwork',
@@ -192,7 +192,7 @@ test(`calls in any order do what a model says (seed ${seed})`, async (t) => {
       'Leave',
       'DeleteEndpoint',
     ),
-    // Mostly the same network, or few endpoints would ever be joined.
+    // Most calls use the same network. Otherwise few endpoints would ever join.
     network: fc.oneof(
       { weight: 6, arbitrary: fc.constant(1) },
       { weight: 1, arbitrary: fc.integer({ min: 2, max: 3 }) },
@@ -223,7 +223,7 @@ test(`calls in any order do what a model says (seed ${seed})`, async (t) => {
   )
 })
 
-test(`calls at once, and faults of the links, leave nothing behind (seed ${seed})`, async (t) => {
+test(`concurrent calls with link failures leave nothing behind (seed ${seed})`, async (t) => {
   const agent = await startAgent(t)
   const { call, store, links } = agent
   const name = fc.constantFrom('CreateNetwork', 'CreateEndpoint', 'Join', 'Leave', 'DeleteEndpoint')
@@ -242,7 +242,7 @@ test(`calls at once, and faults of the links, leave nothing behind (seed ${seed}
         await Promise.all(steps.map((each) => play(agent, model, each)))
         links.failing.clear()
         const { length } = store.list('binding')
-        t.true(links.list().length >= 2 * length, 'each that has one keeps its link')
+        t.true(links.list().length >= 2 * length, 'each bound endpoint keeps its link')
         for (const { id } of store.list('endpoint'))
           await call('NetworkDriver.DeleteEndpoint', refBody(networkId(1), id))
         await call('NetworkDriver.DeleteNetwork', { NetworkID: networkId(1) })

@@ -35,7 +35,7 @@ const wanted = (entries: readonly HostEntry[], rest: Partial<Wanted> = {}): Want
   ...rest,
 })
 
-test('a container of another host is found by its names until it is gone', (t) => {
+test('a remote container is listed under its names until it is removed', (t) => {
   const text = withEntries(docker, wanted([web]))
   t.is(text, docker + line)
   t.is(withEntries(text, wanted([web])), text)
@@ -43,10 +43,10 @@ test('a container of another host is found by its names until it is gone', (t) =
   t.is(moved, `${docker}10.3.0.9 web1 db # kept by midonet\n`)
   t.is(withEntries(moved, wanted([])), docker)
   t.is(withEntries(text, wanted([], { keepsOthers: true })), text, 'it is not known to be gone')
-  t.is(withEntries(text, wanted([{ ...web, names: [] }])), text, 'nor another name of it')
+  t.is(withEntries(text, wanted([{ ...web, names: [] }])), text, 'its names are unknown')
 })
 
-test('names that the file, or Docker here, has already are left to them', (t) => {
+test('names that the file or the local engine already has are skipped', (t) => {
   const text = `${docker}10.9.9.9\tweb1 # by --add-host\n`
   t.is(withEntries(text, wanted([web])), `${text}10.3.0.3 db # kept by midonet\n`)
   t.is(withEntries(text, wanted([web], { isTaken: (name) => name === 'db' })), text)
@@ -54,12 +54,12 @@ test('names that the file, or Docker here, has already are left to them', (t) =>
   t.is(withEntries(docker, wanted([local])), docker)
 })
 
-test('a last line without an end stays a line of its own', (t) => {
+test('an unterminated last line stays a separate line', (t) => {
   t.is(withEntries('10.9.9.9 a', wanted([web])), `10.9.9.9 a\n${line}`)
   t.is(withEntries('', wanted([web])), line)
 })
 
-test('many names of one container take several lines', (t) => {
+test('a long list of names is split into several lines', (t) => {
   const names = Array.from({ length: 32 }, (_, index) => `${'n'.repeat(60)}${index}`)
   const lines = withEntries('', wanted([{ address: 'fd00::3', names }]))
     .trim()
@@ -72,7 +72,7 @@ test('many names of one container take several lines', (t) => {
   t.true(limits.lineLength < 512)
 })
 
-/** What Docker does with the file: it appends records, and takes lines out that end in a name. */
+/** Docker's operations on the file: it appends records and removes lines that end in a name. */
 const byDocker = {
   add: (text: string, name: string) => `${text}10.1.0.7\t${name}\n`,
   delete: (text: string, name: string) =>
@@ -87,7 +87,7 @@ const byDocker = {
   user: (text: string, name: string) => `${text}10.9.9.9 ${name} # \xe9\n`,
 }
 
-test('everybody else’s lines survive any order of writes', (t) => {
+test('lines from other writers survive any order of writes', (t) => {
   const name = fc.constantFrom('a', 'b', 'web1')
   const theirs = fc.record({
     by: fc.constantFrom('add', 'delete', 'update', 'build', 'user'),
@@ -119,7 +119,7 @@ function fileOf(t: ExecutionContext, text: string): string {
   return join(dir, 'hosts')
 }
 
-test('the file that a container has mounted stays the same', (t) => {
+test('the file is updated in place, because the container has it mounted', (t) => {
   const path = fileOf(t, docker)
   const { ino } = statSync(path)
   for (const hold of [holdFile, () => false]) {
@@ -135,7 +135,7 @@ test('concurrent writes are not lost without a lock', (t) => {
   const path = fileOf(t, docker + line)
   let writes = 2
   const renew = (text: string) => {
-    // Between our look and our write.
+    // Another process writes between the agent's read and write.
     if (writes-- > 0) writeFileSync(path, '10.1.0.7\tb\n', { flag: 'a' })
     return withEntries(text, wanted([]))
   }
@@ -143,7 +143,7 @@ test('concurrent writes are not lost without a lock', (t) => {
   t.is(readFileSync(path, 'latin1'), `${docker}${line}${'10.1.0.7\tb\n'.repeat(2)}`)
 })
 
-test('whoever opens a held file waits until it is whole', async (t) => {
+test('opening a locked file blocks until the update is complete', async (t) => {
   const path = fileOf(t, 'before')
   const fd = openSync(path, 'r+')
   t.true(holdFile(fd), 'the file system of temporary files must support leases')

@@ -1,4 +1,4 @@
-/** Docker engines of several hosts that share a store: one network, no address twice. */
+/** Docker engines on several hosts that share a store, a network and its address pool. */
 import test from 'ava'
 import { createNetwork, deleteNetwork } from '../../driver/model/network.ts'
 import { readNetworkOptions } from '../../driver/model/options.ts'
@@ -47,7 +47,7 @@ test('the same network on two engines is one bridge with one gateway', async (t)
   t.is(store.get('pool', 'local_10.7.0.0-24')?.references, 2)
 })
 
-test('a network without an MTU of its own fits into the tunnels', async (t) => {
+test('the default MTU of a network fits the tunnels', async (t) => {
   const store = await shared()
   t.is(store.get('network', 'net-h1')?.mtu, 1500)
   await store.transact((draft) => {
@@ -62,14 +62,14 @@ test('a network without an MTU of its own fits into the tunnels', async (t) => {
   t.is(store.get('network', 'later')?.mtu, 1450)
 })
 
-test('reconciling one host takes nothing of the other', async (t) => {
+test('reconciling a host does not affect the objects of another host', async (t) => {
   const store = await shared()
   const picture = { store, links: [], docker: [], host: 'h2', driver: 'midonet' }
   const found = findDifferences(picture).map(({ kind, id }) => `${kind} ${id}`)
   t.deepEqual(found, ['network net-h2'])
 })
 
-test('the gateway stays until the last of the networks goes', async (t) => {
+test('the gateway stays until the last network is deleted', async (t) => {
   const store = await shared()
   await store.transact((draft) => deleteNetwork(draft, 'net-h1'))
   t.truthy(store.get('port', 'net-h1:router'))
@@ -78,7 +78,7 @@ test('the gateway stays until the last of the networks goes', async (t) => {
   t.deepEqual([store.list('port'), store.list('bridge'), store.list('router')], [[], [], []])
 })
 
-test('a gateway that no host names is the same on all of them', async (t) => {
+test('an automatically chosen gateway is the same on all hosts', async (t) => {
   const store = await openMemoryStore()
   await store.transact((draft) => {
     for (const host of ['h1', 'h2']) {
@@ -90,7 +90,7 @@ test('a gateway that no host names is the same on all of them', async (t) => {
   })
 })
 
-test('a gateway is taken as long as the network of any host has it', async (t) => {
+test('a gateway stays allocated while a network on any host uses it', async (t) => {
   for (const order of [
     ['h1', 'h2'],
     ['h2', 'h1'],
@@ -108,7 +108,7 @@ test('a gateway is taken as long as the network of any host has it', async (t) =
   }
 })
 
-test('a gateway that a host is about to have is not given away by another one', async (t) => {
+test('a host cannot release a gateway that another host has just requested', async (t) => {
   const store = await shared()
   await store.transact((draft) => {
     requestAddress(draft, 'local_10.7.0.0-24', { gateway: true, host: 'h3' })
@@ -120,7 +120,7 @@ test('a gateway that a host is about to have is not given away by another one', 
   t.is(store.get('address', 'local_10.7.0.0-24_10.7.0.1')?.host, 'h3')
 })
 
-test('a gateway that two networks of one host have is taken until both are gone', async (t) => {
+test('a gateway shared by two networks on a host stays allocated until both are deleted', async (t) => {
   const store = await shared()
   const gateway = () => store.get('address', 'local_10.7.0.0-24_10.7.0.1')
   await store.transact((draft) => {

@@ -12,7 +12,7 @@ async function address(agent: Agent, PoolID: unknown, Address = '', Options: obj
   return (await agent.call('IpamDriver.RequestAddress', { PoolID, Address, Options })).body ?? {}
 }
 
-test('the handshake of IPAM is answered as Docker 20.10 expects it', async (t) => {
+test('the IPAM handshake matches what Docker 20.10 expects', async (t) => {
   const { call } = await startAgent(t)
   t.deepEqual((await call('IpamDriver.GetCapabilities')).body, {
     RequiresMACAddress: false,
@@ -24,7 +24,7 @@ test('the handshake of IPAM is answered as Docker 20.10 expects it', async (t) =
   })
 })
 
-test('tenants with address spaces of their own may have the same subnet', async (t) => {
+test('tenants with separate address spaces may use the same subnet', async (t) => {
   const agent = await startAgent(t)
   const space = (name: string) => ({ Options: { 'org.midonet.space': name } })
   const [red, blue] = [
@@ -43,7 +43,7 @@ test('tenants with address spaces of their own may have the same subnet', async 
   t.regex(String(unknown.Err), /unknown option/)
 })
 
-test('a network’s pool, gateway and addresses, as recorded, leave nothing behind', async (t) => {
+test('the recorded IPAM calls of a network leave nothing behind', async (t) => {
   const agent = await startAgent(t)
   const made = await pool(agent, '10.9.0.0/16', {
     SubPool: '10.9.5.0/24',
@@ -64,7 +64,7 @@ test('a network’s pool, gateway and addresses, as recorded, leave nothing behi
   t.deepEqual(contents(agent.store), [])
 })
 
-test('without a subnet one is chosen that is free here', async (t) => {
+test('an automatically chosen subnet is free on the host', async (t) => {
   const agent = await startAgent(t)
   agent.links.addAddress('eth0', '172.30.0.9/24')
   agent.links.setRoute({ dst: '172.30.1.0/24', gateway: undefined, interface: 'eth1' })
@@ -74,13 +74,13 @@ test('without a subnet one is chosen that is free here', async (t) => {
   t.is((await pool(agent, '')).Pool, '172.30.4.0/24')
 })
 
-test('a subnet of a wished size (Docker 29) is free here, too', async (t) => {
+test('a subnet of a requested size (Docker 29) is free on the host', async (t) => {
   const agent = await startAgent(t)
   agent.links.addAddress('eth0', '172.30.0.9/24')
   const ipv4 = await pool(agent, '0.0.0.0/24')
   t.is(ipv4.Pool, '172.30.1.0/24')
   t.is((await pool(agent, '::/64', { V6: true })).Pool, 'fd6d:6964:6f00::/64')
-  // Docker makes the network of what it is answered.
+  // Docker creates the network from the response.
   const { Address } = await address(agent, ipv4.PoolID, '', gateway)
   t.is(Address, '172.30.1.1/24')
   const data = { AddressSpace: 'midonet-local', Pool: ipv4.Pool, Gateway: Address }
@@ -88,7 +88,7 @@ test('a subnet of a wished size (Docker 29) is free here, too', async (t) => {
   t.deepEqual((await agent.call('NetworkDriver.CreateNetwork', body)).body, {})
 })
 
-test('a second network of a subnet gives back the gateway that it was given', async (t) => {
+test('a second network on a subnet releases the gateway that it was allocated', async (t) => {
   const agent = await startAgent(t)
   const { PoolID } = await pool(agent, '10.9.0.0/29')
   t.is((await address(agent, PoolID, '', gateway)).Address, '10.9.0.1/29')
@@ -105,14 +105,14 @@ test('a second network of a subnet gives back the gateway that it was given', as
   )
 })
 
-test('IPv6 pools give IPv6 addresses', async (t) => {
+test('IPv6 pools allocate IPv6 addresses', async (t) => {
   const agent = await startAgent(t)
   const made = await pool(agent, 'fd00:9::/64', { V6: true })
   t.is((await address(agent, made.PoolID, '', gateway)).Address, 'fd00:9::1/64')
   t.is((await address(agent, made.PoolID, 'fd00:9::77')).Address, 'fd00:9::77/64')
 })
 
-test('errors stand under both keys, and say what to do', async (t) => {
+test('errors appear under both keys and include a remedy', async (t) => {
   const agent = await startAgent(t)
   const made = await pool(agent, '10.1.0.0/24')
   await address(agent, made.PoolID, '10.1.0.5')
@@ -126,14 +126,14 @@ test('errors stand under both keys, and say what to do', async (t) => {
   t.regex(String((await pool(agent, 'fd00::/64')).Error), /is not IPv4/)
 })
 
-test('releases of what is unknown succeed', async (t) => {
+test('releasing an unknown pool or address succeeds', async (t) => {
   const { call } = await startAgent(t)
   const unknown = { PoolID: 'none', Address: '10.0.0.1' }
   t.deepEqual((await call('IpamDriver.ReleaseAddress', unknown)).body, {})
   t.deepEqual((await call('IpamDriver.ReleasePool', unknown)).body, {})
 })
 
-test('a hundred addresses asked for at once are all different', async (t) => {
+test('a hundred concurrent requests receive different addresses', async (t) => {
   const agent = await startAgent(t)
   const made = await pool(agent, '10.1.0.0/24')
   const given = await Promise.all(Array.from({ length: 100 }, () => address(agent, made.PoolID)))
@@ -141,7 +141,7 @@ test('a hundred addresses asked for at once are all different', async (t) => {
   t.true(given.every(({ Address }) => String(Address).endsWith('/24')))
 })
 
-test('a full pool says so', async (t) => {
+test('a full pool returns an error', async (t) => {
   const agent = await startAgent(t)
   const made = await pool(agent, '10.1.0.0/30')
   await address(agent, made.PoolID)

@@ -5,7 +5,7 @@ import test from 'ava'
 import { isRecognized, KnownEngine, madeHere } from '../../driver/engine/known-engine.ts'
 import { contextOf, dockerId, dockerNetwork, hostId } from './agent.ts'
 
-test('the engine is known to the next agent, and to this one when nothing can be written', (t) => {
+test('the engine id survives a restart, and stays in memory if it cannot be saved', (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-engine-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
   const path = join(dir, 'docker-engine')
@@ -26,7 +26,7 @@ test('an engine with a new id is recognized by objects that only this host has',
   const context = await contextOf(t)
   const { store } = context
   const engine = { id: 'new', swarm: 'none' } as const
-  t.true(isRecognized(madeHere(context), engine, []), 'nothing is here')
+  t.true(isRecognized(madeHere(context), engine, []), 'this host has no objects')
   await store.transact((draft) => {
     draft.put('pool', { id: 'p', space: 's', subnet: '10.5.0.0/24', references: 1 })
     const address = { id: 'p_10.5.0.2', pool: 'p', address: '10.5.0.2', gateway: false }

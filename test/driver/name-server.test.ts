@@ -18,7 +18,7 @@ function ask(name: string, type: dns.RecordType, id = 7) {
   return { addresses, code: flags & 0xf, isCut: flag_tc, size: bytes.length }
 }
 
-test('a name has addresses of both families, in whatever case it is asked for', (t) => {
+test('a name resolves in both address families, regardless of case', (t) => {
   t.deepEqual(ask('DB', 'A').addresses, ['10.3.0.2'])
   t.deepEqual(ask('db', 'AAAA').addresses, ['fd00:3::2'])
 })
@@ -35,7 +35,7 @@ test('a response has as many addresses as fit, in rotating order', (t) => {
   t.true(one.size <= 512 && one.addresses.length > 20 && !one.isCut)
 })
 
-test('answers are not answered, and no damaged question throws', (t) => {
+test('responses are ignored, and malformed queries do not throw', (t) => {
   const questions = [{ name: 'db', type: 'A' as const }]
   t.is(respondToQuery(dns.encode({ type: 'response', questions }), names), undefined)
   const damage = fc.array(fc.tuple(fc.nat(19), fc.nat(255)), { maxLength: 4 })
@@ -49,7 +49,7 @@ test('answers are not answered, and no damaged question throws', (t) => {
   )
 })
 
-test('names of one length share a rule, and no name is text in the filter', (t) => {
+test('names of equal length share a rule, and names are never inserted as text', (t) => {
   const filter = nameFilter(['db', 'mq', 'a"; flush ruleset', 'no..label'], 4000)
   t.true(filter.includes('@th,160,32 & 0xdfdfdfdf == { 0x02444200, 0x024d5100 }'))
   t.is(filter.match(/dport set/g)?.length, 2)
@@ -57,7 +57,7 @@ test('names of one length share a rule, and no name is text in the filter', (t) 
   t.notRegex(nameFilter([], 0), /chain/)
 })
 
-test('thousands of names take a few rules, wherever they differ', (t) => {
+test('thousands of names need only a few rules, wherever they differ', (t) => {
   const all = Array.from({ length: 2_000 }, (_, n) => [
     `${1000 + n}.a-long-network-name`,
     `a-long-project-web-${1000 + n}`,

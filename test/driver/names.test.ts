@@ -13,7 +13,7 @@ import {
 
 const [red, blue, web] = [dockerId(1), dockerId(2), dockerId(11)]
 
-test('refusals name networks and containers, to Docker and to people', async (t) => {
+test('errors from the driver and the API use network and container names', async (t) => {
   const endpoints = [{ id: web, network: red, networkName: 'red', addresses: [] }]
   const agent = await startAgent(t, {
     docker: {

@@ -16,7 +16,7 @@ const red = dockerId(1)
 const first = '69dc0c0ccf5db9767dab026a16583f581ba6988bef842e820b10b1e7daaf0212'
 const second = '4720e90104f5db9767dab026a16583f581ba6988bef842e820b10b1e7daaf021'
 
-test('the handshake is answered as Docker 20.10 expects it', async (t) => {
+test('the handshake matches what Docker 20.10 expects', async (t) => {
   const { call } = await startAgent(t)
   t.deepEqual((await call('Plugin.Activate')).body, {
     Implements: ['NetworkDriver', 'IpamDriver'],
@@ -27,7 +27,7 @@ test('the handshake is answered as Docker 20.10 expects it', async (t) => {
   })
 })
 
-test('a container’s life, call by call as recorded, leaves nothing behind', async (t) => {
+test('the recorded calls of a container lifecycle leave nothing behind', async (t) => {
   const { call, store, links } = await startAgent(t)
   t.deepEqual((await call('NetworkDriver.CreateNetwork', recordedNetwork)).body, {})
   t.deepEqual((await call('NetworkDriver.CreateEndpoint', recordedEndpoint)).body, {
@@ -65,7 +65,7 @@ test('a container’s life, call by call as recorded, leaves nothing behind', as
 })
 
 const recordedId = '06f587361c0a731db9401e774a5a83f5e34c443a70140232529a9c0a0a2f1fbc'
-/** Bodies as Docker 20.10 sent them. */
+/** Request bodies recorded from Docker 20.10. */
 const recordedNetwork = {
   NetworkID: recordedId,
   Options: {
@@ -103,7 +103,7 @@ const recordedEndpoint = {
   },
 }
 
-test('an endpoint takes along that its port was said to be active, whoever says so last', async (t) => {
+test('deleting an endpoint deletes the active state of its port, whichever host wrote it', async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', recordedNetwork)
   await call('NetworkDriver.CreateEndpoint', recordedEndpoint)
@@ -115,7 +115,7 @@ test('an endpoint takes along that its port was said to be active, whoever says 
   t.deepEqual(store.list('portActive'), [])
 })
 
-test('a MAC address is made from the IP address when Docker gives none', async (t) => {
+test('the MAC address is derived from the IP address if Docker provides none', async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const body = endpointBody(red, first, '10.1.0.2/24')
@@ -125,7 +125,7 @@ test('a MAC address is made from the IP address when Docker gives none', async (
   t.is(store.get('endpoint', first)?.mac, '02:6d:0a:01:00:02')
 })
 
-test('every call may come again', async (t) => {
+test('every call is idempotent', async (t) => {
   const { call, store, links } = await startAgent(t)
   const calls = [
     ['CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' })],
@@ -151,7 +151,7 @@ test('every call may come again', async (t) => {
   t.deepEqual(contents(store), [])
 })
 
-test('undoing what is unknown succeeds', async (t) => {
+test('cleanup calls for unknown ids succeed', async (t) => {
   const { call } = await startAgent(t)
   for (const name of ['RevokeExternalConnectivity', 'Leave', 'DeleteEndpoint'])
     t.deepEqual(await call(`NetworkDriver.${name}`, refBody(red, first)), { status: 200, body: {} })
@@ -159,7 +159,7 @@ test('undoing what is unknown succeeds', async (t) => {
   t.deepEqual((await call('NetworkDriver.FreeNetwork', { NetworkID: red })).body, {})
 })
 
-test('DeleteNetwork takes endpoints along that Docker forgot', async (t) => {
+test('DeleteNetwork also deletes leftover endpoints', async (t) => {
   const { call, store, links } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
@@ -169,7 +169,7 @@ test('DeleteNetwork takes endpoints along that Docker forgot', async (t) => {
   t.deepEqual(links.list(), [])
 })
 
-test('a repeated call with other data is refused', async (t) => {
+test('a repeated call with different data is rejected', async (t) => {
   const { call } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const network = await call(
@@ -183,7 +183,7 @@ test('a repeated call with other data is refused', async (t) => {
   t.regex(String(endpoint.body?.Err), /already exists with different settings/)
 })
 
-test('a MAC address or the gateway is not given twice', async (t) => {
+test('a MAC address or gateway address cannot be assigned twice', async (t) => {
   const { call, links } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const mac = '02:aa:00:00:00:01'
@@ -207,7 +207,7 @@ test('a MAC address or the gateway is not given twice', async (t) => {
   t.regex(String(outside.body?.Err), /10\.9\.0\.1\/24 is outside the network's 10\.1\.0\.0\/24/)
 })
 
-test('Join for what is unknown says what to do', async (t) => {
+test('calls for an unknown endpoint or network return a remedy', async (t) => {
   const { call } = await startAgent(t)
   const { body } = await call('NetworkDriver.Join', joinBody(red, first))
   t.regex(String(body?.Err), /endpoint 69dc0c0ccf5d .* is unknown; restart the container/)
@@ -215,13 +215,13 @@ test('Join for what is unknown says what to do', async (t) => {
   t.regex(String(made.body?.Err), /network 000000010000 is unknown; remove it/)
 })
 
-test('a new endpoint takes the address that Docker gives again', async (t) => {
+test('a new endpoint takes over an address that Docker reassigns', async (t) => {
   const { call, store, links, driver } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, second, '10.1.0.2/24'))
   await call('NetworkDriver.Join', joinBody(red, second))
   links.take('mp4720e90104f')
-  // Docker was killed: it takes no leave, or takes it late.
+  // Docker was killed, so its cleanup calls are missing or late.
   const made = await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   t.deepEqual(made.body, { Interface: { MacAddress: '02:6d:0a:01:00:02' } })
   const ids = () => store.list('endpoint').map(({ id }) => id)
@@ -233,7 +233,7 @@ test('a new endpoint takes the address that Docker gives again', async (t) => {
   t.deepEqual(ids(), [first])
 })
 
-test('AllocateNetwork is refused where networks are local', async (t) => {
+test('AllocateNetwork is rejected on the local socket', async (t) => {
   const { call } = await startAgent(t)
   const body = { NetworkID: 'p7ldgz1at1oycs1qk0sx22gy7', Options: {}, IPv4Data: [] }
   const answer = await call('NetworkDriver.AllocateNetwork', body)

@@ -31,7 +31,7 @@ test('a network is a bridge with a router port as its gateway', async (t) => {
   })
 })
 
-test('networks that name one router share it, and it goes with the last of them', async (t) => {
+test('networks that name the same router share it, and it is deleted with the last network', async (t) => {
   const { call, store } = await startAgent(t)
   const options = { 'org.midonet.router': 'shop' }
   await call(
@@ -52,7 +52,7 @@ test('networks that name one router share it, and it goes with the last of them'
   t.deepEqual(contents(store), [])
 })
 
-test('a router that was there before stays', async (t) => {
+test('an existing router is not deleted', async (t) => {
   const { call, store } = await startAgent(t)
   await store.transact((draft) => draft.put('router', { id: 'r1', name: 'shop', adminUp: true }))
   const options = { 'org.midonet.router': 'shop' }
@@ -63,7 +63,7 @@ test('a router that was there before stays', async (t) => {
   t.deepEqual(contents(store), ['router/r1'])
 })
 
-test('a router’s uplink goes with it', async (t) => {
+test('deleting a router deletes its uplink', async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await store.transact((draft) => {
@@ -165,7 +165,7 @@ test('gateway=docker leaves the gateway to Docker and gives routes to siblings',
   ])
 })
 
-test('a network of several subnets gives each endpoint its own gateway', async (t) => {
+test('on a network with several subnets, each endpoint gets the gateway of its subnet', async (t) => {
   const { call } = await startAgent(t)
   const body = {
     NetworkID: red,
@@ -181,7 +181,7 @@ test('a network of several subnets gives each endpoint its own gateway', async (
   t.is((await call('NetworkDriver.Join', joinBody(red, first))).body?.Gateway, '10.3.0.1')
 })
 
-test('IPv6 addresses stand on the bridge; an IPv6-only network has no gateway', async (t) => {
+test('IPv6 addresses are recorded on the bridge, and an IPv6-only network has no gateway', async (t) => {
   const { call, store } = await startAgent(t)
   const body = {
     NetworkID: red,
@@ -216,7 +216,7 @@ test('a network without addresses (IPAM driver null) works', async (t) => {
   t.like(joined.body, { DisableGatewayService: true })
 })
 
-test('overlapping subnets are refused with what to change', async (t) => {
+test('overlapping subnets are rejected with a remedy', async (t) => {
   const { call, links, store } = await startAgent(t)
   links.addAddress('lo', '127.0.0.1/8')
   links.addAddress('eth0', '192.168.7.5/24')
@@ -234,7 +234,7 @@ test('overlapping subnets are refused with what to change', async (t) => {
   )
   t.regex(await create(red, '172.20.5.0/24'), /this host's route to tun0/)
   t.is(await create(red, '10.99.0.0/24'), 'made')
-  t.is(await create(blue, '10.99.0.128/25'), 'made', 'another router: behind a NAT of its own')
+  t.is(await create(blue, '10.99.0.128/25'), 'made', 'another router has a separate NAT')
   const docker = { 'org.midonet.gateway': 'docker', 'org.midonet.router': 'shop' }
   t.is(await create(dockerId(3), '192.168.0.0/16', docker), 'made')
   t.regex(
@@ -267,7 +267,7 @@ test('options are checked', async (t) => {
   t.regex(String(endpoint.body?.Err), /unknown option org\.midonet\.qos/)
 })
 
-test('a provider is one for all networks of a router, and goes with the last of them', async (t) => {
+test('the networks of a router share a provider, which is deleted with the last network', async (t) => {
   const { call, store } = await startAgent(t)
   const create = async (id: string, subnet: string, options: Record<string, string>) => {
     const body = networkBody({ id, subnet, options })
@@ -275,7 +275,7 @@ test('a provider is one for all networks of a router, and goes with the last of 
   }
   const [router, provider] = ['org.midonet.router', 'org.midonet.provider']
   t.is(await create(red, '10.1.0.0/24', { [router]: 'shop', [provider]: 'edge' }), 'made')
-  t.is(await create(blue, '10.2.0.0/24', { [router]: 'shop' }), 'made', 'follows the first')
+  t.is(await create(blue, '10.2.0.0/24', { [router]: 'shop' }), 'made', 'inherits the provider')
   const edge = store.list('router').find(({ name }) => name === 'edge')
   t.is(store.get('network', blue)?.provider, edge?.id)
   const refused = (options: Record<string, string>) => create(dockerId(9), '10.9.0.0/24', options)

@@ -38,7 +38,7 @@ test('the plugin keeps the datapath of its host, and describes every value of th
     t.true(description?.includes(choice), choice)
 })
 
-test('mounts are of what every host has: another one would keep the plugin from starting', (t) => {
+test('the plugin mounts only paths that every host has, because a missing path prevents startup', (t) => {
   for (const { source, settable } of plugin.mounts) {
     t.true(existsSync(source), source)
     t.deepEqual(settable, ['source'])

@@ -3,7 +3,7 @@ import test from 'ava'
 import { Poller } from '../../driver/poller.ts'
 import { eventually, waitFor } from '../wait.ts'
 
-/** Asks for a pass again and again until there were `count`. */
+/** Requests passes repeatedly until `count` passes have begun. */
 async function urge(passes: Poller, begun: readonly unknown[], count: number): Promise<void> {
   const request = () => {
     passes.within(0)
@@ -12,7 +12,7 @@ async function urge(passes: Poller, begun: readonly unknown[], count: number): P
   await waitFor(`${count} passes`, request, (length) => length >= count)
 }
 
-test('however much happens, a pass rests nine times as long as it took', async (t) => {
+test('the cooldown lasts nine times as long as the pass, regardless of requests', async (t) => {
   const all: { begin: number; end: number }[] = []
   const passes = new Poller(async () => {
     const pass = { begin: performance.now(), end: 0 }
@@ -32,7 +32,7 @@ test('however much happens, a pass rests nine times as long as it took', async (
   })
 })
 
-test('after a pass that took an hour, one begins soon again', async (t) => {
+test('the cooldown is capped after a pass that took an hour', async (t) => {
   const begun: number[] = []
   let jumpedMs = 0
   const now = () => performance.now() + jumpedMs
@@ -47,7 +47,7 @@ test('after a pass that took an hour, one begins soon again', async (t) => {
   t.true(begun.length >= 2)
 })
 
-test('what happens during a pass is followed by another', async (t) => {
+test('a request during a pass causes another pass', async (t) => {
   const begun: number[] = []
   const passes: Poller = new Poller(async () => {
     if (begun.push(performance.now()) === 1) passes.within(0)

@@ -29,7 +29,7 @@ const endpoint: Endpoint = {
 }
 const free: TakePort = async () => undefined
 
-test('a port of the host that is asked for is taken, others are left alone', async (t) => {
+test('only the requested host port is reserved', async (t) => {
   const store = await openMemoryStore()
   const wanted = [request(8080, 80), request(5353, 53, { protocol: 'udp' })]
   t.deepEqual(await choosePublications(store, endpoint, wanted, free), [
@@ -38,7 +38,7 @@ test('a port of the host that is asked for is taken, others are left alone', asy
   ])
 })
 
-test('host port 0 gets a free port, another one for each', async (t) => {
+test('each request for host port 0 gets a different free port', async (t) => {
   const store = await openMemoryStore()
   const wanted = [request(0, 80), request(0, 81)]
   const probe: TakePort = async ({ hostPort }) =>
@@ -47,7 +47,7 @@ test('host port 0 gets a free port, another one for each', async (t) => {
   t.deepEqual(chosen, [publication(32_770, 80), publication(32_771, 81)])
 })
 
-test('of a range the first free port is taken', async (t) => {
+test('the first free port of a range is chosen', async (t) => {
   const store = await openMemoryStore()
   const probe: TakePort = async ({ hostPort }) => (hostPort === 8000 ? 'bind: in use' : undefined)
   const wanted = [
@@ -66,7 +66,7 @@ test('of a range the first free port is taken', async (t) => {
   })
 })
 
-test('what the endpoint has already is kept', async (t) => {
+test('existing mappings of the endpoint are preserved', async (t) => {
   const store = await openMemoryStore()
   const has = { ...endpoint, publications: [publication(40_000, 80)] }
   const busy: TakePort = async () => 'address already in use'
@@ -87,7 +87,7 @@ test('the search for a free port ends', async (t) => {
   t.is(tries, 256)
 })
 
-test('one address of the host and all of them are the same port', (t) => {
+test('a specific host address conflicts with the wildcard address', (t) => {
   const local = publication(80, 1, { hostAddress: '127.0.0.1' })
   t.true(collides(publication(80, 1), local))
   t.true(collides(local, publication(80, 2)))
@@ -114,7 +114,7 @@ test('port maps are read as recorded', (t) => {
   t.throws(on('localhost'), { code: 'INVALID_OPTION' })
 })
 
-test('an image may expose every port; of a container 4096 can be published', async (t) => {
+test('an image may expose every port, and a container may publish 4096', async (t) => {
   const { call } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const exposed = [6, 17].flatMap((Proto) =>
@@ -134,7 +134,7 @@ test('an image may expose every port; of a container 4096 can be published', asy
   )
 })
 
-test('a port that another container or a process has is refused as Docker does it', async (t) => {
+test("a port in use by another container or process is rejected in Docker's wording", async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
@@ -171,7 +171,7 @@ test('a port that another container or a process has is refused as Docker does i
   t.is(await publish(second, [[port, 80]], '127.0.0.1'), undefined)
 })
 
-test('ports chosen at once differ', async (t) => {
+test('concurrent requests get different ports', async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const ids = Array.from({ length: 20 }, (_, index) => dockerId(0x1000 + index * 0x10000))

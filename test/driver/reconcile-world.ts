@@ -12,11 +12,14 @@ import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconcil
 import { HeldRemovals } from '../../topology/deletion-guard.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
 
+/** The id of the fixture's network. */
 export const red = dockerId(1)
+/** The id of the fixture's endpoint. */
 export const first = dockerId(2)
+/** The name of the endpoint's host link. */
 export const link = 'mn00000002000'
 
-/** `attached`: whether a container has the other end of the endpoint's link. */
+/** Creates the fixture. `attached` specifies whether a container has the peer of the endpoint's link. */
 export async function startReconciler(
   t: ExecutionContext,
   docker: readonly DockerNetwork[],
@@ -80,7 +83,7 @@ export async function startReconciler(
       async networks(_, expected) {
         fake.expected = expected ?? []
         fake.asked++
-        if (fake.unreachable) throw new DockerError('Docker does not answer')
+        if (fake.unreachable) throw new DockerError('Docker does not respond')
         return fake.networks
       },
       engine: async () => fake.engine,
@@ -92,13 +95,13 @@ export async function startReconciler(
     },
   })
   t.teardown(() => reconciler.stop())
-  /** Two passes, far enough apart. */
+  /** Runs two passes that are far enough apart to confirm a finding. */
   const twice = async () => {
     await reconciler.pass()
     clock.ms += limits.confirmMs
     await reconciler.pass()
   }
-  /** Passes, half a minute apart, until what was put aside has had its time. */
+  /** Runs passes every 30 seconds until the grace period has ended. */
   const later = async () => {
     for (let ms = 0; ms <= limits.gracePeriodMs; ms += limits.passMs) {
       clock.ms += limits.passMs

@@ -6,10 +6,10 @@ import { contents, dockerId, dockerNetwork, hostId } from './agent.ts'
 import { first, link, red, startReconciler } from './reconcile-world.ts'
 
 const alive = dockerNetwork(red, '10.1.0.0/24', [first])
-/** Docker has taken its end of the link back from the container. */
+/** Docker has moved the container's end of the link back to the host. */
 const ended = { attached: false }
 
-test('where all agree nothing is done', async (t) => {
+test('nothing changes if Docker, the store and the links agree', async (t) => {
   const { store, links, twice, reports } = await startReconciler(t, [alive])
   const before = contents(store)
   await twice()
@@ -34,7 +34,7 @@ test('an orphaned endpoint and its link are removed in the second pass', async (
   ])
 })
 
-test('an endpoint that a call touched a moment ago is not judged', async (t) => {
+test('an endpoint that a call has just touched is skipped', async (t) => {
   const gone = [dockerNetwork(red, '10.1.0.0/24')]
   const { store, clock, context, twice } = await startReconciler(t, gone, ended)
   context.recent.touch(first)
@@ -45,7 +45,7 @@ test('an endpoint that a call touched a moment ago is not judged', async (t) => 
   t.is(store.list('endpoint').length, 0)
 })
 
-test('an endpoint that Docker shows again in between stays', async (t) => {
+test('an endpoint that reappears between passes is not removed', async (t) => {
   const { store, fake, clock, reconciler } = await startReconciler(t, [
     dockerNetwork(red, '10.1.0.0/24'),
   ])
@@ -71,7 +71,7 @@ test('an orphaned network is removed with everything on it', async (t) => {
   )
 })
 
-test('while Docker cannot be asked nothing is removed', async (t) => {
+test('nothing is removed while Docker is unreachable', async (t) => {
   const { store, links, fake, clock, reconciler } = await startReconciler(t, [])
   links.createVeth({ name: 'mn0123456789a', peerName: 'mp0123456789a', mtu: 1500 })
   await reconciler.pass()
@@ -82,7 +82,7 @@ test('while Docker cannot be asked nothing is removed', async (t) => {
   }
   t.is(store.list('endpoint').length, 1)
   t.is(links.list().length, 3)
-  t.deepEqual(reconciler.problem, { code: 'docker-sync-failed', reason: 'Docker does not answer' })
+  t.deepEqual(reconciler.problem, { code: 'docker-sync-failed', reason: 'Docker does not respond' })
   // A difference from before the outage must persist again.
   fake.unreachable = false
   await reconciler.pass()
@@ -90,7 +90,7 @@ test('while Docker cannot be asked nothing is removed', async (t) => {
   t.is(reconciler.problem, undefined)
 })
 
-test('links with our names that nothing stands for are removed, and no others', async (t) => {
+test('only unused links with MidoNet names are removed', async (t) => {
   const { store, links, twice, reports } = await startReconciler(t, [alive])
   await store.transact((draft) => {
     draft.put('router', { id: 'r', adminUp: true })
@@ -144,7 +144,7 @@ test('an option that was given as a label is reported', async (t) => {
   t.regex(reports().join(), /label org\.midonet\.router has no effect; .* with -o or driver_opts/)
 })
 
-test('addresses and pools that no network of Docker uses are given back', async (t) => {
+test('addresses and pools that no Docker network uses are released', async (t) => {
   const pooled = {
     ...alive,
     driver: 'bridge',
@@ -166,7 +166,7 @@ test('addresses and pools that no network of Docker uses are given back', async 
     put('p6', '10.6.0.1', true)
   })
   await twice()
-  t.is(store.list('address').length, 4, 'a container of another driver may have one')
+  t.is(store.list('address').length, 4, 'a container of another driver may use the address')
   await later()
   t.deepEqual(
     store.list('address').map(({ address }) => address),
@@ -182,7 +182,7 @@ test('addresses and pools that no network of Docker uses are given back', async 
   ])
 })
 
-test('endpoints of other hosts are theirs to judge', async (t) => {
+test('endpoints of other hosts are ignored', async (t) => {
   const { store, links } = await startReconciler(t, [])
   const found = findDifferences({
     store,
@@ -197,7 +197,7 @@ test('endpoints of other hosts are theirs to judge', async (t) => {
   )
 })
 
-test('an event of Docker causes a pass', async (t) => {
+test('a Docker event causes a pass', async (t) => {
   const timers = { reconcile: 3_600_000 }
   const { fake, reconciler } = await startReconciler(t, [alive], { timers })
   t.teardown(() => reconciler.stop())

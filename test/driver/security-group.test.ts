@@ -28,7 +28,7 @@ async function prepared(t: Parameters<typeof startAgent>[0]) {
   return { ...agent, create }
 }
 
-test('an endpoint is put into groups, and what was made for it goes with it', async (t) => {
+test('an endpoint joins its groups, and its generated objects are deleted with it', async (t) => {
   const { call, store, create } = await prepared(t)
   const before = contents(store)
   t.is(await create(first, '10.1.0.2/24', 'web,db'), 'made')
@@ -59,7 +59,7 @@ test('an endpoint is put into groups, and what was made for it goes with it', as
   t.deepEqual(contents(store), before)
 })
 
-test('a member that loses its IPv6 address keeps its groups, and they forget the address', async (t) => {
+test('a member that loses its IPv6 address stays in its groups without that address', async (t) => {
   const { call, store } = await prepared(t)
   const member = async (id: string, address: string, options: object) => {
     const body = endpointBody(red, id, address, { options })
@@ -77,7 +77,7 @@ test('a member that loses its IPv6 address keeps its groups, and they forget the
   t.deepEqual(store.get('port', first)?.portGroups, groups)
 })
 
-test('what others have built on a group stays', async (t) => {
+test('group objects that are in use or were modified are not deleted', async (t) => {
   const { call, store, create } = await prepared(t)
   await store.transact((draft) => {
     draft.put('addressGroup', { id: 'g', name: 'web', addresses: ['192.0.2.7'] })
@@ -98,7 +98,7 @@ test('what others have built on a group stays', async (t) => {
   t.deepEqual(store.get('addressGroup', db?.id ?? '')?.addresses, [])
 })
 
-test('groups that are not there, or have no names, are refused with what to do', async (t) => {
+test('missing groups and invalid names are rejected with a remedy', async (t) => {
   const { store, create } = await prepared(t)
   const before = contents(store)
   t.is(
@@ -111,7 +111,7 @@ test('groups that are not there, or have no names, are refused with what to do',
   t.deepEqual(contents(store), before)
 })
 
-test('a group is refused on a network whose published ports would bypass it', async (t) => {
+test('a group is rejected on a network whose published ports would bypass it', async (t) => {
   const { call, store } = await prepared(t)
   const [id, options] = [dockerId(2), { 'org.midonet.gateway': 'docker' }]
   await call('NetworkDriver.CreateNetwork', networkBody({ id, subnet: '10.2.0.0/24', options }))
@@ -128,7 +128,7 @@ test('a group is refused on a network whose published ports would bypass it', as
   t.deepEqual(contents(store), before)
 })
 
-test('allowed addresses are stored in canonical form, or refused with an example', async (t) => {
+test('allowed addresses are stored in canonical form, or rejected with an example', async (t) => {
   const { call, store } = await prepared(t)
   const create = async (value: string) => {
     const options = { 'org.midonet.allowed-addresses': value }
@@ -152,6 +152,6 @@ test('allowed addresses are stored in canonical form, or refused with an example
   await store.transact((draft) => draft.delete('hostAlive', hostId))
   await create('10.1.0.50, 10.8.0.0/24+FD00:0::5,00:00:5E:00:01:33')
   t.deepEqual(store.get('endpoint', first)?.allowedAddresses, [
-    ...['10.1.0.50/32', '10.8.0.0/24', 'fd00::5/128', '00:00:5e:00:01:33'],
+    '10.1.0.50/32', '10.8.0.0/24', 'fd00::5/128', '00:00:5e:00:01:33',
   ])
 })

@@ -22,7 +22,7 @@ import { contextOf, dockerId, networkBody, post, send, startAgent } from './agen
 
 const network = networkBody({ id: dockerId(1), subnet: '10.1.0.0/24' })
 
-/** Sends bytes as they are and resolves with all that comes back before the other side closes. */
+/** Sends raw bytes and resolves with everything received before the peer closes the connection. */
 function sendRaw(path: string, bytes: string | Buffer): Promise<string> {
   return new Promise((resolve, reject) => {
     let text = ''
@@ -64,13 +64,13 @@ test('invalid JSON or an invalid field yields a 400 that names the field', async
   t.regex(String(body?.Err), /^CreateNetwork: NetworkID: /)
 })
 
-test('EndpointOperInfo is answered 200 whatever comes', async (t) => {
+test('EndpointOperInfo returns 200 for any request', async (t) => {
   const { call } = await startAgent(t)
   for (const body of [undefined, '{', '{"EndpointID":7}', { NetworkID: 'a', EndpointID: 'b' }])
     t.is((await call('NetworkDriver.EndpointOperInfo', body)).status, 200)
 })
 
-test('unknown methods answer 404', async (t) => {
+test('unknown methods return 404', async (t) => {
   const { call, socketPath } = await startAgent(t)
   for (const name of ['NetworkDriver.GwAllocCheck', 'toString', '__proto__', 'a/b', '%00', ''])
     t.is((await call(name, '{}')).status, 404, name)
@@ -78,13 +78,13 @@ test('unknown methods answer 404', async (t) => {
   t.is((await call('%zz', '{}')).status, 400)
 })
 
-test('a body over 16 MiB is refused', async (t) => {
+test('a body over 16 MiB is rejected', async (t) => {
   const { call } = await startAgent(t)
   const { status } = await call('NetworkDriver.CreateNetwork', `"${'x'.repeat(16 * 1024 * 1024)}"`)
   t.is(status, 413)
 })
 
-test('no connection is kept', async (t) => {
+test('connections are not kept alive', async (t) => {
   const { socketPath } = await startAgent(t)
   const text = await sendRaw(socketPath, 'POST /Plugin.Activate HTTP/1.1\r\nHost:\r\n\r\n')
   t.regex(text, /^HTTP\/1\.1 200 OK/)
@@ -92,14 +92,14 @@ test('no connection is kept', async (t) => {
   t.regex(text, /application\/vnd\.docker\.plugins\.v1\.1\+json/)
 })
 
-test('headers over their bound are refused', async (t) => {
+test('oversized headers are rejected', async (t) => {
   const { socketPath } = await startAgent(t)
   const long = 'x'.repeat(limits.headerSizeMax + 1)
   const text = await sendRaw(socketPath, `POST /Plugin.Activate HTTP/1.1\r\nX: ${long}\r\n\r\n`)
   t.regex(text, /^HTTP\/1\.1 431 /)
 })
 
-test('a client that sends its headers drop by drop is let go', async (t) => {
+test('a client that never finishes its headers is disconnected', async (t) => {
   const { socketPath } = await startAgent(t)
   const text = await sendRaw(socketPath, 'POST /Plugin.Activate HTTP/1.1\r\nX: y')
   t.regex(text, /^HTTP\/1\.1 408 /)
@@ -133,7 +133,7 @@ test('the error of a store that cannot be opened reaches Docker', async (t) => {
   t.is(body?.Err, 'the store is locked by pid 7')
 })
 
-test('a call that hangs is answered in bounded time, and the next one works', async (t) => {
+test('a call that hangs times out, and the next call works', async (t) => {
   const settled = () => new Promise<void>(() => {})
   const { call } = await startAgent(t, { settled, limits: { answerMs: 100 } })
   await call('NetworkDriver.CreateNetwork', network)
@@ -145,7 +145,7 @@ test('a call that hangs is answered in bounded time, and the next one works', as
   t.is((await call('NetworkDriver.EndpointOperInfo', ids)).status, 200)
 })
 
-test('more calls at once than the bound are refused, not queued', async (t) => {
+test('calls beyond the concurrency limit are rejected, not queued', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
   let release: (answer: object) => void = () => {}
@@ -169,7 +169,7 @@ test('more calls at once than the bound are refused, not queued', async (t) => {
   t.regex(String(refused[0]), /too many concurrent requests; try again/)
 })
 
-test('who calls before the agent is loaded waits, and is answered', async (t) => {
+test('a call that arrives before the agent is loaded waits for its response', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
   const path = join(dir, 'midonet.sock')
@@ -187,7 +187,7 @@ test('who calls before the agent is loaded waits, and is answered', async (t) =>
   for (const answer of [...early, post(path, '/A')]) t.is((await answer).status, 200)
 })
 
-test('a stale socket is replaced, a live one and a file are left alone', async (t) => {
+test('a stale socket is replaced, but a live socket or a regular file is not', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
   const handler = createPluginApp(
@@ -202,7 +202,7 @@ test('a stale socket is replaced, a live one and a file are left alone', async (
   })
   rmSync(path)
 
-  // A listener that ends without removing its file, as a killed agent does.
+  // This listener exits without removing its socket file, like a killed agent.
   const killed = createServer().listen(join(dir, 'other'))
   await new Promise((resolve) => killed.once('listening', resolve))
   renameSync(join(dir, 'other'), path)
@@ -221,7 +221,7 @@ test('a stale socket is replaced, a live one and a file are left alone', async (
   t.false(existsSync(path))
 })
 
-test('a socket file that vanishes is made again', async (t) => {
+test('a deleted socket file is recreated', async (t) => {
   const { socketPath, call, driver } = await startAgent(t)
   rmSync(join(socketPath, '..'), { recursive: true })
   await eventually(t, () => existsSync(socketPath), true)

@@ -39,7 +39,7 @@ function service(...tasks: DockerTask[]): DockerService {
   return { id: 'svc', name: 'web', virtualIps, ports: [], tasks }
 }
 
-test('a service is a VIP of all ports, its tasks are the members', async (t) => {
+test('a service becomes a VIP for all ports, with its tasks as members', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   await create(context)
@@ -78,7 +78,7 @@ test('a service is a VIP of all ports, its tasks are the members', async (t) => 
     t.deepEqual(store.list(kind), [], kind)
 })
 
-test('what a service publishes on all hosts is published by its VIP on one network', async (t) => {
+test('the ingress ports of a service are published through its VIP on a single network', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   const [hidden, second] = ['hidden'.padEnd(25, '0'), 'second'.padEnd(25, '0')]
@@ -113,7 +113,7 @@ test('what a service publishes on all hosts is published by its VIP on one netwo
   t.true(store.list('vip').every(({ published }) => published === undefined))
 })
 
-test("the operator's balancer of the router is used, and left", async (t) => {
+test("an operator's load balancer on the router is used and not deleted", async (t) => {
   const context = await contextOf(t)
   const { store } = context
   await create(context)
@@ -129,7 +129,7 @@ test("the operator's balancer of the router is used, and left", async (t) => {
   )
 })
 
-test('a network goes with what served its services', async (t) => {
+test('deleting a network deletes the load balancers of its services', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   await create(context)
@@ -165,7 +165,7 @@ test('only the Swarm leader writes, and Docker is not queried without Swarm netw
   t.is(store.revision, revision, 'nothing is written when nothing changed')
 })
 
-test('a service or task that the list lacks is served until Docker says that it is gone', async (t) => {
+test('an unlisted service or task is served until Docker confirms its deletion', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   await create(context)
@@ -193,7 +193,7 @@ test('a service or task that the list lacks is served until Docker says that it 
   list = [service(task('two', 3))]
   await watch.pass()
   t.deepEqual([members(), asked], [['10.110.0.2', '10.110.0.3'], ['task one']])
-  // One that is listed as ended needs no question.
+  // A task that is listed as ended is not inspected.
   list = [{ ...service(task('two', 3)), ended: ['one'] }]
   await watch.pass()
   t.deepEqual([members(), asked], [['10.110.0.3'], ['task one']])
@@ -203,13 +203,13 @@ test('a service or task that the list lacks is served until Docker says that it 
   gone.add('svc')
   answering = 'engine-2'
   await watch.pass()
-  t.is(store.list('vip').length, 2, 'another engine knows nothing of it')
+  t.is(store.list('vip').length, 2, 'a different engine cannot confirm the deletion')
   answering = 'engine-1'
   await watch.pass()
   t.is(store.list('vip').length, 0)
 })
 
-test('a network that is marked as freed is served and taken back when a service is on it', async (t) => {
+test('a network that is marked as freed is restored if a service uses it', async (t) => {
   const context = await contextOf(t)
   const { store } = context
   await create(context)

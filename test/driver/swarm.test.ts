@@ -9,7 +9,7 @@ import { findDifferences } from '../../driver/reconcile/diff.ts'
 import { allocateNetwork, lenientSwarmCalls, swarmCalls } from '../../driver/swarm/swarm.ts'
 import { contextOf, dockerId, type MemoryContext, post, startAgent } from './agent.ts'
 
-/** As Docker 20.10 sends it to a leader. */
+/** The AllocateNetwork body that Docker 20.10 sends on the leader. */
 const allocation = {
   NetworkID: 'p7ldgz1at1oycs1qk0sx22gy7',
   Options: { 'com.docker.network.driver.mtu': '1450' },
@@ -18,7 +18,7 @@ const allocation = {
 }
 const id = allocation.NetworkID
 
-/** As it sends it to each host. */
+/** The CreateNetwork body that Docker sends on each host. */
 const creation = (internal = false) => ({
   NetworkID: id,
   Options: {
@@ -39,7 +39,7 @@ async function call(context: MemoryContext, name: string, body: object): Promise
   return work(context, JSON.parse(JSON.stringify(body)))
 }
 
-/** Two hosts of one store. */
+/** Creates two hosts that share a store. */
 async function twoHosts(t: ExecutionContext): Promise<readonly [MemoryContext, MemoryContext]> {
   const one = await contextOf(t)
   const other = { ...(await contextOf(t)), store: one.store, host: 'host-2' }
@@ -59,7 +59,7 @@ function endpoint(number: number) {
   }
 }
 
-test('each socket says whose networks it makes', async (t) => {
+test('each socket reports its scope', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-swarm-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const socketPath = join(dir, 'managed.sock')
@@ -77,7 +77,7 @@ test('each socket says whose networks it makes', async (t) => {
   t.deepEqual(answer.body, { Options: { 'com.docker.network.driver.mtu': '1450' } })
 })
 
-test('a network of Swarm is one for all hosts, and goes when Swarm has freed it', async (t) => {
+test('all hosts share a Swarm network, which is deleted after Swarm frees it', async (t) => {
   const [one, other] = await twoHosts(t)
   t.deepEqual(await call(one, 'AllocateNetwork', allocation), {
     Options: { 'com.docker.network.driver.mtu': '1450' },
@@ -101,7 +101,7 @@ test('a network of Swarm is one for all hosts, and goes when Swarm has freed it'
     t.deepEqual(one.store.list(kind), [], kind)
 })
 
-test('all of it may come again, and for what is unknown', async (t) => {
+test('Swarm calls are idempotent and accept unknown ids', async (t) => {
   const [one] = await twoHosts(t)
   for (let times = 0; times < 2; times++) {
     await call(one, 'AllocateNetwork', {
@@ -113,7 +113,7 @@ test('all of it may come again, and for what is unknown', async (t) => {
   t.is(
     one.store.get('network', id)?.router,
     id,
-    'internal: the address of services is the router’s',
+    'an internal network needs a router for its service VIPs',
   )
   for (let times = 0; times < 2; times++) {
     await call(one, 'FreeNetwork', { NetworkID: id })
@@ -122,7 +122,7 @@ test('all of it may come again, and for what is unknown', async (t) => {
   t.deepEqual(one.store.list('network'), [])
 })
 
-test('what a leader may not allocate is refused in a sentence; both families come as one', async (t) => {
+test('AllocateNetwork rejects invalid options and accepts both address families in one list', async (t) => {
   const [one] = await twoHosts(t)
   const wrong = { ...allocation, Options: { 'org.midonet.rooter': 'x' } }
   await t.throwsAsync(call(one, 'AllocateNetwork', wrong), { message: /unknown option/ })
@@ -142,7 +142,7 @@ test('an unknown option fails each task, where the user sees it', async (t) => {
   await t.notThrowsAsync(call(one, 'CreateNetwork', body))
 })
 
-test('an address that Swarm gives again is taken from a host that is lost', async (t) => {
+test('an address that Swarm reassigns is taken from a failed host', async (t) => {
   const [one, other] = await twoHosts(t)
   await call(one, 'CreateNetwork', creation())
   await call(one, 'CreateEndpoint', endpoint(2))
@@ -153,7 +153,7 @@ test('an address that Swarm gives again is taken from a host that is lost', asyn
   )
 })
 
-test('only a manager judges that a network of Swarm is gone', async (t) => {
+test('only a manager can determine that a Swarm network is gone', async (t) => {
   const [one] = await twoHosts(t)
   await call(one, 'CreateNetwork', creation())
   const picture = { store: one.store, links: [], docker: [], host: one.host, driver: 'midonet' }
@@ -165,7 +165,7 @@ test('only a manager judges that a network of Swarm is gone', async (t) => {
   )
 })
 
-test('a leader allocates and frees networks also while the store is away', async (t) => {
+test('a leader allocates and frees networks while the store is unavailable', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-swarm-'))
   t.teardown(() => rmSync(dir, { recursive: true, force: true }))
   const socketPath = join(dir, 'managed.sock')
@@ -182,7 +182,7 @@ test('a leader allocates and frees networks also while the store is away', async
   t.deepEqual((await ask('FreeNetwork', { NetworkID: id })).body, {})
 })
 
-test('a freed network is taken back by whoever has it again', async (t) => {
+test('a freed network is restored when Docker uses it again', async (t) => {
   const [one, other] = await twoHosts(t)
   const again = [
     () => call(one, 'AllocateNetwork', allocation),
@@ -199,9 +199,9 @@ test('a freed network is taken back by whoever has it again', async (t) => {
   }
 })
 
-test('without a Swarm a network is of one host, and goes when Docker removes it', async (t) => {
+test('outside a Swarm, a network is local and is deleted when Docker removes it', async (t) => {
   const [one] = await twoHosts(t)
-  // Docker 25 and later, as it asks a driver for networks of all hosts.
+  // Docker 25 and later sends this request to a global driver.
   const local = { ...creation(), NetworkID: dockerId(7) }
   await call(one, 'CreateNetwork', local)
   t.like(one.store.get('network', dockerId(7)), { host: one.host, swarm: undefined })
@@ -210,7 +210,7 @@ test('without a Swarm a network is of one host, and goes when Docker removes it'
     t.deepEqual(one.store.list(kind), [], kind)
 })
 
-test('a managed plugin is known by its tag, with and without where it came from', (t) => {
+test('a managed plugin is recognized by its tagged name, with or without a repository', (t) => {
   for (const name of ['midonet', 'midonet:latest', '127.0.0.1:5000/some/midonet:1'])
     t.true(isDriver(name, 'midonet'), name)
   for (const name of ['midonetx:1', 'midonet/other:1', undefined])

@@ -1,4 +1,4 @@
-/** Tokens and bodies of requests as people save them. */
+/** Token files and request bodies in the formats that editors and shells produce. */
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -27,13 +27,13 @@ const files: Readonly<Record<string, string | Buffer>> = {
 }
 
 for (const [name, content] of Object.entries(files))
-  test(`a file of tokens ${name} lets its bearer in`, (t) => {
+  test(`a token file ${name} is accepted`, (t) => {
     const tokens = readTokens(save(t, content))
     t.is(rightOf(tokens, `Bearer ${token}`), 'write')
     t.is(rightOf(tokens, `Bearer ${token}x`), undefined)
   })
 
-test('a token that was sent with its quotes is still taken', (t) => {
+test('a token that is sent with its quotes is accepted', (t) => {
   t.is(rightOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')
 })
 

@@ -9,38 +9,38 @@ import { keys } from './key.ts'
 import type { Records } from './records.ts'
 import { type Neutron, type Resource, readObject } from './resource.ts'
 
-/** The id of an object's record; as something that was read, its content. */
+/** Returns the id of an object's record. As a dependency, this id represents the record's content. */
 export function recordId(resource: Resource, id: string): string {
   return `${resource}:${id}`
 }
 
-/** Neutron's own id of a record's object. */
+/** Returns the Neutron id of a record's object. */
 export function neutronIdOf({ id, resource }: NeutronRecord): string {
   return id.slice(resource.length + 1)
 }
 
-/** What was read by who asked only whether a record's object is there. */
+/** Returns the dependency that represents only the existence of a record's object. */
 export function existenceOf(record: string): string {
   return `has ${record}`
 }
 
-/** By what was given, which never changes. */
+/** A cache of parsed objects, keyed by the immutable raw object. */
 const parsed = new WeakMap<object, Neutron[Resource]>()
 
-/** Undefined when it is deleted, or of another resource. */
+/** Returns a record's parsed object, or undefined if it is deleted or belongs to another resource. */
 export function objectOf<R extends Resource>(
   resource: R,
   record: Pick<NeutronRecord, 'resource' | 'given'> | undefined,
 ): Neutron[R] | undefined {
   if (record?.given === undefined || record.resource !== resource) return undefined
-  // A record's resource never changes; the type system cannot see it.
+  // A record's resource never changes, but the type system cannot express that.
   const known = parsed.get(record.given) as Neutron[R] | undefined
   const object = known ?? readObject(resource, record.given)
   if (known === undefined) parsed.set(record.given, object)
   return object
 }
 
-/** One object, outside of any translation. */
+/** Looks up an object without recording a dependency. */
 export function findObject<R extends Resource>(
   reader: Reader,
   resource: R,
@@ -49,7 +49,7 @@ export function findObject<R extends Resource>(
   return objectOf(resource, reader.get('neutron', recordId(resource, id)))
 }
 
-/** What one translation reads. */
+/** Reads Neutron objects for a translation and records the dependencies in `reads`. */
 export class Cloud {
   readonly reads = new Set<string>()
   readonly #records: Records
@@ -69,7 +69,7 @@ export class Cloud {
     return objectOf(resource, this.#records.get(record))
   }
 
-  /** Those with a key (key.ts), oldest first. */
+  /** Returns the objects that have an index key (key.ts), oldest first. */
   find<R extends Resource>(resource: R, key: string): Neutron[R][] {
     this.reads.add(key)
     const found: Neutron[R][] = []
@@ -81,8 +81,8 @@ export class Cloud {
   }
 
   /**
-   * The id of the port or floating IP that has a MAC or IP address. Where two have, we have missed
-   * that the older one gave it up.
+   * Returns the id of the port or floating IP that has a MAC or IP address. If two objects have it, the newer
+   * object wins, because an update of the older object must have been missed.
    */
   holderOf(network: string, address: string): string | undefined {
     const key = keys.address(network, address)

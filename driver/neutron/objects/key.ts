@@ -1,6 +1,7 @@
 /** The index keys by which a translation finds related objects. */
 import { hostCidr, type Neutron, type Resource } from './resource.ts'
 
+/** The constructors of index keys. */
 export const keys = {
   /** Ports and floating IPs with a MAC or IP address. */
   address: (network: string, address: string) => `address ${network} ${address}`,
@@ -10,19 +11,19 @@ export const keys = {
   routed: (subnet: string) => `routed ${subnet}`,
   /** Subnets of a network. */
   network: (network: string) => `network ${network}`,
-  /** Members of a security group that may use a whole network. */
+  /** Members of a security group whose allowed address pairs include a whole network. */
   wide: (group: string) => `wide ${group}`,
-  /** Floating IPs, trunks and load balancers that name a port. */
+  /** Floating IPs, trunks and load balancers that refer to a port. */
   port: (port: string) => `port ${port}`,
   /** Networks on the same VLAN of the same physical network. */
   segment: (network: Neutron['networks']) =>
     `segment ${network['provider:segmentation_id'] ?? 0} ${network['provider:physical_network']}`,
 } as const
 
-/** The device owner of ports that keep a container's address from machines. */
+/** The device owner of ports that reserve a container's address, so that no VM receives it. */
 export const containerOwner = 'network:midonet_container'
 
-/** What a port is for. A `reservation` holds an address and forwards nothing. */
+/** Returns the role of a port. A `reservation` holds an address and forwards nothing. */
 export function roleOf({
   device_owner: owner,
 }: Neutron['ports']): 'interface' | 'gateway' | 'reservation' | 'machine' {
@@ -53,7 +54,7 @@ const finders: { readonly [R in Resource]?: (object: Neutron[R]) => readonly str
   loadbalancers: ({ vip }) => [keys.port(vip.port_id)],
 }
 
-/** All keys that find an object. */
+/** Returns all index keys of an object. */
 export function keysOf<R extends Resource>(resource: R, object: Neutron[R]): string[] {
   return [...new Set(finders[resource]?.(object))]
 }

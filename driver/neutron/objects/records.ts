@@ -5,17 +5,18 @@
 import type { NeutronRecord } from '../../../topology/model.ts'
 import type { Draft } from '../../../topology/store/store.ts'
 
+/** A write buffer and key index over the Neutron records of a draft. */
 export class Records {
   readonly #draft: Draft
   readonly #byId = new Map<string, NeutronRecord>()
-  /** Ids by key, of what was asked for or has changed. */
+  /** Record ids by key. A key is loaded when it is first queried or changed. */
   readonly #byKey = new Map<string, Set<string>>()
 
   constructor(draft: Draft) {
     this.#draft = draft
   }
 
-  /** As it was before its translation. */
+  /** Returns a record in its state before translation. */
   get(id: string): NeutronRecord | undefined {
     const known = this.#byId.get(id)
     if (known !== undefined) return known
@@ -24,12 +25,12 @@ export class Records {
     return record
   }
 
-  /** Ids of the records that have a key. */
+  /** Returns the ids of the records that have a key. */
   withKey(key: string): ReadonlySet<string> {
     return this.#idsOf(key)
   }
 
-  /** Puts it in the place of the one with its id; not yet into the draft. */
+  /** Replaces the buffered record with the same id. The draft is not changed yet. */
   take(record: NeutronRecord): void {
     for (const key of this.get(record.id)?.keys ?? []) this.#idsOf(key).delete(record.id)
     for (const key of record.keys) this.#idsOf(key).add(record.id)

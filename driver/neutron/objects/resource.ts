@@ -6,7 +6,7 @@ import { eitherIpSchema, macSchema } from '../../../topology/schema/field.ts'
 import { givenSchema, neutronResources } from '../../../topology/schema/neutron.ts'
 
 const id = z.string().regex(/^[0-9A-Za-z][0-9A-Za-z-]{0,63}$/, 'must be a UUID')
-/** Neutron says null, or nothing while the extension of a field is not loaded. */
+/** Neutron sends null for an unset field, and omits the field if its extension is not loaded. */
 const text = z
   .string()
   .nullish()
@@ -23,7 +23,7 @@ const isOn = z
   .nullish()
   .transform((value) => value ?? true)
 const address = eitherIpSchema.transform(canonicalAddress)
-/** An address or a network, as a network without host bits. */
+/** An address or a network, converted to a network without host bits. */
 const cidr = z
   .string()
   .transform(networkOf)
@@ -141,7 +141,7 @@ const schemas = {
     ),
     updated_at: text,
   }),
-  /** Octavia's, with all that is part of it, by the names of its database. */
+  /** An Octavia load balancer with all its children. Field names follow Octavia's database. */
   loadbalancers: z.object({
     id,
     enabled: isOn,
@@ -183,18 +183,18 @@ const schemas = {
   }),
 } as const
 
-/** A collection, such as `ports`. */
+/** The name of a Neutron collection, such as `ports`. */
 export type Resource = (typeof neutronResources)[number]
-/** What is read of the objects of each. */
+/** The parsed object type of each resource. */
 export type Neutron = { readonly [R in Resource]: z.output<(typeof schemas)[R]> }
 
 const readers: { readonly [R in Resource]: z.ZodType<Neutron[R]> } = {
   ...schemas,
-  // They come by the thousand.
+  // Ports arrive by the thousand, so their schema is compiled.
   ports: z.compile(schemas.ports),
 }
 
-/** @throws ApiError code `INVALID_REQUEST` that names the field */
+/** Parses a Neutron object. @throws ApiError code `INVALID_REQUEST`, which names the field */
 export function readObject<R extends Resource>(resource: R, given: unknown): Neutron[R] {
   return readRequest(resource, readers[resource], given)
 }
@@ -204,16 +204,16 @@ const revision = z.int().min(0)
 const change = z.object({
   resource,
   id,
-  /** Null when Neutron says that it has no such object. */
+  /** Null if Neutron reports that the object does not exist. */
   object: givenSchema.nullable(),
   /** The stored revision that `compare` returned. The object was read later, so it replaces that revision. */
   replaces: revision.nullish(),
 })
 
-/** One object as Neutron has it now. */
+/** The current state of an object in Neutron. */
 export type NeutronChange = z.output<typeof change>
 
-/** Bodies of the calls below `/neutron`. */
+/** Schemas of the request bodies under `/neutron`. */
 export const requests = {
   changes: z.compile(
     z.object({ changes: z.array(change).max(1_000), repair: z.boolean().optional() }),
@@ -224,12 +224,12 @@ export const requests = {
   unplug: z.object({ port: z.string().min(1).max(192) }),
 } as const
 
-/** An address as a network of its own. */
+/** Returns an address as a /32 or /128 network. */
 export function hostCidr(ip: string): string {
   return `${ip}/${isIpv4(ip) ? 32 : 128}`
 }
 
-/** Of an address or a network. */
+/** Returns whether an address or network is IPv4. */
 export function isIpv4(ip: string): boolean {
   return !ip.includes(':')
 }

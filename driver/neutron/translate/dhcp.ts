@@ -12,6 +12,7 @@ import type { Cloud } from '../objects/cloud.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import type { Plan } from './plan.ts'
 
+/** Adds the DHCP configuration of an IPv4 subnet. */
 export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subnets']): void {
   const { id, network_id: bridge, cidr, gateway_ip: gateway } = subnet
   if (!isIpv4(cidr) || !cloud.has('networks', bridge)) return
@@ -27,14 +28,14 @@ export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subne
   ]
   const servers = subnet.dns_nameservers.filter((one) => (parseIp(one) ?? 0) !== 0)
   plan.add('dhcpSubnet', {
-    ...{ id, bridge, subnet: cidr, enabled: subnet.enable_dhcp, server: metadataAddress },
+    id, bridge, subnet: cidr, enabled: subnet.enable_dhcp, server: metadataAddress,
     ...(isNear && { gateway }),
     dnsServers: plan.atMost(16, 'name servers', servers),
     routes: plan.atMost(32, 'routes', routes),
   })
 }
 
-/** Gives a port the first of its addresses on each subnet. */
+/** Adds a DHCP host entry for a port's first address on each subnet. */
 export function addLeases(plan: Plan, cloud: Cloud, port: Neutron['ports']): void {
   const served = new Set<string>()
   const options = optionsOf(plan, port)
@@ -65,7 +66,7 @@ function isUsable({ cidr }: Neutron['subnets'], address: string): boolean {
   return network !== undefined && isHostOf(network, address)
 }
 
-/** Neutron takes any text as an option, and one mistake must not cost the machine its address. */
+/** Returns a port's valid DHCP options. Neutron accepts any text, and an invalid option must not block the lease. */
 function optionsOf(plan: Plan, port: Neutron['ports']): NonNullable<DhcpHost['options']> {
   const byCode = new Map<number, { option: string | number; value: string }>()
   let size = 0

@@ -6,8 +6,8 @@ import type { Neutron } from '../objects/resource.ts'
 type Port = Neutron['ports']
 
 /**
- * The port without the addresses that a newer one has. Undefined while its network is not there, and
- * when a newer one has its MAC address.
+ * Returns a port without the addresses that a newer port has. Returns undefined if its network is missing or
+ * a newer port has its MAC address.
  */
 export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined {
   if (port === undefined || cloud.get('networks', port.network_id) === undefined) return undefined
@@ -17,7 +17,7 @@ export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined
   return held.length === port.fixed_ips.length ? port : { ...port, fixed_ips: held }
 }
 
-/** The port, unless it is a router's or holds a load balancer's address. */
+/** Returns the port if it belongs to a VM, rather than to a router or a load balancer. */
 export function machinePort(cloud: Cloud, port: Port | undefined): Port | undefined {
   if (port === undefined || roleOf(port) !== 'machine') return undefined
   return cloud.find('loadbalancers', keys.port(port.id)).length === 0 ? port : undefined

@@ -11,6 +11,7 @@ import { addLink, addRoute, isNeighbor } from './router.ts'
 
 type Balancer = Neutron['loadbalancers']
 
+/** Adds a load balancer with its pools, members and VIPs. */
 export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balancer): void {
   const { vip, pools } = balancer
   const port = livePort(cloud, cloud.get('ports', vip.port_id))
@@ -30,7 +31,7 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
     if (pool === undefined) continue
     for (const address of [vip.ip_address, ...floating])
       plan.add('vip', {
-        ...{ id: `${listener.id}:${address}`, loadBalancer, pool: pool.id, address },
+        id: `${listener.id}:${address}`, loadBalancer, pool: pool.id, address,
         protocol: listener.protocol === 'TCP' ? 'tcp' : 'udp',
         port: listener.protocol_port,
         persistence: pool.session_persistence?.type === 'SOURCE_IP' ? 'sourceIp' : 'none',
@@ -39,7 +40,7 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   }
 }
 
-/** Members answer by their gateway. */
+/** Returns the router that is the subnet's gateway, because members reply through it. */
 function routerOf(cloud: Cloud, subnet: Neutron['subnets']): string | undefined {
   return cloud
     .find('ports', keys.routed(subnet.id))
@@ -53,7 +54,7 @@ function addOwnRouter(
   port: Neutron['ports'],
   subnet: Neutron['subnets'],
 ): string {
-  // Octavia makes the port in the state down.
+  // Octavia creates the port administratively down.
   const link = {
     port: { ...port, admin_state_up: true },
     addresses: [{ ip: vip.ip_address, subnet }],
@@ -71,7 +72,7 @@ function addPool(plan: Plan, loadBalancer: string, pool: Balancer['pools'][numbe
   const healthMonitor =
     monitor &&
     plan.add('healthMonitor', {
-      ...{ id: monitor.id, kind: 'tcp', adminUp: true },
+      id: monitor.id, kind: 'tcp', adminUp: true,
       delaySeconds: within(monitor.delay, 3600),
       timeoutSeconds: within(monitor.timeout, 600),
       maxRetries: within(monitor.fall_threshold, 100),

@@ -20,7 +20,7 @@ type FloatingIp = Neutron['floatingips']
 /** A router's external gateway. */
 export interface Gateway {
   readonly router: string
-  /** The router's side of the link, and its IPv4 address there. */
+  /** The router port of the gateway link. `address` is its IPv4 address. */
   readonly port: string
   readonly address: string
   readonly isSnat: boolean
@@ -32,7 +32,7 @@ const verdict = 'return'
 const only = (ip: string) => ({ is: hostCidr(ip) })
 const jump = (chain: string): RuleAction => ({ kind: 'jump', chain })
 
-/** The floating IPs that a router has on an external network, oldest first. */
+/** Returns a router's floating IPs on an external network, oldest first. */
 export function floatingIpsOf(
   cloud: Cloud,
   router: string,
@@ -43,7 +43,7 @@ export function floatingIpsOf(
     .filter(({ id, floating_ip_address: ip }) => isIpv4(ip) && cloud.holderOf(network, ip) === id)
 }
 
-/** Returns the router's chains. */
+/** Adds a router's NAT rules. Returns the router's chains. */
 export function addNat(
   plan: Plan,
   cloud: Cloud,
@@ -62,7 +62,7 @@ export function addNat(
   const isPublic = { is: plan.add('addressGroup', { id: `${router}:public`, addresses }) }
   const byGateway = { is: [port] }
   const targets = [{ first: address, last: address, ports: { first: 1, last: 65_535 } }]
-  // What is sent to the gateway's own address is an answer, or for the router itself.
+  // Traffic to the gateway address is either a reply or addressed to the router itself.
   const toOthers: Condition = { dst: { ...only(address), not: true } }
   const leave = plan.addChain(`${router}:leave`, [
     ...forwardedAnswers(floating),
@@ -87,7 +87,7 @@ export function addNat(
     { inPorts: byGateway, ethType, dstGroup: { ...isPublic, not: true } },
     { kind: 'drop' },
   ]
-  // SNAT translates only TCP, UDP and ICMP. Nothing else may leave with a tenant's own source.
+  // SNAT translates only TCP, UDP and ICMP. Other protocols must not leave with a tenant's source address.
   const untranslated: Line = [
     { outPorts: byGateway, ethType, srcGroup: { ...isPublic, not: true } },
     { kind: 'drop' },
@@ -105,7 +105,7 @@ export function addNat(
   }
 }
 
-/** Only their machines pay for a look at flow state. */
+/** Returns reverse DNAT rules for the targets of port forwarding, so that other VMs avoid the flow state lookup. */
 function forwardedAnswers(floating: readonly FloatingIp[]): readonly Line[] {
   const servers = floating
     .flatMap((one) => one.port_forwardings)
@@ -126,7 +126,7 @@ function forwardingsOf({ floating_ip_address: outer, port_forwardings: all }: Fl
     ]
     if (to.first === to.last) return [forward(from, to)]
     if (to.first === from.first) return [forward(from)]
-    // No rule shifts a range.
+    // A rule cannot shift a port range, so each port needs a separate rule.
     const length = Math.min(from.last - from.first, forwardedMax) + 1
     return Array.from({ length }, (_, at) =>
       forward(rangeOf(from.first + at), rangeOf(to.first + at)),
@@ -139,7 +139,7 @@ interface PortRange {
   readonly last: number
 }
 
-/** Of a port, or of `first:last`. */
+/** Parses a single port or a `first:last` range. */
 function rangeOf(ports: number | string): PortRange {
   const [first = 0, last = first] = String(ports).split(':').map(Number)
   return { first, last }

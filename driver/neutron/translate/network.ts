@@ -11,11 +11,12 @@ import { keys } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'
 import { nameOf, type Plan } from './plan.ts'
 
-/** The id of a physical network's bridge, and of the port that is its cable. */
+/** Returns the id of a physical network's bridge, which is also the id of its cable port. */
 export function cableId(physicalNetwork: string): string {
   return `physical-${/^[\w.-]+$/.test(physicalNetwork) ? physicalNetwork : shortHash(physicalNetwork)}`
 }
 
+/** Adds a network's bridge and its link to the physical network, if any. */
 export function translateNetwork(plan: Plan, cloud: Cloud, network: Neutron['networks']): void {
   const { id, admin_state_up: adminUp, mtu = 0 } = network
   plan.add('bridge', { id, name: nameOf(network), adminUp, ...(mtu >= 68 && { mtu }) })
@@ -36,7 +37,7 @@ export function translateNetwork(plan: Plan, cloud: Cloud, network: Neutron['net
   )
 }
 
-/** A port without a VLAN would carry all of them. */
+/** Returns chains that drop tagged frames, because a port without a VLAN would carry all VLANs. */
 function untaggedOnly(plan: Plan) {
   const chain = plan.addChain('neutron:untagged', [
     [{ vlan: { is: 'none', not: true } }, { kind: 'drop' }],

@@ -3,25 +3,25 @@ import type { Kind, ObjectOf, Port } from '../../../topology/model.ts'
 import type { Entry } from '../../../topology/store/store.ts'
 import type { Line } from '../../model/security-group.ts'
 
-/** A chain and the change of all its rules fit into one transaction. */
+/** The maximum number of rules in a chain, so that replacing all of them fits into a transaction. */
 export const rulesMax = 3_000
 
-/** Objects of the topology that are to be. */
+/** The topology objects that a translation produces. */
 export class Plan {
   readonly entries: Entry[] = []
-  /** The rules of each chain among them. */
+  /** The rules of each chain in `entries`. */
   readonly rules = new Map<string, readonly Line[]>()
-  /** What of the object has no effect, in sentences. */
+  /** Messages about the parts of the Neutron object that were omitted. */
   readonly leftOut: string[] = []
 
-  /** Returns the object's id. */
+  /** Adds an object and returns its id. */
   add<K extends Kind>(kind: K, value: ObjectOf<K>): string {
-    // Kind and value belong together; the type system cannot see it.
+    // The type system cannot express that `kind` and `value` correspond.
     this.entries.push({ kind, id: value.id, value } as Entry)
     return value.id
   }
 
-  /** Returns the chain's id. */
+  /** Adds a chain with its rules and returns its id. */
   addChain(id: string, lines: readonly Line[], name?: string): string {
     this.rules.set(id, lines)
     return this.add('chain', { id, ...(name !== undefined && { name }) })
@@ -39,7 +39,7 @@ export class Plan {
   }
 }
 
-/** Names are unique here and not in Neutron, so they end in the start of the id. */
+/** Returns a name that ends in an id prefix, because names must be unique in the topology but not in Neutron. */
 export function nameOf({ id, name }: { readonly id: string; readonly name: string }): string {
   const word = name
     .replaceAll(/[^\w.]+/g, '-')

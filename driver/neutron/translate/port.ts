@@ -17,11 +17,12 @@ interface Source {
   readonly cidr: string
 }
 
+/** Adds a VM port with its security groups, trunk links and DHCP entries. */
 export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports']): void {
   const port = machinePort(cloud, livePort(cloud, given))
   if (port === undefined) return
   const parent = parentOf(cloud, port.id)
-  // A port that no host has may reserve an address which others use by their allowed address pairs.
+  // An unbound port may only reserve an address that other ports use through allowed address pairs.
   const isUsed = parent !== undefined || port['binding:host_id'] !== ''
   const qosPolicy = port.qos_policy_id ?? cloud.get('networks', port.network_id)?.qos_policy_id
   const isSecure = port.port_security_enabled ?? !port.device_owner.startsWith('network:')
@@ -40,8 +41,8 @@ export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports'])
   addLeases(plan, cloud, port)
 }
 
-// These run for each port. V8 compiles a function again for each `map` in it whose result it goes
-// through, which in a full sync costs more than running them; so they are loops.
+// These functions run for each port and use loops on purpose. V8 recompiles a function for each `map` whose
+// result it iterates, which in a full sync costs more than running the function.
 
 function stationOf(mac: string, fixed: Neutron['ports']['fixed_ips']) {
   const addresses: string[] = []

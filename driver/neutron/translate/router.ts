@@ -11,12 +11,13 @@ import { livePort } from './live-port.ts'
 import { addNat, floatingIpsOf } from './nat.ts'
 import { nameOf, type Plan } from './plan.ts'
 
-/** A router's port with the addresses that it can use. */
+/** A router port and its usable addresses. */
 export interface Link {
   readonly port: Neutron['ports']
   readonly addresses: readonly { readonly ip: string; readonly subnet: Neutron['subnets'] }[]
 }
 
+/** Adds a router with its interfaces, gateway and static routes. */
 export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['routers']): void {
   const { id } = router
   const links = linksOf(plan, cloud, router)
@@ -32,11 +33,11 @@ export function translateRouter(plan: Plan, cloud: Cloud, router: Neutron['route
   }
 }
 
-/** Newest first: of two on overlapping subnets we have missed that the older one is gone. */
+/** Returns a router's links, newest first. If subnets overlap, the deletion of the older link was missed. */
 function linksOf(plan: Plan, cloud: Cloud, router: Neutron['routers']): readonly Link[] {
   const links: Link[] = []
   for (const given of cloud.find('ports', keys.router(router.id)).reverse()) {
-    // Neutron lets a network's owner call a port the gateway of anybody's router.
+    // Neutron lets a network's owner declare a port as the gateway of any tenant's router.
     if (roleOf(given) === 'gateway' && given.id !== router.gw_port_id) continue
     const port = livePort(cloud, given)
     if (port === undefined) continue
@@ -50,7 +51,7 @@ function linksOf(plan: Plan, cloud: Cloud, router: Neutron['routers']): readonly
   return links
 }
 
-/** Returns the router's chains. */
+/** Adds the external gateway with its default routes and NAT. Returns the router's chains. */
 function addGateway(
   plan: Plan,
   cloud: Cloud,
@@ -64,7 +65,8 @@ function addGateway(
     (one) => !inside.some((other) => overlaps(other, hostCidr(one.floating_ip_address))),
   )
   const floating = plan.atMost(500, 'floating IPs', usable)
-  // With its subnet's length: the router answers ARP only for senders on its links.
+  // Each address needs its subnet's prefix length, because the router replies to ARP only from on-link
+  // senders.
   const subnets = cloud
     .find('subnets', keys.network(network))
     .filter(({ cidr }) => !inside.some((one) => overlaps(one, cidr)))
@@ -94,14 +96,14 @@ function addGateway(
     : addNat(plan, cloud, { router: id, port, address, isSnat, floating })
 }
 
-/** Links a router to a port's network. Returns the id of the router's side. */
+/** Links a router to a port's network. Returns the id of the router port. */
 export function addLink(
   plan: Plan,
   router: string,
   { port, addresses }: Link,
   more: Partial<RouterPort> = {},
 ): string {
-  // One connected route a subnet.
+  // Only the first address in each subnet creates a connected route.
   const cidrs = addresses.map(({ ip, subnet }, at) =>
     addresses.findIndex((one) => one.subnet.id === subnet.id) === at
       ? subnet.cidr.replace(/.*\//, `${ip}/`)
@@ -112,7 +114,7 @@ export function addLink(
   plan.addLink(
     { id: port.id, kind: 'bridge', bridge: port.network_id, adminUp: port.admin_state_up },
     {
-      ...{ id, kind: 'router', router, adminUp: true, mac: port.mac_address },
+      id, kind: 'router', router, adminUp: true, mac: port.mac_address,
       addresses: cidrs.filter(isIpv4),
       ...(addresses6.length > 0 && { addresses6 }),
       ...more,
@@ -121,7 +123,7 @@ export function addLink(
   return id
 }
 
-/** Adds a route by a link; `gateway` must be a neighbour there. */
+/** Adds a route through a link. `gateway` must be a neighbour on that link. */
 export function addRoute(
   plan: Plan,
   router: string,
@@ -134,7 +136,7 @@ export function addRoute(
     plan.add('route', { id, router, src, action: 'port', port: routerSideOf(port), ...route })
 }
 
-/** Whether an address can be another station's on a link. */
+/** Returns whether an address can belong to a neighbour on a link. */
 export function isNeighbor({ addresses }: Link, address: string): boolean {
   if (addresses.some(({ ip }) => ip === address)) return false
   const isLinkLocal = covers('fe80::/10', address)

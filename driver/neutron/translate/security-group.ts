@@ -15,29 +15,27 @@ import { nameOf, type Plan, rulesMax } from './plan.ts'
 type GroupRule = Neutron['security_groups']['security_group_rules'][number]
 type Direction = GroupRule['direction']
 
-/** The names that Neutron's API takes, with IANA's numbers. */
+/** The protocol names that Neutron's API accepts, with their IANA numbers. */
 const protocols: ReadonlyMap<string, number> = new Map(
   Object.entries({
-    ...{ hopopt: 0, ip: 0, icmp: 1, igmp: 2, ipip: 4, tcp: 6, egp: 8, udp: 17, dccp: 33 },
-    ...{ 'ipv6-encap': 41, 'ipv6-route': 43, 'ipv6-frag': 44, rsvp: 46, gre: 47, esp: 50, ah: 51 },
-    ...{ icmpv6: 58, 'ipv6-icmp': 58, 'ipv6-nonxt': 59, 'ipv6-opts': 60, ospf: 89, vrrp: 112 },
-    ...{ pgm: 113, sctp: 132, udplite: 136 },
+    hopopt: 0, ip: 0, icmp: 1, igmp: 2, ipip: 4, tcp: 6, egp: 8, udp: 17, dccp: 33, 'ipv6-encap': 41, 'ipv6-route': 43, 'ipv6-frag': 44, rsvp: 46, gre: 47, esp: 50, ah: 51, icmpv6: 58, 'ipv6-icmp': 58, 'ipv6-nonxt': 59, 'ipv6-opts': 60, ospf: 89, vrrp: 112, pgm: 113, sctp: 132, udplite: 136,
   }),
 )
 
-/** The number of a protocol that is given by name or number. */
+/** Returns the number of a protocol that is given by name or number. */
 export function protocolOf(name: string): number | undefined {
   return /^\d+$/.test(name) ? Number(name) : protocols.get(name.toLowerCase())
 }
 
 const accept = (condition: Condition): Line => [condition, { kind: 'accept' }]
 
+/** Adds a security group's ingress chain, egress chain and address group. */
 export function translateSecurityGroup(
   plan: Plan,
   cloud: Cloud,
   group: Neutron['security_groups'],
 ): void {
-  // Each member writes its own addresses beside the list.
+  // The list stays empty, because each member adds its addresses as separate objects.
   plan.add('addressGroup', { id: group.id, addresses: [] })
   // A new rule comes last, so that the others keep their positions.
   const rules = group.security_group_rules.toSorted(byAge)
@@ -51,7 +49,7 @@ export function translateSecurityGroup(
   }
 }
 
-/** Makes a port a member of its groups, and returns the chains for it. */
+/** Adds a port to its security groups. Returns the port's chains. */
 export function joinSecurityGroups(
   plan: Plan,
   cloud: Cloud,
@@ -70,7 +68,7 @@ export function joinSecurityGroups(
 
 type SharedChains = Readonly<Record<Direction, readonly [id: string, lines: readonly Line[]]>>
 
-/** By the ids of their groups; thousands of ports have the same few. */
+/** A cache keyed by group ids. Thousands of ports share a few combinations of groups. */
 const sharedChains = new Map<string, SharedChains>()
 const sharedChainsMax = 1_000
 
@@ -93,7 +91,7 @@ function sharedChainsOf(groups: readonly string[]): SharedChains {
   return chains
 }
 
-/** ARP, and of ICMPv6 neighbour discovery and multicast listeners (RFC 2710, RFC 3810). */
+/** Accepts ARP, IPv6 neighbour discovery and multicast listener discovery (RFC 2710, RFC 3810). */
 const findingNeighbors: readonly Line[] = [
   accept({ ethType: { is: etherTypes.arp } }),
   accept({ ...ofDiscovery, srcPorts: range(130, 136) }),
@@ -112,14 +110,14 @@ function conditionsOf(plan: Plan, cloud: Cloud, rule: GroupRule): Condition[] {
   const condition: Condition = { ethType: { is: isIpv6 ? etherTypes.ipv6 : etherTypes.ipv4 } }
   if (protocol !== 0) condition.protocol = { is: protocol }
   if (protocol === protoIcmp || protocol === protoIcmpv6) {
-    // Type and code.
+    // For ICMP, the port range holds the type and the code.
     if (first !== undefined) condition.srcPorts = range(first)
     if (last !== undefined) condition.dstPorts = range(last)
   } else if (first !== undefined) condition.dstPorts = range(first, last)
   return remotesOf(cloud, rule).map((remote) => ({ ...condition, ...remote }))
 }
 
-/** Who the other end may be. A group that is not there has no members. */
+/** Returns the conditions that match a rule's remote end. A missing group has no members. */
 function remotesOf(cloud: Cloud, rule: GroupRule): readonly Condition[] {
   const {
     remote_group_id: group,
@@ -136,7 +134,7 @@ function remotesOf(cloud: Cloud, rule: GroupRule): readonly Condition[] {
     return within(cloud.get('address_groups', addresses)?.addresses ?? [])
   if (group === undefined) return prefix === undefined ? [{}] : within([prefix])
   if (!cloud.has('security_groups', group)) return []
-  // A member that may use any address would open the group to everybody.
+  // A member that may use any address would open the group to all sources.
   const wide = cloud
     .find('ports', keys.wide(group))
     .flatMap(widePairsOf)

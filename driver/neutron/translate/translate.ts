@@ -16,7 +16,7 @@ import { translateQosPolicy } from './qos.ts'
 import { translateRouter } from './router.ts'
 import { translateSecurityGroup } from './security-group.ts'
 
-/** Address groups are read by security groups, trunks by ports, floating IPs by routers. */
+/** The translator of each resource. Address groups, trunks and floating IPs are read by other translators. */
 const translations: {
   readonly [R in Resource]?: (plan: Plan, cloud: Cloud, object: Neutron[R]) => void
 } = {
@@ -29,7 +29,7 @@ const translations: {
   loadbalancers: translateLoadBalancer,
 }
 
-/** What an object is to be; nothing for one that is deleted. */
+/** Translates an object. The plan of a deleted object is empty. */
 export function translate<R extends Resource>(
   cloud: Cloud,
   resource: R,

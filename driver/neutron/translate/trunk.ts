@@ -2,8 +2,8 @@
  * Translation of trunks. The parent port is unchanged, and each subport is an ordinary port of its network.
  * Two redirect rules connect them:
  *
- *   machine ── parent ▷ VLAN 7: without its tag out of ── end ══ subport ── its network
- *   machine ◀─ parent ◀ with tag 7 ────────────────────── end ◁
+ *   VM ── parent ▷ VLAN 7: pop the tag ── trunk end ══ subport ── subport's network
+ *   VM ◀─ parent ◀ push tag 7 ─────────── trunk end ◁
  */
 import type { BridgePort } from '../../../topology/model.ts'
 import type { Line } from '../../model/security-group.ts'
@@ -13,7 +13,7 @@ import type { Neutron } from '../objects/resource.ts'
 import { livePort, machinePort } from './live-port.ts'
 import type { Plan } from './plan.ts'
 
-/** Where a subport's frames are. */
+/** The parent port and VLAN that carry a subport's frames. */
 export interface Parent {
   readonly port: string
   readonly vlan: number
@@ -40,7 +40,7 @@ export function addSubport(plan: Plan, subport: BridgePort, { port, vlan }: Pare
   plan.addLink(subport, { id, kind: 'bridge', bridge, adminUp: true, inboundChain })
 }
 
-/** The port with a chain that hands tagged frames to its subports, if it has any. */
+/** Returns the parent port with chains that redirect tagged frames to its subports, if it has any. */
 export function withSubports(plan: Plan, cloud: Cloud, parent: BridgePort): BridgePort {
   const lines = (trunkOf(cloud, parent.id)?.sub_ports ?? [])
     .filter((one) => parentOf(cloud, one.port_id)?.port === parent.id)
@@ -62,7 +62,7 @@ export function withSubports(plan: Plan, cloud: Cloud, parent: BridgePort): Brid
       tagged,
       ...jump(parent.inboundChain),
     ]),
-    // The machine would take a tagged frame of the parent's network for a subport's.
+    // The VM would mistake a tagged frame from the parent's network for a subport's frame.
     outboundChain: plan.addChain(`${parent.id}:untagged`, [tagged, ...jump(parent.outboundChain)]),
   }
 }

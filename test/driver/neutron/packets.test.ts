@@ -1,4 +1,4 @@
-/** Packets through what Neutron's objects come to, over two hosts in memory. */
+/** Packet forwarding through translated Neutron objects, on two in-memory hosts. */
 import test from 'ava'
 import type { NeutronChange } from '../../../driver/neutron/objects/resource.ts'
 import { formatIp, parseIpv6, parseMac } from '../../../packet/address.ts'
@@ -24,7 +24,7 @@ const udp = (src: string, dst: string, to = 7, from = 7) =>
 const icmp6 = (src: string, type: number) =>
   `eth_type(0x86dd),ipv6(src=${src},dst=fd00::2,proto=58,tclass=0,hlimit=255,frag=no),icmpv6(type=${type},code=0)`
 
-/** Network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and `more`. */
+/** Creates network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and applies `more`. */
 async function open(...more: readonly NeutronChange[]) {
   const { store, tell } = await openSync()
   await tell(
@@ -39,7 +39,7 @@ async function open(...more: readonly NeutronChange[]) {
   for (const { id, peer } of store.list('port'))
     if (peer === undefined) cluster.bind(id, id === 'p1' ? 'h1' : 'h2')
   cluster.run(5_000, 250)
-  /** Each frame that comes of one: `PORT[.VLAN] SOURCE>DESTINATION`. */
+  /** Sends a frame and returns the resulting frames as `PORT[.VLAN] SOURCE>DESTINATION`. */
   const send = (from: string, bytes: Uint8Array) =>
     cluster.exchange(from, bytes, 200).map((one) => {
       const key = keyOf(one.frame)
@@ -104,7 +104,7 @@ test('a VM cannot spoof addresses or configure other VMs', async (t) => {
   for (const [at, bytes] of refused.entries()) t.deepEqual(send('p1', bytes), [], `refused ${at}`)
 })
 
-test('a port without groups gets its address, and nothing else', async (t) => {
+test('a port without groups can use only DHCP', async (t) => {
   const { send } = await open(port(1, 'red', '10.1.0.11', { security_groups: [] }))
   t.regex(
     send('p1', clientFrame(parseMac(mac(1)) ?? 0, 'discover', new Map())).join(),
@@ -113,7 +113,7 @@ test('a port without groups gets its address, and nothing else', async (t) => {
   t.deepEqual(send('p2', eth(2, 1)(udp('10.1.0.12', '10.1.0.11'))), [])
 })
 
-test('a remote group has the networks of its members, but not the whole world', async (t) => {
+test('a remote group includes the networks of its members, except /0', async (t) => {
   const security_group_rules = [
     { id: 'r', direction: 'ingress', ethertype: 'IPv4', remote_group_id: 'open' },
   ]
@@ -130,11 +130,11 @@ test('a remote group has the networks of its members, but not the whole world', 
   t.deepEqual(counts, [1, 1, 0])
 })
 
-test('machines with the same address ask for metadata under different aliases', async (t) => {
+test('VMs with the same address request metadata under different aliases', async (t) => {
   const { cluster, send } = await open(...network('blue', '10.1.0'), port(3, 'blue', '10.1.0.12'))
   const tcp = (src: string, dst: string) => `${ipv4(src, dst, 6)},tcp(src=80,dst=80),tcp_flags(0x2)`
   const id = metadataPortId('h2')
-  // A flow from before the proxy was there must go.
+  // A flow from before the proxy started must be invalidated.
   send('p2', eth(2, 1)(tcp('10.1.0.12', '169.254.169.254')))
   cluster.put(
     put('bridge', { id, adminUp: true }),
@@ -156,7 +156,7 @@ test('machines with the same address ask for metadata under different aliases', 
   t.deepEqual(send('p2', eth(2, 1)(tcp('10.1.0.11', '169.254.169.254'))), [])
 })
 
-test('a subport is a port of its own network, whose VLAN on the cable is another', async (t) => {
+test('a subport belongs to a separate network with a different physical VLAN', async (t) => {
   const provider = { 'provider:physical_network': 'lan' }
   const { send } = await open(
     ...network('red', '10.1.0', provider),
@@ -183,7 +183,7 @@ test('a subport is a port of its own network, whose VLAN on the cable is another
   t.deepEqual(send('p1', eth(1, 9, 40)(udp('10.1.0.11', '10.2.0.1'))), [])
 })
 
-test("a subport's neighbour solicitation is answered with its tag", async (t) => {
+test("the reply to a subport's neighbour solicitation has its tag", async (t) => {
   const { send } = await open(
     ...[port(2, 'red', 'fd00::2'), port(3, 'red', 'fd00::3')],
     given('trunks', 't', { port_id: 'p1', sub_ports: [{ port_id: 'p3', segmentation_id: 7 }] }),
@@ -266,7 +266,7 @@ test('a router with SNAT lets no packet out with an untranslated source', async 
 })
 
 for (const client of [1, 3])
-  test(`a forwarded port answers a machine inside, on ${client === 1 ? 'another' : 'its own'} host`, async (t) => {
+  test(`an internal VM on ${client === 1 ? 'another' : 'the same'} host reaches a forwarded port`, async (t) => {
     const port_forwardings = [
       { protocol: 'tcp', external_port: 80, internal_port: 7, internal_ip_address: '10.1.0.12' },
     ]
@@ -277,7 +277,7 @@ for (const client of [1, 3])
       given('security_groups', 'client', { security_group_rules }),
       port(client, 'red', '10.1.0.20', { security_groups: ['client'] }),
     )
-    // One is in the host's share of the ports, and the other is changed.
+    // The first port is in the host's SNAT port block, and the second port is rewritten.
     for (const own of [2000, 60_000]) {
       const syn = `${ipv4('10.1.0.20', '203.0.113.11', 6)},tcp(src=${own},dst=80),tcp_flags(0x2)`
       const [seen] = cluster
@@ -289,7 +289,7 @@ for (const client of [1, 3])
     }
   })
 
-test("a port that only calls itself a router's gateway is none", async (t) => {
+test("a port that only claims to be a router's gateway is ignored", async (t) => {
   const { store, tell } = await openSync()
   const claim = { device_owner: 'network:router_gateway', device_id: 'edge', updated_at: '2030' }
   await tell(...edge, ...network('own', '203.0.113'), port(7, 'own', '203.0.113.2', claim))

@@ -1,4 +1,4 @@
-/** What nova asks of `mm-ctl`, on two hosts. */
+/** Nova's `mm-ctl` operations on two hosts. */
 
 import { setTimeout as sleep } from 'node:timers/promises'
 import test, { type ExecutionContext } from 'ava'
@@ -20,7 +20,7 @@ async function open(t: ExecutionContext) {
     [tap, 0],
     ['other', 0],
   ])
-  /** The TAP device as it is while `frames` has it. */
+  /** The state of the TAP device while `frames` has an entry for it. */
   const device = { index: 1, kind: 'tun', up: true, carrier: true, mtu: 1500, isAnnounced: false }
   const list = () =>
     [...frames.keys()].map((name) => ({ ...(name === tap && device), name }) as Link)
@@ -75,7 +75,7 @@ async function open(t: ExecutionContext) {
   }
 }
 
-test('a port is waited for, may be bound again, and by another interface or host', async (t) => {
+test('binding waits for the port, is idempotent, and can move to another interface or host', async (t) => {
   const { tell, h1, h2, binding } = await open(t)
   await Promise.all([h1.plug('p1', tap), sleep(50).then(() => tell(on('h1')))])
   await h1.plug('p1', tap)
@@ -91,7 +91,7 @@ test('a port is waited for, may be bound again, and by another interface or host
   await t.throwsAsync(h1.plug('p1', 'missing'), { message: /no interface missing/ })
 })
 
-for (const sign of ['a frame', "Neutron's word", "the source's unplugging"])
+for (const sign of ['a frame', "Neutron's update", "the source's unplugging"])
   test(`the target of a migration takes the port upon ${sign}, also after a restart`, async (t) => {
     const { tell, frames, checked, start, h1, h2, binding } = await open(t)
     await tell(on('h1'))
@@ -102,11 +102,11 @@ for (const sign of ['a frame', "Neutron's word", "the source's unplugging"])
     await checked()
     t.is(binding()?.host, 'h1')
     if (sign === 'a frame') frames.set(tap, 1)
-    else await (sign === "Neutron's word" ? tell(on('h2')) : h1.unplug('p1'))
+    else await (sign === "Neutron's update" ? tell(on('h2')) : h1.unplug('p1'))
     await eventually(t, () => binding()?.host, 'h2')
   })
 
-test('a migration that is given up leaves the port where it was', async (t) => {
+test('an aborted migration leaves the port on the source host', async (t) => {
   const { tell, frames, h1, h2, binding } = await open(t)
   await tell(on('h1'))
   await h1.plug('p1', tap)
@@ -118,7 +118,7 @@ test('a migration that is given up leaves the port where it was', async (t) => {
   t.is(binding()?.host, 'h1')
 })
 
-test("nova's TAP device makes way for libvirt's; one that a machine has open stays", async (t) => {
+test("nova's TAP device is removed for libvirt's, unless a VM has it open", async (t) => {
   const { tell, frames, device, startMachine, h1, h2, binding } = await open(t)
   h2.close()
   await tell(on('h1'))
@@ -137,7 +137,7 @@ test("nova's TAP device makes way for libvirt's; one that a machine has open sta
   await eventually(t, () => device.mtu, 1450)
 })
 
-test("the target of a migration stands by before libvirt's device is there", async (t) => {
+test("the target of a migration is on standby before libvirt's device exists", async (t) => {
   const { tell, frames, device, startMachine, checked, h1, h2, binding } = await open(t)
   await tell(on('h1'))
   await h1.plug('p1', tap)

@@ -1,4 +1,4 @@
-/** Random objects out of a small universe, which miss and contradict each other as old and new ones do. */
+/** Property tests with random Neutron objects that have missing references and conflicts, like a mix of revisions. */
 
 import assert from 'node:assert/strict'
 import test from 'ava'
@@ -130,8 +130,8 @@ const object = fc.oneof(
     sub_ports: some(portId.map((id) => ({ port_id: id, segmentation_id: 1 + Number(id[1]) }))),
   }),
   objects('floatingips', idOf('f'), {
-    ...{ floating_network_id: networkId, floating_ip_address: address4, updated_at },
-    ...{ router_id: routerId, port_id: portId, fixed_ip_address: address4 },
+    floating_network_id: networkId, floating_ip_address: address4, updated_at,
+    router_id: routerId, port_id: portId, fixed_ip_address: address4,
   }),
   balancers,
 )
@@ -149,7 +149,7 @@ const parameters = {
   numRuns: scaled(isLong ? 1_500 : 60),
 }
 
-test('changes one by one lead to what a full sync does, and deletions in any order to nothing', async (t) => {
+test('incremental changes match a full sync, and deletions in any order leave nothing', async (t) => {
   t.timeout(600_000)
   const holds = fc.asyncProperty(history, async (changes) => {
     const [single, full] = [await openSync(), await openSync()]

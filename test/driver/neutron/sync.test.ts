@@ -1,4 +1,4 @@
-/** Words of Neutron's that come late, twice or never, and what others do to the topology meanwhile. */
+/** Late, duplicate and lost Neutron updates, and concurrent changes to the topology. */
 
 import test from 'ava'
 import { findLooseCables } from '../../../driver/neutron/physical.ts'
@@ -21,7 +21,7 @@ test('an earlier revision is ignored unless it was read after the comparison', a
   t.is(store.get('bridge', 'red')?.mtu, 1500)
 })
 
-test('a late update does not bring back what is deleted, which is forgotten after a while', async (t) => {
+test('a late update does not restore a deleted object, whose record expires later', async (t) => {
   let nowMs = 0
   const { store, sync, tell } = await openSync(() => nowMs)
   await tell(red(1, 1400), gone('networks', 'red'), red(2, 1400))
@@ -32,7 +32,7 @@ test('a late update does not bring back what is deleted, which is forgotten afte
   t.deepEqual(store.list('neutron'), [])
 })
 
-test('a list removes nothing, and one that lacks most is not even asked about', async (t) => {
+test('a comparison deletes nothing, and requests no deletions if the list lacks most objects', async (t) => {
   const { store, held, sync, tell } = await openSync()
   await tell(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
   const empty = { networks: {}, subnets: {}, ports: {} }
@@ -48,7 +48,7 @@ test('a list removes nothing, and one that lacks most is not even asked about', 
   t.truthy(store.get('port', 'p1'))
 })
 
-test('what is refused is shown, and keeps nothing else from being taken', async (t) => {
+test('a rejected object is reported and does not block other objects', async (t) => {
   const { store, sync, tell } = await openSync()
   await tell(red(1, 1400))
   await store.transact((draft) =>
@@ -68,7 +68,7 @@ test('what is refused is shown, and keeps nothing else from being taken', async 
   t.deepEqual(sync.problems, [])
 })
 
-test('a wrong DHCP option is left out and said; so is a physical network without a host', async (t) => {
+test('an invalid DHCP option and an unbound physical network are reported', async (t) => {
   const { store, sync, tell } = await openSync()
   const extra_dhcp_opts = ['mtu', 'bootfile-name'].map((opt_name) => ({ opt_name, opt_value: 'x' }))
   await tell(
@@ -80,7 +80,7 @@ test('a wrong DHCP option is left out and said; so is a physical network without
   t.deepEqual(findLooseCables(store), [{ code: 'physical-network-unbound', network: 'lan' }])
 })
 
-test("what is changed by hand is undone and said, but for a router's AS number", async (t) => {
+test("manual changes are reverted and reported, except a router's AS number", async (t) => {
   const { store, sync, tell } = await openSync()
   await tell(openGroup, given('routers', 'edge'))
   const rules = store.list('rule')
@@ -94,7 +94,7 @@ test("what is changed by hand is undone and said, but for a router's AS number",
   t.regex(sync.repairs[0]?.what ?? '', /security_groups:open \(and 1 more\) was out of sync/)
 })
 
-test('a network that comes after its ports is written in transactions that etcd takes', async (t) => {
+test('a network that arrives after its ports is written within the transaction limit of etcd', async (t) => {
   const { store, tell } = await openSync()
   await tell(
     openGroup,
@@ -105,7 +105,7 @@ test('a network that comes after its ports is written in transactions that etcd 
   t.is(store.list('port').length, 1_300)
 })
 
-test('ports wait while an agent runs that could not read them', async (t) => {
+test('ports are rejected while an older agent that cannot read them is running', async (t) => {
   const { store, sync } = await openSync()
   await store.transact((draft) => {
     draft.put('host', { id: 'old', name: 'old' })
@@ -115,7 +115,7 @@ test('ports wait while an agent runs that could not read them', async (t) => {
   t.regex(p1 ?? '', /old cannot read it; upgrade these hosts first/)
 })
 
-test("a status is news while Neutron has another, and not of another driver's port", async (t) => {
+test("a status is reported while it differs in Neutron, except for another driver's port", async (t) => {
   const { store, tell } = await openSync()
   const status = 'ACTIVE'
   await tell(
@@ -132,7 +132,7 @@ test("a status is news while Neutron has another, and not of another driver's po
   t.deepEqual(collectNews(store).statuses, [])
 })
 
-test('a floating IP that a route of its router names as next hop holds up nothing', async (t) => {
+test('a route whose next hop is a floating IP of the same router does not block the sync', async (t) => {
   const { store, tell } = await openSync()
   const floating = (id: string, floating_ip_address: string) =>
     given('floatingips', id, { floating_network_id: 'out', floating_ip_address, router_id: 'r' })

@@ -1,36 +1,39 @@
-/** Neutron's objects for tests, a store that takes them, and hosts in memory that forward by it. */
+/** Builders for Neutron objects, and a fixture that synchronizes them into a store. */
 import assert from 'node:assert/strict'
 import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
 import { NeutronSync } from '../../../driver/neutron/sync.ts'
 import { HeldRemovals } from '../../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 
+/** Returns MAC address number `n`. */
 export const mac = (n: number): string =>
   `fa:16:3e:00:${n.toString(16).padStart(4, '0').replace(/../, '$&:')}`
 
+/** Returns a change that creates or updates an object. */
 export function given(resource: Resource, id: string, fields: object = {}): NeutronChange {
   return { resource, id, object: { id, revision_number: 1, ...fields } }
 }
 
+/** Returns a change that deletes an object. */
 export function gone(resource: Resource, id: string): NeutronChange {
   return { resource, id, object: null }
 }
 
-/** A network with one subnet of the same id, whose gateway is `<prefix>.1`. */
+/** Returns a network and a subnet with the same id, whose gateway is `<prefix>.1`. */
 export function network(id: string, prefix: string, fields: object = {}): NeutronChange[] {
   const subnet = { network_id: id, cidr: `${prefix}.0/24`, gateway_ip: `${prefix}.1` }
   return [given('networks', id, { mtu: 1450, ...fields }), given('subnets', id, subnet)]
 }
 
-/** Port `p<n>` with MAC address number `n`, in the group `open`. */
+/** Returns port `p<n>` with MAC address number `n`, in the group `open`. */
 export function port(n: number, on: string, address: string, fields: object = {}): NeutronChange {
   return given('ports', `p${n}`, {
-    ...{ network_id: on, mac_address: mac(n), fixed_ips: [{ subnet_id: on, ip_address: address }] },
-    ...{ security_groups: ['open'], 'binding:host_id': 'h1', ...fields },
+    network_id: on, mac_address: mac(n), fixed_ips: [{ subnet_id: on, ip_address: address }],
+    security_groups: ['open'], 'binding:host_id': 'h1', ...fields,
   })
 }
 
-/** Lets all of both families pass. */
+/** A security group that allows all IPv4 and IPv6 traffic. */
 export const openGroup = given('security_groups', 'open', {
   security_group_rules: ['ingress', 'egress'].flatMap((direction) =>
     ['IPv4', 'IPv6'].map((ethertype) => ({
@@ -41,7 +44,7 @@ export const openGroup = given('security_groups', 'open', {
   ),
 })
 
-/** `tell` fails when anything is refused. */
+/** Creates a store and its synchronization. `apply` fails if any change is rejected. */
 export async function openSync(now?: () => number) {
   const store = await openMemoryStore()
   const held = new HeldRemovals()
