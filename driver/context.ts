@@ -21,7 +21,7 @@ export interface DriverContext {
   /** The host ports that are reserved for published container ports. */
   readonly ports: HostPorts
   /** Called before the first process of a container on the network starts. */
-  readonly greet?: (network: Network) => void
+  readonly prepareNames?: (network: Network) => void
   /** Returns whether the container of a new endpoint may have the security group label. Never rejects. */
   readonly expectsLabel?: () => Promise<boolean>
   /** Records a repair. */
@@ -74,12 +74,12 @@ export class Turns {
 
   async take<T>(key: string, work: () => Promise<T>): Promise<T> {
     const before = this.#last.get(key) ?? Promise.resolve()
-    const mine = before.then(work, work)
-    this.#last.set(key, mine)
+    const current = before.then(work, work)
+    this.#last.set(key, current)
     try {
-      return await mine
+      return await current
     } finally {
-      if (this.#last.get(key) === mine) this.#last.delete(key)
+      if (this.#last.get(key) === current) this.#last.delete(key)
     }
   }
 }
@@ -90,6 +90,7 @@ export function settle(
   revision: Revision,
   ms: number = limits.settleMs,
 ): Promise<void> {
-  const late = 'midonet: the forwarder did not apply the change in time; see midonet status'
-  return within(ms, late, settled(revision))
+  const timeoutMessage =
+    'midonet: the forwarder did not apply the change in time; see midonet status'
+  return within(ms, timeoutMessage, settled(revision))
 }

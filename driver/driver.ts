@@ -10,15 +10,15 @@ import type { Links, OpenContainer } from '../datapath/link.ts'
 import { type Names, replaceIds } from '../text/names.ts'
 import type { HeldRemovals } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
-import { answerCni } from './cni/cni.ts'
+import { handleCni } from './cni/cni.ts'
 import { type DriverContext, Recent, Turns } from './context.ts'
 import type { Sandboxes } from './dns/server.ts'
-import { type HostsFiles, OtherHosts } from './dns/sync.ts'
+import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Containers } from './engine/containers.ts'
 import type { DockerNetwork, DockerView } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { collectNames } from './engine/names.ts'
-import { HostPorts, type WayTo } from './host-ports.ts'
+import { HostPorts, type PortResolver } from './host-ports.ts'
 import { Aside } from './pending-deletion.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from './plugin/network-driver.ts'
@@ -56,7 +56,7 @@ export interface DriverSettings {
   /** Opens a container's network namespace. If undefined, CNI is disabled. */
   readonly openContainer?: OpenContainer | undefined
   /** Resolves the address and port through which this host reaches a published TCP port. */
-  readonly wayTo?: WayTo | undefined
+  readonly wayTo?: PortResolver | undefined
   /** The agent's guard against mass deletion. */
   readonly held?: HeldRemovals | undefined
   /** The file that stores the id of the Docker Engine that created this host's networks. */
@@ -82,7 +82,7 @@ export interface Driver {
   readonly cni: ((body: unknown) => Promise<unknown>) | undefined
   readonly reconciler: Reconciler
   readonly containers: Containers
-  readonly otherHosts: OtherHosts
+  readonly otherHosts: NameSync
   readonly services: ServiceWatch | undefined
   /** Stops serving. Links and stored objects are unchanged, and the store stays open. */
   close(): Promise<void>
@@ -100,7 +100,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const ready = prepare(settings, report).then(
     (context): DriverContext => ({
       ...context,
-      greet: (network) => otherHosts.greet(context, network),
+      prepareNames: (network) => otherHosts.prepareNames(context, network),
       expectsLabel: () => containers.expectsLabel(context),
     }),
   )
@@ -115,7 +115,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const passMs = timers?.reconcile
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
-  const otherHosts = new OtherHosts({ ready, docker, driver, files, sandboxes, passMs })
+  const otherHosts = new NameSync({ ready, docker, driver, files, sandboxes, passMs })
   const reconciler = new Reconciler({
     ready,
     docker,
@@ -129,10 +129,10 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     ready,
     docker,
     passMs,
-    onList: (all) => otherHosts.hear(all),
+    onList: (all) => otherHosts.setContainers(all),
   })
   const services = docker && new ServiceWatch(ready, docker, engine)
-  const cni = openContainer && ((body: unknown) => answerCni({ ready, openContainer, names }, body))
+  const cni = openContainer && ((body: unknown) => handleCni({ ready, openContainer, names }, body))
   const opened: { close(): Promise<void> }[] = []
   const close = async () => {
     await Promise.all(opened.map((server) => server.close()))

@@ -25,29 +25,29 @@ export const limits = {
 } as const
 
 /** Resolves the address and port through which the host reaches a published TCP port. */
-export type WayTo = (
+export type PortResolver = (
   hostPort: number,
 ) => Promise<{ readonly host: string; readonly port: number } | undefined>
 
 /** A socket address. `address` may be the wildcard address of its family. */
-interface Place {
+interface SocketAddress {
   readonly protocol: 'tcp' | 'udp'
   readonly address: string
   readonly port: number
 }
 
-interface Held {
+interface Reservation {
   close(): void
 }
 
 /** The set of reserved host ports. */
 export class HostPorts {
-  readonly #wayTo: WayTo
-  readonly #held = new Map<string, Held>()
+  readonly #resolvePort: PortResolver
+  readonly #held = new Map<string, Reservation>()
   readonly #max = Math.floor(openFilesMax() * limits.share)
 
-  constructor(wayTo: WayTo = async () => undefined) {
-    this.#wayTo = wayTo
+  constructor(resolvePort: PortResolver = async () => undefined) {
+    this.#resolvePort = resolvePort
   }
 
   get size(): number {
@@ -55,17 +55,17 @@ export class HostPorts {
   }
 
   /** Reserves the ports of a mapping. On failure, reserves nothing and returns the reason in Docker's wording. */
-  async take(publication: Publication): Promise<string | undefined> {
+  async reserve(mapping: Publication): Promise<string | undefined> {
     const taken: string[] = []
-    for (const place of placesOf(publication)) {
-      const key = keyOf(place)
+    for (const socketAddress of socketAddressesOf(mapping)) {
+      const key = keyOf(socketAddress)
       if (this.#held.has(key)) continue
-      const held = await hold(place, this.#wayTo)
+      const held = await bindSocket(socketAddress, this.#resolvePort)
       if (typeof held === 'string') {
         // A host without IPv6 has no IPv6 ports to reserve.
-        if (place.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
+        if (socketAddress.address === everyIpv6 && held !== reasons.EADDRINUSE) continue
         for (const one of taken) this.#release(one)
-        const { protocol, address, port } = place
+        const { protocol, address, port } = socketAddress
         const where = address.includes(':') ? `6 [${address}]` : `4 ${address}`
         return `listen ${protocol}${where}:${port}: bind: ${held}`
       }
@@ -79,8 +79,8 @@ export class HostPorts {
   }
 
   /** Releases every port that the given mappings do not need. */
-  keep(published: readonly Publication[]): void {
-    const needed = new Set(published.flatMap((one) => placesOf(one).map(keyOf)))
+  retainOnly(published: readonly Publication[]): void {
+    const needed = new Set(published.flatMap((one) => socketAddressesOf(one).map(keyOf)))
     for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
   }
 
@@ -94,21 +94,21 @@ export class HostPorts {
   }
 }
 
-function keyOf({ protocol, address, port }: Place): string {
+function keyOf({ protocol, address, port }: SocketAddress): string {
   return `${protocol} ${address} ${port}`
 }
 
 /** Returns the socket addresses to reserve for a mapping. Node has no SCTP sockets. */
-function placesOf(publication: Publication): readonly Place[] {
-  const { protocol, hostAddress, hostPort: port } = publication
+function socketAddressesOf(mapping: Publication): readonly SocketAddress[] {
+  const { protocol, hostAddress, hostPort: port } = mapping
   if (protocol === 'sctp') return []
   const { ipv4, ipv6, address } = reachOf(hostAddress)
   if (address !== undefined) return [{ protocol, address, port }]
   // UDP to [::1] is not proxied. Without a socket, its sender gets an immediate error.
-  const isSix = ipv6 && (hostAddress === everyIpv6 || protocol === 'tcp')
+  const needsIpv6 = ipv6 && (hostAddress === everyIpv6 || protocol === 'tcp')
   return [
     ...(ipv4 ? [{ protocol, address: everyAddress, port }] : []),
-    ...(isSix ? [{ protocol, address: everyIpv6, port }] : []),
+    ...(needsIpv6 ? [{ protocol, address: everyIpv6, port }] : []),
   ]
 }
 
@@ -124,13 +124,16 @@ function reasonOf(error: Error): string {
 }
 
 /** Binds a port. Returns the socket, or the reason for the failure. */
-function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | string> {
+function bindSocket(
+  { protocol, address, port }: SocketAddress,
+  resolvePort: PortResolver,
+): Promise<Reservation | string> {
   const ipv6Only = address.includes(':')
   return new Promise((resolve) => {
-    const refuse = (error: Error) => resolve(reasonOf(error))
+    const fail = (error: Error) => resolve(reasonOf(error))
     if (protocol === 'udp') {
       const socket = createSocket({ type: ipv6Only ? 'udp6' : 'udp4', ipv6Only })
-      socket.once('error', refuse)
+      socket.once('error', fail)
       socket.bind({ address, port, exclusive: true }, () => {
         socket.unref()
         resolve(socket)
@@ -138,10 +141,10 @@ function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | 
       return
     }
     const server = createServer({ allowHalfOpen: true }, (client) => {
-      proxy(client, () => wayTo(port)).catch((error) => log('port %d: %s', port, error))
+      proxy(client, () => resolvePort(port)).catch((error) => log('port %d: %s', port, error))
     })
     server.maxConnections = limits.connectionsMax
-    server.once('error', refuse)
+    server.once('error', fail)
     server.listen({ host: address, port, ipv6Only, exclusive: true }, () => {
       server.unref()
       resolve(server)
@@ -150,14 +153,14 @@ function hold({ protocol, address, port }: Place, wayTo: WayTo): Promise<Held | 
 }
 
 /** Proxies a connection to [::1]. Any other connection arrives only while its port is not published. */
-async function proxy(client: Socket, find: () => ReturnType<WayTo>): Promise<void> {
+async function proxy(client: Socket, find: () => ReturnType<PortResolver>): Promise<void> {
   client.on('error', () => undefined)
-  const way = client.remoteAddress === loopback6 ? await find() : undefined
-  if (way === undefined || client.destroyed) {
+  const target = client.remoteAddress === loopback6 ? await find() : undefined
+  if (target === undefined || client.destroyed) {
     client.resetAndDestroy()
     return
   }
-  const container = connect({ ...way, allowHalfOpen: true })
+  const container = connect({ ...target, allowHalfOpen: true })
   container.once('error', () => client.resetAndDestroy())
   const done = () => undefined
   pipeline(client, container, done)

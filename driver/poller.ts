@@ -3,8 +3,8 @@
 /** The cooldown between passes. */
 export const limits = {
   /** The cooldown lasts this many times the duration of the last pass, and at most `cooldownMs`. */
-  restTimes: 9,
-  restMs: 1_000,
+  cooldownFactor: 9,
+  cooldownMs: 1_000,
 } as const
 
 /**
@@ -17,7 +17,7 @@ export class Poller {
   readonly #now: () => number
   #timer: NodeJS.Timeout | undefined
   #dueAt = Number.POSITIVE_INFINITY
-  #restsUntil = 0
+  #cooldownUntil = 0
   #running: Promise<number> | undefined
   #started = false
 
@@ -47,7 +47,7 @@ export class Poller {
   /** Schedules a pass within `ms`, or at the end of the cooldown. Does nothing while the poller is stopped. */
   within(ms: number): void {
     const now = this.#now()
-    const dueAt = Math.max(now + ms, this.#restsUntil)
+    const dueAt = Math.max(now + ms, this.#cooldownUntil)
     if (!this.#started || dueAt >= this.#dueAt) return
     this.#dueAt = dueAt
     clearTimeout(this.#timer)
@@ -65,7 +65,7 @@ export class Poller {
     this.#running ??= this.#work().finally(() => {
       this.#running = undefined
       const now = this.#now()
-      this.#restsUntil = now + Math.min(limits.restMs, (now - begun) * limits.restTimes)
+      this.#cooldownUntil = now + Math.min(limits.cooldownMs, (now - begun) * limits.cooldownFactor)
     })
     return this.#running
   }
@@ -74,7 +74,7 @@ export class Poller {
     this.#dueAt = Number.POSITIVE_INFINITY
     // A running pass may have missed the event that caused this request.
     await this.#running
-    if (this.#now() < this.#restsUntil) this.within(0)
+    if (this.#now() < this.#cooldownUntil) this.within(0)
     else this.within(await this.#pass())
   }
 }

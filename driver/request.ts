@@ -88,7 +88,7 @@ export const requests = {
 export type NetworkRequest = z.infer<typeof requests.createNetwork>
 
 /** The store's limit on the port mappings of one container. */
-const publicationsMax = 4096
+const portMappingsMax = 4096
 
 const portMapSchema = z.array(
   z.object({
@@ -117,11 +117,11 @@ export function readPortMap(
   binding = everyAddress,
 ): readonly PortRequest[] {
   const list = values['com.docker.network.portmap'] ?? []
-  if (Array.isArray(list) && list.length > publicationsMax)
+  if (Array.isArray(list) && list.length > portMappingsMax)
     throw new DriverError(
       'INVALID_OPTION',
       `midonet: ${list.length} published ports are requested for one container, but the limit is ` +
-        `${publicationsMax}; publish fewer ports, or use --network host`,
+        `${portMappingsMax}; publish fewer ports, or use --network host`,
     )
   return readRequest('com.docker.network.portmap', portMapSchema, list).map((entry) => ({
     protocol: protocols[entry.Proto],

@@ -5,9 +5,9 @@ import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
 import type { Endpoint } from '../../topology/model.ts'
 import type { DriverContext } from '../context.ts'
 import { CniError } from './error.ts'
-import { type CniConfig, type CniRequest, readWishes } from './request.ts'
+import { type CniConfig, type CniRequest, readRequestedSettings } from './request.ts'
 
-interface Checked {
+interface CheckInput {
   readonly context: DriverContext
   readonly request: CniRequest
   readonly config: CniConfig
@@ -19,8 +19,8 @@ interface Checked {
  * Verifies that an attachment still matches the result of ADD.
  * @throws CniError code `differs`, which names the difference, or `unknownContainer`
  */
-export function checkAttachment(checked: Checked): void {
-  const { context, request, endpoint, container } = checked
+export function checkAttachment(input: CheckInput): void {
+  const { context, request, endpoint, container } = input
   const { ifname = '', previous } = request
   if (endpoint?.interface === undefined)
     throw new CniError('unknownContainer', `container ${request.container}: nothing is attached`)
@@ -35,16 +35,17 @@ export function checkAttachment(checked: Checked): void {
   const at = previous.interfaces.findIndex((one) => one.name === ifname && one.sandbox)
   const { mac = endpoint.mac } = previous.interfaces[at] ?? {}
   if (macText(mac) !== link.mac) throw differs(`interface ${ifname} has ${link.mac}, not ${mac}`)
-  checkAddresses(checked, at)
-  checkPorts(checked, endpoint)
+  checkAddresses(input, at)
+  checkPorts(input, endpoint)
 }
 
-function checkAddresses({ request, container }: Checked, at: number): void {
+function checkAddresses({ request, container }: CheckInput, at: number): void {
   const { ifname = '', previous } = request
   const addresses = container.addresses(ifname).map(canonical)
   // Results before CNI 0.3 do not specify the interface of an address.
-  const own = previous?.ips.filter((ip) => ip.interface === undefined || ip.interface === at) ?? []
-  for (const { address } of own)
+  const expected =
+    previous?.ips.filter((ip) => ip.interface === undefined || ip.interface === at) ?? []
+  for (const { address } of expected)
     if (!addresses.includes(canonical(address)))
       throw differs(`interface ${ifname} does not have the address ${address}`)
   const routes = container.routes(ifname).map(canonical)
@@ -53,16 +54,17 @@ function checkAddresses({ request, container }: Checked, at: number): void {
       throw differs(`there is no route to ${dst} through ${ifname}`)
 }
 
-function checkPorts({ config, request }: Checked, { publications }: Endpoint): void {
-  for (const { hostPort, containerPort, protocol } of readWishes(config, request.args)
+function checkPorts({ config, request }: CheckInput, { publications }: Endpoint): void {
+  for (const { hostPort, containerPort, protocol } of readRequestedSettings(config, request.args)
     .portMappings) {
-    const isThere = publications.some(
+    const isPublished = publications.some(
       (one) =>
         one.port === containerPort &&
         one.protocol === protocol &&
         (hostPort === 0 || one.hostPort === hostPort),
     )
-    if (!isThere) throw differs(`port ${hostPort}->${containerPort}/${protocol} is not published`)
+    if (!isPublished)
+      throw differs(`port ${hostPort}->${containerPort}/${protocol} is not published`)
   }
 }
 

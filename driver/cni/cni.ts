@@ -26,7 +26,7 @@ import { removeLinks } from '../plugin/join.ts'
 import { publishPorts } from '../plugin/ports.ts'
 import type { PortRequest } from '../request.ts'
 import { checkAttachment } from './check.ts'
-import { CniError, type CniErrorAnswer, describeCniError } from './error.ts'
+import { CniError, type CniErrorResponse, describeCniError } from './error.ts'
 import {
   attachmentId,
   attachmentsOf,
@@ -38,14 +38,14 @@ import {
   type CniConfig,
   type CniRequest,
   type CniRoute,
+  type RequestedSettings,
   readCniConfig,
   readCniRequest,
-  readWishes,
-  type Wishes,
+  readRequestedSettings,
 } from './request.ts'
 
 /** Timeouts for a whole call, for the store to open, and for STATUS. */
-export const limits = { answerMs: 40_000, readyMs: 5_000, statusMs: 5_000 } as const
+export const limits = { callMs: 40_000, readyMs: 5_000, statusMs: 5_000 } as const
 
 /** The dependencies of the CNI operations. */
 export interface CniSettings {
@@ -68,8 +68,8 @@ export interface CniResult {
 }
 
 /** The agent's response to `midonet-cni`. */
-export type CniAnswer =
-  | { readonly error: CniErrorAnswer }
+export type CniResponse =
+  | { readonly error: CniErrorResponse }
   | { readonly result?: CniResult; readonly removed?: readonly Attachment[] }
 
 /** An attachment whose IPAM plugin must be notified of its removal. */
@@ -80,22 +80,22 @@ export interface Attachment {
 }
 
 /** Handles a CNI call in bounded time. Never rejects. */
-export async function answerCni(settings: CniSettings, body: unknown): Promise<CniAnswer> {
+export async function handleCni(settings: CniSettings, body: unknown): Promise<CniResponse> {
   try {
-    const late = 'the agent timed out; delete the attachment and add it again'
-    return await within(limits.answerMs, late, call(settings, body))
+    const timeoutMessage = 'the agent timed out; delete the attachment and add it again'
+    return await within(limits.callMs, timeoutMessage, call(settings, body))
   } catch (error) {
     const { code, msg } = describeCniError(error)
     return { error: { code, msg: replaceKnownIds(msg, settings.names?.() ?? new Map()) } }
   }
 }
 
-async function call({ ready, openContainer }: CniSettings, body: unknown): Promise<CniAnswer> {
+async function call({ ready, openContainer }: CniSettings, body: unknown): Promise<CniResponse> {
   const request = readCniRequest(body)
   if (request.command === 'STATUS') return status(request, ready)
   const starting = 'midonet is starting: its store is not open yet; try again in a moment'
   const context = await within(limits.readyMs, starting, ready)
-  const opened = (file: NamespaceFile) => openOrRefuse(openContainer, file)
+  const opened = (file: NamespaceFile) => openNamespace(openContainer, file)
   switch (request.command) {
     case 'ADD':
       return { result: await add(context, request, opened) }
@@ -106,7 +106,7 @@ async function call({ ready, openContainer }: CniSettings, body: unknown): Promi
       check(context, request, opened)
       return {}
     case 'GC':
-      return { removed: await collect(context, request) }
+      return { removed: await collectGarbage(context, request) }
   }
 }
 
@@ -119,7 +119,7 @@ function need<T>(what: string, value: T | undefined): T {
   throw new CniError('invalidEnvironment', `${what} is missing`)
 }
 
-function openOrRefuse(open: OpenContainer, file: NamespaceFile): ContainerLinks {
+function openNamespace(open: OpenContainer, file: NamespaceFile): ContainerLinks {
   try {
     return open(file)
   } catch (error) {
@@ -133,7 +133,7 @@ type Opened = (file: NamespaceFile) => ContainerLinks
 
 function add(context: DriverContext, request: CniRequest, open: Opened): Promise<CniResult> {
   const config = readCniConfig(request.config)
-  const wishes = readWishes(config, request.args)
+  const requested = readRequestedSettings(config, request.args)
   const id = idOf(context, request)
   context.recent.touch(id)
   context.recent.touch(linkNames(id).host)
@@ -141,30 +141,34 @@ function add(context: DriverContext, request: CniRequest, open: Opened): Promise
   return context.turns.take(id, async () => {
     const container = open(need('netns', request.netns))
     try {
-      return await attach(context, { request, config, wishes, id, container })
+      return await attach(context, { request, config, requested, id, container })
     } finally {
       container.close()
     }
   })
 }
 
-interface Work {
+interface AddOperation {
   readonly request: CniRequest
   readonly config: CniConfig
-  readonly wishes: Wishes
+  readonly requested: RequestedSettings
   readonly id: string
   readonly container: ContainerLinks
 }
 
-async function attach(context: DriverContext, work: Work): Promise<CniResult> {
-  const { request, config, wishes, id, container } = work
+async function attach(context: DriverContext, work: AddOperation): Promise<CniResult> {
+  const { request, config, requested, id, container } = work
   const ifname = need('ifname', request.ifname)
   if (container.find(ifname) !== undefined)
     throw new CniError('exists', `CNI_IFNAME: the container already has an interface ${ifname}`)
   // An earlier ADD may have left an endpoint behind if its runtime or container died.
   if (context.store.get('endpoint', id) !== undefined) await detach(context, id)
   const plan = {
-    request, config, wishes, ifname, host: context.host,
+    request,
+    config,
+    requested,
+    ifname,
+    host: context.host,
     container: need('container', request.container),
     netns: need('netns', request.netns).path,
     hostSpace: takenByHost(context.links),
@@ -182,7 +186,7 @@ async function attach(context: DriverContext, work: Work): Promise<CniResult> {
     })
     await settle(context, revision)
     const bound = context.store.get('endpoint', id) ?? endpoint
-    await publishPorts(context, bound, wishes.portMappings.map(portRequest))
+    await publishPorts(context, bound, requested.portMappings.map(portRequest))
     return resultOf(context, work, endpoint, network, routes)
   } catch (error) {
     await detach(context, id)
@@ -191,7 +195,7 @@ async function attach(context: DriverContext, work: Work): Promise<CniResult> {
 }
 
 /** Configures the container's end of the veth pair. Returns the routes that were added. */
-function configure(work: Work, endpoint: Endpoint, network: Network): readonly CniRoute[] {
+function configure(work: AddOperation, endpoint: Endpoint, network: Network): readonly CniRoute[] {
   const { container, request } = work
   const ifname = need('ifname', request.ifname)
   for (const address of addressesOf(endpoint, request)) container.addAddress(ifname, address)
@@ -206,17 +210,17 @@ function addressesOf(endpoint: Endpoint, { ipam }: CniRequest): readonly string[
 }
 
 /** Returns the IPAM plugin's routes, the configured routes, and any default route that both lack. */
-function routesOf({ request, config }: Work, endpoint: Endpoint, network: Network) {
+function routesOf({ request, config }: AddOperation, endpoint: Endpoint, network: Network) {
   const { ipv4, ipv6 } = gatewaysFor(network, endpoint)
   const gateways = gatewaysOf(network, endpoint)
-  const wished = [...(request.ipam?.routes ?? []), ...config.routes].map((route): CniRoute => {
+  const configured = [...(request.ipam?.routes ?? []), ...config.routes].map((route): CniRoute => {
     const gw = route.gw ?? (route.dst.includes(':') ? gateways.ipv6 : gateways.ipv4)
     return gw === undefined ? route : { ...route, gw }
   })
-  if (!config.isDefaultGateway || network.internal) return wished
-  const has = (dst: string) => wished.some((route) => route.dst === dst)
+  if (!config.isDefaultGateway || network.internal) return configured
+  const has = (dst: string) => configured.some((route) => route.dst === dst)
   return [
-    ...wished,
+    ...configured,
     ...(ipv4 === undefined || has('0.0.0.0/0') ? [] : [{ dst: '0.0.0.0/0', gw: ipv4 }]),
     ...(ipv6 === undefined || has('::/0') ? [] : [{ dst: '::/0', gw: ipv6 }]),
   ]
@@ -231,7 +235,7 @@ function gatewaysOf(network: Network, endpoint: Endpoint) {
 
 function resultOf(
   { links }: DriverContext,
-  { request, config }: Work,
+  { request, config }: AddOperation,
   endpoint: Endpoint,
   network: Network,
   routes: readonly CniRoute[],
@@ -259,7 +263,7 @@ function resultOf(
   }
 }
 
-function portRequest(mapping: Wishes['portMappings'][number]): PortRequest {
+function portRequest(mapping: RequestedSettings['portMappings'][number]): PortRequest {
   const { hostPort, containerPort: port, protocol, hostIP } = mapping
   const hostAddress = hostIP || '0.0.0.0'
   if (parseIp(hostAddress) === undefined)
@@ -295,7 +299,7 @@ function check(context: DriverContext, request: CniRequest, open: Opened): void 
 }
 
 /** Removes the attachments that the runtime no longer lists, and continues after a failure. */
-async function collect(context: DriverContext, request: CniRequest): Promise<Attachment[]> {
+async function collectGarbage(context: DriverContext, request: CniRequest): Promise<Attachment[]> {
   const { host, store } = context
   const key = ({ container, ifname }: Omit<Attachment, 'netns'>) => `${container} ${ifname}`
   const valid = new Set(
@@ -321,17 +325,17 @@ async function collect(context: DriverContext, request: CniRequest): Promise<Att
 }
 
 /** Checks whether an ADD would succeed. Traffic continues without an agent, so the error code is 50, never 51. */
-async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniAnswer> {
+async function status(request: CniRequest, ready: Promise<DriverContext>): Promise<CniResponse> {
   readCniConfig(request.config)
   try {
-    const late = 'the forwarder did not apply the change in time; see midonet status'
+    const timeoutMessage = 'the forwarder did not apply the change in time; see midonet status'
     const works = async () => {
       const { store, settled } = await ready
       if (store.problem !== undefined)
         throw new CniError('unavailable', formatProblem(store.problem))
       await settled(store.revision)
     }
-    await within(limits.statusMs, late, works())
+    await within(limits.statusMs, timeoutMessage, works())
     return {}
   } catch (error) {
     const what = errorMessage(error)

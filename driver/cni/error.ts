@@ -35,13 +35,13 @@ export class CniError extends Error {
 }
 
 /** An error in the format of the CNI specification. */
-export interface CniErrorAnswer {
+export interface CniErrorResponse {
   readonly code: number
   readonly msg: string
 }
 
 /** Converts any error to a CNI error code (specification, section 5) and a message. */
-export function describeCniError(error: unknown): CniErrorAnswer {
+export function describeCniError(error: unknown): CniErrorResponse {
   const msg = errorMessage(error)
   return { code: error instanceof CniError ? error.number : cniCodes[codeOf(error)], msg }
 }

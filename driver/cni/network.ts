@@ -16,13 +16,13 @@ import { createNetwork, deleteNetwork, releaseEndpoint } from '../model/network.
 import { limits } from '../model/options.ts'
 import type { TakenSpace } from '../model/subnet.ts'
 import { CniError } from './error.ts'
-import type { CniConfig, CniRequest, Wishes } from './request.ts'
+import type { CniConfig, CniRequest, RequestedSettings } from './request.ts'
 
 /** The parameters of a new attachment. */
 export interface AttachmentPlan {
   readonly request: CniRequest
   readonly config: CniConfig
-  readonly wishes: Wishes
+  readonly requested: RequestedSettings
   readonly host: string
   readonly container: string
   readonly ifname: string
@@ -53,7 +53,7 @@ export function attachmentsOf(reader: Reader, host: string, name: string): reado
 /** Stores an attachment and its addresses. The first attachment also creates the network. */
 export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
   const network = ensureNetwork(draft, plan)
-  const taken = takeAddresses(draft, network, plan)
+  const taken = allocateAddresses(draft, network, plan)
   const id = attachmentId(plan.host, plan.request.network, plan.container, plan.ifname)
   const endpoint = createEndpoint(draft, {
     id,
@@ -61,9 +61,9 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
     host: plan.host,
     address: taken.ips.find((ip) => !ip.includes(':')),
     address6: taken.ips.find((ip) => ip.includes(':')),
-    mac: plan.wishes.mac,
-    securityGroups: plan.wishes.securityGroups,
-    allowedAddresses: plan.wishes.allowedAddresses,
+    mac: plan.requested.mac,
+    securityGroups: plan.requested.securityGroups,
+    allowedAddresses: plan.requested.allowedAddresses,
   })
   const { container, ifname, netns } = plan
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }
@@ -105,8 +105,8 @@ interface Subnet {
 function ensureNetwork(draft: Draft, plan: AttachmentPlan): Network {
   const { config, request, host } = plan
   const id = networkId(host, request.network)
-  const ipv4 = subnetFour(plan)
-  const ipv6 = subnetSix(plan)
+  const ipv4 = ipv4Subnets(plan)
+  const ipv6 = ipv6Subnets(plan)
   const existing = draft.get('network', id)
   const bridge = config.bridge ?? nameOfDevice(request.network)
   const network = createNetwork(draft, {
@@ -133,15 +133,15 @@ function ensureNetwork(draft: Draft, plan: AttachmentPlan): Network {
     isCni: true,
   })
   if (existing !== undefined) return existing
-  const ours = request.ipam === undefined ? [...ipv4, ...ipv6] : []
-  const pools = ours.map(({ subnet }) =>
+  const managed = request.ipam === undefined ? [...ipv4, ...ipv6] : []
+  const pools = managed.map(({ subnet }) =>
     requestPool(draft, {
       space: spaceOf(plan),
       subnet,
       range: subnet.includes(':') ? undefined : config.range,
     }),
   )
-  const reserved = ours.flatMap(({ gateway }, at): string[] => {
+  const reserved = managed.flatMap(({ gateway }, at): string[] => {
     const pool = pools[at]?.id
     const address = gateway?.split('/')[0]
     if (pool === undefined || address === undefined) return []
@@ -170,7 +170,7 @@ function spaceOf({ config, request }: AttachmentPlan): string {
 }
 
 /** Returns the configured IPv4 subnet, or else the subnet of the other IPAM plugin's first address. */
-function subnetFour({ config, request }: AttachmentPlan): readonly Subnet[] {
+function ipv4Subnets({ config, request }: AttachmentPlan): readonly Subnet[] {
   const given = request.ipam?.ips.find(({ address }) => !address.includes(':'))
   const subnet = parseCidr(config.subnet ?? given?.address ?? '')
   if (subnet === undefined) return []
@@ -189,7 +189,7 @@ function subnetFour({ config, request }: AttachmentPlan): readonly Subnet[] {
   ]
 }
 
-function subnetSix({ config, request }: AttachmentPlan): readonly Subnet[] {
+function ipv6Subnets({ config, request }: AttachmentPlan): readonly Subnet[] {
   const given = request.ipam?.ips.find(({ address }) => address.includes(':'))
   const subnet = parseCidr6(config.subnet6 ?? given?.address ?? '')
   if (subnet === undefined) return []
@@ -204,28 +204,30 @@ function subnetSix({ config, request }: AttachmentPlan): readonly Subnet[] {
   ]
 }
 
-interface Taken {
+interface Allocation {
   /** The addresses in CIDR notation. */
   readonly ips: readonly string[]
   /** The ids of the address objects. */
   readonly addresses: readonly string[]
 }
 
-function takeAddresses(draft: Draft, network: Network, plan: AttachmentPlan): Taken {
-  const { request, wishes, host } = plan
+function allocateAddresses(draft: Draft, network: Network, plan: AttachmentPlan): Allocation {
+  const { request, requested, host } = plan
   if (request.ipam !== undefined)
     return { ips: request.ipam.ips.map(({ address }) => address), addresses: [] }
   const pools = (network.cni?.pools ?? []).flatMap((id) => draft.get('pool', id) ?? [])
-  const isSix = (text: string) => text.includes(':')
+  const isIpv6 = (text: string) => text.includes(':')
   const addresses: string[] = []
   const ips = pools.map(({ id, subnet }) => {
-    const wish = wishes.ips.find((ip) => isSix(ip) === isSix(subnet))?.split('/')[0]
-    const address = requestAddress(draft, id, { address: wish, host })
+    const requestedIp = requested.ips.find((ip) => isIpv6(ip) === isIpv6(subnet))?.split('/')[0]
+    const address = requestAddress(draft, id, { address: requestedIp, host })
     addresses.push(addressId(id, address))
     return `${address}/${subnet.split('/')[1]}`
   })
   // In an address family without a configured subnet, the runtime's addresses are used as given.
-  const free = wishes.ips.filter((ip) => !pools.some(({ subnet }) => isSix(subnet) === isSix(ip)))
+  const free = requested.ips.filter(
+    (ip) => !pools.some(({ subnet }) => isIpv6(subnet) === isIpv6(ip)),
+  )
   for (const ip of free)
     if (parseCidr(ip) === undefined && parseCidr6(ip) === undefined)
       throw new CniError('invalidConfig', `ips: ${ip.slice(0, 64)} needs a prefix length`)

@@ -135,8 +135,18 @@ export type CniConfig = z.infer<typeof configSchema>
 
 /** Keys that any configuration may have. They are not validated here. */
 const commonKeys = new Set([
-  'cniVersion', 'cniVersions', 'name', 'type', 'ipam', 'dns', 'capabilities', 'prevResult',
-  'disableCheck', 'disableGC', 'loadOnlyInlinedPlugins', 'agentSocket',
+  'cniVersion',
+  'cniVersions',
+  'name',
+  'type',
+  'ipam',
+  'dns',
+  'capabilities',
+  'prevResult',
+  'disableCheck',
+  'disableGC',
+  'loadOnlyInlinedPlugins',
+  'agentSocket',
 ])
 
 /**
@@ -144,30 +154,33 @@ const commonKeys = new Set([
  * @throws CniError code `unsupportedField` for an unknown key, `invalidConfig` for an invalid value
  */
 export function readCniConfig(config: Readonly<Record<string, unknown>>): CniConfig {
-  refuseUnknown(config, (key) => key in configSchema.shape || commonKeys.has(key) || isOthers(key))
+  rejectUnknown(
+    config,
+    (key) => key in configSchema.shape || commonKeys.has(key) || isForeignKey(key),
+  )
   // A runtime sends only the capabilities that the configuration declares, so the user relies on each.
   if (isRecord(config.runtimeConfig))
-    refuseUnknown(
+    rejectUnknown(
       config.runtimeConfig,
-      (key) => key in capabilityKeys || isOthers(key),
+      (key) => key in capabilityKeys || isForeignKey(key),
       'runtimeConfig.',
       (key) => `; remove "${key}" from capabilities`,
     )
   if (config.ipMasq === false)
     throw new CniError('unsupportedField', 'unsupported field ipMasq: false; use "internal": true')
   const { ipam } = config
-  const isOurs = isRecord(ipam) && (ipam.type ?? 'midonet') === 'midonet'
-  if (!isOurs) return read(configSchema, config, '')
+  const usesBuiltInIpam = isRecord(ipam) && (ipam.type ?? 'midonet') === 'midonet'
+  if (!usesBuiltInIpam) return read(configSchema, config, '')
   const { type: _, ...own } = ipam
-  refuseUnknown(own, (key) => key in addressKeys, 'ipam.')
+  rejectUnknown(own, (key) => key in addressKeys, 'ipam.')
   return read(configSchema, { ...config, ...own }, '')
 }
 
-function isOthers(key: string): boolean {
+function isForeignKey(key: string): boolean {
   return /[./]|^_/.test(key)
 }
 
-function refuseUnknown(
+function rejectUnknown(
   values: Readonly<Record<string, unknown>>,
   isKnown: (key: string) => boolean,
   prefix = '',
@@ -204,7 +217,7 @@ const mesosSchema = z.object({
 const argsSchema = z.object({ ips: z.array(z.string()).max(16).optional(), mac: mac.optional() })
 
 /** The settings that the runtime requests for a container. */
-export interface Wishes {
+export interface RequestedSettings {
   /** The requested addresses, with or without a prefix length. */
   readonly ips: readonly string[]
   readonly mac: string | undefined
@@ -214,7 +227,7 @@ export interface Wishes {
 }
 
 /** Merges the container settings from `runtimeConfig`, `args` and CNI_ARGS. @throws CniError */
-export function readWishes(config: CniConfig, args: string): Wishes {
+export function readRequestedSettings(config: CniConfig, args: string): RequestedSettings {
   const variables = readVariables(args)
   const own = config.args?.cni === undefined ? {} : read(argsSchema, config.args.cni, 'args.cni.')
   const given = config.args?.['org.apache.mesos']

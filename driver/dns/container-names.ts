@@ -32,27 +32,32 @@ export function readContainer(id: string, description: unknown): NamedContainer 
     requests.container,
     description,
   )
-  const own = Name.replace(/^\//, '')
+  const containerName = Name.replace(/^\//, '')
   const networks = Object.entries(NetworkSettings?.Networks ?? {}).map(([name, one]) => ({
     id: one?.NetworkID ?? '',
     name,
     endpoint: one?.EndpointID ?? '',
     // Docker 24 and earlier list only aliases.
     names: [
-      ...new Set([own, ...(one?.DNSNames ?? []), ...(one?.Aliases ?? []), id.slice(0, 12)]),
+      ...new Set([
+        containerName,
+        ...(one?.DNSNames ?? []),
+        ...(one?.Aliases ?? []),
+        id.slice(0, 12),
+      ]),
     ].filter((text) => text !== ''),
   }))
   return { id, hostsPath: HostsPath || undefined, networks }
 }
 
 /** The last observed modification time of each hosts file, by container id. */
-export type Seen = Map<string, number>
+export type ModificationTimes = Map<string, number>
 
 /**
  * Returns the containers in Docker's container directory that may be starting, because their hosts files are
  * new. Skips a container whose file has not changed since it was recorded in `seen`.
  */
-export function findStarting(folder: string, seen: Seen): readonly NamedContainer[] {
+export function findStarting(folder: string, seen: ModificationTimes): readonly NamedContainer[] {
   const since = Date.now() - freshMs
   const found: NamedContainer[] = []
   const ids = new Set(readdirSync(folder))

@@ -36,7 +36,7 @@ export interface HostEntry {
 }
 
 /** The desired content of the agent's lines. */
-export interface Wanted {
+export interface DesiredEntries {
   readonly entries: readonly HostEntry[]
   /** Returns whether another resolver is responsible for a lower-case name. */
   readonly isTaken: (name: string) => boolean
@@ -53,25 +53,29 @@ export function hasEntries(text: string): boolean {
  * Returns the text with the agent's lines updated. Other lines are unchanged, and their names take
  * precedence. New lines are appended.
  */
-export function withEntries(text: string, { entries, isTaken, keepsOthers }: Wanted): string {
+export function withEntries(
+  text: string,
+  { entries, isTaken, keepsOthers }: DesiredEntries,
+): string {
   const lines = text.split('\n')
-  const theirs = new Set(lines.filter((line) => !isOurs(line)).flatMap(namesIn))
-  const isFree = (name: string) => !theirs.has(name.toLowerCase()) && !isTaken(name.toLowerCase())
+  const foreignNames = new Set(lines.filter((line) => !isAgentLine(line)).flatMap(namesIn))
+  const isFree = (name: string) =>
+    !foreignNames.has(name.toLowerCase()) && !isTaken(name.toLowerCase())
   const missing = new Set(
     entries.flatMap(({ address, names }) => linesOf(address, names.filter(isFree))),
   )
   const isNamed = new Map(entries.map(({ address, names }) => [address, names.length > 0]))
   const kept = lines.filter((line) => {
-    if (!isOurs(line)) return true
+    if (!isAgentLine(line)) return true
     // Only the first of two identical lines is kept.
     return missing.delete(line) || !(isNamed.get(line.split(' ', 1)[0] ?? '') ?? !keepsOthers)
   })
   if (missing.size === 0) return kept.join('\n')
-  const isEnded = kept.at(-1) === ''
-  return [...(isEnded ? kept.slice(0, -1) : kept), ...missing, ''].join('\n')
+  const endsWithNewline = kept.at(-1) === ''
+  return [...(endsWithNewline ? kept.slice(0, -1) : kept), ...missing, ''].join('\n')
 }
 
-function isOurs(line: string): boolean {
+function isAgentLine(line: string): boolean {
   return line.endsWith(mark)
 }
 
@@ -92,23 +96,27 @@ function linesOf(address: string, names: readonly string[]): readonly string[] {
 }
 
 /** Blocks other processes from opening a file until it is closed. Returns false if that is not possible. */
-export type HoldFile = (fd: number) => boolean
+export type LockFile = (fd: number) => boolean
 
 /**
  * Updates a file in place, because containers have its inode mounted. Returns false, with the file unchanged,
  * if another process was writing it.
  */
-export function renewFile(path: string, hold: HoldFile, renew: (text: string) => string): boolean {
+export function updateFile(
+  path: string,
+  hold: LockFile,
+  update: (text: string) => string,
+): boolean {
   const fd = openSync(path, 'r+')
   try {
     // The file is usually up to date, so the first read takes no lock and does not block readers.
-    const glance = readText(fd)
-    if (glance === undefined || renew(glance) === glance) return true
-    const isHeld = hold(fd)
+    const unlocked = readText(fd)
+    if (unlocked === undefined || update(unlocked) === unlocked) return true
+    const isLocked = hold(fd)
     const before = readText(fd)
     if (before === undefined) return true
-    const after = renew(before)
-    if (isHeld) replaceText(fd, before, after)
+    const after = update(before)
+    if (isLocked) replaceText(fd, before, after)
     else if (after.startsWith(before)) appendFileSync(path, bytesOf(after.slice(before.length)))
     else if (readText(fd) === before) replaceText(fd, before, after)
     else return false

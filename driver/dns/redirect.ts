@@ -19,12 +19,12 @@ const caseless = 0xdf
 export function nameFilter(names: readonly string[], port: number): string {
   const removal = 'table ip midonet\ndelete table ip midonet\n'
   if (names.length === 0) return removal
-  const questions = matchesOf(names).map(
+  const queryRules = matchesOf(names).map(
     (match) => `    ${match} notrack udp dport set ${port} accept\n`,
   )
   return `${removal}table ip midonet {
   chain questions {
-${questions.join('')}  }
+${queryRules.join('')}  }
   chain output {
     type filter hook output priority raw;
     ip daddr ${dockerResolver} udp dport 53 jump questions
@@ -37,10 +37,12 @@ ${questions.join('')}  }
 /** Returns the match of each rule. Names of equal length that differ in only one chunk share a rule with a set. */
 function matchesOf(names: readonly string[]): readonly string[] {
   const sizes = groupBy(names.flatMap(chunksOf), (chunks) => String(chunks.join('').length))
-  return [...sizes.values()].flatMap((alike) => {
-    const variety = (alike[0] ?? []).map((_, at) => new Set(alike.map((chunks) => chunks[at])).size)
+  return [...sizes.values()].flatMap((sameLength) => {
+    const variety = (sameLength[0] ?? []).map(
+      (_, at) => new Set(sameLength.map((chunks) => chunks[at])).size,
+    )
     const varying = variety.indexOf(Math.max(...variety))
-    const rules = groupBy(alike, (chunks) => chunks.with(varying, '').join())
+    const rules = groupBy(sameLength, (chunks) => chunks.with(varying, '').join())
     return [...rules.values()].map((members) => {
       const set = `{ ${members.map((chunks) => `0x${chunks[varying]}`).join(', ')} }`
       const compare = (chunk: string, at: number) => {

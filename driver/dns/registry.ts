@@ -19,7 +19,7 @@ const limits = {
 const namePattern = /^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/
 
 /** The store and the id of this host. */
-interface Here {
+interface HostContext {
   readonly store: Reader
   readonly host: string
 }
@@ -28,13 +28,13 @@ interface Here {
  * Returns whether a network belongs to a single engine. Docker resolves Swarm networks itself, and CNI has no
  * names.
  */
-function isOfEngine(network: Network | undefined): network is Network {
+function isEngineNetwork(network: Network | undefined): network is Network {
   return network !== undefined && network.swarm !== true && network.cni === undefined
 }
 
 /** Returns this host's networks whose bridge is also used by another host. */
-export function sharedNetworks({ store, host }: Here): readonly Network[] {
-  const networks = store.list('network').filter(isOfEngine)
+export function sharedNetworks({ store, host }: HostContext): readonly Network[] {
+  const networks = store.list('network').filter(isEngineNetwork)
   const elsewhere = new Set(
     networks.filter((one) => (one.host ?? host) !== host).map(({ bridge }) => bridge),
   )
@@ -42,13 +42,15 @@ export function sharedNetworks({ store, host }: Here): readonly Network[] {
 }
 
 /** Returns the remote containers on each bridge that this host shares, by bridge id. */
-export function farContainers(here: Here): ReadonlyMap<string, readonly HostEntry[]> {
-  const { store, host } = here
-  const found = new Map<string, HostEntry[]>(sharedNetworks(here).map(({ bridge }) => [bridge, []]))
+export function remoteContainers(context: HostContext): ReadonlyMap<string, readonly HostEntry[]> {
+  const { store, host } = context
+  const found = new Map<string, HostEntry[]>(
+    sharedNetworks(context).map(({ bridge }) => [bridge, []]),
+  )
   if (found.size === 0) return found
-  for (const { id, host: theirs, network: on, address, address6 } of store.list('endpoint')) {
-    const network = theirs === host ? undefined : store.get('network', on)
-    if (!isOfEngine(network)) continue
+  for (const { id, host: endpointHost, network: on, address, address6 } of store.list('endpoint')) {
+    const network = endpointHost === host ? undefined : store.get('network', on)
+    if (!isEngineNetwork(network)) continue
     const names = store.get('dockerName', id)?.names ?? []
     for (const cidr of [address, address6])
       if (cidr !== undefined)
@@ -59,7 +61,7 @@ export function farContainers(here: Here): ReadonlyMap<string, readonly HostEntr
 
 /** Publishes the Docker names of this host's networks and containers for other hosts. */
 export async function writeNames(
-  { store, host }: Here & { readonly store: Store },
+  { store, host }: HostContext & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
   containers: Iterable<NamedContainer>,
   listed: readonly DockerContainer[],
@@ -82,12 +84,12 @@ export async function writeNames(
     for (const { id, network } of endpoints)
       if (!shared.has(network) && store.get('endpoint', id)?.host === host) want(id, [name])
   // An earlier version may have deleted an object without deleting its names.
-  const left = store
+  const orphaned = store
     .list('dockerName')
     .filter((one) => one.host === host && !isNamed(store, one.id))
     .map(({ id }) => id)
-  while (wanted.length + left.length > 0) {
-    const [values, ids] = [wanted.splice(0, limits.written), left.splice(0, limits.written)]
+  while (wanted.length + orphaned.length > 0) {
+    const [values, ids] = [wanted.splice(0, limits.written), orphaned.splice(0, limits.written)]
     await store.transact((draft) => {
       for (const value of values) if (isNamed(draft, value.id)) draft.put('dockerName', value)
       for (const id of ids) if (!isNamed(draft, id)) draft.delete('dockerName', id)

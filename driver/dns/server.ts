@@ -20,7 +20,7 @@ const limits = {
   /** RFC 1035, 4.2.1. */
   messageSize: 512,
   /** The maximum queries per second from a container. Further queries are dropped. */
-  questions: 1_000,
+  queriesPerSecond: 1_000,
 } as const
 
 const serverFailure = 2
@@ -50,7 +50,7 @@ export class NameServer {
   #names: NameTable = new Map()
   /** The names that the kernel redirects to this server, or undefined before the table is installed. */
   #filtered: string | undefined
-  #asked = { second: 0, count: 0 }
+  #rate = { second: 0, count: 0 }
 
   constructor(sandboxes: Sandboxes, sandbox: string) {
     this.#sandboxes = sandboxes
@@ -86,9 +86,9 @@ export class NameServer {
     })
     socket.on('error', (error) => log('name server in %s: %s', this.sandbox, error))
     socket.on('message', (question, { address, port }) => {
-      const answer =
-        port !== 0 && this.#mayAsk() ? respondToQuery(question, this.#names) : undefined
-      if (answer !== undefined) socket.send(answer, port, address)
+      const response =
+        port !== 0 && this.#isWithinRate() ? respondToQuery(question, this.#names) : undefined
+      if (response !== undefined) socket.send(response, port, address)
     })
     try {
       const listening = once(socket, 'listening')
@@ -101,16 +101,16 @@ export class NameServer {
     }
   }
 
-  #mayAsk(): boolean {
+  #isWithinRate(): boolean {
     const second = Math.floor(performance.now() / 1000)
-    if (second !== this.#asked.second) this.#asked = { second, count: 0 }
-    return ++this.#asked.count <= limits.questions
+    if (second !== this.#rate.second) this.#rate = { second, count: 0 }
+    return ++this.#rate.count <= limits.queriesPerSecond
   }
 }
 
 /** Returns the response to a DNS message, or undefined if the message is not a query. */
 export function respondToQuery(message: Buffer, names: NameTable): Buffer | undefined {
-  const { id = 0, type: kind, flags: asked = 0, questions = [] } = decode(message) ?? {}
+  const { id = 0, type: kind, flags: queryFlags = 0, questions = [] } = decode(message) ?? {}
   const [question] = questions
   if (kind !== 'query' || question === undefined || questions.length > 1) return undefined
   const { name, type } = question
@@ -125,7 +125,7 @@ export function respondToQuery(message: Buffer, names: NameTable): Buffer | unde
   const first = id % (all.length || 1)
   // Docker may now own a name that was just removed. SERVFAIL makes the client retry instead of caching.
   const outcome = addresses === undefined ? serverFailure : dns.AUTHORITATIVE_ANSWER
-  const flags = (asked & dns.RECURSION_DESIRED) | dns.RECURSION_AVAILABLE | outcome
+  const flags = (queryFlags & dns.RECURSION_DESIRED) | dns.RECURSION_AVAILABLE | outcome
   const answers: dns.Answer[] = []
   const response = { id, type: 'response', flags, questions, answers } as const
   // Records that do not fit are omitted without the TC flag, because a retry over TCP would reach Docker.

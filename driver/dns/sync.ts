@@ -19,9 +19,14 @@ import type { DriverContext } from '../context.ts'
 import type { DockerContainer, DockerView } from '../engine/docker.ts'
 import { linkNames } from '../model/endpoint.ts'
 import { Poller } from '../poller.ts'
-import { findStarting, type NamedContainer, readContainer, type Seen } from './container-names.ts'
-import { type HoldFile, type HostEntry, hasEntries, renewFile, withEntries } from './hosts-file.ts'
-import { farContainers, sharedNetworks, writeNames } from './registry.ts'
+import {
+  findStarting,
+  type ModificationTimes,
+  type NamedContainer,
+  readContainer,
+} from './container-names.ts'
+import { type HostEntry, hasEntries, type LockFile, updateFile, withEntries } from './hosts-file.ts'
+import { remoteContainers, sharedNetworks, writeNames } from './registry.ts'
 import { NameServer, type NameTable, type Sandboxes } from './server.ts'
 
 const log = createDebug('midonet:driver')
@@ -44,11 +49,11 @@ export const limits = {
 export interface HostsFiles {
   /** The path at which the host's root directory is mounted, or empty for `/`. */
   readonly root: string
-  readonly hold: HoldFile
+  readonly hold: LockFile
 }
 
 /** The dependencies of the name synchronization. */
-export interface OtherHostsSettings {
+export interface NameSyncSettings {
   readonly ready: Promise<DriverContext>
   readonly docker: DockerView | undefined
   /** The name under which Docker uses this driver. */
@@ -62,25 +67,25 @@ export interface OtherHostsSettings {
 }
 
 /** A cached container description. `key` changes with the container's name or endpoints, which invalidates it. */
-interface Known {
+interface CachedContainer {
   readonly key: string
   readonly container: NamedContainer
 }
 
 /** Makes the containers of other hosts resolvable in the containers of this host. */
-export class OtherHosts {
-  readonly #settings: OtherHostsSettings
+export class NameSync {
+  readonly #settings: NameSyncSettings
   readonly #stops: (() => void)[] = []
   /** The running containers from Docker's last listing. */
   #listed: readonly DockerContainer[] | undefined
-  #known = new Map<string, Known>()
+  #known = new Map<string, CachedContainer>()
   /** Docker's names of networks by id. */
   readonly #networkNames = new Map<string, string>()
   /** Docker's container directory. Each container has a subdirectory with its hosts file. */
   #folder = '/var/lib/docker/containers'
   /** The containers whose files may have the agent's lines, or undefined before the first pass. */
   #written: ReadonlySet<string> | undefined
-  readonly #started: Seen = new Map()
+  readonly #started: ModificationTimes = new Map()
   /** The DNS servers by container id. */
   readonly #servers = new Map<string, NameServer>()
   /** The containers whose files had lines from a previous agent, and which may still have its redirect. */
@@ -88,9 +93,9 @@ export class OtherHosts {
   #problem: Problem | undefined
   #failures = 0
   readonly #passMs: number
-  readonly #passes = new Poller(() => this.#pass())
+  readonly #poller = new Poller(() => this.#pass())
 
-  constructor(settings: OtherHostsSettings) {
+  constructor(settings: NameSyncSettings) {
     this.#settings = settings
     this.#passMs = settings.passMs ?? limits.passMs
   }
@@ -101,55 +106,55 @@ export class OtherHosts {
   }
 
   start(): void {
-    if (this.#passes.isStarted || this.#settings.docker?.describe === undefined) return
-    this.#passes.start(limits.changeMs)
+    if (this.#poller.isStarted || this.#settings.docker?.describe === undefined) return
+    this.#poller.start(limits.changeMs)
     const watching = this.#settings.ready.then(({ store }) =>
       store.watch(({ changes }) => {
-        if (changes.some(matters)) this.#passes.within(limits.changeMs)
+        if (changes.some(affectsNames)) this.#poller.within(limits.changeMs)
       }),
     )
     watching.then(
-      (stop) => (this.#passes.isStarted ? this.#stops.push(stop) : stop()),
+      (stop) => (this.#poller.isStarted ? this.#stops.push(stop) : stop()),
       () => undefined,
     )
   }
 
   stop(): void {
-    this.#passes.stop()
+    this.#poller.stop()
     for (const server of this.#servers.values()) server.close()
     for (const stop of this.#stops.splice(0)) stop()
   }
 
   /** Replaces the list of running containers and schedules a pass. */
-  hear(containers: readonly DockerContainer[]): void {
+  setContainers(containers: readonly DockerContainer[]): void {
     this.#listed = containers
     if (this.#networkNames.size > limits.networks) this.#networkNames.clear()
     for (const { endpoints } of containers)
       for (const { network, networkName } of endpoints) this.#networkNames.set(network, networkName)
-    this.#passes.within(0)
+    this.#poller.within(0)
   }
 
   /** Runs a pass and resolves when it has finished writing. Never rejects. */
   pass(): Promise<void> {
-    return this.#passes.run()
+    return this.#poller.run()
   }
 
   /**
    * Writes the hosts files of containers that Docker is starting on a network, before their first process can
    * look up a name. Docker is waiting for the driver at this point, so its API cannot be used.
    */
-  greet(context: DriverContext, { id, bridge }: Network): void {
+  prepareNames(context: DriverContext, { id, bridge }: Network): void {
     const { files } = this.#settings
-    const far = files && farContainers(context)
+    const remote = files && remoteContainers(context)
     const name = this.#networkNames.get(id) ?? context.store.get('dockerName', id)?.names[0]
-    if (files === undefined || !far?.get(bridge)?.length || name === undefined) return
+    if (files === undefined || !remote?.get(bridge)?.length || name === undefined) return
     const ids = new Map([...this.#networkNames].map(([network, called]) => [called, network]))
     ids.set(name, id)
     try {
       for (const found of findStarting(`${files.root}${this.#folder}`, this.#started)) {
         const networks = found.networks.map((one) => ({ ...one, id: ids.get(one.name) ?? one.id }))
         if (networks.some((one) => one.id === id))
-          this.#renew(files, context, { ...found, networks }, far, true)
+          this.#updateFile(files, context, { ...found, networks }, remote, true)
       }
     } catch (error) {
       log('name sync is postponed until after startup: %s', error)
@@ -159,12 +164,12 @@ export class OtherHosts {
   async #pass(): Promise<number> {
     try {
       const context = await this.#settings.ready
-      const isWhole = await this.#learn(context)
+      const isComplete = await this.#fetchNames(context)
       const containers = [...this.#known.values()].map(({ container }) => container)
       await writeNames(context, this.#networkNames, containers, this.#listed ?? [])
-      const isWritten = await this.#renewAll(context)
+      const isWritten = await this.#updateFiles(context)
       const isServed = await this.#serveAll(context)
-      if (isWhole && isWritten && isServed) {
+      if (isComplete && isWritten && isServed) {
         this.#failures = 0
         return this.#passMs
       }
@@ -175,7 +180,7 @@ export class OtherHosts {
   }
 
   /** Fetches missing names from Docker. Returns false if the name of a shared network is still unknown. */
-  async #learn({ store, host }: DriverContext): Promise<boolean> {
+  async #fetchNames({ store, host }: DriverContext): Promise<boolean> {
     const { docker, driver } = this.#settings
     const shared = sharedNetworks({ store, host })
     const isNamed = ({ id }: Network) => this.#networkNames.has(id)
@@ -191,7 +196,7 @@ export class OtherHosts {
         endpoints.filter((one) => one.networkName !== 'bridge').map(({ network }) => network),
       ),
     )
-    const known = new Map<string, Known>()
+    const known = new Map<string, CachedContainer>()
     for (const listed of this.#listed ?? []) {
       const { id, name, endpoints } = listed
       const key = keyOf(
@@ -200,10 +205,10 @@ export class OtherHosts {
       )
       const before = this.#known.get(id)
       // An endpoint that is missing from a listing may still exist.
-      const isLacking = before?.container.networks.some(
+      const isIncomplete = before?.container.networks.some(
         ({ endpoint }) => !key.includes(endpoint) && store.get('endpoint', endpoint) !== undefined,
       )
-      if (before !== undefined && (before.key === key || isLacking)) known.set(id, before)
+      if (before !== undefined && (before.key === key || isIncomplete)) known.set(id, before)
       else if (isOn(networks)(listed)) {
         const description = await docker?.describe?.(id)
         if (description === undefined) continue
@@ -227,17 +232,17 @@ export class OtherHosts {
   }
 
   /** Updates all hosts files. Returns false if a file was busy. */
-  async #renewAll(context: DriverContext): Promise<boolean> {
+  async #updateFiles(context: DriverContext): Promise<boolean> {
     const { files } = this.#settings
     const listed = this.#listed
     if (files === undefined || listed === undefined) return true
-    const far = farContainers(context)
+    const remote = remoteContainers(context)
     const written = new Set<string>()
-    let isWhole = true
+    let isComplete = true
     this.#problem = undefined
     for (const { id, endpoints } of listed) {
       const container = this.#known.get(id)?.container ?? { id, hostsPath: undefined, networks: [] }
-      const { length } = entriesFor(context, container, far)
+      const { length } = entriesFor(context, container, remote)
       const isMember = length > 0
       if (length > limits.entries)
         this.#problem = { code: 'dns-entry-limit', limit: limits.entries, entries: length }
@@ -249,26 +254,26 @@ export class OtherHosts {
       const keepsOthers =
         context.store.problem !== undefined || endpoints.some((one) => isUnknown(one.id))
       if (isMember || keepsOthers) written.add(id)
-      if (!this.#renew(files, context, container, far, keepsOthers)) isWhole = false
+      if (!this.#updateFile(files, context, container, remote, keepsOthers)) isComplete = false
       await setImmediate()
     }
     this.#written = written
-    return isWhole
+    return isComplete
   }
 
   /** Updates a container's hosts file. Returns false if the file was busy. */
-  #renew(
+  #updateFile(
     { root, hold }: HostsFiles,
     context: DriverContext,
     container: NamedContainer,
-    far: ReturnType<typeof farContainers>,
+    remote: ReturnType<typeof remoteContainers>,
     keepsOthers: boolean,
   ): boolean {
-    const entries = entriesFor(context, container, far)
-    const isTaken = this.#answeredFor(container)
+    const entries = entriesFor(context, container, remote)
+    const isTaken = this.#resolvedByDocker(container)
     const folder = `${root}${this.#folder}`
     try {
-      return renewFile(join(folder, container.id, 'hosts'), hold, (text) => {
+      return updateFile(join(folder, container.id, 'hosts'), hold, (text) => {
         if (this.#written === undefined && hasEntries(text)) this.#inherited.add(container.id)
         return withEntries(text, {
           entries: entries.slice(0, limits.entries),
@@ -288,17 +293,17 @@ export class OtherHosts {
   async #serveAll(context: DriverContext): Promise<boolean> {
     const { sandboxes } = this.#settings
     if (sandboxes === undefined) return true
-    const far = farContainers(context)
+    const remote = remoteContainers(context)
     // A container that is missing from a listing may still exist.
     const attached = new Set(context.store.list('endpoint').map(({ sandbox }) => sandbox))
     const unused = new Set(
       [...this.#servers].flatMap(([id, { sandbox }]) => (attached.has(sandbox) ? [] : id)),
     )
-    let isWhole = true
+    let isComplete = true
     for (const listed of this.#listed ?? []) {
       const container = this.#known.get(listed.id)?.container
       const names = container
-        ? nameTableOf(context, container, far, this.#answeredFor(container))
+        ? nameTableOf(context, container, remote, this.#resolvedByDocker(container))
         : new Map()
       const isNeeded = this.#inherited.delete(listed.id) || names.size > 0
       const server = isNeeded
@@ -307,7 +312,7 @@ export class OtherHosts {
       if (names.size > 0) unused.delete(listed.id)
       else unused.add(listed.id)
       await server?.serve(names).catch((error) => {
-        isWhole = false
+        isComplete = false
         unused.delete(listed.id)
         // A first failure usually means that the container has just stopped.
         if (this.#failures > 0)
@@ -324,7 +329,7 @@ export class OtherHosts {
       this.#servers.get(id)?.close()
       this.#servers.delete(id)
     }
-    return isWhole
+    return isComplete
   }
 
   /** Returns a container's server. A restarted container has a new namespace and needs a new server. */
@@ -343,7 +348,7 @@ export class OtherHosts {
   }
 
   /** Returns a test for whether Docker's DNS server resolves a lower-case name for this container. */
-  #answeredFor(self: NamedContainer): (name: string) => boolean {
+  #resolvedByDocker(self: NamedContainer): (name: string) => boolean {
     const networks = new Set(self.networks.map(({ id }) => id))
     const names = new Set<string>()
     for (const container of [self, ...[...this.#known.values()].map((one) => one.container)])
@@ -359,11 +364,11 @@ export class OtherHosts {
 function entriesFor(
   { store }: DriverContext,
   { networks }: NamedContainer,
-  far: ReturnType<typeof farContainers>,
+  remote: ReturnType<typeof remoteContainers>,
 ): readonly HostEntry[] {
   return networks.flatMap(({ id }) => {
     const network = store.get('network', id)
-    const entries = (network && far.get(network.bridge)) ?? []
+    const entries = (network && remote.get(network.bridge)) ?? []
     return network?.subnets6.length === 0
       ? entries.filter(({ address }) => !address.includes(':'))
       : entries
@@ -374,13 +379,13 @@ function entriesFor(
 function nameTableOf(
   context: DriverContext,
   container: NamedContainer,
-  far: ReturnType<typeof farContainers>,
+  remote: ReturnType<typeof remoteContainers>,
   isTaken: (name: string) => boolean,
 ): NameTable {
   const table = new Map<string, readonly string[]>()
   for (const network of container.networks) {
     const own = new Map<string, string[]>()
-    const entries = entriesFor(context, { ...container, networks: [network] }, far)
+    const entries = entriesFor(context, { ...container, networks: [network] }, remote)
     for (const { address, names } of entries.slice(0, limits.entries))
       for (const name of names.flatMap((one) => [one, `${one}.${network.name}`]))
         own.set(name.toLowerCase(), [...(own.get(name.toLowerCase()) ?? []), address])
@@ -394,6 +399,6 @@ function keyOf(name: string, endpoints: readonly string[]): string {
   return [name, ...endpoints.filter((id) => id !== '').sort()].join(' ')
 }
 
-function matters({ kind, value }: Change): boolean {
+function affectsNames({ kind, value }: Change): boolean {
   return kind === 'dockerName' || kind === 'network' || (kind === 'endpoint' && value === undefined)
 }

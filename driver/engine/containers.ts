@@ -148,7 +148,7 @@ export class Containers {
       this.#names = namesOf(containers)
       this.#settings.onList?.(containers)
       this.#labelProblem = undefined
-      this.#problems = await followLabels(context, containers)
+      this.#problems = await applyLabels(context, containers)
     } catch (error) {
       log('cannot sync containers: %s', error)
     }
@@ -175,7 +175,7 @@ function namesOf(containers: readonly DockerContainer[]): Names {
 }
 
 /** Adds ports to the groups that their containers' labels name. Returns the problems found. */
-async function followLabels(
+async function applyLabels(
   context: DriverContext,
   containers: readonly DockerContainer[],
 ): Promise<readonly Problem[]> {
@@ -200,7 +200,7 @@ async function followLabels(
       const network = context.store.get('network', endpoint.network)
       if (network !== undefined && bypassesGroups(network))
         problems.push({ code: 'security-groups-bypassed', container: name })
-      await context.turns.take(id, () => follow(context, endpoint.id, label))
+      await context.turns.take(id, () => applyLabel(context, endpoint.id, label))
     }
   }
   return problems
@@ -235,7 +235,7 @@ function problemsOf({ store }: DriverContext, name: string, label: LabelRead): r
   }))
 }
 
-async function follow({ store }: DriverContext, id: string, label: GroupsLabel): Promise<void> {
+async function applyLabel({ store }: DriverContext, id: string, label: GroupsLabel): Promise<void> {
   const isCurrent = (endpoint: Endpoint) => {
     const missing = missingGroups(store, label.names)
     const wanted = label.names.filter((name) => !missing.includes(name))

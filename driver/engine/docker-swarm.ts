@@ -61,11 +61,11 @@ export async function readEngine(docker: Dockerode, nodesMs: number): Promise<Do
   const { ID: id = '', Swarm }: { ID?: string; Swarm?: SwarmInfo } = await docker.info()
   if (!Swarm?.LocalNodeState || Swarm.LocalNodeState === 'inactive') return { id, swarm: 'none' }
   if (Swarm.ControlAvailable !== true || Swarm.Error) return { id, swarm: 'own' }
-  const isLed = within(nodesMs, 'the Swarm is not responding', docker.listNodes()).then(
+  const hasLeader = within(nodesMs, 'the Swarm is not responding', docker.listNodes()).then(
     () => true,
     () => false,
   )
-  return { id, swarm: (await isLed) ? 'all' : 'own' }
+  return { id, swarm: (await hasLeader) ? 'all' : 'own' }
 }
 
 /** The fields of `GET /info` that are used. */
@@ -76,9 +76,9 @@ interface SwarmInfo {
 }
 
 /** Returns Docker's response, or undefined if the object does not exist. */
-export async function unlessGone<T>(answer: Promise<T>): Promise<T | undefined> {
+export async function unlessGone<T>(response: Promise<T>): Promise<T | undefined> {
   try {
-    return await answer
+    return await response
   } catch (error) {
     if (error instanceof Error && 'statusCode' in error && error.statusCode === 404)
       return undefined
@@ -203,11 +203,11 @@ function describeTasks(
   all: readonly Task[],
   isLost: (task: Task) => boolean,
 ): Pick<DockerService, 'tasks' | 'ended'> {
-  const isOver = (task: Task) =>
+  const hasEnded = (task: Task) =>
     isLost(task) || (task.DesiredState !== 'running' && task.Status?.State !== 'running')
   return {
-    tasks: all.filter((task) => !isOver(task)).map(describeTask),
-    ended: all.filter(isOver).map(({ ID }) => ID),
+    tasks: all.filter((task) => !hasEnded(task)).map(describeTask),
+    ended: all.filter(hasEnded).map(({ ID }) => ID),
   }
 }
 

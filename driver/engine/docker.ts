@@ -23,7 +23,7 @@ const log = createDebug('midonet:driver')
 /** Timeouts of the Docker API client. */
 export const limits = {
   /** The timeout of a request. A hung engine must not block the reconciler. */
-  answerMs: 10_000,
+  timeoutMs: 10_000,
   /** The delay before the event stream is reopened. It doubles up to `retryMsMax`. */
   retryMs: 1_000,
   retryMsMax: 30_000,
@@ -118,22 +118,22 @@ export function isDriver(name: string | undefined, driver: string): boolean {
 
 /** Options of the Docker API client. */
 export interface DockerSettings {
-  readonly answerMs?: number
+  readonly timeoutMs?: number
   /** Whether the agent is a managed plugin. Docker must then be prompted to discover the untagged driver name. */
   readonly managed?: boolean
 }
 
 /** Returns a client for Docker's Unix socket. It connects on demand, so Docker may start later. */
 export function openDocker(socketPath: string, settings: DockerSettings = {}): DockerView {
-  const { answerMs = limits.answerMs, managed = false } = settings
-  const docker = clientOf({ socketPath, timeout: answerMs })
+  const { timeoutMs = limits.timeoutMs, managed = false } = settings
+  const docker = clientOf({ socketPath, timeout: timeoutMs })
   // The event stream can be idle for any length of time, so it has no timeout.
   const events = clientOf({ socketPath })
   const services = servicesReader(docker)
   const containers = containersReader(docker)
-  const ask = async <T>(what: string, answer: Promise<T>): Promise<T> => {
+  const query = async <T>(what: string, response: Promise<T>): Promise<T> => {
     try {
-      return await within(answerMs, 'request timed out', answer)
+      return await within(timeoutMs, 'request timed out', response)
     } catch (error) {
       const reason = errorMessage(error)
       const problem = `cannot query Docker at ${socketPath} for ${what}: ${reason}`
@@ -142,16 +142,16 @@ export function openDocker(socketPath: string, settings: DockerSettings = {}): D
   }
   return {
     networks: (driver, expected = []) =>
-      ask('its networks', readNetworks(docker, driver, expected)),
-    engine: () => ask('its state', readEngine(docker, answerMs / 2)),
-    containers: () => ask('its containers', containers()),
+      query('its networks', readNetworks(docker, driver, expected)),
+    engine: () => query('its state', readEngine(docker, timeoutMs / 2)),
+    containers: () => query('its containers', containers()),
     async hasLabel(key) {
       const listing = docker.listContainers({ all: true, filters: { label: [key] } })
-      return (await ask('its labelled containers', listing)).length > 0
+      return (await query('its labelled containers', listing)).length > 0
     },
-    describe: (id) => ask(`container ${id}`, unlessGone(docker.getContainer(id).inspect())),
-    services: () => ask('its services', services()),
-    isGone: (kind, id) => ask(`its ${kind} ${id}`, isGone(docker, kind, id)),
+    describe: (id) => query(`container ${id}`, unlessGone(docker.getContainer(id).inspect())),
+    services: () => query('its services', services()),
+    isGone: (kind, id) => query(`its ${kind} ${id}`, isGone(docker, kind, id)),
     watch(changed, types = ['network']) {
       if (!managed || !types.includes('network') || types.includes('container'))
         return watchEvents(events, changed, types)
@@ -187,7 +187,7 @@ function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
     const list = await docker.listContainers()
     const images = new Map<string, Labels>()
     for (const { ImageID: id, Labels: labels } of list) {
-      if (images.has(id) || !Object.keys(labels ?? {}).some(isOwnLabel)) continue
+      if (images.has(id) || !Object.keys(labels ?? {}).some(isMidonetLabel)) continue
       const read = async () => (await unlessGone(docker.getImage(id).inspect()))?.Config?.Labels
       images.set(id, known.get(id) ?? (await read()) ?? {})
     }
@@ -196,7 +196,7 @@ function containersReader(docker: Dockerode): () => Promise<DockerContainer[]> {
   }
 }
 
-function isOwnLabel(key: string): boolean {
+function isMidonetLabel(key: string): boolean {
   return key.startsWith('org.midonet.')
 }
 
@@ -237,10 +237,10 @@ async function readNetworks(
 ): Promise<DockerNetwork[]> {
   const list = await docker.listNetworks()
   const listed = new Set(list.map(({ Id }) => Id))
-  const ours = list.filter(
+  const matching = list.filter(
     (network) => isDriver(network.Driver, driver) || isDriver(network.IPAM?.Driver, driver),
   )
-  const ids = [...ours.map(({ Id }) => Id), ...expected.filter((id) => !listed.has(id))]
+  const ids = [...matching.map(({ Id }) => Id), ...expected.filter((id) => !listed.has(id))]
   const networks: DockerNetwork[] = []
   for (const id of ids) {
     const network = await unlessGone(docker.getNetwork(id).inspect())
@@ -251,7 +251,7 @@ async function readNetworks(
 
 function describe(network: Dockerode.NetworkInspectInfo): DockerNetwork {
   const config = network.IPAM?.Config ?? []
-  const labels = Object.keys(network.Labels ?? {}).filter(isOwnLabel)
+  const labels = Object.keys(network.Labels ?? {}).filter(isMidonetLabel)
   return {
     id: network.Id,
     name: network.Name,
@@ -294,7 +294,7 @@ function watchEvents(
   let timer: NodeJS.Timeout | undefined
   let stream: NodeJS.ReadableStream | undefined
   let stopped = false
-  const again = () => {
+  const reconnect = () => {
     if (stopped || timer !== undefined) return
     timer = setTimeout(() => {
       timer = undefined
@@ -311,12 +311,12 @@ function watchEvents(
       // Anything may have changed while the stream was disconnected.
       changed()
       stream.on('data', changed)
-      stream.once('error', again)
-      stream.once('close', again)
-      stream.once('end', again)
+      stream.once('error', reconnect)
+      stream.once('close', reconnect)
+      stream.once('end', reconnect)
     } catch (error) {
       log('no events from Docker: %s', error)
-      again()
+      reconnect()
     }
   }
   void follow()

@@ -51,17 +51,17 @@ export class KnownEngine {
 }
 
 /** Returns the objects that this host's Docker created, which reconciliation could delete. */
-export function madeHere({ store, host }: Pick<DriverContext, 'store' | 'host'>) {
+export function localObjects({ store, host }: Pick<DriverContext, 'store' | 'host'>) {
   const all = store.list('network')
   const networks = all.filter(({ cni }) => cni === undefined)
-  const ofCni = new Set(all.flatMap(({ cni }) => cni?.pools ?? []))
+  const cniPools = new Set(all.flatMap(({ cni }) => cni?.pools ?? []))
   const addresses = store.list('address').filter((one) => (one.host ?? host) === host)
   const used = new Set(addresses.map(({ pool }) => pool))
   return {
     local: networks.filter((one) => one.swarm !== true && (one.host ?? host) === host),
     swarm: networks.filter((one) => one.swarm === true),
     endpoints: store.list('endpoint').filter((one) => one.host === host && one.cni === undefined),
-    pools: store.list('pool').filter(({ id }) => used.has(id) && !ofCni.has(id)),
+    pools: store.list('pool').filter(({ id }) => used.has(id) && !cniPools.has(id)),
   }
 }
 
@@ -70,7 +70,7 @@ export function madeHere({ store, host }: Pick<DriverContext, 'store' | 'host'>)
  * object that only that engine can have. The id changes when Docker's data is restored without the id file.
  */
 export function isRecognized(
-  made: ReturnType<typeof madeHere>,
+  made: ReturnType<typeof localObjects>,
   { swarm }: DockerEngine,
   networks: readonly DockerNetwork[],
 ): boolean {

@@ -17,32 +17,32 @@ const bridge = `${docker}bridge.`
 export const dockerKeys = {
   mtu: `${docker}driver.mtu`,
   /** Whether inter-container communication is allowed. */
-  talk: `${bridge}enable_icc`,
+  icc: `${bridge}enable_icc`,
   binding: `${bridge}host_binding_ipv4`,
   prefix: `${docker}container_iface_prefix`,
   /** The name of the same option in older Docker documentation. */
-  prefixBefore: `${docker}container_interface_prefix`,
+  legacyPrefix: `${docker}container_interface_prefix`,
 } as const
 
 /** The network settings that affect whether an option is valid. */
-interface Around {
+interface NetworkSettings {
   readonly internal: boolean
   readonly gatewayMode: 'virtual' | 'docker'
 }
 
 /** Returns the problem with a value and a remedy, or undefined if the value is supported. */
-type Check = (value: string, around: Around) => string | undefined
+type Check = (value: string, network: NetworkSettings) => string | undefined
 
 const checks: Readonly<Record<string, Check>> = {
   [dockerKeys.mtu]: () => undefined,
-  [dockerKeys.talk]: notBoolean,
+  [dockerKeys.icc]: notBoolean,
   [dockerKeys.binding]: checkBinding,
   [dockerKeys.prefix]: checkPrefix,
-  [dockerKeys.prefixBefore]: checkPrefix,
+  [dockerKeys.legacyPrefix]: checkPrefix,
   // Docker implements these options itself.
   [`${docker}advertise_addr_nmsgs`]: () => undefined,
   [`${docker}advertise_addr_ms`]: () => undefined,
-  [`${bridge}name`]: never(
+  [`${bridge}name`]: unsupported(
     'MidoNet creates no Linux bridge; name the virtual bridge with -o org.midonet.bridge=NAME',
   ),
   [`${bridge}enable_ip_masquerade`]: only(
@@ -59,24 +59,24 @@ const checks: Readonly<Record<string, Check>> = {
   ),
   [`${bridge}gateway_mode_ipv4`]: checkGatewayMode,
   [`${bridge}gateway_mode_ipv6`]: checkGatewayMode,
-  [`${bridge}trusted_host_interfaces`]: never(
+  [`${bridge}trusted_host_interfaces`]: unsupported(
     'external clients can reach only published ports; publish ports with -p',
   ),
-  [`${bridge}firewalld_zone`]: never('MidoNet creates no Linux bridge to assign to a zone'),
-  [`${docker}host_ipv4`]: never(
+  [`${bridge}firewalld_zone`]: unsupported('MidoNet creates no Linux bridge to assign to a zone'),
+  [`${docker}host_ipv4`]: unsupported(
     "the host's routing table selects the source address of egress traffic",
   ),
-  [`${docker}host_ipv6`]: never(
+  [`${docker}host_ipv6`]: unsupported(
     "the host's routing table selects the source address of egress traffic",
   ),
-  [`${docker}enable_ipv4`]: never('use --ipv4'),
-  [`${docker}enable_ipv6`]: never('use --ipv6'),
-  [`${docker}internal`]: never('use --internal'),
-  [`${docker}driver.overlay.vxlanid_list`]: never('tunnel keys are assigned automatically'),
-  encrypted: never(
+  [`${docker}enable_ipv4`]: unsupported('use --ipv4'),
+  [`${docker}enable_ipv6`]: unsupported('use --ipv6'),
+  [`${docker}internal`]: unsupported('use --internal'),
+  [`${docker}driver.overlay.vxlanid_list`]: unsupported('tunnel keys are assigned automatically'),
+  encrypted: unsupported(
     'traffic between hosts is not encrypted; set MIDONET_UNDERLAY to an encrypted network such as WireGuard',
   ),
-  parent: never(
+  parent: unsupported(
     'attach a host interface to the virtual bridge with midonet ctl --bind-port PORT INTERFACE',
   ),
 }
@@ -85,16 +85,16 @@ const checks: Readonly<Record<string, Check>> = {
  * Validates the options of a new network, except MidoNet's options, which are listed in `known`.
  * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
-export function checkOthers(
+export function checkDockerOptions(
   given: Readonly<Record<string, unknown>>,
-  around: Around,
-  own: readonly string[],
+  network: NetworkSettings,
+  known: readonly string[],
 ): void {
   for (const [key, value] of Object.entries(given)) {
-    if (own.includes(key)) continue
+    if (known.includes(key)) continue
     const check = Object.hasOwn(checks, key) ? checks[key] : undefined
-    if (check === undefined) throw unknownOption(key, [...own, ...Object.values(dockerKeys)])
-    const problem = check(String(value), around)
+    if (check === undefined) throw unknownOption(key, [...known, ...Object.values(dockerKeys)])
+    const problem = check(String(value), network)
     if (problem === undefined) continue
     const what = `midonet: option ${key}=${String(value).slice(0, 80)}`
     throw new DriverError('INVALID_OPTION', `${what}: ${problem}`)
@@ -105,12 +105,12 @@ export function checkOthers(
  * Validates the options of an endpoint, except MidoNet's options. They come from both Docker and the user.
  * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
-export function checkEndpointOthers(
+export function checkDockerEndpointOptions(
   given: Readonly<Record<string, unknown>>,
-  own: readonly string[],
+  known: readonly string[],
 ): void {
   for (const key of Object.keys(given)) {
-    if (own.includes(key)) continue
+    if (known.includes(key)) continue
     if (key === `${docker}endpoint.ifname`)
       throw new DriverError(
         'INVALID_OPTION',
@@ -122,24 +122,24 @@ export function checkEndpointOthers(
         'INVALID_OPTION',
         `midonet: option ${key} applies to networks; pass it to docker network create with -o`,
       )
-    if (!key.startsWith(docker)) throw unknownOption(key, own)
+    if (!key.startsWith(docker)) throw unknownOption(key, known)
   }
 }
 
 /** Returns the error for an unknown option. It suggests a known option if only the prefix differs. */
 export function unknownOption(key: string, known: readonly string[]): DriverError {
-  const meant = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
+  const suggestion = known.find((one) => one.endsWith(`.${key.toLowerCase().replace(/^.*\./, '')}`))
   const list =
     known.length === 0
       ? 'no options are supported here'
       : `the supported options are ${known.join(', ')}`
-  const hint = meant === undefined ? list : `did you mean ${meant}?`
+  const hint = suggestion === undefined ? list : `did you mean ${suggestion}?`
   return new DriverError('UNKNOWN_OPTION', `midonet: unknown option ${key.slice(0, 80)}; ${hint}`)
 }
 
 /** Returns whether a network has `enable_icc=false`. */
-export function isApart({ options }: Pick<Network, 'options'>): boolean {
-  return readBoolean(options[dockerKeys.talk] ?? '') === false
+export function isIsolated({ options }: Pick<Network, 'options'>): boolean {
+  return readBoolean(options[dockerKeys.icc] ?? '') === false
 }
 
 /** Returns the default host address for published ports. */
@@ -150,7 +150,7 @@ export function bindingOf(network: Pick<Network, 'options'> | undefined): string
 
 /** Returns the prefix of interface names in containers. */
 export function interfacePrefixOf({ options }: Pick<Network, 'options'>): string {
-  return options[dockerKeys.prefix] ?? options[dockerKeys.prefixBefore] ?? 'eth'
+  return options[dockerKeys.prefix] ?? options[dockerKeys.legacyPrefix] ?? 'eth'
 }
 
 /** Parses a boolean like Go's `strconv.ParseBool`, which Docker uses. */
@@ -164,17 +164,17 @@ function notBoolean(value: string): string | undefined {
   return readBoolean(value) === undefined ? 'must be true or false' : undefined
 }
 
-function never(remedy: string): Check {
+function unsupported(remedy: string): Check {
   return () => `${remedy}; remove this option`
 }
 
 function only(wanted: boolean, remedy: string): Check {
-  const refuse = never(remedy)
-  return (value, around) =>
-    notBoolean(value) ?? (readBoolean(value) === wanted ? undefined : refuse(value, around))
+  const reject = unsupported(remedy)
+  return (value, network) =>
+    notBoolean(value) ?? (readBoolean(value) === wanted ? undefined : reject(value, network))
 }
 
-function checkBinding(value: string, { gatewayMode }: Around): string | undefined {
+function checkBinding(value: string, { gatewayMode }: NetworkSettings): string | undefined {
   if (parseIp(value) === undefined && parseIpv6(value) === undefined)
     return 'must be an address of this host, such as 127.0.0.1'
   if (gatewayMode === 'virtual') return undefined
@@ -186,7 +186,7 @@ function checkPrefix(value: string): string | undefined {
   return /^[^\s/:%]{1,12}$/.test(value) ? undefined : 'must be 1 to 12 characters without / : %'
 }
 
-function checkGatewayMode(value: string, { internal }: Around): string | undefined {
+function checkGatewayMode(value: string, { internal }: NetworkSettings): string | undefined {
   if (value === 'nat') return undefined
   if (value === 'isolated') return internal ? undefined : 'needs --internal'
   return 'containers are reachable only through published ports; remove this option and publish ports with -p'

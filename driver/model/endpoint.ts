@@ -16,7 +16,7 @@ import { bindPort } from '../../topology/tunnel.ts'
 import { DriverError } from '../error.ts'
 import { liftHold } from './label-hold.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
-import { refuseNeutronAddress } from './neutron-network.ts'
+import { checkNeutronAddress } from './neutron-network.ts'
 import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
 import { subnetOf } from './subnet.ts'
 
@@ -77,10 +77,9 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     const what = `midonet: endpoint ${plan.id.slice(0, 12)} already exists with different settings`
     throw new DriverError('CONFLICT', `${what}; restart the container`)
   }
-  refuseAddress(network, plan.address)
+  checkAddress(network, plan.address)
   checkOptions(draft, network, plan)
-  for (const cidr of [plan.address, plan.address6])
-    refuseNeutronAddress(draft, network.bridge, cidr)
+  for (const cidr of [plan.address, plan.address6]) checkNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
     id: plan.id,
     kind: 'bridge',
@@ -100,12 +99,17 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
 }
 
 function isSame(a: Endpoint, b: Endpoint): boolean {
-  const facts = (e: Endpoint) => [
-    e.network, e.host, e.mac, e.address, e.address6, e.allowedAddresses,
+  const fields = (e: Endpoint) => [
+    e.network,
+    e.host,
+    e.mac,
+    e.address,
+    e.address6,
+    e.allowedAddresses,
     // Groups that come from a label are not part of the driver call.
     e.groupsLabel === undefined ? e.securityGroups : undefined,
   ]
-  return JSON.stringify(facts(a)) === JSON.stringify(facts(b))
+  return JSON.stringify(fields(a)) === JSON.stringify(fields(b))
 }
 
 /**
@@ -130,7 +134,7 @@ function hostPart(cidr: string): string {
   return cidr.split('/')[0] ?? ''
 }
 
-function refuseAddress(network: Network, address: string | undefined): void {
+function checkAddress(network: Network, address: string | undefined): void {
   const parsed = parseCidr(address ?? '')
   // Without subnets (IPAM driver null) any address may be used.
   if (parsed === undefined || network.subnets.length === 0) return
@@ -221,15 +225,15 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
 }
 
 /** Replaces an endpoint's port mappings. @throws DriverError code `PORT_IN_USE` */
-export function publish(draft: Draft, id: string, publications: readonly Publication[]): void {
+export function publish(draft: Draft, id: string, mappings: readonly Publication[]): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return
-  for (const publication of publications) {
-    const holder = publisherOf(draft, endpoint, publication)
-    if (holder !== undefined) throw portTaken(publication)
+  for (const mapping of mappings) {
+    const holder = publisherOf(draft, endpoint, mapping)
+    if (holder !== undefined) throw portTaken(mapping)
   }
-  if (JSON.stringify(endpoint.publications) !== JSON.stringify(publications))
-    draft.put('endpoint', { ...endpoint, publications: [...publications] })
+  if (JSON.stringify(endpoint.publications) !== JSON.stringify(mappings))
+    draft.put('endpoint', { ...endpoint, publications: [...mappings] })
 }
 
 /** Returns the endpoint of another container on the same host that publishes a conflicting host port. */
@@ -244,7 +248,7 @@ export function publisherOf(
       (other) =>
         other.id !== endpoint.id &&
         other.host === endpoint.host &&
-        other.publications.some((publication) => collides(publication, wanted)) &&
+        other.publications.some((mapping) => collides(mapping, wanted)) &&
         !isSibling(endpoint, other),
     )
 }

@@ -9,20 +9,20 @@ import { apartChain } from '../../topology/icc.ts'
 import type { Condition, Network, Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
-import { isApart } from './docker-option.ts'
+import { isIsolated } from './docker-option.ts'
 import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.ts'
 
 /** Creates or deletes a bridge's isolation chain to match the options of its networks. @throws DriverError */
-export function keepApart(draft: Draft, bridge: string): void {
+export function syncIsolation(draft: Draft, bridge: string): void {
   const id = apartChain(bridge)
   const device = draft.get('bridge', bridge)
   const networks = draft.list('network').filter((network) => network.bridge === bridge)
-  const isWanted = networks.some(isApart)
+  const isWanted = networks.some(isIsolated)
   if (!isWanted && draft.get('chain', id) === undefined) return
   for (const rule of draft.list('rule')) if (rule.chain === id) draft.delete('rule', rule.id)
   const { outboundChain, ...rest } = device ?? {}
   if (device !== undefined && isWanted) {
-    refuseOthers(networks, outboundChain === undefined || outboundChain === id)
+    checkIsolation(networks, outboundChain === undefined || outboundChain === id)
     draft.put('chain', { id })
     for (const rule of rulesOf(draft, id, networks)) draft.put('rule', rule)
     draft.put('bridge', { ...device, outboundChain: id })
@@ -37,14 +37,14 @@ export function keepApart(draft: Draft, bridge: string): void {
  * Checks that the bridge can be isolated. Its single chain applies to all networks. @throws DriverError
  * `CONFLICT`
  */
-function refuseOthers(networks: readonly Network[], isFree: boolean): void {
-  const one = networks.find((network) => !isApart(network))
-  const why = isFree
+function checkIsolation(networks: readonly Network[], isFree: boolean): void {
+  const one = networks.find((network) => !isIsolated(network))
+  const reason = isFree
     ? one &&
       `network ${one.id} on the same bridge does not set it; use the same value for both networks`
     : 'the bridge already has an outbound chain; isolate the containers in that chain'
-  if (why === undefined) return
-  throw new DriverError('CONFLICT', `midonet: cannot apply enable_icc=false: ${why}`)
+  if (reason === undefined) return
+  throw new DriverError('CONFLICT', `midonet: cannot apply enable_icc=false: ${reason}`)
 }
 
 function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): readonly Rule[] {
@@ -55,13 +55,13 @@ function rulesOf(reader: Reader, chain: string, networks: readonly Network[]): r
   return numbered(chain, [
     [{ ethType: { is: etherTypes.arp } }, { kind: 'accept' }],
     [ofDiscovery, { kind: 'accept' }],
-    ...(ports.length === 0 ? [] : byGateway(ports, [...bySubnet.values()])),
+    ...(ports.length === 0 ? [] : gatewayRules(ports, [...bySubnet.values()])),
     [undefined, { kind: 'drop' }],
   ])
 }
 
 /** Accepts traffic to and from the gateway, except traffic that the gateway routes back into its source subnet. */
-function byGateway(is: string[], subnets: Network['subnets']): readonly Line[] {
+function gatewayRules(is: string[], subnets: Network['subnets']): readonly Line[] {
   const inPorts = { is }
   const lines = subnets.flatMap(({ subnet, gateway }): Line[] => {
     const own = gateway?.replace(/\/.*/, subnet.includes(':') ? '/128' : '/32')

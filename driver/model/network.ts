@@ -17,13 +17,13 @@ import { clusterMtu } from '../../topology/tunnel.ts'
 import { removeTenantLink, removeUplink } from '../../topology/uplink.ts'
 import { DriverError } from '../error.ts'
 import { deleteEndpoint } from './endpoint.ts'
-import { keepApart } from './icc.ts'
+import { syncIsolation } from './icc.ts'
 import { macOfGateway } from './mac.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
 import { limits, type NetworkOptions } from './options.ts'
 import { findProvider, putProvider } from './provider.ts'
 import { removeServices } from './service.ts'
-import { refuseOverlap, subnetOf, type TakenSpace } from './subnet.ts'
+import { checkOverlap, subnetOf, type TakenSpace } from './subnet.ts'
 
 /** The parameters of a new network. */
 export interface NetworkPlan {
@@ -47,14 +47,14 @@ export interface NetworkPlan {
 export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   const existing = draft.get('network', plan.id)
   if (existing !== undefined) {
-    if (isSame(existing, plan)) return regainNetwork(draft, plan.id) ?? existing
+    if (isSame(existing, plan)) return restoreNetwork(draft, plan.id) ?? existing
     const what = `midonet: network ${plan.id.slice(0, 12)} already exists with different settings`
     throw new DriverError('CONFLICT', `${what}; remove it first`)
   }
   const bridge = findBridge(draft, plan)
-  const twin = findTwin(draft, plan, bridge.device.id)
+  const shared = findSharedGateway(draft, plan, bridge.device.id)
   const isNeutron = isNeutronBridge(draft, bridge.device.id)
-  const router = isNeutron ? undefined : (twin?.router ?? findRouter(draft, plan))
+  const router = isNeutron ? undefined : (shared?.router ?? findRouter(draft, plan))
   const network: Network = {
     id: plan.id,
     ...(plan.hostId !== undefined && { host: plan.hostId }),
@@ -64,7 +64,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     ...(router !== undefined && {
       router: router.device.id,
       ownsRouter: router.owned,
-      routerPort: twin?.routerPort ?? `${plan.id}:router`,
+      routerPort: shared?.routerPort ?? `${plan.id}:router`,
       ...findProvider(draft, plan, router.device),
     }),
     subnets: [...plan.subnets],
@@ -75,28 +75,28 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     options: { ...plan.options.given },
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
-  refuseOverlap(network, draft.list('network'), plan.host)
+  checkOverlap(network, draft.list('network'), plan.host)
   // Routers report this MTU to senders on networks with a larger MTU.
   if (draft.get('bridge', bridge.device.id) === undefined)
     draft.put('bridge', { ...bridge.device, mtu: network.mtu })
   if (router !== undefined) {
     if (draft.get('router', router.device.id) === undefined) draft.put('router', router.device)
     putProvider(draft, network, plan.options.provider)
-    if (twin === undefined) putGateway(draft, network, router.device.id)
+    if (shared === undefined) putGateway(draft, network, router.device.id)
   }
   draft.put('network', network)
-  keepApart(draft, network.bridge)
+  syncIsolation(draft, network.bridge)
   return network
 }
 
 /** Returns the requested MTU, or else the MTU that fits the tunnels between hosts, or else the default. */
 function mtuOf(draft: Draft, { options }: NetworkPlan): number {
-  const isAsked = Object.keys(options.given).some((key) => key.endsWith('mtu'))
-  const fits = isAsked ? undefined : clusterMtu(draft)
+  const isRequested = Object.keys(options.given).some((key) => key.endsWith('mtu'))
+  const fits = isRequested ? undefined : clusterMtu(draft)
   return fits === undefined ? options.mtu : Math.min(Math.max(fits, limits.mtuMin), limits.mtuMax)
 }
 
-interface Twin {
+interface SharedGateway {
   readonly router: Found<Router>
   readonly routerPort: string
 }
@@ -105,11 +105,15 @@ interface Twin {
  * Finds a network with the same bridge and subnets, whose gateway the new network shares. It belongs to
  * another host, or to the other runtime (Docker or CNI) on this host.
  */
-function findTwin(draft: Draft, plan: NetworkPlan, bridge: string): Twin | undefined {
+function findSharedGateway(
+  draft: Draft,
+  plan: NetworkPlan,
+  bridge: string,
+): SharedGateway | undefined {
   for (const other of draft.list('network')) {
     if (other.bridge !== bridge || other.id === plan.id) continue
-    const isOfOurs = other.host === plan.hostId
-    if (isOfOurs && (other.cni !== undefined) === (plan.isCni === true)) continue
+    const isSameHost = other.host === plan.hostId
+    if (isSameHost && (other.cni !== undefined) === (plan.isCni === true)) continue
     if (JSON.stringify(other.subnets) !== JSON.stringify(plan.subnets)) continue
     const device = other.router === undefined ? undefined : draft.get('router', other.router)
     if (device === undefined || other.routerPort === undefined) continue
@@ -124,13 +128,18 @@ function findTwin(draft: Draft, plan: NetworkPlan, bridge: string): Twin | undef
 function isSame(network: Network, plan: NetworkPlan): boolean {
   const { options } = plan
   // A network that was created before an option had any effect keeps working without it.
-  const meant = Object.entries(options.given).filter(
+  const effective = Object.entries(options.given).filter(
     ([key]) => key in network.options || !key.startsWith('com.docker.'),
   )
   // A requested MTU is compared as part of the options.
-  const asked = [plan.subnets, plan.subnets6, options.internal, sorted(Object.fromEntries(meant))]
-  const made = [network.subnets, network.subnets6, network.internal, sorted(network.options)]
-  return JSON.stringify(asked) === JSON.stringify(made)
+  const requested = [
+    plan.subnets,
+    plan.subnets6,
+    options.internal,
+    sorted(Object.fromEntries(effective)),
+  ]
+  const stored = [network.subnets, network.subnets6, network.internal, sorted(network.options)]
+  return JSON.stringify(requested) === JSON.stringify(stored)
 }
 
 function sorted(record: Readonly<Record<string, string>>): readonly (readonly string[])[] {
@@ -246,7 +255,7 @@ export function deleteNetwork(draft: Draft, id: string): readonly string[] {
     deleteGateway(draft, network)
   const usesBridge = others.some((other) => other.bridge === network.bridge)
   if (network.ownsBridge && !usesBridge) deleteBridge(draft, network.bridge)
-  keepApart(draft, network.bridge)
+  syncIsolation(draft, network.bridge)
   const { router, provider } = network
   const isUsed = (id: string) =>
     others.some((other) => other.router === id || other.provider === id)
@@ -281,12 +290,12 @@ export function freeNetwork(draft: Draft, id: string): readonly string[] {
 }
 
 /** Clears the freed mark of a network that still exists in the Swarm, or exists again. */
-export function regainNetwork(draft: Draft, id: string): Network | undefined {
+export function restoreNetwork(draft: Draft, id: string): Network | undefined {
   const network = draft.get('network', id)
   if (network?.freed !== true) return network
-  const { freed: _, ...regained } = network
-  draft.put('network', regained)
-  return regained
+  const { freed: _, ...restored } = network
+  draft.put('network', restored)
+  return restored
 }
 
 /** Deletes the gateway link. Its ids derive from the first network that used it, which may be another network. */

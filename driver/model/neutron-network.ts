@@ -35,13 +35,15 @@ export function checkNeutronNetwork(draft: Draft, network: Network): void {
   )
   if (option !== undefined)
     throw invalid(`configure its routers and filters in Neutron, and remove ${option}`)
-  const theirs = new Cloud(new Records(draft)).find('subnets', keys.network(network.bridge))
+  const neutronSubnets = new Cloud(new Records(draft)).find('subnets', keys.network(network.bridge))
   for (const { subnet, gateway = '' } of [...network.subnets, ...network.subnets6]) {
     const block = parseBlock(subnet)
-    const same = theirs.find(({ cidr }) => block !== undefined && cidr === formatBlock(block))
+    const same = neutronSubnets.find(
+      ({ cidr }) => block !== undefined && cidr === formatBlock(block),
+    )
     if (same === undefined)
       throw invalid(
-        `it has no subnet ${subnet}; use --subnet ${theirs.map(({ cidr }) => cidr).join(' or ') || 'CIDR'}`,
+        `it has no subnet ${subnet}; use --subnet ${neutronSubnets.map(({ cidr }) => cidr).join(' or ') || 'CIDR'}`,
       )
     if (same.gateway_ip !== undefined && same.gateway_ip !== addressOf(gateway))
       throw invalid(`use --gateway ${same.gateway_ip}, the gateway of ${subnet}`)
@@ -49,7 +51,7 @@ export function checkNeutronNetwork(draft: Draft, network: Network): void {
 }
 
 /** Rejects an address that Neutron has assigned or may assign. @throws DriverError code `CONFLICT` */
-export function refuseNeutronAddress(draft: Draft, bridge: string, cidr: string | undefined): void {
+export function checkNeutronAddress(draft: Draft, bridge: string, cidr: string | undefined): void {
   const text = addressOf(cidr ?? '')
   const address = parseAddress(text)
   if (address === undefined || !isNeutronBridge(draft, bridge)) return

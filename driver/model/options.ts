@@ -4,7 +4,12 @@ import { blockOf, formatBlock, parseAddress, parseBlock } from '../../topology/c
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import { macSchema, nameSchema } from '../../topology/schema/field.ts'
 import { DriverError } from '../error.ts'
-import { checkEndpointOthers, checkOthers, dockerKeys, unknownOption } from './docker-option.ts'
+import {
+  checkDockerEndpointOptions,
+  checkDockerOptions,
+  dockerKeys,
+  unknownOption,
+} from './docker-option.ts'
 
 /** The parsed options of a network. */
 export interface NetworkOptions {
@@ -68,12 +73,12 @@ export function readNetworkOptions(options: Readonly<Record<string, unknown>>): 
  * existing network keeps working with its original options.
  * @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION`
  */
-export function checkTyped(
+export function checkUserOptions(
   options: Readonly<Record<string, unknown>>,
   network: Pick<NetworkOptions, 'internal' | 'gatewayMode'>,
 ): void {
   const typed = options[genericKey]
-  if (isRecord(typed)) checkOthers(typed, network, networkKeys)
+  if (isRecord(typed)) checkDockerOptions(typed, network, networkKeys)
 }
 
 /** The parsed options of an endpoint. */
@@ -86,7 +91,7 @@ export interface EndpointOptions {
 /** Parses the options of CreateEndpoint. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
 export function readEndpointOptions(options: Readonly<Record<string, unknown>>): EndpointOptions {
   rejectUnknown(options, endpointKeys)
-  checkEndpointOthers(options, endpointKeys)
+  checkDockerEndpointOptions(options, endpointKeys)
   const [groups, allowed] = [options[groupsKey], options[allowedAddressesKey]]
   return {
     securityGroups: groups === undefined ? [] : readGroups(readText(groupsKey, groups)),

@@ -17,13 +17,13 @@ export const limits = {
 } as const
 
 /** Reserves a host port. Returns the reason for a failure, or undefined on success. */
-export type TakePort = (publication: Publication) => Promise<string | undefined>
+export type ReservePort = (mapping: Publication) => Promise<string | undefined>
 
 /** Port requests, split by whether an endpoint can serve them. */
 export interface Placed {
   readonly requests: readonly PortRequest[]
   /** The requests that no endpoint of the container can serve. */
-  readonly left: readonly PortRequest[]
+  readonly unserved: readonly PortRequest[]
 }
 
 /**
@@ -40,7 +40,7 @@ export function placeRequests(
   // Docker 28 also sends this option to the endpoint that is the IPv6 gateway.
   const isIpv4Only = hasOtherGateway6 && endpoint.address !== undefined
   const others = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
-  const left: PortRequest[] = []
+  const unserved: PortRequest[] = []
   const placed = requests.flatMap((request) => {
     const isServed = others.some((other) => other.publications.some((one) => isFor(one, request)))
     const serves = familiesOf(reader, endpoint, request)
@@ -50,10 +50,10 @@ export function placeRequests(
       isDual: serves.ipv4 && serves.ipv6,
     })
     if (hostAddress !== undefined) return [{ ...request, hostAddress }]
-    if (!isServed && !isIpv4Only) left.push(request)
+    if (!isServed && !isIpv4Only) unserved.push(request)
     return []
   })
-  return { requests: placed, left }
+  return { requests: placed, unserved }
 }
 
 interface Families {
@@ -91,32 +91,32 @@ function placeOf(
  * Chooses a host port for each request. The endpoint's existing mappings are preserved.
  * @throws DriverError code `PORT_IN_USE`
  */
-export async function choosePublications(
+export async function chooseMappings(
   reader: Reader,
   endpoint: Endpoint,
   requests: readonly PortRequest[],
-  take: TakePort,
+  reserve: ReservePort,
 ): Promise<readonly Publication[]> {
-  const own = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
-  const known = [endpoint, ...own].flatMap(({ publications }) => publications)
+  const siblings = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
+  const known = [endpoint, ...siblings].flatMap(({ publications }) => publications)
   const chosen: Publication[] = []
   for (const request of requests) {
-    const kept = endpoint.publications.find((publication) => answers(publication, request))
+    const kept = endpoint.publications.find((mapping) => satisfies(mapping, request))
     const isTaken = (candidate: Publication) =>
-      chosen.some((publication) => collides(publication, candidate)) ||
+      chosen.some((mapping) => collides(mapping, candidate)) ||
       publisherOf(reader, endpoint, candidate) !== undefined
     if (kept !== undefined && !isTaken(kept)) chosen.push(kept)
     else {
       // A container uses the same host port in both address families.
-      const first = known.find((publication) => isFor(publication, request))?.hostPort
-      chosen.push(await choose(request, first, isTaken, take))
+      const first = known.find((mapping) => isFor(mapping, request))?.hostPort
+      chosen.push(await choose(request, first, isTaken, reserve))
     }
   }
   return chosen
 }
 
-function answers(publication: Publication, request: PortRequest): boolean {
-  return isFor(publication, request) && publication.hostAddress === request.hostAddress
+function satisfies(mapping: Publication, request: PortRequest): boolean {
+  return isFor(mapping, request) && mapping.hostAddress === request.hostAddress
 }
 
 /** Returns whether a mapping has the requested container port and a host port in the requested range. */
@@ -136,7 +136,7 @@ async function choose(
   request: PortRequest,
   first: number | undefined,
   isTaken: (candidate: Publication) => boolean,
-  take: TakePort,
+  reserve: ReservePort,
 ): Promise<Publication> {
   const { hostPort: start } = rangeOf(request)
   let problem: DriverError | undefined
@@ -150,7 +150,7 @@ async function choose(
       continue
     }
     tries++
-    const reason = await take(candidate)
+    const reason = await reserve(candidate)
     if (reason === undefined) return candidate
     problem ??= new DriverError('PORT_IN_USE', reason)
   }

@@ -6,7 +6,7 @@ import { DriverError } from '../error.ts'
 import type { NetworkOptions } from './options.ts'
 
 /** The part of a network plan that selects the provider. */
-interface Wish {
+interface ProviderPlan {
   readonly options: Pick<NetworkOptions, 'provider'>
   readonly newId: () => string
 }
@@ -18,7 +18,7 @@ type Provided = Pick<Network, 'provider' | 'ownsProvider'>
  * router may omit the option, but must not name a different provider.
  * @throws DriverError code `CONFLICT`
  */
-export function findProvider(draft: Draft, plan: Wish, router: Router): Provided {
+export function findProvider(draft: Draft, plan: ProviderPlan, router: Router): Provided {
   const name = plan.options.provider
   const networks = draft.list('network')
   const sibling = networks.find((network) => network.router === router.id)

@@ -45,10 +45,10 @@ export function joinGroups(draft: Draft, member: Member, names: readonly string[
   for (const name of names) changeAddresses(draft, name, addressesOf(member), [])
   const chains = chainsOf(member.id)
   for (const id of Object.values(chains)) draft.put('chain', { id })
-  const rules = (['to', 'from'] as const).flatMap((way) =>
+  const rules = (['to', 'from'] as const).flatMap((direction) =>
     memberRules(
-      chains[way],
-      groups.map((group) => group[way]),
+      chains[direction],
+      groups.map((group) => group[direction]),
     ),
   )
   for (const rule of rules) draft.put('rule', rule)
@@ -132,7 +132,7 @@ function chainsOf(id: string) {
 }
 
 /** Returns the id of a group's generated objects, which distinguishes them from user-created objects. */
-function ownId(name: string): string {
+function generatedId(name: string): string {
   return `security-group:${name.replaceAll(' ', ':')}`
 }
 
@@ -154,7 +154,7 @@ function findChain(draft: Draft, name: string): Chain | undefined {
 function outChain(draft: Draft, name: string): string {
   const known = findChain(draft, outName(name))
   if (known !== undefined) return known.id
-  const id = ownId(name)
+  const id = generatedId(name)
   draft.put('chain', { id, name: outName(name) })
   draft.put('rule', { id, chain: id, position: 1, action: { kind: 'accept' } })
   return id
@@ -163,7 +163,7 @@ function outChain(draft: Draft, name: string): string {
 function portGroup(draft: Draft, name: string): string {
   const known = draft.list('portGroup').find((group) => group.name === name)
   if (known !== undefined) return known.id
-  const id = ownId(name)
+  const id = generatedId(name)
   draft.put('portGroup', { id, name })
   return id
 }
@@ -175,25 +175,25 @@ function changeAddresses(
   gone: readonly string[],
 ): void {
   const known = draft.list('addressGroup').find((group) => group.name === name)
-  const group = known ?? { id: ownId(name), name, addresses: [] }
+  const group = known ?? { id: generatedId(name), name, addresses: [] }
   if (known === undefined) draft.put('addressGroup', group)
   moveAddresses(draft, group, { come, gone })
 }
 
 /** Deletes the generated objects of a group without members, unless they are in use or were modified. */
 function removeUnused(draft: Draft, name: string): void {
-  const id = ownId(name)
+  const id = generatedId(name)
   const isFree = (kind: 'portGroup' | 'addressGroup' | 'chain') =>
     !draft.isClaimed(referenceMark(kind, id))
   if (isFree('portGroup')) draft.delete('portGroup', id)
   if (draft.get('addressGroup', id)?.addresses.length === 0 && isFree('addressGroup'))
     draft.delete('addressGroup', id)
   const rules = draft.list('rule').filter(({ chain }) => chain === id)
-  const isAsMade = rules.every((rule) => rule.id === id && rule.action.kind === 'accept')
+  const isUnmodified = rules.every((rule) => rule.id === id && rule.action.kind === 'accept')
   const isJumpedTo = draft
     .list('rule')
     .some(({ action }) => action.kind === 'jump' && action.chain === id)
-  if (!isAsMade || isJumpedTo) return
+  if (!isUnmodified || isJumpedTo) return
   draft.delete('rule', id)
   if (isFree('chain')) draft.delete('chain', id)
 }

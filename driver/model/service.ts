@@ -114,7 +114,7 @@ export function planServices(
     for (const service of services) {
       const vip = service.virtualIps.find((one) => one.network === network.id)
       if (vip === undefined) continue
-      regain(draft, network.id)
+      restoreNetwork(draft, network.id)
       if (vip.address.includes(':')) continue
       pools.add(putService(draft, network, { ...service, address: vip.address }, kept))
     }
@@ -127,11 +127,11 @@ export function planServices(
 }
 
 /** Clears the freed mark. Docker never frees a network that has a service, so the mark was wrong. */
-function regain(draft: Draft, id: string): void {
+function restoreNetwork(draft: Draft, id: string): void {
   const network = draft.get('network', id)
   if (network?.freed !== true) return
-  const { freed: _, ...regained } = network
-  draft.put('network', regained)
+  const { freed: _, ...restored } = network
+  draft.put('network', restored)
 }
 
 function putService(
@@ -177,13 +177,15 @@ function putService(
  * hosts.
  */
 function publishes(reader: Reader, network: Network, { virtualIps }: DockerService): boolean {
-  const leads = (one: Network | undefined) =>
+  const hasEgress = (one: Network | undefined) =>
     one?.swarm === true &&
     one.router !== undefined &&
     one.provider === undefined &&
     !one.internal &&
     one.gatewayMode === 'virtual'
-  return virtualIps.find((one) => leads(reader.get('network', one.network)))?.network === network.id
+  return (
+    virtualIps.find((one) => hasEgress(reader.get('network', one.network)))?.network === network.id
+  )
 }
 
 /** Returns the router's only load balancer, which may be the operator's. Creates it if it does not exist. */
@@ -212,8 +214,8 @@ function memberOf(task: DockerTask, pool: string, network: string): ObjectOf<'po
 }
 
 function put<K extends Kind>(draft: Draft, kind: K, value: ObjectOf<K>): void {
-  const standing = draft.get(kind, value.id)
-  if (JSON.stringify(sorted(standing)) !== JSON.stringify(sorted(value))) draft.put(kind, value)
+  const existing = draft.get(kind, value.id)
+  if (JSON.stringify(sorted(existing)) !== JSON.stringify(sorted(value))) draft.put(kind, value)
 }
 
 function sorted(value: object | undefined): readonly unknown[] {

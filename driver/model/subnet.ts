@@ -13,19 +13,19 @@ export interface TakenSpace {
   readonly owner: string
 }
 
-const remedyForWayOut =
+const egressRemedy =
   'choose another --subnet, or use --internal or -o org.midonet.gateway=docker for one of them'
 
 /** Returns the host's addresses and routes, except MidoNet's and the default route (including its /1 halves). */
 export function takenByHost(links: Links): readonly TakenSpace[] {
-  const ours = /^m[npu][0-9a-f]{11}$/
+  const midonetLink = /^m[npu][0-9a-f]{11}$/
   const addresses = links
     .addresses()
-    .filter((entry) => !ours.test(entry.interface))
+    .filter((entry) => !midonetLink.test(entry.interface))
     .map((entry) => ({ cidr: entry.cidr, owner: `interface ${entry.interface} of this host` }))
   const routes = links
     .routes()
-    .filter((route) => !ours.test(route.interface ?? '') && !/\/[01]$/.test(route.dst))
+    .filter((route) => !midonetLink.test(route.interface ?? '') && !/\/[01]$/.test(route.dst))
     .map((route) => ({
       cidr: route.dst,
       owner: `this host's route ${routeName(route.interface, route.gateway)}`,
@@ -38,12 +38,12 @@ function routeName(name: string | undefined, gateway: string | undefined): strin
 }
 
 /** Rejects a network whose subnets overlap a range that is in use. @throws DriverError code `OVERLAP` */
-export function refuseOverlap(
+export function checkOverlap(
   network: Network,
   others: readonly Network[],
   host: readonly TakenSpace[],
 ): void {
-  refuseOverlap6(network, others)
+  checkOverlap6(network, others)
   const subnets = network.subnets.flatMap(({ subnet }) => parseCidr(subnet) ?? [])
   subnets.forEach((subnet, index) => {
     if (subnets.slice(index + 1).some((other) => overlaps(subnet, other)))
@@ -53,19 +53,20 @@ export function refuseOverlap(
         'the same network',
         'use subnets that do not overlap',
       )
-    for (const other of others) if (other.id !== network.id) refuseNetwork(network, subnet, other)
-    if (!hasWayOut(network)) return
+    for (const other of others)
+      if (other.id !== network.id) checkAgainstNetwork(network, subnet, other)
+    if (!hasEgress(network)) return
     for (const { cidr, owner } of host) {
       const space = parseCidr(cidr)
       if (space !== undefined && overlaps(subnet, space))
-        throw overlap(subnet, cidr, owner, remedyForWayOut)
+        throw overlap(subnet, cidr, owner, egressRemedy)
     }
   })
 }
 
 /** Returns the host's address ranges that overlap an existing network, because they were added later. */
 export function findOverlaps(network: Network, host: readonly TakenSpace[]): readonly TakenSpace[] {
-  if (!hasWayOut(network)) return []
+  if (!hasEgress(network)) return []
   const subnets = network.subnets.flatMap(({ subnet }) => parseCidr(subnet) ?? [])
   return host.filter(({ cidr }) => {
     const space = parseCidr(cidr)
@@ -74,11 +75,11 @@ export function findOverlaps(network: Network, host: readonly TakenSpace[]): rea
 }
 
 /** Returns whether a network has egress through the host. The host routes to such a subnet if it is unique. */
-function hasWayOut(network: Network): boolean {
+function hasEgress(network: Network): boolean {
   return !network.internal && network.gatewayMode === 'virtual' && network.router !== undefined
 }
 
-function refuseNetwork(network: Network, subnet: Cidr, other: Network): void {
+function checkAgainstNetwork(network: Network, subnet: Cidr, other: Network): void {
   // This is the same network on another host.
   if (network.routerPort !== undefined && network.routerPort === other.routerPort) return
   // Each router has a separate NAT, so only subnets on the same router must not overlap.
@@ -96,7 +97,7 @@ function refuseNetwork(network: Network, subnet: Cidr, other: Network): void {
 }
 
 /** Rejects IPv6 subnets that overlap on the same router. */
-function refuseOverlap6(network: Network, others: readonly Network[]): void {
+function checkOverlap6(network: Network, others: readonly Network[]): void {
   for (const other of others) {
     if (other.id === network.id || network.router === undefined) continue
     if (network.router !== other.router || network.routerPort === other.routerPort) continue

@@ -19,11 +19,11 @@ const log = createDebug('midonet:neutron')
 const limits = {
   connections: 1_024,
   /** The maximum number of connections from a single VM. */
-  ownConnections: 16,
+  connectionsPerVm: 16,
   /** The only body that a VM posts is a password. */
   bodySize: 16 * 1024,
   requestMs: 10_000,
-  answerMs: 30_000,
+  responseMs: 30_000,
 } as const
 
 /** Nova's metadata service. */
@@ -49,7 +49,7 @@ export function createMetadataProxy(reader: Reader, nova: Nova): Server {
   })
   server.maxConnections = limits.connections
   server.maxRequestsPerSocket = 100
-  server.timeout = 2 * limits.answerMs
+  server.timeout = 2 * limits.responseMs
   const counts = new Map<number, number>()
   server.on('connection', (socket) => {
     const { tunnelKey } = aliasOf(socket)
@@ -60,7 +60,7 @@ export function createMetadataProxy(reader: Reader, nova: Nova): Server {
       return sum
     }
     socket.once('close', () => count(-1))
-    if (count(1) > limits.ownConnections) socket.destroy()
+    if (count(1) > limits.connectionsPerVm) socket.destroy()
   })
   return server
 }
@@ -98,24 +98,25 @@ function forward(
   base: URL,
   identity: Readonly<Record<string, string>>,
 ): void {
-  const asked = (base.protocol === 'https:' ? https : http).request(base, {
+  const upstream = (base.protocol === 'https:' ? https : http).request(base, {
     method: request.method ?? 'GET',
     path: request.url ?? '/',
     headers: { ...identity, 'Content-Length': request.headers['content-length'] ?? 0 },
-    signal: AbortSignal.timeout(limits.answerMs),
+    signal: AbortSignal.timeout(limits.responseMs),
     agent: false,
   })
-  asked.on('response', (answer) => {
+  upstream.on('response', (upstreamResponse) => {
     for (const name of ['content-type', 'content-length'] as const)
-      if (answer.headers[name] !== undefined) response.setHeader(name, answer.headers[name])
-    response.statusCode = answer.statusCode ?? 502
-    pipeline(answer, response, (error) => error && log('metadata: %s', error.message))
+      if (upstreamResponse.headers[name] !== undefined)
+        response.setHeader(name, upstreamResponse.headers[name])
+    response.statusCode = upstreamResponse.statusCode ?? 502
+    pipeline(upstreamResponse, response, (error) => error && log('metadata: %s', error.message))
   })
-  asked.on('error', (error) => {
+  upstream.on('error', (error) => {
     log('metadata: %s', error.message)
     if (response.headersSent) response.destroy()
     else response.writeHead(502).end("nova's metadata service is not responding\n")
   })
-  response.once('close', () => asked.destroy())
-  request.pipe(asked)
+  response.once('close', () => upstream.destroy())
+  request.pipe(upstream)
 }

@@ -21,10 +21,10 @@ const log = createDebug('midonet:neutron')
 const limits = {
   /** How long to wait for a port, because Neutron's update may still be in transit. */
   portMs: 10_000,
-  lookMs: 20,
+  pollMs: 20,
   /** How long to poll for libvirt's device at that interval. The periodic scan finds an unexpected device. */
   tapMs: 60_000,
-  surveyMs: 1_000,
+  scanMs: 1_000,
 } as const
 
 /** The dependencies of port binding on this host. */
@@ -50,13 +50,13 @@ export class Plugging {
   readonly #expected = new Map<string, number>()
   /** The interface indexes of the TAP devices in the last scan. */
   #seen = new Set<number>()
-  #surveys: NodeJS.Timeout | undefined
+  #scanTimer: NodeJS.Timeout | undefined
   #isWatching = false
 
   /** Resumes the standby state of the previous agent. */
   constructor(host: PluggingHost) {
     this.#host = host
-    if (host.store.list('neutron').length > 0) this.#survey()
+    if (host.store.list('neutron').length > 0) this.#scan()
   }
 
   /** Binds a port. It is idempotent. @throws ApiError code `NOT_FOUND`, LinkError, TopologyError, StoreError */
@@ -66,7 +66,7 @@ export class Plugging {
       throw new ApiError('NOT_FOUND', `this host has no interface ${name}; create it first`)
     const deadline = performance.now() + limits.portMs
     while (store.get('port', port) === undefined && performance.now() < deadline)
-      await sleep(limits.lookMs)
+      await sleep(limits.pollMs)
     if (store.get('port', port) === undefined)
       throw new ApiError(
         'NOT_FOUND',
@@ -77,7 +77,7 @@ export class Plugging {
       links.remove(name)
       this.#expected.set(port, performance.now() + limits.tapMs)
     } else this.#fitMtu(port, name)
-    if (this.#surveys === undefined) this.#survey()
+    if (this.#scanTimer === undefined) this.#scan()
     if (this.#runsElsewhere(port)) this.#standBy(port, name)
     else await this.#bind(port, name)
     void this.#watch()
@@ -95,7 +95,7 @@ export class Plugging {
   }
 
   close(): void {
-    clearInterval(this.#surveys)
+    clearInterval(this.#scanTimer)
     this.#standby.clear()
     this.#expected.clear()
   }
@@ -128,8 +128,8 @@ export class Plugging {
   }
 
   /** Scans for new TAP devices, now and periodically. A soft reboot creates a device without a call from nova. */
-  #survey(): void {
-    this.#surveys ??= setInterval(() => this.#survey(), limits.surveyMs).unref()
+  #scan(): void {
+    this.#scanTimer ??= setInterval(() => this.#scan(), limits.scanMs).unref()
     try {
       const taps = this.#host.links.list().filter(({ kind }) => kind === 'tun')
       const fresh = new Set(
@@ -153,14 +153,14 @@ export class Plugging {
     while (this.#standby.size + this.#expected.size > 0) {
       const received = this.#host.received()
       for (const [port, untilMs] of this.#expected) {
-        const hasCome = received.has(tapOf(port))
-        if (hasCome || performance.now() > untilMs) this.#expected.delete(port)
-        if (!hasCome) continue
-        this.#survey()
+        const hasAppeared = received.has(tapOf(port))
+        if (hasAppeared || performance.now() > untilMs) this.#expected.delete(port)
+        if (!hasAppeared) continue
+        this.#scan()
         this.#host.forwarding.handleNewLink()
       }
       for (const port of [...this.#standby.keys()]) await this.#takeOver(port, received)
-      await sleep(limits.lookMs, undefined, { ref: false })
+      await sleep(limits.pollMs, undefined, { ref: false })
     }
     this.#isWatching = false
   }

@@ -67,11 +67,11 @@ function activityOf(reader: Reader): (record: NeutronRecord) => boolean | undefi
     if (port !== undefined) {
       const role = roleOf(port)
       // Other mechanism drivers report the status of the ports that they have bound.
-      const isOurs = /^(midonet|unbound|binding_failed)$/.test(
+      const isMidonetPort = /^(midonet|unbound|binding_failed)$/.test(
         `${record.given?.['binding:vif_type'] ?? 'unbound'}`,
       )
-      if (role === 'reservation' || !isOurs) return undefined
-      return isUp(port.id) && (role !== 'machine' || isPlugged(parents.get(port.id) ?? port.id))
+      if (role === 'reservation' || !isMidonetPort) return undefined
+      return isUp(port.id) && (role !== 'vm' || isPlugged(parents.get(port.id) ?? port.id))
     }
     const trunk = objectOf('trunks', record)
     if (trunk !== undefined) return isPlugged(trunk.port_id)

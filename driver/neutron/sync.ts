@@ -105,9 +105,9 @@ export class NeutronSync {
     const gone = stored.filter((one) => revisions[one.resource]?.[neutronIdOf(one)] === undefined)
     const source = revisions.loadbalancers === undefined ? 'neutron' : 'octavia'
     const cause = { code: 'openstack-objects-missing' } as const
-    const mayGo = this.#held.allows(source, { gone: gone.length, all: stored.length, cause })
+    const mayDelete = this.#held.allows(source, { gone: gone.length, all: stored.length, cause })
     const rank = ({ resource }: NeutronRecord) => neutronResources.indexOf(resource)
-    const removed = (mayGo ? gone : [])
+    const removed = (mayDelete ? gone : [])
       .sort((a, b) => rank(b) - rank(a))
       .map((one) => ({ resource: one.resource, id: neutronIdOf(one), replaces: one.revision }))
     const changed = neutronResources.flatMap((resource) =>

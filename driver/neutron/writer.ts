@@ -125,8 +125,8 @@ export class Writer {
 
   /** Deletes an object. The transaction fails if an operator's object still refers to it. */
   #remove(name: string): void {
-    const [word, id = ''] = name.split('/')
-    const kind = kinds.find((one) => one === word)
+    const [kindName, id = ''] = name.split('/')
+    const kind = kinds.find((one) => one === kindName)
     if (kind === 'chain') this.#putRules(id, [])
     if (kind === 'port') this.#delete('binding', id)
     if (kind !== undefined) this.#delete(kind, id)

@@ -26,8 +26,8 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
     await attach(context, endpoint, network, request.SandboxKey || undefined)
-    context.greet?.(network)
-    return joinAnswer(context, endpoint, network)
+    context.prepareNames?.(network)
+    return joinResponse(context, endpoint, network)
   })
 }
 
@@ -81,8 +81,8 @@ function createPair(links: Links, request: VethRequest): void {
   }
 }
 
-function joinAnswer({ store }: DriverContext, endpoint: Endpoint, network: Network): object {
-  const answer = {
+function joinResponse({ store }: DriverContext, endpoint: Endpoint, network: Network): object {
+  const response = {
     InterfaceName: {
       SrcName: linkNames(endpoint.id).peer,
       DstPrefix: interfacePrefixOf(network),
@@ -92,7 +92,7 @@ function joinAnswer({ store }: DriverContext, endpoint: Endpoint, network: Netwo
   if (network.gatewayMode === 'virtual' && !network.internal)
     // Without a gateway, Docker would attach the container to its gateway bridge.
     return {
-      ...answer,
+      ...response,
       ...(gateways.ipv4 === undefined
         ? { DisableGatewayService: true }
         : { Gateway: gateways.ipv4 }),
@@ -104,7 +104,7 @@ function joinAnswer({ store }: DriverContext, endpoint: Endpoint, network: Netwo
     RouteType: 0,
     NextHop: nextHop,
   }))
-  return { ...answer, StaticRoutes: list }
+  return { ...response, StaticRoutes: list }
 }
 
 /**

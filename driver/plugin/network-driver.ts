@@ -23,7 +23,7 @@ import {
   type NetworkPlan,
   releaseEndpoint,
 } from '../model/network.ts'
-import { checkTyped, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
+import { checkUserOptions, readEndpointOptions, readNetworkOptions } from '../model/options.ts'
 import { clearSubnets } from '../model/reclaim.ts'
 import { takenByHost } from '../model/subnet.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
@@ -79,7 +79,7 @@ export function checkNew(
   { NetworkID, Options }: NetworkRequest,
   { options }: NetworkPlan,
 ): void {
-  if (store.get('network', NetworkID) === undefined) checkTyped(Options, options)
+  if (store.get('network', NetworkID) === undefined) checkUserOptions(Options, options)
 }
 
 /** Converts a CreateNetwork request to a plan. @throws DriverError if the request is invalid */

@@ -8,7 +8,7 @@ import { DriverError } from '../error.ts'
 import { bindingOf } from '../model/docker-option.ts'
 import { publish, requireEndpoint } from '../model/endpoint.ts'
 import { isNeutronBridge } from '../model/neutron-network.ts'
-import { choosePublications, placeRequests } from '../model/port-mapping.ts'
+import { chooseMappings, placeRequests } from '../model/port-mapping.ts'
 import { clearPorts } from '../model/reclaim.ts'
 import {
   type PortRequest,
@@ -19,7 +19,7 @@ import {
 } from '../request.ts'
 
 /** The lock key that serializes host port selection. It cannot collide with a Docker id. */
-const publishing = '/publications'
+const portSelectionKey = '/port-selection'
 
 /** The timeout for revoking ports. A container must be able to stop even if the host's rules cannot be changed. */
 const revokeMs = 2_000
@@ -53,16 +53,16 @@ export async function publishPorts(
       "midonet: Neutron networks do not support published ports; assign a floating IP to the container's port",
     )
   // The lock prevents two calls from choosing the same port.
-  const { revision } = await context.turns.take(publishing, async () => {
+  const { revision } = await context.turns.take(portSelectionKey, async () => {
     try {
       await clearPorts(context, wanted)
       const placed = placeRequests(store, endpoint, wanted, hasOtherGateway6)
-      for (const request of placed.left) leaveOut(context, endpoint, request)
-      const take = (one: Publication) => ports.take(one)
-      const chosen = await choosePublications(store, endpoint, placed.requests, take)
+      for (const request of placed.unserved) handleUnserved(context, endpoint, request)
+      const reserve = (one: Publication) => ports.reserve(one)
+      const chosen = await chooseMappings(store, endpoint, placed.requests, reserve)
       return await store.transact((draft) => publish(draft, endpoint.id, chosen))
     } finally {
-      keepPorts(context)
+      retainPublishedPorts(context)
     }
   })
   try {
@@ -77,7 +77,7 @@ export async function publishPorts(
  * Handles a mapping that the endpoint cannot serve. An IPv6 address is an error. An IPv4 address may be
  * served by a network of another driver, so the container starts and the status reports the mapping.
  */
-function leaveOut({ report }: DriverContext, endpoint: Endpoint, request: PortRequest): void {
+function handleUnserved({ report }: DriverContext, endpoint: Endpoint, request: PortRequest): void {
   const { hostAddress, hostPort, protocol } = request
   if (hostAddress.includes(':'))
     throw new DriverError(
@@ -118,17 +118,17 @@ async function withdraw(
   if (endpoint === undefined || endpoint.publications.length + rest.length === 0) return undefined
   const { revision } = await store.transact((draft) => publish(draft, id, rest))
   // The port's next user may bind it as soon as Docker receives the response.
-  await letGoOfPorts(context)
+  await releaseUnusedPorts(context)
   return revision
 }
 
 /** Releases the host ports that no local container publishes any longer. */
-export async function letGoOfPorts(context: DriverContext): Promise<void> {
-  await context.turns.take(publishing, async () => keepPorts(context))
+export async function releaseUnusedPorts(context: DriverContext): Promise<void> {
+  await context.turns.take(portSelectionKey, async () => retainPublishedPorts(context))
 }
 
-function keepPorts(context: DriverContext): void {
-  context.ports.keep(publishedHere(context))
+function retainPublishedPorts(context: DriverContext): void {
+  context.ports.retainOnly(publishedHere(context))
 }
 
 /**
@@ -154,11 +154,11 @@ export function followPorts(context: DriverContext): () => void {
     const isGone = changes.some(
       (change) => change.kind === 'endpoint' && has(change.before) && !has(change.value),
     )
-    if (isGone) void letGoOfPorts(context)
+    if (isGone) void releaseUnusedPorts(context)
   })
-  void turns.take(publishing, async () => {
+  void turns.take(portSelectionKey, async () => {
     for (const one of publishedHere(context)) {
-      const reason = await ports.take(one)
+      const reason = await ports.reserve(one)
       if (reason !== undefined)
         report(
           `${reason}; a container publishes this port, so that process receives no traffic on it`,

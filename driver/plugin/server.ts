@@ -21,7 +21,7 @@ export const limits = {
   /** Each call lists every port that the image exposes: 26 bytes per port, or 2 MB for all ports. */
   bodySizeMax: 16 * 1024 * 1024,
   /** Every call receives a response within this time. */
-  answerMs: 20_000,
+  callMs: 20_000,
   /** How long a call waits for the store to open. */
   readyMs: 5_000,
   callsMax: 1024,
@@ -52,7 +52,7 @@ export function createPluginApp(
   ready: Promise<DriverContext>,
   bounds: PluginLimits = {},
 ): Express {
-  const { answerMs, readyMs, callsMax, bodySizeMax } = { ...limits, ...bounds }
+  const { callMs, readyMs, callsMax, bodySizeMax } = { ...limits, ...bounds }
   const app = express()
   app.disable('x-powered-by')
   app.disable('etag')
@@ -65,14 +65,14 @@ export function createPluginApp(
   let running = 0
   app.post('/:call', async (request, response) => {
     const name = request.params.call ?? ''
-    const answerPlain = Object.hasOwn(plain, name) ? plain[name] : undefined
-    if (answerPlain !== undefined)
-      return answerWith(response, () => answerPlain(() => parseBody(name, request.body)))
+    const plainHandler = Object.hasOwn(plain, name) ? plain[name] : undefined
+    if (plainHandler !== undefined)
+      return respondWith(response, () => plainHandler(() => parseBody(name, request.body)))
     const isLenient = Object.hasOwn(lenient, name)
     const table = isLenient ? lenient : calls
     const work = Object.hasOwn(table, name) ? table[name] : undefined
     if (work === undefined)
-      return refuse(response, 404, `midonet: unknown method ${name.slice(0, 80)}`)
+      return sendError(response, 404, `midonet: unknown method ${name.slice(0, 80)}`)
     running++
     const startMs = performance.now()
     let outcome: 'ok' | 'error' = 'ok'
@@ -81,33 +81,37 @@ export function createPluginApp(
         throw new DriverError('BUSY', 'midonet: too many concurrent requests; try again')
       const body = isLenient ? tryBody(request.body) : parseBody(name, request.body)
       const started = withContext(ready, readyMs, (context) => work(context, body))
-      const late = `midonet: ${name} took longer than ${answerMs / 1000} s; try again`
-      send(response, 200, await within(answerMs, late, started))
+      const timeoutMessage = `midonet: ${name} took longer than ${callMs / 1000} s; try again`
+      send(response, 200, await within(callMs, timeoutMessage, started))
     } catch (error) {
       log('%s: %s', name, error)
       outcome = 'error'
       if (isLenient) send(response, 200, {})
-      else refuse(response, statusOf(error), replaceIds(errorMessage(error), names()))
+      else sendError(response, statusOf(error), replaceIds(errorMessage(error), names()))
     } finally {
       running--
       timed?.(name, outcome, (performance.now() - startMs) / 1000)
     }
   })
   app.use((request, response) => {
-    refuse(response, 404, `midonet: unknown method ${request.method} ${request.path.slice(0, 80)}`)
+    sendError(
+      response,
+      404,
+      `midonet: unknown method ${request.method} ${request.path.slice(0, 80)}`,
+    )
   })
   app.use((error: unknown, _: Request, response: Response, next: NextFunction) => {
     if (response.headersSent) next(error)
-    else refuse(response, httpStatus(error), `midonet: ${errorMessage(error)}`)
+    else sendError(response, httpStatus(error), `midonet: ${errorMessage(error)}`)
   })
   return app
 }
 
-function answerWith(response: Response, work: () => object): void {
+function respondWith(response: Response, work: () => object): void {
   try {
     send(response, 200, work())
   } catch (error) {
-    refuse(response, statusOf(error), errorMessage(error))
+    sendError(response, statusOf(error), errorMessage(error))
   }
 }
 
@@ -154,10 +158,10 @@ function httpStatus(error: unknown): number {
   return typeof status === 'number' && status >= 400 && status < 500 ? status : 500
 }
 
-function refuse(response: Response, status: number, message: string): void {
+function sendError(response: Response, status: number, message: string): void {
   send(response, status, { Err: message, Error: message })
 }
 
-function send(response: Response, status: number, answer: object): void {
-  response.status(status).set('Content-Type', contentType).end(JSON.stringify(answer))
+function send(response: Response, status: number, body: object): void {
+  response.status(status).set('Content-Type', contentType).end(JSON.stringify(body))
 }

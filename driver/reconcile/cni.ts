@@ -7,23 +7,25 @@ import { LinkError, type OpenContainer } from '../../datapath/link.ts'
 import type { Finding, HasEnd, Snapshot } from './finding.ts'
 
 /** Returns the findings for CNI attachments and networks. They do not depend on Docker. */
-export function findAttachments(picture: Snapshot): readonly Finding[] {
-  const links = new Set(picture.links.map((link) => link.name))
-  const own = picture.store.list('endpoint').filter(({ host }) => host === picture.host)
+export function findAttachments(snapshot: Snapshot): readonly Finding[] {
+  const links = new Set(snapshot.links.map((link) => link.name))
+  const own = snapshot.store.list('endpoint').filter(({ host }) => host === snapshot.host)
   const lost = own.flatMap((endpoint): Finding[] => {
     const { id, cni, interface: link, address, address6, mac } = endpoint
     if (cni === undefined || (link !== undefined && links.has(link))) return []
     const name = `${cni.container.slice(0, 12)}/${cni.interface}`
-    const who = `attachment ${name} (${address ?? address6 ?? mac})`
-    if (link === undefined || picture.hasEnd?.(endpoint) !== true)
-      return [{ kind: 'endpoint', id, what: `${who}: its network namespace no longer exists` }]
-    const what = `${who}: link ${link} was moved out of the host's network namespace`
+    const attachment = `attachment ${name} (${address ?? address6 ?? mac})`
+    if (link === undefined || snapshot.hasEnd?.(endpoint) !== true)
+      return [
+        { kind: 'endpoint', id, what: `${attachment}: its network namespace no longer exists` },
+      ]
+    const what = `${attachment}: link ${link} was moved out of the host's network namespace`
     return [{ kind: 'report', id, what: `${what}; move it back, or restart the container` }]
   })
   const used = new Set(own.map(({ network }) => network))
-  const unused = picture.store
+  const unused = snapshot.store
     .list('network')
-    .filter(({ id, host, cni }) => cni !== undefined && host === picture.host && !used.has(id))
+    .filter(({ id, host, cni }) => cni !== undefined && host === snapshot.host && !used.has(id))
     .map(({ id, cni }): Finding => {
       return { kind: 'network', id, what: `CNI network ${cni?.name}: nothing is attached to it` }
     })

@@ -1,14 +1,14 @@
 /** The share of all objects that one reconciliation pass would delete, as input to the deletion guard. */
 import type { Deletion } from '../../topology/deletion-guard.ts'
-import { isAttached, isJudgedHere } from './diff.ts'
+import { isAttached, isReconciledHere } from './diff.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
 /** Returns the share of networks, attached containers and used pools that are missing from Docker. */
-export function shareOfDocker(picture: Snapshot, findings: readonly Finding[]): Deletion {
-  const { store, host, links } = picture
+export function shareOfDocker(snapshot: Snapshot, findings: readonly Finding[]): Deletion {
+  const { store, host, links } = snapshot
   const attached = new Set(links.filter(isAttached).map(({ name }) => name))
   const counts = {
-    networks: store.list('network').filter((network) => isJudgedHere(picture, network)).length,
+    networks: store.list('network').filter((network) => isReconciledHere(snapshot, network)).length,
     endpoints: store
       .list('endpoint')
       .filter((one) => one.host === host && one.cni === undefined)
@@ -34,8 +34,10 @@ export function shareOfDocker(picture: Snapshot, findings: readonly Finding[]): 
 /** Returns the share of attached links that are missing from the store. */
 export function shareOfLinks({ links }: Snapshot, findings: readonly Finding[]): Deletion {
   const gone = findings.filter(({ kind, inUse }) => kind === 'link' && inUse === true).length
-  const ours = links.filter((link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link))
-  return { gone, all: ours.length, cause: { code: 'store-endpoints-missing' } }
+  const attachedLinks = links.filter(
+    (link) => /^mn[0-9a-f]{11}$/.test(link.name) && isAttached(link),
+  )
+  return { gone, all: attachedLinks.length, cause: { code: 'store-endpoints-missing' } }
 }
 
 function sum(counts: Readonly<Record<string, number>>): number {

@@ -8,23 +8,23 @@ import { findAttachments } from './cni.ts'
 import type { Finding, Snapshot } from './finding.ts'
 
 /** Returns all differences, in an order in which they can be repaired. */
-export function findDifferences(picture: Snapshot): readonly Finding[] {
+export function findDifferences(snapshot: Snapshot): readonly Finding[] {
   const docker =
-    picture.docker === undefined
+    snapshot.docker === undefined
       ? []
       : [
-          ...findEndpoints(picture, picture.docker),
-          ...findNetworks(picture, picture.docker),
-          ...findPools(picture, picture.docker),
+          ...findEndpoints(snapshot, snapshot.docker),
+          ...findNetworks(snapshot, snapshot.docker),
+          ...findPools(snapshot, snapshot.docker),
         ].map((finding): Finding => ({ ...finding, lackedBy: 'docker' }))
-  return [...docker, ...findAttachments(picture), ...findLinks(picture)]
+  return [...docker, ...findAttachments(snapshot), ...findLinks(snapshot)]
 }
 
-function findEndpoints(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
-  const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
-  const links = new Map(picture.links.map((link) => [link.name, link]))
-  const known = new Set(ours.flatMap((network) => network.endpoints.map(({ id }) => id)))
-  const gone = endpointsHere(picture)
+function findEndpoints(snapshot: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
+  const managed = docker.filter((network) => isDriver(network.driver, snapshot.driver))
+  const links = new Map(snapshot.links.map((link) => [link.name, link]))
+  const known = new Set(managed.flatMap((network) => network.endpoints.map(({ id }) => id)))
+  const gone = endpointsHere(snapshot)
     .filter(({ id, cni }) => cni === undefined && !known.has(id))
     .map(
       (endpoint): Finding => ({
@@ -34,10 +34,10 @@ function findEndpoints(picture: Snapshot, docker: readonly DockerNetwork[]): Fin
         ...(isAttached(links.get(endpoint.interface ?? '')) && { inUse: true }),
       }),
     )
-  const broken = ours.flatMap((network) =>
+  const broken = managed.flatMap((network) =>
     network.endpoints.flatMap(({ id, container }): Finding[] => {
       const where = `container ${container} on network ${network.name}`
-      const endpoint = picture.store.get('endpoint', id)
+      const endpoint = snapshot.store.get('endpoint', id)
       if (endpoint === undefined)
         return [
           report(
@@ -58,52 +58,52 @@ export function isAttached(link: Link | undefined): boolean {
   return link?.peerElsewhere === true
 }
 
-function findNetworks(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
-  const ours = docker.filter((network) => isDriver(network.driver, picture.driver))
-  const known = new Set(ours.map((network) => network.id))
-  const links = new Map(picture.links.map((link) => [link.name, link]))
+function findNetworks(snapshot: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
+  const managed = docker.filter((network) => isDriver(network.driver, snapshot.driver))
+  const known = new Set(managed.map((network) => network.id))
+  const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const used = new Set(
-    endpointsHere(picture)
+    endpointsHere(snapshot)
       .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
       .map(({ network }) => network),
   )
-  const gone = picture.store
+  const gone = snapshot.store
     .list('network')
-    .filter((network) => isJudgedHere(picture, network) && !known.has(network.id))
+    .filter((network) => isReconciledHere(snapshot, network) && !known.has(network.id))
     .map((network): Finding => {
       const what = `network ${short(network.id)}${subnetsOf(network)}: it no longer exists in Docker`
       // Freeing a Swarm network deletes no endpoints.
       const inUse = network.swarm !== true && used.has(network.id)
       return { kind: 'network', id: network.id, what, ...(inUse && { inUse }) }
     })
-  const unknown = ours
+  const unknown = managed
     .filter(({ id, swarm, endpoints }) => {
       // A Swarm network is stored only when its first task starts.
       if (swarm === true && endpoints.length === 0) return false
-      return picture.store.get('network', id) === undefined
+      return snapshot.store.get('network', id) === undefined
     })
     .map(({ id, name }) =>
       report(id, `network ${name} is missing from the store; remove it and create it again`),
     )
-  const labelled = ours.flatMap(({ id, name, labels = [] }) =>
+  const labelled = managed.flatMap(({ id, name, labels = [] }) =>
     labels.map((label) => {
       const what = `network ${name}: label ${label} has no effect; create the network again and set it with -o`
       return report(`${id} ${label}`, `${what} or driver_opts`)
     }),
   )
-  return [...gone, ...unknown, ...labelled, ...findRegained(picture, ours)]
+  return [...gone, ...unknown, ...labelled, ...findRestored(snapshot, managed)]
 }
 
 /**
  * Finds networks that are marked as freed but still exist in the Swarm. An engine also lists a freed network
  * while it has tasks on it, so only the listing of an engine without tasks is conclusive.
  */
-function findRegained(picture: Snapshot, ours: readonly DockerNetwork[]): Finding[] {
-  if (picture.swarm !== 'all') return []
-  const used = new Set(endpointsHere(picture).map(({ network }) => network))
-  return ours
+function findRestored(snapshot: Snapshot, managed: readonly DockerNetwork[]): Finding[] {
+  if (snapshot.swarm !== 'all') return []
+  const used = new Set(endpointsHere(snapshot).map(({ network }) => network))
+  return managed
     .filter(({ id, endpoints }) => {
-      const isFreed = picture.store.get('network', id)?.freed === true
+      const isFreed = snapshot.store.get('network', id)?.freed === true
       return isFreed && endpoints.length === 0 && !used.has(id)
     })
     .map(({ id, name }) => ({
@@ -114,7 +114,7 @@ function findRegained(picture: Snapshot, ours: readonly DockerNetwork[]): Findin
 }
 
 /** Returns whether this host's Docker must list the network if it exists. */
-export function isJudgedHere(
+export function isReconciledHere(
   { host, swarm, store }: Pick<Snapshot, 'host' | 'swarm' | 'store'>,
   network: Network,
 ): boolean {
@@ -130,25 +130,25 @@ function subnetsOf({ subnets }: Network): string {
 }
 
 /** Finds orphaned pools and addresses. Networks of any driver may use MidoNet's IPAM driver. */
-function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
-  const ours = docker.filter((network) => isDriver(network.ipamDriver, picture.driver))
+function findPools(snapshot: Snapshot, docker: readonly DockerNetwork[]): Finding[] {
+  const managed = docker.filter((network) => isDriver(network.ipamDriver, snapshot.driver))
   const addresses = new Map<string, Address[]>()
-  for (const address of picture.store.list('address')) {
+  for (const address of snapshot.store.list('address')) {
     const others = addresses.get(address.pool)
     if (others === undefined) addresses.set(address.pool, [address])
     else others.push(address)
   }
-  const attached = new Set(endpointsHere(picture).flatMap(({ cni }) => cni?.addresses ?? []))
-  const mayBeUsed = attachedAddresses(picture)
-  const cni = picture.store.list('network').flatMap((network) => network.cni ?? [])
-  return picture.store.list('pool').flatMap((pool): Finding[] => {
+  const attached = new Set(endpointsHere(snapshot).flatMap(({ cni }) => cni?.addresses ?? []))
+  const mayBeUsed = attachedAddresses(snapshot)
+  const cni = snapshot.store.list('network').flatMap((network) => network.cni ?? [])
+  return snapshot.store.list('pool').flatMap((pool): Finding[] => {
     const isOfCni = cni.some(({ pools }) => pools.includes(pool.id))
-    const users = ours.filter((network) => network.subnets.includes(pool.subnet))
+    const users = managed.filter((network) => network.subnets.includes(pool.subnet))
     const held = addresses.get(pool.id) ?? []
     if (users.length === 0 && isOfCni) return []
     // This engine may currently not list the Swarm network that uses the pool.
-    if (users.length === 0 && picture.swarm === 'own' && isOfSwarm(pool)) return []
-    if (users.length === 0 && isOfOthers(picture, pool.subnet, held)) return []
+    if (users.length === 0 && snapshot.swarm === 'own' && isOfSwarm(pool)) return []
+    if (users.length === 0 && isUsedByOtherHost(snapshot, pool.subnet, held)) return []
     if (users.length === 0) {
       const inUse = held.some(({ gateway }) => !gateway)
       const what = `pool ${pool.subnet}: no Docker network uses it`
@@ -163,7 +163,7 @@ function findPools(picture: Snapshot, docker: readonly DockerNetwork[]): Finding
       ]),
     )
     return held
-      .filter(({ host = picture.host }) => host === picture.host)
+      .filter(({ host = snapshot.host }) => host === snapshot.host)
       .filter(({ id, gateway, address }) => !gateway && !used.has(address) && !attached.has(id))
       .map(({ id, address }) => ({
         kind: 'address',
@@ -183,10 +183,10 @@ function isOfSwarm({ space }: Pool): boolean {
  * Returns a test for whether a container may still use an address for which Docker lists no endpoint. On
  * MidoNet networks the link shows that. On networks of other drivers it is unknown.
  */
-function attachedAddresses(picture: Snapshot) {
-  const links = new Map(picture.links.map((link) => [link.name, link]))
+function attachedAddresses(snapshot: Snapshot) {
+  const links = new Map(snapshot.links.map((link) => [link.name, link]))
   const held = new Set(
-    endpointsHere(picture)
+    endpointsHere(snapshot)
       .filter((endpoint) => isAttached(links.get(endpoint.interface ?? '')))
       .flatMap(({ network, address, address6 }) =>
         [address, address6].map((one) => `${network} ${one?.split('/')[0]}`),
@@ -194,12 +194,16 @@ function attachedAddresses(picture: Snapshot) {
   )
   return (users: readonly DockerNetwork[], address: string): boolean =>
     users.some(
-      ({ id, driver }) => !isDriver(driver, picture.driver) || held.has(`${id} ${address}`),
+      ({ id, driver }) => !isDriver(driver, snapshot.driver) || held.has(`${id} ${address}`),
     )
 }
 
 /** Returns whether another host has a network with the subnet, or an address from its pool. */
-function isOfOthers({ store, host }: Snapshot, subnet: string, held: readonly Address[]): boolean {
+function isUsedByOtherHost(
+  { store, host }: Snapshot,
+  subnet: string,
+  held: readonly Address[],
+): boolean {
   const others = [...held, ...store.list('network').filter((network) => has(network, subnet))]
   return others.some((one) => one.host !== undefined && one.host !== host)
 }
@@ -212,21 +216,21 @@ function has({ subnets, subnets6 }: Network, subnet: string): boolean {
  * Finds links that have MidoNet's names but are missing from the store. A link whose endpoint Docker lists is
  * skipped: its container is running, and the store may recover the endpoint.
  */
-function findLinks(picture: Snapshot): Finding[] {
+function findLinks(snapshot: Snapshot): Finding[] {
   const used = new Set(
-    picture.store
+    snapshot.store
       .list('binding')
-      .filter((binding) => binding.host === picture.host)
+      .filter((binding) => binding.host === snapshot.host)
       .map((binding) => binding.interface),
   )
-  for (const { id, interface: link } of endpointsHere(picture)) {
+  for (const { id, interface: link } of endpointsHere(snapshot)) {
     if (link === undefined) continue
     used.add(link)
     used.add(linkNames(id).peer)
   }
-  for (const { endpoints } of picture.docker ?? [])
+  for (const { endpoints } of snapshot.docker ?? [])
     for (const { id } of endpoints) used.add(linkNames(id).host)
-  return picture.links
+  return snapshot.links
     .filter(({ name }) => /^m[np][0-9a-f]{11}$/.test(name) && !used.has(name))
     .map((link) => ({
       kind: 'link',

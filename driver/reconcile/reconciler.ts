@@ -14,8 +14,8 @@ import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerNetwork, DockerView } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
-import { isRecognized, KnownEngine, madeHere } from '../engine/known-engine.ts'
-import { freeNetwork, regainNetwork } from '../model/network.ts'
+import { isRecognized, KnownEngine, localObjects } from '../engine/known-engine.ts'
+import { freeNetwork, restoreNetwork } from '../model/network.ts'
 import type { Aside } from '../pending-deletion.ts'
 import { Poller } from '../poller.ts'
 import { findAttachments } from './cni.ts'
@@ -173,21 +173,21 @@ export class Reconciler {
     try {
       const context = await this.#settings.ready
       const isCompared = this.#settings.docker !== undefined
-      const asked: DockerState | undefined = isCompared ? await this.#queryDocker(context) : {}
-      const picture: Snapshot = {
+      const state: DockerState | undefined = isCompared ? await this.#queryDocker(context) : {}
+      const snapshot: Snapshot = {
         store: context.store,
         links: context.links.list(),
-        docker: asked?.docker,
-        swarm: asked?.swarm,
+        docker: state?.docker,
+        swarm: state?.swarm,
         host: context.host,
         driver: this.#settings.driver,
         hasEnd: this.#settings.hasEnd,
       }
       // While Docker is unreachable, only CNI attachments are checked. Other findings must be observed twice
       // again afterwards.
-      const findings = asked === undefined ? findAttachments(picture) : findDifferences(picture)
-      const lasting = this.#persistent(context, findings)
-      const allowed = asked === undefined ? lasting : this.#allowed(picture, lasting)
+      const findings = state === undefined ? findAttachments(snapshot) : findDifferences(snapshot)
+      const persistent = this.#persistent(context, findings)
+      const allowed = state === undefined ? persistent : this.#allowed(snapshot, persistent)
       const due = this.#due(context, allowed)
       for (const finding of due.slice(0, limits.repairsPerPass))
         await this.#repair(context, finding)
@@ -203,7 +203,7 @@ export class Reconciler {
   async #queryDocker(context: DriverContext): Promise<DockerState | undefined> {
     try {
       const { docker: view, driver } = this.#settings
-      const made = madeHere(context)
+      const made = localObjects(context)
       const tasks = new Set(made.endpoints.map(({ network }) => network))
       const ofSwarm = made.swarm.filter(({ id }) => this.#managesSwarm || tasks.has(id))
       // The last listing is included because networks of other drivers may use MidoNet's IPAM driver.
@@ -226,7 +226,7 @@ export class Reconciler {
 
   /** Returns whether the engine created this host's networks, or an operator has confirmed it as a replacement. */
   #isKnownEngine(
-    made: ReturnType<typeof madeHere>,
+    made: ReturnType<typeof localObjects>,
     engine: DockerEngine,
     networks: readonly DockerNetwork[],
   ): boolean {
@@ -250,7 +250,7 @@ export class Reconciler {
   #persistent(context: DriverContext, findings: readonly Finding[]): readonly Finding[] {
     const now = this.#now()
     const seen = new Map<string, Seen>()
-    const lasting: Finding[] = []
+    const persistent: Finding[] = []
     for (const finding of findings) {
       if (context.recent.has(finding.id)) continue
       const key = keyOf(finding)
@@ -259,19 +259,19 @@ export class Reconciler {
       entry.isWaiting = entry.isReported || now - entry.since >= this.#timers.confirm
       if (entry.isReported || !entry.isWaiting) continue
       entry.isReported = finding.kind === 'report'
-      lasting.push(finding)
+      persistent.push(finding)
     }
     this.#seen = seen
-    return lasting
+    return persistent
   }
 
   /** Drops the findings of a source that lacks so many objects that the source is more likely to be wrong. */
-  #allowed(picture: Snapshot, findings: readonly Finding[]): readonly Finding[] {
+  #allowed(snapshot: Snapshot, findings: readonly Finding[]): readonly Finding[] {
     const shares = { docker: shareOfDocker, store: shareOfLinks } as const
     const isHeld = (by: keyof typeof shares) => {
-      if (by === 'docker' && picture.docker === undefined) return false
+      if (by === 'docker' && snapshot.docker === undefined) return false
       const lacked = findings.filter(({ lackedBy }) => lackedBy === by)
-      return !this.#held.allows(sources[by], shares[by](picture, lacked))
+      return !this.#held.allows(sources[by], shares[by](snapshot, lacked))
     }
     const held = { docker: isHeld('docker'), store: isHeld('store') }
     return findings.filter(
@@ -333,7 +333,7 @@ async function remove({ store, links }: DriverContext, { kind, id }: Finding): P
       links.remove(id)
       return
     case 'freed':
-      await store.transact((draft) => regainNetwork(draft, id))
+      await store.transact((draft) => restoreNetwork(draft, id))
       return
     case 'endpoint':
     case 'network':

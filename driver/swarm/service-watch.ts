@@ -32,7 +32,7 @@ export const limits = {
   /** The polling interval while this host is not the leader or has no Swarm networks. */
   idleMs: 5_000,
   /** The maximum number of services and tasks that a pass inspects individually. */
-  askedPerPass: 64,
+  inspectionsPerPass: 64,
 } as const
 
 /** Keeps the load balancers of Swarm services up to date. */
@@ -79,7 +79,7 @@ export class ServiceWatch {
   async pass(): Promise<boolean> {
     try {
       const { store } = await this.#ready
-      if (networksServed(store).length === 0 && !hasLeft(store)) return false
+      if (networksServed(store).length === 0 && !hasServiceObjects(store)) return false
       const services = await this.#docker.services?.()
       this.#problem = undefined
       if (services === undefined) return false
@@ -106,16 +106,16 @@ export class ServiceWatch {
       ...services.map((id) => ['service', id] as const),
       ...tasks.map((id) => ['task', id] as const),
     ]
-    for (const [kind, id] of all.slice(0, limits.askedPerPass))
+    for (const [kind, id] of all.slice(0, limits.inspectionsPerPass))
       if ((await isGone?.(kind, id)) !== false) kept.delete(id)
     // The engine is identified last, to verify that the expected engine gave the responses above.
-    const answered = await engine?.()
-    const isSure = answered === undefined || (this.#engine?.is(answered.id) ?? true)
+    const responder = await engine?.()
+    const isSure = responder === undefined || (this.#engine?.is(responder.id) ?? true)
     return isSure ? kept : new Set(all.map(([, id]) => id))
   }
 }
 
 /** Returns whether the store still has objects of Swarm services. */
-function hasLeft(store: DriverContext['store']): boolean {
+function hasServiceObjects(store: DriverContext['store']): boolean {
   return store.list('balancerPool').some(({ id }) => id.startsWith('swarm:'))
 }

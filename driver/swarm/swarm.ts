@@ -13,7 +13,7 @@ import type { Links } from '../../datapath/link.ts'
 import type { Network } from '../../topology/model.ts'
 import type { Call, DriverContext } from '../context.ts'
 import { deleteEndpoint } from '../model/endpoint.ts'
-import { createNetwork, freeNetwork, regainNetwork } from '../model/network.ts'
+import { createNetwork, freeNetwork, restoreNetwork } from '../model/network.ts'
 import { removeLinks } from '../plugin/join.ts'
 import { checkNew, createNetworkCall, deleteNetworkCall, planOf } from '../plugin/network-driver.ts'
 import { type NetworkRequest, readRequest, requests } from '../request.ts'
@@ -47,25 +47,25 @@ export function allocateNetwork(
   const request = readRequest('AllocateNetwork', requests.createNetwork, body)
   const { id } = planOf({ links }, families(request))
   // Each new leader allocates all existing networks again.
-  ready.then((context) => regain(context, id)).catch((error) => log('%s: %s', id, error))
+  ready.then((context) => restore(context, id)).catch((error) => log('%s: %s', id, error))
   return { Options: request.Options }
 }
 
-async function regain({ recent, store, turns }: DriverContext, id: string): Promise<void> {
+async function restore({ recent, store, turns }: DriverContext, id: string): Promise<void> {
   recent.touch(id)
   await turns.take(id, async () => {
     if (store.get('network', id)?.freed === true)
-      await store.transact((draft) => regainNetwork(draft, id))
+      await store.transact((draft) => restoreNetwork(draft, id))
   })
 }
 
 /** Splits the subnets by address family, because AllocateNetwork lists all of them as IPv4. */
 function families(request: NetworkRequest): NetworkRequest {
-  const isSix = ({ Pool }: { readonly Pool: string }) => Pool.includes(':')
+  const isIpv6 = ({ Pool }: { readonly Pool: string }) => Pool.includes(':')
   return {
     ...request,
-    IPv4Data: request.IPv4Data.filter((data) => !isSix(data)),
-    IPv6Data: [...request.IPv6Data, ...request.IPv4Data.filter(isSix)],
+    IPv4Data: request.IPv4Data.filter((data) => !isIpv6(data)),
+    IPv6Data: [...request.IPv6Data, ...request.IPv4Data.filter(isIpv6)],
   }
 }
 
@@ -73,13 +73,13 @@ function families(request: NetworkRequest): NetworkRequest {
  * Returns whether a network is local. Outside of a Swarm, Docker 25 and later creates local networks even
  * with a global driver. Swarm's ids are shorter.
  */
-function isOfHost(id: string): boolean {
+function isLocalNetwork(id: string): boolean {
   return /^[0-9a-f]{64}$/.test(id)
 }
 
 async function createCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateNetwork', requests.createNetwork, body)
-  if (isOfHost(request.NetworkID)) return createNetworkCall(context, body)
+  if (isLocalNetwork(request.NetworkID)) return createNetworkCall(context, body)
   const plan = { ...planOf(context, request), swarm: true }
   // This is checked here because each task shows the error. An error in AllocateNetwork is only logged.
   checkNew(context, request, plan)
@@ -93,15 +93,15 @@ async function createCall(context: DriverContext, body: unknown): Promise<object
 /** Handles DeleteNetwork, which means that this host's last task has left or Docker has lost its tasks. */
 async function deleteCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
-  if (isOfHost(NetworkID)) return deleteNetworkCall(context, body)
+  if (isLocalNetwork(NetworkID)) return deleteNetworkCall(context, body)
   await context.turns.take(NetworkID, async () => {
     const network = context.store.get('network', NetworkID)
     if (network === undefined || nothingToDo(context, network)) return
     const { value } = await context.store.transact((draft) => {
-      const mine = draft
+      const local = draft
         .list('endpoint')
         .filter(({ network, host }) => network === NetworkID && host === context.host)
-      const links = mine.flatMap(({ id }) => deleteEndpoint(draft, id))
+      const links = local.flatMap(({ id }) => deleteEndpoint(draft, id))
       const freed = draft.get('network', NetworkID)?.freed === true
       return freed ? [...links, ...freeNetwork(draft, NetworkID)] : links
     })

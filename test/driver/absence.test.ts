@@ -157,14 +157,16 @@ test('an address pending deletion is reallocated on request or when the pool is 
     'the unused address is free again',
   )
   t.is(reconciler.pendingProblems.length, 2)
-  const ask = async (Address?: string) =>
+  const allocate = async (Address?: string) =>
     ipamCalls['IpamDriver.RequestAddress']?.(context, { PoolID: 'p', Address, Options: {} })
-  const given = async () => [await ask(), await ask(), await ask()]
+  const given = async () => [await allocate(), await allocate(), await allocate()]
   t.deepEqual(
-    (await given()).map((answer) => answer && 'Address' in answer && answer.Address).toSorted(),
+    (await given())
+      .map((response) => response && 'Address' in response && response.Address)
+      .toSorted(),
     ['10.1.0.1/24', '10.1.0.2/24', '10.1.0.3/24'],
   )
-  await t.throwsAsync(ask(), { message: /in use/ })
+  await t.throwsAsync(allocate(), { message: /in use/ })
 })
 
 test('a container that appears only in the container list keeps its endpoint', async (t) => {
@@ -195,8 +197,8 @@ test('a full pool reallocates a single address that is pending deletion', async 
   })
   await twice()
   const call = ipamCalls['IpamDriver.RequestAddress']
-  const answer = await call?.(context, { PoolID: 'p', Options: {} })
-  t.true(answer !== undefined && 'Address' in answer)
+  const response = await call?.(context, { PoolID: 'p', Options: {} })
+  t.true(response !== undefined && 'Address' in response)
   const left = store.list('address').filter(({ host }) => host === undefined)
   t.deepEqual([store.list('address').length, left.length], [3, 2])
 })

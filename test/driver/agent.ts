@@ -17,7 +17,7 @@ import type { Store } from '../../topology/store/store.ts'
 import { FakeLinks } from './fake-links.ts'
 
 /** An HTTP response from the driver. */
-export interface Answer {
+export interface DriverResponse {
   readonly status: number
   /** Undefined when the body is not JSON. */
   readonly body: Record<string, unknown> | undefined
@@ -32,7 +32,7 @@ export interface Agent {
   readonly links: FakeLinks
   readonly driver: Driver
   /** Sends a call as Docker does. A string or an undefined body is sent without encoding. */
-  call(name: string, body?: object | string): Promise<Answer>
+  call(name: string, body?: object | string): Promise<DriverResponse>
 }
 
 /** The id of the fixture's host. */
@@ -88,7 +88,11 @@ export async function contextOf(t: ExecutionContext, now = () => 0): Promise<Mem
 export type MemoryContext = DriverContext & { readonly links: FakeLinks }
 
 /** Sends a POST request to a Unix socket. */
-export function post(socketPath: string, path: string, body?: object | string): Promise<Answer> {
+export function post(
+  socketPath: string,
+  path: string,
+  body?: object | string,
+): Promise<DriverResponse> {
   return send(socketPath, 'POST', path, body)
 }
 
@@ -98,7 +102,7 @@ export function send(
   method: string,
   path: string,
   body?: object | string,
-): Promise<Answer> {
+): Promise<DriverResponse> {
   return new Promise((resolve, reject) => {
     const outgoing = request({ socketPath, method, path, agent: false }, (incoming) => {
       const parts: Buffer[] = []

@@ -1,7 +1,7 @@
 /** The agent's CNI operations, and their coexistence with Docker networks. */
 import { readFileSync } from 'node:fs'
 import test, { type ExecutionContext } from 'ava'
-import { answerCni } from '../../driver/cni/cni.ts'
+import { handleCni } from '../../driver/cni/cni.ts'
 import { readCniConfig } from '../../driver/cni/request.ts'
 import { endFinder, findAttachments } from '../../driver/reconcile/cni.ts'
 import { findDifferences } from '../../driver/reconcile/diff.ts'
@@ -24,8 +24,8 @@ async function start(t: ExecutionContext) {
   const call = async (command: string, container: string, more: object = {}) => {
     const netns = { path: `/run/netns/${container}`, pid: 1, fd: 3, device: 4, inode: 5 }
     const body = { command, network: 'blue', container, ifname: 'eth0', netns, config, ...more }
-    const answer = await answerCni(settings, body)
-    return 'error' in answer ? { ...answer.error } : { code: 0, ...answer }
+    const response = await handleCni(settings, body)
+    return 'error' in response ? { ...response.error } : { code: 0, ...response }
   }
   return { ...context, clock, context, containers, call }
 }
@@ -128,10 +128,10 @@ test('labels, addresses and ports are read from the Mesos format', async (t) => 
   }
   t.deepEqual(await labelled('c', several), { code: 0, groups: ['web', 'db'] })
   t.deepEqual(await labelled('d', {}), { code: 0, groups: undefined }, 'an empty label list')
-  const asked = await call('ADD', 'b', {
+  const requested = await call('ADD', 'b', {
     args: 'IgnoreUnknown=1;IP=10.9.0.50;MAC=02:00:00:00:00:AA',
   })
-  t.is(asked.code, 0)
+  t.is(requested.code, 0)
   t.like(store.list('endpoint')[0], { address: '10.9.0.50/24', mac: '02:00:00:00:00:aa' })
 })
 
@@ -178,17 +178,17 @@ test('STATUS returns 50 if forwarding is down, and 7 for an invalid configuratio
   t.is((await call('STATUS', 'x', { config: { ...config, mtu: -1 } })).code, 7)
   const settled = () => Promise.reject(new RangeError('no forwarding'))
   const broken = { ready: Promise.resolve({ ...context, settled }), openContainer: containers.open }
-  const answer = await answerCni(broken, { command: 'STATUS', network: 'blue', config })
-  t.like(answer, { error: { code: 50 } })
+  const response = await handleCni(broken, { command: 'STATUS', network: 'blue', config })
+  t.like(response, { error: { code: 50 } })
 })
 
 test('attachments survive reconciliation with Docker, but not the loss of their link', async (t) => {
   const { call, context, store, links, clock } = await start(t)
   await call('ADD', 'a')
-  const picture = { store, links: links.list(), host: hostId, driver: 'midonet' }
-  t.deepEqual(findDifferences({ ...picture, docker: [] }), [])
+  const snapshot = { store, links: links.list(), host: hostId, driver: 'midonet' }
+  t.deepEqual(findDifferences({ ...snapshot, docker: [] }), [])
   for (const { name } of links.list()) links.remove(name)
-  const [finding] = findAttachments({ ...picture, links: [], docker: undefined })
+  const [finding] = findAttachments({ ...snapshot, links: [], docker: undefined })
   t.is(finding?.what, 'attachment a/eth0 (10.9.0.2/24): its network namespace no longer exists')
 
   // This also works while Docker is unreachable.
@@ -223,8 +223,8 @@ test('an attachment survives while its link is moved out of the host namespace',
     return reconciler.repairs.at(-1)?.what
   }
   links.take(link?.name ?? '')
-  const said = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
-  t.is(await pass(), `${said}; move it back, or restart the container`)
+  const message = `attachment a/eth0 (10.9.0.2/24): link ${link?.name} was moved out of the host's network namespace`
+  t.is(await pass(), `${message}; move it back, or restart the container`)
   t.is(reconciler.repairs.length, 1, 'reported once')
   t.deepEqual(contents(store), before)
   t.is(containers.opened, 0, 'no namespace stays open')
@@ -248,14 +248,14 @@ test('the agent serves /cni alongside Docker networks', async (t) => {
   t.is((await agent.call('NetworkDriver.CreateNetwork', body)).status, 200)
   const netns = { path: '/run/netns/a', pid: 1, fd: 3, device: 4, inode: 5 }
   const add = { command: 'ADD', network: 'blue', container: 'a', ifname: 'eth0', netns, config }
-  const { status, body: answer } = await post(agent.apiSocketPath, '/cni', add)
+  const { status, body: response } = await post(agent.apiSocketPath, '/cni', add)
   t.is(status, 200)
-  t.like(answer, { result: { ips: [{ address: '10.9.0.2/24' }] } })
+  t.like(response, { result: { ips: [{ address: '10.9.0.2/24' }] } })
   t.like((await post(agent.apiSocketPath, '/cni', {})).body, { error: { code: 7 } })
   const other = { ...config, ipam: { subnet: '10.8.0.0/24' } }
   const second = { container: 'b', netns: { ...netns, path: '/run/netns/b' }, config: other }
-  const refused = await post(agent.apiSocketPath, '/cni', { ...add, ...second })
-  t.like(refused.body, {
+  const rejected = await post(agent.apiSocketPath, '/cni', { ...add, ...second })
+  t.like(rejected.body, {
     error: { msg: 'midonet: network blue already exists with different settings; remove it first' },
   })
 })

@@ -26,7 +26,11 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     draft.put('host', { id: hostId, name: 'h' })
     for (const name of ['web', 'db']) draft.put('chain', { id: name, name })
     createNetwork(draft, {
-      id: network, options: readNetworkOptions({}), subnets6: [], host: [], hostId,
+      id: network,
+      options: readNetworkOptions({}),
+      subnets6: [],
+      host: [],
+      hostId,
       subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1/24' }],
       newId: () => 'x',
     })
@@ -41,7 +45,7 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     docker: {
       networks: async () => [],
       async containers() {
-        if (fake.containers === undefined) throw new DockerError('no answer')
+        if (fake.containers === undefined) throw new DockerError('no response')
         return fake.containers
       },
       watch(changed) {
@@ -51,20 +55,20 @@ async function start(t: ExecutionContext, securityGroups: readonly string[] = []
     },
   })
   t.teardown(() => containers.stop())
-  const says = async (label?: string) => {
+  const listWith = async (label?: string) => {
     const endpoints = [{ id: endpoint, network, networkName: 'red', addresses: [] }]
     const labels: Record<string, string> = label === undefined ? {} : { [key]: label }
     fake.containers = [{ id: dockerId(3), name: 'shop', labels, endpoints }]
     await containers.pass()
     return store.get('endpoint', endpoint)
   }
-  return { context, store, fake, containers, says, before }
+  return { context, store, fake, containers, listWith, before }
 }
 
 test('endpoints and networks keep their Docker names while Docker is unreachable', async (t) => {
-  const { containers, fake, says } = await start(t)
+  const { containers, fake, listWith } = await start(t)
   t.is(containers.names.size, 0)
-  await says()
+  await listWith()
   t.is(containers.names.get(endpoint), 'shop')
   t.is(containers.names.get(network), 'red')
   fake.containers = undefined
@@ -73,13 +77,13 @@ test('endpoints and networks keep their Docker names while Docker is unreachable
 })
 
 test('a label adds a port to its groups, and a second pass changes nothing', async (t) => {
-  const { store, says } = await start(t)
-  t.like(await says('web+db'), { securityGroups: ['web', 'db'], groupsLabel: 'web+db' })
+  const { store, listWith } = await start(t)
+  t.like(await listWith('web+db'), { securityGroups: ['web', 'db'], groupsLabel: 'web+db' })
   const port = store.get('port', endpoint)
   t.is(port?.inboundChain, `${endpoint}-from`)
   t.is(port?.portGroups?.length, 2)
   const { revision } = store
-  await says('web+db')
+  await listWith('web+db')
   t.is(store.revision, revision)
   t.deepEqual(
     store.list('addressGroup').map(({ addresses }) => addresses),
@@ -88,39 +92,39 @@ test('a label adds a port to its groups, and a second pass changes nothing', asy
 })
 
 test('deleting an endpoint removes the objects created for its label', async (t) => {
-  for (const label of ['web', 'nobody', 'web,nobody', '***']) {
-    const { store, says, before } = await start(t)
-    await says(label)
+  for (const label of ['web', 'missing', 'web,missing', '***']) {
+    const { store, listWith, before } = await start(t)
+    await listWith(label)
     await store.transact((draft) => deleteEndpoint(draft, endpoint))
     t.deepEqual(contents(store), before, label)
   }
 })
 
 test('a missing group blocks traffic and is reported until it is created', async (t) => {
-  const { store, says, containers } = await start(t)
-  const alone = await says('nobody')
+  const { store, listWith, containers } = await start(t)
+  const alone = await listWith('missing')
   t.is(alone?.securityGroups, undefined)
-  t.is(alone?.groupsLabel, 'nobody')
+  t.is(alone?.groupsLabel, 'missing')
   t.is(store.get('port', endpoint)?.outboundChain, `${endpoint}-to`)
   const jumps = store.list('rule').filter(({ action }) => action.kind === 'jump')
   t.deepEqual(jumps, [])
   t.deepEqual(containers.problems, [
-    { code: 'security-group-missing', container: 'shop', group: 'nobody' },
+    { code: 'security-group-missing', container: 'shop', group: 'missing' },
   ])
-  await store.transact((draft) => draft.put('chain', { id: 'n', name: 'nobody' }))
-  t.like(await says('nobody'), { securityGroups: ['nobody'] })
+  await store.transact((draft) => draft.put('chain', { id: 'n', name: 'missing' }))
+  t.like(await listWith('missing'), { securityGroups: ['missing'] })
   t.deepEqual(containers.problems, [])
 })
 
 test('an invalid group name is reported and blocks traffic', async (t) => {
-  const { says, containers } = await start(t)
-  t.is((await says('***'))?.securityGroups, undefined)
+  const { listWith, containers } = await start(t)
+  t.is((await listWith('***'))?.securityGroups, undefined)
   t.like(containers.problems, [{ code: 'label-invalid', container: 'shop' }])
 })
 
 test('the endpoint option takes precedence over a label', async (t) => {
-  const { says, containers } = await start(t, ['db'])
-  const kept = await says('web')
+  const { listWith, containers } = await start(t, ['db'])
+  const kept = await listWith('web')
   t.deepEqual(kept?.securityGroups, ['db'])
   t.is(kept?.groupsLabel, undefined)
   t.deepEqual(containers.problems, [])
@@ -128,27 +132,27 @@ test('the endpoint option takes precedence over a label', async (t) => {
 
 test('a burst of events causes a single request', async (t) => {
   const { containers, fake } = await start(t)
-  let asked = 0
+  let requests = 0
   fake.containers = new Proxy([], {
     get(target, property, receiver) {
-      if (property === 'flatMap') asked++
+      if (property === 'flatMap') requests++
       return Reflect.get(target, property, receiver)
     },
   })
   containers.start()
-  await eventually(t, () => asked, 1)
+  await eventually(t, () => requests, 1)
   for (let events = 0; events < 1000; events++) fake.changed()
   await eventually(
     t,
-    () => asked,
+    () => requests,
     (count) => count > 1,
   )
-  t.is(asked, 2)
+  t.is(requests, 2)
 })
 
 test('an unknown label with the MidoNet prefix is reported', async (t) => {
-  const { containers, fake, says } = await start(t)
-  await says()
+  const { containers, fake, listWith } = await start(t)
+  await listWith()
   const [shop] = fake.containers ?? []
   if (shop !== undefined)
     fake.containers = [{ ...shop, labels: { 'org.midonet.security-group': 'web' } }]
@@ -159,8 +163,8 @@ test('an unknown label with the MidoNet prefix is reported', async (t) => {
 })
 
 test('a label that the image sets assigns no group, and nothing reaches the container', async (t) => {
-  const { store, containers, fake, says } = await start(t)
-  await says('web')
+  const { store, containers, fake, listWith } = await start(t)
+  await listWith('web')
   fake.containers = fake.containers?.map((one) => ({ ...one, imageLabels: { [key]: 'web' } }))
   await containers.pass()
   t.like(store.get('endpoint', endpoint), { securityGroups: undefined, groupsLabel: 'web' })
@@ -170,12 +174,12 @@ test('a label that the image sets assigns no group, and nothing reaches the cont
 
 test('a hold lasts until Docker lists the container, and leaves nothing behind', async (t) => {
   for (const label of [undefined, 'web', 'removed']) {
-    const { store, containers, says, before } = await start(t)
+    const { store, containers, listWith, before } = await start(t)
     await store.transact((draft) => hold(draft, endpoint))
     await containers.pass()
     t.true(isHeld(store, endpoint))
     if (label !== 'removed') {
-      await says(label)
+      await listWith(label)
       t.false(isHeld(store, endpoint))
       t.is(store.get('port', endpoint)?.outboundChain, label && `${endpoint}-to`)
     }
@@ -186,14 +190,14 @@ test('a hold lasts until Docker lists the container, and leaves nothing behind',
 
 test('an endpoint is held if a container has the label or Docker does not respond', async (t) => {
   const { context } = await start(t)
-  const ask = async (hasLabel: () => Promise<boolean>) => {
+  const query = async (hasLabel: () => Promise<boolean>) => {
     const docker = { networks: async () => [], watch: () => () => {}, hasLabel }
     const containers = new Containers({ ready: Promise.resolve(context), docker })
     return [await containers.expectsLabel(context), containers.problems.length]
   }
-  t.deepEqual(await ask(async () => true), [true, 0])
-  t.deepEqual(await ask(async () => false), [false, 0])
-  t.deepEqual(await ask(() => Promise.reject(new DockerError('no socket'))), [false, 1])
+  t.deepEqual(await query(async () => true), [true, 0])
+  t.deepEqual(await query(async () => false), [false, 0])
+  t.deepEqual(await query(() => Promise.reject(new DockerError('no socket'))), [false, 1])
   const slow = new Promise<boolean>((resolve) => setTimeout(resolve, limits.labelMs + 500, false))
-  t.deepEqual(await ask(() => slow), [true, 0])
+  t.deepEqual(await query(() => slow), [true, 0])
 })

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import type { DriverContext } from '../../driver/context.ts'
-import { OtherHosts } from '../../driver/dns/sync.ts'
+import { NameSync } from '../../driver/dns/sync.ts'
 import type { DockerContainer } from '../../driver/engine/docker.ts'
 import { bindEndpoint, createEndpoint, deleteEndpoint } from '../../driver/model/endpoint.ts'
 import { createNetwork } from '../../driver/model/network.ts'
@@ -62,10 +62,10 @@ class FakeEngine {
 interface Host {
   readonly context: DriverContext
   readonly engine: FakeEngine
-  readonly names: OtherHosts
+  readonly names: NameSync
   /** Starts a container. Its id and its endpoint id are derived from the number. */
   run(number: number, name: string, ...aliases: string[]): Promise<string>
-  look(): Promise<void>
+  sync(): Promise<void>
 }
 
 async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { store: Store }> {
@@ -89,7 +89,7 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
     const context = { ...shared, host }
     const engine = new FakeEngine()
     t.teardown(() => rmSync(engine.root, { recursive: true, force: true }))
-    const names = new OtherHosts({
+    const names = new NameSync({
       ready: Promise.resolve(context),
       driver: 'midonet',
       files: { root: engine.root, hold: () => false },
@@ -103,8 +103,13 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
       docker: {
         networks: async () => [
           {
-            id: networks[host], name: 'shop', driver: 'midonet', ipamDriver: 'default',
-            subnets: [], reserved: [], endpoints: [],
+            id: networks[host],
+            name: 'shop',
+            driver: 'midonet',
+            ipamDriver: 'default',
+            subnets: [],
+            reserved: [],
+            endpoints: [],
           },
         ],
         describe: async (id) => {
@@ -122,15 +127,20 @@ async function start(t: ExecutionContext): Promise<Record<HostName, Host> & { st
         const [id, endpoint] = [dockerId(number), dockerId(number + 100)]
         await store.transact((draft) =>
           createEndpoint(draft, {
-            id: endpoint, network: networks[host], host, address: `10.7.0.${number}/24`,
-            address6: undefined, mac: undefined, securityGroups: [],
+            id: endpoint,
+            network: networks[host],
+            host,
+            address: `10.7.0.${number}/24`,
+            address6: undefined,
+            mac: undefined,
+            securityGroups: [],
           }),
         )
         engine.add(id, name, networks[host], endpoint, aliases)
         return id
       },
-      async look() {
-        names.hear(engine.containers)
+      async sync() {
+        names.setContainers(engine.containers)
         await names.pass()
       },
     }
@@ -142,15 +152,15 @@ test('a description that is newer than the list is read again', async (t) => {
   const { h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
-  await h2.look()
+  await h2.sync()
   // The container is disconnected when Docker describes it, and connected in both lists.
   const listed = h1.engine.containers.splice(0)
   h1.engine.containers.push(...listed.map((one) => ({ ...one, endpoints: [] })))
-  h1.names.hear(listed)
+  h1.names.setContainers(listed)
   await h1.names.pass()
   t.is(h1.engine.hosts(id), own)
   h1.engine.containers.splice(0, 1, ...listed)
-  await h1.look()
+  await h1.sync()
   t.regex(h1.engine.hosts(id), /web1/)
 })
 
@@ -158,16 +168,16 @@ test('a remote container resolves until it is deleted from the store', async (t)
   const { store, h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1', 'db')
-  for (const host of [h1, h2, h1]) await host.look()
+  for (const host of [h1, h2, h1]) await host.sync()
   const text = `${own}10.7.0.20 web1 db ${dockerId(20).slice(0, 12)} # kept by midonet\n`
   t.is(h1.engine.hosts(id), text)
   // The remote engine lists nothing, as after a restart.
   h2.engine.containers.length = 0
-  await h2.look()
-  await h1.look()
+  await h2.sync()
+  await h1.sync()
   t.is(h1.engine.hosts(id), text)
   await store.transact((draft) => deleteEndpoint(draft, dockerId(120)))
-  await h1.look()
+  await h1.sync()
   t.is(h1.engine.hosts(id), own)
   t.deepEqual(
     store.list('dockerName').filter((one) => one.id === dockerId(120)),
@@ -179,12 +189,12 @@ test('a container keeps its names if a listing omits its endpoint', async (t) =>
   const { h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
-  for (const host of [h2, h1]) await host.look()
+  for (const host of [h2, h1]) await host.sync()
   const text = h1.engine.hosts(id)
   t.regex(text, /web1/)
   const [container] = h1.engine.containers
   if (container !== undefined) h1.engine.containers[0] = { ...container, endpoints: [] }
-  await h1.look()
+  await h1.sync()
   t.is(h1.engine.hosts(id), text)
 })
 
@@ -192,16 +202,16 @@ test('no names are removed while the store is unreachable', async (t) => {
   const { store, h1, h2 } = await start(t)
   const id = await h1.run(10, 'here')
   await h2.run(20, 'web1')
-  for (const host of [h2, h1]) await host.look()
+  for (const host of [h2, h1]) await host.sync()
   Object.defineProperty(store, 'problem', {
     value: { code: 'store-unreachable', reason: 'timeout' },
     configurable: true,
   })
   await store.transact((draft) => deleteEndpoint(draft, dockerId(120)))
-  await h1.look()
+  await h1.sync()
   t.regex(h1.engine.hosts(id), /web1/)
   Object.defineProperty(store, 'problem', { value: undefined })
-  await h1.look()
+  await h1.sync()
   t.is(h1.engine.hosts(id), own)
 })
 
@@ -209,7 +219,7 @@ test('a container has remote names before it starts, except those that its engin
   const { h1, h2 } = await start(t)
   await h2.run(20, 'web-2', 'web')
   await h2.run(21, 'db')
-  for (const host of [h2, h1]) await host.look()
+  for (const host of [h2, h1]) await host.sync()
   const network = h1.context.store.get('network', networks.h1)
   h1.engine.add(dockerId(10), 'web-1', networks.h1, '', ['web'])
   h1.engine.add(dockerId(11), 'apart', dockerId(3), '', [])
@@ -217,7 +227,7 @@ test('a container has remote names before it starts, except those that its engin
     h1.engine.file(dockerId(11), 'config.v2.json'),
     JSON.stringify({ Name: '/apart', NetworkSettings: { Networks: { other: {} } } }),
   )
-  if (network !== undefined) h1.names.greet(h1.context, network)
+  if (network !== undefined) h1.names.prepareNames(h1.context, network)
   const text = h1.engine.hosts(dockerId(10))
   t.regex(text, /10\.7\.0\.21 db /)
   t.regex(text, /10\.7\.0\.20 web-2 [0-9a-f]{12} #/, 'the local engine resolves the name web')
@@ -230,7 +240,7 @@ test('invalid names are not published, and leftovers of an earlier version are r
   await store.transact((draft) =>
     draft.put('dockerName', { id: dockerId(9), host: 'h2', names: ['old'] }),
   )
-  await h2.look()
+  await h2.sync()
   t.deepEqual(store.get('dockerName', dockerId(120))?.names, [
     'web1',
     'fine_too',
@@ -244,8 +254,8 @@ test('inaccessible hosts files are reported as a problem', async (t) => {
   await h1.run(10, 'here')
   await h2.run(20, 'web1')
   rmSync(join(h1.engine.root, 'var'), { recursive: true })
-  await h1.look()
-  for (const host of [h2, h1]) await host.look()
+  await h1.sync()
+  for (const host of [h2, h1]) await host.sync()
   t.is(h1.names.problem?.code, 'hosts-file-write-failed')
   t.is(h2.names.problem, undefined)
 })
@@ -256,15 +266,15 @@ test('a DNS server stops when its endpoint is deleted, not when a listing omits 
   await h2.run(20, 'db')
   const endpoint = store.get('endpoint', dockerId(110))
   await store.transact((draft) => endpoint && bindEndpoint(draft, endpoint, 'mn0', '/sandbox'))
-  for (const host of [h2, h1]) await host.look()
+  for (const host of [h2, h1]) await host.sync()
   const port = Number(/dport set (\d+)/.exec(h1.engine.filters.join())?.[1])
   const socket = `0B00007F:${port.toString(16).toUpperCase().padStart(4, '0')}`
   const listens = () => readFileSync('/proc/net/udp', 'utf8').includes(socket)
   t.true(listens())
   h1.engine.containers.length = 0
-  await h1.look()
+  await h1.sync()
   t.true(listens(), 'while the list lacks it')
   await store.transact((draft) => deleteEndpoint(draft, dockerId(110)))
-  await h1.look()
+  await h1.sync()
   t.false(listens())
 })

@@ -10,14 +10,14 @@ import { openDocker } from '../../driver/engine/docker.ts'
 test('the configured socket is used regardless of DOCKER_ variables', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-docker-'))
   const before = { ...process.env }
-  const asked = { here: 0, elsewhere: 0 }
-  const answering = (who: keyof typeof asked): Server =>
+  const requests = { here: 0, elsewhere: 0 }
+  const serverFor = (who: keyof typeof requests): Server =>
     createServer((_, response) => {
-      asked[who]++
+      requests[who]++
       response.end('[]')
     })
-  const here = answering('here')
-  const elsewhere = answering('elsewhere')
+  const here = serverFor('here')
+  const elsewhere = serverFor('elsewhere')
   await new Promise<void>((resolve) => here.listen(join(dir, 'docker.sock'), resolve))
   await new Promise<void>((resolve) => elsewhere.listen(0, '127.0.0.1', resolve))
   t.teardown(() => {
@@ -39,5 +39,5 @@ test('the configured socket is used regardless of DOCKER_ variables', async (t) 
     t.deepEqual(await openDocker(join(dir, 'docker.sock')).networks('midonet'), [], DOCKER_HOST)
     t.is(process.env.DOCKER_HOST, DOCKER_HOST)
   }
-  t.deepEqual(asked, { here: hosts.length, elsewhere: 0 })
+  t.deepEqual(requests, { here: hosts.length, elsewhere: 0 })
 })

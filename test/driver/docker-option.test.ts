@@ -15,12 +15,12 @@ import { freePort } from './free-port.ts'
 
 const red = dockerId(1)
 const [a, b] = [dockerId(11), dockerId(12)]
-const apart = { 'com.docker.network.bridge.enable_icc': 'false' }
+const isolated = { 'com.docker.network.bridge.enable_icc': 'false' }
 
 async function must({ call }: Agent, name: string, body: object) {
-  const { body: answer } = await call(`NetworkDriver.${name}`, body)
-  if (answer?.Err !== undefined) throw new RangeError(String(answer.Err))
-  return answer
+  const { body: response } = await call(`NetworkDriver.${name}`, body)
+  if (response?.Err !== undefined) throw new RangeError(String(response.Err))
+  return response
 }
 
 async function create(agent: Agent, options: Readonly<Record<string, string>>, more = {}) {
@@ -38,7 +38,7 @@ async function attach(agent: Agent, id: string, address: string) {
 
 test('with enable_icc=false, containers can reach the gateway but not each other', async (t) => {
   const agent = await startAgent(t)
-  await create(agent, apart)
+  await create(agent, isolated)
   await attach(agent, a, '10.1.0.2/24')
   await attach(agent, b, '10.1.0.3/24')
   const forwarder = forwarderOf(agent.store)
@@ -66,7 +66,7 @@ test('with enable_icc=false, containers can reach the gateway but not each other
 test('networks on the same bridge must agree on enable_icc', async (t) => {
   const agent = await startAgent(t)
   const lan = { 'org.midonet.bridge': 'lan' }
-  await create(agent, { ...lan, ...apart })
+  await create(agent, { ...lan, ...isolated })
   const [bridge] = agent.store.list('bridge')
   t.is(bridge?.outboundChain, `${bridge?.id}:apart`)
   const other = networkBody({ id: dockerId(2), subnet: '10.2.0.0/24', options: lan })
@@ -82,7 +82,7 @@ test('an existing bridge loses the isolation chain again, and its outbound chain
   await agent.store.transact((draft) =>
     draft.put('bridge', { id: 'b1', name: 'lan', adminUp: true }),
   )
-  const options = { 'org.midonet.bridge': 'lan', ...apart }
+  const options = { 'org.midonet.bridge': 'lan', ...isolated }
   await create(agent, options)
   await must(agent, 'DeleteNetwork', { NetworkID: red })
   t.deepEqual(agent.store.get('bridge', 'b1'), { id: 'b1', name: 'lan', adminUp: true })
@@ -112,7 +112,7 @@ test('the interface prefix is passed to Docker', async (t) => {
   t.like(await attach(agent, a, '10.1.0.2/24'), { InterfaceName: { DstPrefix: 'lan' } })
 })
 
-const refused = [
+const rejected = [
   ['com.docker.network.bridge.name', 'br0', /org\.midonet\.bridge=NAME/],
   ['com.docker.network.bridge.enable_ip_masquerade', 'false', /use --internal/],
   ['com.docker.network.bridge.gateway_mode_ipv4', 'routed', /publish ports with -p/],
@@ -131,7 +131,7 @@ const refused = [
   ['foo', 'bar', /unknown option foo/],
 ] as const
 
-for (const [key, value, message] of refused)
+for (const [key, value, message] of rejected)
   test(`${key}=${value} is rejected with a remedy`, async (t) => {
     const agent = await startAgent(t)
     await t.throwsAsync(create(agent, { [key]: value }), { message })
@@ -154,7 +154,7 @@ test('options that match the default behaviour are accepted', async (t) => {
 test('an existing network keeps working with its original options', async (t) => {
   const agent = await startAgent(t)
   await create(agent, {})
-  const given = { ...apart, 'com.docker.network.bridge.name': 'br0', foo: 'bar' }
+  const given = { ...isolated, 'com.docker.network.bridge.name': 'br0', foo: 'bar' }
   await create(agent, given)
   t.is(agent.store.get('bridge', red)?.outboundChain, undefined)
 })

@@ -50,10 +50,10 @@ const others = [
 ]
 
 test('MidoNet networks are listed with the users of their addresses', async (t) => {
-  const asked: string[] = []
+  const requests: string[] = []
   const path = await startDocker(t, (request, response) => {
     const [target = ''] = (request.url ?? '').split('?')
-    asked.push(target)
+    requests.push(target)
     if (target === '/networks') return response.end(JSON.stringify([red, pooled, ...others]))
     if (target === `/networks/${red.Id}`) return response.end(JSON.stringify(red))
     return response.end(JSON.stringify(pooled))
@@ -82,7 +82,7 @@ test('MidoNet networks are listed with the users of their addresses', async (t) 
       endpoints: [],
     },
   ])
-  t.deepEqual(asked, ['/networks', `/networks/${red.Id}`, '/networks/p'])
+  t.deepEqual(requests, ['/networks', `/networks/${red.Id}`, '/networks/p'])
 })
 
 test('a network deleted during the listing is omitted, and other errors are propagated', async (t) => {
@@ -99,22 +99,25 @@ test('a network deleted during the listing is omitted, and other errors are prop
 })
 
 test('Docker is unreachable if it is absent, hangs or returns an invalid response', async (t) => {
-  const refused = { code: 'DOCKER_UNREACHABLE', message: /cannot query Docker .* for its networks/ }
-  await t.throwsAsync(openDocker('/nonexistent/docker.sock').networks('midonet'), refused)
+  const unreachable = {
+    code: 'DOCKER_UNREACHABLE',
+    message: /cannot query Docker .* for its networks/,
+  }
+  await t.throwsAsync(openDocker('/nonexistent/docker.sock').networks('midonet'), unreachable)
   const hanging = await startDocker(t, () => {})
-  await t.throwsAsync(openDocker(hanging, { answerMs: 200 }).networks('midonet'), refused)
+  await t.throwsAsync(openDocker(hanging, { timeoutMs: 200 }).networks('midonet'), unreachable)
   const nonsense = await startDocker(t, (_, response) => response.end('{"a":1}'))
-  await t.throwsAsync(openDocker(nonsense).networks('midonet'), refused)
+  await t.throwsAsync(openDocker(nonsense).networks('midonet'), unreachable)
 })
 
 test('a managed plugin triggers discovery of its untagged name whenever Docker starts', async (t) => {
-  const asked: string[] = []
+  const requests: string[] = []
   const path = await startDocker(t, ({ url = '' }, response) => {
-    asked.push(url)
+    requests.push(url)
     if (url.includes('/events')) response.write('{"Type":"network"}\n')
     else response.end('{"Volumes":[],"Warnings":[]}')
   })
-  const isLooking = () => asked.some((url) => url.includes('/volumes'))
+  const isLooking = () => requests.some((url) => url.includes('/volumes'))
   let changes = 0
   const stopPlain = openDocker(path).watch(() => changes++)
   // One change for the connection, and one for the event that follows it.
@@ -183,24 +186,24 @@ test('only a manager in a responsive Swarm lists all Swarm networks', async (t) 
     const text = nodes === 200 ? '[]' : '{"message":"The swarm does not have a leader."}'
     return nodes === undefined ? undefined : response.end(text)
   })
-  const docker = openDocker(path, { answerMs: 400 })
-  const says = async () => (await docker.engine?.())?.swarm
+  const docker = openDocker(path, { timeoutMs: 400 })
+  const swarmView = async () => (await docker.engine?.())?.swarm
   const manager = { LocalNodeState: 'active', ControlAvailable: true, Error: '' }
-  t.is(await says(), 'none')
+  t.is(await swarmView(), 'none')
   swarm = { LocalNodeState: 'inactive' }
-  t.is(await says(), 'none')
+  t.is(await swarmView(), 'none')
   swarm = { LocalNodeState: 'active', ControlAvailable: false }
-  t.is(await says(), 'own')
+  t.is(await swarmView(), 'own')
   swarm = manager
-  t.is(await says(), 'all')
+  t.is(await swarmView(), 'all')
   swarm = { ...manager, Error: 'rpc error: code = DeadlineExceeded' }
-  t.is(await says(), 'own')
+  t.is(await swarmView(), 'own')
   swarm = manager
   nodes = 503
-  t.is(await says(), 'own')
+  t.is(await swarmView(), 'own')
   // In this state, Docker takes 20 seconds to respond to the first request.
   nodes = undefined
-  t.is(await says(), 'own')
+  t.is(await swarmView(), 'own')
 })
 
 test('a service or task is gone only if inspecting it returns 404', async (t) => {

@@ -35,8 +35,8 @@ async function start(t: ExecutionContext, settings: Parameters<typeof startAgent
 }
 
 async function must(agent: Pick<Agent, 'call'>, name: string, body: object): Promise<void> {
-  const { body: answer } = await agent.call(`NetworkDriver.${name}`, body)
-  if (answer?.Err !== undefined) throw new RangeError(`${name}: ${answer.Err}`)
+  const { body: response } = await agent.call(`NetworkDriver.${name}`, body)
+  if (response?.Err !== undefined) throw new RangeError(`${name}: ${response.Err}`)
 }
 
 /** Returns a ProgramExternalConnectivity body with extra options, such as the IPv6 gateway hint. */
@@ -189,20 +189,20 @@ test('a restarted agent reserves the published ports again', async (t) => {
 
 test('connections to [::1] are proxied to the container', async (t) => {
   const container = createServer({ allowHalfOpen: true }, (socket) => {
-    let asked = ''
+    let received = ''
     socket.on('data', (part) => {
-      asked += part
+      received += part
     })
-    socket.on('end', () => socket.end(`${asked} from the container`))
+    socket.on('end', () => socket.end(`${received} from the container`))
   })
   await once(container.listen(0, '127.0.0.1'), 'listening')
   t.teardown(() => container.close())
   const address = container.address()
-  const way =
+  const target =
     typeof address === 'object' ? { host: '127.0.0.1', port: address?.port ?? 0 } : undefined
   const port = await freePort()
   const agent = await start(t, {
-    wayTo: async (hostPort) => (hostPort === port ? way : undefined),
+    wayTo: async (hostPort) => (hostPort === port ? target : undefined),
   })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))

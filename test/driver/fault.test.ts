@@ -32,9 +32,9 @@ test('a Join that cannot create its veth pair leaves no binding', async (t) => {
 })
 
 test('a Join is rolled back if the forwarder does not apply it', async (t) => {
-  let refuse = true
+  let shouldFail = true
   const settled = async () => {
-    if (refuse) throw new DriverError('TIMEOUT', 'forwarding is stalled')
+    if (shouldFail) throw new DriverError('TIMEOUT', 'forwarding is stalled')
   }
   const { call, links, store } = await startAgent(t, { settled })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
@@ -44,23 +44,23 @@ test('a Join is rolled back if the forwarder does not apply it', async (t) => {
   t.is(body?.Err, 'forwarding is stalled')
   t.deepEqual(contents(store), before)
   t.deepEqual(links.list(), [])
-  refuse = false
+  shouldFail = false
   t.true('Gateway' in ((await call('NetworkDriver.Join', joinBody(red, first))).body ?? {}))
 })
 
 test('published ports are rolled back if the gateway does not apply them', async (t) => {
-  let refuse = false
+  let shouldFail = false
   const settled = async () => {
-    if (refuse) throw new DriverError('TIMEOUT', 'install nftables')
+    if (shouldFail) throw new DriverError('TIMEOUT', 'install nftables')
   }
   const { call, store } = await startAgent(t, { settled })
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   await call('NetworkDriver.Join', joinBody(red, first))
-  refuse = true
+  shouldFail = true
   const body = portsBody(red, first, [[0, 80]])
-  const answer = await call('NetworkDriver.ProgramExternalConnectivity', body)
-  t.is(answer.body?.Err, 'install nftables')
+  const response = await call('NetworkDriver.ProgramExternalConnectivity', body)
+  t.is(response.body?.Err, 'install nftables')
   t.deepEqual(store.get('endpoint', first)?.publications, [])
 })
 
@@ -130,9 +130,9 @@ test('concurrent calls for an endpoint are serialized', async (t) => {
   await call('NetworkDriver.CreateEndpoint', endpointBody(red, first, '10.1.0.2/24'))
   const order: string[] = []
   const send = async (name: string, body: object) => {
-    const answer = await call(`NetworkDriver.${name}`, body)
+    const response = await call(`NetworkDriver.${name}`, body)
     order.push(name)
-    return answer
+    return response
   }
   const joining = send('Join', joinBody(red, first))
   while (links.list().length === 0) await new Promise((resolve) => setTimeout(resolve, 1))
@@ -147,14 +147,14 @@ test('concurrent calls for an endpoint are serialized', async (t) => {
 test('a hundred concurrent endpoints all join with separate links', async (t) => {
   const { call, store, links } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
-  const answers = await Promise.all(
+  const responses = await Promise.all(
     Array.from({ length: 100 }, async (_, index) => {
       const id = dockerId(0x1000 + index * 0x10000)
       await call('NetworkDriver.CreateEndpoint', endpointBody(red, id, `10.1.0.${index + 2}/24`))
       return call('NetworkDriver.Join', joinBody(red, id))
     }),
   )
-  t.true(answers.every(({ body }) => body?.Gateway === '10.1.0.1'))
+  t.true(responses.every(({ body }) => body?.Gateway === '10.1.0.1'))
   t.is(store.list('binding').length, 100)
   t.is(links.list().length, 200)
 })

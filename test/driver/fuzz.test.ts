@@ -89,10 +89,10 @@ test(`random JSON is either rejected or applied completely (seed ${seed})`, asyn
   )
   await fc.assert(
     fc.asyncProperty(fc.constantFrom(...names), body, async (name, value) => {
-      const answer = await call(name, JSON.stringify(value))
+      const response = await call(name, JSON.stringify(value))
       // Status 500 would be a bug in the driver. A rejection must have a message.
-      if (![200, 400].includes(answer.status)) return false
-      return answer.body !== undefined
+      if (![200, 400].includes(response.status)) return false
+      return response.body !== undefined
     }),
     { seed, numRuns: scaled(1500) },
   )
@@ -133,8 +133,8 @@ async function play({ call }: Agent, model: Model, { name, network, endpoint }: 
   const [net, ep] = [networkId(network), endpointId(endpoint)]
   const options = network === 3 ? {} : { 'org.midonet.router': 'shop' }
   const send = async (method: string, body: object) => {
-    const answer = (await call(`NetworkDriver.${method}`, body)).body ?? {}
-    return !('Err' in answer)
+    const response = (await call(`NetworkDriver.${method}`, body)).body ?? {}
+    return !('Err' in response)
   }
   const isMine = model.endpoints.get(endpoint) === network
   switch (name) {

@@ -15,10 +15,10 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { holdFile } from '../../datapath/linux/file-lease.ts'
 import {
+  type DesiredEntries,
   type HostEntry,
   limits,
-  renewFile,
-  type Wanted,
+  updateFile,
   withEntries,
 } from '../../driver/dns/hosts-file.ts'
 import fc from '../fast-check.ts'
@@ -28,7 +28,10 @@ const docker = '127.0.0.1\tlocalhost\n10.3.0.2\t4f5e6a7b8c9d\n'
 const web = { address: '10.3.0.3', names: ['web1', 'db'] }
 const line = '10.3.0.3 web1 db # kept by midonet\n'
 
-const wanted = (entries: readonly HostEntry[], rest: Partial<Wanted> = {}): Wanted => ({
+const wanted = (
+  entries: readonly HostEntry[],
+  rest: Partial<DesiredEntries> = {},
+): DesiredEntries => ({
   entries,
   isTaken: () => false,
   keepsOthers: false,
@@ -89,7 +92,7 @@ const byDocker = {
 
 test('lines from other writers survive any order of writes', (t) => {
   const name = fc.constantFrom('a', 'b', 'web1')
-  const theirs = fc.record({
+  const foreignLines = fc.record({
     by: fc.constantFrom('add', 'delete', 'update', 'build', 'user'),
     name,
   }) as fc.Arbitrary<{ by: keyof typeof byDocker; name: string }>
@@ -97,9 +100,12 @@ test('lines from other writers survive any order of writes', (t) => {
     address: fc.constantFrom('10.3.0.3', '10.3.0.4', 'fd00::3'),
     names: fc.array(name, { minLength: 1, maxLength: 3 }),
   })
-  const ours = fc.record({ entries: fc.array(entry, { maxLength: 3 }), keepsOthers: fc.boolean() })
+  const agentLines = fc.record({
+    entries: fc.array(entry, { maxLength: 3 }),
+    keepsOthers: fc.boolean(),
+  })
   fc.assert(
-    fc.property(fc.array(fc.oneof(theirs, ours), { maxLength: 20 }), (steps) => {
+    fc.property(fc.array(fc.oneof(foreignLines, agentLines), { maxLength: 20 }), (steps) => {
       let [file, without] = [docker, docker]
       for (const step of steps) {
         if ('by' in step) {
@@ -123,9 +129,9 @@ test('the file is updated in place, because the container has it mounted', (t) =
   const path = fileOf(t, docker)
   const { ino } = statSync(path)
   for (const hold of [holdFile, () => false]) {
-    t.true(renewFile(path, hold, (text) => withEntries(text, wanted([web]))))
+    t.true(updateFile(path, hold, (text) => withEntries(text, wanted([web]))))
     t.is(readFileSync(path, 'latin1'), docker + line)
-    t.true(renewFile(path, hold, (text) => withEntries(text, wanted([]))))
+    t.true(updateFile(path, hold, (text) => withEntries(text, wanted([]))))
     t.is(readFileSync(path, 'latin1'), docker)
   }
   t.is(statSync(path).ino, ino)
@@ -139,7 +145,7 @@ test('concurrent writes are not lost without a lock', (t) => {
     if (writes-- > 0) writeFileSync(path, '10.1.0.7\tb\n', { flag: 'a' })
     return withEntries(text, wanted([]))
   }
-  t.false(renewFile(path, () => false, renew))
+  t.false(updateFile(path, () => false, renew))
   t.is(readFileSync(path, 'latin1'), `${docker}${line}${'10.1.0.7\tb\n'.repeat(2)}`)
 })
 

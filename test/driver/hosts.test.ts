@@ -64,8 +64,8 @@ test('the default MTU of a network fits the tunnels', async (t) => {
 
 test('reconciling a host does not affect the objects of another host', async (t) => {
   const store = await shared()
-  const picture = { store, links: [], docker: [], host: 'h2', driver: 'midonet' }
-  const found = findDifferences(picture).map(({ kind, id }) => `${kind} ${id}`)
+  const snapshot = { store, links: [], docker: [], host: 'h2', driver: 'midonet' }
+  const found = findDifferences(snapshot).map(({ kind, id }) => `${kind} ${id}`)
   t.deepEqual(found, ['network net-h2'])
 })
 

@@ -2,7 +2,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { isRecognized, KnownEngine, madeHere } from '../../driver/engine/known-engine.ts'
+import { isRecognized, KnownEngine, localObjects } from '../../driver/engine/known-engine.ts'
 import { contextOf, dockerId, dockerNetwork, hostId } from './agent.ts'
 
 test('the engine id survives a restart, and stays in memory if it cannot be saved', (t) => {
@@ -26,17 +26,17 @@ test('an engine with a new id is recognized by objects that only this host has',
   const context = await contextOf(t)
   const { store } = context
   const engine = { id: 'new', swarm: 'none' } as const
-  t.true(isRecognized(madeHere(context), engine, []), 'this host has no objects')
+  t.true(isRecognized(localObjects(context), engine, []), 'this host has no objects')
   await store.transact((draft) => {
     draft.put('pool', { id: 'p', space: 's', subnet: '10.5.0.0/24', references: 1 })
     const address = { id: 'p_10.5.0.2', pool: 'p', address: '10.5.0.2', gateway: false }
     draft.put('address', { ...address, host: 'other' })
   })
-  t.true(isRecognized(madeHere(context), engine, []), 'another host has the pool')
+  t.true(isRecognized(localObjects(context), engine, []), 'another host has the pool')
   await store.transact((draft) => {
     const address = { id: 'p_10.5.0.3', pool: 'p', address: '10.5.0.3', gateway: false }
     draft.put('address', { ...address, host: hostId })
   })
-  t.false(isRecognized(madeHere(context), engine, []))
-  t.true(isRecognized(madeHere(context), engine, [dockerNetwork(dockerId(1), '10.5.0.0/24')]))
+  t.false(isRecognized(localObjects(context), engine, []))
+  t.true(isRecognized(localObjects(context), engine, [dockerNetwork(dockerId(1), '10.5.0.0/24')]))
 })

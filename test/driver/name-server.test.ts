@@ -10,29 +10,29 @@ const names = new Map([
   ['web', Array.from({ length: 200 }, (_, at) => `10.3.1.${at}`)],
 ])
 
-function ask(name: string, type: dns.RecordType, id = 7) {
+function resolve(name: string, type: dns.RecordType, id = 7) {
   const question = dns.encode({ id, type: 'query', questions: [{ name, type }] })
   const bytes = respondToQuery(question, names) ?? Buffer.alloc(0)
   const { answers = [], flags = 0, flag_tc } = dns.decode(bytes)
   const addresses = answers.map((one) => ('data' in one ? one.data : ''))
-  return { addresses, code: flags & 0xf, isCut: flag_tc, size: bytes.length }
+  return { addresses, code: flags & 0xf, isTruncated: flag_tc, size: bytes.length }
 }
 
 test('a name resolves in both address families, regardless of case', (t) => {
-  t.deepEqual(ask('DB', 'A').addresses, ['10.3.0.2'])
-  t.deepEqual(ask('db', 'AAAA').addresses, ['fd00:3::2'])
+  t.deepEqual(resolve('DB', 'A').addresses, ['10.3.0.2'])
+  t.deepEqual(resolve('db', 'AAAA').addresses, ['fd00:3::2'])
 })
 
 test('a name without matching records or a removed name does not yield NXDOMAIN', (t) => {
-  const { addresses, code } = ask('web', 'AAAA')
+  const { addresses, code } = resolve('web', 'AAAA')
   t.deepEqual([addresses, code], [[], 0])
-  t.is(ask('gone', 'A').code, 2)
+  t.is(resolve('gone', 'A').code, 2)
 })
 
 test('a response has as many addresses as fit, in rotating order', (t) => {
-  const [one, other] = [ask('web', 'A', 1), ask('web', 'A', 150)]
+  const [one, other] = [resolve('web', 'A', 1), resolve('web', 'A', 150)]
   t.deepEqual([one.addresses[0], other.addresses[0]], ['10.3.1.1', '10.3.1.150'])
-  t.true(one.size <= 512 && one.addresses.length > 20 && !one.isCut)
+  t.true(one.size <= 512 && one.addresses.length > 20 && !one.isTruncated)
 })
 
 test('responses are ignored, and malformed queries do not throw', (t) => {

@@ -119,9 +119,9 @@ test('the MAC address is derived from the IP address if Docker provides none', a
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', networkBody({ id: red, subnet: '10.1.0.0/24' }))
   const body = endpointBody(red, first, '10.1.0.2/24')
-  const answer = { Interface: { MacAddress: '02:6d:0a:01:00:02' } }
-  t.deepEqual((await call('NetworkDriver.CreateEndpoint', body)).body, answer)
-  t.deepEqual((await call('NetworkDriver.CreateEndpoint', body)).body, answer)
+  const response = { Interface: { MacAddress: '02:6d:0a:01:00:02' } }
+  t.deepEqual((await call('NetworkDriver.CreateEndpoint', body)).body, response)
+  t.deepEqual((await call('NetworkDriver.CreateEndpoint', body)).body, response)
   t.is(store.get('endpoint', first)?.mac, '02:6d:0a:01:00:02')
 })
 
@@ -236,6 +236,6 @@ test('a new endpoint takes over an address that Docker reassigns', async (t) => 
 test('AllocateNetwork is rejected on the local socket', async (t) => {
   const { call } = await startAgent(t)
   const body = { NetworkID: 'p7ldgz1at1oycs1qk0sx22gy7', Options: {}, IPv4Data: [] }
-  const answer = await call('NetworkDriver.AllocateNetwork', body)
-  t.regex(String(answer.body?.Err), /only local networks/)
+  const response = await call('NetworkDriver.AllocateNetwork', body)
+  t.regex(String(response.body?.Err), /only local networks/)
 })

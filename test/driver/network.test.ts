@@ -278,12 +278,12 @@ test('the networks of a router share a provider, which is deleted with the last 
   t.is(await create(blue, '10.2.0.0/24', { [router]: 'shop' }), 'made', 'inherits the provider')
   const edge = store.list('router').find(({ name }) => name === 'edge')
   t.is(store.get('network', blue)?.provider, edge?.id)
-  const refused = (options: Record<string, string>) => create(dockerId(9), '10.9.0.0/24', options)
-  t.regex(await refused({ [router]: 'shop', [provider]: 'other' }), /has provider edge already/)
-  t.regex(await refused({ [router]: 'edge', [provider]: 'shop' }), /cannot use shop/)
-  t.regex(await refused({ [router]: 'x', [provider]: 'shop' }), /cannot use shop/)
+  const rejected = (options: Record<string, string>) => create(dockerId(9), '10.9.0.0/24', options)
+  t.regex(await rejected({ [router]: 'shop', [provider]: 'other' }), /has provider edge already/)
+  t.regex(await rejected({ [router]: 'edge', [provider]: 'shop' }), /cannot use shop/)
+  t.regex(await rejected({ [router]: 'x', [provider]: 'shop' }), /cannot use shop/)
   t.regex(
-    await refused({ [router]: 'x', [provider]: 'x' }),
+    await rejected({ [router]: 'x', [provider]: 'x' }),
     /the provider must be a different router/,
   )
   await call('NetworkDriver.DeleteNetwork', { NetworkID: red })

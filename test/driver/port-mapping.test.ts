@@ -1,7 +1,7 @@
 import { createServer } from 'node:net'
 import test from 'ava'
 import { collides } from '../../driver/model/endpoint.ts'
-import { choosePublications, type TakePort } from '../../driver/model/port-mapping.ts'
+import { chooseMappings, type ReservePort } from '../../driver/model/port-mapping.ts'
 import { type PortRequest, readPortMap } from '../../driver/request.ts'
 import type { Endpoint, Publication } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -16,7 +16,7 @@ function request(hostPort: number, port: number, rest: Partial<PortRequest> = {}
   return { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort, hostPortEnd: hostPort, port, ...rest }
 }
 
-function publication(hostPort: number, port: number, rest: Partial<Publication> = {}): Publication {
+function mapping(hostPort: number, port: number, rest: Partial<Publication> = {}): Publication {
   return { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort, port, ...rest }
 }
 
@@ -27,40 +27,41 @@ const endpoint: Endpoint = {
   mac: '02:00:00:00:00:01',
   publications: [],
 }
-const free: TakePort = async () => undefined
+const free: ReservePort = async () => undefined
 
 test('only the requested host port is reserved', async (t) => {
   const store = await openMemoryStore()
   const wanted = [request(8080, 80), request(5353, 53, { protocol: 'udp' })]
-  t.deepEqual(await choosePublications(store, endpoint, wanted, free), [
-    publication(8080, 80),
-    publication(5353, 53, { protocol: 'udp' }),
+  t.deepEqual(await chooseMappings(store, endpoint, wanted, free), [
+    mapping(8080, 80),
+    mapping(5353, 53, { protocol: 'udp' }),
   ])
 })
 
 test('each request for host port 0 gets a different free port', async (t) => {
   const store = await openMemoryStore()
   const wanted = [request(0, 80), request(0, 81)]
-  const probe: TakePort = async ({ hostPort }) =>
+  const probe: ReservePort = async ({ hostPort }) =>
     hostPort < 32_770 ? 'address already in use' : undefined
-  const chosen = await choosePublications(store, endpoint, wanted, probe)
-  t.deepEqual(chosen, [publication(32_770, 80), publication(32_771, 81)])
+  const chosen = await chooseMappings(store, endpoint, wanted, probe)
+  t.deepEqual(chosen, [mapping(32_770, 80), mapping(32_771, 81)])
 })
 
 test('the first free port of a range is chosen', async (t) => {
   const store = await openMemoryStore()
-  const probe: TakePort = async ({ hostPort }) => (hostPort === 8000 ? 'bind: in use' : undefined)
+  const probe: ReservePort = async ({ hostPort }) =>
+    hostPort === 8000 ? 'bind: in use' : undefined
   const wanted = [
     request(8000, 80, { hostPortEnd: 8002 }),
     request(8000, 81, { hostPortEnd: 8002 }),
   ]
-  const chosen = await choosePublications(store, endpoint, wanted, probe)
+  const chosen = await chooseMappings(store, endpoint, wanted, probe)
   t.deepEqual(
     chosen.map(({ hostPort }) => hostPort),
     [8001, 8002],
   )
   const full = [...wanted, request(8000, 82, { hostPortEnd: 8002 })]
-  await t.throwsAsync(choosePublications(store, endpoint, full, probe), {
+  await t.throwsAsync(chooseMappings(store, endpoint, full, probe), {
     code: 'PORT_IN_USE',
     message: 'bind: in use',
   })
@@ -68,32 +69,32 @@ test('the first free port of a range is chosen', async (t) => {
 
 test('existing mappings of the endpoint are preserved', async (t) => {
   const store = await openMemoryStore()
-  const has = { ...endpoint, publications: [publication(40_000, 80)] }
-  const busy: TakePort = async () => 'address already in use'
-  const chosen = await choosePublications(store, has, [request(0, 80)], busy)
-  t.deepEqual(chosen, [publication(40_000, 80)])
+  const has = { ...endpoint, publications: [mapping(40_000, 80)] }
+  const busy: ReservePort = async () => 'address already in use'
+  const chosen = await chooseMappings(store, has, [request(0, 80)], busy)
+  t.deepEqual(chosen, [mapping(40_000, 80)])
 })
 
 test('the search for a free port ends', async (t) => {
   const store = await openMemoryStore()
   let tries = 0
-  const probe: TakePort = async () => {
+  const probe: ReservePort = async () => {
     tries++
     return 'address already in use'
   }
-  await t.throwsAsync(choosePublications(store, endpoint, [request(0, 80)], probe), {
+  await t.throwsAsync(chooseMappings(store, endpoint, [request(0, 80)], probe), {
     code: 'PORT_IN_USE',
   })
   t.is(tries, 256)
 })
 
 test('a specific host address conflicts with the wildcard address', (t) => {
-  const local = publication(80, 1, { hostAddress: '127.0.0.1' })
-  t.true(collides(publication(80, 1), local))
-  t.true(collides(local, publication(80, 2)))
-  t.false(collides(local, publication(80, 1, { hostAddress: '10.0.0.1' })))
-  t.false(collides(local, publication(80, 1, { protocol: 'udp' })))
-  t.false(collides(local, publication(81, 1)))
+  const local = mapping(80, 1, { hostAddress: '127.0.0.1' })
+  t.true(collides(mapping(80, 1), local))
+  t.true(collides(local, mapping(80, 2)))
+  t.false(collides(local, mapping(80, 1, { hostAddress: '10.0.0.1' })))
+  t.false(collides(local, mapping(80, 1, { protocol: 'udp' })))
+  t.false(collides(local, mapping(81, 1)))
 })
 
 test('port maps are read as recorded', (t) => {
@@ -124,12 +125,12 @@ test('an image may expose every port, and a container may publish 4096', async (
   const body = endpointBody(red, first, '10.1.0.2/24', { options })
   t.is((await call('NetworkDriver.CreateEndpoint', body)).body?.Err, undefined)
   const many = Array.from({ length: 5000 }, (_, at) => [20_000 + at, 80] as const)
-  const refused = await call(
+  const rejected = await call(
     'NetworkDriver.ProgramExternalConnectivity',
     portsBody(red, first, many),
   )
   t.regex(
-    String(refused.body?.Err),
+    String(rejected.body?.Err),
     /^midonet: 5000 published ports .* limit is 4096; publish fewer/,
   )
 })

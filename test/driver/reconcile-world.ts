@@ -36,7 +36,7 @@ export async function startReconciler(
     containers: noContainers,
     engine,
     unreachable: false,
-    asked: 0,
+    requests: 0,
     expected: none,
     changed: () => {},
   }
@@ -82,7 +82,7 @@ export async function startReconciler(
     docker: {
       async networks(_, expected) {
         fake.expected = expected ?? []
-        fake.asked++
+        fake.requests++
         if (fake.unreachable) throw new DockerError('Docker does not respond')
         return fake.networks
       },

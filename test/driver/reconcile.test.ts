@@ -206,7 +206,7 @@ test('a Docker event causes a pass', async (t) => {
   fake.changed()
   fake.changed()
   await eventually(t, () => reconciler.passes, 2)
-  t.is(fake.asked, 2)
+  t.is(fake.requests, 2)
 })
 
 test('passes repeat without an event', async (t) => {
@@ -215,7 +215,7 @@ test('passes repeat without an event', async (t) => {
   reconciler.start()
   await eventually(
     t,
-    () => fake.asked,
+    () => fake.requests,
     (count) => count >= 3,
   )
 })

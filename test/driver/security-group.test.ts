@@ -64,8 +64,8 @@ test('a member that loses its IPv6 address stays in its groups without that addr
   const member = async (id: string, address: string, options: object) => {
     const body = endpointBody(red, id, address, { options })
     const given = { Interface: { Address: address, AddressIPv6: 'fd00:1::2/64', MacAddress: '' } }
-    const answer = await call('NetworkDriver.CreateEndpoint', { ...body, ...given })
-    t.is(answer.body?.Err, undefined)
+    const response = await call('NetworkDriver.CreateEndpoint', { ...body, ...given })
+    t.is(response.body?.Err, undefined)
   }
   await member(first, '10.1.0.2/24', { 'org.midonet.security-groups': 'web,db' })
   const groups = store.get('port', first)?.portGroups
@@ -117,12 +117,12 @@ test('a group is rejected on a network whose published ports would bypass it', a
   await call('NetworkDriver.CreateNetwork', networkBody({ id, subnet: '10.2.0.0/24', options }))
   const before = contents(store)
   const grouped = { options: { 'org.midonet.security-groups': 'web' } }
-  const answer = await call(
+  const response = await call(
     'NetworkDriver.CreateEndpoint',
     endpointBody(id, first, '10.2.0.2/24', grouped),
   )
   t.regex(
-    String(answer.body?.Err),
+    String(response.body?.Err),
     /gateway=docker.*bypass security groups; create the network without/,
   )
   t.deepEqual(contents(store), before)
@@ -152,6 +152,9 @@ test('allowed addresses are stored in canonical form, or rejected with an exampl
   await store.transact((draft) => draft.delete('hostAlive', hostId))
   await create('10.1.0.50, 10.8.0.0/24+FD00:0::5,00:00:5E:00:01:33')
   t.deepEqual(store.get('endpoint', first)?.allowedAddresses, [
-    '10.1.0.50/32', '10.8.0.0/24', 'fd00::5/128', '00:00:5e:00:01:33',
+    '10.1.0.50/32',
+    '10.8.0.0/24',
+    'fd00::5/128',
+    '00:00:5e:00:01:33',
   ])
 })

@@ -56,9 +56,9 @@ test('invalid JSON or an invalid field yields a 400 that names the field', async
   const { call } = await startAgent(t)
   const create = (body: string) => call('NetworkDriver.CreateNetwork', body)
   for (const body of ['{', 'null', '[]', '"x"', '7', '{}', '\u0000', '{"NetworkID":"../x"}']) {
-    const { status, body: answer } = await create(body)
+    const { status, body: response } = await create(body)
     t.is(status, 400, body)
-    t.is(typeof answer?.Err, 'string')
+    t.is(typeof response?.Err, 'string')
   }
   const { body } = await create('{"NetworkID":7}')
   t.regex(String(body?.Err), /^CreateNetwork: NetworkID: /)
@@ -135,7 +135,7 @@ test('the error of a store that cannot be opened reaches Docker', async (t) => {
 
 test('a call that hangs times out, and the next call works', async (t) => {
   const settled = () => new Promise<void>(() => {})
-  const { call } = await startAgent(t, { settled, limits: { answerMs: 100 } })
+  const { call } = await startAgent(t, { settled, limits: { callMs: 100 } })
   await call('NetworkDriver.CreateNetwork', network)
   const ids = { NetworkID: dockerId(1), EndpointID: dockerId(2) }
   const Interface = { Address: '10.1.0.2/24', AddressIPv6: '', MacAddress: '' }
@@ -148,7 +148,7 @@ test('a call that hangs times out, and the next call works', async (t) => {
 test('calls beyond the concurrency limit are rejected, not queued', async (t) => {
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
-  let release: (answer: object) => void = () => {}
+  let release: (response: object) => void = () => {}
   const released = new Promise<object>((resolve) => {
     release = resolve
   })
@@ -157,16 +157,16 @@ test('calls beyond the concurrency limit are rejected, not queued', async (t) =>
   const path = join(dir, 's.sock')
   const server = await listenOnSocket(path, createPluginApp(calls, ready, { callsMax: 4 }))
   t.teardown(() => server.close())
-  const refused: unknown[] = []
-  const answers = Array.from({ length: 10 }, async () => {
+  const rejected: unknown[] = []
+  const responses = Array.from({ length: 10 }, async () => {
     const { body } = await post(path, '/X', '{}')
-    if (body?.Err !== undefined) refused.push(body.Err)
-    if (refused.length === 6) release({})
+    if (body?.Err !== undefined) rejected.push(body.Err)
+    if (rejected.length === 6) release({})
     return body
   })
-  const done = (await Promise.all(answers)).filter((body) => body?.Err === undefined)
+  const done = (await Promise.all(responses)).filter((body) => body?.Err === undefined)
   t.is(done.length, 4)
-  t.regex(String(refused[0]), /too many concurrent requests; try again/)
+  t.regex(String(rejected[0]), /too many concurrent requests; try again/)
 })
 
 test('a call that arrives before the agent is loaded waits for its response', async (t) => {
@@ -184,7 +184,7 @@ test('a call that arrives before the agent is loaded waits for its response', as
     ),
     () => {},
   )
-  for (const answer of [...early, post(path, '/A')]) t.is((await answer).status, 200)
+  for (const response of [...early, post(path, '/A')]) t.is((await response).status, 200)
 })
 
 test('a stale socket is replaced, but a live socket or a regular file is not', async (t) => {

@@ -142,22 +142,22 @@ test('deleting a network deletes the load balancers of its services', async (t) 
 test('only the Swarm leader writes, and Docker is not queried without Swarm networks', async (t) => {
   const context = await contextOf(t)
   const { store } = context
-  let asked = 0
-  let answer: readonly DockerService[] | undefined
+  let requests = 0
+  let response: readonly DockerService[] | undefined
   const watch = new ServiceWatch(Promise.resolve(context), {
     networks: async () => [],
     watch: () => () => {},
     services: async () => {
-      asked++
-      return answer
+      requests++
+      return response
     },
   })
   t.false(await watch.pass())
-  t.is(asked, 0)
+  t.is(requests, 0)
   await create(context)
   t.false(await watch.pass())
   t.deepEqual(store.list('vip'), [])
-  answer = [service(task('one', 2))]
+  response = [service(task('one', 2))]
   t.true(await watch.pass())
   t.is(store.list('vip').length, 2)
   const { revision } = store
@@ -172,39 +172,39 @@ test('an unlisted service or task is served until Docker confirms its deletion',
   const both = service(task('one', 2), task('two', 3))
   let list: readonly DockerService[] = [both]
   const gone = new Set<string>()
-  const asked: string[] = []
-  let answering = 'engine-1'
+  const requests: string[] = []
+  let engineId = 'engine-1'
   const known = new KnownEngine()
   known.remember('engine-1')
   const docker: DockerView = {
     networks: async () => [],
     watch: () => () => {},
     services: async () => list,
-    engine: async () => ({ id: answering, swarm: 'all' }),
+    engine: async () => ({ id: engineId, swarm: 'all' }),
     async isGone(kind, id) {
-      asked.push(`${kind} ${id}`)
+      requests.push(`${kind} ${id}`)
       return gone.has(id)
     },
   }
   const watch = new ServiceWatch(Promise.resolve(context), docker, known)
   const members = () => store.list('poolMember').map(({ address }) => address)
   await watch.pass()
-  t.deepEqual([members(), asked], [['10.110.0.2', '10.110.0.3'], []])
+  t.deepEqual([members(), requests], [['10.110.0.2', '10.110.0.3'], []])
   list = [service(task('two', 3))]
   await watch.pass()
-  t.deepEqual([members(), asked], [['10.110.0.2', '10.110.0.3'], ['task one']])
+  t.deepEqual([members(), requests], [['10.110.0.2', '10.110.0.3'], ['task one']])
   // A task that is listed as ended is not inspected.
   list = [{ ...service(task('two', 3)), ended: ['one'] }]
   await watch.pass()
-  t.deepEqual([members(), asked], [['10.110.0.3'], ['task one']])
+  t.deepEqual([members(), requests], [['10.110.0.3'], ['task one']])
   list = []
   await watch.pass()
-  t.deepEqual([store.list('vip').length, asked.at(-1)], [2, 'service svc'])
+  t.deepEqual([store.list('vip').length, requests.at(-1)], [2, 'service svc'])
   gone.add('svc')
-  answering = 'engine-2'
+  engineId = 'engine-2'
   await watch.pass()
   t.is(store.list('vip').length, 2, 'a different engine cannot confirm the deletion')
-  answering = 'engine-1'
+  engineId = 'engine-1'
   await watch.pass()
   t.is(store.list('vip').length, 0)
 })

@@ -67,14 +67,14 @@ test('each socket reports its scope', async (t) => {
   const capabilities = 'NetworkDriver.GetCapabilities'
   t.is((await call(capabilities)).body?.Scope, 'local')
   t.is((await post(socketPath, `/${capabilities}`)).body?.Scope, 'global')
-  const refused = await call('NetworkDriver.AllocateNetwork', allocation)
-  t.regex(String(refused.body?.Err), /only local networks/)
-  const answer = await post(
+  const rejected = await call('NetworkDriver.AllocateNetwork', allocation)
+  t.regex(String(rejected.body?.Err), /only local networks/)
+  const response = await post(
     socketPath,
     '/NetworkDriver.AllocateNetwork',
     JSON.stringify(allocation),
   )
-  t.deepEqual(answer.body, { Options: { 'com.docker.network.driver.mtu': '1450' } })
+  t.deepEqual(response.body, { Options: { 'com.docker.network.driver.mtu': '1450' } })
 })
 
 test('all hosts share a Swarm network, which is deleted after Swarm frees it', async (t) => {
@@ -156,9 +156,9 @@ test('an address that Swarm reassigns is taken from a failed host', async (t) =>
 test('only a manager can determine that a Swarm network is gone', async (t) => {
   const [one] = await twoHosts(t)
   await call(one, 'CreateNetwork', creation())
-  const picture = { store: one.store, links: [], docker: [], host: one.host, driver: 'midonet' }
-  t.deepEqual(findDifferences(picture), [])
-  const found = findDifferences({ ...picture, swarm: 'all' })
+  const snapshot = { store: one.store, links: [], docker: [], host: one.host, driver: 'midonet' }
+  t.deepEqual(findDifferences(snapshot), [])
+  const found = findDifferences({ ...snapshot, swarm: 'all' })
   t.deepEqual(
     found.map(({ kind, id }) => [kind, id]),
     [['network', id]],
@@ -171,15 +171,15 @@ test('a leader allocates and frees networks while the store is unavailable', asy
   const socketPath = join(dir, 'managed.sock')
   const managed = { socketPath, scope: 'global' } as const
   await startAgent(t, { managed, store: new Promise(() => {}), limits: { readyMs: 50 } })
-  const ask = (name: string, body: object) =>
+  const send = (name: string, body: object) =>
     post(socketPath, `/NetworkDriver.${name}`, JSON.stringify(body))
-  t.deepEqual((await ask('AllocateNetwork', allocation)).body, {
+  t.deepEqual((await send('AllocateNetwork', allocation)).body, {
     Options: { 'com.docker.network.driver.mtu': '1450' },
   })
   const wrong = { ...allocation, Options: { 'org.midonet.rooter': 'x' } }
-  t.regex(String((await ask('AllocateNetwork', wrong)).body?.Err), /unknown option/)
+  t.regex(String((await send('AllocateNetwork', wrong)).body?.Err), /unknown option/)
   t.is((await post(socketPath, '/NetworkDriver.AllocateNetwork', '')).status, 400)
-  t.deepEqual((await ask('FreeNetwork', { NetworkID: id })).body, {})
+  t.deepEqual((await send('FreeNetwork', { NetworkID: id })).body, {})
 })
 
 test('a freed network is restored when Docker uses it again', async (t) => {
@@ -190,10 +190,10 @@ test('a freed network is restored when Docker uses it again', async (t) => {
   ]
   await call(one, 'CreateNetwork', creation())
   await call(other, 'CreateEndpoint', endpoint(2))
-  for (const ask of again) {
+  for (const send of again) {
     await call(one, 'FreeNetwork', { NetworkID: id })
     t.true(one.store.get('network', id)?.freed)
-    await ask()
+    await send()
     await setImmediate()
     t.is(one.store.get('network', id)?.freed, undefined)
   }

@@ -26,10 +26,10 @@ export const containerOwner = 'network:midonet_container'
 /** Returns the role of a port. A `reservation` holds an address and forwards nothing. */
 export function roleOf({
   device_owner: owner,
-}: Neutron['ports']): 'interface' | 'gateway' | 'reservation' | 'machine' {
+}: Neutron['ports']): 'interface' | 'gateway' | 'reservation' | 'vm' {
   if (owner === 'network:router_interface') return 'interface'
   if (owner === 'network:router_gateway') return 'gateway'
-  return owner === 'network:floatingip' || owner === containerOwner ? 'reservation' : 'machine'
+  return owner === 'network:floatingip' || owner === containerOwner ? 'reservation' : 'vm'
 }
 
 /** The networks, rather than single addresses, among a port's allowed address pairs. */
@@ -64,7 +64,7 @@ function keysOfPort(port: Neutron['ports']): readonly string[] {
   if (role === 'reservation') return []
   const found = [keys.address(port.network_id, port.mac_address)]
   for (const one of port.fixed_ips) found.push(keys.address(port.network_id, one.ip_address))
-  if (role !== 'machine') found.push(keys.router(port.device_id))
+  if (role !== 'vm') found.push(keys.router(port.device_id))
   if (role === 'interface') for (const one of port.fixed_ips) found.push(keys.routed(one.subnet_id))
   if (widePairsOf(port).length > 0) for (const id of port.security_groups) found.push(keys.wide(id))
   return found

@@ -17,10 +17,10 @@ export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subne
   const { id, network_id: bridge, cidr, gateway_ip: gateway } = subnet
   if (!isIpv4(cidr) || !cloud.has('networks', bridge)) return
   const onLink = (address: string) => ({ dst: hostCidr(address), gateway: '0.0.0.0' })
-  const isNear = gateway !== undefined && isUsable(subnet, gateway)
+  const isOnLink = gateway !== undefined && isUsable(subnet, gateway)
   const routes = [
     onLink(metadataAddress),
-    ...(gateway === undefined || isNear ? [] : [onLink(gateway), { dst: '0.0.0.0/0', gateway }]),
+    ...(gateway === undefined || isOnLink ? [] : [onLink(gateway), { dst: '0.0.0.0/0', gateway }]),
     ...subnet.host_routes.map(({ destination, nexthop }) => ({
       dst: destination,
       gateway: nexthop,
@@ -28,8 +28,12 @@ export function translateSubnet(plan: Plan, cloud: Cloud, subnet: Neutron['subne
   ]
   const servers = subnet.dns_nameservers.filter((one) => (parseIp(one) ?? 0) !== 0)
   plan.add('dhcpSubnet', {
-    id, bridge, subnet: cidr, enabled: subnet.enable_dhcp, server: metadataAddress,
-    ...(isNear && { gateway }),
+    id,
+    bridge,
+    subnet: cidr,
+    enabled: subnet.enable_dhcp,
+    server: metadataAddress,
+    ...(isOnLink && { gateway }),
     dnsServers: plan.atMost(16, 'name servers', servers),
     routes: plan.atMost(32, 'routes', routes),
   })

@@ -18,7 +18,7 @@ export function livePort(cloud: Cloud, port: Port | undefined): Port | undefined
 }
 
 /** Returns the port if it belongs to a VM, rather than to a router or a load balancer. */
-export function machinePort(cloud: Cloud, port: Port | undefined): Port | undefined {
-  if (port === undefined || roleOf(port) !== 'machine') return undefined
+export function vmPort(cloud: Cloud, port: Port | undefined): Port | undefined {
+  if (port === undefined || roleOf(port) !== 'vm') return undefined
   return cloud.find('loadbalancers', keys.port(port.id)).length === 0 ? port : undefined
 }

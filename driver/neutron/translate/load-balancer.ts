@@ -16,10 +16,10 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
   const { vip, pools } = balancer
   const port = livePort(cloud, cloud.get('ports', vip.port_id))
   const subnet = cloud.get('subnets', vip.subnet_id)
-  if (port === undefined || subnet === undefined || roleOf(port) !== 'machine') return
+  if (port === undefined || subnet === undefined || roleOf(port) !== 'vm') return
   if (!port.fixed_ips.some((one) => one.ip_address === vip.ip_address)) return
   if (cloud.find('loadbalancers', keys.port(port.id)).at(-1)?.id !== balancer.id) return
-  const router = routerOf(cloud, subnet) ?? addOwnRouter(plan, balancer, port, subnet)
+  const router = routerOf(cloud, subnet) ?? addDedicatedRouter(plan, balancer, port, subnet)
   const loadBalancer = plan.add('loadBalancer', { id: router, router, adminUp: true })
   for (const pool of pools) addPool(plan, loadBalancer, pool)
   const floating = cloud
@@ -31,7 +31,10 @@ export function translateLoadBalancer(plan: Plan, cloud: Cloud, balancer: Balanc
     if (pool === undefined) continue
     for (const address of [vip.ip_address, ...floating])
       plan.add('vip', {
-        id: `${listener.id}:${address}`, loadBalancer, pool: pool.id, address,
+        id: `${listener.id}:${address}`,
+        loadBalancer,
+        pool: pool.id,
+        address,
         protocol: listener.protocol === 'TCP' ? 'tcp' : 'udp',
         port: listener.protocol_port,
         persistence: pool.session_persistence?.type === 'SOURCE_IP' ? 'sourceIp' : 'none',
@@ -48,7 +51,7 @@ function routerOf(cloud: Cloud, subnet: Neutron['subnets']): string | undefined 
     .findLast((port) => cloud.has('routers', port.device_id))?.device_id
 }
 
-function addOwnRouter(
+function addDedicatedRouter(
   plan: Plan,
   { id, vip }: Balancer,
   port: Neutron['ports'],
@@ -72,7 +75,9 @@ function addPool(plan: Plan, loadBalancer: string, pool: Balancer['pools'][numbe
   const healthMonitor =
     monitor &&
     plan.add('healthMonitor', {
-      id: monitor.id, kind: 'tcp', adminUp: true,
+      id: monitor.id,
+      kind: 'tcp',
+      adminUp: true,
       delaySeconds: within(monitor.delay, 3600),
       timeoutSeconds: within(monitor.timeout, 600),
       maxRetries: within(monitor.fall_threshold, 100),

@@ -65,7 +65,7 @@ export function addNat(
   // Traffic to the gateway address is either a reply or addressed to the router itself.
   const toOthers: Condition = { dst: { ...only(address), not: true } }
   const leave = plan.addChain(`${router}:leave`, [
-    ...forwardedAnswers(floating),
+    ...forwardedReplies(floating),
     ...pairs.flatMap(({ outer, inner }): Line[] => [
       [{ src: only(inner) }, { kind: 'staticSnat', address: outer, verdict }],
       [{ icmpDataDst: only(inner) }, { kind: 'staticSnat', address: outer, verdict }],
@@ -83,7 +83,7 @@ export function addNat(
     ),
   ])
   const ethType = { is: etherTypes.ipv4 }
-  const unasked: Line = [
+  const unsolicited: Line = [
     { inPorts: byGateway, ethType, dstGroup: { ...isPublic, not: true } },
     { kind: 'drop' },
   ]
@@ -94,7 +94,7 @@ export function addNat(
   ]
   return {
     inboundChain: plan.addChain(`${router}:in`, [
-      ...(isSnat ? [unasked] : []),
+      ...(isSnat ? [unsolicited] : []),
       [{ inPorts: { ...byGateway, not: true }, dstGroup: isPublic }, jump(leave)],
       [{ dstGroup: isPublic }, jump(enter)],
     ]),
@@ -106,7 +106,7 @@ export function addNat(
 }
 
 /** Returns reverse DNAT rules for the targets of port forwarding, so that other VMs avoid the flow state lookup. */
-function forwardedAnswers(floating: readonly FloatingIp[]): readonly Line[] {
+function forwardedReplies(floating: readonly FloatingIp[]): readonly Line[] {
   const servers = floating
     .flatMap((one) => one.port_forwardings)
     .map((one) => one.internal_ip_address)

@@ -7,7 +7,7 @@ import { sourcesMax } from '../../../topology/schema/neutron.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { hostCidr, isIpv4, type Neutron } from '../objects/resource.ts'
 import { addLeases } from './dhcp.ts'
-import { livePort, machinePort } from './live-port.ts'
+import { livePort, vmPort } from './live-port.ts'
 import type { Plan } from './plan.ts'
 import { joinSecurityGroups } from './security-group.ts'
 import { addSubport, parentOf, withSubports } from './trunk.ts'
@@ -19,7 +19,7 @@ interface Source {
 
 /** Adds a VM port with its security groups, trunk links and DHCP entries. */
 export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports']): void {
-  const port = machinePort(cloud, livePort(cloud, given))
+  const port = vmPort(cloud, livePort(cloud, given))
   if (port === undefined) return
   const parent = parentOf(cloud, port.id)
   // An unbound port may only reserve an address that other ports use through allowed address pairs.
@@ -31,7 +31,7 @@ export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports'])
     kind: 'bridge',
     bridge: port.network_id,
     adminUp: port.admin_state_up,
-    stations: [stationOf(port.mac_address, isUsed ? port.fixed_ips : [])],
+    stations: [macEntryOf(port.mac_address, isUsed ? port.fixed_ips : [])],
     machine: isSecure ? { sources: plan.atMost(sourcesMax, 'addresses', sourcesOf(port)) } : {},
   }
   if (isSecure) Object.assign(value, joinSecurityGroups(plan, cloud, port))
@@ -44,7 +44,7 @@ export function translatePort(plan: Plan, cloud: Cloud, given: Neutron['ports'])
 // These functions run for each port and use loops on purpose. V8 recompiles a function for each `map` whose
 // result it iterates, which in a full sync costs more than running the function.
 
-function stationOf(mac: string, fixed: Neutron['ports']['fixed_ips']) {
+function macEntryOf(mac: string, fixed: Neutron['ports']['fixed_ips']) {
   const addresses: string[] = []
   const addresses6: string[] = []
   for (const { ip_address: address } of fixed) {

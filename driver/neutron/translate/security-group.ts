@@ -18,7 +18,31 @@ type Direction = GroupRule['direction']
 /** The protocol names that Neutron's API accepts, with their IANA numbers. */
 const protocols: ReadonlyMap<string, number> = new Map(
   Object.entries({
-    hopopt: 0, ip: 0, icmp: 1, igmp: 2, ipip: 4, tcp: 6, egp: 8, udp: 17, dccp: 33, 'ipv6-encap': 41, 'ipv6-route': 43, 'ipv6-frag': 44, rsvp: 46, gre: 47, esp: 50, ah: 51, icmpv6: 58, 'ipv6-icmp': 58, 'ipv6-nonxt': 59, 'ipv6-opts': 60, ospf: 89, vrrp: 112, pgm: 113, sctp: 132, udplite: 136,
+    hopopt: 0,
+    ip: 0,
+    icmp: 1,
+    igmp: 2,
+    ipip: 4,
+    tcp: 6,
+    egp: 8,
+    udp: 17,
+    dccp: 33,
+    'ipv6-encap': 41,
+    'ipv6-route': 43,
+    'ipv6-frag': 44,
+    rsvp: 46,
+    gre: 47,
+    esp: 50,
+    ah: 51,
+    icmpv6: 58,
+    'ipv6-icmp': 58,
+    'ipv6-nonxt': 59,
+    'ipv6-opts': 60,
+    ospf: 89,
+    vrrp: 112,
+    pgm: 113,
+    sctp: 132,
+    udplite: 136,
   }),
 )
 
@@ -80,7 +104,7 @@ function sharedChainsOf(groups: readonly string[]): SharedChains {
   const chainOf = (direction: Direction): SharedChains[Direction] => [
     `groups:${digest}:${direction}`,
     [
-      ...findingNeighbors,
+      ...discoveryRules,
       ...groups.map((id): Line => [undefined, { kind: 'jump', chain: `${id}:${direction}` }]),
       [undefined, { kind: 'drop' }],
     ],
@@ -92,7 +116,7 @@ function sharedChainsOf(groups: readonly string[]): SharedChains {
 }
 
 /** Accepts ARP, IPv6 neighbour discovery and multicast listener discovery (RFC 2710, RFC 3810). */
-const findingNeighbors: readonly Line[] = [
+const discoveryRules: readonly Line[] = [
   accept({ ethType: { is: etherTypes.arp } }),
   accept({ ...ofDiscovery, srcPorts: range(130, 136) }),
   accept({ ...ofDiscovery, srcPorts: range(143) }),

@@ -10,7 +10,7 @@ import type { Line } from '../../model/security-group.ts'
 import type { Cloud } from '../objects/cloud.ts'
 import { keys } from '../objects/key.ts'
 import type { Neutron } from '../objects/resource.ts'
-import { livePort, machinePort } from './live-port.ts'
+import { livePort, vmPort } from './live-port.ts'
 import type { Plan } from './plan.ts'
 
 /** The parent port and VLAN that carry a subport's frames. */
@@ -25,9 +25,9 @@ export function parentOf(cloud: Cloud, port: string): Parent | undefined {
   const vlan = trunk?.sub_ports.find((one) => one.port_id === port)?.segmentation_id
   if (trunk === undefined || vlan === undefined || trunk.port_id === port) return undefined
   if (trunkOf(cloud, trunk.port_id)?.id !== trunk.id) return undefined
-  const isThere = (id: string) =>
-    machinePort(cloud, livePort(cloud, cloud.get('ports', id))) !== undefined
-  return isThere(port) && isThere(trunk.port_id) ? { port: trunk.port_id, vlan } : undefined
+  const exists = (id: string) =>
+    vmPort(cloud, livePort(cloud, cloud.get('ports', id))) !== undefined
+  return exists(port) && exists(trunk.port_id) ? { port: trunk.port_id, vlan } : undefined
 }
 
 /** Adds a subport with its end of the trunk. */

@@ -26,8 +26,8 @@ const icmp6 = (src: string, type: number) =>
 
 /** Creates network red with p1 (10.1.0.11) on the first host and p2 (10.1.0.12) on the second, and applies `more`. */
 async function open(...more: readonly NeutronChange[]) {
-  const { store, tell } = await openSync()
-  await tell(
+  const { store, apply } = await openSync()
+  await apply(
     openGroup,
     ...network('red', '10.1.0'),
     port(1, 'red', '10.1.0.11'),
@@ -62,7 +62,7 @@ test('a VM cannot spoof addresses or configure other VMs', async (t) => {
   const arp = (sip: string, sha: number) =>
     eth(1, 2)(`eth_type(0x0806),arp(sip=${sip},tip=10.1.0.12,op=2,sha=${mac(sha)},tha=${mac(2)})`)
   const advertisement = (target: string) => {
-    const asked = {
+    const request = {
       src: 2n,
       srcMac: parseMac(mac(2)) ?? 0,
       target: parseIpv6(target) ?? 0n,
@@ -75,7 +75,7 @@ test('a VM cannot spoof addresses or configure other VMs', async (t) => {
       override: false,
     } as const
     return buildNeighborAdvertisement(
-      { ...asked, ...flags },
+      { ...request, ...flags },
       { mac: parseMac(mac(1)) ?? 0, isRouter: false },
     )
   }
@@ -88,7 +88,7 @@ test('a VM cannot spoof addresses or configure other VMs', async (t) => {
       advertisement('fd00::1'),
     ],
   ]
-  const refused = [
+  const dropped = [
     ...[
       udp('10.1.0.99', '10.1.0.12'),
       udp('10.1.0.50', '10.1.0.12'),
@@ -101,7 +101,7 @@ test('a VM cannot spoof addresses or configure other VMs', async (t) => {
     ...[arp('10.1.0.1', 1), arp('10.1.0.11', 2), advertisement('fd00::9')],
   ]
   for (const [at, bytes] of passing.entries()) t.is(send('p1', bytes).length, 1, `passing ${at}`)
-  for (const [at, bytes] of refused.entries()) t.deepEqual(send('p1', bytes), [], `refused ${at}`)
+  for (const [at, bytes] of dropped.entries()) t.deepEqual(send('p1', bytes), [], `dropped ${at}`)
 })
 
 test('a port without groups can use only DHCP', async (t) => {
@@ -189,9 +189,9 @@ test("the reply to a subport's neighbour solicitation has its tag", async (t) =>
     given('trunks', 't', { port_id: 'p1', sub_ports: [{ port_id: 'p3', segmentation_id: 7 }] }),
   )
   const [src = 0n, target = 0n] = ['fd00::3', 'fd00::2'].map(parseIpv6)
-  const asked = [...buildNeighborSolicitation({ mac: parseMac(mac(3)) ?? 0, src, target })]
+  const request = [...buildNeighborSolicitation({ mac: parseMac(mac(3)) ?? 0, src, target })]
   t.regex(
-    send('p1', Uint8Array.from(asked.toSpliced(12, 0, 0x81, 0, 0, 7))).join(),
+    send('p1', Uint8Array.from(request.toSpliced(12, 0, 0x81, 0, 0, 7))).join(),
     /^p1\.7 [^,]*$/,
   )
 })
@@ -283,16 +283,16 @@ for (const client of [1, 3])
       const [seen] = cluster
         .exchange(`p${client}`, eth(client, 5)(syn), 200)
         .map((one) => readField(keyOf(one.frame), 'tpSrc'))
-      const answer = `${ipv4('10.1.0.12', '203.0.113.2', 6)},tcp(src=7,dst=${seen}),tcp_flags(0x12)`
+      const reply = `${ipv4('10.1.0.12', '203.0.113.2', 6)},tcp(src=7,dst=${seen}),tcp_flags(0x12)`
       for (let times = 0; times < 2; times++)
-        t.deepEqual(send('p2', eth(2, 5)(answer)), [`p${client} 203.0.113.11>10.1.0.20`])
+        t.deepEqual(send('p2', eth(2, 5)(reply)), [`p${client} 203.0.113.11>10.1.0.20`])
     }
   })
 
 test("a port that only claims to be a router's gateway is ignored", async (t) => {
-  const { store, tell } = await openSync()
+  const { store, apply } = await openSync()
   const claim = { device_owner: 'network:router_gateway', device_id: 'edge', updated_at: '2030' }
-  await tell(...edge, ...network('own', '203.0.113'), port(7, 'own', '203.0.113.2', claim))
+  await apply(...edge, ...network('own', '203.0.113'), port(7, 'own', '203.0.113.2', claim))
   t.deepEqual(
     store.list('route').map((route) => route.port),
     ['p6:router'],

@@ -11,8 +11,8 @@ const tap = 'tapp1'
 const on = (host: string) => port(1, 'red', '10.1.0.11', { 'binding:host_id': `${host}.example` })
 
 async function open(t: ExecutionContext) {
-  const { store, tell } = await openSync()
-  await tell(...network('red', '10.1.0'))
+  const { store, apply } = await openSync()
+  await apply(...network('red', '10.1.0'))
   await store.transact((draft) => {
     for (const id of ['h1', 'h2']) draft.put('host', { id, name: id })
   })
@@ -34,7 +34,7 @@ async function open(t: ExecutionContext) {
     settled: async () => {},
     handleNewLink: () => Object.assign(device, { isAnnounced: true }),
   }
-  const startMachine = () => {
+  const startVm = () => {
     Object.assign(device, { index: device.index + 1, carrier: true, mtu: 1500 })
     frames.set(tap, 0)
   }
@@ -63,10 +63,10 @@ async function open(t: ExecutionContext) {
     return host
   }
   return {
-    tell,
+    apply,
     frames,
     device,
-    startMachine,
+    startVm,
     checked,
     start,
     h1: start('h1'),
@@ -76,16 +76,16 @@ async function open(t: ExecutionContext) {
 }
 
 test('binding waits for the port, is idempotent, and can move to another interface or host', async (t) => {
-  const { tell, h1, h2, binding } = await open(t)
-  await Promise.all([h1.plug('p1', tap), sleep(50).then(() => tell(on('h1')))])
+  const { apply, h1, h2, binding } = await open(t)
+  await Promise.all([h1.plug('p1', tap), sleep(50).then(() => apply(on('h1')))])
   await h1.plug('p1', tap)
   await h1.plug('p1', 'other')
   t.like(binding(), { host: 'h1', interface: 'other' })
-  await tell(on('h2'))
+  await apply(on('h2'))
   await h2.plug('p1', tap)
   await h1.unplug('p1')
   t.like(binding(), { host: 'h2', interface: tap })
-  await tell(gone('ports', 'p1'))
+  await apply(gone('ports', 'p1'))
   await h2.unplug('p1')
   t.is(binding(), undefined)
   await t.throwsAsync(h1.plug('p1', 'missing'), { message: /no interface missing/ })
@@ -93,8 +93,8 @@ test('binding waits for the port, is idempotent, and can move to another interfa
 
 for (const sign of ['a frame', "Neutron's update", "the source's unplugging"])
   test(`the target of a migration takes the port upon ${sign}, also after a restart`, async (t) => {
-    const { tell, frames, checked, start, h1, h2, binding } = await open(t)
-    await tell(on('h1'))
+    const { apply, frames, checked, start, h1, h2, binding } = await open(t)
+    await apply(on('h1'))
     await h1.plug('p1', tap)
     await h2.plug('p1', tap)
     h2.close()
@@ -102,13 +102,13 @@ for (const sign of ['a frame', "Neutron's update", "the source's unplugging"])
     await checked()
     t.is(binding()?.host, 'h1')
     if (sign === 'a frame') frames.set(tap, 1)
-    else await (sign === "Neutron's update" ? tell(on('h2')) : h1.unplug('p1'))
+    else await (sign === "Neutron's update" ? apply(on('h2')) : h1.unplug('p1'))
     await eventually(t, () => binding()?.host, 'h2')
   })
 
 test('an aborted migration leaves the port on the source host', async (t) => {
-  const { tell, frames, h1, h2, binding } = await open(t)
-  await tell(on('h1'))
+  const { apply, frames, h1, h2, binding } = await open(t)
+  await apply(on('h1'))
   await h1.plug('p1', tap)
   await h2.plug('p1', tap)
   await h2.unplug('p1')
@@ -119,34 +119,34 @@ test('an aborted migration leaves the port on the source host', async (t) => {
 })
 
 test("nova's TAP device is removed for libvirt's, unless a VM has it open", async (t) => {
-  const { tell, frames, device, startMachine, h1, h2, binding } = await open(t)
+  const { apply, frames, device, startVm, h1, h2, binding } = await open(t)
   h2.close()
-  await tell(on('h1'))
+  await apply(on('h1'))
   device.carrier = false
   await h1.plug('p1', tap)
   await h1.plug('p1', tap)
   t.false(frames.has(tap))
   t.like(binding(), { host: 'h1', interface: tap })
-  startMachine()
+  startVm()
   await eventually(t, () => device.isAnnounced, true)
   t.is(device.mtu, 1450)
   await h1.plug('p1', tap)
   t.true(frames.has(tap))
   // A soft reboot.
-  startMachine()
+  startVm()
   await eventually(t, () => device.mtu, 1450)
 })
 
 test("the target of a migration is on standby before libvirt's device exists", async (t) => {
-  const { tell, frames, device, startMachine, checked, h1, h2, binding } = await open(t)
-  await tell(on('h1'))
+  const { apply, frames, device, startVm, checked, h1, h2, binding } = await open(t)
+  await apply(on('h1'))
   await h1.plug('p1', tap)
   h1.close()
   device.carrier = false
   await h2.plug('p1', tap)
   await checked()
   t.is(binding()?.host, 'h1')
-  startMachine()
+  startVm()
   frames.set(tap, 1)
   await eventually(t, () => binding()?.host, 'h2')
 })

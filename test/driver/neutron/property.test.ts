@@ -38,12 +38,10 @@ const subnets = fc
   .tuple(networkId, oneOf(...prefixes), oneOf(1, 1, 2), fc.boolean())
   .map(([network_id, prefix, gateway, isOn]) =>
     given('subnets', subnetOf(network_id, prefix), {
-      ...{
-        network_id,
-        gateway_ip: `${prefix}${gateway}`,
-        enable_dhcp: isOn,
-        ipv6_ra_mode: isOn ? 'slaac' : null,
-      },
+      network_id,
+      gateway_ip: `${prefix}${gateway}`,
+      enable_dhcp: isOn,
+      ipv6_ra_mode: isOn ? 'slaac' : null,
       cidr: prefix.includes(':') ? `${prefix}/64` : `${prefix}0/24`,
     }),
   )
@@ -130,8 +128,12 @@ const object = fc.oneof(
     sub_ports: some(portId.map((id) => ({ port_id: id, segmentation_id: 1 + Number(id[1]) }))),
   }),
   objects('floatingips', idOf('f'), {
-    floating_network_id: networkId, floating_ip_address: address4, updated_at,
-    router_id: routerId, port_id: portId, fixed_ip_address: address4,
+    floating_network_id: networkId,
+    floating_ip_address: address4,
+    updated_at,
+    router_id: routerId,
+    port_id: portId,
+    fixed_ip_address: address4,
   }),
   balancers,
 )
@@ -155,14 +157,14 @@ test('incremental changes match a full sync, and deletions in any order leave no
     const [single, full] = [await openSync(), await openSync()]
     const last = new Map<string, NeutronChange>()
     for (const change of changes) {
-      await single.tell(change)
+      await single.apply(change)
       if (last.get(change.id)?.object !== null) last.set(change.id, change)
     }
-    await full.tell(...[...last.values()].reverse())
+    await full.apply(...[...last.values()].reverse())
     assert.deepEqual(topologyOf(single.store), topologyOf(full.store))
     await single.sync.verify()
     assert.deepEqual(single.sync.repairs, [])
-    for (const { resource, id } of last.values()) await single.tell(gone(resource, id))
+    for (const { resource, id } of last.values()) await single.apply(gone(resource, id))
     assert.deepEqual(topologyOf(single.store), [])
   })
   await t.notThrowsAsync(fc.assert(holds, parameters))

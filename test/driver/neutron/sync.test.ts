@@ -11,20 +11,20 @@ const red = (revision_number: number, mtu: number) =>
   given('networks', 'red', { revision_number, mtu })
 
 test('an earlier revision is ignored unless it was read after the comparison', async (t) => {
-  const { store, sync, tell } = await openSync()
-  await tell(red(5, 1400), red(5, 1410), red(4, 1300))
+  const { store, sync, apply } = await openSync()
+  await apply(red(5, 1400), red(5, 1410), red(4, 1300))
   t.is(store.get('bridge', 'red')?.mtu, 1410)
   const [difference] = sync.compare({ networks: { red: 4 } })
-  await tell({ ...red(4, 1300), ...difference })
+  await apply({ ...red(4, 1300), ...difference })
   t.is(store.get('bridge', 'red')?.mtu, 1300)
-  await tell(red(6, 1500), { ...red(4, 1300), ...difference })
+  await apply(red(6, 1500), { ...red(4, 1300), ...difference })
   t.is(store.get('bridge', 'red')?.mtu, 1500)
 })
 
 test('a late update does not restore a deleted object, whose record expires later', async (t) => {
   let nowMs = 0
-  const { store, sync, tell } = await openSync(() => nowMs)
-  await tell(red(1, 1400), gone('networks', 'red'), red(2, 1400))
+  const { store, sync, apply } = await openSync(() => nowMs)
+  await apply(red(1, 1400), gone('networks', 'red'), red(2, 1400))
   await sync.verify()
   t.deepEqual([store.list('bridge').length, store.list('neutron').length], [0, 1])
   nowMs += 11 * 60_000
@@ -33,8 +33,8 @@ test('a late update does not restore a deleted object, whose record expires late
 })
 
 test('a comparison deletes nothing, and requests no deletions if the list lacks most objects', async (t) => {
-  const { store, held, sync, tell } = await openSync()
-  await tell(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
+  const { store, held, sync, apply } = await openSync()
+  await apply(...network('red', '10.1.0'), port(1, 'red', '10.1.0.11'))
   const empty = { networks: {}, subnets: {}, ports: {} }
   t.deepEqual(sync.compare(empty), [])
   t.deepEqual(held.problems, [
@@ -49,29 +49,29 @@ test('a comparison deletes nothing, and requests no deletions if the list lacks 
 })
 
 test('a rejected object is reported and does not block other objects', async (t) => {
-  const { store, sync, tell } = await openSync()
-  await tell(red(1, 1400))
+  const { store, sync, apply } = await openSync()
+  await apply(red(1, 1400))
   await store.transact((draft) =>
     draft.put('port', { id: 'own', kind: 'bridge', bridge: 'red', adminUp: true }),
   )
-  const refused = await sync.apply([
+  const rejected = await sync.apply([
     gone('networks', 'red'),
     port(1, 'blue', 'no address'),
     ...network('blue', '10.2.0'),
   ])
-  t.regex(refused.p1 ?? '', /fixed_ips\.0\.ip_address/)
+  t.regex(rejected.p1 ?? '', /fixed_ips\.0\.ip_address/)
   t.like(sync.problems, [{ code: 'openstack-object-rejected', object: 'networks:red', more: 1 }])
   t.regex(sync.problems.map(formatProblem).join(), /in use by port own/)
   t.truthy(store.get('dhcpSubnet', 'blue'))
   await store.transact((draft) => draft.delete('port', 'own'))
-  await tell(gone('networks', 'red'), port(1, 'blue', '10.2.0.5'))
+  await apply(gone('networks', 'red'), port(1, 'blue', '10.2.0.5'))
   t.deepEqual(sync.problems, [])
 })
 
 test('an invalid DHCP option and an unbound physical network are reported', async (t) => {
-  const { store, sync, tell } = await openSync()
+  const { store, sync, apply } = await openSync()
   const extra_dhcp_opts = ['mtu', 'bootfile-name'].map((opt_name) => ({ opt_name, opt_value: 'x' }))
-  await tell(
+  await apply(
     ...network('red', '10.1.0', { 'provider:physical_network': 'lan' }),
     port(1, 'red', '10.1.0.11', { extra_dhcp_opts }),
   )
@@ -81,8 +81,8 @@ test('an invalid DHCP option and an unbound physical network are reported', asyn
 })
 
 test("manual changes are reverted and reported, except a router's AS number", async (t) => {
-  const { store, sync, tell } = await openSync()
-  await tell(openGroup, given('routers', 'edge'))
+  const { store, sync, apply } = await openSync()
+  await apply(openGroup, given('routers', 'edge'))
   const rules = store.list('rule')
   await store.transact((draft) => {
     draft.delete('rule', 'open:ingress-1')
@@ -95,13 +95,13 @@ test("manual changes are reverted and reported, except a router's AS number", as
 })
 
 test('a network that arrives after its ports is written within the transaction limit of etcd', async (t) => {
-  const { store, tell } = await openSync()
-  await tell(
+  const { store, apply } = await openSync()
+  await apply(
     openGroup,
     ...Array.from({ length: 1_300 }, (_, n) => port(n, 'red', `10.1.${n >> 8}.${n & 255}`)),
   )
   store.watch(({ changes }) => t.true(changes.length <= operationsMax))
-  await tell(red(1, 1400))
+  await apply(red(1, 1400))
   t.is(store.list('port').length, 1_300)
 })
 
@@ -116,9 +116,9 @@ test('ports are rejected while an older agent that cannot read them is running',
 })
 
 test("a status is reported while it differs in Neutron, except for another driver's port", async (t) => {
-  const { store, tell } = await openSync()
+  const { store, apply } = await openSync()
   const status = 'ACTIVE'
-  await tell(
+  await apply(
     red(1, 1400),
     port(1, 'red', '10.1.0.11', { status }),
     port(2, 'red', '10.1.0.12', { status, 'binding:vif_type': 'hw_veb' }),
@@ -133,16 +133,16 @@ test("a status is reported while it differs in Neutron, except for another drive
 })
 
 test('a route whose next hop is a floating IP of the same router does not block the sync', async (t) => {
-  const { store, tell } = await openSync()
+  const { store, apply } = await openSync()
   const floating = (id: string, floating_ip_address: string) =>
     given('floatingips', id, { floating_network_id: 'out', floating_ip_address, router_id: 'r' })
   const routes = [{ destination: '10.9.0.0/24', nexthop: '10.0.0.7' }]
-  await tell(
+  await apply(
     ...network('out', '10.0.0'),
     port(1, 'out', '10.0.0.2', { device_owner: 'network:router_gateway', device_id: 'r' }),
     given('routers', 'r', { gw_port_id: 'p1', routes }),
   )
   t.is(store.list('route').length, 2)
-  await tell(floating('f1', '10.0.0.7'), floating('f2', '10.0.0.1'))
+  await apply(floating('f1', '10.0.0.7'), floating('f2', '10.0.0.1'))
   t.deepEqual(store.list('route'), [])
 })

@@ -28,8 +28,12 @@ export function network(id: string, prefix: string, fields: object = {}): Neutro
 /** Returns port `p<n>` with MAC address number `n`, in the group `open`. */
 export function port(n: number, on: string, address: string, fields: object = {}): NeutronChange {
   return given('ports', `p${n}`, {
-    network_id: on, mac_address: mac(n), fixed_ips: [{ subnet_id: on, ip_address: address }],
-    security_groups: ['open'], 'binding:host_id': 'h1', ...fields,
+    network_id: on,
+    mac_address: mac(n),
+    fixed_ips: [{ subnet_id: on, ip_address: address }],
+    security_groups: ['open'],
+    'binding:host_id': 'h1',
+    ...fields,
   })
 }
 
@@ -49,7 +53,7 @@ export async function openSync(now?: () => number) {
   const store = await openMemoryStore()
   const held = new HeldRemovals()
   const sync = new NeutronSync(store, held, now)
-  const tell = async (...changes: readonly NeutronChange[]) =>
+  const apply = async (...changes: readonly NeutronChange[]) =>
     assert.deepEqual(await sync.apply(changes), {})
-  return { store, held, sync, tell }
+  return { store, held, sync, apply }
 }
