@@ -77,7 +77,7 @@ test('networks on the same bridge must agree on enable_icc', async (t) => {
   t.deepEqual(contents(agent.store), [])
 })
 
-test('an existing bridge loses the isolation chain again, and its outbound chain is never replaced', async (t) => {
+test('an existing bridge is restored afterwards, and its outbound chain is never replaced', async (t) => {
   const agent = await startAgent(t)
   await agent.store.transact((draft) =>
     draft.put('bridge', { id: 'b1', name: 'lan', adminUp: true }),

@@ -103,7 +103,7 @@ const recordedEndpoint = {
   },
 }
 
-test('deleting an endpoint deletes the active state of its port, whichever host wrote it', async (t) => {
+test('deleting an endpoint deletes the active state of its port', async (t) => {
   const { call, store } = await startAgent(t)
   await call('NetworkDriver.CreateNetwork', recordedNetwork)
   await call('NetworkDriver.CreateEndpoint', recordedEndpoint)

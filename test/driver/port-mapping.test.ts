@@ -29,7 +29,7 @@ const endpoint: Endpoint = {
 }
 const free: ReservePort = async () => undefined
 
-test('only the requested host port is reserved', async (t) => {
+test('an explicitly requested host port is used as given', async (t) => {
   const store = await openMemoryStore()
   const wanted = [request(8080, 80), request(5353, 53, { protocol: 'udp' })]
   t.deepEqual(await chooseMappings(store, endpoint, wanted, free), [
