@@ -61,7 +61,7 @@ test('an ADD replaces the attachment of a container that no longer exists', asyn
   containers.inside.delete('/run/netns/a')
   t.is((await call('ADD', 'a')).code, 0)
   t.is(store.list('endpoint').length, 1)
-  t.is((await call('the interface already exists', 'a')).code, 101, 'the interface is there')
+  t.is((await call('ADD', 'a')).code, 101, 'the interface already exists')
 })
 
 test('networks with the same name cannot have different settings', async (t) => {

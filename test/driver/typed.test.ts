@@ -48,7 +48,7 @@ test('a body is decoded, and invalid JSON is rejected with line and cause', asyn
   t.is(broken.status, 400)
   t.deepEqual(broken.body, {
     code: 'INVALID_REQUEST',
-    message: 'the body is not JSON: line 2: trailing comma before }; remove it',
+    message: 'the body is not valid JSON: line 2: trailing comma before }; remove it',
   })
   const commented = await rest(path, 'POST', '/v1/router', { body: '{} // all' })
   t.is(commented.status, 400)
