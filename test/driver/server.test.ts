@@ -214,7 +214,7 @@ test('a stale socket is replaced, but a live socket or a regular file is not', a
   const second = listenOnSocket(path, handler)
   await t.throwsAsync(second, {
     code: 'IN_USE',
-    message: /another agent listens at .*; stop it first/,
+    message: /another agent is listening on .*; stop it first/,
   })
   t.is((await post(path, '/A')).status, 200)
   await server.close()
@@ -227,5 +227,5 @@ test('a deleted socket file is recreated', async (t) => {
   await eventually(t, () => existsSync(socketPath), true)
   t.is((await call('Plugin.Activate')).status, 200)
   t.is(statSync(socketPath).mode & 0o777, 0o600)
-  t.regex(driver.reconciler.repairs[0]?.what ?? '', /had vanished/)
+  t.regex(driver.reconciler.repairs[0]?.what ?? '', /recreated the socket/)
 })
