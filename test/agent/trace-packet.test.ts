@@ -60,7 +60,7 @@ test('an unknown on-link address is rejected with a remedy', async (t) => {
   const store = await topology()
   t.throws(() => expandTracePacket(store, 'alice', 'icmp 10.1.0.2 -> 10.1.0.99'), {
     code: 'INVALID_TRACE',
-    message: /no MAC address is known for 10\.1\.0\.99; give the packet as a flow key/,
+    message: /no MAC address is known for 10\.1\.0\.99; specify the packet as a flow key/,
   })
   t.throws(() => expandTracePacket(store, 'alice', 'tcp 10.1.0.2:70000 -> 10.1.0.3'), {
     message: /70000 is not a valid port/,
