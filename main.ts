@@ -6,7 +6,7 @@
  * therefore opens the socket before it loads the rest of the agent.
  */
 import { pathToFileURL } from 'node:url'
-import { openWaitingSocket } from './api/early-socket.ts'
+import { openEarlySocket } from './api/early-socket.ts'
 import { errorMessage } from './text/error.ts'
 
 /** Runs the agent until SIGTERM or SIGINT. */
@@ -14,7 +14,7 @@ export async function runAgent(): Promise<void> {
   // The agent's file modes must not depend on the umask of the caller.
   process.umask(0o022)
   const path = process.env.MIDONET_MANAGED_SOCKET
-  const earlySocket = path ? await openWaitingSocket(path) : undefined
+  const earlySocket = path ? await openEarlySocket(path) : undefined
   const { runAgent: run } = await import('./agent/run.js')
   await run(earlySocket)
 }

@@ -3,7 +3,7 @@ import { type ApiSettings, createApi } from '../api/api.ts'
 import { listenOnSocket } from '../api/socket.ts'
 import { listenOnTls, type TlsSettings } from '../api/tls.ts'
 import type { Driver } from '../driver/driver.ts'
-import type { HeldRemovals } from '../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
 
 /** The addresses of the API and the handlers of its routes. The driver provides the remaining handlers. */
 export interface ApiServerSettings extends Omit<ApiSettings, 'cni' | 'names' | 'confirm'> {
@@ -11,7 +11,7 @@ export interface ApiServerSettings extends Omit<ApiSettings, 'cni' | 'names' | '
   /** The optional TCP listener, which requires a token. */
   readonly tls?: TlsSettings | undefined
   readonly driver: Driver
-  readonly held?: HeldRemovals | undefined
+  readonly held?: DeletionGuard | undefined
 }
 
 /** The running API. */

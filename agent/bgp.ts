@@ -11,7 +11,7 @@ import type { NamespaceView } from '../gateway/bgp/instance.ts'
 import { bgpProtocol } from '../gateway/bgp/learned.ts'
 import { namespaceSettings } from '../gateway/bgp/namespace.ts'
 import { Speakers } from '../gateway/bgp/speakers.ts'
-import type { HeldRemovals } from '../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Store } from '../topology/store/store.ts'
 import type { Settings } from './settings.ts'
 
@@ -33,7 +33,7 @@ export function startSpeakers(
     readonly id: string
     readonly store: Store
     readonly links: Links
-    readonly held: HeldRemovals
+    readonly held: DeletionGuard
   },
 ): Speakers {
   return new Speakers({
@@ -44,7 +44,7 @@ export function startSpeakers(
     runDir: bgpFolder(settings),
     frrDir: settings.frrDir,
     routesMax: settings.bgpRoutes,
-    look: openNamespaceView,
+    openNamespace: openNamespaceView,
     reachesOthers: () => reachesOthers(host.store, host.id),
   })
 }

@@ -5,20 +5,20 @@ import type { Driver } from '../driver/driver.ts'
 import type { DockerNetwork } from '../driver/engine/docker.ts'
 import { replaceIds } from '../text/names.ts'
 import type { Store } from '../topology/store/store.ts'
-import type { RefusedTraffic } from './flows/denied.ts'
+import type { DeniedTraffic } from './flows/denied.ts'
 import { chooseFlows, passedFlows } from './flows/list.ts'
 import { traceBetween } from './trace/between.ts'
-import { findTraceRequest, formatStories, listTraces } from './trace/list.ts'
+import { findTraceRequest, formatRecordedTraces, listTraces } from './trace/list.ts'
 import { expandTracePacket, findTracePort } from './trace/packet.ts'
 import { listFastConnections } from './worker/conntrack.ts'
-import type { Forwarding } from './worker/supervisor.ts'
+import type { WorkerSupervisor } from './worker/supervisor.ts'
 
 /** The parts of the agent that the diagnostic commands read. */
 export interface DiagnosticSources {
   /** Resolves when the store is open and the forwarding worker has started. */
-  readonly opened: Promise<{ store: Store; forwarding: Forwarding; fastPath: FastPath }>
+  readonly opened: Promise<{ store: Store; forwarding: WorkerSupervisor; fastPath: FastPath }>
   readonly driver: Driver
-  readonly denied: RefusedTraffic
+  readonly denied: DeniedTraffic
   /** Lists Docker's networks, or returns the last listing if Docker does not respond. */
   readonly dockerNetworks: () => Promise<readonly DockerNetwork[] | undefined>
 }
@@ -60,7 +60,7 @@ export function diagnosticHandlers({
       if (request === undefined)
         return { text: listTraces(store, await forwarding.call('recordedTraces')) }
       const traces = await forwarding.call('recordedTraces', findTraceRequest(store, request))
-      return { ...traces, text: replaceIds(formatStories(traces), await currentNames()) }
+      return { ...traces, text: replaceIds(formatRecordedTraces(traces), await currentNames()) }
     },
     async dpctl(command, words) {
       const { forwarding, fastPath, store } = await opened

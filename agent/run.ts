@@ -4,14 +4,14 @@ import { mkdirSync, rmSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import createDebug from 'debug'
-import type { WaitingSocket } from '../api/early-socket.ts'
+import type { EarlySocket } from '../api/early-socket.ts'
 import { openFastPath } from '../datapath/fast-path/kernel-fast-path.ts'
 import type { FastPath } from '../datapath/fast-path.ts'
 import type { Link } from '../datapath/link.ts'
 import { openConnections } from '../datapath/linux/conntrack.ts'
 import { openContainer } from '../datapath/linux/container-link.ts'
 import { holdFile } from '../datapath/linux/file-lease.ts'
-import { giveAllBack } from '../datapath/linux/interface-restore.ts'
+import { restoreAll } from '../datapath/linux/interface-restore.ts'
 import { inNamespace } from '../datapath/linux/namespace.ts'
 import { openLinks } from '../datapath/linux/rtnetlink.ts'
 import { type DriverSettings, startDriver } from '../driver/driver.ts'
@@ -21,14 +21,14 @@ import { type Gateway, removeAll, startGateway } from '../gateway/gateway.ts'
 import { runCommand } from '../gateway/host/exec.ts'
 import { VtepControllers } from '../gateway/vtep/controllers.ts'
 import { errorMessage } from '../text/error.ts'
-import { HeldRemovals } from '../topology/deletion-guard.ts'
+import { DeletionGuard } from '../topology/deletion-guard.ts'
 import { StoreError } from '../topology/error.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { startApi } from './api.ts'
 import { bgpFolder, startSpeakers } from './bgp.ts'
 import { Console } from './console/console.ts'
 import { diagnosticHandlers } from './diagnostics.ts'
-import { RefusedTraffic } from './flows/denied.ts'
+import { DeniedTraffic } from './flows/denied.ts'
 import { FlowLog } from './flows/log.ts'
 import { followHost, openHostStore, registerHost, thisHost } from './host/host.ts'
 import { installHostCommand } from './host/host-command.ts'
@@ -47,7 +47,7 @@ import { describeReady, EventLog } from './status/event-log.ts'
 import { Metrics } from './status/metrics.ts'
 import { readTimers, type Timers } from './timers.ts'
 import { cleanDatapath } from './worker/open-datapath.ts'
-import { Forwarding, type WorkerListener } from './worker/supervisor.ts'
+import { type WorkerListener, WorkerSupervisor } from './worker/supervisor.ts'
 import { removeTunnels } from './worker/tunnel.ts'
 
 const log = createDebug('midonet:main')
@@ -64,7 +64,7 @@ export class AgentError extends Error {
 }
 
 /** Runs the agent until SIGTERM or SIGINT. `waiting` is the managed plugin's socket, which is already open. */
-export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
+export async function runAgent(earlySocket?: EarlySocket): Promise<void> {
   const settings = readSettings(process.env)
   const timers = readTimers(process.env)
   for (const one of doubtfulVariables(process.env)) console.error(`midonet: ${one}`)
@@ -73,20 +73,20 @@ export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
   const docker = openDocker(settings.dockerSocket, {
     managed: settings.managedSocket !== undefined,
   })
-  const held = new HeldRemovals()
+  const held = new DeletionGuard()
   const flowLog = settings.flowLog === undefined ? undefined : new FlowLog(settings.flowLog)
-  const denied = new RefusedTraffic({
+  const denied = new DeniedTraffic({
     file: join(settings.stateDir, 'refused-traffic'),
     reader: () => parts.store,
     names: () => parts.driver?.names() ?? new Map(),
-    told: (flow, packets) => flowLog?.add(flow, packets),
+    onUpdate: (flow, packets) => flowLog?.add(flow, packets),
   })
   const metrics = new Metrics(() => parts)
   let pages: Console | undefined
   const opening = openParts(settings, timers, links, held, {
     denied(denials) {
-      denied.hear(denials)
-      metrics.countRefused(denials)
+      denied.add(denials)
+      metrics.countDenied(denials)
     },
     timed: (seconds) => metrics.timeUpcalls(seconds),
   })
@@ -114,7 +114,7 @@ export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
     engineFile: join(settings.stateDir, 'docker-engine'),
     openContainer,
     ...containerAccessOf(settings),
-    wayTo: async (hostPort) => (await opening).gateway.wayTo(hostPort),
+    resolvePublishedPort: async (hostPort) => (await opening).gateway.loopbackTarget(hostPort),
     settled,
     timed: (call, outcome, seconds) => metrics.timeCall(call, outcome, seconds),
   })
@@ -148,7 +148,7 @@ export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
   const events = new EventLog({
     problems: () => findProblems(parts),
     repairs: () => repairsOf(parts),
-    lookMs: timers.eventLog,
+    checkMs: timers.eventLog,
   })
   const stop = stopper(async () => {
     events.close()
@@ -178,7 +178,7 @@ export async function runAgent(earlySocket?: WaitingSocket): Promise<void> {
   }
 }
 
-function managedOf({ managedSocket: socketPath, scope }: Settings, earlySocket?: WaitingSocket) {
+function managedOf({ managedSocket: socketPath, scope }: Settings, earlySocket?: EarlySocket) {
   return socketPath === undefined ? undefined : { socketPath, scope, waiting: earlySocket }
 }
 
@@ -209,7 +209,7 @@ function apiTlsOf(settings: Settings) {
 interface Opened {
   readonly hostId: string
   readonly store: Store
-  readonly forwarding: Forwarding
+  readonly forwarding: WorkerSupervisor
   readonly gateway: Gateway
   readonly speakers: Speakers
   readonly vteps: VtepControllers
@@ -222,7 +222,7 @@ async function openParts(
   settings: Settings,
   timers: Timers,
   links: ReturnType<typeof openLinks>,
-  held: HeldRemovals,
+  held: DeletionGuard,
   listener: WorkerListener,
 ): Promise<Opened> {
   const hostId = loadHostId(settings.stateDir)
@@ -244,7 +244,7 @@ async function openParts(
   // Learned routes must be restored first, or the worker would evict the flows that depend on them.
   await speakers.adopted
   const { flowLimit, connectionLimit, portConnectionLimit, datapath } = settings
-  const forwarding = new Forwarding(
+  const forwarding = new WorkerSupervisor(
     store,
     {
       hostId,
@@ -307,7 +307,7 @@ export async function clean(): Promise<void> {
       `the agent is listening on ${socketPath}; stop it first: docker plugin disable --force NAME`,
     )
   cleanDatapath(settings.stateDir)
-  giveAllBack()
+  restoreAll()
   await removeSpeakers({
     links: openLinks(),
     hostId: knownHostId(settings.stateDir),

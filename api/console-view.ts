@@ -1,5 +1,5 @@
 /** The data that the agent sends to the console. Both have the same version, so these types are not a stable API. */
-import type { HostReport, Talk } from '../topology/schema/report.ts'
+import type { ConnectionSummary, HostReport } from '../topology/schema/report.ts'
 
 /** The response to `GET /console/view?known=STAMP`. */
 export interface ConsoleView {
@@ -53,7 +53,7 @@ export interface NetworkView {
   readonly subnets: readonly string[]
   /** The ids of the attached routers. */
   readonly routers: readonly string[]
-  readonly hasWayOut: boolean
+  readonly hasEgress: boolean
   /** The names of the attached hardware switches. */
   readonly switches: readonly string[]
 }
@@ -107,7 +107,7 @@ export interface Preview {
   readonly checked: number
   /** Whether a host has more connections than were checked, or has not responded. */
   readonly isPartial: boolean
-  readonly lost: readonly (Talk & {
+  readonly lost: readonly (ConnectionSummary & {
     readonly from: string
     readonly to: string
     readonly cause: string

@@ -8,14 +8,14 @@ import type { RequestListener } from 'node:http'
 import { listenOnSocket, type SocketServer } from './socket.ts'
 
 /** A listening socket without a handler. */
-export interface WaitingSocket extends SocketServer {
+export interface EarlySocket extends SocketServer {
   readonly path: string
   /** Passes the queued and all later requests to `handler`. `report` receives repairs of the socket file. */
   serve(handler: RequestListener, report: (what: string) => void): void
 }
 
 /** Opens the socket. @throws SocketError */
-export async function openWaitingSocket(path: string): Promise<WaitingSocket> {
+export async function openEarlySocket(path: string): Promise<EarlySocket> {
   // The socket's connection limit bounds this queue.
   const waiting: Parameters<RequestListener>[] = []
   let handle: RequestListener | undefined

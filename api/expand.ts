@@ -1,5 +1,5 @@
 /** The API's form of address groups, which includes the addresses that are stored as separate objects. */
-import { wholeGroup } from '../topology/address-group.ts'
+import { completeGroup } from '../topology/address-group.ts'
 import type { Kind, ObjectOf } from '../topology/model.ts'
 import type { Change, Reader } from '../topology/store/store.ts'
 
@@ -7,7 +7,7 @@ import type { Change, Reader } from '../topology/store/store.ts'
 export function getExpanded(reader: Reader, kind: Kind, id: string): ObjectOf<Kind> | undefined {
   if (kind !== 'addressGroup') return reader.get(kind, id)
   const group = reader.get(kind, id)
-  return group && wholeGroup(reader, group)
+  return group && completeGroup(reader, group)
 }
 
 /** A change in the form that watchers receive. */

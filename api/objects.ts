@@ -14,7 +14,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { type Request, type Response, Router } from 'express'
-import { listWhole } from '../topology/address-group.ts'
+import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { referencesOf } from '../topology/references.ts'
 import type { Entry, Revision, Store } from '../topology/store/store.ts'
@@ -75,7 +75,7 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   })
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
-    sendPage(request, response, redactAll(kind, listWhole(await opened(), kind)))
+    sendPage(request, response, redactAll(kind, listComplete(await opened(), kind)))
   })
   router.post('/:kind', async (request, response) => {
     const value = readBody(request)

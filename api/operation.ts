@@ -3,7 +3,7 @@ import { randomUUID } from 'node:crypto'
 import { z } from 'zod'
 import { putGroup } from '../topology/address-group.ts'
 import { speakerInterface } from '../topology/bgp.ts'
-import { deleteWhole } from '../topology/cascade.ts'
+import { deleteCascading } from '../topology/cascade.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { parseObject } from '../topology/parse.ts'
 import { ephemeralKinds } from '../topology/schema/host.ts'
@@ -138,7 +138,7 @@ function applyOperation(draft: Draft, operation: Operation): OperationResult {
     throw new ApiError('NOT_FOUND', `${kind} ${name} not found`)
   if (op === 'delete') {
     // The separately stored addresses of a group are an implementation detail and need no `cascade`.
-    if (cascade === true || kind === 'addressGroup') deleteWhole(draft, kind, name)
+    if (cascade === true || kind === 'addressGroup') deleteCascading(draft, kind, name)
     else draft.delete(kind, name)
     return { kind, id: name, value: undefined, created: false }
   }

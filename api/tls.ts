@@ -10,7 +10,7 @@ import { ConnectionSlots } from './connection-slots.ts'
 import { servePage } from './console-page.ts'
 import { ApiError } from './error.ts'
 import { limits as socketLimits } from './socket.ts'
-import { readTokens, requireToken, rightOf, sendAuthError } from './token.ts'
+import { readTokens, requireToken, scopeOf, sendAuthError } from './token.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -60,7 +60,7 @@ export async function listenOnTls(settings: TlsSettings, api: Express): Promise<
       const next = readTokens(settings.tokens)
       server.setSecureContext({ ...readPair(settings), minVersion: bounds.minVersion })
       tokens = next
-      slots.revoke(({ headers }) => rightOf(next, headers.authorization) !== undefined)
+      slots.revoke(({ headers }) => scopeOf(next, headers.authorization) !== undefined)
     },
     close: () => close(server),
   }

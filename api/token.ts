@@ -67,7 +67,7 @@ function readLine(path: string, line: string, number: number): Token[] {
 }
 
 /** Returns the scope of the token in an `Authorization` header, or undefined if the token is unknown. */
-export function rightOf(
+export function scopeOf(
   tokens: readonly Token[],
   header: string | undefined,
 ): TokenScope | undefined {
@@ -86,7 +86,7 @@ export function rightOf(
 /** Returns middleware that requires a token with sufficient scope for the request (RFC 6750). */
 export function requireToken(tokens: () => readonly Token[]): RequestHandler {
   return (request, response, next) => {
-    const scope = rightOf(tokens(), request.headers.authorization)
+    const scope = scopeOf(tokens(), request.headers.authorization)
     if (scope === undefined) {
       response.set('WWW-Authenticate', 'Bearer realm="midonet"')
       const what =

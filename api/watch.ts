@@ -10,7 +10,7 @@
  * is disconnected and may reconnect.
  */
 import type { Request, Response } from 'express'
-import { listWhole } from '../topology/address-group.ts'
+import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import type { ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { ApiError } from './error.ts'
@@ -105,7 +105,8 @@ function stream(
   response.cork()
   if (list) {
     for (const kind of wanted ?? kinds)
-      for (const value of listWhole(store, kind)) sendChange(store.revision, kind, value.id, value)
+      for (const value of listComplete(store, kind))
+        sendChange(store.revision, kind, value.id, value)
     send(`id: ${store.revision}\nevent: listed\ndata: {}\n\n`)
   } else send(`id: ${store.revision}\nevent: ready\ndata: {}\n\n`)
   response.uncork()

@@ -37,7 +37,7 @@ export function hasToken(): boolean {
 }
 
 /** Sends a GET request, or a POST request if there is a body. @throws AgentError */
-export async function ask<T>(path: string, body?: object): Promise<T> {
+export async function callApi<T>(path: string, body?: object): Promise<T> {
   const token = localStorage.getItem(tokenKey)
   const response = await fetch(path, {
     ...(body && { method: 'POST', body: JSON.stringify(body) }),
@@ -61,7 +61,7 @@ export function useView(isPaused: boolean): { view?: View; error?: AgentError } 
   useEffect(() => {
     let isOver = false
     const refresh = async () => {
-      const body = await ask<ConsoleView>(`console/view?known=${last.current?.stamp}`)
+      const body = await callApi<ConsoleView>(`console/view?known=${last.current?.stamp}`)
       const topology = body.topology ?? last.current?.topology
       if (isOver || topology === undefined) return
       last.current = { ...body, topology }

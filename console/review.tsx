@@ -1,7 +1,7 @@
 /** The review dialog, which shows the connections that a change would block before it is applied. */
 import { useLayoutEffect, useRef, useState } from 'preact/hooks'
 import type { Preview } from '../api/console-view.ts'
-import { ask } from './agent.ts'
+import { callApi } from './agent.ts'
 import { counted, Table } from './parts.tsx'
 
 /** Proposes a change, given as a title and the operations of a transaction. */
@@ -29,12 +29,12 @@ function Review({ title, operations, done }: Proposal & { done: () => void }) {
   const [isSent, setSent] = useState(false)
   useLayoutEffect(() => {
     dialog.current?.showModal()
-    ask<Preview>('console/preview', { operations }).then(setPreview, setError)
+    callApi<Preview>('console/preview', { operations }).then(setPreview, setError)
   }, [operations])
   const close = () => dialog.current?.close()
   const apply = () => {
     setSent(true)
-    ask('v1/transaction', { operations }).then(close, setError)
+    callApi('v1/transaction', { operations }).then(close, setError)
   }
   return (
     <dialog ref={dialog} onClose={done} aria-labelledby="review">

@@ -1,5 +1,10 @@
 /** Connection lookup logic that the eBPF and Open vSwitch datapaths share. */
-import { directedKeyOf, isOpening, type PacketConnection, turnEnds } from '../packet/connection.ts'
+import {
+  directedKeyOf,
+  isOpening,
+  type PacketConnection,
+  reverseTuple,
+} from '../packet/connection.ts'
 import { areOppositeSides, bothFins, connectionFlags } from '../packet/connection-life.ts'
 import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
@@ -50,7 +55,7 @@ export function directedKeysOf({
 }: Omit<TrackedConnection, 'leftMs'>): readonly [Uint32Array, Uint32Array] | undefined {
   if (translated === undefined) return undefined
   const isLow = (flags & connectionFlags.lowBegan) !== 0
-  return [directedKeyOf(key, isLow), directedKeyOf(key, !isLow, turnEnds(translated))]
+  return [directedKeyOf(key, isLow), directedKeyOf(key, !isLow, reverseTuple(translated))]
 }
 
 /** Returns the flow key of a frame, without an ingress port. */

@@ -4,7 +4,7 @@
  * thread.
  */
 import { type Action, innerActions } from '../packet/action.ts'
-import type { Ends } from '../packet/connection.ts'
+import type { ConnectionTuple } from '../packet/connection.ts'
 import type { FlowKey } from '../packet/flow-key.ts'
 
 /** A network interface that is attached to the datapath. */
@@ -180,7 +180,7 @@ export interface TrackedConnection {
   /** Milliseconds until the connection expires without further packets. */
   readonly leftMs: number
   /** The tuple of the first packet after NAT. Undefined for a `track` connection. */
-  readonly translated?: Ends
+  readonly translated?: ConnectionTuple
   /** The `owner` of the `ct` or `track` action. */
   readonly owner?: number
 }
@@ -205,11 +205,11 @@ export interface Connections {
   /** Returns the zone's usage, or undefined if it has no limit. */
   use(zone: number): ZoneUse | undefined
   /** Does one step of updating the counts and removing expired entries. Call it a few times a second. */
-  countOn(): void
+  sweep(): void
   /** Returns the result that `checkReply` would have for a packet, without changing any state. */
   verdict(frame: Uint8Array, zone: number, mark: number): ReplyVerdict
   /** Updates the mark of the packet's connection, after the current rules have allowed it. */
-  remark(frame: Uint8Array, zone: number, mark: number): void
+  setMark(frame: Uint8Array, zone: number, mark: number): void
   /** Lists all unexpired connections. This reads the entire table. */
   list(): Iterable<TrackedConnection>
   /** Returns the number of connections without reading the table. It may be a few seconds old. */
@@ -224,7 +224,7 @@ export interface Connections {
    * Removes the connections in a zone and those that it owns. This may take several calls of `sweep`, but it
    * completes before `limit` returns for the same zone. `list` omits the connections immediately.
    */
-  forget(zone: number): void
+  flushZone(zone: number): void
 }
 
 /** A flow-based forwarding engine. */

@@ -24,7 +24,7 @@ export interface HostRouting {
 }
 
 /** A route of the fast path. `link` is an interface index, and `mtu` is in bytes. */
-export type Way = { readonly dst: Cidr } & (
+export type FastRoute = { readonly dst: Cidr } & (
   | { readonly kind: 'host' }
   | {
       readonly kind: 'device'
@@ -33,7 +33,7 @@ export type Way = { readonly dst: Cidr } & (
       /** The host's source address for this destination. */
       readonly source: number
       /** Whether clients of published ports in this prefix need hairpin NAT, which the host performs. */
-      readonly isAstray?: boolean
+      readonly isHairpin?: boolean
     }
   | {
       readonly kind: 'uplink'
@@ -54,11 +54,11 @@ export interface SocketAddress {
 /** The configuration of the programs. */
 export interface FastPlan {
   /** The longest prefix wins. */
-  readonly ways: readonly Way[]
+  readonly routes: readonly FastRoute[]
   /** The published TCP ports and their targets. */
   readonly published: readonly { readonly at: SocketAddress; readonly to: SocketAddress }[]
   /** The targets of published UDP ports. Their replies must return through the host, like the requests. */
-  readonly answering: readonly SocketAddress[]
+  readonly udpTargets: readonly SocketAddress[]
   /** The UDP ports of this host's tunnels. Packets to them are left to the host, and SNAT never uses them. */
   readonly tunnelPorts: readonly number[]
 }
@@ -79,8 +79,8 @@ export interface FastConnection {
 export const fastLimits = {
   /** The host handles any further connections. Must be a power of two. */
   connections: 262_144,
-  ways: 4_096,
-  publications: 65_536,
+  routes: 4_096,
+  portMappings: 65_536,
   /** Seconds for which `open` admits new connections. Without an agent, firewall changes go undetected. */
   openS: 10,
 } as const
@@ -97,7 +97,7 @@ export interface FastPath {
   /** Accepts new connections for `fastLimits.openS` seconds. */
   open(): void
   /** Stops accepting new connections. Established connections continue. */
-  shut(): void
+  close(): void
   countConnections(): number
   connections(): Iterable<FastConnection>
   /** Detaches the programs and discards all connections. */

@@ -1,7 +1,12 @@
 /** The reference implementation of NAT address and port selection for `ct`, and of the `hash` action. */
 
 import { wordsOf6 } from '../packet/address6.ts'
-import { connectionProtocol, type Ends, isEchoKey, turnEnds } from '../packet/connection.ts'
+import {
+  type ConnectionTuple,
+  connectionProtocol,
+  isEchoKey,
+  reverseTuple,
+} from '../packet/connection.ts'
 import type { NatRange } from '../packet/ct.ts'
 import { protoTcp, protoUdp } from '../packet/extract.ts'
 import { type FlowKey, word } from '../packet/flow-key.ts'
@@ -38,7 +43,11 @@ export function wordsOfAddress(address: number | bigint): Uint32Array {
 }
 
 /** Yields the `probes.all` translated tuples to try for a connection, in order. */
-export function* candidates(key: Uint32Array, tuple: Ends, range?: NatRange): Iterable<Ends> {
+export function* candidates(
+  key: Uint32Array,
+  tuple: ConnectionTuple,
+  range?: NatRange,
+): Iterable<ConnectionTuple> {
   const isSource = range?.side === 'src'
   const moved = range === undefined ? tuple : { ...tuple, [range.side]: addressFor(tuple, range) }
   const protocol = connectionProtocol(key)
@@ -49,7 +58,7 @@ export function* candidates(key: Uint32Array, tuple: Ends, range?: NatRange): It
   }
   const count = range.lastPort - range.firstPort + 1
   const hash = hashWords([tuple.ports, ...tuple.src, ...tuple.dst])
-  const own = ((isSource ? tuple : turnEnds(tuple)).ports & 0xffff) - range.firstPort
+  const own = ((isSource ? tuple : reverseTuple(tuple)).ports & 0xffff) - range.firstPort
   for (let tried = 0; tried < probes.all; tried++) {
     const isOwn = tried === 0 && own >= 0 && own < count
     const port = range.firstPort + (isOwn ? own : (hash + tried * portStep) % count)
@@ -60,7 +69,10 @@ export function* candidates(key: Uint32Array, tuple: Ends, range?: NatRange): It
 }
 
 /** Keeps the original address if it is in the range. Otherwise a given source always gets the same address. */
-function addressFor(tuple: Ends, { side, firstAddress, lastAddress }: NatRange): Uint32Array {
+function addressFor(
+  tuple: ConnectionTuple,
+  { side, firstAddress, lastAddress }: NatRange,
+): Uint32Array {
   const address = wordsOfAddress(firstAddress)
   const lowest = typeof firstAddress === 'number' ? 0 : 3
   const count = Number(BigInt(lastAddress) - BigInt(firstAddress)) + 1

@@ -5,7 +5,7 @@ import type { Network } from '../topology/model.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { within } from './error.ts'
 import type { HostPorts } from './host-ports.ts'
-import type { Aside } from './pending-deletion.ts'
+import type { PendingDeletions } from './pending-deletion.ts'
 
 /** The state that every driver call receives. */
 export interface DriverContext {
@@ -15,9 +15,9 @@ export interface DriverContext {
   readonly settled: (revision: Revision) => Promise<void>
   readonly recent: Recent
   /** The objects that are pending deletion. A new use takes precedence over them. */
-  readonly aside: Aside
+  readonly pending: PendingDeletions
   /** Serializes the calls for each network or endpoint. */
-  readonly turns: Turns
+  readonly locks: KeyedMutex
   /** The host ports that are reserved for published container ports. */
   readonly ports: HostPorts
   /** Called before the first process of a container on the network starts. */
@@ -69,7 +69,7 @@ export class Recent {
 }
 
 /** A mutex for each key. Tasks with the same key run in arrival order. */
-export class Turns {
+export class KeyedMutex {
   readonly #last = new Map<string, Promise<unknown>>()
 
   async take<T>(key: string, work: () => Promise<T>): Promise<T> {

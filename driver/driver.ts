@@ -4,14 +4,14 @@
  */
 import { hostname } from 'node:os'
 import { basename } from 'node:path'
-import type { WaitingSocket } from '../api/early-socket.ts'
+import type { EarlySocket } from '../api/early-socket.ts'
 import { listenOnSocket } from '../api/socket.ts'
 import type { Links, OpenContainer } from '../datapath/link.ts'
 import { type Names, replaceIds } from '../text/names.ts'
-import type { HeldRemovals } from '../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Revision, Store } from '../topology/store/store.ts'
 import { handleCni } from './cni/cni.ts'
-import { type DriverContext, Recent, Turns } from './context.ts'
+import { type DriverContext, KeyedMutex, Recent } from './context.ts'
 import type { Sandboxes } from './dns/server.ts'
 import { type HostsFiles, NameSync } from './dns/sync.ts'
 import { Containers } from './engine/containers.ts'
@@ -19,7 +19,7 @@ import type { DockerNetwork, DockerView } from './engine/docker.ts'
 import { KnownEngine } from './engine/known-engine.ts'
 import { collectNames } from './engine/names.ts'
 import { HostPorts, type PortResolver } from './host-ports.ts'
-import { Aside } from './pending-deletion.ts'
+import { PendingDeletions } from './pending-deletion.ts'
 import { ipamCalls, plainIpamCalls } from './plugin/ipam-driver.ts'
 import { lenientNetworkCalls, networkCalls } from './plugin/network-driver.ts'
 import { followPorts } from './plugin/ports.ts'
@@ -37,7 +37,7 @@ export interface ManagedSettings {
   readonly socketPath: string
   readonly scope: Scope
   /** The socket, if it is already open. */
-  readonly waiting?: WaitingSocket | undefined
+  readonly waiting?: EarlySocket | undefined
 }
 
 /** The configuration and dependencies of the driver. */
@@ -56,9 +56,9 @@ export interface DriverSettings {
   /** Opens a container's network namespace. If undefined, CNI is disabled. */
   readonly openContainer?: OpenContainer | undefined
   /** Resolves the address and port through which this host reaches a published TCP port. */
-  readonly wayTo?: PortResolver | undefined
+  readonly resolvePublishedPort?: PortResolver | undefined
   /** The agent's guard against mass deletion. */
-  readonly held?: HeldRemovals | undefined
+  readonly held?: DeletionGuard | undefined
   /** The file that stores the id of the Docker Engine that created this host's networks. */
   readonly engineFile?: string | undefined
   /** Access to the hosts files of local containers, which receive the names of remote containers. */
@@ -82,7 +82,7 @@ export interface Driver {
   readonly cni: ((body: unknown) => Promise<unknown>) | undefined
   readonly reconciler: Reconciler
   readonly containers: Containers
-  readonly otherHosts: NameSync
+  readonly nameSync: NameSync
   readonly services: ServiceWatch | undefined
   /** Stops serving. Links and stored objects are unchanged, and the store stays open. */
   close(): Promise<void>
@@ -100,7 +100,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const ready = prepare(settings, report).then(
     (context): DriverContext => ({
       ...context,
-      prepareNames: (network) => otherHosts.prepareNames(context, network),
+      prepareNames: (network) => nameSync.prepareNames(context, network),
       expectsLabel: () => containers.expectsLabel(context),
     }),
   )
@@ -115,7 +115,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
   const passMs = timers?.reconcile
   const driver = basename(settings.socketPath, '.sock')
   const engine = new KnownEngine(settings.engineFile)
-  const otherHosts = new NameSync({ ready, docker, driver, files, sandboxes, passMs })
+  const nameSync = new NameSync({ ready, docker, driver, files, sandboxes, passMs })
   const reconciler = new Reconciler({
     ready,
     docker,
@@ -129,7 +129,7 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     ready,
     docker,
     passMs,
-    onList: (all) => otherHosts.setContainers(all),
+    onList: (all) => nameSync.setContainers(all),
   })
   const services = docker && new ServiceWatch(ready, docker, engine)
   const cni = openContainer && ((body: unknown) => handleCni({ ready, openContainer, names }, body))
@@ -158,20 +158,20 @@ export async function startDriver(settings: DriverSettings): Promise<Driver> {
     const following = ready.then(followPorts, () => () => undefined)
     reconciler.start()
     containers.start()
-    otherHosts.start()
+    nameSync.start()
     services?.start()
     return {
       names,
       reconciler,
       containers,
-      otherHosts,
+      nameSync,
       services,
       report,
       cni,
       async close() {
         reconciler.stop()
         containers.stop()
-        otherHosts.stop()
+        nameSync.stop()
         services?.stop()
         void following.then((stop) => stop())
         await close()
@@ -216,9 +216,9 @@ async function prepare(
     links: settings.links,
     settled: settings.settled,
     recent: new Recent(() => performance.now(), settings.timers?.grace),
-    aside: new Aside(),
-    turns: new Turns(),
-    ports: new HostPorts(settings.wayTo),
+    pending: new PendingDeletions(),
+    locks: new KeyedMutex(),
+    ports: new HostPorts(settings.resolvePublishedPort),
     report,
   }
 }

@@ -11,8 +11,8 @@ import { readFileSync } from 'node:fs'
 import { connect, createServer, type Socket } from 'node:net'
 import { pipeline } from 'node:stream'
 import createDebug from 'debug'
-import type { Publication } from '../topology/model.ts'
-import { everyAddress, everyIpv6, loopback6, reachOf } from '../topology/published.ts'
+import type { PortMapping } from '../topology/model.ts'
+import { everyAddress, everyIpv6, loopback6, scopeOf } from '../topology/published.ts'
 
 const log = createDebug('midonet:driver')
 
@@ -55,7 +55,7 @@ export class HostPorts {
   }
 
   /** Reserves the ports of a mapping. On failure, reserves nothing and returns the reason in Docker's wording. */
-  async reserve(mapping: Publication): Promise<string | undefined> {
+  async reserve(mapping: PortMapping): Promise<string | undefined> {
     const taken: string[] = []
     for (const socketAddress of socketAddressesOf(mapping)) {
       const key = keyOf(socketAddress)
@@ -79,7 +79,7 @@ export class HostPorts {
   }
 
   /** Releases every port that the given mappings do not need. */
-  retainOnly(published: readonly Publication[]): void {
+  retainOnly(published: readonly PortMapping[]): void {
     const needed = new Set(published.flatMap((one) => socketAddressesOf(one).map(keyOf)))
     for (const key of this.#held.keys()) if (!needed.has(key)) this.#release(key)
   }
@@ -99,10 +99,10 @@ function keyOf({ protocol, address, port }: SocketAddress): string {
 }
 
 /** Returns the socket addresses to reserve for a mapping. Node has no SCTP sockets. */
-function socketAddressesOf(mapping: Publication): readonly SocketAddress[] {
+function socketAddressesOf(mapping: PortMapping): readonly SocketAddress[] {
   const { protocol, hostAddress, hostPort: port } = mapping
   if (protocol === 'sctp') return []
-  const { ipv4, ipv6, address } = reachOf(hostAddress)
+  const { ipv4, ipv6, address } = scopeOf(hostAddress)
   if (address !== undefined) return [{ protocol, address, port }]
   // UDP to [::1] is not proxied. Without a socket, its sender gets an immediate error.
   const needsIpv6 = ipv6 && (hostAddress === everyIpv6 || protocol === 'tcp')

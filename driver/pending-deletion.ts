@@ -19,7 +19,7 @@ export interface PendingDeletion {
 }
 
 /** The set of objects that are pending deletion. */
-export class Aside {
+export class PendingDeletions {
   #entries: ReadonlyMap<string, PendingDeletion> = new Map()
 
   /** Replaces the whole set. */

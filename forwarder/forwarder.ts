@@ -25,8 +25,8 @@ import { GratuitousArp } from './gratuitous-arp.ts'
 import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
-import type { Refusal } from './observe/denials.ts'
-import { type Conversation, traceConversation, withTemporaryState } from './observe/round-trip.ts'
+import type { Denial } from './observe/denials.ts'
+import { type RoundTrip, traceRoundTrip, withTemporaryState } from './observe/round-trip.ts'
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Shortage } from './offload/exhaustion.ts'
 import { Migration, type PortUse } from './offload/migration.ts'
@@ -377,7 +377,7 @@ export class Forwarder {
     if (nowMs < this.#nextTickMs) return
     this.#nextTickMs = nowMs + limits.tickMs
     this.#flows.sweep()
-    this.#datapath.connections?.countOn()
+    this.#datapath.connections?.sweep()
     this.#checkHealth(nowMs)
     if (nowMs < this.#nextCheckMs) return
     this.#nextCheckMs = nowMs + limits.checkMs
@@ -414,7 +414,7 @@ export class Forwarder {
   }
 
   /** Returns the traffic that was denied since the last call. */
-  takeRefusals(): readonly Refusal[] {
+  takeDenials(): readonly Denial[] {
     return this.#delivery.denials.take(this.#now())
   }
 
@@ -464,8 +464,8 @@ export class Forwarder {
   }
 
   /** Traces a packet and its reply. @throws TraceError */
-  traceConversation(port: string, packet: string): Conversation {
-    const roundTrip = traceConversation(this.topology, port, packet, this.#now())
+  traceRoundTrip(port: string, packet: string): RoundTrip {
+    const roundTrip = traceRoundTrip(this.topology, port, packet, this.#now())
     const receiver = this.topology.ports.get(roundTrip.receiver ?? '')
     const host = receiver?.remote?.host
     return { ...roundTrip, path: this.#probes.status().find((one) => one.host === host) }
@@ -477,7 +477,7 @@ export class Forwarder {
   }
 
   /** Returns the traces that a trace request has recorded. */
-  stories(request: string): readonly RecordedTrace[] {
+  recordedTraces(request: string): readonly RecordedTrace[] {
     return this.topology.traces.recorded.of(request)
   }
 

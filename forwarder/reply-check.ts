@@ -6,7 +6,7 @@
 
 import type { Datapath } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
-import { applyActions, type Surroundings } from '../packet/apply.ts'
+import { type ActionHooks, applyActions } from '../packet/apply.ts'
 import { extractKey } from '../packet/extract.ts'
 import { createKey, type FlowKey } from '../packet/flow-key.ts'
 import { ethDstHighWord, vlanWord } from '../packet/key-fields.ts'
@@ -40,7 +40,7 @@ export class ReplyCheck {
     let isRight = true
     const [first, rest] = splitTracking(actions)
     const delivered = () => applyActions(rewritten, rest)[0]?.frame
-    const track: Surroundings['track'] = (frame, action) => {
+    const track: ActionHooks['track'] = (frame, action) => {
       if (action.kind === 'checkReply') isRight &&= this.#isReply(frame, delivered, inPort, action)
       return isRight ? 'pass' : 'drop'
     }
@@ -66,7 +66,7 @@ export class ReplyCheck {
     // A routed frame has different MAC addresses here than at the port that sent the request.
     if (!isSender) copyMacs(delivered() ?? frame, key)
     if (!allowsRequest(this.#sim, port, key, isSender)) return false
-    connections?.remark(frame, zone, mark)
+    connections?.setMark(frame, zone, mark)
     return true
   }
 }

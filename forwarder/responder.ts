@@ -13,7 +13,7 @@ import {
   readRouterSolicitation,
 } from '../packet/build6.ts'
 import { buildDhcpReply } from '../packet/dhcp-reply.ts'
-import { buildRefusal, buildTooBig } from '../packet/reject.ts'
+import { buildRejection, buildTooBig } from '../packet/reject.ts'
 import { sourceFor, sourceFor6 } from '../simulator/device/address.ts'
 import type { VirtualPort, VirtualRouterPort } from '../simulator/device/device.ts'
 import type { AnyAddress } from '../simulator/table/tag.ts'
@@ -126,7 +126,7 @@ export class Responder {
     const received = packetAt(packet, effect.changes)
     if (effect.kind === 'refusal') {
       const { mtu } = effect
-      const refusal = mtu === 0 ? buildRefusal(received) : buildTooBig(received, mtu)
+      const refusal = mtu === 0 ? buildRejection(received) : buildTooBig(received, mtu)
       if (refusal === undefined) return { kind: 'none' }
       if (mtu === 0) this.#refusals++
       else this.#icmpErrors++

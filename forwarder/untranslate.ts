@@ -3,9 +3,14 @@
 import type { Connections, TrackedConnection } from '../datapath/datapath.ts'
 import type { Action } from '../packet/action.ts'
 import { composeFrame } from '../packet/compose.ts'
-import { connectionOf, type Ends, endsOf, turnEnds } from '../packet/connection.ts'
+import {
+  type ConnectionTuple,
+  connectionOf,
+  reverseTuple,
+  tupleOfKey,
+} from '../packet/connection.ts'
 import { etherTypeIpv6, extractKey } from '../packet/extract.ts'
-import { createKey, turnKey } from '../packet/flow-key.ts'
+import { createKey, reverseKey } from '../packet/flow-key.ts'
 import { etherType } from '../packet/key-fields.ts'
 import { actionsFor, translateFrame } from '../packet/translate.ts'
 import { originOf } from './offload/convert.ts'
@@ -15,8 +20,8 @@ import { isSameEnds } from './offload/translation.ts'
 interface Translation {
   readonly connection: TrackedConnection
   readonly isIpv6: boolean
-  readonly now: Ends
-  readonly before: Ends
+  readonly now: ConnectionTuple
+  readonly before: ConnectionTuple
 }
 
 /** Reverses the NAT of a TCP or UDP packet. `zones` lists the last translation first. */
@@ -54,9 +59,11 @@ function findTranslation(
 ): Translation | undefined {
   const key = createKey()
   const own = extractKey(packet, 0, key) ? connectionOf(packet, key) : undefined
-  const connection = own && connections?.find(composeFrame(turnKey(key)), zone)
+  const connection = own && connections?.find(composeFrame(reverseKey(key)), zone)
   if (own === undefined || connection?.translated === undefined) return undefined
-  const [now, origin] = [endsOf(own.key, own.isLow), originOf(connection)]
-  const before = isSameEnds(now, connection.translated) ? origin : turnEnds(connection.translated)
+  const [now, origin] = [tupleOfKey(own.key, own.isLow), originOf(connection)]
+  const before = isSameEnds(now, connection.translated)
+    ? origin
+    : reverseTuple(connection.translated)
   return { connection, isIpv6: etherType(key) === etherTypeIpv6, now, before }
 }

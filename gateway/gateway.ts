@@ -12,7 +12,7 @@ import type { Connections, Links } from '../datapath/link.ts'
 import { protoUdp } from '../packet/extract.ts'
 import type { Problem } from '../text/problem/index.ts'
 import { type Repair, recordRepair } from '../text/repair.ts'
-import { HeldRemovals } from '../topology/deletion-guard.ts'
+import { DeletionGuard } from '../topology/deletion-guard.ts'
 import type { Endpoint, Route } from '../topology/model.ts'
 import type { Change, ChangeBatch, Revision, Store } from '../topology/store/store.ts'
 import { isUplinkRoute } from '../topology/uplink.ts'
@@ -68,7 +68,7 @@ export interface GatewaySettings {
   readonly connections?: Connections
   readonly fastPath?: FastPathParts
   /** The guard that holds back unusually large removals. */
-  readonly held?: HeldRemovals
+  readonly held?: DeletionGuard
   /** Overrides `limits.checkMs` in tests. */
   readonly checkMs?: number | undefined
   /** Overrides how commands are run in tests. */
@@ -99,7 +99,7 @@ export interface Gateway {
   /** The number of completed comparisons of the host with the store. */
   readonly passes: number
   /** Returns the target of a TCP port that is published on [::1]. */
-  wayTo(hostPort: number): { readonly host: string; readonly port: number } | undefined
+  loopbackTarget(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
   /** Undefined if the fast path is off. Reading this counts the connections, which takes milliseconds. */
   readonly fastPath: FastPathStatus | undefined
@@ -172,7 +172,7 @@ class HostGateway implements Gateway {
     this.#firewalls = new Firewalls(this.#run, this.#settings, this.#links)
     this.#fastPath =
       settings.fastPath && new FastPathController(settings.fastPath, this.#links, this.#store)
-    this.#collector = new UplinkCollector(this.#host, settings.held ?? new HeldRemovals())
+    this.#collector = new UplinkCollector(this.#host, settings.held ?? new DeletionGuard())
     this.#relevant = this.#store.revision
     this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
     this.#wake()
@@ -213,7 +213,7 @@ class HostGateway implements Gateway {
     })
   }
 
-  wayTo(hostPort: number) {
+  loopbackTarget(hostPort: number) {
     return loopbackTarget(this.#state, hostPort)
   }
 
@@ -326,7 +326,7 @@ class HostGateway implements Gateway {
     if (endpoint.host !== this.#host) return false
     const { uplinks } = this.#state
     return uplinks.some(
-      ({ isShared, routedAddresses }) => isShared || routedAddresses.kept.length > 0,
+      ({ isShared, routedAddresses }) => isShared || routedAddresses.overrides.length > 0,
     )
   }
 

@@ -79,7 +79,7 @@ export function commonBits(key: ArrayLike<number>, at: number, address: Words6):
 }
 
 /** Clears all bits after the first `length`. */
-export function cut6(words: Words6, length: number): Words6 {
+export function maskPrefix6(words: Words6, length: number): Words6 {
   const word = (index: number) => {
     const bits = Math.min(32, Math.max(0, length - 32 * index))
     return bits === 0 ? 0 : ((words[index] ?? 0) & (0xffff_ffff << (32 - bits))) >>> 0

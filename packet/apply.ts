@@ -49,7 +49,7 @@ export interface Output {
 }
 
 /** Callbacks for the actions that need external state. They must not retain the frames. */
-export interface Surroundings {
+export interface ActionHooks {
   /** Called for a `userspace` action. */
   readonly userspace?: ((frame: Uint8Array, reason: number) => void) | undefined
   /** Returns whether a meter passes this many bytes. By default, all packets pass. */
@@ -69,7 +69,7 @@ export interface Surroundings {
 export function applyActions(
   frame: Uint8Array,
   actions: readonly Action[],
-  surroundings: Surroundings = {},
+  surroundings: ActionHooks = {},
 ): readonly Output[] {
   const walk = { packet: Uint8Array.from(frame), tunnel: {}, outputs: [], surroundings }
   applyTo(walk, resolve(frame, actions))
@@ -82,7 +82,7 @@ interface Walk {
   tunnel: { tunnel?: Tunnel }
   isHashed?: boolean
   readonly outputs: Output[]
-  readonly surroundings: Surroundings
+  readonly surroundings: ActionHooks
 }
 
 function applyTo(walk: Walk, actions: readonly Resolved[]): void {

@@ -71,13 +71,13 @@ export function areOppositeSides(first: number, second: number): boolean {
 }
 
 /** Whether both sides have finished, or one has reset. */
-export function isOver(flags: number): boolean {
+export function isClosed(flags: number): boolean {
   return (flags & bothFins) === bothFins || (flags & connectionFlags.reset) !== 0
 }
 
 /** Whether a connection counts against a limit. */
 export function isCounted(flags: number): boolean {
-  return !isOver(flags) && (flags & connectionFlags.provisional) === 0
+  return !isClosed(flags) && (flags & connectionFlags.provisional) === 0
 }
 
 /** Whether a connection is established. For TCP, that takes a complete handshake. */

@@ -122,7 +122,7 @@ export function datagramIdOf(frame: Uint8Array, isIpv6: boolean): number | undef
 }
 
 /** The addresses and ports of a packet. */
-export interface Ends {
+export interface ConnectionTuple {
   readonly src: Uint32Array
   readonly dst: Uint32Array
   /** Source port, and destination port in the high 16 bits. */
@@ -153,7 +153,7 @@ function icmpConnection(
   const quoted = isIpv6 ? quoted6(frame, start + 8) : quoted4(frame, start + 8)
   if (quoted === undefined) return undefined
   // An error must be addressed to the sender of the quoted packet (RFC 5508, section 4.2).
-  const sender = endsOf(quoted.key, quoted.isLow).dst
+  const sender = tupleOfKey(quoted.key, quoted.isLow).dst
   if (sender.some((part, at) => part !== flowKey[ipDstWord + at])) return undefined
   return { ...quoted, tcpFlags: 0, kind: 'error' }
 }
@@ -199,7 +199,7 @@ function replyKeyOf(
   frame: Uint8Array,
   start: number,
   protocol: number,
-  { src, dst }: Pick<Ends, 'src' | 'dst'>,
+  { src, dst }: Pick<ConnectionTuple, 'src' | 'dst'>,
   isIpv6: boolean,
 ): Keyed | undefined {
   // An error quotes at least 8 bytes of the transport header (RFC 792).
@@ -226,7 +226,7 @@ function twice(id: number): number {
 export function keyOf(
   protocol: number,
   isIpv6: boolean,
-  { src, dst, ports }: Ends,
+  { src, dst, ports }: ConnectionTuple,
   isRequest: boolean | undefined,
 ): Keyed {
   const isLow = isLowerEnd(src, dst, ports)
@@ -247,14 +247,14 @@ function isLowerEnd(src: Uint32Array, dst: Uint32Array, ports: number): boolean 
 }
 
 /** Returns the tuple of the opposite direction. */
-export function turnEnds({ src, dst, ports }: Ends): Ends {
+export function reverseTuple({ src, dst, ports }: ConnectionTuple): ConnectionTuple {
   return { src: dst, dst: src, ports: ((ports >>> 16) | (ports << 16)) >>> 0 }
 }
 
 /** Returns the tuple of a packet from the first endpoint of `key` or, if `isLow` is false, the second. */
-export function endsOf(key: Uint32Array, isLow: boolean): Ends {
+export function tupleOfKey(key: Uint32Array, isLow: boolean): ConnectionTuple {
   const up = { src: key.slice(2, 6), dst: key.slice(6, 10), ports: word(key, 1) }
-  return isLow ? up : turnEnds(up)
+  return isLow ? up : reverseTuple(up)
 }
 
 /** Returns whether a key belongs to an ICMP echo. */
@@ -271,7 +271,7 @@ export function isEchoKey(key: Uint32Array): boolean {
 export function directedKeyOf(
   key: Uint32Array,
   isLow: boolean,
-  { src, dst, ports }: Ends = endsOf(key, isLow),
+  { src, dst, ports }: ConnectionTuple = tupleOfKey(key, isLow),
 ): Uint32Array {
   const isRequester = isEchoKey(key) && ((word(key, 0) & (1 << 16)) !== 0) === isLow
   const kind = (word(key, 0) & 0xffff) | (isRequester ? 1 << 16 : 0) | (1 << 17)

@@ -147,7 +147,7 @@ export function clearKey(key: FlowKey): void {
 }
 
 /** Sets a prefix of `bits` bits in a mask, starting at word `from`. */
-export function joinPrefix(mask: FlowKey, from: number, bits: number): void {
+export function addPrefixToMask(mask: FlowKey, from: number, bits: number): void {
   for (let at = from, left = bits; left > 0; at++, left -= 32)
     mask[at] = (mask[at] ?? 0) | (left >= 32 ? 0xffff_ffff : 0xffff_ffff << (32 - left))
 }
@@ -243,7 +243,7 @@ export function matches(packet: FlowKey, flow: FlowKey, mask: FlowKey): boolean 
 }
 
 /** Returns the key of the opposite direction, with MAC addresses, IP addresses and ports swapped. */
-export function turnKey(key: FlowKey): FlowKey {
+export function reverseKey(key: FlowKey): FlowKey {
   const reversed = createKey()
   copyKey(key, reversed)
   reversed.set([word(key, 5) & 0xffff, word(key, 6), word(key, 3) & 0xffff, word(key, 4)], 3)

@@ -26,7 +26,7 @@ const mtu6Min = 1280
  * Builds a TCP reset as for a closed port (RFC 9293, section 3.10.7.1), or else an ICMP "prohibited" error.
  * Returns undefined if the packet must not get a reply.
  */
-export function buildRefusal(frame: Uint8Array): Uint8Array | undefined {
+export function buildRejection(frame: Uint8Array): Uint8Array | undefined {
   const found = attempt(() => readPacket(frame))
   if (found === undefined) return undefined
   return found.isTcp ? buildReset(found) : buildError(frame, found, prohibited, prohibited6)

@@ -2,7 +2,7 @@
 import type { Action } from './action.ts'
 import { addressOf6, type Words6 } from './address6.ts'
 import { applyActions } from './apply.ts'
-import type { Ends } from './connection.ts'
+import type { ConnectionTuple } from './connection.ts'
 import { word } from './flow-key.ts'
 import { readIcmpQuote, writeIcmpQuote } from './icmp-quote.ts'
 import { readIcmpv6Quote, writeIcmpv6Quote } from './icmpv6-quote.ts'
@@ -14,8 +14,8 @@ import { readIcmpv6Quote, writeIcmpv6Quote } from './icmpv6-quote.ts'
 export function translateFrame(
   frame: Uint8Array,
   isIpv6: boolean,
-  from: Ends,
-  to: Ends,
+  from: ConnectionTuple,
+  to: ConnectionTuple,
 ): Uint8Array {
   const actions = [...actionsFor(isIpv6, from, to), { kind: 'output', port: 0 } as const]
   const moved = applyActions(frame, actions)[0]?.frame ?? frame
@@ -31,7 +31,11 @@ export function translateFrame(
 }
 
 /** Returns the set actions that change a TCP or UDP packet from one tuple to another. */
-export function actionsFor(isIpv6: boolean, from: Ends, to: Ends): readonly Action[] {
+export function actionsFor(
+  isIpv6: boolean,
+  from: ConnectionTuple,
+  to: ConnectionTuple,
+): readonly Action[] {
   const actions: Action[] = []
   if (!isSameAddress(from.src, to.src))
     actions.push(

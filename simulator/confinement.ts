@@ -4,9 +4,9 @@
  */
 
 import { etherTypeIpv6 } from '../packet/extract.ts'
-import { turnKey } from '../packet/flow-key.ts'
+import { reverseKey } from '../packet/flow-key.ts'
 import { etherType, ipDst, ipSrc } from '../packet/key-fields.ts'
-import { apartChain } from '../topology/icc.ts'
+import { isolationChain } from '../topology/icc.ts'
 import type { VirtualRouterPort } from './device/device.ts'
 import type { DropReason } from './explain/reason.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -22,7 +22,8 @@ export function hasReturnRoute(sim: Simulation, ingress: VirtualRouterPort): boo
   const { routes, routes6 } = ingress.router
   // The lookup takes the destination for the source, and would see the wrong one.
   sim.seeIpDst(etherType(work) === etherTypeIpv6 ? 128 : 32)
-  if (etherType(work) === etherTypeIpv6) return routes6.lookup(turnKey(work), sim)?.port === ingress
+  if (etherType(work) === etherTypeIpv6)
+    return routes6.lookup(reverseKey(work), sim)?.port === ingress
   return routes.lookupBy(ingress, ipDst(work), ipSrc(work), sim) !== undefined
 }
 
@@ -41,6 +42,6 @@ export function findConfinement(
   if (egress !== ingress || dstRewritten || balance !== undefined) return undefined
   const bridge = ingress.peer?.kind === 'bridge' ? ingress.peer.bridge : undefined
   const isIccDisabled =
-    bridge?.outbound !== undefined && bridge.outbound.id === apartChain(bridge.id)
+    bridge?.outbound !== undefined && bridge.outbound.id === isolationChain(bridge.id)
   return isIccDisabled ? 'icc-disabled' : undefined
 }

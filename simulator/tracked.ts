@@ -10,7 +10,7 @@
 
 import { openedBy } from '../packet/connection-life.ts'
 import { etherTypeIpv6, protoIcmp, protoIcmpv6, protoTcp } from '../packet/extract.ts'
-import { type FlowKey, turnKey } from '../packet/flow-key.ts'
+import { type FlowKey, reverseKey } from '../packet/flow-key.ts'
 import { etherType, flagsWord, ipProto, portsWord, tpSrc } from '../packet/key-fields.ts'
 import { tcpAck } from '../packet/tcp.ts'
 import { type ChainVerdict, runChain } from './chain/chain.ts'
@@ -129,7 +129,7 @@ export function allowsRequest(
 
 /** Returns the key of the request for a reply. Returns undefined for an ICMP error, whose quote is not in the key. */
 function requestOf(replyKey: FlowKey): FlowKey | undefined {
-  const question = turnKey(replyKey)
+  const question = reverseKey(replyKey)
   const isIpv6 = etherType(replyKey) === etherTypeIpv6
   if (ipProto(replyKey) !== (isIpv6 ? protoIcmpv6 : protoIcmp)) return question
   const { request, reply } = isIpv6 ? echo6 : echo4

@@ -37,20 +37,20 @@ export interface AddressChanges {
 }
 
 /** Returns a group with its deltas applied to its address list. */
-export function wholeGroup(reader: Reader, group: AddressGroup): AddressGroup {
+export function completeGroup(reader: Reader, group: AddressGroup): AddressGroup {
   const deltas = reader.list('groupedAddress').filter((one) => one.group === group.id)
   return deltas.length === 0 ? group : { ...group, addresses: applyDeltas(group.addresses, deltas) }
 }
 
 /** Lists the objects of a kind. Address groups are returned with their deltas applied. */
-export function listWhole(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
+export function listComplete(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
   if (kind !== 'addressGroup' || reader.list('groupedAddress').length === 0)
     return reader.list(kind)
-  return reader.list(kind).map((group) => wholeGroup(reader, group))
+  return reader.list(kind).map((group) => completeGroup(reader, group))
 }
 
 /** Adds addresses to an existing group and removes others. */
-export function moveAddresses(
+export function updateMembers(
   draft: Draft,
   group: AddressGroup,
   { come: added, gone: removed }: AddressChanges,
@@ -83,7 +83,7 @@ export function putGroup(draft: Draft, wanted: AddressGroup): void {
   }
   const group = { ...wanted, addresses: existing.addresses }
   draft.put('addressGroup', group)
-  moveAddresses(draft, group, { come: added, gone: removed })
+  updateMembers(draft, group, { come: added, gone: removed })
 }
 
 /**

@@ -38,7 +38,7 @@ const deletedMax = 20_000
  * cause validation to reject the transaction.
  * @throws TopologyError INVALID if more than 20,000 objects would be deleted
  */
-export function deleteWhole(draft: Draft, kind: Kind, id: string): void {
+export function deleteCascading(draft: Draft, kind: Kind, id: string): void {
   const deleted = new Set<string>()
   const pending: { readonly kind: Kind; readonly id: string }[] = [{ kind, id }]
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {

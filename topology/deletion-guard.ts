@@ -37,7 +37,7 @@ interface Paused extends Deletion {
 }
 
 /** The deletions of one agent that are paused until an operator confirms them. */
-export class HeldRemovals {
+export class DeletionGuard {
   readonly #paused = new Map<string, Paused>()
   readonly #now: () => number
 

@@ -277,7 +277,7 @@ export type Pool = ObjectOf<'pool'>
 /** An allocated address of a pool. */
 export type Address = ObjectOf<'address'>
 /** A mapping of a host port to a container port. */
-export type Publication = z.infer<typeof portMappingSchema>
+export type PortMapping = z.infer<typeof portMappingSchema>
 /** A Docker or CNI network. */
 export type Network = ObjectOf<'network'>
 /** A container's attachment to a network. */

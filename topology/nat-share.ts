@@ -35,7 +35,7 @@ export const limits = {
 } as const
 
 /** A host's request to have `count` ports of a range in its blocks. Requests are idempotent. */
-export interface PortWish {
+export interface BlockRequest {
   readonly range: Span
   readonly count: number
   /** Ports that are reserved for older agents, which do not request blocks. */
@@ -46,7 +46,7 @@ export interface PortWish {
 export type NatRequest =
   /** Allocates a reserve if the host has none, and confirms that the host still uses its blocks. */
   | { readonly kind: 'renew' }
-  | { readonly kind: 'take'; readonly zone: string; readonly wish: PortWish }
+  | { readonly kind: 'take'; readonly zone: string; readonly wish: BlockRequest }
   /** Closes blocks, and replaces `keptBefore` with `kept`. */
   | {
       readonly kind: 'tidy'
@@ -85,7 +85,7 @@ export function blockSizeOf(range: Span, hostCount: number): number {
 }
 
 /** Returns the blocks to grant for a request. The list is empty if the host has enough or none are free. */
-export function chooseBlocks(zone: ZoneShares, wish: PortWish): readonly Span[] {
+export function chooseBlocks(zone: ZoneShares, wish: BlockRequest): readonly Span[] {
   const { range, count, avoided } = wish
   const blocks = zone.shares.find(({ host }) => host === zone.host)?.blocks ?? []
   const held = countPorts(without(within(blocks, range), avoided))
@@ -105,7 +105,7 @@ export function chooseBlocks(zone: ZoneShares, wish: PortWish): readonly Span[] 
  * the ports that this host keeps along with others, because it knows their connections. In a narrow range it
  * also adds the reserves of other hosts, which then stop using these ports.
  */
-function freePorts({ host, shares, reserves }: ZoneShares, { range, avoided }: PortWish) {
+function freePorts({ host, shares, reserves }: ZoneShares, { range, avoided }: BlockRequest) {
   const reserved = reserves.flatMap(({ blocks }) => blocks)
   const keptLocally = shares.flatMap((one) => (one.host === host ? one.kept : []))
   const keptRemotely = shares.flatMap((one) => (one.host === host ? [] : one.kept))

@@ -25,7 +25,7 @@ export interface AddressScope {
 }
 
 /** Returns the addresses that a host address or wildcard covers. Invalid text covers neither family. */
-export function reachOf(hostAddress: string): AddressScope {
+export function scopeOf(hostAddress: string): AddressScope {
   if (hostAddress === everyAddress || hostAddress === '')
     return { ipv4: true, ipv6: true, address: undefined }
   if (hostAddress === everyIpv4) return { ipv4: true, ipv6: false, address: undefined }
@@ -39,18 +39,18 @@ export function reachOf(hostAddress: string): AddressScope {
 
 /** Returns whether two host addresses or wildcards share an address. */
 export function hostAddressesOverlap(a: string, b: string): boolean {
-  const [one, other] = [reachOf(a), reachOf(b)]
+  const [one, other] = [scopeOf(a), scopeOf(b)]
   if (!(one.ipv4 && other.ipv4) && !(one.ipv6 && other.ipv6)) return false
   return one.address === undefined || other.address === undefined || one.address === other.address
 }
 
 /** Orders host addresses for matching: single addresses, then one-family wildcards, then the full wildcard. */
-export function compareReach(a: string | undefined, b: string | undefined): number {
+export function compareScope(a: string | undefined, b: string | undefined): number {
   return rankOf(a) - rankOf(b)
 }
 
 function rankOf(hostAddress: string | undefined): number {
-  const { ipv4, ipv6, address } = reachOf(hostAddress ?? everyAddress)
+  const { ipv4, ipv6, address } = scopeOf(hostAddress ?? everyAddress)
   if (address !== undefined) return 0
   return ipv4 && ipv6 ? 2 : 1
 }

@@ -34,7 +34,7 @@ export function referenceMark(kind: Kind, id: string): string {
 }
 
 /** Returns the mark of the bridge port that has a static entry for a MAC or IP address. */
-export function stationMark(bridge: string, macOrAddress: string): string {
+export function staticEntryMark(bridge: string, macOrAddress: string): string {
   return `station ${bridge} ${macOrAddress}`
 }
 
@@ -329,7 +329,7 @@ function plainMarksOf({ kind, value }: Entry): readonly string[] {
 
 function staticEntryClaims(port: BridgePort): readonly Claim[] {
   return staticAddressesOf(port).map((name) => ({
-    mark: stationMark(port.bridge, name),
+    mark: staticEntryMark(port.bridge, name),
     problem: `${name} is already in use on bridge ${port.bridge}; choose another value`,
   }))
 }

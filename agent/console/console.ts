@@ -8,7 +8,7 @@ import { formatProblem } from '../../text/problem/index.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
 import type { HostReport } from '../../topology/schema/report.ts'
 import type { Store } from '../../topology/store/store.ts'
-import type { RefusedTraffic } from '../flows/denied.ts'
+import type { DeniedTraffic } from '../flows/denied.ts'
 import { type Parts, problemsOf } from '../status/collect.ts'
 import { version } from '../version.ts'
 import { Reports } from './reports.ts'
@@ -29,7 +29,7 @@ export class Console {
     | { readonly atMs: number; readonly stamp: string; readonly topology: TopologyView }
     | undefined
 
-  constructor(parts: ConsoleParts, denied: Pick<RefusedTraffic, 'list'>) {
+  constructor(parts: ConsoleParts, denied: Pick<DeniedTraffic, 'list'>) {
     this.#parts = parts
     this.#reports = new Reports(parts.store, parts.hostId, () => collectReport(parts, denied))
     this.#stopWatching = parts.store.watch(({ changes }) => {
@@ -101,7 +101,7 @@ export class Console {
 
 async function collectReport(
   parts: ConsoleParts,
-  denied: Pick<RefusedTraffic, 'list'>,
+  denied: Pick<DeniedTraffic, 'list'>,
 ): Promise<HostReport> {
   const { store, hostId: id, forwarding, speakers, settings, driver } = parts
   // A stopped worker is reported as a problem below.

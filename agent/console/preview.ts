@@ -5,11 +5,11 @@
 import { setImmediate } from 'node:timers/promises'
 import type { Preview } from '../../api/console-view.ts'
 import { applyOperations, type Operation } from '../../api/operation.ts'
-import { type Conversation, traceConversation } from '../../forwarder/observe/round-trip.ts'
+import { type RoundTrip, traceRoundTrip } from '../../forwarder/observe/round-trip.ts'
 import { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import type { Names } from '../../text/names.ts'
 import { type Endpoint, kinds } from '../../topology/model.ts'
-import type { Talk } from '../../topology/schema/report.ts'
+import type { ConnectionSummary } from '../../topology/schema/report.ts'
 import { Overlay } from '../../topology/store/draft.ts'
 import { Objects } from '../../topology/store/objects.ts'
 import type { Change, Reader } from '../../topology/store/store.ts'
@@ -28,7 +28,7 @@ const limits = { talks: 1_000, clientPort: 32_768 } as const
 export async function previewChange(
   reader: Reader,
   names: Names,
-  talks: readonly Talk[],
+  talks: readonly ConnectionSummary[],
   operations: readonly Operation[],
 ): Promise<Preview> {
   const { objects, topology } = copyOf(reader)
@@ -41,14 +41,14 @@ export async function previewChange(
   const passing = []
   for (const talk of talks.slice(0, limits.talks)) {
     for (const { port, packet } of packetsOf(objects, owners, talk)) {
-      const trace = () => traceConversation(topology, port, packet, 0)
+      const trace = () => traceRoundTrip(topology, port, packet, 0)
       const before = trace()
       if (denyReasonOf(objects, before) === undefined) passing.push({ talk, trace, before })
     }
     await setImmediate()
   }
   topology.apply({ revision: 1, changes })
-  const isContainer = ({ receiver = '' }: Conversation) =>
+  const isContainer = ({ receiver = '' }: RoundTrip) =>
     objects.get('endpoint', receiver) !== undefined
   const lost = passing.flatMap(({ talk, trace, before }) => {
     const after = trace()
@@ -95,7 +95,7 @@ function ownersOf(reader: Reader): ReadonlyMap<string, readonly Endpoint[]> {
 function packetsOf(
   reader: Reader,
   owners: ReturnType<typeof ownersOf>,
-  { src, dst, protocol, port }: Talk,
+  { src, dst, protocol, port }: ConnectionSummary,
 ) {
   const [receiver] = owners.get(dst) ?? []
   const vip = reader.list('vip').find(({ address }) => address === dst)
@@ -121,7 +121,7 @@ function packetsOf(
   })
 }
 
-function denyReasonOf(reader: Reader, { there }: Conversation): string | undefined {
+function denyReasonOf(reader: Reader, { there }: RoundTrip): string | undefined {
   const cause = findDenial(reader, there)
   return cause && denyReasonText(cause)
 }
@@ -129,7 +129,7 @@ function denyReasonOf(reader: Reader, { there }: Conversation): string | undefin
 /** Detects a removed port mapping. The host implements part of it, so the simulation does not show the loss. */
 function findUnpublished(
   changes: readonly Change[],
-  { dst, port, protocol }: Talk,
+  { dst, port, protocol }: ConnectionSummary,
 ): string | undefined {
   for (const { kind, before, value } of changes) {
     if (kind !== 'vip' || before?.address !== dst || before.protocol !== protocol) continue

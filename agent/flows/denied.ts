@@ -2,7 +2,7 @@
 
 import { readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import createDebug from 'debug'
-import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { denyReasonText, findDenyReason, protocolName } from './deny-reason.ts'
@@ -53,11 +53,11 @@ export interface DeniedTrafficSettings {
   /** Returns the container names by endpoint id. */
   readonly names: () => ReadonlyMap<string, string>
   /** Receives each updated record and the number of new packets. */
-  readonly told: (flow: DeniedFlow, packets: number) => void
+  readonly onUpdate: (flow: DeniedFlow, packets: number) => void
 }
 
 /** The denied connections of this host. */
-export class RefusedTraffic {
+export class DeniedTraffic {
   readonly #settings: DeniedTrafficSettings
   /** The most recently denied connection comes last. */
   readonly #flows = new Map<string, DeniedFlow>()
@@ -81,7 +81,7 @@ export class RefusedTraffic {
   }
 
   /** Adds a report from the forwarder. */
-  hear(denials: readonly Refusal[]): void {
+  add(denials: readonly Denial[]): void {
     const reader = this.#settings.reader()
     if (reader === undefined) return
     const ends = new PeerNames(reader, this.#settings.names())
@@ -109,7 +109,7 @@ export class RefusedTraffic {
         : { ...flow, first: before.first, packets: before.packets + flow.packets }
     this.#flows.delete(name)
     this.#flows.set(name, now)
-    this.#settings.told(now, flow.packets)
+    this.#settings.onUpdate(now, flow.packets)
   }
 
   #write(): void {
@@ -163,7 +163,7 @@ function nameOf({ from, to, src, dst, protocol, port, verdict, cause }: DeniedFl
   return [from, to, src, dst, protocol, port, verdict, cause].join('\n')
 }
 
-function describe(denial: Refusal, reader: Reader, ends: PeerNames): DeniedFlow {
+function describe(denial: Denial, reader: Reader, ends: PeerNames): DeniedFlow {
   const { src, dst, protocol, port, reason, by, isObserved } = denial
   const cause = findDenyReason(reader, reason, by)
   const [from, to] = [

@@ -6,7 +6,7 @@ import createDebug from 'debug'
 import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import { serveEarlierAgents } from '../../topology/address-group.ts'
-import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import type { Binding, Host } from '../../topology/model.ts'
 import { isTunnelKey, tunnelKeysLike } from '../../topology/schema/host.ts'
@@ -39,7 +39,7 @@ const checkShare = 1 / 50
 export function openHostStore(
   settings: Settings,
   host: string | undefined,
-  held?: HeldRemovals,
+  held?: DeletionGuard,
   leaseMs?: number,
 ): Promise<Store> {
   return openStore(settings.store, {

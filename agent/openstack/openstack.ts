@@ -11,13 +11,13 @@ import { ApiError } from '../../api/error.ts'
 import { readRequest } from '../../api/request.ts'
 import type { Links } from '../../datapath/link.ts'
 import { requests } from '../../driver/neutron/objects/resource.ts'
-import { findLooseCables, tendCables } from '../../driver/neutron/physical.ts'
+import { bindPhysicalNetworks, findUnboundNetworks } from '../../driver/neutron/physical.ts'
 import { Plugging, type PluggingHost } from '../../driver/neutron/plugging.ts'
-import { collectNews, type News } from '../../driver/neutron/status-report.ts'
+import { collectStatusReport, type StatusReport } from '../../driver/neutron/status-report.ts'
 import { NeutronSync } from '../../driver/neutron/sync.ts'
 import { errorMessage } from '../../text/error.ts'
 import { formatProblem, type Problem } from '../../text/problem/index.ts'
-import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { Settings } from '../settings.ts'
 import { openMetadataProxy, reconcileMetadataPort } from './metadata.ts'
@@ -37,7 +37,7 @@ interface Host {
   readonly store: Store
   readonly hostId: string
   readonly links: Links
-  readonly held: HeldRemovals
+  readonly held: DeletionGuard
   readonly forwarding: PluggingHost['forwarding']
 }
 
@@ -59,7 +59,7 @@ export class OpenStack {
 
   get problems(): readonly Problem[] {
     const own = this.#problem === undefined ? [] : [this.#problem]
-    return [...own, ...this.#sync.problems, ...findLooseCables(this.#host.store)]
+    return [...own, ...this.#sync.problems, ...findUnboundNetworks(this.#host.store)]
   }
 
   get repairs(): NeutronSync['repairs'] {
@@ -111,14 +111,16 @@ export class OpenStack {
   }
 
   /** Returns the status report when its digest differs from `known`, or when the long poll ends. */
-  async #awaitStatusReport(known: string | undefined): Promise<News & { readonly digest: string }> {
+  async #awaitStatusReport(
+    known: string | undefined,
+  ): Promise<StatusReport & { readonly digest: string }> {
     const { store } = this.#host
     const deadline = performance.now() + limits.longPollMs
     const isOver = () => this.#isClosed || performance.now() > deadline
     for (;;) {
       this.#requireStore()
       const [revision, begunMs] = [store.revision, performance.now()]
-      const news = collectNews(store)
+      const news = collectStatusReport(store)
       const digest = createHash('sha256').update(JSON.stringify(news)).digest('hex')
       if (digest !== known || isOver()) return { ...news, digest }
       await sleep(Math.min((performance.now() - begunMs) / limits.checkShare, limits.reconcileMs))
@@ -136,7 +138,7 @@ export class OpenStack {
     const interfaces = new Map(pairs.map(([network = '', name = '']) => [network, name]))
     while (!this.#isClosed) {
       try {
-        await tendCables({ ...this.#host, interfaces })
+        await bindPhysicalNetworks({ ...this.#host, interfaces })
         if (url !== undefined)
           this.#closeProxy ??= await openMetadataProxy(store, links, { url, secret })
         await reconcileMetadataPort(store, hostId, url !== undefined)

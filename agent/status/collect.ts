@@ -15,13 +15,13 @@ import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
-import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { kinds } from '../../topology/model.ts'
 import type { Store } from '../../topology/store/store.ts'
 import type { OpenStack } from '../openstack/openstack.ts'
 import type { Settings } from '../settings.ts'
 import { version } from '../version.ts'
-import type { Forwarding, ForwardingStatus } from '../worker/supervisor.ts'
+import type { ForwardingStatus, WorkerSupervisor } from '../worker/supervisor.ts'
 import { findOverlapProblems, findPathProblems, findUnderlayProblems } from './host-problems.ts'
 import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 
@@ -29,11 +29,11 @@ import type { EndpointStatus, NetworkStatus, Status } from './status.ts'
 export interface Parts {
   readonly settings: Settings
   readonly docker: DockerView
-  readonly held?: HeldRemovals
+  readonly held?: DeletionGuard
   readonly links?: Links
   readonly hostId?: string
   readonly store?: Store
-  readonly forwarding?: Forwarding
+  readonly forwarding?: WorkerSupervisor
   readonly gateway?: Gateway
   readonly speakers?: Speakers
   readonly vteps?: VtepControllers
@@ -159,7 +159,7 @@ export function problemsOf(
     expectsDocker(parts) ? driver?.reconciler.problem : undefined,
     ...(driver?.reconciler.pendingProblems ?? []),
     ...(driver?.containers.problems ?? []),
-    driver?.otherHosts.problem,
+    driver?.nameSync.problem,
     ...localProblems(parts, dockerNetworks, taken),
     driver?.services?.problem,
   ]

@@ -25,7 +25,7 @@ export interface Events {
   readonly repairs: () => readonly Repair[]
   readonly print?: (line: string) => void
   /** Overrides the check interval in tests. */
-  readonly lookMs?: number | undefined
+  readonly checkMs?: number | undefined
 }
 
 /** Checks periodically for problems and repairs, and logs the changes. */
@@ -92,7 +92,7 @@ export class EventLog {
         const next = () => this.#schedule((performance.now() - startMs) * limits.pause)
         this.check().then(next, next)
       },
-      Math.max(this.#events.lookMs ?? limits.checkMs, pauseMs),
+      Math.max(this.#events.checkMs ?? limits.checkMs, pauseMs),
     )
   }
 }

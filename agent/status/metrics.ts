@@ -1,7 +1,7 @@
 /** Prometheus metrics. Events are counted as they occur, and all other values are read at scrape time. */
 import { Counter, exponentialBuckets, Gauge, Histogram, Registry } from 'prom-client'
 import type { TakenSpace } from '../../driver/model/subnet.ts'
-import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
 import { displayName } from '../../text/names.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { memberOfChain } from '../flows/deny-reason.ts'
@@ -62,7 +62,7 @@ export class Metrics {
     this.#calls.observe({ call, outcome }, seconds)
   }
 
-  countRefused(denials: readonly Refusal[]): void {
+  countDenied(denials: readonly Denial[]): void {
     const { store } = this.#parts()
     if (store === undefined) return
     this.#pruneDeleted(store)

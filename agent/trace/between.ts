@@ -1,7 +1,7 @@
 /** `midonet trace A B`: the round trip between two named endpoints, with a verdict. */
 
 import type { PathDirection, PathHop, PathView } from '../../api/console-view.ts'
-import type { Conversation } from '../../forwarder/observe/round-trip.ts'
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import type { TraceStep } from '../../simulator/explain/step.ts'
 import { stepText } from '../../simulator/explain/step-text.ts'
@@ -19,7 +19,7 @@ import { adviceFor, findPublished, outside, type PublishedEnd } from './publishe
 import { findDenial, tunnelDownText, type Verdict, verdictOf, verdictText } from './verdict.ts'
 
 /** The response to `POST /path`. */
-export interface PathResponse extends Conversation, PathView {
+export interface PathResponse extends RoundTrip, PathView {
   /** The verdict as one sentence. */
   readonly verdict: string
   /** The verdict as a typed value. */
@@ -36,7 +36,7 @@ export async function traceBetween(
   reader: Reader,
   ends: { readonly from: string; readonly to: string },
   names: ContainerNames,
-  traceRoundTrip: (port: string, packet: string) => Promise<Conversation>,
+  traceRoundTrip: (port: string, packet: string) => Promise<RoundTrip>,
 ): Promise<PathResponse> {
   const { port, protocol, src, dst, published } = requestOf(reader, ends, names)
   const packet = tracePacketOf(reader, port, {
@@ -73,7 +73,7 @@ function publishedText({ uplink, publication }: PublishedEnd, names: Names): str
 function directionsOf(
   reader: Reader,
   { from, to }: { readonly from: string; readonly to: string },
-  { there, arrival, back, path }: Conversation,
+  { there, arrival, back, path }: RoundTrip,
   names: Names,
 ): readonly PathDirection[] {
   const tunnelProblem = path?.isSilent === true ? tunnelDownText(path.host, names) : undefined

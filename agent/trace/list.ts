@@ -1,10 +1,10 @@
 /** The output of `midonet trace --list` and `--show`. */
 import type { Reader } from '../../topology/store/store.ts'
-import type { ToldStories } from '../worker/worker.ts'
+import type { RecordedTraces } from '../worker/worker.ts'
 import { TracePacketError } from './packet.ts'
 
 /** Lists the trace requests, each with the number of packets that it will still record on this host. */
-export function listTraces(reader: Reader, { requests }: ToldStories): string {
+export function listTraces(reader: Reader, { requests }: RecordedTraces): string {
   const traces = reader.list('traceRequest')
   if (traces.length === 0)
     return "no trace requests; create one with midonet cli -e 'tracerequest create bridge BRIDGE'"
@@ -28,7 +28,7 @@ export function findTraceRequest(reader: Reader, text: string): string {
 }
 
 /** Formats recorded traces. */
-export function formatStories({ stories }: ToldStories): string {
-  if (stories.length === 0) return 'no packet has matched the condition on this host yet'
-  return stories.map(({ number, time, text }) => `#${number} ${time}\n${text}`).join('\n\n')
+export function formatRecordedTraces({ traces }: RecordedTraces): string {
+  if (traces.length === 0) return 'no packet has matched the condition on this host yet'
+  return traces.map(({ number, time, text }) => `#${number} ${time}\n${text}`).join('\n\n')
 }

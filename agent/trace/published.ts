@@ -6,7 +6,7 @@
  *  client ─▶ host 192.0.2.1:8080 ─▶ uplink ─▶ container:80
  *                                ─▶ uplink's address:8080 ─▶ container:80
  */
-import { type LinkPublication, publicationsOf } from '../../gateway/uplink/port-mapping.ts'
+import { type LinkPortMapping, portMappingsOf } from '../../gateway/uplink/port-mapping.ts'
 import { canonicalAddress, parseAddress } from '../../topology/cidr.ts'
 import type { Host, Uplink } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
@@ -17,7 +17,7 @@ import type { PacketEnd } from './packet.ts'
 /** A published port and the uplink through which its packets enter the topology. */
 export interface PublishedEnd {
   readonly uplink: Uplink
-  readonly publication: LinkPublication
+  readonly publication: LinkPortMapping
   /** The destination after the host's DNAT. */
   readonly dst: PacketEnd
 }
@@ -37,7 +37,7 @@ export function findPublished(reader: Reader, text: string): PublishedEnd | unde
     const end = reader.get('port', uplink.id)
     const inside = end?.kind === 'router' ? end.addresses[0]?.split('/')[0] : undefined
     if (host === undefined || !hosts.has(host) || inside === undefined) continue
-    const publication = publicationsOf(reader, uplink).find(
+    const publication = portMappingsOf(reader, uplink).find(
       (one) => one.hostPort === port && one.protocol === protocol,
     )
     if (publication === undefined) continue

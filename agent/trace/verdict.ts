@@ -1,5 +1,5 @@
 /** The verdict of `midonet trace A B`: whether A can reach B, and the reason if it cannot. */
-import type { Conversation } from '../../forwarder/observe/round-trip.ts'
+import type { RoundTrip } from '../../forwarder/observe/round-trip.ts'
 import type { TraceResult } from '../../forwarder/observe/trace.ts'
 import type { PathStatus } from '../../forwarder/path-probe.ts'
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
@@ -36,7 +36,7 @@ export function findDenial(reader: Reader, trace: TraceResult): DenyReason | und
 }
 
 /** Returns the verdict for a traced request and its reply. */
-export function verdictOf(reader: Reader, { there, arrival, back, path }: Conversation): Verdict {
+export function verdictOf(reader: Reader, { there, arrival, back, path }: RoundTrip): Verdict {
   const requestCause = findDenial(reader, there) ?? (arrival && findDenial(reader, arrival))
   if (requestCause !== undefined) return { code: 'request-denied', cause: requestCause }
   if (there.outcome === 'park') return { code: 'next-hop-unresolved' }

@@ -7,7 +7,7 @@ import type { FastPath, SocketAddress } from '../../datapath/fast-path.ts'
 import { originOf } from '../../forwarder/offload/convert.ts'
 import { formatIp } from '../../packet/address.ts'
 import { formatWords6 } from '../../packet/address6.ts'
-import { isEstablished, isOver } from '../../packet/connection-life.ts'
+import { isClosed, isEstablished } from '../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
@@ -17,7 +17,11 @@ import {
   type StateEntry,
   type StateKey,
 } from '../../simulator/state/entry.ts'
-import { reportLimits, type Talk, type Talks } from '../../topology/schema/report.ts'
+import {
+  type ConnectionSummaries,
+  type ConnectionSummary,
+  reportLimits,
+} from '../../topology/schema/report.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
 interface Tuple {
@@ -91,9 +95,9 @@ export function listFastConnections(path: FastPath, store: Reader): readonly str
 export function listConnectionSummaries(
   { connections }: Datapath,
   { state }: VirtualTopology,
-): Talks {
+): ConnectionSummaries {
   let hasMoreTalks = false
-  const talks = new Map<string, Talk>()
+  const talks = new Map<string, ConnectionSummary>()
   const take = <T>(all: Iterable<T>, read: (one: T) => readonly [protocol: number, Tuple]) => {
     let left = connectionsReadMax
     for (const one of all) {
@@ -131,7 +135,7 @@ function formatTracked(connection: TrackedConnection): string {
 }
 
 function stateOf(protocol: number, flags: number): string {
-  return isOver(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
+  return isClosed(flags) ? 'closing' : isEstablished(protocol, flags) ? 'established' : 'new'
 }
 
 function tupleOf({ book }: StateEntry, { src, dst, ports }: StateKey): Tuple {

@@ -3,7 +3,7 @@
 import { existsSync, rmSync, writeFileSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatapathError } from '../../datapath/datapath.ts'
-import { findLeft } from '../../datapath/ebpf/adopt.ts'
+import { findExisting } from '../../datapath/ebpf/adopt.ts'
 import { detach } from '../../datapath/ebpf/attach.ts'
 import { openEbpfDatapath } from '../../datapath/ebpf/ebpf-datapath.ts'
 import { closeMaps } from '../../datapath/ebpf/maps.ts'
@@ -106,7 +106,7 @@ function recordChoice(stateDir: string, isOvs: boolean): void {
 /** Counts the interfaces that still run the eBPF program, which would intercept their packets. */
 function countPrograms(): number {
   return withLinks((links) => {
-    const { ports, maps } = findLeft(links, name)
+    const { ports, maps } = findExisting(links, name)
     if (maps !== undefined) closeMaps(maps)
     return ports.length
   })
@@ -114,7 +114,7 @@ function countPrograms(): number {
 
 function detachPrograms(): void {
   withLinks((links) => {
-    const { ports, maps } = findLeft(links, name)
+    const { ports, maps } = findExisting(links, name)
     if (maps !== undefined) closeMaps(maps)
     for (const { index } of ports) detach(links, index, name)
   })

@@ -7,7 +7,7 @@ import { closeSync, writeSync } from 'node:fs'
 import { Worker } from 'node:worker_threads'
 import createDebug from 'debug'
 import type { ForwarderStatus } from '../../forwarder/forwarder.ts'
-import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
 import { errorMessage } from '../../text/error.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
 import type { Kind } from '../../topology/model.ts'
@@ -90,7 +90,7 @@ const kindsForwarded: ReadonlySet<Kind> = new Set([
 
 /** The receiver of the worker's notifications. */
 export interface WorkerListener {
-  denied(denials: readonly Refusal[]): void
+  denied(denials: readonly Denial[]): void
   /** Receives the sampled durations of upcall rounds. */
   timed(seconds: readonly number[]): void
 }
@@ -128,7 +128,7 @@ export interface ForwardingStatus {
 }
 
 /** Owns the worker thread. */
-export class Forwarding {
+export class WorkerSupervisor {
   readonly #store: Store
   readonly #settings: WorkerSettings
   readonly #stopWatch: () => void

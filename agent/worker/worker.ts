@@ -15,7 +15,7 @@ import { NetlinkSocket } from '../../datapath/linux/netlink.ts'
 import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
-import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
 import { listTraffic } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
@@ -59,9 +59,9 @@ export type WorkerRequest =
   | { readonly kind: 'close' }
 
 /** The active trace requests, and the traces that one of them has recorded. */
-export interface ToldStories {
+export interface RecordedTraces {
   readonly requests: readonly TraceRequestStatus[]
-  readonly stories: readonly {
+  readonly traces: readonly {
     readonly number: number
     readonly time: string
     readonly text: string
@@ -81,7 +81,7 @@ export type WorkerMessage =
   | { readonly kind: 'applied' }
   | { readonly kind: 'health'; readonly value: MemberHealth }
   | { readonly kind: 'facts'; readonly facts: readonly SharedFact[] }
-  | { readonly kind: 'refusals'; readonly refusals: readonly Refusal[] }
+  | { readonly kind: 'refusals'; readonly refusals: readonly Denial[] }
   | { readonly kind: 'timed'; readonly seconds: readonly number[] }
   | { readonly kind: 'result'; readonly id: number; readonly value: unknown }
   | { readonly kind: 'error'; readonly id: number; readonly message: string }
@@ -95,10 +95,10 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
     traffic: () => listTraffic(datapath, forwarder.topology),
     connections: () => listConnectionSummaries(datapath, forwarder.topology),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
-    traceRoundTrip: (port: string, packet: string) => forwarder.traceConversation(port, packet),
-    recordedTraces: (id?: string): ToldStories => ({
+    traceRoundTrip: (port: string, packet: string) => forwarder.traceRoundTrip(port, packet),
+    recordedTraces: (id?: string): RecordedTraces => ({
       requests: forwarder.traceRequests(),
-      stories: forwarder.stories(id ?? '').map(({ number, atMs, text }) => ({
+      traces: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({
         number,
         time: new Date(performance.timeOrigin + atMs).toISOString(),
         text,
@@ -183,7 +183,7 @@ function work(
     for (const value of forwarder.takeHealth()) send({ kind: 'health', value })
     const facts = forwarder.takeFacts()
     if (facts.length > 0) send({ kind: 'facts', facts })
-    const refusals = forwarder.takeRefusals().map(atWallTime)
+    const refusals = forwarder.takeDenials().map(atWallTime)
     if (refusals.length > 0) send({ kind: 'refusals', refusals })
     // A short round means that the queue is empty.
     if (handled < limits.upcallsPerRound)
@@ -192,7 +192,7 @@ function work(
 }
 
 /** Converts the timestamps from the monotonic clock to Unix time. */
-function atWallTime(denial: Refusal): Refusal {
+function atWallTime(denial: Denial): Denial {
   const { timeOrigin } = performance
   const { firstMs, lastMs } = denial
   return { ...denial, firstMs: timeOrigin + firstMs, lastMs: timeOrigin + lastMs }

@@ -2,7 +2,7 @@
 import { useEffect, useState } from 'preact/hooks'
 import type { PathDirection, PathView } from '../../api/console-view.ts'
 import { linkTo } from '../address.ts'
-import { ask, type PageProps } from '../agent.ts'
+import { callApi, type PageProps } from '../agent.ts'
 import { Field, Form } from '../parts.tsx'
 
 /** The number of container names that the input fields suggest. */
@@ -15,7 +15,7 @@ export function Why({ view, query: { from = '', to = '' } }: PageProps) {
   useEffect(() => {
     let isCurrent = true
     const take = (outcome: PathView | Error) => isCurrent && setAnswer(outcome)
-    if (from && to) ask<PathView>('path', { from, to }).then(take, take)
+    if (from && to) callApi<PathView>('path', { from, to }).then(take, take)
     else setAnswer(undefined)
     return () => {
       isCurrent = false

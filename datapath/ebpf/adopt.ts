@@ -26,7 +26,7 @@ export interface ExistingState {
 }
 
 /** Finds the ports of the datapath `name` by their programs, and opens their maps. */
-export function findLeft(
+export function findExisting(
   links: NetlinkSocket,
   name: string,
   connectionLimit?: number,

@@ -41,7 +41,7 @@ import {
   read,
 } from '../linux/syscall.ts'
 import { hashOfKey } from '../nat-choice.ts'
-import { type ExistingState, findLeft } from './adopt.ts'
+import { type ExistingState, findExisting } from './adopt.ts'
 import { attach, promote } from './attach.ts'
 import { ConnectionMap } from './conntrack/connection-map.ts'
 import { FlowStore } from './flow-store.ts'
@@ -89,7 +89,7 @@ export function openEbpfDatapath({
     opened.push(() => close(upcalls.fd))
     const execute = openTap(links, `${name}-in`)
     opened.push(() => close(execute.fd))
-    const left = findLeft(links, name, connectionLimit)
+    const left = findExisting(links, name, connectionLimit)
     const maps = left.maps ?? createMaps(connectionLimit)
     opened.push(() => closeMaps(maps))
     const programs = new Programs(name, maps, maps.oldConnections === undefined ? left.ports : [])

@@ -80,7 +80,7 @@ class KernelFastPath implements FastPath {
     const names = new Map(listLinks(this.#socket).map(({ index, name }) => [index, name]))
     try {
       for (const role of Object.values(programs)) {
-        const links = plan.ways.flatMap((item) => (item.kind === role.on ? [item.link] : []))
+        const links = plan.routes.flatMap((item) => (item.kind === role.on ? [item.link] : []))
         for (const link of new Set(links))
           if (this.#mayAttach(role, link))
             wanted.push(this.#attach(role, link, names.get(link) ?? '', this.#maps))
@@ -98,7 +98,7 @@ class KernelFastPath implements FastPath {
     this.#maps?.openFor(fastLimits.openS)
   }
 
-  shut(): void {
+  close(): void {
     this.#maps?.openFor(0)
   }
 
@@ -111,7 +111,7 @@ class KernelFastPath implements FastPath {
   }
 
   remove(): void {
-    this.shut()
+    this.close()
     this.#detach(this.#filters.toReversed())
     this.#filters = []
     this.#maps?.forgetConnections()

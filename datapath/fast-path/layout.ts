@@ -110,7 +110,7 @@ export const shapes = {
     type: 'prefix',
     keySize: 8,
     valueSize: route.size,
-    count: 2 * fastLimits.ways,
+    count: 2 * fastLimits.routes,
   },
   /**
    * A key without a remote endpoint is a published TCP port (outside) or the target of a published UDP port
@@ -121,7 +121,7 @@ export const shapes = {
     type: 'hash',
     keySize: tuple.size,
     valueSize: target.size,
-    count: 2 * fastLimits.publications,
+    count: 2 * fastLimits.portMappings,
   },
 } as const satisfies Record<string, MapShape>
 /** The name of a fast path map. */

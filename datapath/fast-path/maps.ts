@@ -2,7 +2,7 @@
 import type { Cidr } from '../../packet/address.ts'
 import { protoTcp, protoUdp } from '../../packet/extract.ts'
 import { type BpfMap, createMap, describeProgram, openMap } from '../ebpf/bpf.ts'
-import type { FastConnection, FastPlan, SocketAddress, Way } from '../fast-path.ts'
+import type { FastConnection, FastPlan, FastRoute, SocketAddress } from '../fast-path.ts'
 import type { Arena } from '../linux/syscall.ts'
 import {
   connection,
@@ -64,10 +64,10 @@ export class FastMaps {
     const text = JSON.stringify(plan)
     if (text === this.#plan) return
     this.#plan = ''
-    replaceAll(this.byName.ways, plan.ways.map(wayEntry))
+    replaceAll(this.byName.ways, plan.routes.map(wayEntry))
     replaceAll(this.byName.published, [
       ...plan.published.map(({ at, to }) => publishedEntry(at, protoTcp, 'outside', to)),
-      ...plan.answering.map((one) => publishedEntry(one, protoUdp, 'inside', one)),
+      ...plan.udpTargets.map((one) => publishedEntry(one, protoUdp, 'inside', one)),
       ...plan.tunnelPorts.map(tunnelEntry),
     ])
     if (plan.tunnelPorts.join() !== this.#tunnelPorts) this.#forgetOnPorts(plan.tunnelPorts)
@@ -148,7 +148,7 @@ function prefixKey({ address, prefixLength }: Cidr): Buffer {
   return key
 }
 
-function wayEntry(one: Way): Entry {
+function wayEntry(one: FastRoute): Entry {
   const value = Buffer.alloc(route.size)
   if (one.kind !== 'host') {
     value.writeUInt32LE(one.link, route.link)
@@ -156,7 +156,7 @@ function wayEntry(one: Way): Entry {
   }
   if (one.kind === 'device') {
     value.writeUInt32BE(one.source, route.source)
-    value.writeUInt8(one.isAstray ? 1 : 0, route.isHairpin)
+    value.writeUInt8(one.isHairpin ? 1 : 0, route.isHairpin)
   }
   if (one.kind === 'uplink') {
     value.writeUInt8(1, route.isUplink)

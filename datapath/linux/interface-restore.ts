@@ -100,7 +100,7 @@ export function restore(socket: NetlinkSocket, index: number): void {
 }
 
 /** Restores all borrowed interfaces in the thread's network namespace, and returns their names. */
-export function giveAllBack(): readonly string[] {
+export function restoreAll(): readonly string[] {
   const socket = new NetlinkSocket(routeProtocol)
   try {
     const borrowed = socket

@@ -138,7 +138,7 @@ function add(context: DriverContext, request: CniRequest, open: Opened): Promise
   context.recent.touch(id)
   context.recent.touch(linkNames(id).host)
   context.recent.touch(networkId(context.host, request.network))
-  return context.turns.take(id, async () => {
+  return context.locks.take(id, async () => {
     const container = open(need('netns', request.netns))
     try {
       return await attach(context, { request, config, requested, id, container })
@@ -276,7 +276,7 @@ function portRequest(mapping: RequestedSettings['portMappings'][number]): PortRe
 
 async function remove(context: DriverContext, id: string): Promise<void> {
   context.recent.touch(id)
-  await context.turns.take(id, () => detach(context, id))
+  await context.locks.take(id, () => detach(context, id))
 }
 
 async function detach(context: DriverContext, id: string): Promise<void> {

@@ -193,14 +193,14 @@ async function applyLabels(
       const label = readLabel(container)
       if (label === undefined) {
         if (isHeld(context.store, id))
-          await context.turns.take(id, () => context.store.transact((draft) => liftHold(draft, id)))
+          await context.locks.take(id, () => context.store.transact((draft) => liftHold(draft, id)))
         continue
       }
       problems.push(...problemsOf(context, name, label))
       const network = context.store.get('network', endpoint.network)
       if (network !== undefined && bypassesGroups(network))
         problems.push({ code: 'security-groups-bypassed', container: name })
-      await context.turns.take(id, () => applyLabel(context, endpoint.id, label))
+      await context.locks.take(id, () => applyLabel(context, endpoint.id, label))
     }
   }
   return problems

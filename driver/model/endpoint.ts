@@ -7,9 +7,9 @@ import { createHash } from 'node:crypto'
 import { parseCidr } from '../../packet/address.ts'
 import { groupsBypassed } from '../../text/problem/docker.ts'
 import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.ts'
-import type { Endpoint, Network, Publication } from '../../topology/model.ts'
+import type { Endpoint, Network, PortMapping } from '../../topology/model.ts'
 import { hostAddressesOverlap } from '../../topology/published.ts'
-import { stationMark } from '../../topology/references.ts'
+import { staticEntryMark } from '../../topology/references.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
@@ -148,7 +148,7 @@ function checkAddress(network: Network, address: string | undefined): void {
 
 /** Returns the endpoint that has an address on a network. The lookup uses its port, which has the same id. */
 export function holderOf(draft: Draft, network: Network, address: string): Endpoint | undefined {
-  for (const { kind, id } of draft.holders(stationMark(network.bridge, hostPart(address)))) {
+  for (const { kind, id } of draft.holders(staticEntryMark(network.bridge, hostPart(address)))) {
     const endpoint = kind === 'port' ? draft.get('endpoint', id) : undefined
     if (endpoint?.network !== network.id) continue
     if (endpoint.address === address || endpoint.address6 === address) return endpoint
@@ -225,7 +225,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
 }
 
 /** Replaces an endpoint's port mappings. @throws DriverError code `PORT_IN_USE` */
-export function publish(draft: Draft, id: string, mappings: readonly Publication[]): void {
+export function publish(draft: Draft, id: string, mappings: readonly PortMapping[]): void {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return
   for (const mapping of mappings) {
@@ -240,7 +240,7 @@ export function publish(draft: Draft, id: string, mappings: readonly Publication
 export function publisherOf(
   reader: Reader,
   endpoint: Endpoint,
-  wanted: Publication,
+  wanted: PortMapping,
 ): Endpoint | undefined {
   return reader
     .list('endpoint')
@@ -260,13 +260,13 @@ export function isSibling(a: Endpoint, b: Endpoint): boolean {
 }
 
 /** Returns whether two port mappings conflict on the host. */
-export function collides(a: Publication, b: Publication): boolean {
+export function collides(a: PortMapping, b: PortMapping): boolean {
   if (a.protocol !== b.protocol || a.hostPort !== b.hostPort) return false
   return hostAddressesOverlap(a.hostAddress, b.hostAddress)
 }
 
 /** Returns the error for a port conflict, in Docker's wording. */
-export function portTaken({ hostAddress, hostPort }: Publication): DriverError {
+export function portTaken({ hostAddress, hostPort }: PortMapping): DriverError {
   const what = `Bind for ${hostAddress}:${hostPort} failed: port is already allocated`
   return new DriverError('PORT_IN_USE', what)
 }

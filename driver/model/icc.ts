@@ -5,7 +5,7 @@
  *   container ──▶ gateway ──▶ container     except traffic between two containers of the network
  */
 
-import { apartChain } from '../../topology/icc.ts'
+import { isolationChain } from '../../topology/icc.ts'
 import type { Condition, Network, Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
@@ -14,7 +14,7 @@ import { etherTypes, type Line, numbered, ofDiscovery } from './security-group.t
 
 /** Creates or deletes a bridge's isolation chain to match the options of its networks. @throws DriverError */
 export function syncIsolation(draft: Draft, bridge: string): void {
-  const id = apartChain(bridge)
+  const id = isolationChain(bridge)
   const device = draft.get('bridge', bridge)
   const networks = draft.list('network').filter((network) => network.bridge === bridge)
   const isWanted = networks.some(isIsolated)

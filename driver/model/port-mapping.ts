@@ -1,7 +1,7 @@
 /** Selection of the host addresses and host ports on which container ports are published. */
 
-import type { Endpoint, Publication } from '../../topology/model.ts'
-import { everyAddress, everyIpv4, everyIpv6, loopback6, reachOf } from '../../topology/published.ts'
+import type { Endpoint, PortMapping } from '../../topology/model.ts'
+import { everyAddress, everyIpv4, everyIpv6, loopback6, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import type { PortRequest } from '../request.ts'
@@ -17,7 +17,7 @@ export const limits = {
 } as const
 
 /** Reserves a host port. Returns the reason for a failure, or undefined on success. */
-export type ReservePort = (mapping: Publication) => Promise<string | undefined>
+export type ReservePort = (mapping: PortMapping) => Promise<string | undefined>
 
 /** Port requests, split by whether an endpoint can serve them. */
 export interface Placed {
@@ -75,7 +75,7 @@ function placeOf(
   { hostAddress, protocol }: PortRequest,
   { ipv4, ipv6, isDual }: Families & { readonly isDual: boolean },
 ): string | undefined {
-  const reach = reachOf(hostAddress)
+  const reach = scopeOf(hostAddress)
   // The agent proxies connections to [::1], over either address family.
   if (hostAddress === loopback6)
     return protocol === 'tcp' && (ipv4 || ipv6) ? hostAddress : undefined
@@ -96,13 +96,13 @@ export async function chooseMappings(
   endpoint: Endpoint,
   requests: readonly PortRequest[],
   reserve: ReservePort,
-): Promise<readonly Publication[]> {
+): Promise<readonly PortMapping[]> {
   const siblings = reader.list('endpoint').filter((other) => isSibling(endpoint, other))
   const known = [endpoint, ...siblings].flatMap(({ publications }) => publications)
-  const chosen: Publication[] = []
+  const chosen: PortMapping[] = []
   for (const request of requests) {
     const kept = endpoint.publications.find((mapping) => satisfies(mapping, request))
-    const isTaken = (candidate: Publication) =>
+    const isTaken = (candidate: PortMapping) =>
       chosen.some((mapping) => collides(mapping, candidate)) ||
       publisherOf(reader, endpoint, candidate) !== undefined
     if (kept !== undefined && !isTaken(kept)) chosen.push(kept)
@@ -115,12 +115,12 @@ export async function chooseMappings(
   return chosen
 }
 
-function satisfies(mapping: Publication, request: PortRequest): boolean {
+function satisfies(mapping: PortMapping, request: PortRequest): boolean {
   return isFor(mapping, request) && mapping.hostAddress === request.hostAddress
 }
 
 /** Returns whether a mapping has the requested container port and a host port in the requested range. */
-function isFor({ protocol, port, hostPort }: Publication, request: PortRequest): boolean {
+function isFor({ protocol, port, hostPort }: PortMapping, request: PortRequest): boolean {
   const range = rangeOf(request)
   if (protocol !== request.protocol || port !== request.port) return false
   return hostPort >= range.hostPort && hostPort <= range.hostPortEnd
@@ -135,16 +135,16 @@ function rangeOf({ hostPort, hostPortEnd }: PortRequest) {
 async function choose(
   request: PortRequest,
   first: number | undefined,
-  isTaken: (candidate: Publication) => boolean,
+  isTaken: (candidate: PortMapping) => boolean,
   reserve: ReservePort,
-): Promise<Publication> {
+): Promise<PortMapping> {
   const { hostPort: start } = rangeOf(request)
   let problem: DriverError | undefined
   let tries = 0
   for (const hostPort of candidates(request, first)) {
     if (tries === limits.triesMax) break
     const { protocol, hostAddress, port } = request
-    const candidate: Publication = { protocol, hostAddress, hostPort, port }
+    const candidate: PortMapping = { protocol, hostAddress, hostPort, port }
     if (isTaken(candidate)) {
       problem ??= portTaken(candidate)
       continue

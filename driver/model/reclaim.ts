@@ -9,7 +9,7 @@ import type { Address, Endpoint, Network } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { addressId } from '../../topology/validate/pool.ts'
 import type { DriverContext } from '../context.ts'
-import type { Aside, PendingKind } from '../pending-deletion.ts'
+import type { PendingDeletions, PendingKind } from '../pending-deletion.ts'
 import type { PortRequest } from '../request.ts'
 import { publish } from './endpoint.ts'
 import { deleteNetwork } from './network.ts'
@@ -17,7 +17,7 @@ import { deleteNetwork } from './network.ts'
 /** Deletes networks that are pending deletion and overlap the new subnets. Returns the links that are now unused. */
 export function clearSubnets(
   draft: Draft,
-  pending: Aside,
+  pending: PendingDeletions,
   plan: Pick<Network, 'id' | 'subnets' | 'subnets6'>,
 ): readonly string[] {
   if (pending.size === 0) return []
@@ -32,7 +32,7 @@ export function clearSubnets(
 
 /** Deletes pools that are pending deletion and overlap a subnet, together with their addresses. */
 export function clearPools(draft: Draft, context: ReclaimContext, subnet: string): void {
-  if (context.aside.size === 0) return
+  if (context.pending.size === 0) return
   for (const pool of draft.list('pool')) {
     if (!isPending(context, 'pool', pool.id) || !cidrsOverlap(pool.subnet, subnet)) continue
     for (const { id } of draft.list('address').filter((one) => one.pool === pool.id))
@@ -49,7 +49,7 @@ export function takeAddress(
   request: AddressRequest,
 ): string {
   const held =
-    context.aside.size === 0
+    context.pending.size === 0
       ? []
       : draft
           .list('address')
@@ -85,19 +85,15 @@ function takeHeld(
 }
 
 /** Returns whether an object is still pending deletion. An object that was just reallocated has the same id. */
-function isPending(
-  { aside: pending, recent }: ReclaimContext,
-  kind: PendingKind,
-  id: string,
-): boolean {
+function isPending({ pending, recent }: ReclaimContext, kind: PendingKind, id: string): boolean {
   return pending.has(kind, id) && !recent.has(id)
 }
 
-type ReclaimContext = Pick<DriverContext, 'aside' | 'recent'>
+type ReclaimContext = Pick<DriverContext, 'pending' | 'recent'>
 
 /** Removes the port mappings of local endpoints that are pending deletion and have a requested host port. */
 export async function clearPorts(
-  { store, aside: pending, host }: DriverContext,
+  { store, pending, host }: DriverContext,
   wanted: readonly PortRequest[],
 ): Promise<void> {
   if (pending.size === 0) return

@@ -11,7 +11,7 @@
  */
 
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
-import { moveAddresses } from '../../topology/address-group.ts'
+import { updateMembers } from '../../topology/address-group.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
@@ -177,7 +177,7 @@ function changeAddresses(
   const known = draft.list('addressGroup').find((group) => group.name === name)
   const group = known ?? { id: generatedId(name), name, addresses: [] }
   if (known === undefined) draft.put('addressGroup', group)
-  moveAddresses(draft, group, { come, gone })
+  updateMembers(draft, group, { come, gone })
 }
 
 /** Deletes the generated objects of a group without members, unless they are in use or were modified. */

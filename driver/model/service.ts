@@ -10,7 +10,7 @@
  * check. A task that is shutting down keeps its connections. Ports in ingress mode are published through the
  * VIP on all hosts, on the network through which the tasks reply.
  */
-import { deleteWhole, partsOf } from '../../topology/cascade.ts'
+import { deleteCascading, partsOf } from '../../topology/cascade.ts'
 import type { Kind, Network, ObjectOf } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import type { DockerService, DockerTask } from '../engine/docker-swarm.ts'
@@ -120,7 +120,7 @@ export function planServices(
     }
   for (const { id } of draft.list('balancerPool'))
     if (id.startsWith(prefix) && !pools.has(id) && !kept.has(idOf(id)))
-      deleteWhole(draft, 'balancerPool', id)
+      deleteCascading(draft, 'balancerPool', id)
   for (const { id } of draft.list('loadBalancer'))
     if (id.startsWith(prefix) && partsOf(draft, 'loadBalancer', id).length === 0)
       draft.delete('loadBalancer', id)
@@ -224,7 +224,7 @@ function sorted(value: object | undefined): readonly unknown[] {
 
 /** Deletes the load balancer that was created for a router's services. An operator's load balancer is left alone. */
 export function removeServices(draft: Draft, router: string): void {
-  deleteWhole(draft, 'loadBalancer', `${prefix}${router}`)
+  deleteCascading(draft, 'loadBalancer', `${prefix}${router}`)
 }
 
 /** Returns whether a load balancing object belongs to a Swarm service. */

@@ -21,7 +21,12 @@ export interface Cabling {
 }
 
 /** Binds the unserved physical networks, and releases those whose link is down. @throws StoreError */
-export async function tendCables({ store, hostId, links, interfaces }: Cabling): Promise<void> {
+export async function bindPhysicalNetworks({
+  store,
+  hostId,
+  links,
+  interfaces,
+}: Cabling): Promise<void> {
   for (const [network, name] of interfaces) {
     const id = cableId(network)
     const link = links.find(name)
@@ -42,7 +47,7 @@ export async function tendCables({ store, hostId, links, interfaces }: Cabling):
 }
 
 /** Returns a problem for each physical network that is in use but not bound on any host. */
-export function findLooseCables(reader: Reader): readonly Problem[] {
+export function findUnboundNetworks(reader: Reader): readonly Problem[] {
   const names = reader
     .list('neutron')
     .flatMap((record) => objectOf('networks', record)?.['provider:physical_network'] || [])

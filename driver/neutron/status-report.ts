@@ -11,7 +11,7 @@ import { containerOwner, roleOf } from './objects/key.ts'
 import type { Resource } from './objects/resource.ts'
 
 /** The updates that the plugin must write to Neutron. */
-export interface News {
+export interface StatusReport {
   /** The names of the hosts whose agents are running. */
   readonly hosts: readonly string[]
   readonly statuses: readonly {
@@ -30,7 +30,7 @@ interface Reservation {
 }
 
 /** Collects the pending updates for Neutron. */
-export function collectNews(reader: Reader): News {
+export function collectStatusReport(reader: Reader): StatusReport {
   const records = reader.list('neutron')
   const isActive = activityOf(reader)
   const statuses = records.flatMap((record) => {

@@ -6,7 +6,7 @@
 import { setImmediate } from 'node:timers/promises'
 import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
-import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { StoreError } from '../../topology/error.ts'
 import type { NeutronRecord } from '../../topology/model.ts'
 import { isEphemeral } from '../../topology/schema/host.ts'
@@ -39,7 +39,7 @@ export class NeutronSync {
   readonly repairs: Repair[] = []
   readonly close: () => void
   readonly #store: Store
-  readonly #held: HeldRemovals
+  readonly #held: DeletionGuard
   readonly #now: () => number
   /** The recent rejections by record id. */
   readonly #rejections = new Map<string, { readonly why: string; readonly atMs: number }>()
@@ -47,7 +47,7 @@ export class NeutronSync {
   #isVerified = false
 
   /** `now` returns the wall clock time in milliseconds. */
-  constructor(store: Store, held: HeldRemovals, now: () => number = Date.now) {
+  constructor(store: Store, held: DeletionGuard, now: () => number = Date.now) {
     this.#store = store
     this.#held = held
     this.#now = now

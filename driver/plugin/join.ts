@@ -22,7 +22,7 @@ export async function joinCall(context: DriverContext, body: unknown): Promise<o
   const id = request.EndpointID
   context.recent.touch(id)
   context.recent.touch(linkNames(id).host)
-  return context.turns.take(id, async () => {
+  return context.locks.take(id, async () => {
     const endpoint = requireEndpoint(context.store, request.NetworkID, id)
     const network = requireNetwork(context.store, request.NetworkID)
     await attach(context, endpoint, network, request.SandboxKey || undefined)
@@ -116,7 +116,7 @@ export function leaveCall(context: DriverContext, body: unknown): object {
   const { EndpointID } = readRequest('Leave', requests.endpointRef, body)
   context.recent.touch(EndpointID)
   context.recent.touch(linkNames(EndpointID).host)
-  const leaving = context.turns.take(EndpointID, () => unbind(context, EndpointID))
+  const leaving = context.locks.take(EndpointID, () => unbind(context, EndpointID))
   leaving.catch((error) => {
     const reason = errorMessage(error)
     context.report(
@@ -138,7 +138,7 @@ export async function removeLinksLater(
   names: readonly string[],
 ): Promise<void> {
   for (const name of names) context.recent.touch(name)
-  await context.turns.take(id, async () => {
+  await context.locks.take(id, async () => {
     await setImmediate()
     removeLinks(context, names)
   })

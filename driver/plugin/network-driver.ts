@@ -62,9 +62,9 @@ export async function createNetworkCall(context: DriverContext, body: unknown): 
   const plan = { ...planOf(context, request), hostId: context.host }
   checkNew(context, request, plan)
   context.recent.touch(plan.id)
-  await context.turns.take(plan.id, async () => {
+  await context.locks.take(plan.id, async () => {
     const { value } = await context.store.transact((draft) => {
-      const links = clearSubnets(draft, context.aside, plan)
+      const links = clearSubnets(draft, context.pending, plan)
       createNetwork(draft, plan)
       return links
     })
@@ -119,7 +119,7 @@ function readSubnet({ Pool, Gateway }: { Pool: string; Gateway?: string | null |
 /** Handles DeleteNetwork for a local network. */
 export async function deleteNetworkCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
-  await context.turns.take(NetworkID, async () => {
+  await context.locks.take(NetworkID, async () => {
     if (context.store.get('network', NetworkID) === undefined) return
     const { value } = await context.store.transact((draft) => deleteNetwork(draft, NetworkID))
     removeLinks(context, value)
@@ -142,7 +142,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     allowedAddresses,
   }
   context.recent.touch(plan.id)
-  const endpoint = await context.turns.take(plan.id, async () => {
+  const endpoint = await context.locks.take(plan.id, async () => {
     const isNew = context.store.get('endpoint', plan.id) === undefined
     const mayBeLabelled = isNew && securityGroups.length === 0 && (await context.expectsLabel?.())
     const { value } = await context.store.transact((draft) => {
@@ -218,7 +218,7 @@ function readMac(text: string | undefined): string | undefined {
 
 async function deleteEndpointCall(context: DriverContext, body: unknown): Promise<object> {
   const { EndpointID } = readRequest('DeleteEndpoint', requests.endpointRef, body)
-  const links = await context.turns.take(EndpointID, async () => {
+  const links = await context.locks.take(EndpointID, async () => {
     if (context.store.get('endpoint', EndpointID) === undefined) return []
     const { value } = await context.store.transact((draft) => releaseEndpoint(draft, EndpointID))
     return value

@@ -1,7 +1,7 @@
 /** The ProgramExternalConnectivity and RevokeExternalConnectivity calls. Port mappings are stored in the endpoint. */
 
 import { errorMessage } from '../../text/error.ts'
-import type { Endpoint, Publication } from '../../topology/model.ts'
+import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import type { Revision } from '../../topology/store/store.ts'
 import { type DriverContext, settle } from '../context.ts'
 import { DriverError } from '../error.ts'
@@ -31,7 +31,7 @@ export async function publishCall(context: DriverContext, body: unknown): Promis
   const binding = bindingOf(context.store.get('network', request.NetworkID))
   const wanted = readPortMap(request.Options, binding)
   const hasOtherGateway6 = readHasOtherGateway6(request.Options)
-  await context.turns.take(request.EndpointID, () => {
+  await context.locks.take(request.EndpointID, () => {
     const endpoint = requireEndpoint(context.store, request.NetworkID, request.EndpointID)
     return publishPorts(context, endpoint, wanted, hasOtherGateway6)
   })
@@ -53,12 +53,12 @@ export async function publishPorts(
       "midonet: Neutron networks do not support published ports; assign a floating IP to the container's port",
     )
   // The lock prevents two calls from choosing the same port.
-  const { revision } = await context.turns.take(portSelectionKey, async () => {
+  const { revision } = await context.locks.take(portSelectionKey, async () => {
     try {
       await clearPorts(context, wanted)
       const placed = placeRequests(store, endpoint, wanted, hasOtherGateway6)
       for (const request of placed.unserved) handleUnserved(context, endpoint, request)
-      const reserve = (one: Publication) => ports.reserve(one)
+      const reserve = (one: PortMapping) => ports.reserve(one)
       const chosen = await chooseMappings(store, endpoint, placed.requests, reserve)
       return await store.transact((draft) => publish(draft, endpoint.id, chosen))
     } finally {
@@ -96,7 +96,7 @@ function handleUnserved({ report }: DriverContext, endpoint: Endpoint, request: 
 export async function revokeCall(context: DriverContext, body: unknown): Promise<object> {
   const call = 'RevokeExternalConnectivity'
   const { EndpointID } = readRequest(call, requests.endpointRef, body)
-  const revision = await context.turns.take(EndpointID, () => withdraw(context, EndpointID, []))
+  const revision = await context.locks.take(EndpointID, () => withdraw(context, EndpointID, []))
   if (revision !== undefined)
     await settle(context, revision, revokeMs).catch((error) => {
       const reason = errorMessage(error)
@@ -111,7 +111,7 @@ export async function revokeCall(context: DriverContext, body: unknown): Promise
 async function withdraw(
   context: DriverContext,
   id: string,
-  rest: readonly Publication[],
+  rest: readonly PortMapping[],
 ): Promise<Revision | undefined> {
   const { store } = context
   const endpoint = store.get('endpoint', id)
@@ -124,7 +124,7 @@ async function withdraw(
 
 /** Releases the host ports that no local container publishes any longer. */
 export async function releaseUnusedPorts(context: DriverContext): Promise<void> {
-  await context.turns.take(portSelectionKey, async () => retainPublishedPorts(context))
+  await context.locks.take(portSelectionKey, async () => retainPublishedPorts(context))
 }
 
 function retainPublishedPorts(context: DriverContext): void {
@@ -135,7 +135,7 @@ function retainPublishedPorts(context: DriverContext): void {
  * Returns the mappings whose ports the agent reserves. CNI runtimes reserve their ports: podman binds them
  * after ADD.
  */
-function publishedHere({ store, host }: DriverContext): readonly Publication[] {
+function publishedHere({ store, host }: DriverContext): readonly PortMapping[] {
   return store
     .list('endpoint')
     .filter((endpoint) => endpoint.host === host && endpoint.cni === undefined)
@@ -147,7 +147,7 @@ function publishedHere({ store, host }: DriverContext): readonly Publication[] {
  * Returns a function that stops watching and releases all ports.
  */
 export function followPorts(context: DriverContext): () => void {
-  const { store, host, ports, turns, report } = context
+  const { store, host, ports, locks, report } = context
   const has = (endpoint: Endpoint | undefined) =>
     endpoint?.host === host && endpoint.publications.length > 0
   const stop = store.watch(({ changes }) => {
@@ -156,7 +156,7 @@ export function followPorts(context: DriverContext): () => void {
     )
     if (isGone) void releaseUnusedPorts(context)
   })
-  void turns.take(portSelectionKey, async () => {
+  void locks.take(portSelectionKey, async () => {
     for (const one of publishedHere(context)) {
       const reason = await ports.reserve(one)
       if (reason !== undefined)

@@ -8,7 +8,7 @@ import createDebug from 'debug'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { removeAttachment, removeNetwork } from '../cni/network.ts'
 import type { DriverContext } from '../context.ts'
@@ -16,7 +16,7 @@ import type { DockerNetwork, DockerView } from '../engine/docker.ts'
 import type { DockerEngine } from '../engine/docker-swarm.ts'
 import { isRecognized, KnownEngine, localObjects } from '../engine/known-engine.ts'
 import { freeNetwork, restoreNetwork } from '../model/network.ts'
-import type { Aside } from '../pending-deletion.ts'
+import type { PendingDeletions } from '../pending-deletion.ts'
 import { Poller } from '../poller.ts'
 import { findAttachments } from './cni.ts'
 import { shareOfDocker, shareOfLinks } from './deletion-ratio.ts'
@@ -72,7 +72,7 @@ export interface ReconcilerSettings {
   /** Checks whether the container of a CNI attachment still has its end of the veth pair. */
   readonly hasEnd?: HasEnd | undefined
   /** The agent's guard against mass deletion. Tests may omit it. */
-  readonly held?: HeldRemovals | undefined
+  readonly held?: DeletionGuard | undefined
   /** The engine that created this host's networks. */
   readonly engine?: KnownEngine | undefined
   /** Returns monotonic time in milliseconds. */
@@ -90,9 +90,9 @@ export class Reconciler {
   #problem: Problem | undefined
   #known: readonly DockerNetwork[] | undefined
   #managesSwarm = true
-  #pending: Aside | undefined
+  #pending: PendingDeletions | undefined
   readonly #engine: KnownEngine
-  readonly #held: HeldRemovals
+  readonly #held: DeletionGuard
   #stopWatch: (() => void) | undefined
   readonly #poller: Poller
   readonly #timers: Required<ReconcilerTimers>
@@ -102,7 +102,7 @@ export class Reconciler {
     this.#settings = settings
     this.#now = settings.now ?? (() => performance.now())
     this.#engine = settings.engine ?? new KnownEngine()
-    this.#held = settings.held ?? new HeldRemovals(this.#now)
+    this.#held = settings.held ?? new DeletionGuard(this.#now)
     this.#timers = {
       reconcile: limits.passMs,
       confirm: limits.confirmMs,
@@ -292,8 +292,8 @@ export class Reconciler {
       if (left <= 0 || kind === 'report' || kind === 'freed') return []
       return [{ kind, id, what, leftMs: left }]
     })
-    context.aside.replace(waiting)
-    this.#pending = context.aside
+    context.pending.replace(waiting)
+    this.#pending = context.pending
     const due = findings.filter((finding) => leftMs(finding) <= 0)
     for (const finding of due) {
       const seen = this.#seen.get(keyOf(finding))
@@ -305,7 +305,7 @@ export class Reconciler {
 
   async #repair(context: DriverContext, finding: Finding): Promise<void> {
     try {
-      await context.turns.take(finding.id, () => remove(context, finding))
+      await context.locks.take(finding.id, () => remove(context, finding))
       // A finding is reported once for as long as it lasts.
       if (finding.kind !== 'report') this.#seen.delete(keyOf(finding))
       this.report(`${finding.what}${outcomes[finding.kind] ?? '; removed'}`)

@@ -51,9 +51,9 @@ export function allocateNetwork(
   return { Options: request.Options }
 }
 
-async function restore({ recent, store, turns }: DriverContext, id: string): Promise<void> {
+async function restore({ recent, store, locks }: DriverContext, id: string): Promise<void> {
   recent.touch(id)
-  await turns.take(id, async () => {
+  await locks.take(id, async () => {
     if (store.get('network', id)?.freed === true)
       await store.transact((draft) => restoreNetwork(draft, id))
   })
@@ -84,7 +84,7 @@ async function createCall(context: DriverContext, body: unknown): Promise<object
   // This is checked here because each task shows the error. An error in AllocateNetwork is only logged.
   checkNew(context, request, plan)
   context.recent.touch(plan.id)
-  await context.turns.take(plan.id, () =>
+  await context.locks.take(plan.id, () =>
     context.store.transact((draft) => createNetwork(draft, plan)),
   )
   return {}
@@ -94,7 +94,7 @@ async function createCall(context: DriverContext, body: unknown): Promise<object
 async function deleteCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('DeleteNetwork', requests.networkRef, body)
   if (isLocalNetwork(NetworkID)) return deleteNetworkCall(context, body)
-  await context.turns.take(NetworkID, async () => {
+  await context.locks.take(NetworkID, async () => {
     const network = context.store.get('network', NetworkID)
     if (network === undefined || nothingToDo(context, network)) return
     const { value } = await context.store.transact((draft) => {
@@ -117,7 +117,7 @@ function nothingToDo({ store, host }: DriverContext, { id, freed }: Network): bo
 
 async function freeCall(context: DriverContext, body: unknown): Promise<object> {
   const { NetworkID } = readRequest('FreeNetwork', requests.networkRef, body)
-  await context.turns.take(NetworkID, async () => {
+  await context.locks.take(NetworkID, async () => {
     if (context.store.get('network', NetworkID) === undefined) return
     const { value } = await context.store.transact((draft) => freeNetwork(draft, NetworkID))
     removeLinks(context, value)

@@ -63,7 +63,7 @@ export const limits = {
 } as const
 
 /** The denied packets of one connection since the last report. */
-export interface Refusal {
+export interface Denial {
   /** The ids of the local ingress port, and of the target port of a tunneled packet. Empty if unknown. */
   readonly from: string
   readonly to: string
@@ -85,7 +85,7 @@ export interface Refusal {
   readonly lastMs: number
 }
 
-type Known = { -readonly [K in keyof Refusal]: Refusal[K] } & { readonly place: number }
+type Known = { -readonly [K in keyof Denial]: Denial[K] } & { readonly place: number }
 
 interface Counted {
   readonly known: Known
@@ -193,7 +193,7 @@ export class Denials {
   }
 
   /** Returns the denials since the last call, at most once a second. */
-  take(nowMs: number): readonly Refusal[] {
+  take(nowMs: number): readonly Denial[] {
     if (this.#changed.size === 0 || nowMs < this.#nextTakeMs) return none
     this.#nextTakeMs = nowMs + limits.countMs
     const report = [...this.#changed].map(({ place: _, ...refusal }) => refusal)
@@ -324,4 +324,4 @@ function seeConnection(key: FlowKey, sim: Simulation): void {
   if (protocol === protoTcp) sim.seeBits(flagsWord, tcpAck)
 }
 
-const none: readonly Refusal[] = []
+const none: readonly Denial[] = []

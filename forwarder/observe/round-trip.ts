@@ -13,7 +13,7 @@ import {
   protoIcmp,
   protoIcmpv6,
 } from '../../packet/extract.ts'
-import { createKey, type FlowKey, turnKey } from '../../packet/flow-key.ts'
+import { createKey, type FlowKey, reverseKey } from '../../packet/flow-key.ts'
 import { etherType, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
 import { reasonText } from '../../simulator/explain/reason.ts'
@@ -26,7 +26,7 @@ import type { PathStatus } from '../path-probe.ts'
 import { describeTrace, packetAt, type TraceResult, tracingSimulation, walkIn } from './trace.ts'
 
 /** The traces of a request and its reply. */
-export interface Conversation {
+export interface RoundTrip {
   readonly there: TraceResult
   /** The request's egress port. Undefined if there is none or more than one. */
   readonly receiver: string | undefined
@@ -39,12 +39,12 @@ export interface Conversation {
 }
 
 /** Traces a packet from a port, and then its reply, without side effects. @throws TraceError */
-export function traceConversation(
+export function traceRoundTrip(
   topology: VirtualTopology,
   id: string,
   packet: string,
   nowMs: number,
-): Conversation {
+): RoundTrip {
   const request = walkIn(topology, id, packetAt(topology, id, packet))
   const there = judge(describeTrace(id, request), request, [])
   const nowhere = { there, receiver: undefined, arrival: undefined, back: undefined }
@@ -150,7 +150,7 @@ function frameOf(reply: FlowKey, request: Uint8Array): Uint8Array {
 
 /** Returns the key of the reply to a packet, or undefined if it has none. */
 function replyTo(key: FlowKey): FlowKey | undefined {
-  const answer = turnKey(key).fill(0, 0, 3)
+  const answer = reverseKey(key).fill(0, 0, 3)
   const isIpv6 = etherType(key) === etherTypeIpv6
   const isIcmp = ipProto(key) === (isIpv6 ? protoIcmpv6 : protoIcmp)
   if (!isIcmp) return answer

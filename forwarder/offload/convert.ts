@@ -2,12 +2,12 @@
 import type { TrackedConnection } from '../../datapath/datapath.ts'
 import { composeFrame } from '../../packet/compose.ts'
 import {
+  type ConnectionTuple,
   connectionProtocol,
-  type Ends,
-  endsOf,
   isIpv6Connection,
   keyOf,
-  turnEnds,
+  reverseTuple,
+  tupleOfKey,
 } from '../../packet/connection.ts'
 import { connectionFlags, lifetimeOf } from '../../packet/connection-life.ts'
 import { etherTypeIpv4, protoTcp } from '../../packet/extract.ts'
@@ -24,7 +24,12 @@ import {
 import type { Zone } from '../../simulator/state/zones.ts'
 
 /** Returns the tuple of one direction of an entry, or undefined if an address is no longer in the book. */
-export function endsOfKey({ src, dst, ports, entry: { book } }: StateKey): Ends | undefined {
+export function endsOfKey({
+  src,
+  dst,
+  ports,
+  entry: { book },
+}: StateKey): ConnectionTuple | undefined {
   const [from, to] = [src, dst].map((one) =>
     book === undefined ? [one, 0, 0, 0] : book.wordsOf(one),
   )
@@ -36,7 +41,7 @@ export function endsOfKey({ src, dst, ports, entry: { book } }: StateKey): Ends 
 /** Converts an entry whose original tuple is `ends`. The caller adds the zone, the mark and the translation. */
 export function connectionOf(
   entry: StateEntry,
-  ends: Ends,
+  ends: ConnectionTuple,
   nowMs: number,
 ): Pick<TrackedConnection, 'key' | 'flags' | 'leftMs'> {
   const { key, isLow } = keyOf(entry.protocol, entry.book !== undefined, ends, undefined)
@@ -57,8 +62,8 @@ export function requestOf({ protocol, forward }: StateEntry): Uint8Array {
 }
 
 /** Returns the original tuple of a connection. */
-export function originOf({ key, flags }: TrackedConnection): Ends {
-  return endsOf(key, (flags & connectionFlags.lowBegan) !== 0)
+export function originOf({ key, flags }: TrackedConnection): ConnectionTuple {
+  return tupleOfKey(key, (flags & connectionFlags.lowBegan) !== 0)
 }
 
 /** Converts a connection to an entry with the given key kinds. `translated` is its original tuple after NAT. */
@@ -74,7 +79,7 @@ export function entryOf(
   const book = isIpv6Connection(key) ? zone.state.book : undefined
   const numberOf = (one: Uint32Array) =>
     book?.numberOf(word(one, 0), word(one, 1), word(one, 2), word(one, 3)) ?? word(one, 0)
-  const sideOf = (kind: KeyKind, { src, dst, ports }: Ends): Side => ({
+  const sideOf = (kind: KeyKind, { src, dst, ports }: ConnectionTuple): Side => ({
     kind,
     ports,
     src: numberOf(src),
@@ -84,7 +89,7 @@ export function entryOf(
     zoneOf(zone.number, book !== undefined),
     protocol,
     sideOf(there, originOf(connection)),
-    sideOf(back, turnEnds(translated)),
+    sideOf(back, reverseTuple(translated)),
     book,
   )
   entry.replied = (flags & connectionFlags.replied) !== 0

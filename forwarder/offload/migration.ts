@@ -87,7 +87,7 @@ export class Migration {
     this.#release(gone.limited)
     this.senders.follow(placement.limited)
     for (const zone of gone.translated)
-      for (const which of ctZones[zone.kind]) connections.forget(ctZoneOf(zone, which))
+      for (const which of ctZones[zone.kind]) connections.flushZone(ctZoneOf(zone, which))
     for (const zone of come.limited) connections.limit(zone.tracked, this.#portLimit)
     // A pending flush of the zone must not delete the new connections.
     for (const zone of come.translated)
@@ -107,7 +107,7 @@ export class Migration {
     for (const zone of this.#localZones) {
       if (topology.zones.at(zone.number) === zone) continue
       this.#localZones.delete(zone)
-      connections.forget(ctZoneOf(zone, 'balance'))
+      connections.flushZone(ctZoneOf(zone, 'balance'))
     }
     const left = new Set<Zone>()
     let hasGrown = false
@@ -240,7 +240,7 @@ export class Migration {
     }
     for (const zone of this.#unbound) {
       const isGone = topology.zones.at(zone.number) !== zone
-      if (isGone) connections.forget(zone.tracked)
+      if (isGone) connections.flushZone(zone.tracked)
       if (isGone || this.#placement.limited.has(zone)) this.#unbound.delete(zone)
     }
   }

@@ -54,7 +54,7 @@ export class RemoteSenders {
       if (here.has(zone)) this.#zones.delete(zone)
       else if (this.#topology.zones.at(zone.number) !== zone) {
         this.#release(zone)
-        this.#connections.forget(zone.tracked)
+        this.#connections.flushZone(zone.tracked)
       }
     }
   }

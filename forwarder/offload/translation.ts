@@ -3,7 +3,7 @@
  * with several kinds of entries. The datapath has a zone for each kind, and translates one side in each.
  */
 import type { TrackedConnection } from '../../datapath/datapath.ts'
-import { connectionProtocol, type Ends, turnEnds } from '../../packet/connection.ts'
+import { type ConnectionTuple, connectionProtocol, reverseTuple } from '../../packet/connection.ts'
 import { word } from '../../packet/flow-key.ts'
 import { isSameAddress } from '../../packet/translate.ts'
 import { hasAddress, hasAddress6, sharesLink } from '../../simulator/device/address.ts'
@@ -21,13 +21,17 @@ export function translationsOf(
 ): readonly TrackedConnection[] {
   const [origin, reply] = [endsOfKey(entry.forward), endsOfKey(entry.backward)]
   if (origin === undefined || reply === undefined) return []
-  const one = (which: CtZone, from: Ends, translated: Ends): TrackedConnection => ({
+  const one = (
+    which: CtZone,
+    from: ConnectionTuple,
+    translated: ConnectionTuple,
+  ): TrackedConnection => ({
     zone: ctZoneOf(zone, which),
     mark: 0,
     translated,
     ...connectionOf(entry, from, nowMs),
   })
-  const afterNat = turnEnds(reply)
+  const afterNat = reverseTuple(reply)
   switch ((entry.zone >>> 8) & 7) {
     case keyKinds.snat:
       return [one(isOwn(port, entry, afterNat.src) ? 'out' : 'hairpin', origin, afterNat)]
@@ -57,7 +61,7 @@ export interface Placed {
 
 /** Converts datapath connections to entries. */
 export function entriesOf(all: readonly Placed[], nowMs: number): readonly StateEntry[] {
-  const nameOf = ({ zone, connection }: Placed, { src, dst, ports }: Ends) =>
+  const nameOf = ({ zone, connection }: Placed, { src, dst, ports }: ConnectionTuple) =>
     `${zone.number} ${connectionProtocol(connection.key)} ${src} ${dst} ${ports}`
   const sources = new Map(
     all
@@ -81,7 +85,7 @@ function kindsOf(which: CtZone, isUnchanged: boolean): readonly [KeyKind, KeyKin
 }
 
 /** Returns whether two tuples are equal. */
-export function isSameEnds(one: Ends, other: Ends): boolean {
+export function isSameEnds(one: ConnectionTuple, other: ConnectionTuple): boolean {
   const { src, dst, ports } = other
   return one.ports === ports && isSameAddress(one.src, src) && isSameAddress(one.dst, dst)
 }

@@ -8,7 +8,7 @@ import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { type Repair, recordRepair } from '../../text/repair.ts'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Kind } from '../../topology/model.ts'
 import type { ChangeBatch, Store } from '../../topology/store/store.ts'
 import { type Run, runCommand } from '../host/exec.ts'
@@ -64,8 +64,8 @@ export interface SpeakersSettings {
   readonly frrDir?: string | undefined
   readonly routesMax: number
   /** The guard that holds back unusually large removals. */
-  readonly held?: HeldRemovals
-  readonly look: InstanceSettings['openNamespace']
+  readonly held?: DeletionGuard
+  readonly openNamespace: InstanceSettings['openNamespace']
   /** Returns whether any other host is reachable. It is called only while the store is unreachable. */
   readonly reachesOthers?: () => Promise<boolean>
   readonly run?: Run
@@ -88,7 +88,7 @@ export interface SessionStatus {
 export class Speakers {
   readonly #settings: SpeakersSettings
   readonly #store: Store
-  readonly #held: HeldRemovals
+  readonly #held: DeletionGuard
   readonly #instances = new Map<string, Instance>()
   readonly #stopWatch: () => void
   readonly repairs: Repair[] = []
@@ -109,7 +109,7 @@ export class Speakers {
   constructor(settings: SpeakersSettings) {
     this.#settings = settings
     this.#store = settings.store
-    this.#held = settings.held ?? new HeldRemovals()
+    this.#held = settings.held ?? new DeletionGuard()
     this.#stopWatch = this.#store.watch((batch) => this.#onChange(batch))
     this.adopted = this.#adopt()
     this.#working = this.adopted.then(() => this.#work(true))
@@ -171,14 +171,7 @@ export class Speakers {
   }
 
   #make(router: BgpRouter): Instance {
-    const {
-      store,
-      hostId,
-      links,
-      run = runCommand,
-      look: openNamespace,
-      routesMax,
-    } = this.#settings
+    const { store, hostId, links, run = runCommand, openNamespace, routesMax } = this.#settings
     const { runDir, frrDir } = this.#settings
     const openDaemon = (name: string, namespace: string) =>
       openFrr({ namespace, folder: `${runDir}/${name}`, binaries: frrDir })

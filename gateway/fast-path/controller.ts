@@ -48,7 +48,7 @@ export class FastPathController {
     this.#isWanted = isWanted
     this.#links = links
     this.#store = store
-    if (!isWanted) path.shut()
+    if (!isWanted) path.close()
   }
 
   /** The status, or undefined if the fast path is off and no longer installed. */
@@ -68,7 +68,7 @@ export class FastPathController {
       this.#obstacle = errorMessage(error)
     }
     if (this.#obstacle === undefined) this.#path.open()
-    else this.#path.shut()
+    else this.#path.close()
   }
 
   async #checkRules(host: Host): Promise<void> {
@@ -98,7 +98,7 @@ export class FastPathController {
           ],
           [
             isTooLarge(plan),
-            `the host has over ${fastLimits.ways} routes or ${fastLimits.publications} published ports`,
+            `the host has over ${fastLimits.routes} routes or ${fastLimits.portMappings} published ports`,
           ],
           [this.#hasMixedMtus(state), 'networks of one router have different MTUs'],
           [this.#foreignRule !== undefined, this.#foreignRule],
@@ -124,8 +124,9 @@ export class FastPathController {
   }
 }
 
-function isTooLarge({ ways, published, answering }: FastPlan): boolean {
+function isTooLarge({ routes, published, udpTargets }: FastPlan): boolean {
   return (
-    ways.length > fastLimits.ways || published.length + answering.length > fastLimits.publications
+    routes.length > fastLimits.routes ||
+    published.length + udpTargets.length > fastLimits.portMappings
   )
 }

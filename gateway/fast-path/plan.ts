@@ -1,10 +1,10 @@
 /** Selection of the traffic that the experimental fast path can forward exactly as the host would. */
 
-import type { FastPlan, RouteInUse, Way } from '../../datapath/fast-path.ts'
+import type { FastPlan, FastRoute, RouteInUse } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
 import { type Cidr, contains, formatCidr, parseIp, parseMac } from '../../packet/address.ts'
 import { hostCidr, isIpv6 } from '../../topology/cidr.ts'
-import { everyAddress, reachOf } from '../../topology/published.ts'
+import { everyAddress, scopeOf } from '../../topology/published.ts'
 import type { DesiredState, DesiredUplink } from '../host/desired.ts'
 import { macOf } from '../uplink/addressing.ts'
 import { toCidr } from '../uplink/link.ts'
@@ -45,27 +45,27 @@ export function devicesOf({ links, addresses, routes }: HostSnapshot): readonly 
 /** Plans the fast path. For equal prefixes, martians take precedence over uplinks, and uplinks over host routes. */
 export function planFastPath(state: DesiredState, host: HostSnapshot): FastPlan {
   const devices = devicesOf(host)
-  const entries = new Map<string, Way>()
+  const entries = new Map<string, FastRoute>()
   for (const entry of [
-    ...martians.map((dst): Way => ({ dst, kind: 'host' })),
+    ...martians.map((dst): FastRoute => ({ dst, kind: 'host' })),
     ...state.uplinks.flatMap((uplink) => uplinkRoutes(uplink, host.links)),
     ...host.routes.flatMap((route) => hostRoutes(route, devices, state, host.links)),
   ])
     if (!entries.has(formatCidr(entry.dst))) entries.set(formatCidr(entry.dst), entry)
-  const answering = state.portMappings.flatMap(({ protocol, address = '', port }) => {
+  const udpTargets = state.portMappings.flatMap(({ protocol, address = '', port }) => {
     const inside = parseIp(address)
     return protocol === 'udp' && inside !== undefined ? [{ address: inside, port }] : []
   })
   const published = publishedOn(devices, state)
   const tunnelPorts = (state.tunnels ?? []).flatMap(({ udpPort }) => udpPort ?? [])
-  return { ways: withHairpin([...entries.values()], state), published, answering, tunnelPorts }
+  return { routes: withHairpin([...entries.values()], state), published, udpTargets, tunnelPorts }
 }
 
 /** Marks the routes to hairpin clients. These clients need SNAT to the gateway address, which only the host does. */
 function withHairpin(
-  entries: readonly Way[],
+  entries: readonly FastRoute[],
   { uplinks, portMappings }: DesiredState,
-): readonly Way[] {
+): readonly FastRoute[] {
   const publishing = new Set(portMappings.map((one) => one.interface))
   const texts = uplinks.flatMap((one) => (publishing.has(one.interface) ? one.hairpin : []))
   const hairpin = [...new Set(texts)].filter((one) => !isIpv6(one)).map(toCidr)
@@ -79,13 +79,13 @@ function withHairpin(
   })
   return [...entries, ...parts].map((entry) =>
     entry.kind === 'device' && hairpin.some((one) => covers(one, entry.dst))
-      ? { ...entry, isAstray: true }
+      ? { ...entry, isHairpin: true }
       : entry,
   )
 }
 
 /** Returns routes for the sources that the host accepts from an uplink and masquerades. */
-function uplinkRoutes(uplink: DesiredUplink, links: readonly Link[]): readonly Way[] {
+function uplinkRoutes(uplink: DesiredUplink, links: readonly Link[]): readonly FastRoute[] {
   const link = links.find(({ name }) => name === uplink.datapathInterface)?.index
   if (link === undefined) return []
   const macs = {
@@ -107,7 +107,7 @@ function hostRoutes(
   devices: readonly Device[],
   { uplinks }: DesiredState,
   links: readonly Link[],
-): readonly Way[] {
+): readonly FastRoute[] {
   const device = devices.find(({ link }) => link.index === index)
   if (device === undefined) {
     const name = links.find((link) => link.index === index)?.name
@@ -126,7 +126,7 @@ function publishedOn(devices: readonly Device[], state: DesiredState): FastPlan[
   const all = devices.flatMap(({ addresses }) => addresses.map(({ address }) => address))
   const seen = new Set<string>()
   return state.portMappings.flatMap((one) => {
-    const [reach, inside] = [reachOf(one.hostAddress ?? everyAddress), parseIp(one.address ?? '')]
+    const [reach, inside] = [scopeOf(one.hostAddress ?? everyAddress), parseIp(one.address ?? '')]
     if (one.protocol !== 'tcp' || !reach.ipv4 || inside === undefined) return []
     const only = parseIp(reach.address ?? '')
     const matching = all.filter((at) => (only ?? at) === at && !seen.has(`${at}:${one.hostPort}`))

@@ -2,9 +2,9 @@
 
 import { tunnelPorts } from '../../packet/vxlan.ts'
 import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
-import type { Publication, Uplink } from '../../topology/model.ts'
+import type { PortMapping, Uplink } from '../../topology/model.ts'
 import {
-  compareReach,
+  compareScope,
   everyAddress,
   hostAddressesOverlap,
   loopback6,
@@ -14,7 +14,7 @@ import { smallestMtu } from '../uplink/addressing.ts'
 import { currentModes, type RoutedAddresses } from '../uplink/egress.ts'
 import { hairpinClients } from '../uplink/hairpin.ts'
 import { hostIp, routerAddressOf, servedNetworks } from '../uplink/link.ts'
-import { type LinkPublication, publicationsOf } from '../uplink/port-mapping.ts'
+import { type LinkPortMapping, portMappingsOf } from '../uplink/port-mapping.ts'
 import {
   addressesOf,
   endpointsOf,
@@ -56,7 +56,7 @@ export interface DesiredPortMapping {
   readonly endpoint: string
   /** The host end of the uplink that the traffic is forwarded to. */
   readonly interface: string
-  readonly protocol: Publication['protocol']
+  readonly protocol: PortMapping['protocol']
   /** The host address of the mapping, or undefined for all addresses. */
   readonly hostAddress: string | undefined
   readonly hostPort: number
@@ -94,7 +94,7 @@ export function desiredState(store: Reader, host: string): DesiredState {
     portMappings: uplinks
       .flatMap(({ uplink, modes }) => {
         const link = linkOf(store, uplink)
-        return publicationsOf(store, uplink).flatMap((one) =>
+        return portMappingsOf(store, uplink).flatMap((one) =>
           describePortMapping(store, one, link, modes),
         )
       })
@@ -114,7 +114,7 @@ function tunnelsOf(store: Reader, host: string): readonly DesiredTunnel[] {
   })
 }
 
-const noRoutedAddresses: RoutedAddresses = { subnets: [], kept: [] }
+const noRoutedAddresses: RoutedAddresses = { subnets: [], overrides: [] }
 
 function linkOf(store: Reader, uplink: Uplink) {
   return {
@@ -188,7 +188,7 @@ function sharedRoutes(
  */
 function describePortMapping(
   store: Reader,
-  { endpoint, protocol, hostAddress, hostPort, linkPort, address, address6, port }: LinkPublication,
+  { endpoint, protocol, hostAddress, hostPort, linkPort, address, address6, port }: LinkPortMapping,
   link: ReturnType<typeof linkOf>,
   routed: RoutedAddresses,
 ): readonly DesiredPortMapping[] {
@@ -217,7 +217,7 @@ function describePortMapping(
 /** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: DesiredPortMapping, b: DesiredPortMapping): number {
   return (
-    compareReach(a.hostAddress, b.hostAddress) ||
+    compareScope(a.hostAddress, b.hostAddress) ||
     a.protocol.localeCompare(b.protocol) ||
     a.hostPort - b.hostPort ||
     (a.hostAddress ?? '').localeCompare(b.hostAddress ?? '')

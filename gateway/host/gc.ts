@@ -4,7 +4,7 @@
  * confirms.
  */
 import type { Links } from '../../datapath/link.ts'
-import type { HeldRemovals } from '../../topology/deletion-guard.ts'
+import type { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { ChangeBatch, Reader } from '../../topology/store/store.ts'
 import { isServed } from '../uplink/link.ts'
 import { interfaceFor, routersServed } from '../uplink/uplink.ts'
@@ -13,11 +13,11 @@ import { isUplinkEnd } from './interface.ts'
 /** Decides which unused uplinks may be removed. */
 export class UplinkCollector {
   readonly #host: string
-  readonly #held: HeldRemovals
+  readonly #held: DeletionGuard
   /** The host ends of the uplinks whose networks were observed to be deleted. */
   readonly #removed = new Set<string>()
 
-  constructor(host: string, held: HeldRemovals) {
+  constructor(host: string, held: DeletionGuard) {
     this.#host = host
     this.#held = held
   }

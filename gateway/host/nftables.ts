@@ -5,7 +5,7 @@
 
 import { createHash } from 'node:crypto'
 import { addressOf, hostCidr, isIpv6, lengthOf, subnetOf } from '../../topology/cidr.ts'
-import { everyAddress, loopback6, reachOf } from '../../topology/published.ts'
+import { everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import { GatewayError } from '../error.ts'
 import type { DesiredPortMapping, DesiredState, DesiredTunnel, DesiredUplink } from './desired.ts'
 import type { CommandResult, Run } from './exec.ts'
@@ -136,7 +136,7 @@ function portMappingRules(mapping: DesiredPortMapping): readonly string[] {
   const { protocol, hostAddress, hostPort, address, address6, port, endpoint } = mapping
   // The agent proxies connections to ::1 itself, because replies to ::1 cannot arrive from a link.
   if (hostAddress === loopback6) return []
-  const one = reachOf(hostAddress ?? everyAddress).address
+  const one = scopeOf(hostAddress ?? everyAddress).address
   const name = comment(`endpoint ${endpoint.slice(0, 12)}`)
   // Each rule must match one address family, because its DNAT target is invalid for the other.
   const ipv4 = one === undefined ? 'meta nfproto ipv4' : `ip daddr ${one}`

@@ -24,7 +24,7 @@ export interface EndpointEgress {
 /** The addresses that an uplink routes without NAT. All other addresses use NAT. */
 export interface RoutedAddresses {
   readonly subnets: readonly string[]
-  readonly kept: readonly EndpointEgress[]
+  readonly overrides: readonly EndpointEgress[]
 }
 
 /** The parts of rule ids that precede the subnet or endpoint. They are stored, so they must not change. */
@@ -40,7 +40,7 @@ export const egressRuleNames = {
 export function currentModes(reader: Reader, { id, egress }: Uplink): RoutedAddresses | undefined {
   if (egress === undefined) return modesFromRules(reader, id)
   const subnets = egress.subnets.flatMap(({ subnet, mode }) => (mode === 'routed' ? [subnet] : []))
-  return { subnets, kept: egress.endpoints }
+  return { subnets, overrides: egress.endpoints }
 }
 
 /** Returns the uplink as it should be stored: with its egress modes if all running agents can read them. */
@@ -55,7 +55,7 @@ export function withEgress(reader: Reader, uplink: Uplink, routed: RoutedAddress
   const subnets = [...new Set([...routed.subnets, ...served])]
     .sort()
     .map((subnet) => ({ subnet, mode: routedSubnets.has(subnet) ? 'routed' : 'nat' }) as const)
-  return { ...uplink, egress: { subnets, endpoints: [...routed.kept] } }
+  return { ...uplink, egress: { subnets, endpoints: [...routed.overrides] } }
 }
 
 /** Returns the uplinks of any host that a running agent cannot read. Their own host may be down. */
@@ -106,5 +106,5 @@ function modesFromRules(reader: Reader, id: string): RoutedAddresses | undefined
       mode,
     })),
   )
-  return { subnets: read('subnet').map(({ src }) => src), kept: overrides }
+  return { subnets: read('subnet').map(({ src }) => src), overrides: overrides }
 }

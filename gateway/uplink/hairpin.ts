@@ -42,9 +42,9 @@ function inTenantSubnets(
   if (tenantSubnets.length === 0) return []
   const distinct = [...new Set(tenantSubnets)]
   return routed
-    .flatMap(({ subnets, kept }) => [
+    .flatMap(({ subnets, overrides }) => [
       ...subnets,
-      ...kept.filter(({ mode }) => mode === 'routed').map(({ address }) => hostCidr(address)),
+      ...overrides.filter(({ mode }) => mode === 'routed').map(({ address }) => hostCidr(address)),
     ])
     .filter((client) => distinct.some((subnet) => cidrsOverlap(client, subnet)))
 }

@@ -7,8 +7,8 @@
 
 import { createHash } from 'node:crypto'
 import { addressOf } from '../../topology/cidr.ts'
-import type { Endpoint, Publication, Uplink } from '../../topology/model.ts'
-import { compareReach, everyAddress, loopback6, reachOf } from '../../topology/published.ts'
+import type { Endpoint, PortMapping, Uplink } from '../../topology/model.ts'
+import { compareScope, everyAddress, loopback6, scopeOf } from '../../topology/published.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import { isServed, servedNetworks } from './link.ts'
 import { uplinkRouters } from './select.ts'
@@ -18,9 +18,9 @@ import { tenantAddressOf } from './tenant-address.ts'
  * A port mapping on a link. The host forwards the port to `linkPort` of the link address and preserves the
  * client's source address. The link then forwards it to the container.
  */
-export interface LinkPublication {
+export interface LinkPortMapping {
   readonly endpoint: string
-  readonly protocol: Publication['protocol']
+  readonly protocol: PortMapping['protocol']
   /** The host address of the mapping, or undefined for all addresses. */
   readonly hostAddress: string | undefined
   readonly hostPort: number
@@ -32,13 +32,13 @@ export interface LinkPublication {
   readonly port: number
 }
 
-interface UnassignedMapping extends Omit<LinkPublication, 'linkPort'> {
+interface UnassignedMapping extends Omit<LinkPortMapping, 'linkPort'> {
   readonly host: string
   readonly router: string
 }
 
 /** Returns the port mappings of the local containers that use an uplink, in a stable order. */
-export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPublication[] {
+export function portMappingsOf(reader: Reader, uplink: Uplink): readonly LinkPortMapping[] {
   const uplinkOf = uplinkRouters(reader)
   const networks = new Set(
     servedNetworks(reader, uplink.router)
@@ -49,7 +49,7 @@ export function publicationsOf(reader: Reader, uplink: Uplink): readonly LinkPub
   const assigned = assignLinkPorts(wanted, ({ hostAddress, hostPort }) =>
     hostAddress === undefined ? hostPort : hashedPort(`${hostAddress} ${hostPort}`),
   )
-  return assigned.flatMap((one): LinkPublication[] => {
+  return assigned.flatMap((one): LinkPortMapping[] => {
     if (one.router === uplink.router) return [one]
     // A tenant's container is reached through a second DNAT, on the tenant link.
     const address = tenantAddressOf(reader, one.router)
@@ -85,7 +85,7 @@ function vipMappings(reader: Reader, { router, host }: Uplink): readonly Unassig
 export function tenantPortMappingsOf(reader: Reader, router: string): readonly AssignedMapping[] {
   const networks = reader.list('network').filter((one) => isServed(one) && one.router === router)
   const ids = new Set(networks.map(({ id }) => id))
-  const isIpv4 = ({ hostAddress = everyAddress }: UnassignedMapping) => reachOf(hostAddress).ipv4
+  const isIpv4 = ({ hostAddress = everyAddress }: UnassignedMapping) => scopeOf(hostAddress).ipv4
   // All hosts share the link, so the link port is derived from the host too.
   return assignLinkPorts(
     describeAll(reader, ids, undefined).filter(isIpv4),
@@ -93,7 +93,7 @@ export function tenantPortMappingsOf(reader: Reader, router: string): readonly A
   )
 }
 
-type AssignedMapping = UnassignedMapping & LinkPublication
+type AssignedMapping = UnassignedMapping & LinkPortMapping
 
 function isSame(a: AssignedMapping, b: AssignedMapping): boolean {
   return (
@@ -126,10 +126,10 @@ function describeAll(
 
 /** Returns the addresses of an endpoint that a port mapping targets, or undefined if no address family matches. */
 function targetsOf(
-  { hostAddress }: Publication,
+  { hostAddress }: PortMapping,
   addresses: Pick<Endpoint, 'address' | 'address6'>,
 ): Pick<UnassignedMapping, 'hostAddress' | 'address' | 'address6'> | undefined {
-  const reach = reachOf(hostAddress)
+  const reach = scopeOf(hostAddress)
   // The agent proxies connections to ::1 itself, so the target may be of either family.
   const isIpv4 = reach.ipv4 || hostAddress === loopback6
   const address = isIpv4 && addresses.address ? addressOf(addresses.address) : undefined
@@ -170,7 +170,7 @@ function hashedPort(text: string): number {
 /** Sorts mappings for a specific address before mappings for all addresses. */
 function bySpecificAddress(a: UnassignedMapping, b: UnassignedMapping): number {
   return (
-    compareReach(a.hostAddress, b.hostAddress) ||
+    compareScope(a.hostAddress, b.hostAddress) ||
     a.protocol.localeCompare(b.protocol) ||
     a.hostPort - b.hostPort ||
     (a.hostAddress ?? '').localeCompare(b.hostAddress ?? '') ||

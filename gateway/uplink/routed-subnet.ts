@@ -98,20 +98,20 @@ export function planRouted(
   const subnets = unsharedSubnets(reader, uplink.router).filter((subnet) => !foreign.has(subnet))
   const before = currentModes(reader, uplink)
   // A new uplink has no running endpoints whose mode must be preserved.
-  if (before === undefined) return { subnets, kept: [] }
+  if (before === undefined) return { subnets, overrides: [] }
   const modeIn = (routed: readonly string[], address: string) =>
     routed.some((subnet) => isWithin(address, subnet)) ? 'routed' : 'nat'
   const all = endpointsOf(reader, uplink).flatMap((endpoint) =>
     addressesOf(endpoint).map((address) => ({ endpoint: endpoint.id, address })),
   )
   const overrides = all.flatMap(({ endpoint, address }): EndpointEgress[] => {
-    const known = before.kept.find(
+    const known = before.overrides.find(
       (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
     )
     const mode = known?.mode ?? modeIn(before.subnets, address)
     return mode === modeIn(subnets, address) ? [] : [{ endpoint, address, mode }]
   })
-  return { subnets, kept: overrides.slice(0, limits.overrides) }
+  return { subnets, overrides: overrides.slice(0, limits.overrides) }
 }
 
 /** Returns whether the host reaches an endpoint's address without NAT. This is never true for a VIP. */
@@ -122,7 +122,7 @@ export function isRouted(
   address: string,
 ): boolean {
   if (reader.get('endpoint', endpoint) === undefined) return false
-  const override = routed.kept.find(
+  const override = routed.overrides.find(
     (one) => one.endpoint === endpoint && isIpv6(one.address) === isIpv6(address),
   )
   if (override !== undefined) return override.mode === 'routed'
@@ -141,7 +141,7 @@ export function routedRanges(
     .flatMap((network) => egressSubnets(network).map((one) => ({ router, ...one })))
   const all = [...networks, ...routedSubnets(reader, networks)]
   const gatewayOf = (subnet: string) => all.find((one) => cidrsOverlap(one.subnet, subnet))?.gateway
-  const singles = routed.kept
+  const singles = routed.overrides
     .filter(({ mode }) => mode === 'routed')
     .map(({ address }) => hostCidr(address))
   return [...new Set([...routed.subnets, ...singles])].sort().map((subnet) => {

@@ -5,14 +5,14 @@ import type { Rule } from '../../topology/model.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import type { RoutedAddresses } from './egress.ts'
-import type { LinkPublication } from './port-mapping.ts'
+import type { LinkPortMapping } from './port-mapping.ts'
 import type { RoutedSubnet } from './routed-subnet.ts'
-import { allPorts, type LinkEnds, ownRules, uplinkRules } from './uplink-rule.ts'
+import { allPorts, type LinkEnds, routedRules, uplinkRules } from './uplink-rule.ts'
 import { uplinkRules6 } from './uplink6.ts'
 
 /** A link that applies NAT on one of its ports. */
 export interface NatLink extends LinkEnds {
-  readonly portMappings: readonly LinkPublication[]
+  readonly portMappings: readonly LinkPortMapping[]
   /** The addresses that bypass NAT, and their ranges with gateway addresses. Undefined for a tenant link. */
   readonly routed?: {
     readonly addresses: RoutedAddresses
@@ -59,7 +59,7 @@ function wantedRules(link: NatLink): readonly Rule[] {
     ...uplinkRules(link, link.portMappings, sourcePorts),
     ...(link.routed === undefined
       ? []
-      : ownRules(link, link.routed.addresses, link.routed.subnets, link.portMappings)),
+      : routedRules(link, link.routed.addresses, link.routed.subnets, link.portMappings)),
     ...uplinkRules6(link.id, link.link6, link.portMappings, sourcePorts),
   ]
 }

@@ -11,7 +11,7 @@ import { hostCidr, isIpv6, isWithin } from '../../topology/cidr.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import { uplinkChains } from '../../topology/uplink.ts'
 import { type EndpointEgress, egressRuleNames, type RoutedAddresses } from './egress.ts'
-import type { LinkPublication } from './port-mapping.ts'
+import type { LinkPortMapping } from './port-mapping.ts'
 import type { RoutedSubnet } from './routed-subnet.ts'
 
 /** The router's address on the link, and the address at its other end. */
@@ -54,7 +54,7 @@ const echoTypes6 = { echo: 128, 'echo-reply': 129 } as const
 /** Returns the IPv4 NAT rules of a link's chains. */
 export function uplinkRules(
   ends: LinkEnds,
-  mappings: readonly LinkPublication[],
+  mappings: readonly LinkPortMapping[],
   sourcePorts = ports,
 ): readonly Rule[] {
   return [
@@ -65,11 +65,11 @@ export function uplinkRules(
 }
 
 /** Returns the rules that exempt routed addresses from NAT. The host masquerades their external traffic. */
-export function ownRules(
+export function routedRules(
   ends: LinkEnds,
-  { subnets, kept }: RoutedAddresses,
+  { subnets, overrides }: RoutedAddresses,
   gateways: readonly RoutedSubnet[],
-  mappings: readonly LinkPublication[],
+  mappings: readonly LinkPortMapping[],
 ): readonly Rule[] {
   const chains = uplinkChains(ends.id)
   const [inbound, outbound] = [ruleFactory(chains.inbound), ruleFactory(chains.outbound)]
@@ -83,7 +83,7 @@ export function ownRules(
   const vips = [...published].filter(
     (address) =>
       subnets.some((subnet) => isWithin(address, subnet)) &&
-      !kept.some((one) => one.address === address),
+      !overrides.some((one) => one.address === address),
   )
   return [
     ...vips.map((address) =>
@@ -97,7 +97,7 @@ export function ownRules(
     ...subnets.flatMap((subnet, at) =>
       pass(`${egressRuleNames.subnet}-${textOf(subnet)}`, positions.subnet + at, subnet),
     ),
-    ...kept.flatMap((one, at) => {
+    ...overrides.flatMap((one, at) => {
       if (one.mode === 'nat')
         return natEndpointRules(
           ends,
@@ -184,7 +184,7 @@ function inboundRules({ id, inside, outside }: LinkEnds): readonly Rule[] {
 
 function publishedRules(
   { id, inside }: LinkEnds,
-  mappings: readonly LinkPublication[],
+  mappings: readonly LinkPortMapping[],
 ): readonly Rule[] {
   const rule = ruleFactory(uplinkChains(id).published)
   return mappings.flatMap(({ protocol, linkPort, address, port }) => {

@@ -14,7 +14,7 @@ import { removeUplink, uplinkRoute, withoutEgress } from '../../topology/uplink.
 import { anywhere, chooseNetwork, defaultWeight, macOf, smallestMtu } from './addressing.ts'
 import { unreadableUplinks, withEgress } from './egress.ts'
 import { hostIp, isServed, routerAddressOf, servedNetworks, toCidr } from './link.ts'
-import { publicationsOf } from './port-mapping.ts'
+import { portMappingsOf } from './port-mapping.ts'
 import { isRouted, planRouted, routedRanges, unsharedSubnets } from './routed-subnet.ts'
 import { egressesViaProvider, uplinkRouters } from './select.ts'
 import { needsTenants, planTenants, tenantLinks } from './tenant.ts'
@@ -196,7 +196,7 @@ function describe(
   // The host forwards to routed addresses directly, so they need no DNAT on the link.
   const translated = (endpoint: string, address: string | undefined) =>
     address !== undefined && isRouted(reader, addresses, endpoint, address) ? undefined : address
-  const portMappings = publicationsOf(reader, uplink).map((one) => ({
+  const portMappings = portMappingsOf(reader, uplink).map((one) => ({
     ...one,
     address: translated(one.endpoint, one.address),
     address6: translated(one.endpoint, one.address6),

@@ -10,7 +10,7 @@ import type { Draft, Reader } from '../../topology/store/store.ts'
 import { uplinkChains, uplinkRoute } from '../../topology/uplink.ts'
 import { defaultWeight } from './addressing.ts'
 import { hostIp, routerAddressOf, servedNetworks } from './link.ts'
-import type { LinkPublication } from './port-mapping.ts'
+import type { LinkPortMapping } from './port-mapping.ts'
 import type { PortRange } from './uplink-rule.ts'
 import {
   dnatTo,
@@ -66,7 +66,7 @@ export function withLink6(
 export function uplinkRules6(
   id: string,
   link: LinkAddresses | undefined,
-  mappings: readonly LinkPublication[],
+  mappings: readonly LinkPortMapping[],
   sourcePorts?: PortRange,
 ): readonly Rule[] {
   if (link === undefined) return []
@@ -95,7 +95,7 @@ export function uplinkRules6(
 function publishedRule6(
   chain: string,
   toLink: Condition,
-  { protocol, linkPort, address6, port }: LinkPublication,
+  { protocol, linkPort, address6, port }: LinkPortMapping,
 ): readonly Rule[] {
   if (protocol === 'sctp' || address6 === undefined) return []
   const condition = { ...toLink, ...portCondition(protocol, linkPort) }

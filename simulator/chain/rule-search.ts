@@ -4,7 +4,7 @@
  */
 
 import { prefixMask } from '../../packet/address.ts'
-import { cut6 } from '../../packet/address6.ts'
+import { maskPrefix6 } from '../../packet/address6.ts'
 import { etherTypeIpv6 } from '../../packet/extract.ts'
 import { word } from '../../packet/flow-key.ts'
 import { etherType, ipDstWord, ipSrcWord, portsWord } from '../../packet/key-fields.ts'
@@ -96,7 +96,7 @@ export class RuleSearch {
     for (const [length, networks] of index.networks6) {
       if (isSource) sim.seeIpv6Src(length)
       else sim.seeIpv6Dst(length)
-      this.#push(networks.get(cut6([a, b, c, d], length)))
+      this.#push(networks.get(maskPrefix6([a, b, c, d], length)))
     }
   }
 

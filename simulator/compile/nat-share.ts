@@ -7,7 +7,12 @@
  */
 import { natShareFormat } from '../../topology/host-format.ts'
 import type { NatShare } from '../../topology/model.ts'
-import { blockSizeOf, isWide, type PortWish, type ZoneShares } from '../../topology/nat-share.ts'
+import {
+  type BlockRequest,
+  blockSizeOf,
+  isWide,
+  type ZoneShares,
+} from '../../topology/nat-share.ts'
 import { countPorts, joined, type Span, within, without } from '../../topology/port-span.ts'
 import type { Change } from '../../topology/store/store.ts'
 import {
@@ -150,7 +155,7 @@ export class NatShares implements PortSource {
   }
 
   /** Returns the request to make when ports run low. It doubles this host's ports. */
-  wishOf({ zone, asked, size }: HeldPorts): PortWish {
+  wishOf({ zone, asked, size }: HeldPorts): BlockRequest {
     const [range, avoided] = [rangeOf(asked), this.#equalParts(asked)]
     const blocks = this.#shares.get(natZoneName(zone))?.get(this.#host)?.blocks ?? []
     const held = countPorts(without(within(blocks, range), avoided))

@@ -4,7 +4,7 @@
  * that a packet can match, not on its length.
  */
 import { networkOf } from '../../packet/address.ts'
-import { cut6, type Words6 } from '../../packet/address6.ts'
+import { maskPrefix6, type Words6 } from '../../packet/address6.ts'
 import { type IndexField, indexFields, type RuleIndex, type VirtualRule } from '../device/device.ts'
 import type { Check } from '../device/rule.ts'
 import { AddressTable } from '../table/address-table.ts'
@@ -75,7 +75,7 @@ function placeUnder(
     return true
   }
   if (words !== undefined) {
-    placeUnder6(rule, cut6(words, b), b, index)
+    placeUnder6(rule, maskPrefix6(words, b), b, index)
     return true
   }
   const networks = index.networks.get(b) ?? new Map<number, VirtualRule[]>()

@@ -10,7 +10,7 @@
  * packet between hosts.
  */
 import type { Action } from '../../packet/action.ts'
-import { tunnelErrands } from '../../topology/schema/host.ts'
+import { tunnelActions } from '../../topology/schema/host.ts'
 
 /** The key bit that requests a flood on the bridge of the identified port. */
 export const floodBit = 0x80_0000
@@ -22,11 +22,11 @@ export const errands = {
   /** Apply the port's chain and output the packet. */
   deliver: 0,
   /** The same, for a packet that has already crossed a tunnel. */
-  again: tunnelErrands.again,
+  again: tunnelActions.again,
   /** Bypass the port's chain, because a rule has redirected the packet. */
-  past: tunnelErrands.past,
+  past: tunnelActions.past,
   /** Bypass the port's chain and mirrors, because the packet is a mirrored copy. */
-  copy: tunnelErrands.copy,
+  copy: tunnelActions.copy,
 } as const
 /** One of `errands`. */
 export type Errand = (typeof errands)[keyof typeof errands]

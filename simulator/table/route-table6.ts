@@ -3,7 +3,7 @@
  * addresses.
  */
 
-import { commonBits, cut6, formatWords6, type Words6 } from '../../packet/address6.ts'
+import { commonBits, formatWords6, maskPrefix6, type Words6 } from '../../packet/address6.ts'
 import type { FlowKey } from '../../packet/flow-key.ts'
 import { ipDstWord, ipSrcWord } from '../../packet/key-fields.ts'
 import { type Exit, isEqual, isRemote } from './route-table.ts'
@@ -151,7 +151,7 @@ export class RouteTable6<P extends Exit> {
       if (child === undefined) return attach(node, this.#node(prefix, length))
       const common = Math.min(commonBits(prefix, 0, child.prefix), length, child.length)
       if (common < child.length) {
-        const middle = attach(node, this.#node(cut6(prefix, common), common))
+        const middle = attach(node, this.#node(maskPrefix6(prefix, common), common))
         attach(middle, child)
         node = middle
       } else node = child

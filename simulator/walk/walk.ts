@@ -6,13 +6,13 @@
 import { protoNone, protoUnreadable } from '../../packet/extension.ts'
 import { etherTypeIpv4, etherTypeIpv6, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
 import {
+  addPrefixToMask,
   clearKey,
   createKey,
   equalKeys,
   type Field,
   type FlowKey,
   fragLater,
-  joinPrefix,
   keyWords,
   word,
 } from '../../packet/flow-key.ts'
@@ -280,8 +280,8 @@ function maskOf(what: number): FlowKey {
   if (what & read.tcpEnd) mask[flagsWord] = tcpEnd
   if (what & read.tos) mask[ipHeaderWord] = word(mask, ipHeaderWord) | ipTosBits
   if (what & read.tunnel) mask.fill(0xffff_ffff, 1, 3)
-  joinPrefix(mask, ipSrcWord, (what >>> srcShift) & lengthBits)
-  joinPrefix(mask, ipDstWord, (what >>> dstShift) & lengthBits)
+  addPrefixToMask(mask, ipSrcWord, (what >>> srcShift) & lengthBits)
+  addPrefixToMask(mask, ipDstWord, (what >>> dstShift) & lengthBits)
   return mask
 }
 

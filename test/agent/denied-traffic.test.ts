@@ -3,10 +3,10 @@ import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test from 'ava'
-import { type DeniedFlow, limits, RefusedTraffic } from '../../agent/flows/denied.ts'
+import { type DeniedFlow, DeniedTraffic, limits } from '../../agent/flows/denied.ts'
 import { chooseFlows } from '../../agent/flows/list.ts'
 import { FlowLog, limits as logLimits } from '../../agent/flows/log.ts'
-import type { Refusal } from '../../forwarder/observe/denials.ts'
+import type { Denial } from '../../forwarder/observe/denials.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
 const folder = () => mkdtempSync(join(tmpdir(), 'midonet-flows-'))
@@ -20,7 +20,7 @@ async function storeWithRule() {
   return store
 }
 
-const denial = (n: number, more: Partial<Refusal> = {}): Refusal => ({
+const denial = (n: number, more: Partial<Denial> = {}): Denial => ({
   ...{ from: '', to: '', src: `192.0.2.${n % 250}`, dst: '10.0.0.2', protocol: 6, port: 1000 + n },
   ...{ reason: 'rule-drop', by: 'r', isObserved: false, packets: 2 },
   ...{ firstMs: Date.now() - 1000, lastMs: Date.now() },
@@ -31,13 +31,13 @@ test('denied traffic is reported with its cause, accumulates, and survives an ag
   const [store, file] = [await storeWithRule(), join(folder(), 'refused')]
   const updates: number[] = []
   const open = () =>
-    new RefusedTraffic({
+    new DeniedTraffic({
       ...{ file, reader: () => store, names: () => new Map() },
-      told: (_, packets) => updates.push(packets),
+      onUpdate: (_, packets) => updates.push(packets),
     })
   const before = open()
-  before.hear([denial(1)])
-  before.hear([denial(1, { packets: 3 }), denial(2)])
+  before.add([denial(1)])
+  before.add([denial(1, { packets: 3 }), denial(2)])
   before.close()
   const [latest, first] = open().listWithCodes()
   t.like(latest, { port: 1002, packets: 2, protocol: 'tcp' })
@@ -66,17 +66,17 @@ test('a file without cause codes, as release 472bb45 wrote it, is loaded', async
     last: time,
   }
   writeFileSync(file, `${JSON.stringify(flow)}\n`)
-  const settings = { file, reader: () => store, names: () => new Map(), told: () => undefined }
-  t.deepEqual(new RefusedTraffic(settings).list(), [flow])
+  const settings = { file, reader: () => store, names: () => new Map(), onUpdate: () => undefined }
+  t.deepEqual(new DeniedTraffic(settings).list(), [flow])
 })
 
 test('the number of stored entries is bounded', async (t) => {
   const store = await storeWithRule()
-  const traffic = new RefusedTraffic({
+  const traffic = new DeniedTraffic({
     ...{ file: join(folder(), 'refused'), reader: () => store },
-    ...{ names: () => new Map(), told: () => undefined },
+    ...{ names: () => new Map(), onUpdate: () => undefined },
   })
-  traffic.hear(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
+  traffic.add(Array.from({ length: limits.kept + 500 }, (_, n) => denial(n)))
   t.is(traffic.list().length, limits.kept)
   traffic.close()
 })

@@ -55,12 +55,15 @@ test('the host id is generated once and persisted', (t) => {
   t.regex(id, /^[0-9a-f-]{36}$/)
   t.is(loadHostId(dir), id)
   writeFileSync(join(dir, 'host-id'), 'half')
-  t.throws(() => loadHostId(dir), { code: 'INVALID_HOST_ID', message: /restore it, or remove it/ })
+  t.throws(() => loadHostId(dir), {
+    code: 'INVALID_HOST_ID',
+    message: /restore the file, or delete it/,
+  })
 })
 
 test('the error for a read-only state directory names it and a remedy', (t) => {
   t.throws(() => loadHostId('/proc/midonet'), {
     code: 'UNWRITABLE',
-    message: /^\/proc\/midonet cannot be written \(.*set MIDONET_STATE_DIR/,
+    message: /^cannot write to \/proc\/midonet \(.*set MIDONET_STATE_DIR/,
   })
 })

@@ -3,11 +3,11 @@ import test from 'ava'
 import { readSettings } from '../../agent/settings.ts'
 import { collectStatus } from '../../agent/status/collect.ts'
 import { formatStatus } from '../../agent/status/status.ts'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
 test('a paused deletion is a problem that names the confirming command', async (t) => {
-  const held = new HeldRemovals()
+  const held = new DeletionGuard()
   held.allows('docker', {
     gone: 4,
     all: 5,

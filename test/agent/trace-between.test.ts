@@ -40,7 +40,7 @@ async function world(t: Parameters<typeof startAgent>[0], change?: (draft: Draft
   const forwarder = forwarderOf(agent.store)
   return async (from: string, to: string) =>
     traceBetween(agent.store, { from, to }, names, async (port, packet) =>
-      forwarder.traceConversation(port, packet),
+      forwarder.traceRoundTrip(port, packet),
     )
 }
 

@@ -90,7 +90,7 @@ test('the check for interface changes does not list the links each time', async 
     return { id: 'h1', name: 'one', interfaces: [] }
   }
   let glances = 0
-  const glance = () => {
+  const fingerprint = () => {
     glances++
     return 'unchanged'
   }
@@ -102,7 +102,7 @@ test('the check for interface changes does not list the links each time', async 
       (count) => count >= 3,
     )
   }
-  const settings = { describe, glance, underlay: undefined, everyMs: 5 }
+  const settings = { describe, fingerprint, underlay: undefined, everyMs: 5 }
   const known = followHost(store, { ...settings, isKnown: true })
   await moreGlances()
   known()

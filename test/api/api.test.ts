@@ -1,6 +1,6 @@
 /** Tests of the API's status, trace and repair routes and its error format. */
 import test from 'ava'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { dockerId, networkBody, send, startAgent } from '../driver/agent.ts'
 
 test('status and trace requests reach their handlers', async (t) => {
@@ -56,7 +56,7 @@ test('a failing status handler yields an error response', async (t) => {
 })
 
 test('POST /repair confirms a paused deletion', async (t) => {
-  const held = new HeldRemovals()
+  const held = new DeletionGuard()
   const { apiSocketPath: path } = await startAgent(t, { held })
   const nothing = await send(path, 'POST', '/repair', {})
   t.is(nothing.status, 404)

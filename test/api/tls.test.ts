@@ -11,7 +11,7 @@ import test, { type ExecutionContext } from 'ava'
 import { createApi } from '../../api/api.ts'
 import { ApiError } from '../../api/error.ts'
 import { listenOnTls, type TlsServer } from '../../api/tls.ts'
-import { readTokens, rightOf } from '../../api/token.ts'
+import { readTokens, scopeOf } from '../../api/token.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { eventually } from '../wait.ts'
 
@@ -172,8 +172,8 @@ test('a readable or malformed token file is rejected without revealing a token',
   t.regex(missing?.message ?? '', /no such file.*mode 600/)
   const tokens = readTokens(writeTokenFile(dir, `read ${readToken}\nwrite ${writeToken}\n`))
   t.is(readFileSync(join(dir, 'tokens'), 'utf8').length, 77)
-  t.is(rightOf(tokens, `Bearer ${writeToken}`), 'write')
-  t.is(rightOf(tokens, `bearer  ${readToken} `), 'read')
+  t.is(scopeOf(tokens, `Bearer ${writeToken}`), 'write')
+  t.is(scopeOf(tokens, `bearer  ${readToken} `), 'read')
   for (const header of [undefined, '', writeToken, `Basic ${writeToken}`, 'Bearer ', 'Bearer é'])
-    t.is(rightOf(tokens, header), undefined)
+    t.is(scopeOf(tokens, header), undefined)
 })

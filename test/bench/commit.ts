@@ -126,7 +126,7 @@ async function bare({ etcd }: Hosts, closing: (() => void)[]): Promise<Act> {
   for (const [at, endpoint] of endpoints.entries())
     await new Promise<void>((resolve, reject) => {
       const listener = {
-        answer: ({
+        response: ({
           events,
         }: {
           readonly events: readonly { readonly value: string | undefined }[]

@@ -7,9 +7,9 @@
  * of all four hosts, which background load affects less than elapsed time.
  */
 import type { Link, Links } from '../../datapath/link.ts'
-import { type DriverContext, Recent, Turns } from '../../driver/context.ts'
+import { type DriverContext, KeyedMutex, Recent } from '../../driver/context.ts'
 import { HostPorts } from '../../driver/host-ports.ts'
-import { Aside } from '../../driver/pending-deletion.ts'
+import { PendingDeletions } from '../../driver/pending-deletion.ts'
 import { ipamCalls } from '../../driver/plugin/ipam-driver.ts'
 import { networkCalls } from '../../driver/plugin/network-driver.ts'
 import { Forwarder } from '../../forwarder/forwarder.ts'
@@ -75,8 +75,8 @@ async function openHost(url: string, at: number): Promise<Host> {
     host: id,
     settled: async () => {},
     recent: new Recent(now),
-    aside: new Aside(),
-    turns: new Turns(),
+    pending: new PendingDeletions(),
+    locks: new KeyedMutex(),
     ports: new HostPorts(),
     report: () => {},
   }

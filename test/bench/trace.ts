@@ -55,7 +55,7 @@ async function traceByName(): Promise<Row> {
     trace: async () => ({}),
     path: (from, to) =>
       traceBetween(store, { from, to }, names, async (port, packet) =>
-        forwarder.traceConversation(port, packet),
+        forwarder.traceRoundTrip(port, packet),
       ),
   })
   const server = await listenOnSocket(join(folder, 'agent.sock'), api)

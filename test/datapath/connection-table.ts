@@ -25,24 +25,24 @@ import type {
 import { candidates, probes } from '../../datapath/nat-choice.ts'
 import { applySegment, firstNumbers, type TcpState } from '../../datapath/tcp-state.ts'
 import {
+  type ConnectionTuple,
   connectionOf,
   connectionProtocol,
   datagramIdOf,
   directedKeyOf,
-  type Ends,
-  endsOf,
   isOpening,
   mayBegin,
   type PacketConnection,
+  reverseTuple,
   segmentOf,
-  turnEnds,
+  tupleOfKey,
 } from '../../packet/connection.ts'
 import {
   connectionFlags,
   directionFlags,
   fragmentMs,
+  isClosed,
   isCounted,
-  isOver,
   lifetimeOf,
   openedBy,
   provisionalMax,
@@ -71,7 +71,7 @@ type Entry = KnownConnection &
 interface Datagram {
   readonly sinceMs: number
   readonly state: number
-  readonly to?: Ends
+  readonly to?: ConnectionTuple
 }
 
 /** A connection table with LRU eviction and per-zone limits. */
@@ -133,9 +133,9 @@ export class ConnectionTable implements Connections {
     const isNoted = found !== undefined && packet.kind !== 'error'
     if (isNoted && !this.#note(known, frame, packet, isReply)) return undefined
     const isLow = (known.flags & connectionFlags.lowBegan) !== 0
-    const to = isReply ? endsOf(known.key, !isLow) : known.translated
+    const to = isReply ? tupleOfKey(known.key, !isLow) : known.translated
     this.#noteFragment(frame, flowKey, action.zone, { state, to })
-    return translate({ frame, state }, flowKey, action, endsOf(packet.key, packet.isLow), to)
+    return translate({ frame, state }, flowKey, action, tupleOfKey(packet.key, packet.isLow), to)
   }
 
   #commit(frame: Uint8Array, packet: PacketConnection, action: CtAction): Entry | undefined {
@@ -143,14 +143,14 @@ export class ConnectionTable implements Connections {
     const { key, isLow } = packet
     const name = nameOf(zone, directedKeyOf(key, isLow))
     const range = nat === 'known' ? undefined : nat
-    const translated = [...candidates(key, endsOf(key, isLow), range)].find((ends, tried) => {
-      const replyName = nameOf(zone, directedKeyOf(key, !isLow, turnEnds(ends)))
+    const translated = [...candidates(key, tupleOfKey(key, isLow), range)].find((ends, tried) => {
+      const replyName = nameOf(zone, directedKeyOf(key, !isLow, reverseTuple(ends)))
       const holder = this.#connections.get(replyName)
       if (holder === undefined || holder.expiresMs < this.#now()) return true
       // A connection from an endpoint to itself has the same key in both directions.
       const [there, back] = namesOf(holder)
       const isOwn = (there === replyName ? back : there) === name
-      return isOwn || (tried >= probes.fresh && isOver(holder.flags))
+      return isOwn || (tried >= probes.fresh && isClosed(holder.flags))
     })
     if (translated === undefined) {
       this.portless++
@@ -216,7 +216,7 @@ export class ConnectionTable implements Connections {
   }
 
   /** Does nothing, because this table counts on demand. */
-  countOn(): void {}
+  sweep(): void {}
 
   /** Runs the `checkReply` action, and updates the connection if the packet is a reply. */
   checkReply(frame: Uint8Array, zone: number, mark: number): ReplyVerdict {
@@ -241,7 +241,7 @@ export class ConnectionTable implements Connections {
     return judgeReply(known, packet, mark, this.#now())
   }
 
-  remark(frame: Uint8Array, zone: number, mark: number): void {
+  setMark(frame: Uint8Array, zone: number, mark: number): void {
     const packet = connectionOf(frame, keyOfFrame(frame))
     const known = packet && this.#connections.get(nameOf(zone, packet.key))
     if (known !== undefined) known.mark = mark
@@ -257,7 +257,7 @@ export class ConnectionTable implements Connections {
     for (const name of namesOf(connection)) this.#remove(name)
   }
 
-  forget(zone: number): void {
+  flushZone(zone: number): void {
     for (const [name, one] of this.#connections)
       if (one.zone === zone || one.owner === zone) this.#connections.delete(name)
   }
@@ -333,7 +333,7 @@ export class ConnectionTable implements Connections {
     if (
       (known.flags & provisional) !== 0 &&
       (known.flags & assured) !== 0 &&
-      !isOver(known.flags)
+      !isClosed(known.flags)
     ) {
       if (!this.#hasRoom(known.owner ?? known.zone)) return false
       known.flags &= ~provisional
@@ -365,8 +365,8 @@ function translate(
   { frame, state }: CtResult,
   flowKey: FlowKey,
   { nat }: CtAction,
-  from: Ends,
-  to: Ends,
+  from: ConnectionTuple,
+  to: ConnectionTuple,
 ): CtResult {
   if (nat === undefined) return { frame, state: state | ctStates.tracked }
   const ports = from.ports ^ to.ports

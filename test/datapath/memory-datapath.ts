@@ -24,7 +24,7 @@ import {
 import { MatchTable } from '../../datapath/match-table.ts'
 import { hashOfKey } from '../../datapath/nat-choice.ts'
 import { type Action, actionDepth, actionDepthMax } from '../../packet/action.ts'
-import { applyActions, type Surroundings, type Tunnel } from '../../packet/apply.ts'
+import { type ActionHooks, applyActions, type Tunnel } from '../../packet/apply.ts'
 import { extractKey } from '../../packet/extract.ts'
 import {
   createKey,
@@ -332,7 +332,7 @@ export class MemoryDatapath implements Datapath {
   #run(frame: Uint8Array, key: FlowKey, actions: readonly Action[], passes: number): void {
     let state = 0
     const again: [Uint8Array, FlowKey][] = []
-    const surroundings: Surroundings = {
+    const surroundings: ActionHooks = {
       userspace: (packet) => {
         if (passes > 0) this.#upcall('action', packet, keyAfter(packet, key))
       },

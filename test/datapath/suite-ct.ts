@@ -236,7 +236,7 @@ function testTable(test: TestFn, open: () => World): void {
     const all = [opened(t, `owner=${owner},`), opened(t), opened(t)] as const
     const { connections } = all[2]
     for (const zone of [owner, all[1].ct.zone]) {
-      connections.forget(zone)
+      connections.flushZone(zone)
       connections.limit(zone, undefined)
     }
     const found = all.map(({ ct }) => connections.find(back, ct.zone) !== undefined)
@@ -264,7 +264,7 @@ export function testOwnTable(test: TestFn, open: () => World): void {
     const ct = new CtNet(open())
     const connections = ct.net.world.datapath.connections ?? t.fail('it has no table')
     ct.through('commit,nat(src=10.0.9.9:5)', udp(there))
-    connections.countOn()
+    connections.sweep()
     connections.limit(owner, 2)
     const opens = (srcPort: number) =>
       ct.through(`commit,owner=${owner}`, tcp({ ...there, srcPort }, tcpSyn)) !== undefined

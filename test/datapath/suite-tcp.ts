@@ -120,7 +120,7 @@ function testLimits(test: TestFn, open: () => World, action: 'track' | 'ct'): vo
     const tracker = new Tracker(world, action)
     const { connections } = world.datapath
     connections?.count()
-    connections?.countOn()
+    connections?.sweep()
     connections?.limit(tracker.zone, limit)
     return { tracker, live: () => connections?.use(tracker.zone)?.live }
   }
@@ -189,6 +189,6 @@ function testOpener(test: TestFn, open: () => World): void {
     const kept = [...(world.datapath.connections?.list() ?? [])].filter((one) => one.zone === zone)
     t.is(kept.length, provisionalMax + 1)
     t.true(tracked.passes('back', peers.send('back', 'ack')))
-    world.datapath.connections?.forget(zone)
+    world.datapath.connections?.flushZone(zone)
   })
 }

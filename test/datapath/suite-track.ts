@@ -132,7 +132,7 @@ export function testOwners(test: TestFn, open: () => World): void {
     t.deepEqual(live(), [0, 2, 1])
     t.true(tracked.passes('back', tcp(turned(from(1)), tcpRst)))
     t.deepEqual(live(), [0, 1, 1])
-    connections?.forget(all[1])
+    connections?.flushZone(all[1])
     connections?.limit(all[1], undefined)
     const left = [...(connections?.list() ?? [])].filter(({ zone }) => zone === tracked.zone)
     t.deepEqual([left.map(({ owner }) => owner), live()], [[all[2]], [0, undefined, 1]])
@@ -223,8 +223,8 @@ export function testTracking(test: TestFn, open: () => World): void {
     const { connections } = world.datapath
     const [full, other] = [new TrackedNet(world), new TrackedNet(world)]
     const from = (srcPort: number) => udp({ ...there, srcPort })
-    connections?.countOn()
-    connections?.countOn()
+    connections?.sweep()
+    connections?.sweep()
     full.allow(7)
     connections?.limit(full.zone, 3)
     const passed = [1, 2, 3, 4, 5].map((port) => full.passes('there', from(port)))
@@ -256,7 +256,7 @@ export function testTracking(test: TestFn, open: () => World): void {
         t.is(verdict(7), 'other')
         t.true(tracked.passes('there', question))
         t.deepEqual([verdict(7), verdict(8)], ['reply', 'stale'])
-        connections?.remark(answer, tracked.zone, 8)
+        connections?.setMark(answer, tracked.zone, 8)
         t.is(verdict(8), 'reply')
       }
     }

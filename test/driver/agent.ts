@@ -6,11 +6,11 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { ExecutionContext } from 'ava'
 import { type ApiServerSettings, startApi } from '../../agent/api.ts'
-import { type DriverContext, Recent, Turns } from '../../driver/context.ts'
+import { type DriverContext, KeyedMutex, Recent } from '../../driver/context.ts'
 import { type Driver, type DriverSettings, startDriver } from '../../driver/driver.ts'
 import type { DockerNetwork } from '../../driver/engine/docker.ts'
 import { HostPorts } from '../../driver/host-ports.ts'
-import { Aside } from '../../driver/pending-deletion.ts'
+import { PendingDeletions } from '../../driver/pending-deletion.ts'
 import { kinds } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Store } from '../../topology/store/store.ts'
@@ -77,8 +77,8 @@ export async function contextOf(t: ExecutionContext, now = () => 0): Promise<Mem
     host: hostId,
     settled: async () => {},
     recent: new Recent(now),
-    aside: new Aside(),
-    turns: new Turns(),
+    pending: new PendingDeletions(),
+    locks: new KeyedMutex(),
     ports: new HostPorts(),
     report: () => {},
   }

@@ -202,7 +202,7 @@ test('connections to [::1] are proxied to the container', async (t) => {
     typeof address === 'object' ? { host: '127.0.0.1', port: address?.port ?? 0 } : undefined
   const port = await freePort()
   const agent = await start(t, {
-    wayTo: async (hostPort) => (hostPort === port ? target : undefined),
+    resolvePublishedPort: async (hostPort) => (hostPort === port ? target : undefined),
   })
   await agent.attach(ipv6, b, '', 'fd00:6::2/64')
   await must(agent, 'ProgramExternalConnectivity', publishBody(ipv6, b, port))

@@ -3,7 +3,7 @@ import test from 'ava'
 import { collides } from '../../driver/model/endpoint.ts'
 import { chooseMappings, type ReservePort } from '../../driver/model/port-mapping.ts'
 import { type PortRequest, readPortMap } from '../../driver/request.ts'
-import type { Endpoint, Publication } from '../../topology/model.ts'
+import type { Endpoint, PortMapping } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import { dockerId, endpointBody, networkBody, portsBody, refBody, startAgent } from './agent.ts'
 import { freePort } from './free-port.ts'
@@ -16,7 +16,7 @@ function request(hostPort: number, port: number, rest: Partial<PortRequest> = {}
   return { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort, hostPortEnd: hostPort, port, ...rest }
 }
 
-function mapping(hostPort: number, port: number, rest: Partial<Publication> = {}): Publication {
+function mapping(hostPort: number, port: number, rest: Partial<PortMapping> = {}): PortMapping {
   return { protocol: 'tcp', hostAddress: '0.0.0.0', hostPort, port, ...rest }
 }
 

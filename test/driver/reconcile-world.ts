@@ -9,7 +9,7 @@ import {
 import type { DockerEngine } from '../../driver/engine/docker-swarm.ts'
 import { KnownEngine } from '../../driver/engine/known-engine.ts'
 import { limits, Reconciler, type ReconcilerTimers } from '../../driver/reconcile/reconciler.ts'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import { contextOf, dockerId, hostId } from './agent.ts'
 
 /** The id of the fixture's network. */
@@ -70,7 +70,7 @@ export async function startReconciler(
   })
   links.createVeth({ name: link, peerName: 'mp00000002000', mtu: 1500 })
   if (attached) links.take('mp00000002000')
-  const held = new HeldRemovals(() => clock.ms)
+  const held = new DeletionGuard(() => clock.ms)
   const known = new KnownEngine()
   const reconciler = new Reconciler({
     ready: Promise.resolve(context),

@@ -12,7 +12,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import test from 'ava'
-import { openWaitingSocket } from '../../api/early-socket.ts'
+import { openEarlySocket } from '../../api/early-socket.ts'
 import { limits, listenOnSocket, SocketError } from '../../api/socket.ts'
 import type { DriverContext } from '../../driver/context.ts'
 import { createPluginApp } from '../../driver/plugin/server.ts'
@@ -173,7 +173,7 @@ test('a call that arrives before the agent is loaded waits for its response', as
   const dir = mkdtempSync(join(tmpdir(), 'midonet-driver-'))
   t.teardown(() => rmSync(dir, { recursive: true }))
   const path = join(dir, 'midonet.sock')
-  const waiting = await openWaitingSocket(path)
+  const waiting = await openEarlySocket(path)
   t.teardown(() => waiting.close())
   const early = [post(path, '/A'), post(path, '/A', '{"Early":true}')]
   t.is(await Promise.race([...early, sleep(100)]), undefined)

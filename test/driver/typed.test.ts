@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { readTokens, rightOf } from '../../api/token.ts'
+import { readTokens, scopeOf } from '../../api/token.ts'
 import { rest } from '../api/client.ts'
 import { startAgent } from './agent.ts'
 
@@ -29,12 +29,12 @@ const files: Readonly<Record<string, string | Buffer>> = {
 for (const [name, content] of Object.entries(files))
   test(`a token file ${name} is accepted`, (t) => {
     const tokens = readTokens(save(t, content))
-    t.is(rightOf(tokens, `Bearer ${token}`), 'write')
-    t.is(rightOf(tokens, `Bearer ${token}x`), undefined)
+    t.is(scopeOf(tokens, `Bearer ${token}`), 'write')
+    t.is(scopeOf(tokens, `Bearer ${token}x`), undefined)
   })
 
 test('a token that is sent with its quotes is accepted', (t) => {
-  t.is(rightOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')
+  t.is(scopeOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')
 })
 
 test('a body is decoded, and invalid JSON is rejected with line and cause', async (t) => {

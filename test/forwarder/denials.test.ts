@@ -1,6 +1,6 @@
 /** Recording of denied traffic: source, destination, rule and packet count. A scan costs no more than one flow. */
 import test from 'ava'
-import { limits, type Refusal } from '../../forwarder/observe/denials.ts'
+import { type Denial, limits } from '../../forwarder/observe/denials.ts'
 import type { RuleAction } from '../../topology/model.ts'
 import { frame } from '../packet/frame.ts'
 import { put, World } from './world.ts'
@@ -50,16 +50,16 @@ function tcp(from: number, to: number, port: number, srcPort = 4000, flags = 0x0
 }
 
 /** Returns the denials that are reported within two seconds. */
-function reported(world: World): readonly Refusal[] {
-  const all: Refusal[] = []
+function reported(world: World): readonly Denial[] {
+  const all: Denial[] = []
   for (let round = 0; round < 4; round++) {
     world.wait(500)
-    all.push(...world.forwarder.takeRefusals())
+    all.push(...world.forwarder.takeDenials())
   }
   return all
 }
 
-function sum(denials: readonly Refusal[]): number {
+function sum(denials: readonly Denial[]): number {
   return denials.reduce((total, { packets }) => total + packets, 0)
 }
 

@@ -39,13 +39,13 @@ test("a round-trip trace applies a remote port's chain to the request and accept
     }),
   )
   const { forwarder } = cluster.host('h3')
-  const denied = forwarder.traceConversation('client', request(81))
+  const denied = forwarder.traceRoundTrip('client', request(81))
   t.is(denied.there.outcome, 'forward')
   t.like(denied, { receiver: 'm', arrival: { outcome: 'drop' }, back: undefined })
   t.like(denied.arrival, { reasonCode: 'rule-drop', refusedBy: 'none' })
 
   const { connections } = forwarder.status()
-  const accepted = forwarder.traceConversation('client', request(80))
+  const accepted = forwarder.traceRoundTrip('client', request(80))
   t.like(accepted, { receiver: 'm', arrival: { outcome: 'forward' }, back: { outcome: 'forward' } })
   const matched = accepted.back?.typedSteps.find(({ code }) => code === 'rule-match')
   t.like(matched, { chain: { id: 'from' }, rule: 'replies', action: 'accept' })

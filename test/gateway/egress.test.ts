@@ -15,7 +15,7 @@ const since = '2026-01-01T00:00:00.000Z'
 /** Returns whether each address of a running container is routed. */
 function containerModes(store: Store): readonly (readonly [string, boolean])[] {
   return store.list('uplink').flatMap((uplink) => {
-    const routed = currentModes(store, uplink) ?? { subnets: [], kept: [] }
+    const routed = currentModes(store, uplink) ?? { subnets: [], overrides: [] }
     return endpointsOf(store, uplink).flatMap((endpoint) =>
       addressesOf(endpoint).map((ip) => [ip, isRouted(store, routed, endpoint.id, ip)] as const),
     )

@@ -19,7 +19,7 @@ const uplink: DesiredUplink = {
   routerAddress: '169.254.1.2',
   hostMac: '02:00:00:00:00:01',
   mtu: 1500,
-  routedAddresses: { subnets: ['10.1.0.0/24'], kept: [] },
+  routedAddresses: { subnets: ['10.1.0.0/24'], overrides: [] },
   subnets: [{ subnet: '10.1.0.0/24', gateway: '10.1.0.1' }],
   routes: [],
   isShared: false,
@@ -54,10 +54,10 @@ const host: HostSnapshot = {
 }
 
 function routesOf(now: HostSnapshot, portMappings: readonly DesiredPortMapping[] = []): string[] {
-  return planFastPath({ uplinks: [uplink], portMappings }, now).ways.map((entry) => {
+  return planFastPath({ uplinks: [uplink], portMappings }, now).routes.map((entry) => {
     const more =
       entry.kind === 'device'
-        ? ` as ${formatIp(entry.source)}${entry.isAstray ? ' hairpin' : ''}`
+        ? ` as ${formatIp(entry.source)}${entry.isHairpin ? ' hairpin' : ''}`
         : ''
     return `${formatCidr(entry.dst)} ${entry.kind}${more}`
   })
@@ -94,12 +94,12 @@ test('the fast path handles published TCP ports on the addresses of the device',
     mapping(undefined, '10.1.0.5'),
     { ...mapping(undefined, '10.1.0.6'), protocol: 'udp' as const },
   ]
-  const { published, answering } = planFastPath({ uplinks: [uplink], portMappings }, host)
+  const { published, udpTargets } = planFastPath({ uplinks: [uplink], portMappings }, host)
   t.deepEqual(
     published.map(({ at, to }) => `${formatIp(at.address)} to ${formatIp(to.address)}`),
     ['192.0.2.1 to 10.1.0.2', '198.51.100.1 to 10.1.0.5'],
   )
-  t.deepEqual(answering, [{ address: toCidr('10.1.0.6/32').address, port: 80 }])
+  t.deepEqual(udpTargets, [{ address: toCidr('10.1.0.6/32').address, port: 80 }])
   t.deepEqual(
     routesOf(host, portMappings).filter((entry) => entry.endsWith('hairpin')),
     ['10.4.0.128/25 device as 192.0.2.1 hairpin', '10.4.0.0/24 device as 192.0.2.1 hairpin'],

@@ -2,7 +2,7 @@
 import test, { type ExecutionContext } from 'ava'
 import { type Gateway, removeAll, startGateway } from '../../gateway/gateway.ts'
 import { formatProblem } from '../../text/problem/index.ts'
-import { HeldRemovals } from '../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../topology/deletion-guard.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { removeUplink } from '../../topology/uplink.ts'
 import { FakeHost } from './fake.ts'
@@ -267,7 +267,7 @@ async function setUpUplinks(t: ExecutionContext) {
       ])
     })
   })
-  const held = new HeldRemovals()
+  const held = new DeletionGuard()
   const { links, run, settings } = host
   const open = (other: Store) => {
     const gateway = startGateway({ store: other, links, hostId, run, settings, held })

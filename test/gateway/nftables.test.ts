@@ -14,7 +14,7 @@ const uplink: DesiredUplink = {
   hostMac: '02:00:00:00:00:01',
   routerAddress: '169.254.1.2',
   mtu: 1500,
-  routedAddresses: { subnets: ['10.1.0.0/24', '10.2.0.0/24'], kept: [] },
+  routedAddresses: { subnets: ['10.1.0.0/24', '10.2.0.0/24'], overrides: [] },
   subnets: [
     { subnet: '10.1.0.0/24', gateway: '10.1.0.1' },
     { subnet: '10.2.0.0/24', gateway: '10.2.0.1' },

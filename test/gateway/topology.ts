@@ -1,6 +1,6 @@
 /** Helpers that build topologies as the driver does. */
 
-import type { Network, Publication, Vip } from '../../topology/model.ts'
+import type { Network, PortMapping, Vip } from '../../topology/model.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 
@@ -72,7 +72,7 @@ export function putEndpoint(
   id: string,
   network: string,
   address: string | undefined,
-  publications: readonly Publication[],
+  publications: readonly PortMapping[],
   address6?: string,
 ): void {
   draft.put('endpoint', {
@@ -87,7 +87,7 @@ export function putEndpoint(
 }
 
 /** Parses a port mapping such as `tcp 127.0.0.1:8080 80` or `tcp 8080 80`. */
-export function publish(text: string): Publication {
+export function publish(text: string): PortMapping {
   const match = /^(tcp|udp|sctp) (?:([0-9.:a-f/]*):)?(\d+) (\d+)$/.exec(text)
   const protocol = match?.[1] === 'udp' ? 'udp' : match?.[1] === 'sctp' ? 'sctp' : 'tcp'
   return {

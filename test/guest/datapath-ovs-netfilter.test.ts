@@ -45,7 +45,7 @@ function tableOf({ datapath }: World): Connections {
 /** Lets the table be counted until `read` gives the expected value. */
 function countUntil<T>(t: ExecutionContext, world: World, read: () => T, expected: Expected<T>) {
   const countAndRead = () => {
-    tableOf(world).countOn()
+    tableOf(world).sweep()
     return read()
   }
   return eventually(t, countAndRead, expected)
@@ -102,12 +102,12 @@ test.serial('replies pass while no agent runs, and the next agent keeps flows an
     [...datapath.flows()]
       .map(({ id, key, mask, actions, stats }) => [id, key, mask, actions, stats.packets] as const)
       .toSorted(([x], [y]) => x - y)
-  tableOf(world).countOn()
+  tableOf(world).sweep()
   const [before, inKernel] = [shown(world), module.flows().length]
   world.datapath.close()
   const next = new Net(world.reopen())
   t.deepEqual(shown(next.world), before)
-  tableOf(next.world).countOn()
+  tableOf(next.world).sweep()
   t.true(module.flows().length <= inKernel, 'the forks of the agent before are gone')
   for (const isRunning of [true, false]) {
     if (!isRunning) next.world.datapath.close()
@@ -274,7 +274,7 @@ test.serial('a full owner gets new connections only after some have ended', asyn
   connections.remove(connections.find(udp(from(1)), ct.zone) ?? t.fail('not found'))
   await countUntil(t, net.world, () => connections.use(owner)?.live, 1)
   t.true(opens(3))
-  connections.countOn()
+  connections.sweep()
   t.is(connections.use(owner)?.refused, 3)
   connections.limit(owner, undefined)
 })
@@ -321,7 +321,7 @@ test.serial('a large table is counted, and a zone flushed, incrementally', async
     () => connections.count(),
     (counted) => counted >= count,
   )
-  connections.forget(tracked.zone)
+  connections.flushZone(tracked.zone)
   t.is(listed(), 0)
   await countUntil(
     t,
@@ -346,7 +346,7 @@ test.serial('foreign entries are preserved, also in a MidoNet zone and during cl
   // The label is the last attribute.
   payload.finish().fill(0, -16)
   table.request('create a connection', tableMessage.create, flag.create, payload, [])
-  tableOf(world).forget(tracked.zone)
+  tableOf(world).flushZone(tracked.zone)
   tableOf(world).limit(tracked.zone, undefined)
   world.datapath.close()
   t.teardown(() => world.reopen())

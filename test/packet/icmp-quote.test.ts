@@ -5,7 +5,7 @@ import { checksum, transportChecksum } from '../../packet/checksum.ts'
 import { icmp } from '../../packet/icmp.ts'
 import { readIcmpQuote, writeIcmpQuote } from '../../packet/icmp-quote.ts'
 import { type Ipv4, ipv4 } from '../../packet/ipv4.ts'
-import { buildRefusal } from '../../packet/reject.ts'
+import { buildRejection } from '../../packet/reject.ts'
 import { tcp } from '../../packet/tcp.ts'
 import { udp } from '../../packet/udp.ts'
 import fc from '../fast-check.ts'
@@ -112,21 +112,21 @@ test('no truncated frame makes the quote parser throw', (t) => {
 })
 
 test('a rejected segment is reset with the number that its sender expects', (t) => {
-  const refusal = buildRefusal(bodies.tcp?.(Uint8Array.of(1)) ?? none) ?? none
+  const refusal = buildRejection(bodies.tcp?.(Uint8Array.of(1)) ?? none) ?? none
   const answer = ipv4.decode(new Reader(refusal.subarray(14)))
   const reset = decode(tcp({ src: answer.src, dst: answer.dst }), answer.payload)
   t.like(reset, { srcPort: 80, dstPort: 40000, sequence: 5, acknowledgment: 0, flags: 0x04 })
   const opening = encode(tcp(addresses), { ...segment, flags: 0x02, payload: none })
-  const second = ipv4.decode(new Reader((buildRefusal(packet(6, opening)) ?? none).subarray(14)))
+  const second = ipv4.decode(new Reader((buildRejection(packet(6, opening)) ?? none).subarray(14)))
   const answered = decode(tcp({ src: second.src, dst: second.dst }), second.payload)
   t.like(answered, { sequence: 0, acknowledgment: 1001, flags: 0x14 })
 })
 
 test('resets are not reset, and other protocols get an ICMP error', (t) => {
   const reset = encode(tcp(addresses), { ...segment, flags: 0x04, payload: none })
-  t.is(buildRefusal(packet(6, reset)), undefined)
+  t.is(buildRejection(packet(6, reset)), undefined)
   const refusal = ipv4.decode(
-    new Reader((buildRefusal(bodies.udp?.(none) ?? none) ?? none).subarray(14)),
+    new Reader((buildRejection(bodies.udp?.(none) ?? none) ?? none).subarray(14)),
   )
   t.is(refusal.src, addresses.dst)
   t.like(decode(icmp, refusal.payload), { kind: 'error', type: 3, code: 13 })

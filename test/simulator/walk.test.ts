@@ -1,7 +1,7 @@
 /** The mask of a simulation is the union of the bits that it read. Simulations with equal masks share one array. */
 
 import test from 'ava'
-import { createKey, type FlowKey, fields, joinPrefix } from '../../packet/flow-key.ts'
+import { addPrefixToMask, createKey, type FlowKey, fields } from '../../packet/flow-key.ts'
 import { limits, tcpEnd, Walk } from '../../simulator/walk/walk.ts'
 import { scaled, seed } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -39,14 +39,17 @@ const anyReading: fc.Arbitrary<Reading> = fc.oneof(
   fc
     .nat(32)
     .map(
-      (length): Reading => [(one) => one.seeIpSrc(length), (mask) => joinPrefix(mask, 10, length)],
+      (length): Reading => [
+        (one) => one.seeIpSrc(length),
+        (mask) => addPrefixToMask(mask, 10, length),
+      ],
     ),
   fc
     .nat(128)
     .map(
       (length): Reading => [
         (one) => one.seeIpv6Dst(length),
-        (mask) => joinPrefix(mask, 14, length),
+        (mask) => addPrefixToMask(mask, 14, length),
       ],
     ),
   fc

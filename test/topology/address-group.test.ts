@@ -6,10 +6,10 @@ import { followGroups } from '../../simulator/compile/group.ts'
 import { Memberships } from '../../simulator/table/group-table.ts'
 import type { Tag } from '../../simulator/table/tag.ts'
 import {
-  moveAddresses,
+  completeGroup,
   putGroup,
   serveEarlierAgents,
-  wholeGroup,
+  updateMembers,
 } from '../../topology/address-group.ts'
 import { announceAgent } from '../../topology/host-format.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
@@ -26,13 +26,13 @@ const addressOf = (at: number) => `10.1.${at >> 8}.${at & 255}`
 function move(draft: Draft, come: readonly string[], gone: readonly string[] = []): void {
   const group = draft.get('addressGroup', 'web') ?? { id: 'web', name: 'web', addresses: [] }
   draft.put('addressGroup', group)
-  moveAddresses(draft, group, { come, gone })
+  updateMembers(draft, group, { come, gone })
 }
 
 /** Returns the members with deltas applied. */
 function members(reader: Reader): readonly string[] {
   const group = reader.get('addressGroup', 'web')
-  return group === undefined ? [] : wholeGroup(reader, group).addresses.toSorted()
+  return group === undefined ? [] : completeGroup(reader, group).addresses.toSorted()
 }
 
 /** Returns the members that agents of the first release see. */

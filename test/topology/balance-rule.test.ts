@@ -1,6 +1,6 @@
 /** Validation of load balancers. */
 import test, { type ExecutionContext } from 'ava'
-import { deleteWhole } from '../../topology/cascade.ts'
+import { deleteCascading } from '../../topology/cascade.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 import type { Draft, Store } from '../../topology/store/store.ts'
 
@@ -90,7 +90,7 @@ test('a monitor in use cannot be deleted, and deleting a load balancer cascades'
     d.delete('healthMonitor', 'hm'),
   )
   const store = await open()
-  await store.transact((d) => deleteWhole(d, 'router', 'r'))
+  await store.transact((d) => deleteCascading(d, 'router', 'r'))
   for (const kind of ['loadBalancer', 'balancerPool', 'poolMember', 'vip'] as const)
     t.deepEqual(store.list(kind), [])
   t.is(store.list('healthMonitor').length, 1)

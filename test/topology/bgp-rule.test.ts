@@ -1,6 +1,6 @@
 /** Validation of BGP peers and networks. */
 import test from 'ava'
-import { deleteWhole } from '../../topology/cascade.ts'
+import { deleteCascading } from '../../topology/cascade.ts'
 import { InvalidObjectError } from '../../topology/error.ts'
 import type { BgpNetwork, BgpPeer } from '../../topology/model.ts'
 import { parseObject } from '../../topology/parse.ts'
@@ -104,6 +104,6 @@ test('peers and networks are deleted with their router', async (t) => {
     putPeer(draft, {})
     draft.put('bgpNetwork', network)
   })
-  await store.transact((draft) => deleteWhole(draft, 'router', 'edge'))
+  await store.transact((draft) => deleteCascading(draft, 'router', 'edge'))
   t.deepEqual([store.list('bgpPeer'), store.list('bgpNetwork')], [[], []])
 })

@@ -1,11 +1,11 @@
 /** The guard against mass deletion. */
 import test from 'ava'
-import { HeldRemovals, limits } from '../../topology/deletion-guard.ts'
+import { DeletionGuard, limits } from '../../topology/deletion-guard.ts'
 
 const cause = { code: 'store-endpoints-missing' } as const
 
 test('only an unusually large deletion needs confirmation', (t) => {
-  const held = new HeldRemovals(() => 0)
+  const held = new DeletionGuard(() => 0)
   t.true(held.allows('docker', { gone: 0, all: 0, cause }))
   t.true(held.allows('docker', { gone: 2, all: 2, cause }))
   t.true(held.allows('docker', { gone: 3, all: 6, cause }))
@@ -15,7 +15,7 @@ test('only an unusually large deletion needs confirmation', (t) => {
 })
 
 test('a paused deletion is cleared when the objects reappear', (t) => {
-  const held = new HeldRemovals(() => 0)
+  const held = new DeletionGuard(() => 0)
   held.allows('docker', { gone: 6, all: 6, cause })
   t.true(held.allows('docker', { gone: 0, all: 6, cause }))
   t.deepEqual(held.problems, [])
@@ -23,7 +23,7 @@ test('a paused deletion is cleared when the objects reappear', (t) => {
 
 test('a confirmation covers the reported size, for a limited time', (t) => {
   let now = 0
-  const held = new HeldRemovals(() => now)
+  const held = new DeletionGuard(() => now)
   held.allows('docker', { gone: 5, all: 6, cause })
   held.allows('store', { gone: 9, all: 9, cause })
   t.deepEqual(held.confirm('gateway'), [])

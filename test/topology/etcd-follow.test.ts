@@ -49,16 +49,16 @@ class SlowEtcd {
 
   /** Sends nothing until the watch has caught up, like etcd since 3.4.25 and 3.5.8. */
   #watch(start: number, listener: WatchListener) {
-    listener.answer({ ...alive, created: true })
+    listener.response({ ...alive, created: true })
     let isSynced = false
     const missed = this.revision - start + 1
     const stop = this.clock.after((missed / this.perSecond) * 1000, () => {
       isSynced = true
       const event = { key: headKey, value: this.head, revision: this.revision - 1 }
-      listener.answer({ ...alive, events: start < this.revision ? [event] : [] })
+      listener.response({ ...alive, events: start < this.revision ? [event] : [] })
     })
     return {
-      probe: () => isSynced && listener.answer(alive),
+      probe: () => isSynced && listener.response(alive),
       close: stop,
     }
   }

@@ -141,7 +141,7 @@ export class FakeEtcd {
         client.received += size
         client.messages++
         const before = process.cpuUsage()
-        listener.answer(decodeWatch(message))
+        listener.response(decodeWatch(message))
         const { user, system } = process.cpuUsage(before)
         client.busyMs += (user + system) / 1000
       })
@@ -208,8 +208,8 @@ export class FakeClient implements EtcdCalls {
     await this.#etcd.clock.sleep(2 * costs.network)
     const close = this.#etcd.watch({ client: this, member: this.#member, listener })
     const alive = { canceled: false, compacted: 0, reason: '', events: [] }
-    listener.answer({ ...alive, created: true })
-    return { probe: () => listener.answer({ ...alive, created: false }), close }
+    listener.response({ ...alive, created: true })
+    return { probe: () => listener.response({ ...alive, created: false }), close }
   }
 
   async grantLease(): Promise<void> {}

@@ -72,13 +72,13 @@ export const tunnelKeyMax = 0x7f_fffe
  * allocated so that they are unique without these bits, and so that the other bits are neither all zeros nor
  * all ones.
  */
-export const tunnelErrands = { again: 0x20_0000, past: 0x40_0000, copy: 0x60_0000 } as const
+export const tunnelActions = { again: 0x20_0000, past: 0x40_0000, copy: 0x60_0000 } as const
 /** A stored tunnel key. Earlier versions allocated keys above `tunnelKeyMax`, which the port's host replaces. */
 export const tunnelKeySchema = z.int().min(1).max(0xff_fffe)
 
 /** Returns the keys that differ from `key` only in the action bits. */
 export function tunnelKeysLike(key: number): readonly number[] {
-  return Object.values(tunnelErrands).map((action) => key ^ action)
+  return Object.values(tunnelActions).map((action) => key ^ action)
 }
 
 /** Returns whether a key is valid for a port. This does not check for collisions. */

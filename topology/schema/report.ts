@@ -63,6 +63,6 @@ export const hostReportSchema = z.strictObject({
 /** A host's status for the consoles on other hosts. */
 export type HostReport = z.infer<typeof hostReportSchema>
 /** The connections from one source to one destination port. */
-export type Talk = HostReport['talks'][number]
+export type ConnectionSummary = HostReport['talks'][number]
 /** The connections in a host's report. */
-export type Talks = Pick<HostReport, 'talks' | 'hasMoreTalks'>
+export type ConnectionSummaries = Pick<HostReport, 'talks' | 'hasMoreTalks'>

@@ -4,7 +4,7 @@
  * complete lists.
  */
 
-import { listWhole } from '../address-group.ts'
+import { listComplete } from '../address-group.ts'
 import { StoreError, TopologyError } from '../error.ts'
 import { type Kind, kinds, type ObjectOf } from '../model.ts'
 import { parseObject } from '../parse.ts'
@@ -29,7 +29,7 @@ export function exportText(reader: Reader): string {
 
 /** Egress modes are omitted because earlier versions reject them. The agent recovers them from the rules. */
 function exported(reader: Reader, kind: Kind): readonly ObjectOf<Kind>[] {
-  return kind === 'uplink' ? reader.list(kind).map(withoutEgress) : listWhole(reader, kind)
+  return kind === 'uplink' ? reader.list(kind).map(withoutEgress) : listComplete(reader, kind)
 }
 
 /**

@@ -17,7 +17,7 @@ import {
   routerAddressesOf,
   routerPortMark,
   staticAddressesOf,
-  stationMark,
+  staticEntryMark,
 } from '../references.ts'
 import type { Indexed } from '../store/objects.ts'
 import { checkAddresses6, checkNoOverlap6 } from './port6.ts'
@@ -103,7 +103,7 @@ function checkRouterAgainstEntries(port: RouterPort, outcome: Indexed): void {
   const bridge = bridgeBehind(port, outcome)
   if (bridge === undefined) return
   for (const name of [port.mac, ...routerAddressesOf(port)]) {
-    for (const { id } of outcome.holders(stationMark(bridge, name))) {
+    for (const { id } of outcome.holders(staticEntryMark(bridge, name))) {
       const message = `port ${port.id}: port ${id} of bridge ${bridge} already has ${name}; choose another value`
       throw new TopologyError('CONFLICT', message)
     }

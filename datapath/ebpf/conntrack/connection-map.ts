@@ -4,10 +4,10 @@ import {
   connectionOf,
   datagramIdOf,
   directedKeyOf,
-  endsOf,
   isEchoKey,
   keyOf,
-  turnEnds,
+  reverseTuple,
+  tupleOfKey,
 } from '../../../packet/connection.ts'
 import { connectionFlags, fragmentMs } from '../../../packet/connection-life.ts'
 import { etherTypeIpv6 } from '../../../packet/extract.ts'
@@ -54,7 +54,7 @@ export class ConnectionMap implements Connections {
     return this.#limits.use(zone)
   }
 
-  countOn(): void {
+  sweep(): void {
     this.#sweep.step()
   }
 
@@ -62,7 +62,7 @@ export class ConnectionMap implements Connections {
     return this.#sweep.count
   }
 
-  forget(zone: number): void {
+  flushZone(zone: number): void {
     this.#sweep.flushed.add(zone)
   }
 
@@ -76,7 +76,7 @@ export class ConnectionMap implements Connections {
     return judgeReply(known, packet, mark, this.#now())
   }
 
-  remark(frame: Uint8Array, zone: number, mark: number): void {
+  setMark(frame: Uint8Array, zone: number, mark: number): void {
     const packet = connectionOf(frame, keyOfFrame(frame))
     if (packet === undefined || !this.#lookUp(zone, packet.key)) return
     this.#connections.valueView.setUint32(connection.mark, mark, true)
@@ -195,11 +195,11 @@ function readConnection(
   const asks = isEchoKey(key)
     ? ((kind & connectionKey.firstIsRequester) !== 0) === isOfOrigin
     : undefined
-  const keyed = keyOf(kind & 0xff, ((kind >>> 8) & 0xff) === 6, endsOf(there, true), asks)
+  const keyed = keyOf(kind & 0xff, ((kind >>> 8) & 0xff) === 6, tupleOfKey(there, true), asks)
   return {
     ...known,
     key: keyed.key,
     flags: (flags & ~isOrigin) | (keyed.isLow ? connectionFlags.lowBegan : 0),
-    translated: turnEnds(endsOf(back, true)),
+    translated: reverseTuple(tupleOfKey(back, true)),
   }
 }

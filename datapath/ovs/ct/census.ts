@@ -2,7 +2,7 @@
  * Counts MidoNet's connections and removes those of flushed zones. The kernel cannot count or remove by
  * owner, nor by zone before Linux 6.8, so the table is scanned incrementally.
  */
-import { connectionFlags, isOver } from '../../../packet/connection-life.ts'
+import { connectionFlags, isClosed } from '../../../packet/connection-life.ts'
 import { readEntry, readSummary, type Summary } from './entry.ts'
 import { TableScan } from './scan.ts'
 import type { ConntrackTable } from './table.ts'
@@ -31,7 +31,7 @@ export class Count {
   add(zone: number, { zone: number, owner, flags }: Summary): void {
     this.total++
     this.numbers.add(number)
-    if (isOver(flags)) return
+    if (isClosed(flags)) return
     const counted = owner ?? zone
     const counts = (flags & connectionFlags.provisional) === 0 ? this.open : this.provisional
     counts.set(counted, (counts.get(counted) ?? 0) + 1)

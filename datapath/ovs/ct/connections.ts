@@ -4,11 +4,11 @@ import {
   connectionOf,
   connectionProtocol,
   datagramIdOf,
-  endsOf,
   isIpv6Connection,
   keyOf,
   mayBegin,
   type PacketConnection,
+  tupleOfKey,
 } from '../../../packet/connection.ts'
 import {
   connectionFlags,
@@ -69,7 +69,7 @@ export class KernelConnections implements Connections {
     return use && { live: use.live, refused: use.refused + forks.dropped(zone) }
   }
 
-  countOn(): void {
+  sweep(): void {
     const { zones, forks, census, zoneLimits, flush } = this.#parts
     flush()
     forks.tidy()
@@ -95,7 +95,7 @@ export class KernelConnections implements Connections {
     return judgeReply({ expiresMs: entry.leftMs, mark: known, flags }, packet, mark, 0)
   }
 
-  remark(frame: Uint8Array, zone: number, mark: number): void {
+  setMark(frame: Uint8Array, zone: number, mark: number): void {
     const entry = this.#ofFrame(frame, zone)
     if (entry !== undefined) this.#parts.table.change(writeMark(entry, mark))
   }
@@ -177,7 +177,7 @@ export class KernelConnections implements Connections {
     if (entry !== undefined) this.#parts.table.remove(entry)
   }
 
-  forget(zone: number): void {
+  flushZone(zone: number): void {
     this.#parts.census.flushZone(zone)
   }
 
@@ -225,7 +225,7 @@ function tupleOf(key: Uint32Array, isLow: boolean): Tuple {
   const isIpv6 = isIpv6Connection(key)
   const asksLow = ((word(key, 0) >>> 16) & 1) !== 0
   const isRequest = isEcho(protocol, isIpv6) ? asksLow === isLow : undefined
-  return { protocol, isIpv6, ends: endsOf(key, isLow), isRequest }
+  return { protocol, isIpv6, ends: tupleOfKey(key, isLow), isRequest }
 }
 
 function originOf({ key, flags }: TrackedConnection): Tuple {

@@ -5,8 +5,8 @@
  *   word 0   `labelBits`      word 1   the agent zone that owns the entry
  */
 import { readU16, readU32 } from '../../../packet/bytes.ts'
-import { type Ends, turnEnds } from '../../../packet/connection.ts'
-import { bothFins, connectionFlags, isOver, openedBy } from '../../../packet/connection-life.ts'
+import { type ConnectionTuple, reverseTuple } from '../../../packet/connection.ts'
+import { bothFins, connectionFlags, isClosed, openedBy } from '../../../packet/connection-life.ts'
 import { protoIcmp, protoIcmpv6, protoTcp } from '../../../packet/extract.ts'
 import { PayloadWriter } from '../../linux/netlink.ts'
 import { hostU32 } from '../key.ts'
@@ -19,7 +19,7 @@ export const labelBits = { midonet: 0x6d69_0000, ofCt: 1, owned: 2 } as const
 export interface Tuple {
   readonly protocol: number
   readonly isIpv6: boolean
-  readonly ends: Ends
+  readonly ends: ConnectionTuple
   /** For an ICMP echo, whether this direction carries the requests. Otherwise undefined. */
   readonly isRequest: boolean | undefined
 }
@@ -38,7 +38,7 @@ export interface Summary {
 export interface Entry extends Summary {
   readonly original: Tuple
   /** The tuple of the first packet after NAT. */
-  readonly translated: Ends
+  readonly translated: ConnectionTuple
   readonly mark: number
   readonly leftMs: number
 }
@@ -156,7 +156,7 @@ export function readEntry(bytes: Uint8Array, at: number): Entry | undefined {
   return {
     ...summary,
     original: readTuple(bytes, ofMessage(bytes, at, cta.original), isIpv6),
-    translated: turnEnds(readTuple(bytes, ofMessage(bytes, at, cta.reply), isIpv6).ends),
+    translated: reverseTuple(readTuple(bytes, ofMessage(bytes, at, cta.reply), isIpv6).ends),
     mark: number(cta.mark),
     leftMs: number(cta.timeout) * 1000,
   }
@@ -221,7 +221,7 @@ export function writeEntry(entry: Entry): PayloadWriter {
   const payload = writeLife(entry)
   // The kernel applies the NAT to this reply tuple.
   const reply = {
-    ends: turnEnds(ends),
+    ends: reverseTuple(ends),
     isRequest: isRequest === undefined ? undefined : !isRequest,
   }
   writeTuple(payload, cta.reply, { ...original, ...reply })
@@ -265,7 +265,8 @@ function writeTuple(payload: PayloadWriter, type: number, tuple: Tuple): void {
 function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): void {
   const { ends, isIpv6, isRequest } = entry.original
   const { translated } = entry
-  const portOf = ({ ports }: Ends): number => (side === 'src' ? ports & 0xffff : ports >>> 16)
+  const portOf = ({ ports }: ConnectionTuple): number =>
+    side === 'src' ? ports & 0xffff : ports >>> 16
   const isMoved = (end: 'src' | 'dst'): boolean =>
     translated[end].some((word, at) => word !== ends[end][at])
   // An echo has one id for both endpoints. It is set together with the address that changes.
@@ -287,7 +288,7 @@ function writeNat(payload: PayloadWriter, side: 'src' | 'dst', entry: Entry): vo
  */
 function writeTcp(payload: PayloadWriter, flags: number): void {
   let state: number = (flags & bothFins) === 0 ? tcpState.established : tcpState.finWait
-  if (isOver(flags)) state = flags & connectionFlags.reset ? tcpState.close : tcpState.timeWait
+  if (isClosed(flags)) state = flags & connectionFlags.reset ? tcpState.close : tcpState.timeWait
   const end = (fin: number): Uint8Array => {
     const bits = tcpFlag.liberal | ((flags & fin) === 0 ? 0 : tcpFlag.closedFirst)
     // struct nf_ct_tcp_flags: flags, and their mask.

@@ -1,8 +1,8 @@
 /** Late, duplicate and lost Neutron updates, and concurrent changes to the topology. */
 
 import test from 'ava'
-import { findLooseCables } from '../../../driver/neutron/physical.ts'
-import { collectNews } from '../../../driver/neutron/status-report.ts'
+import { findUnboundNetworks } from '../../../driver/neutron/physical.ts'
+import { collectStatusReport } from '../../../driver/neutron/status-report.ts'
 import { formatProblem } from '../../../text/problem/index.ts'
 import { operationsMax } from '../../../topology/store/etcd/message.ts'
 import { given, gone, network, openGroup, openSync, port } from './world.ts'
@@ -77,7 +77,7 @@ test('an invalid DHCP option and an unbound physical network are reported', asyn
   )
   t.deepEqual(store.list('dhcpHost')[0]?.options, [{ option: 'bootfile-name', value: 'x' }])
   t.regex(sync.problems.map(formatProblem).join(), /ports:p1: DHCP option "mtu"/)
-  t.deepEqual(findLooseCables(store), [{ code: 'physical-network-unbound', network: 'lan' }])
+  t.deepEqual(findUnboundNetworks(store), [{ code: 'physical-network-unbound', network: 'lan' }])
 })
 
 test("manual changes are reverted and reported, except a router's AS number", async (t) => {
@@ -123,13 +123,15 @@ test("a status is reported while it differs in Neutron, except for another drive
     port(1, 'red', '10.1.0.11', { status }),
     port(2, 'red', '10.1.0.12', { status, 'binding:vif_type': 'hw_veb' }),
   )
-  t.deepEqual(collectNews(store).statuses, [{ resource: 'ports', id: 'p1', status: 'DOWN' }])
+  t.deepEqual(collectStatusReport(store).statuses, [
+    { resource: 'ports', id: 'p1', status: 'DOWN' },
+  ])
   await store.transact((draft) => {
     draft.put('host', { id: 'h1', name: 'h1' })
     draft.put('binding', { id: 'p1', host: 'h1', interface: 'tap1' })
     draft.put('portActive', { id: 'p1', host: 'h1' })
   })
-  t.deepEqual(collectNews(store).statuses, [])
+  t.deepEqual(collectStatusReport(store).statuses, [])
 })
 
 test('a route whose next hop is a floating IP of the same router does not block the sync', async (t) => {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict'
 import type { NeutronChange, Resource } from '../../../driver/neutron/objects/resource.ts'
 import { NeutronSync } from '../../../driver/neutron/sync.ts'
-import { HeldRemovals } from '../../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../../topology/deletion-guard.ts'
 import { openMemoryStore } from '../../../topology/store/memory.ts'
 
 /** Returns MAC address number `n`. */
@@ -51,7 +51,7 @@ export const openGroup = given('security_groups', 'open', {
 /** Creates a store and its synchronization. `apply` fails if any change is rejected. */
 export async function openSync(now?: () => number) {
   const store = await openMemoryStore()
-  const held = new HeldRemovals()
+  const held = new DeletionGuard()
   const sync = new NeutronSync(store, held, now)
   const apply = async (...changes: readonly NeutronChange[]) =>
     assert.deepEqual(await sync.apply(changes), {})

@@ -3,8 +3,8 @@
  * link to its provider, with port mappings and routed subnets.
  */
 
-import type { LinkPublication } from '../../../gateway/uplink/port-mapping.ts'
-import { ownRules, uplinkRules } from '../../../gateway/uplink/uplink-rule.ts'
+import type { LinkPortMapping } from '../../../gateway/uplink/port-mapping.ts'
+import { routedRules, uplinkRules } from '../../../gateway/uplink/uplink-rule.ts'
 import { uplinkRules6 } from '../../../gateway/uplink/uplink6.ts'
 import { formatIp, parseCidr } from '../../../packet/address.ts'
 import type { Rule } from '../../../topology/model.ts'
@@ -67,7 +67,7 @@ function open(world: World, id: string, { portMappings, reached, hasSix }: Egres
   const published = portMappings.map(toPortMapping)
   const rules = [
     ...uplinkRules(ends, published),
-    ...ownRules(ends, { subnets: reached, kept: [] }, [], published),
+    ...routedRules(ends, { subnets: reached, overrides: [] }, [], published),
     ...uplinkRules6(id, hasSix ? ipv6 : undefined, published),
   ]
   const chains = uplinkChains(id)
@@ -101,7 +101,7 @@ function toPortMapping({
   subnet: s,
   host,
   port,
-}: RandomMapping): LinkPublication {
+}: RandomMapping): LinkPortMapping {
   const place = { address: formatIp(address(s, host)), address6: address6(s, host), port }
   const own = { endpoint: 'e', hostAddress: undefined, hostPort: linkPort }
   return { ...own, protocol, linkPort, ...place }

@@ -123,7 +123,7 @@ function fullMac(text: string): string {
 export const serviceQueries: Readonly<Record<string, (world: World, words: Words) => string[]>> = {
   traces: (world, { plain: [id = ''] }) =>
     world.forwarder
-      .stories(id)
+      .recordedTraces(id)
       .flatMap(({ number, text }) => [`trace ${number}`, ...text.split('\n')]),
 
   storm(world, { plain: [name = '', mac = '', count = ''] }) {

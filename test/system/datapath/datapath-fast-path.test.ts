@@ -50,7 +50,7 @@ nft 'add table ip t; add chain ip t out { type nat hook postrouting priority 100
 
 const at = (ip: string, port: number) => ({ address: toCidr(`${ip}/32`).address, port })
 const plan = (source = hostIp): FastPlan => ({
-  ways: [
+  routes: [
     { dst: toCidr(`${hostIp}/32`), kind: 'host' },
     { dst: toCidr('10.1.0.1/32'), kind: 'host' },
     {
@@ -63,7 +63,7 @@ const plan = (source = hostIp): FastPlan => ({
     },
   ],
   published: [{ at: at(hostIp, 8080), to: at('10.1.0.2', 80) }],
-  answering: [at('10.1.0.2', 53)],
+  udpTargets: [at('10.1.0.2', 53)],
   tunnelPorts: [4789],
 })
 
@@ -90,7 +90,7 @@ let isOpen = true
 function setOpen(wanted: boolean): void {
   isOpen = wanted
   if (wanted) path.open()
-  else path.shut()
+  else path.close()
 }
 
 /** Empties the table of connections. */

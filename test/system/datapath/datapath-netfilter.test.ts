@@ -107,7 +107,7 @@ function begin() {
     got: ours.map((tracked) => throughOurs(tracked, way, packet)),
   })
   const end = () => {
-    kernel.datapath.connections?.forget(ours[0]?.zone ?? 0)
+    kernel.datapath.connections?.flushZone(ours[0]?.zone ?? 0)
     kernel.datapath.connections?.limit(ours[0]?.zone ?? 0, undefined)
   }
   return { ends, send, end }

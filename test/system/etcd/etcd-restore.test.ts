@@ -4,7 +4,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
-import { HeldRemovals } from '../../../topology/deletion-guard.ts'
+import { DeletionGuard } from '../../../topology/deletion-guard.ts'
 import { openEtcdStore } from '../../../topology/store/etcd/open.ts'
 import type { EtcdStore } from '../../../topology/store/etcd/store.ts'
 import type { Draft } from '../../../topology/store/store.ts'
@@ -21,7 +21,7 @@ class Hosts {
   readonly cluster: EtcdCluster
   readonly #dir = mkdtempSync(join(tmpdir(), 'midonet-restore-'))
   readonly stores = new Map<number, EtcdStore>()
-  readonly held = new HeldRemovals()
+  readonly held = new DeletionGuard()
 
   constructor(t: ExecutionContext, cluster: EtcdCluster) {
     this.cluster = cluster

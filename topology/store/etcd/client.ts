@@ -88,7 +88,7 @@ const authDisabled = ''
 
 /** The callbacks of a watch. `ended` is called once, last. */
 export interface WatchListener {
-  answer(response: WatchResponse): void
+  response(response: WatchResponse): void
   ended(error: StoreError): void
 }
 
@@ -188,7 +188,7 @@ export class EtcdClient {
       listener.ended(error)
     }
     stream.on('data', (message: Buffer) => {
-      if (!isEnded) listener.answer(decodeWatch(message))
+      if (!isEnded) listener.response(decodeWatch(message))
     })
     stream.on('error', (error: ServiceError) => finish(this.#storeError(error)))
     stream.on('end', () => finish(unreachable('etcd ended the watch')))

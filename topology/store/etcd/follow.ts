@@ -172,7 +172,7 @@ export class ReplicationLoop {
         ended.reject(error instanceof StoreError ? error : unreachable(String(error)))
       }
     }
-    const listener: WatchListener = { answer: response, ended: (error) => ended.reject(error) }
+    const listener: WatchListener = { response: response, ended: (error) => ended.reject(error) }
     const stopProbes = this.#clock.every(limits.probeMs, () => {
       const problem = health.problemAt(this.#clock.now())
       if (problem === undefined) return handle?.probe()

@@ -3,7 +3,7 @@
  * different one, empty, or restored from an old snapshot.
  */
 
-import { type Deletion, type HeldRemovals, pausedProblem } from '../../deletion-guard.ts'
+import { type Deletion, type DeletionGuard, pausedProblem } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import { type Kind, kinds } from '../../model.ts'
 import { isEphemeral } from '../../schema/host.ts'
@@ -14,7 +14,7 @@ const source = 'store'
 
 /** Checks a snapshot's deletions. @throws StoreError code `HELD` if they need an operator's confirmation */
 export function checkLoss(
-  guard: HeldRemovals,
+  guard: DeletionGuard,
   reader: Reader,
   changes: readonly Change[],
   hasHead: boolean,
@@ -37,6 +37,6 @@ function isGuarded(kind: Kind): boolean {
 }
 
 /** Clears a paused deletion after etcd's content has been accepted. */
-export function endLoss(guard: HeldRemovals): void {
+export function endLoss(guard: DeletionGuard): void {
   guard.allows(source, { gone: 0, all: 0, cause: { code: 'etcd-objects-missing' } })
 }

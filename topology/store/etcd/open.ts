@@ -1,6 +1,6 @@
 /** Opens an etcd store: `etcd://h1:2379,h2:2379,h3:2379`. */
 import { randomUUID } from 'node:crypto'
-import type { HeldRemovals } from '../../deletion-guard.ts'
+import type { DeletionGuard } from '../../deletion-guard.ts'
 import { StoreError } from '../../error.ts'
 import { type EtcdAccess, EtcdClient } from './client.ts'
 import { Lease } from './lease.ts'
@@ -14,7 +14,7 @@ export interface EtcdOptions extends Omit<EtcdAccess, 'endpoints'> {
   /** The replica's directory. Without a replica, the store cannot start while etcd is unreachable. */
   readonly replicaDir?: string | undefined
   /** The guard that pauses mass deletions from etcd. */
-  readonly held?: HeldRemovals | undefined
+  readonly held?: DeletionGuard | undefined
   /** The lifetime of the host's lease, a multiple of 1000; for tests. */
   readonly leaseMs?: number | undefined
 }

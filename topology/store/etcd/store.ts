@@ -13,7 +13,7 @@
 
 import debug from 'debug'
 import type { Problem } from '../../../text/problem/index.ts'
-import { HeldRemovals } from '../../deletion-guard.ts'
+import { DeletionGuard } from '../../deletion-guard.ts'
 import type { StoreError } from '../../error.ts'
 import type { Kind, ObjectOf } from '../../model.ts'
 import { nameOf } from '../draft.ts'
@@ -53,7 +53,7 @@ export interface EtcdParts {
   readonly origin: Origin | undefined
   readonly clock?: Clock | undefined
   /** The guard that pauses mass deletions from etcd. */
-  readonly held?: HeldRemovals | undefined
+  readonly held?: DeletionGuard | undefined
 }
 
 /** A store that is replicated from etcd and commits to etcd. */
@@ -67,7 +67,7 @@ export class EtcdStore implements Store {
   readonly #replication: ReplicationLoop
   readonly #restorer: EphemeralRestorer
   readonly #transactions: EtcdTransactions
-  readonly #guard: HeldRemovals
+  readonly #guard: DeletionGuard
   #origin: Origin | undefined
   #revision: Revision
   #online = false
@@ -82,7 +82,7 @@ export class EtcdStore implements Store {
     this.#objects = parts.objects
     this.#revision = parts.revision
     this.#origin = parts.origin
-    this.#guard = parts.held ?? new HeldRemovals(() => this.#clock.now())
+    this.#guard = parts.held ?? new DeletionGuard(() => this.#clock.now())
     this.#transactions = new EtcdTransactions({ ...parts, clock: this.#clock }, this.#localState())
     const store = this
     this.#queue = new TransactionQueue({
