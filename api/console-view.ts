@@ -53,7 +53,7 @@ export interface NetworkView {
   readonly subnets: readonly string[]
   /** The ids of the attached routers. */
   readonly routers: readonly string[]
-  readonly hasEgress: boolean
+  readonly hasWayOut: boolean
   /** The names of the attached hardware switches. */
   readonly switches: readonly string[]
 }

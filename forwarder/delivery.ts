@@ -479,8 +479,8 @@ export class Delivery {
       this.#drops.count('port-deleted')
       return
     }
-    const isPatient = !generated && parked.hasWaited !== true
-    const from = { port, generated, unreachable, isPatient }
+    const mayWait = !generated && parked.hasWaited !== true
+    const from = { port, generated, unreachable, mayWait }
     const outcome = this.#simulate(parked.packet, key, from)
     // The port may have lost its vport in the meantime, in which case the key no longer identifies it.
     const isCurrent = isRecirculated(key) ? inPort(key) !== 0 : topology.ingressOf(key) === port

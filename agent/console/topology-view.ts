@@ -61,7 +61,7 @@ export function viewNetworks(reader: Reader, names: Names): readonly NetworkView
       name: networks.flatMap((one) => names.get(one.id) ?? [])[0] ?? name ?? id.slice(0, 12),
       subnets: [...new Set(subnets.map(({ subnet }) => subnet))],
       routers: [...new Set(gatewaysOn(id).map(({ router }) => router))],
-      hasEgress: networks.some(({ internal }) => !internal),
+      hasWayOut: networks.some(({ internal }) => !internal),
       switches: switchesOn(id)
         .flatMap(({ vtep }) => reader.get('vtep', vtep) ?? [])
         .map(vtepName),

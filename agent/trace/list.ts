@@ -28,7 +28,7 @@ export function findTraceRequest(reader: Reader, text: string): string {
 }
 
 /** Formats recorded traces. */
-export function formatRecordedTraces({ traces }: RecordedTraces): string {
-  if (traces.length === 0) return 'no packet has matched the condition on this host yet'
-  return traces.map(({ number, time, text }) => `#${number} ${time}\n${text}`).join('\n\n')
+export function formatRecordedTraces({ stories }: RecordedTraces): string {
+  if (stories.length === 0) return 'no packet has matched the condition on this host yet'
+  return stories.map(({ number, time, text }) => `#${number} ${time}\n${text}`).join('\n\n')
 }

@@ -58,10 +58,10 @@ export type WorkerRequest =
     }
   | { readonly kind: 'close' }
 
-/** The active trace requests, and the traces that one of them has recorded. */
+/** The active trace requests and the traces of one of them. `GET /traces/ID` returns these fields. */
 export interface RecordedTraces {
   readonly requests: readonly TraceRequestStatus[]
-  readonly traces: readonly {
+  readonly stories: readonly {
     readonly number: number
     readonly time: string
     readonly text: string
@@ -98,7 +98,7 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
     traceRoundTrip: (port: string, packet: string) => forwarder.traceRoundTrip(port, packet),
     recordedTraces: (id?: string): RecordedTraces => ({
       requests: forwarder.traceRequests(),
-      traces: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({
+      stories: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({
         number,
         time: new Date(performance.timeOrigin + atMs).toISOString(),
         text,

@@ -97,7 +97,7 @@ function linksOf(
       const others = networks.filter((one) => one.routers.includes(id) && !shown.includes(one))
       links.push([boxOf(network), router])
       for (const one of few(others.map(boxOf), 'networks', name)) links.push([router, one])
-      if (network.hasEgress)
+      if (network.hasWayOut)
         links.push([router, { id: 'the outside', name: 'Outside', note: 'through the host' }])
     }
   }

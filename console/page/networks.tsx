@@ -31,7 +31,7 @@ export function Networks({ view: { topology }, query: { filter } }: PageProps) {
           Network: ({ id, name }) => <a href={linkTo('map', { network: id })}>{name}</a>,
           Subnets: ({ subnets }) => subnets.join(', '),
           Router: ({ router }) => router,
-          Egress: ({ hasEgress }) => (hasEgress ? 'yes' : 'no'),
+          Egress: ({ hasWayOut }) => (hasWayOut ? 'yes' : 'no'),
           Containers: ({ count }) => count,
         }}
       />

@@ -31,9 +31,9 @@ export const limits = {
 /**
  * The source of this host's ports. `alone`: it has all ports. `taking`: it uses blocks. In the other phases
  * it uses an equal part: until the store lists this agent (`unknown`), while other hosts send connections
- * whose ports it must reserve (`hearing`), and until its reserve is granted (`new`).
+ * whose ports it must reserve (`discovering`), and until its reserve is granted (`new`).
  */
-type Phase = 'alone' | 'unknown' | 'hearing' | 'new' | 'taking'
+type Phase = 'alone' | 'unknown' | 'discovering' | 'new' | 'taking'
 
 type HostList = { readonly hosts: readonly string[]; readonly more: number }
 
@@ -153,7 +153,7 @@ export class NatBlocks {
     if (natShares.isAlone) return 'alone'
     if (this.#renewals !== undefined) return 'taking'
     if (!peers.reads(host, natShareFormat)) return 'unknown'
-    return this.#isExpecting() ? 'hearing' : 'new'
+    return this.#isExpecting() ? 'discovering' : 'new'
   }
 
   #want(held: HeldPorts, nowMs: number): void {

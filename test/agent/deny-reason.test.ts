@@ -1,6 +1,6 @@
 /** Tests of the deny reasons that name a topology object. */
 import test from 'ava'
-import { findDenyReason, denyReasonText } from '../../agent/flows/deny-reason.ts'
+import { denyReasonText, findDenyReason } from '../../agent/flows/deny-reason.ts'
 import { openMemoryStore } from '../../topology/store/memory.ts'
 
 test('a VIP without healthy members is explained by the name of its pool', async (t) => {

@@ -114,7 +114,11 @@ export function addLink(
   plan.addLink(
     { id: port.id, kind: 'bridge', bridge: port.network_id, adminUp: port.admin_state_up },
     {
-      id, kind: 'router', router, adminUp: true, mac: port.mac_address,
+      id,
+      kind: 'router',
+      router,
+      adminUp: true,
+      mac: port.mac_address,
       addresses: cidrs.filter(isIpv4),
       ...(addresses6.length > 0 && { addresses6 }),
       ...more,
