@@ -33,7 +33,7 @@ test.serial(
     await containers()
     const { datapath } = await host.status()
     t.is(datapath.kind, 'ovs')
-    t.regex(datapath.why, /Open vSwitch's module/)
+    t.regex(datapath.why, /the Open vSwitch module/)
     t.regex(ping('red1', '10.1.0.3'), /3 packets received/)
     t.regex(ping('red1', '10.2.0.2'), /3 packets received/)
     t.regex(ping('blue1', '10.1.0.3'), /3 packets received/)
