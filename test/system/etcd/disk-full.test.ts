@@ -119,7 +119,7 @@ test.serial('a replica is complete again after its disk was temporarily full', a
     write()
     return file.problem?.code
   }
-  await eventually(t, problemAfterWrite, /free up disk space/)
+  await eventually(t, problemAfterWrite, 'replica-write-failed')
   for (let n = 0; n < 20; n++) write()
   disk.free()
   await eventually(t, () => file.problem, undefined)
