@@ -13,6 +13,7 @@ import type { Speakers } from '../../gateway/bgp/speakers.ts'
 import type { Gateway } from '../../gateway/gateway.ts'
 import { networkEgress } from '../../gateway/uplink/egress.ts'
 import type { VtepControllers } from '../../gateway/vtep/controllers.ts'
+import { withTimeout } from '../../text/error.ts'
 import { displayName, type Names } from '../../text/names.ts'
 import { describeProblems, type Problem } from '../../text/problem/index.ts'
 import type { DeletionGuard } from '../../topology/deletion-guard.ts'
@@ -194,13 +195,8 @@ async function queryDocker({
   settings,
 }: Pick<Parts, 'docker' | 'settings'>): Promise<readonly DockerNetwork[] | undefined> {
   const driver = basename(settings.pluginSocket, '.sock')
-  let timer: NodeJS.Timeout | undefined
-  const timeout = new Promise<undefined>((resolve) => {
-    timer = setTimeout(() => resolve(undefined), dockerTimeoutMs)
-  })
-  const networks = await Promise.race([docker.networks(driver).catch(() => undefined), timeout])
-  clearTimeout(timer)
-  return networks
+  const timedOut = () => new Error('timed out listing the networks of Docker')
+  return withTimeout(dockerTimeoutMs, docker.networks(driver), timedOut).catch(() => undefined)
 }
 
 function routerName(store: Store | undefined, id: string | undefined): string | undefined {

@@ -1,5 +1,6 @@
 /** The input of a CNI command: environment variables, and the network configuration on standard input. */
 import { decodeText, TextError } from '../../text/decode.ts'
+import { withTimeout } from '../../text/error.ts'
 import { parseJson } from '../../text/json.ts'
 import { CniCommandError, codes } from './error.ts'
 import { isAtLeast, isRecord, isVersion, newest, type Version } from './result.ts'
@@ -65,14 +66,8 @@ export function checkEnvironment(command: Exclude<Command, 'VERSION'>, env: Envi
 export async function readInput(input: AsyncIterable<Buffer | string>): Promise<string> {
   const parts: Buffer[] = []
   let size = 0
-  let timer: NodeJS.Timeout | undefined
-  const late = new Promise<never>((_, reject) => {
-    const error = new CniCommandError(
-      codes.io,
-      'timed out reading the network configuration from standard input',
-    )
-    timer = setTimeout(() => reject(error), limits.inputMs)
-  })
+  const timedOut = () =>
+    new CniCommandError(codes.io, 'timed out reading the network configuration from standard input')
   const all = async () => {
     for await (const part of input) {
       size += part.length
@@ -83,12 +78,10 @@ export async function readInput(input: AsyncIterable<Buffer | string>): Promise<
     return decodeText(Buffer.concat(parts))
   }
   try {
-    return await Promise.race([all(), late])
+    return await withTimeout(limits.inputMs, all(), timedOut)
   } catch (error) {
     if (error instanceof CniCommandError) throw error
     throw new CniCommandError(codes.io, `standard input: ${error}`, { cause: error })
-  } finally {
-    clearTimeout(timer)
   }
 }
 

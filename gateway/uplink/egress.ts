@@ -106,5 +106,5 @@ function modesFromRules(reader: Reader, id: string): RoutedAddresses | undefined
       mode,
     })),
   )
-  return { subnets: read('subnet').map(({ src }) => src), overrides: overrides }
+  return { subnets: read('subnet').map(({ src }) => src), overrides }
 }
