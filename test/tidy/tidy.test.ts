@@ -107,7 +107,7 @@ const packages: Record<string, readonly string[]> = {
   preact: ['console/'],
   'preact/hooks': ['console/'],
   '@dagrejs/dagre': ['console/page/map.tsx'],
-  commander: ['cli/midonet/main.ts'],
+  commander: ['cli/midonet/'],
   debug: [
     'topology/',
     'datapath/',
