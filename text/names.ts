@@ -1,4 +1,5 @@
 /** Resolution of ids to the names that users know. `Driver.names` builds the table. */
+import { escapeControls } from './escape.ts'
 
 /** Network names by network id, and container names by endpoint id. */
 export type Names = ReadonlyMap<string, string>
@@ -10,19 +11,24 @@ const shortIdLength = 12
 const idPattern =
   /\b([0-9a-f]{64}|[0-9a-f]{32}|[0-9a-f]{12}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})\b/g
 
-/** Returns the name of an object, or its abbreviated id if it has no known name. */
+/** Returns the name of an object, or its abbreviated id if it has no known name. It is not escaped. */
 export function displayName(id: string, names: Names): string {
   return names.get(id) ?? id.slice(0, shortIdLength)
 }
 
-/** Replaces each id in a text with its name, and abbreviates the ids that have none. */
+/** Replaces each id in a text with its escaped name, and abbreviates the ids that have none. */
 export function replaceIds(text: string, names: Names): string {
-  return text.replace(idPattern, (id) => findName(id, names) ?? id.slice(0, shortIdLength))
+  return text.replace(idPattern, (id) => escapedName(id, names) ?? id.slice(0, shortIdLength))
 }
 
-/** Replaces each id in a text with its name. Other ids stay complete, so that they can be used in a command. */
+/** Like `replaceIds`, but ids without a name stay complete, so that they can be used in a command. */
 export function replaceKnownIds(text: string, names: Names): string {
-  return text.replace(idPattern, (id) => findName(id, names) ?? id)
+  return text.replace(idPattern, (id) => escapedName(id, names) ?? id)
+}
+
+function escapedName(id: string, names: Names): string | undefined {
+  const name = findName(id, names)
+  return name && escapeControls(name)
 }
 
 function findName(id: string, names: Names): string | undefined {

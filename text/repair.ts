@@ -1,4 +1,5 @@
 /** The record of automatic repairs that `midonet status` and the agent's log show. */
+import { escapeControls } from './escape.ts'
 
 /** An inconsistency that the agent found and corrected, or that an operator must correct. */
 export interface Repair {
@@ -14,6 +15,6 @@ export function recordRepair(
   what: string,
   nowMs = Date.now(),
 ): void {
-  list.push({ time: new Date(nowMs).toISOString(), what })
+  list.push({ time: new Date(nowMs).toISOString(), what: escapeControls(what) })
   if (list.length > limit) list.shift()
 }

@@ -3,6 +3,7 @@
 import type { SessionStatus } from '../../gateway/bgp/speakers.ts'
 import type { FastPathStatus } from '../../gateway/fast-path/controller.ts'
 import type { VtepStatus } from '../../gateway/vtep/controllers.ts'
+import { escapeControls, joinLines } from '../../text/escape.ts'
 import type { ProblemDetail } from '../../text/problem/index.ts'
 import type { Repair } from '../../text/repair.ts'
 import type { EgressMode } from '../../topology/schema/docker.ts'
@@ -85,7 +86,7 @@ export interface Status {
 export function formatStatus(status: Status): string {
   const { host, datapath, store, forwarding } = status
   const forwarder = forwarding?.forwarder
-  return [
+  return joinLines([
     `midonet ${status.version} on ${host.name} (${host.id}), pid ${status.pid}, up ${duration(status.upS)}`,
     `Node.js ${status.versions.node}, kernel ${status.versions.kernel}`,
     `datapath ${datapath.kind}: ${datapath.why}`,
@@ -134,7 +135,7 @@ export function formatStatus(status: Status): string {
     '',
     status.repairs.length === 0 ? 'no repairs' : 'recent repairs:',
     ...status.repairs.slice(-10).map(({ time, what }) => `  ${time} ${what}`),
-  ].join('\n')
+  ])
 }
 
 /** Returns one table row per network. Networks that several Docker engines share get one row with all their names. */
@@ -255,10 +256,12 @@ function words(name: string): string {
   return name.replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`)
 }
 
-/** Formats a table in which each column is as wide as its widest cell. */
+/** Formats a table in which each column is as wide as its widest cell. Control characters are escaped. */
 export function table(head: readonly string[], rows: readonly (readonly string[])[]): string[] {
-  const all = [head, ...rows]
-  const widths = head.map((_, column) => Math.max(...all.map((row) => row[column]?.length ?? 0)))
+  const all = [head, ...rows].map((row) => row.map(escapeControls))
+  const widths = head.map((_, column) =>
+    all.reduce((most, row) => Math.max(most, row[column]?.length ?? 0), 0),
+  )
   return all.map((row) =>
     row
       .map((cell, column) => cell.padEnd(widths[column] ?? 0))

@@ -6,6 +6,7 @@ import { Command } from 'commander'
 import { version } from '../../agent/version.ts'
 import { dpctlCommands } from '../../api/dpctl-command.ts'
 import { errorMessage } from '../../text/error.ts'
+import { escapeLines } from '../../text/escape.ts'
 import type { Client } from '../client.ts'
 import {
   type AgentOptions,
@@ -184,7 +185,7 @@ export async function runCommand(agent: LoadAgent): Promise<number> {
     await program.parseAsync()
     return Number(process.exitCode ?? 0)
   } catch (error) {
-    console.error(`midonet: ${errorMessage(error)}`)
+    console.error(`midonet: ${escapeLines(errorMessage(error))}`)
     return 1
   }
 }

@@ -14,6 +14,7 @@ import {
   type Status,
   table,
 } from '../../agent/status/status.ts'
+import { joinLines } from '../../text/escape.ts'
 
 const limits = { lines: 22, networks: 5, switches: 3, cell: 24, line: 80 } as const
 
@@ -56,7 +57,7 @@ export function formatBrief(status: Status, isAll = false): string {
   const others = shown.length + foot.length + gateways.length
   const left = limits.lines - head.length - others - 2
   const endpointTable = tableOf(endpoints, isAll)
-  return [
+  return joinLines([
     ...head,
     ...(networks.length === 0 ? [] : ['', ...shown]),
     ...(endpoints.length === 0
@@ -64,7 +65,7 @@ export function formatBrief(status: Status, isAll = false): string {
       : ['', ...(isAll ? endpointTable : shorten(endpointTable, Math.max(left, 4), 'containers'))]),
     ...gateways,
     ...foot,
-  ].join('\n')
+  ])
 }
 
 /** Returns the local and the cluster-wide networks, each with its number of local containers. */

@@ -7,6 +7,7 @@ import { homedir } from 'node:os'
 import { createInterface } from 'node:readline'
 import { parseArgs } from 'node:util'
 import { errorMessage } from '../../text/error.ts'
+import { escapeLines } from '../../text/escape.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client, type ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -142,7 +143,7 @@ async function runScript(session: Session): Promise<number> {
 function print(lines: readonly string[]): Promise<void> {
   if (lines.length === 0) return Promise.resolve()
   return new Promise((resolve) => {
-    process.stdout.write(`${lines.join('\n')}\n`, () => resolve())
+    process.stdout.write(`${escapeLines(lines.join('\n'))}\n`, () => resolve())
   })
 }
 
@@ -190,9 +191,9 @@ async function runInteractive(session: Session, client: Client): Promise<number>
 
 function fail(error: unknown, where = ''): number {
   if (error instanceof CliError) {
-    process.stderr.write(`${where}${error.message}\n`)
+    process.stderr.write(`${where}${escapeLines(error.message)}\n`)
     return error.status
   }
-  process.stderr.write(`${where}${errorMessage(error)}\n`)
+  process.stderr.write(`${where}${escapeLines(errorMessage(error))}\n`)
   return error instanceof TypeError && 'code' in error ? 2 : 1
 }

@@ -2,6 +2,7 @@
  * Shell-like word splitting with quotes and backslash escapes. Typographic quotes and dashes, which word
  * processors substitute, are treated as their ASCII equivalents.
  */
+import { escapeControls } from '../../text/escape.ts'
 import { dashes, quotes, withoutInvisible } from '../../text/typing.ts'
 import { CliError } from '../error.ts'
 
@@ -46,7 +47,8 @@ function endsOf(letter: string): string | undefined {
   return [quotes.double, quotes.single].find((kind) => kind.includes(letter))
 }
 
-/** Quotes a value if necessary, so that it can be used as input again. */
+/** Quotes a value if necessary, so that it can be used as input again. Control characters are escaped. */
 export function quoteWord(text: string): string {
-  return /^[^\s"'\\#]+$/.test(text) ? text : `"${text.replaceAll(/["\\]/g, '\\$&')}"`
+  const quoted = escapeControls(text.replaceAll(/["\\]/g, '\\$&'))
+  return /^[^\s"'\\#]+$/.test(quoted) ? text : `"${quoted}"`
 }

@@ -2,6 +2,7 @@
  * The problems that `midonet status` reports. A component returns a `Problem`, which is a code with
  * parameters, and `formatProblem` renders it. To add a problem, add an entry to the catalog of its area.
  */
+import { escapeControls } from '../escape.ts'
 import { agentProblems } from './agent.ts'
 import { bgpProblems } from './bgp.ts'
 import type { ProblemOf } from './catalog.ts'
@@ -40,11 +41,11 @@ export interface ProblemDetail {
   readonly message: string
 }
 
-/** Returns the message for a problem. */
+/** Returns the message for a problem as one line. */
 export function formatProblem(problem: Problem): string {
   // TypeScript cannot relate the entry that a code selects to the parameters that come with that code.
   const render = catalog[problem.code] as (parameters: Problem) => string
-  return render(problem)
+  return escapeControls(render(problem))
 }
 
 /** Renders problems in order. A message that several components report is included once. */
