@@ -432,6 +432,7 @@ class HostGateway implements Gateway {
     // The table is applied first, because it must filter the traffic that the other firewalls then let
     // through.
     recordRepairs(await this.#firewalls.open(families))
+    if (checking) await this.#firewalls.evaluate(families, state)
   }
 
   #repaired(what: string): void {

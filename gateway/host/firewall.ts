@@ -7,8 +7,10 @@ import type { Links } from '../../datapath/link.ts'
 import { broadcastOf, formatIp, parseCidr } from '../../packet/address.ts'
 import type { Problem } from '../../text/problem/index.ts'
 import { subnetOf } from '../../topology/cidr.ts'
+import type { DesiredState } from './desired.ts'
 import type { Run, Settings } from './exec.ts'
 import { closeFirewalld, openFirewalld } from './firewalld.ts'
+import { findDroppingChains, readForwardChains } from './forward/foreign.ts'
 import {
   closedInterfaces,
   closedLinks,
@@ -22,6 +24,9 @@ import {
 import type { HostEnvironment, LanAddress } from './nftables.ts'
 import { dockerBridgePrefix } from './nftables.ts'
 
+/** Other firewalls are evaluated in every third check, because that runs several commands. */
+const checksPerEvaluation = 3
+
 /** Inspects the host's other firewalls and opens them for uplinks. */
 export class Firewalls {
   readonly #run: Run
@@ -33,6 +38,9 @@ export class Firewalls {
   /** The interfaces of the networks that other software isolates from external traffic. */
   #closed: readonly string[] = []
   #problem: Problem | undefined
+  /** The chains of other firewalls that drop uplink traffic. */
+  #dropping: readonly Problem[] = []
+  #checks = 0
 
   constructor(run: Run, settings: Settings, links: Links) {
     this.#run = run
@@ -56,7 +64,8 @@ export class Firewalls {
   }
 
   get problems(): readonly Problem[] {
-    return this.#problem === undefined ? [] : [this.#problem]
+    // firewalld's chains drop the traffic in that case, and the remedy is a different one.
+    return this.#problem === undefined ? this.#dropping : [this.#problem]
   }
 
   /**
@@ -98,6 +107,17 @@ export class Firewalls {
     }
     this.#opened = families
     return notes
+  }
+
+  /** Finds the chains of other firewalls that still drop uplink traffic. Call it after `open`. */
+  async evaluate(families: readonly Family[], state: DesiredState): Promise<void> {
+    if (this.#checks++ % checksPerEvaluation !== 0 && this.#dropping.length === 0) return
+    const found: Problem[] = []
+    for (const family of families) {
+      const chains = await readForwardChains(this.#run, this.#settings, family)
+      found.push(...findDroppingChains(chains, family, state, this.#links))
+    }
+    this.#dropping = found
   }
 }
 

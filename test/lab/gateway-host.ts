@@ -5,6 +5,9 @@
 import { createInterface } from 'node:readline'
 import { openLinks } from '../../datapath/linux/rtnetlink.ts'
 import { removeAll, startGateway } from '../../gateway/gateway.ts'
+import { desiredState } from '../../gateway/host/desired.ts'
+import { kernelSettings, runCommand } from '../../gateway/host/exec.ts'
+import { findDroppingChains, readForwardChains } from '../../gateway/host/forward/foreign.ts'
 import {
   host as hostId,
   openTopology,
@@ -35,5 +38,7 @@ for await (const line of createInterface({ input: process.stdin })) {
     return { ...uplink, mac, address: port?.kind === 'router' ? port.addresses[0] : '' }
   })
   const { repairs, passes } = gateway
-  console.log(JSON.stringify({ uplinks, repairs, passes, status: gateway.status() }))
+  const chains = line === 'evaluate' ? await readForwardChains(runCommand, kernelSettings, 4) : []
+  const dropping = findDroppingChains(chains, 4, desiredState(store, hostId), links)
+  console.log(JSON.stringify({ uplinks, repairs, passes, dropping, status: gateway.status() }))
 }

@@ -7,6 +7,8 @@ export const gatewayProblems = {
   'firewalld-blocks-egress': ({ interfaces }: { interfaces: string }) =>
     'firewalld blocks outbound traffic from containers; run: firewall-cmd --permanent --zone=trusted ' +
     `--add-interface=${interfaces} && firewall-cmd --reload`,
+  'firewall-drops-traffic': (p: { chain: string; traffic: string; commands: string }) =>
+    `${p.chain} drops ${p.traffic}; to allow it, add these rules to your firewall: ${p.commands}`,
   'host-route-conflict': (p: { subnet: string; interface: string }) =>
     `subnet ${p.subnet} is also on interface ${p.interface} of this host, so the host cannot reach ` +
     'containers at these addresses; change one of the two subnets',

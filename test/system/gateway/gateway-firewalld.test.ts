@@ -4,13 +4,16 @@ import test from 'ava'
 import { isLong } from '../../effort.ts'
 import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { startFirewalld } from '../../lab/firewalld.ts'
+import { timers, waitForPasses } from '../../lab/timers.ts'
 import { eventually } from '../../wait.ts'
 
 const suites = isLong ? (['trixie'] as const) : (['bookworm'] as const)
 
 for (const suite of suites)
   test.serial(`egress and published ports work with firewalld of Debian ${suite}`, async (t) => {
-    const engine = await Engine.start([], {}, (machine) => startFirewalld(machine, suite))
+    const engine = await Engine.start([], timers({ gatewayCheck: 1_000 }), (machine) =>
+      startFirewalld(machine, suite),
+    )
     t.teardown(() => engine.close())
     const web = 'echo web > /www/index.html; exec httpd -f -p 80 -h /www'
     const create = ['network', 'create', '-d', 'midonet', '--subnet', '10.1.0.0/24', 'red']
@@ -21,6 +24,9 @@ for (const suite of suites)
     t.true(await engine.reaches('web', outsideAddress))
     const seen = await engine.fetch(hostAddress, 8080, 'ip', 'netns', 'exec', 'outside')
     t.is(seen.stdout.trim(), 'web')
+
+    await waitForPasses(engine, 'gateway', 3)
+    t.deepEqual((await engine.status()).problems, [])
 
     const rules = async () => (await engine.run('nft', 'list', 'table', 'inet', 'firewalld')).stdout
     // firewalld loses its runtime configuration, which the next periodic check detects.

@@ -26,6 +26,8 @@ interface GatewayResponse {
   readonly uplinks: readonly Uplink[]
   readonly repairs: readonly { readonly what: string }[]
   readonly passes: number
+  /** The result of the request `evaluate`. */
+  readonly dropping: readonly Problem[]
   readonly status: { readonly problems: readonly Problem[] }
 }
 
@@ -225,6 +227,79 @@ for (const iptables of ['iptables', 'iptables-legacy'])
       ip netns pids c | xargs kill; ip netns del c; ip link del br-app`)
     },
   )
+
+function nftChain(policy: string, rules: string, others = ''): string {
+  const chain = `chain fw { type filter hook forward priority 10; policy ${policy}; ${rules}\n}`
+  return `nft 'table inet admin { ${others}\n${chain}\n}'`
+}
+
+const replies = 'ct state vmap { established : accept, related : accept, invalid : drop };'
+const userChain = 'iptables -N USER; iptables -I FORWARD -j USER; iptables -A USER'
+
+/** Firewalls, each with whether it breaks egress or the published port for everyone. */
+const firewalls: readonly (readonly [script: string, drops: boolean])[] = [
+  [
+    nftChain(
+      'drop',
+      `${replies} iifname @ifs accept; tcp dport 22 accept;`,
+      'set ifs { type ifname; elements = { "docker0" }; }',
+    ),
+    true,
+  ],
+  [nftChain('drop', `${replies} iifname "mu*" accept;`), true],
+  [nftChain('drop', 'ct state new accept;'), true],
+  [
+    nftChain(
+      'accept',
+      'oifname "eth0" jump out;',
+      'chain out { ip saddr 10.0.0.0/8 counter reject; }',
+    ),
+    true,
+  ],
+  [nftChain('drop', `${replies} oifname "eth0" accept; ct status dnat accept;`), false],
+  [nftChain('drop', 'ip saddr 10.0.0.0/8 accept; ip daddr 10.0.0.0/8 accept;'), false],
+  [nftChain('drop', 'meta mark 0 accept;'), false],
+  [nftChain('drop', 'iifname "eth0" goto pass; jump pass;', 'chain pass { accept; }'), false],
+  [nftChain('accept', 'tcp dport 25 drop; ip saddr 10.1.0.9 drop; meta nfproto ipv6 drop;'), false],
+  [nftChain('drop', '', 'flags dormant;'), false],
+  [
+    `${userChain} -i eth0 -p tcp -m multiport --dports 70:90 -m comment --comment 'a -j b' -j REJECT`,
+    true,
+  ],
+  [`iptables-legacy -I FORWARD ! -i eth0 -m conntrack --ctstate NEW -j DROP`, true],
+  [`${userChain} -i eth0 ! -s 192.0.2.0/24 -j DROP`, false],
+  [`${userChain} -p tcp -j RETURN; iptables -A USER -j DROP`, false],
+]
+
+test.serial(
+  'another firewall is reported if it drops real connections, with rules that help',
+  async (t) => {
+    await testHost.run('ip', 'netns', 'exec', 'outside', 'sh', '-c', httpd('far'))
+    const works = async (seconds: number) => {
+      const from = (name: string, address: string, port: number) =>
+        testHost.fetchWithin(seconds, address, port, 'ip', 'netns', 'exec', name)
+      const pages = await Promise.all([
+        from('r1', outsideAddress, 80),
+        from('outside', hostAddress, 8080),
+      ])
+      return pages.every(({ stdout }) => stdout !== '')
+    }
+    for (const [script, drops] of firewalls) {
+      await sh(script)
+      t.is(await works(drops ? 0.5 : 5), !drops, script)
+      const { dropping } = await request('evaluate')
+      t.is(dropping.length, drops ? 1 : 0, script)
+      for (const problem of dropping) {
+        if (problem.code === 'firewall-drops-traffic') await sh(problem.commands)
+        t.true(await works(5), script)
+        t.deepEqual((await request('evaluate')).dropping, [], script)
+      }
+      await sh(`nft 'add table inet admin; delete table inet admin'
+      iptables -F; iptables -X; iptables-legacy -F`)
+    }
+    await sh('ip netns pids outside | xargs kill')
+  },
+)
 
 test.serial('cleanup removes all links and rules', async (t) => {
   t.regex(await sh('nft list ruleset'), /midonet/)
