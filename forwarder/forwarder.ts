@@ -26,7 +26,12 @@ import { HealthChecks, type HealthWorld, type MemberHealth } from './health.ts'
 import { Learning } from './learning.ts'
 import { Meters } from './meters.ts'
 import type { Denial } from './observe/denials.ts'
-import { type RoundTrip, traceRoundTrip, withTemporaryState } from './observe/round-trip.ts'
+import {
+  type RoundTrip,
+  type RoundTripOptions,
+  traceRoundTrip,
+  withTemporaryState,
+} from './observe/round-trip.ts'
 import { packetAt, type TraceResult, tracePacket } from './observe/trace.ts'
 import { Shortage } from './offload/exhaustion.ts'
 import { Migration, type PortUse } from './offload/migration.ts'
@@ -464,8 +469,8 @@ export class Forwarder {
   }
 
   /** Traces a packet and its reply. @throws TraceError */
-  traceRoundTrip(port: string, packet: string): RoundTrip {
-    const roundTrip = traceRoundTrip(this.topology, port, packet, this.#now())
+  traceRoundTrip(port: string, packet: string, options?: RoundTripOptions): RoundTrip {
+    const roundTrip = traceRoundTrip(this.topology, port, packet, this.#now(), options)
     const receiver = this.topology.ports.get(roundTrip.receiver ?? '')
     const host = receiver?.remote?.host
     return { ...roundTrip, path: this.#probes.status().find((one) => one.host === host) }

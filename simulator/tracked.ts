@@ -70,13 +70,20 @@ export function judgeTracked(
   sender: PortSide,
 ): ChainVerdict {
   const { context } = sim
+  const requestAt = sim.steps?.length ?? 0
   const forward = judge(sim, chain, 'forward')
   if (!context.matchedDirection || !mayConnect(sim)) return forward
   const isAllowed = forward === 'accept'
+  const replyAt = sim.steps?.length ?? 0
   const replyVerdict = judge(sim, chain, 'return')
   const { tracked: zone } = port.zone
   // A reply belongs to a connection that the other side has opened.
   const mark = markOf(port, sender === 'peer' ? 'workload' : 'peer')
+  // A trace that knows the packet's direction shows only the evaluation that applies to it.
+  if (sim.steps !== undefined && sim.isTrackedReply !== undefined) {
+    if (sim.isTrackedReply(zone, mark)) sim.steps.splice(requestAt, replyAt - requestAt)
+    else sim.steps.splice(replyAt)
+  }
   for (const one of [port.inbound, port.outbound])
     if (one !== undefined) for (const { tag } of summaryOf(one).chains) sim.tag(tag)
   if (isAllowed && replyVerdict === 'accept') {

@@ -16,6 +16,7 @@ import { routeProtocol } from '../../datapath/linux/rtnetlink.ts'
 import { Forwarder, type TraceRequestStatus } from '../../forwarder/forwarder.ts'
 import type { MemberHealth } from '../../forwarder/health.ts'
 import type { Denial } from '../../forwarder/observe/denials.ts'
+import type { RoundTripOptions } from '../../forwarder/observe/round-trip.ts'
 import { listTraffic } from '../../forwarder/observe/traffic.ts'
 import type { SharedFact } from '../../forwarder/sharing.ts'
 import type { TunnelDevices } from '../../forwarder/tunnels.ts'
@@ -95,7 +96,8 @@ function createMethods(forwarder: Forwarder, datapath: Datapath) {
     traffic: () => listTraffic(datapath, forwarder.topology),
     connections: () => listConnectionSummaries(datapath, forwarder.topology),
     trace: (port: string, packet: string) => forwarder.trace(port, packet),
-    traceRoundTrip: (port: string, packet: string) => forwarder.traceRoundTrip(port, packet),
+    traceRoundTrip: (port: string, packet: string, options?: RoundTripOptions) =>
+      forwarder.traceRoundTrip(port, packet, options),
     recordedTraces: (id?: string): RecordedTraces => ({
       requests: forwarder.traceRequests(),
       stories: forwarder.recordedTraces(id ?? '').map(({ number, atMs, text }) => ({

@@ -3,27 +3,20 @@
  * have created on this host or on the receiver's.
  */
 
-import { applyActions } from '../../packet/apply.ts'
+import { parseMac } from '../../packet/address.ts'
 import { readU16, writeU16 } from '../../packet/bytes.ts'
 import { composeFrame } from '../../packet/compose.ts'
-import {
-  etherTypeIpv6,
-  etherTypeVlan,
-  extractKey,
-  protoIcmp,
-  protoIcmpv6,
-} from '../../packet/extract.ts'
-import { createKey, type FlowKey, reverseKey } from '../../packet/flow-key.ts'
+import { etherTypeIpv6, etherTypeVlan, protoIcmp, protoIcmpv6 } from '../../packet/extract.ts'
+import { type FlowKey, reverseKey, writeField } from '../../packet/flow-key.ts'
 import { etherType, ipProto, portsWord, tpSrc } from '../../packet/key-fields.ts'
 import type { VirtualTopology } from '../../simulator/compile/virtual-topology.ts'
-import { reasonText } from '../../simulator/explain/reason.ts'
-import { simulateArrival } from '../../simulator/simulate.ts'
 import type { StateEntry } from '../../simulator/state/entry.ts'
 import { echo4, echo6 } from '../../simulator/state/tuple.ts'
 import type { Simulation } from '../../simulator/walk/simulation.ts'
-import { flowActions } from '../flow/actions.ts'
 import type { PathStatus } from '../path-probe.ts'
-import { describeTrace, packetAt, type TraceResult, tracingSimulation, walkIn } from './trace.ts'
+import { type Tuple, traceOneWay, tupleOf } from './one-way.ts'
+import { findDeniedResolution } from './resolution.ts'
+import { packetAt, type TraceResult, walkIn } from './trace.ts'
 
 /** The traces of a request and its reply. */
 export interface RoundTrip {
@@ -32,10 +25,37 @@ export interface RoundTrip {
   readonly receiver: string | undefined
   /** The trace of the receiver's port, if it is on another host. */
   readonly arrival: TraceResult | undefined
+  /** The request as the receiver gets it. */
+  readonly received?: Tuple | undefined
   /** The trace of the reply, if the request was delivered. */
   readonly back: TraceResult | undefined
+  /** The trace of the reply at the sender's port, if that is on another host. */
+  readonly backArrival?: TraceResult | undefined
+  /** The reply's egress port, and the reply as it leaves there. */
+  readonly returned?: { readonly port: string; readonly tuple: Tuple } | undefined
+  /** The denied ARP or neighbor discovery packet that prevents the request, or the reply, from being sent. */
+  readonly resolution?: TraceResult | undefined
+  readonly backResolution?: TraceResult | undefined
+  /** The pool members that a load balancer may select instead of the traced one. */
+  readonly otherMembers?: readonly Member[] | undefined
   /** The state of the tunnel to the receiver's host, if it is remote. */
   readonly path?: PathStatus | undefined
+}
+
+/** A pool member. */
+export interface Member {
+  readonly address: number
+  readonly port: number
+}
+
+/** The decisions of a round trip that the caller makes instead of the topology. */
+export interface RoundTripOptions {
+  /** The member that a load balancer selects. */
+  readonly member?: Member | undefined
+  /** The port and the MAC addresses of the reply, for a receiver that sends it through another interface. */
+  readonly replyFrom?:
+    | { readonly port: string; readonly srcMac: string; readonly dstMac: string }
+    | undefined
 }
 
 /** Traces a packet from a port, and then its reply, without side effects. @throws TraceError */
@@ -44,73 +64,67 @@ export function traceRoundTrip(
   id: string,
   packet: string,
   nowMs: number,
+  options: RoundTripOptions = {},
 ): RoundTrip {
-  const request = walkIn(topology, id, packetAt(topology, id, packet))
-  const there = judge(describeTrace(id, request), request, [])
-  const nowhere = { there, receiver: undefined, arrival: undefined, back: undefined }
-  if (there.outcome !== 'forward') return nowhere
-  const delivered = deliveryOf(topology, request)
-  if (delivered === undefined) return nowhere
-  const { receiver, frame, key, isAway: isRemote } = delivered
-  const walks = [request]
-  let arrival: TraceResult | undefined
-  const port = topology.ports.get(receiver)
-  if (isRemote && port !== undefined) {
-    const arriving = tracingSimulation(frame)
-    const isLetIn = simulateArrival(port, key, arriving)
-    arrival = { ...describeTrace(receiver, arriving), outcome: isLetIn ? 'forward' : 'drop' }
-    walks.push(arriving)
-    if (!isLetIn) return { there, receiver, arrival, back: undefined }
+  const key = packetAt(topology, id, packet)
+  const { member } = options
+  const preferred = member && { dst: member.address, dstPort: member.port }
+  const request = walkIn(topology, id, key, { preferred, isTrackedReply: () => false })
+  return {
+    ...completeRoundTrip(topology, id, request, nowMs, options),
+    resolution: findDeniedResolution(topology, id, key),
+    otherMembers: otherMembersOf(topology, request),
   }
-  const reply = replyTo(key)
-  if (reply === undefined) return { there, receiver, arrival, back: undefined }
+}
+
+/** Traces the reply to a request that has been simulated from port `id`. */
+export function completeRoundTrip(
+  topology: VirtualTopology,
+  id: string,
+  request: Simulation,
+  nowMs: number,
+  { replyFrom }: RoundTripOptions = {},
+): RoundTrip {
+  const { trace: there, arrival, delivered, walks } = traceOneWay(topology, id, request)
+  const received = delivered && tupleOf(delivered.key)
+  const oneWay = { there, receiver: delivered?.receiver, arrival, received, back: undefined }
+  const reply = delivered && arrival?.outcome !== 'drop' ? replyTo(delivered.key) : undefined
+  if (delivered === undefined || reply === undefined) return oneWay
+  if (replyFrom !== undefined) {
+    writeField(reply, 'ethSrc', parseMac(replyFrom.srcMac) ?? 0)
+    writeField(reply, 'ethDst', parseMac(replyFrom.dstMac) ?? 0)
+  }
+  const from = replyFrom?.port ?? delivered.receiver
+  const tracked = new Set(walks.flatMap(trackedZones))
   const back = withTemporaryState(topology, walks.flatMap(entriesLeftBy), nowMs, () => {
-    const replying = walkIn(topology, receiver, reply, frameOf(reply, frame))
-    return judge(describeTrace(receiver, replying), replying, walks)
+    const frame = frameOf(reply, delivered.frame)
+    const isTrackedReply = (zone: number) => tracked.has(zone)
+    return traceOneWay(topology, from, walkIn(topology, from, reply, { frame, isTrackedReply }))
   })
-  return { there, receiver, arrival, back }
-}
-
-/** Applies the datapath's reply checks. Only replies to connections that `walks` track pass them. */
-function judge(
-  result: TraceResult,
-  { actions, actionCount }: Simulation,
-  walks: readonly Simulation[],
-): TraceResult {
-  const tracked = new Set(
-    walks.flatMap((walk) =>
-      walk.actions
-        .slice(0, walk.actionCount)
-        .flatMap((action) => (action.kind === 'track' ? [action.zone] : [])),
-    ),
-  )
-  const isReply = actions
-    .slice(0, actionCount)
-    .every((action) => action.kind !== 'checkReply' || tracked.has(action.zone))
-  if (isReply) return result
-  const reasonCode = 'not-a-reply'
-  return { ...result, outcome: 'drop', reason: reasonText(reasonCode), reasonCode }
-}
-
-/** Returns the receiver and the delivered packet, if there is exactly one receiver. */
-function deliveryOf(topology: VirtualTopology, sim: Simulation) {
-  // This applies the NAT that no action can perform, such as that of an echo identifier.
-  const packet = sim.context.quotes.rewrite(composeFrame(sim.key))
-  const outputs = applyActions(packet, flowActions(sim))
-  const [output] = outputs
-  if (output === undefined || outputs.length > 1) return undefined
-  const { port, frame, tunnel } = output
-  const key = createKey()
-  if (!extractKey(frame, port, key)) return undefined
-  if (tunnel === undefined) {
-    const receiver = topology.portOf(port)?.id
-    return receiver === undefined ? undefined : { receiver, frame, key, isAway: false }
+  return {
+    ...oneWay,
+    back: back.trace,
+    backArrival: back.arrival,
+    returned: back.delivered && {
+      port: back.delivered.receiver,
+      tuple: tupleOf(back.delivered.key),
+    },
+    backResolution: replyFrom ? undefined : findDeniedResolution(topology, from, reply),
   }
-  const ofSwitch = topology.vteps.portAt(tunnel.dst, tunnel.id)
-  if (ofSwitch !== undefined) return { receiver: ofSwitch, frame, key, isAway: false }
-  for (const { id, remote } of topology.ports.values())
-    if (remote?.key === tunnel.id) return { receiver: id, frame, key, isAway: true }
-  return undefined
+}
+
+function otherMembersOf({ balancers }: VirtualTopology, { steps }: Simulation): readonly Member[] {
+  const step = steps?.find((one) => one.code === 'balance-new')
+  const vip = step && balancers.vip(step.vip.id)
+  // A sticky VIP sends all connections of a client to the same member.
+  if (vip === undefined || vip.isSticky) return []
+  return vip.members.flatMap(({ id, share, address, port }) =>
+    share > 0 && id !== step?.member ? { address, port } : [],
+  )
+}
+
+function trackedZones({ actions, actionCount }: Simulation): readonly number[] {
+  return actions.slice(0, actionCount).flatMap((one) => (one.kind === 'track' ? [one.zone] : []))
 }
 
 function entriesLeftBy({ effects }: Simulation): readonly StateEntry[] {

@@ -13,6 +13,7 @@ import type { TraceStep } from '../../simulator/explain/step.ts'
 import { stepText } from '../../simulator/explain/step-text.ts'
 import { simulateAgain } from '../../simulator/simulate.ts'
 import { StateEntry } from '../../simulator/state/entry.ts'
+import type { Preferred } from '../../simulator/walk/chain-context.ts'
 import type { OutcomeKind } from '../../simulator/walk/outcome.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
 import { flowActions } from '../flow/actions.ts'
@@ -56,16 +57,27 @@ export function tracePacket(topology: VirtualTopology, id: string, packet: strin
   return describeTrace(id, walkIn(topology, id, packetAt(topology, id, packet)))
 }
 
+/** The inputs of a traced simulation other than the packet's key. */
+export interface WalkOptions {
+  /** The packet's bytes. By default they are composed from the key. */
+  readonly frame?: Uint8Array
+  readonly preferred?: Preferred | undefined
+  /** Decides the datapath's reply checks. Without it, the steps show the rules for requests and for replies. */
+  readonly isTrackedReply?: Simulation['isTrackedReply']
+}
+
 /** Simulates a packet from a port and records its steps. @throws TraceError */
 export function walkIn(
   topology: VirtualTopology,
   id: string,
   key: FlowKey,
-  packet = composeFrame(key),
+  { frame = composeFrame(key), preferred, isTrackedReply }: WalkOptions = {},
 ): Simulation {
   const port = portNamed(topology, id)
   key[inPortWord] = port.vport
-  const sim = tracingSimulation(packet)
+  const sim = tracingSimulation(frame)
+  sim.context.preferred = preferred
+  sim.isTrackedReply = isTrackedReply
   simulateAgain(port, false, key, undefined, sim)
   return sim
 }
