@@ -38,6 +38,20 @@ export interface HostRoute {
   readonly source?: string | undefined
 }
 
+/** A packet to be routed. Without `ingress`, a local process sends it. */
+export interface RouteQuery {
+  readonly dst: string
+  readonly src?: string | undefined
+  /** The name of the interface that receives the packet. It requires `src`. */
+  readonly ingress?: string | undefined
+}
+
+/** The kernel's decision for a packet. `source` is the preferred source address, and `error` an errno name. */
+export type RouteDecision =
+  | { readonly kind: 'local' }
+  | { readonly kind: 'unicast'; readonly link: Link; readonly source: string | undefined }
+  | { readonly kind: 'none'; readonly error: string }
+
 /** The interfaces, addresses and routes of a network namespace. */
 export interface Links {
   list(): readonly Link[]

@@ -40,7 +40,7 @@ import {
   removeInterfaces,
 } from './host/interface.ts'
 import { closeForward, type Family } from './host/iptables.ts'
-import { Nftables, renderRuleset } from './host/nftables.ts'
+import { type HostEnvironment, Nftables, renderRuleset } from './host/nftables.ts'
 import { toCidr } from './uplink/link.ts'
 import { missingUplinks, needsPlan, planUplinks, routableSubnets } from './uplink/uplink.ts'
 
@@ -101,6 +101,8 @@ export interface Gateway {
   /** Returns the target of a TCP port that is published on [::1]. */
   loopbackTarget(hostPort: number): { readonly host: string; readonly port: number } | undefined
   status(): GatewayStatus
+  /** Returns the inputs of the host's nftables rules. This lists the host's interfaces. */
+  ruleInputs(): { readonly state: DesiredState; readonly environment: HostEnvironment }
   /** Undefined if the fast path is off. Reading this counts the connections, which takes milliseconds. */
   readonly fastPath: FastPathStatus | undefined
   /** Stops watching and repairing. Links and rules stay in place and keep working. */
@@ -215,6 +217,10 @@ class HostGateway implements Gateway {
 
   loopbackTarget(hostPort: number) {
     return loopbackTarget(this.#state, hostPort)
+  }
+
+  ruleInputs() {
+    return { state: this.#state, environment: this.#firewalls.environment }
   }
 
   status(): GatewayStatus {

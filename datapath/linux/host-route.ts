@@ -68,7 +68,8 @@ function finish(payload: PayloadWriter, index: number | undefined): Uint8Array {
   return payload.finish()
 }
 
-function bytesOf(text: string): Uint8Array {
+/** Encodes an address of either family. @throws LinkError `EINVAL` */
+export function bytesOf(text: string): Uint8Array {
   const [ipv4, ipv6] = [parseIp(text), text.includes(':') ? parseIpv6(text) : undefined]
   if (ipv4 !== undefined) return ipBytes(ipv4)
   if (ipv6 !== undefined) return ip6Bytes(ipv6)

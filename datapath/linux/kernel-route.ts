@@ -54,7 +54,8 @@ function decodeHops(bytes: Uint8Array): KernelRoute['hops'] {
   return hops
 }
 
-function addressText(bytes: Uint8Array | undefined): string | undefined {
+/** Decodes an address of either family. */
+export function addressText(bytes: Uint8Array | undefined): string | undefined {
   if (bytes?.length === 16) return ip6Text(bytes)
   return bytes?.length === 4 ? formatIp(readU32(bytes, 0)) : undefined
 }

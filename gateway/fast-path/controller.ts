@@ -9,8 +9,8 @@ import type { Links } from '../../datapath/link.ts'
 import { errorMessage } from '../../text/error.ts'
 import type { Reader } from '../../topology/store/store.ts'
 import type { DesiredState } from '../host/desired.ts'
+import { findForeignRule, type Host } from '../host/foreign-rules.ts'
 import { servedNetworks } from '../uplink/link.ts'
-import { findForeignRule, type Host } from './foreign-rules.ts'
 import { devicesOf, planFastPath } from './plan.ts'
 
 /** The minimum interval for listing firewall rules. The store may change much more often. */

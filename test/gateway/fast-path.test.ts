@@ -2,10 +2,10 @@
 import test from 'ava'
 import type { RouteInUse } from '../../datapath/fast-path.ts'
 import type { Link } from '../../datapath/link.ts'
-import { findForeignRule } from '../../gateway/fast-path/foreign-rules.ts'
 import { type HostSnapshot, planFastPath } from '../../gateway/fast-path/plan.ts'
 import type { DesiredPortMapping, DesiredUplink } from '../../gateway/host/desired.ts'
 import type { Run } from '../../gateway/host/exec.ts'
+import { findForeignRule } from '../../gateway/host/foreign-rules.ts'
 import { toCidr } from '../../gateway/uplink/link.ts'
 import { formatCidr, formatIp, parseIp } from '../../packet/address.ts'
 
