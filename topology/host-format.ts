@@ -21,6 +21,8 @@ export const natShareFormat = baseFormat
 export const allowedAddressesFormat = 7
 /** The format that can read `uplink.egress`. */
 export const egressFormat = 7
+/** The format that can read a condition with a list of ports. */
+export const portListFormat = 7
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

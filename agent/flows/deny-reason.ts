@@ -4,6 +4,7 @@ import { protoIcmp, protoIcmpv6, protoSctp, protoTcp, protoUdp } from '../../pac
 import { type Reason, reasonText } from '../../simulator/explain/reason.ts'
 import { type Ref, ref } from '../../simulator/explain/step.ts'
 import { type Names, replaceIds } from '../../text/names.ts'
+import { formatPortList } from '../../text/port-list.ts'
 import type { Condition, Endpoint, Rule } from '../../topology/model.ts'
 import type { Reader } from '../../topology/store/store.ts'
 
@@ -190,7 +191,7 @@ function matchText({ protocol, dstPorts, src, dst, srcGroup, dstGroup, invert }:
     not ? 'addresses outside ' : ''
   const text = [
     protocol && `${protocol.not ? 'protocols other than ' : ''}${protocolName(protocol.is)}`,
-    dstPorts && `${dstPorts.not ? 'ports other than ' : ''}${rangeText(dstPorts.is)}`,
+    dstPorts && `${dstPorts.not ? 'ports other than ' : ''}${formatPortList(dstPorts.is)}`,
     src && `from ${outside(src)}${src.is}`,
     srcGroup && `from ${outside(srcGroup)}group ${srcGroup.is}`,
     dst && `to ${outside(dst)}${dst.is}`,
@@ -199,8 +200,4 @@ function matchText({ protocol, dstPorts, src, dst, srcGroup, dstGroup, invert }:
     .filter((part) => part !== undefined)
     .join(' ')
   return invert === true ? `everything except ${text || 'matching traffic'}` : text
-}
-
-function rangeText({ first, last }: { readonly first: number; readonly last: number }): string {
-  return first === last ? `${first}` : `${first}-${last}`
 }

@@ -1,6 +1,7 @@
 /** The CLI attributes of a rule condition. A `!` before a value negates the match. */
+import { formatPortList } from '../../text/port-list.ts'
 import type { Item } from '../client.ts'
-import { CliError } from '../error.ts'
+import { CliError, syntaxError } from '../error.ts'
 import { at, type Field, isObject, nest, readChoice, readNumber, type Value } from './field.ts'
 
 type Codec = {
@@ -31,14 +32,18 @@ const protocol: Codec = {
 }
 
 const ports: Codec = {
-  decode: (value) => {
-    const { first, last } = Object(value)
-    return first === last ? `${first}` : `${first}-${last}`
-  },
+  decode: (value) => formatPortList(Object(value)),
   encode: (text, name) => {
-    const [first = '', last = first, ...rest] = text.split('-')
-    if (rest.length > 0) throw new CliError('SYNTAX', `Syntax error at: ${name} ${text}`)
-    return { first: readNumber(name, first), last: readNumber(name, last) }
+    const [range, ...more] = text.split(',').map((part) => {
+      const [first = '', last = first, ...rest] = part.trim().split('-')
+      if (rest.length > 0 || first === '' || last === '')
+        throw syntaxError(
+          [name, text],
+          'expected ports or ranges without spaces, such as 80,443,8000-8099',
+        )
+      return { first: readNumber(name, first), last: readNumber(name, last) }
+    })
+    return { ...range, more: more.length > 0 ? more : null }
   },
 }
 

@@ -126,14 +126,13 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     case 'srcPorts': {
       if (!seePorts(sim)) return false
       sim.seeTpSrc()
-      const port = tpSrc(work)
-      return port >= one.a && port <= one.b
+      return isInRanges(tpSrc(work), one)
     }
     case 'dstPorts': {
       if (!seePorts(sim)) return false
       const port = tpDst(work)
-      sim.seeTpDstWithin(bitsForRange(port, one.a, one.b))
-      return port >= one.a && port <= one.b
+      for (const { first, last } of one.ranges) sim.seeTpDstWithin(bitsForRange(port, first, last))
+      return isInRanges(port, one)
     }
     case 'flow':
       return (context.direction(sim) === 'return') === (one.a === 1)
@@ -144,6 +143,11 @@ function holdsAboveEthernet(sim: Simulation, one: Check): boolean {
     default:
       return false
   }
+}
+
+function isInRanges(port: number, { ranges }: Check): boolean {
+  for (const { first, last } of ranges) if (port >= first && port <= last) return true
+  return false
 }
 
 /** Matches an address that an ICMP error quotes. An IPv6 `address` is a number in the address book. */

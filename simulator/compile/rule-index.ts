@@ -14,7 +14,7 @@ import { NamedPorts } from '../table/port-bits.ts'
 export const limits = {
   /** Chains with fewer rules are evaluated linearly. */
   rules: 12,
-  /** Rules with a wider port range are not indexed by port. */
+  /** Rules whose ranges cover more ports are not indexed by port. */
   portsInRange: 16,
 } as const
 
@@ -63,14 +63,19 @@ function placeOne(rule: VirtualRule, field: IndexField, index: RuleIndex): boole
 function placeUnder(
   rule: VirtualRule,
   field: IndexField,
-  { a, b, words }: Check,
+  { a, b, words, ranges }: Check,
   index: RuleIndex,
 ): boolean {
   if (field === 'dstPorts') {
-    if (b - a >= limits.portsInRange) return false
-    for (let port = a; port <= b; port++) push(index.ports, port, rule)
-    index.named.add(a)
-    index.named.add(b)
+    const count = ranges.reduce((sum, { first, last }) => sum + last - first + 1, 0)
+    if (count > Math.max(limits.portsInRange, ranges.length)) return false
+    for (const { first, last } of ranges) {
+      // The ranges of a list may overlap, but a rule must be listed only once per port.
+      for (let port = first; port <= last; port++)
+        if (index.ports.get(port)?.at(-1) !== rule) push(index.ports, port, rule)
+      index.named.add(first)
+      index.named.add(last)
+    }
     if (rule.laterChecks !== undefined) index.later.push(rule)
     return true
   }

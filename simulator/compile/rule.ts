@@ -2,6 +2,7 @@
 import { macHigh, macLow, parseCidr, parseIp, parseIpv6, parseMac } from '../../packet/address.ts'
 import { parseCidr6, wordsOf6 } from '../../packet/address6.ts'
 import type { PrefixTranslation } from '../../packet/prefix-translation.ts'
+import { portRanges } from '../../text/port-list.ts'
 import type { Condition, Rule, RuleAction } from '../../topology/model.ts'
 import type {
   CompiledAction,
@@ -147,7 +148,7 @@ function compileCheck(kind: CheckKind, condition: Condition): Check | undefined 
 }
 
 function check(kind: CheckKind, not: boolean): Check {
-  return { kind, not, a: 0, b: 0, c: 0, d: 0, words: undefined, id: '', ids: [] }
+  return { kind, not, a: 0, b: 0, c: 0, d: 0, words: undefined, id: '', ids: [], ranges: [] }
 }
 
 type Values = NonNullable<Exclude<Condition[CheckKind], boolean | undefined>>['is']
@@ -165,7 +166,7 @@ function compileValue(kind: CheckKind, is: Values): Partial<Check> {
     const cidr6 = parseCidr6(is)
     return cidr6 === undefined ? {} : { words: wordsOf6(cidr6.address), b: cidr6.prefixLength }
   }
-  if ('first' in is) return { a: is.first, b: is.last }
+  if ('first' in is) return { ranges: portRanges(is) }
   if ('address' in is) {
     const mac = parseMac(is.address) ?? 0
     const mask = parseMac(is.mask ?? 'ff:ff:ff:ff:ff:ff') ?? 0

@@ -8,7 +8,7 @@ import type { AnyAddress } from '../table/tag.ts'
 export interface Check {
   readonly kind: CheckKind
   readonly not: boolean
-  /** The operands, depending on the kind: an address and prefix length, a range, or a MAC address and mask. */
+  /** The operands, depending on the kind: a number, an address and prefix length, or a MAC address and mask. */
   readonly a: number
   readonly b: number
   readonly c: number
@@ -18,6 +18,8 @@ export interface Check {
   /** The id of the object that the check refers to, if any. */
   readonly id: string
   readonly ids: readonly string[]
+  /** The ranges of a check on ports. */
+  readonly ranges: readonly { readonly first: number; readonly last: number }[]
 }
 
 /** The field that a check matches. */

@@ -37,7 +37,10 @@ const world: WorldSpec = {
     'to-b': [
       { condition: { flow: { is: 'return' } }, action: { kind: 'accept' } },
       {
-        condition: { protocol: { is: 6 }, dstPorts: ports(80) },
+        condition: {
+          protocol: { is: 6 },
+          dstPorts: { is: { first: 80, last: 80, more: [{ first: 4430, last: 4431 }] } },
+        },
         action: { kind: 'accept' },
       },
       { condition: { src: { is: '20.0.0.0/24' } }, action: { kind: 'accept' } },
@@ -105,17 +108,22 @@ export function testPolicy(
     await stage.addStation('far')
     t.is(await stage.sh(outside), '')
     for (const station of ['a', 'b', 'far']) await serve(stage, station, 80)
-    await serve(stage, 'b', 81)
+    for (const port of [81, 4431, 4432]) await serve(stage, 'b', port)
   })
   test.after.always(async () => {
     await stage?.close()
   })
 
   test.serial(
-    'a stateful firewall allows one port and the replies to outgoing connections',
+    'a stateful firewall allows a list of ports and the replies to outgoing connections',
     async (t) => {
       t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:80' }), 'from 10.1.0.2 got 5\n')
       t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:81', isBlocked: true }), 'silence\n')
+      t.is(await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:4431' }), 'from 10.1.0.2 got 5\n')
+      t.is(
+        await ask(stage, 'a', { over: 'tcp', to: '10.2.0.2:4432', isBlocked: true }),
+        'silence\n',
+      )
       t.is(await ask(stage, 'a', { over: 'udp', to: '10.2.0.2:80', isBlocked: true }), 'silence\n')
       t.is(await ask(stage, 'b', { over: 'udp', to: '10.1.0.2:80' }), 'from 10.2.0.2 got 5\n')
       t.regex(await ping(stage, 'b', '10.1.0.2'), /3 packets received/)

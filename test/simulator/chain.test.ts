@@ -1,10 +1,12 @@
 /** Long and short chains, compared with a linear scan of their rules. Rerun a failure with SEED=<seed>. */
+
 import test from 'ava'
 import { contains, parseCidr, parseIp } from '../../packet/address.ts'
 import { addressOf6, contains6, parseCidr6 } from '../../packet/address6.ts'
 import { type FlowKey, readField } from '../../packet/flow-key.ts'
 import { simulate } from '../../simulator/simulate.ts'
 import { Simulation } from '../../simulator/walk/simulation.ts'
+import type { PortList } from '../../text/port-list.ts'
 import type { Condition } from '../../topology/model.ts'
 import { isOften, scaled } from '../effort.ts'
 import fc from '../fast-check.ts'
@@ -98,8 +100,9 @@ function hasPort(key: FlowKey): boolean {
   return readField(key, 'ipFrag') !== 2 && [1, 6, 17, 58, 132].includes(protocol)
 }
 
-function isBetween(range: { first: number; last: number } | undefined, port: number): boolean {
-  return range !== undefined && port >= range.first && port <= range.last
+function isBetween(list: PortList | undefined, port: number): boolean {
+  if (list === undefined) return false
+  return [list, ...(list.more ?? [])].some(({ first, last }) => port >= first && port <= last)
 }
 
 function worldOf(conditions: readonly Condition[]): World {
@@ -135,7 +138,10 @@ const knownCondition = condition.map((one) =>
 const somePort = fc.constantFrom(0, 8, 0x35, 0x50, 0x1000, 0x2000)
 /** The fields that a chain can be indexed by. Almost all rules of a long chain use the same fields. */
 const indexable = {
-  dstPorts: somePort.map((first) => ({ dstPorts: { is: { first, last: first + 1 } } })),
+  dstPorts: fc.tuple(somePort, fc.option(somePort)).map(([first, other]) => {
+    const more = other === null ? {} : { more: [{ first: other, last: other }] }
+    return { dstPorts: { is: { first, last: first + 1, ...more } } }
+  }),
   src: fc
     .constantFrom('10.1.0.2/32', '10.2.0.0/16', '20.1.1.1/32', '10.1.0.0/30')
     .map((is) => ({ src: { is } })),

@@ -47,6 +47,15 @@ const tpPortsSchema = z.strictObject({
   first: z.int().min(0).max(65535),
   last: z.int().min(0).max(65535),
 })
+const portListSchema = z.strictObject({
+  ...tpPortsSchema.shape,
+  more: z
+    .array(tpPortsSchema)
+    .min(1)
+    .max(63, 'a list can have at most 64 ports or ranges; use several rules')
+    .optional()
+    .describe('Further ranges. A port matches if it is in any range.'),
+})
 const maskedMacSchema = z.strictObject({
   address: z.string().refine((text) => parseMac(text) !== undefined, {
     message: 'must be a MAC address such as 02:00:00:00:00:0a',
@@ -85,8 +94,8 @@ export const conditionSchema = z.strictObject({
   srcGroup: match(idSchema),
   dstGroup: match(idSchema),
   /** For ICMP, these match the type and the code. */
-  srcPorts: match(tpPortsSchema),
-  dstPorts: match(tpPortsSchema),
+  srcPorts: match(portListSchema),
+  dstPorts: match(portListSchema),
   /** `invert` does not apply to this field. The default is `header` if ports are matched, and otherwise `any`. */
   fragments: z.enum(['any', 'header', 'nonHeader', 'unfragmented']).optional(),
   /** The packet's direction within its connection. */

@@ -75,16 +75,16 @@ export function checkObject({ kind, value }: Entry, outcome: Indexed): void {
       checkDhcpHost(value, outcome)
       break
     case 'traceRequest':
-      checkTraceRequest(value)
+      checkTraceRequest(value, outcome)
       break
     case 'mirror':
-      checkMirror(value)
+      checkMirror(value, outcome)
       break
     case 'chain':
       checkChain(value, outcome)
       break
     case 'rule':
-      checkRule(value)
+      checkRule(value, outcome)
       break
     case 'port':
       checkPort(value, outcome)
@@ -124,8 +124,8 @@ export function dependentsOf(change: Change, outcome: Indexed): Iterable<Entry> 
 }
 
 /** The condition is evaluated at ingress, so it cannot match fields that are known only later. */
-function checkTraceRequest({ id, condition = {} }: TraceRequest): void {
-  checkCondition(`traceRequest ${id}`, condition)
+function checkTraceRequest({ id, condition = {} }: TraceRequest, outcome: Indexed): void {
+  checkCondition(`traceRequest ${id}`, condition, outcome)
   const unavailable = [
     'flow',
     'dstRewritten',

@@ -1,8 +1,9 @@
 /** Validation of chains and rules. */
 import { parseIp, parseIpv6 } from '../../packet/address.ts'
 import { formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
+import { portRanges } from '../../text/port-list.ts'
 import { TopologyError } from '../error.ts'
-import { baseFormat, hostsBefore } from '../host-format.ts'
+import { baseFormat, hostsBefore, portListFormat } from '../host-format.ts'
 import type { Chain, Condition, Rule, RuleAction } from '../model.ts'
 import type { Reader } from '../store/store.ts'
 
@@ -17,19 +18,31 @@ export function checkChain({ id, name, observes }: Chain, outcome: Reader): void
 }
 
 /** Checks a rule's condition and action. @throws TopologyError */
-export function checkRule({ id, condition = {}, action }: Rule): void {
-  checkCondition(`rule ${id}`, condition)
+export function checkRule({ id, condition = {}, action }: Rule, outcome: Reader): void {
+  checkCondition(`rule ${id}`, condition, outcome)
   checkFragments(id, condition, action)
   checkTargets(id, action)
   checkRedirection(id, action)
 }
 
 /** Checks a condition. `owner` names its object in messages. @throws TopologyError */
-export function checkCondition(owner: string, condition: Condition = {}): void {
+export function checkCondition(owner: string, condition: Condition, outcome: Reader): void {
   for (const field of ['srcPorts', 'dstPorts'] as const) {
-    const range = condition[field]?.is
-    if (range === undefined || range.first <= range.last) continue
-    throw invalidField(owner, `condition.${field}: last is before first; write ${range.last} first`)
+    const list = condition[field]?.is
+    if (list === undefined) continue
+    const range = portRanges(list).find(({ first, last }) => first > last)
+    if (range !== undefined)
+      throw invalidField(
+        owner,
+        `condition.${field}: last is before first; write ${range.last} first`,
+      )
+    // An older agent would skip the whole object, and so pass traffic that a rule denies.
+    const hosts = list.more === undefined ? '' : hostsBefore(outcome, portListFormat).join(', ')
+    if (hosts !== '')
+      throw invalidField(
+        owner,
+        `${hosts} cannot read a list of ports; upgrade these hosts first, or use one rule per port`,
+      )
   }
   // Only the first fragment has ports, so a port match cannot include later fragments.
   const { fragments } = condition

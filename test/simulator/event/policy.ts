@@ -23,6 +23,15 @@ const tpPorts = fc.constantFrom(
   { first: 0, last: 8 },
   { first: 0x1000, last: 0x2000 },
   { first: 0x35, last: 0x60 },
+  { first: 0x2000, last: 0x2000, more: [{ first: 0x50, last: 0x50 }] },
+  {
+    first: 8,
+    last: 0x35,
+    more: [
+      { first: 0x35, last: 0x35 },
+      { first: 0x1000, last: 0x10ff },
+    ],
+  },
 )
 
 function field<T>(value: fc.Arbitrary<T>): fc.Arbitrary<{ is: T; not?: boolean }> {
