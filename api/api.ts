@@ -13,7 +13,12 @@ import type { ConsoleView, Preview } from './console-view.ts'
 import { ApiError, within } from './error.ts'
 import { readJsonBodies } from './json-body.ts'
 import { createObjectsRouter } from './objects.ts'
-import { type Operation, readOperations, transactionSchema } from './operation.ts'
+import {
+  type Operation,
+  limits as operationLimits,
+  readOperations,
+  transactionSchema,
+} from './operation.ts'
 import { readRequest, requests } from './request.ts'
 
 const log = createDebug('midonet:driver')
@@ -81,6 +86,7 @@ export function createApi(settings: ApiSettings): Express {
     if (neutron === undefined) throw new ApiError('NOT_FOUND', 'the OpenStack API is not available')
     return respond(response, neutron(String(request.params.call), request.body))
   })
+  app.use('/v1/transaction', ...readJsonBodies(operationLimits.bodySizeMax))
   app.use(...readJsonBodies(limits.bodySizeMax))
   app.get('/status', (_, response) => respond(response, status()))
   // This route exports one revision, including secrets, for `midonet store export` while the agent is
@@ -123,7 +129,7 @@ export function createApi(settings: ApiSettings): Express {
     const unnamed = status < 500 ? 'INVALID_REQUEST' : 'INTERNAL'
     const code = error instanceof Error && 'code' in error ? String(error.code) : unnamed
     const field = error instanceof InvalidObjectError ? { field: error.field } : {}
-    response.status(status).json({ code, message, ...field })
+    response.status(status).json({ code, message, ...field, operation: response.locals.operation })
   })
   return app
 }
@@ -217,6 +223,7 @@ const statuses: Partial<Record<ApiError['code'], number>> = {
   NOT_FOUND: 404,
   CONFLICT: 409,
   PRECONDITION_FAILED: 412,
+  TOO_LARGE: 413,
   TIMEOUT: 503,
   BUSY: 503,
 }
@@ -225,7 +232,7 @@ function statusOf(error: unknown): number {
   if (error instanceof ApiError) return statuses[error.code] ?? 500
   if (error instanceof InvalidObjectError) return 400
   if (error instanceof TopologyError) return error.code === 'INVALID' ? 400 : 409
-  if (error instanceof StoreError) return 503
+  if (error instanceof StoreError) return error.code === 'TOO_LARGE' ? 413 : 503
   const status = error instanceof Error && 'status' in error ? error.status : undefined
   return typeof status === 'number' && status >= 400 && status < 500 ? status : 500
 }

@@ -11,6 +11,7 @@ export class ApiError extends Error {
     | 'CONFLICT'
     | 'TIMEOUT'
     | 'BUSY'
+    | 'TOO_LARGE'
     | 'PRECONDITION_FAILED'
     | 'UNAUTHORIZED'
     | 'FORBIDDEN'

@@ -4,10 +4,15 @@ import { decodeText, TextError } from '../text/decode.ts'
 import { parseJson } from '../text/json.ts'
 import { ApiError } from './error.ts'
 
-/** Returns the middleware. It passes an ApiError with code `INVALID_REQUEST` to the error handler. */
+/** Returns the middleware. It passes an ApiError with code `INVALID_REQUEST` or `TOO_LARGE` to the error handler. */
 export function readJsonBodies(sizeMax: number): readonly RequestHandler[] {
+  const read = express.raw({ type: () => true, limit: sizeMax, inflate: false })
+  const tooLarge = `the request body exceeds the limit of ${sizeMax / 2 ** 20} MiB; send smaller requests`
   return [
-    express.raw({ type: () => true, limit: sizeMax, inflate: false }),
+    (request, response, next) =>
+      read(request, response, (cause: unknown) =>
+        next(Object(cause).status === 413 ? new ApiError('TOO_LARGE', tooLarge, { cause }) : cause),
+      ),
     (request, _response, next) => {
       if (Buffer.isBuffer(request.body)) request.body = parse(request.body)
       next()

@@ -9,6 +9,7 @@
  *   DELETE /v1/KIND/ID?cascade=true             delete, optionally with dependent objects
  *   GET    /v1/KIND/ID/KIND2                    list the objects of KIND2 that refer to this one
  *   POST   /v1/transaction                      apply several changes atomically
+ *   POST   /v1/transaction/check                validate a transaction without applying it
  *   GET    /v1/watch?kind=A,B&list=true         stream changes (see watch.ts)
  *   GET    /v1/openapi.json                     return the OpenAPI document
  */
@@ -17,7 +18,7 @@ import { type Request, type Response, Router } from 'express'
 import { listComplete } from '../topology/address-group.ts'
 import { type Kind, kinds, type ObjectOf } from '../topology/model.ts'
 import { referencesOf } from '../topology/references.ts'
-import type { Entry, Revision, Store } from '../topology/store/store.ts'
+import type { Draft, Entry, Revision, Store } from '../topology/store/store.ts'
 import { ApiError, within } from './error.ts'
 import { etagOf, matchesTags, type Precondition } from './etag.ts'
 import { getExpanded } from './expand.ts'
@@ -26,6 +27,7 @@ import {
   applyOperations,
   type Operation,
   type OperationResult,
+  limits as operationLimits,
   readKind,
   readOperations,
   transactionSchema,
@@ -58,21 +60,20 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   }
   const watchers = new Watchers(store, settled)
 
-  router.get('/', (_, response) => {
-    response.json({ kinds })
+  router.get('/', async (_, response) => {
+    response.json({ kinds, operationsMax: operationsMaxOf(await opened()) })
   })
   router.get('/openapi.json', (_, response) => {
     response.json(describeApi())
   })
   router.get('/watch', (request, response) => watchers.serve(request, response))
   router.post('/transaction', async (request, response) => {
-    const body = readRequest('transaction', transactionSchema, request.body)
-    const { done, revision } = await commit(readOperations(body), response)
-    response.json({
-      revision,
-      results: done.map(({ kind, id, value }) => ({ kind, id, ...(value && { value }) })),
-    })
+    const { done, revision } = await commit(readTransaction(request), response)
+    response.json({ revision, results: done.map(({ created: _, ...result }) => result) })
   })
+  router.post('/transaction/check', async (request, response) =>
+    check(await opened(), request, response),
+  )
   router.get('/:kind', async (request, response) => {
     const kind = readKind(request.params.kind)
     sendPage(request, response, redactAll(kind, listComplete(await opened(), kind)))
@@ -112,13 +113,35 @@ export function createObjectsRouter({ store, settled }: Settings): Router {
   return router
 }
 
+function operationsMaxOf({ changesMax = Infinity }: Store): number {
+  return Math.min(operationLimits.operationsMax, changesMax)
+}
+
+function readTransaction({ body }: Request): readonly Operation[] {
+  return readOperations(readRequest('transaction', transactionSchema, body))
+}
+
+async function check(store: Store, request: Request, response: Response): Promise<void> {
+  const operations = readTransaction(request)
+  const work = store.check((draft) => applyNoting(response, draft, operations))
+  await within(limits.commitMs, 'the store timed out; try again', work)
+  response.status(204).end()
+}
+
 /** Applies the operations, unless the client has disconnected or timed out while the transaction was queued. */
 function applyFor(caller: Response, store: Store, operations: readonly Operation[]) {
   return store.transact((draft) => {
     // The client no longer expects this change, which must not overwrite its later ones.
     if (caller.destroyed || caller.headersSent)
       throw new ApiError('BUSY', 'the client disconnected before the change was applied')
-    return applyOperations(draft, operations)
+    return applyNoting(caller, draft, operations)
+  })
+}
+
+/** Applies the operations. The error response of a transaction identifies the operation that failed. */
+function applyNoting(caller: Response, draft: Draft, operations: readonly Operation[]) {
+  return applyOperations(draft, operations, (index) => {
+    if (operations.length > 1) caller.locals.operation = index
   })
 }
 

@@ -33,6 +33,7 @@ const errorSchema: Json = {
     code: { type: 'string', description: 'Stable error code, such as IN_USE' },
     message: { type: 'string', description: 'Description of the problem and its remedy' },
     field: { type: 'string', description: 'Path of the invalid field, such as addresses.0' },
+    operation: { type: 'integer', description: 'Index of the failed operation of a transaction' },
   },
 }
 
@@ -130,34 +131,43 @@ function withoutId(kind: Kind): Json {
   return lenient(jsonSchemaOf(kind))
 }
 
+const transactionBody = body({
+  type: 'object',
+  required: ['operations'],
+  properties: {
+    operations: {
+      type: 'array',
+      minItems: 1,
+      maxItems: operationLimits.operationsMax,
+      items: {
+        type: 'object',
+        required: ['op', 'kind'],
+        properties: {
+          op: { enum: ['create', 'put', 'patch', 'delete'] },
+          kind: { enum: kinds.filter(isWritable) },
+          id: string,
+          value: { type: 'object' },
+          ifMatch: string,
+          cascade: { type: 'boolean' },
+        },
+      },
+    },
+  },
+})
+
 const commonPaths: Json = {
   '/v1/transaction': {
     post: {
       summary: `Apply up to ${operationLimits.operationsMax} changes atomically`,
-      requestBody: body({
-        type: 'object',
-        required: ['operations'],
-        properties: {
-          operations: {
-            type: 'array',
-            minItems: 1,
-            maxItems: operationLimits.operationsMax,
-            items: {
-              type: 'object',
-              required: ['op', 'kind'],
-              properties: {
-                op: { enum: ['create', 'put', 'patch', 'delete'] },
-                kind: { enum: kinds.filter(isWritable) },
-                id: string,
-                value: { type: 'object' },
-                ifMatch: string,
-                cascade: { type: 'boolean' },
-              },
-            },
-          },
-        },
-      }),
+      requestBody: transactionBody,
       responses: responses(200, { type: 'object' }),
+    },
+  },
+  '/v1/transaction/check': {
+    post: {
+      summary: 'Validate a transaction without applying it',
+      requestBody: transactionBody,
+      responses: responses(204, undefined),
     },
   },
   '/v1/watch': {

@@ -16,8 +16,8 @@ import { getExpanded } from './expand.ts'
 import { mergePatch } from './merge-patch.ts'
 import { redact, withStoredSecret } from './secret.ts'
 
-/** The size limit of a transaction. */
-export const limits = { operationsMax: 1000 } as const
+/** The size limits of a transaction. They suffice to replace 10,000 rules with 10,000 others. */
+export const limits = { operationsMax: 25_000, bodySizeMax: 16 * 1024 * 1024 } as const
 
 /** A requested change to one object. */
 export interface Operation {
@@ -39,6 +39,8 @@ export interface OperationResult {
   /** The new value, or undefined after a deletion. */
   readonly value: ObjectOf<Kind> | undefined
   readonly created: boolean
+  /** The number of objects of each kind that a cascading deletion removed along with this object. */
+  readonly dependents?: Partial<Record<Kind, number>>
 }
 
 const id = z.string().min(1).max(192)
@@ -57,7 +59,7 @@ export const transactionSchema = z.strictObject({
       }),
     )
     .min(1)
-    .max(limits.operationsMax),
+    .max(limits.operationsMax, `a transaction can have at most ${limits.operationsMax} operations`),
 })
 
 /** The read-only kinds, which the agents, Docker or Neutron manage. */
@@ -114,12 +116,24 @@ export function readOperations({
   })
 }
 
-/** Applies operations to a draft. The commit validates the topology. @throws ApiError, InvalidObjectError */
+/**
+ * Applies operations to a draft. The commit validates the topology. `onFailure` receives the index of an
+ * operation that fails.
+ * @throws ApiError, InvalidObjectError
+ */
 export function applyOperations(
   draft: Draft,
   operations: readonly Operation[],
+  onFailure?: (index: number) => void,
 ): readonly OperationResult[] {
-  const done = operations.map((operation) => applyOperation(draft, operation))
+  const done = operations.map((operation, index) => {
+    try {
+      return applyOperation(draft, operation)
+    } catch (error) {
+      onFailure?.(index)
+      throw error
+    }
+  })
   // This runs last, so that a VTEP keeps its port when one binding replaces another.
   if (done.some(({ kind }) => kind === 'vtepBinding' || kind === 'vtep' || kind === 'bridge'))
     unplugVteps(draft)
@@ -137,13 +151,21 @@ function applyOperation(draft: Draft, operation: Operation): OperationResult {
   if ((op === 'patch' || op === 'delete') && current === undefined)
     throw new ApiError('NOT_FOUND', `${kind} ${name} not found`)
   if (op === 'delete') {
+    const result = { kind, id: name, value: undefined, created: false }
     // The separately stored addresses of a group are an implementation detail and need no `cascade`.
-    if (cascade === true || kind === 'addressGroup') deleteCascading(draft, kind, name)
-    else draft.delete(kind, name)
-    return { kind, id: name, value: undefined, created: false }
+    if (cascade === true || kind === 'addressGroup')
+      return { ...result, dependents: countByKind(deleteCascading(draft, kind, name)) }
+    draft.delete(kind, name)
+    return result
   }
   const wanted = withStoredSecret(kind, value, current)
   return put(draft, kind, name, op === 'patch' ? mergePatch(current, wanted) : wanted, !current)
+}
+
+function countByKind(deleted: readonly Kind[]): Partial<Record<Kind, number>> {
+  const counts: Partial<Record<Kind, number>> = {}
+  for (const kind of deleted.filter(isWritable)) counts[kind] = (counts[kind] ?? 0) + 1
+  return counts
 }
 
 function put(

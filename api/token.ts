@@ -5,7 +5,7 @@ import { readFileSync, statSync } from 'node:fs'
 import type { ErrorRequestHandler, RequestHandler } from 'express'
 import { decodeText } from '../text/decode.ts'
 import { errorMessage } from '../text/error.ts'
-import { unquote } from '../text/typing.ts'
+import { describeNonAscii, unquote } from '../text/typing.ts'
 import { ApiError } from './error.ts'
 
 /** The scope of a token. `write` includes `read`. */
@@ -56,6 +56,13 @@ function readLine(path: string, line: string, number: number): Token[] {
     (rest.length > 0 && !isComment)
   )
     throw invalid(path, `line ${number} is neither \`read TOKEN\` nor \`write TOKEN\``)
+  // An HTTP header cannot carry other characters, so such a token would never match.
+  const foreign = describeNonAscii(unquote(token))
+  if (foreign !== undefined)
+    throw invalid(
+      path,
+      `line ${number}: the token contains ${foreign}; use only printable ASCII characters`,
+    )
   if (token.length < limits.lengthMin || token.length > limits.lengthMax)
     throw invalid(
       path,
@@ -93,10 +100,10 @@ export function requireToken(tokens: () => readonly Token[]): RequestHandler {
         request.headers.authorization === undefined ? 'a token is required' : 'invalid token'
       throw new ApiError('UNAUTHORIZED', `${what}; send the header Authorization: Bearer TOKEN`)
     }
-    // Traces and previews use POST but change nothing and send no packets.
+    // Traces, previews and dry runs use POST but change nothing and send no packets.
     const isRead =
       ['GET', 'HEAD'].includes(request.method) ||
-      /^\/(trace|path|console\/preview)$/.test(request.path)
+      /^\/(trace|path|console\/preview|v1\/transaction\/check)$/.test(request.path)
     if (scope === 'read' && !isRead)
       throw new ApiError('FORBIDDEN', 'this token is read-only; use a write token')
     next()

@@ -22,6 +22,15 @@ export function unquote(word: string): string {
   return isQuoted ? word.slice(1, -1) : word
 }
 
+/** Describes the first character of a word that is not printable ASCII, or returns undefined if there is none. */
+export function describeNonAscii(word: string): string | undefined {
+  const found = /[^!-~]/u.exec(word)
+  if (found === null) return undefined
+  const code = `U+${found[0].codePointAt(0)?.toString(16).toUpperCase().padStart(4, '0')}`
+  const visible = withoutInvisible(found[0]).trim()
+  return `${visible === '' ? code : `"${visible}" (${code})`} at position ${found.index + 1}`
+}
+
 /** Returns the word that the user most likely meant, or undefined if none is similar. */
 export function closest(typed: string, words: readonly string[]): string | undefined {
   const maxDistance = Math.min(2, Math.floor(typed.length / 3))

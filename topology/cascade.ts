@@ -35,16 +35,16 @@ const deletedMax = 20_000
 /**
  * Deletes an object and the objects that it owns, such as a router's ports and routes or a chain's rules.
  * Deleted ports are unlinked from their peers. Other references, such as from a filter or a condition, still
- * cause validation to reject the transaction.
+ * cause validation to reject the transaction. Returns the kind of each owned object.
  * @throws TopologyError INVALID if more than 20,000 objects would be deleted
  */
-export function deleteCascading(draft: Draft, kind: Kind, id: string): void {
-  const deleted = new Set<string>()
+export function deleteCascading(draft: Draft, kind: Kind, id: string): readonly Kind[] {
+  const deleted = new Map<string, Kind>()
   const pending: { readonly kind: Kind; readonly id: string }[] = [{ kind, id }]
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
     const name = `${next.kind}/${next.id}`
     if (deleted.has(name)) continue
-    deleted.add(name)
+    deleted.set(name, next.kind)
     if (deleted.size > deletedMax) {
       const message = `${kind} ${id} has more than ${deletedMax} dependent objects; delete some of them first`
       throw new TopologyError('INVALID', message)
@@ -53,6 +53,7 @@ export function deleteCascading(draft: Draft, kind: Kind, id: string): void {
     pending.push(...partsOf(draft, next.kind, next.id))
     draft.delete(next.kind, next.id)
   }
+  return [...deleted.values()].slice(1)
 }
 
 /** Returns the objects that an object owns directly. */

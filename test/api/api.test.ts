@@ -34,7 +34,7 @@ test('errors are JSON with a code and a message', async (t) => {
     ['POST', '/trace', '{"port":', 400, undefined],
     ['POST', '/trace', '{"port":1,"packet":""}', 400, 'INVALID_REQUEST'],
     ['POST', '/trace', '{"port":"x","packet":"y"}', 400, 'INVALID_REQUEST'],
-    ['POST', '/trace', `"${'x'.repeat(1024 * 1024)}"`, 413, undefined],
+    ['POST', '/trace', `"${'x'.repeat(1024 * 1024)}"`, 413, 'TOO_LARGE'],
   ] as const
   for (const [method, target, body, status, code] of cases) {
     const answer = await send(path, method, target, body)
@@ -42,6 +42,37 @@ test('errors are JSON with a code and a message', async (t) => {
     t.is(typeof answer.body?.message, 'string')
     if (code !== undefined) t.is(answer.body?.code, code)
   }
+})
+
+test('an oversized body or transaction is rejected with its limit', async (t) => {
+  const { apiSocketPath: path } = await startAgent(t)
+  const padding = (mebibytes: number) => ({ name: 'x'.repeat(mebibytes * 2 ** 20) })
+  for (const [target, limit] of [
+    ['/v1/router', 1],
+    ['/v1/transaction', 16],
+  ] as const)
+    t.deepEqual(await send(path, 'POST', target, padding(limit)), {
+      status: 413,
+      body: {
+        code: 'TOO_LARGE',
+        message: `the request body exceeds the limit of ${limit} MiB; send smaller requests`,
+      },
+    })
+  const operations = Array(25_001).fill({ op: 'create', kind: 'chain', value: {} })
+  const { body } = await send(path, 'POST', '/v1/transaction', { operations })
+  t.regex(String(body?.message), /at most 25000 operations/)
+})
+
+test('a dry run of a transaction fails like the real request, and changes nothing', async (t) => {
+  const { apiSocketPath: path, store } = await startAgent(t)
+  const { revision } = store
+  const chain = { op: 'create', kind: 'chain', value: { id: 'c' } }
+  t.is((await send(path, 'POST', '/v1/transaction/check', { operations: [chain] })).status, 204)
+  const body = { operations: [chain, { op: 'create', kind: 'chain', value: { name: 'é' } }] }
+  const checked = await send(path, 'POST', '/v1/transaction/check', body)
+  t.like(checked, { status: 400, body: { code: 'INVALID_OBJECT', field: 'name', operation: 1 } })
+  t.deepEqual(await send(path, 'POST', '/v1/transaction', body), checked)
+  t.is(store.revision, revision)
 })
 
 test('a failing status handler yields an error response', async (t) => {

@@ -57,6 +57,7 @@ test('a queued change is discarded after its client disconnects', async (t) => {
       waiting++
       return isFree.then(() => store.transact(work))
     },
+    check: (work) => store.check(work),
     watch: (listener) => store.watch(listener),
     close: async () => {},
   }

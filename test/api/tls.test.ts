@@ -137,7 +137,7 @@ test('a body that is too large is an invalid request', async (t) => {
   outgoing.on('error', () => undefined).end(JSON.stringify({ name: 'x'.repeat(1_100_000) }))
   const [response] = await once(outgoing, 'response')
   const [body] = await once(response, 'data')
-  t.deepEqual([response.statusCode, JSON.parse(body).code], [413, 'INVALID_REQUEST'])
+  t.deepEqual([response.statusCode, JSON.parse(body).code], [413, 'TOO_LARGE'])
 })
 
 test('a request without TLS gets no response', async (t) => {

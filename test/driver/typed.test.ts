@@ -37,6 +37,13 @@ test('a token that is sent with its quotes is accepted', (t) => {
   t.is(scopeOf(readTokens(save(t, `read "${token}"`)), `Bearer "${token}"`), 'read')
 })
 
+test('a token that no HTTP header can carry is rejected with its line and character', (t) => {
+  const file = save(t, `# tokens\nwrite ${token.slice(0, 5)}\u2013${token}\n`)
+  t.throws(() => readTokens(file), {
+    message: /line 2: the token contains "–" \(U\+2013\) at position 6/,
+  })
+})
+
 test('a body is decoded, and invalid JSON is rejected with line and cause', async (t) => {
   const { apiSocketPath: path, store } = await startAgent(t)
   const body = '\uFEFF{ "name": "shop", "adminUp": true }'

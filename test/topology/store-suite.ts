@@ -37,6 +37,19 @@ const readsAndWrites: readonly StoreCase[] = [
     },
   },
   {
+    title: 'a dry run validates a transaction and commits nothing',
+    async run(t, store) {
+      await store.check((draft) => draft.put('bridge', bridge('a')))
+      const dangling = bridge('b', { inboundChain: 'absent' })
+      await t.throwsAsync(
+        store.check((draft) => draft.put('bridge', dangling)),
+        { code: 'MISSING_REFERENCE' },
+      )
+      await store.transact((draft) => draft.put('bridge', bridge('c')))
+      t.deepEqual([store.list('bridge'), store.revision], [[bridge('c')], 1])
+    },
+  },
+  {
     title: 'objects are listed by id, regardless of insertion order',
     async run(t, store) {
       for (const id of ['m', 'z', 'a', 'B', 'k']) {

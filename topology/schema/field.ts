@@ -6,18 +6,18 @@ import { parseCidr6 } from '../../packet/address6.ts'
 /** An object id: a UUID, a Docker id, or a derived id such as `<pool>_<address>`. */
 export const idSchema = z
   .string()
-  .regex(/^[0-9A-Za-z][0-9A-Za-z._:-]{0,191}$/, 'must be 1 to 192 letters, digits or . _ : -')
+  .regex(/^[0-9A-Za-z][0-9A-Za-z._:-]{0,191}$/, 'must be 1 to 192 ASCII letters, digits or . _ : -')
 /** The name of an object. */
 export const nameSchema = z
   .string()
   .regex(
     /^[0-9A-Za-z][0-9A-Za-z_. -]{0,62}$/,
-    'must be 1 to 63 letters, digits, spaces or _ . - and start with a letter or digit',
+    'must be 1 to 63 ASCII letters, digits, spaces or _ . - and start with a letter or digit',
   )
 /** The name of a container or network. It has no spaces, so that it is valid in a hosts file. */
 export const hostNameSchema = z
   .string()
-  .regex(/^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/, 'must be 1 to 253 letters, digits or _ . -')
+  .regex(/^[0-9A-Za-z_][0-9A-Za-z_.-]{0,252}$/, 'must be 1 to 253 ASCII letters, digits or _ . -')
 /** A unicast MAC address in lower case, with colons. */
 export const macSchema = z.string().refine(isUnicastMac, {
   message: 'must be a unicast MAC address in lower case, such as 02:00:00:00:00:0a',

@@ -15,7 +15,7 @@ import type { Kind, ObjectOf } from '../model.ts'
 import type { Objects } from './objects.ts'
 import { TransactionQueue } from './queue.ts'
 import type { Change, ChangeBatch, Draft, Revision, Store } from './store.ts'
-import { type Job, type Staged, stageJobs, Watchers } from './transaction.ts'
+import { type Job, type Staged, stageAlone, stageJobs, Watchers } from './transaction.ts'
 
 /** The interval between attempts to rewrite the journal after a failure. */
 const rewriteMs = 1_000
@@ -84,6 +84,11 @@ export class ReplicaStore implements Store {
     work: (draft: Draft) => T,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return this.#queue.transact(work)
+  }
+
+  async check(work: (draft: Draft) => void): Promise<void> {
+    if (this.#failure !== undefined) throw this.#failure
+    stageAlone(this.#objects, work)
   }
 
   watch(listener: (batch: ChangeBatch) => void): () => void {

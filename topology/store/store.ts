@@ -58,6 +58,8 @@ export interface Store extends Reader {
   readonly revision: Revision
   /** The store's current problem, if any. */
   readonly problem?: Problem | undefined
+  /** The maximum number of objects that one transaction can change, if the engine has such a limit. */
+  readonly changesMax?: number
 
   /**
    * Runs `work` on a draft and commits its writes atomically. `work` is synchronous, and may run again after
@@ -68,6 +70,9 @@ export interface Store extends Reader {
   transact<T>(
     work: (draft: Draft) => T,
   ): Promise<{ readonly value: T; readonly revision: Revision }>
+
+  /** A dry run of `transact`, which fails in the same way but commits nothing. */
+  check(work: (draft: Draft) => void): Promise<void>
 
   /** Delivers each later commit once, in order. Returns a function that stops the watch. */
   watch(listener: (batch: ChangeBatch) => void): () => void

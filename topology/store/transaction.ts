@@ -53,6 +53,14 @@ export function stageJobs(base: Indexed, jobs: readonly Job[]): Group {
   return { staged, changes: alone?.changes ?? group?.changes() ?? [] }
 }
 
+/** Runs and validates a transaction, and returns its changes without committing them. */
+export function stageAlone(base: Indexed, run: Job['run']): readonly Change[] {
+  const { staged, changes } = stageJobs(base, [{ run, resolve: () => {}, reject: () => {} }])
+  const failure = staged[0]?.failure
+  if (failure !== undefined) throw failure.reason
+  return changes
+}
+
 /** The listeners that are notified of each commit. */
 export class Watchers {
   readonly #listeners = new Set<{ readonly notify: (batch: ChangeBatch) => void }>()

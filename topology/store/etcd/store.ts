@@ -30,7 +30,7 @@ import { type Follower, ReplicationLoop } from './follow.ts'
 import { headKey, type Origin } from './history.ts'
 import type { Lease } from './lease.ts'
 import { checkLoss, endLoss } from './loss.ts'
-import type { KeyValue, WatchEvent } from './message.ts'
+import { type KeyValue, operationsMax, type WatchEvent } from './message.ts'
 import type { ReplicaFile } from './replica.ts'
 import { EtcdTransactions } from './transact.ts'
 
@@ -58,6 +58,7 @@ export interface EtcdParts {
 
 /** A store that is replicated from etcd and commits to etcd. */
 export class EtcdStore implements Store {
+  readonly changesMax = operationsMax
   readonly #parts: EtcdParts
   readonly #clock: Clock
   readonly #objects: Objects
@@ -122,6 +123,10 @@ export class EtcdStore implements Store {
     work: (draft: Draft) => T,
   ): Promise<{ readonly value: T; readonly revision: Revision }> {
     return this.#queue.transact(work)
+  }
+
+  check(work: (draft: Draft) => void): Promise<void> {
+    return this.#transactions.check(work)
   }
 
   watch(listener: (batch: ChangeBatch) => void): () => void {

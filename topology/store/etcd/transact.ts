@@ -10,10 +10,11 @@ import type { Problem } from '../../../text/problem/index.ts'
 import { StoreError } from '../../error.ts'
 import type { Written } from '../leveldb.ts'
 import type { Objects } from '../objects.ts'
-import { type Group, type Job, type Staged, stageJobs } from '../transaction.ts'
+import type { Change } from '../store.ts'
+import { type Group, type Job, type Staged, stageAlone, stageJobs } from '../transaction.ts'
 import type { EtcdCalls } from './client.ts'
 import type { Clock } from './clock.ts'
-import { describeLargest, never, planCommit } from './commit.ts'
+import { type CommitPlan, describeLargest, never, planCommit } from './commit.ts'
 import { headKey, writerKey } from './history.ts'
 import type { Lease } from './lease.ts'
 import type { Comparison, Operation } from './message.ts'
@@ -110,7 +111,7 @@ export class EtcdTransactions {
       } catch (error) {
         if (codeOf(error) !== 'TOO_LARGE') throw error
         if (jobs.length > 1) return this.#runSplit(jobs)
-        throw tooLarge(group, error)
+        throw tooLarge(group.changes, error)
       }
       isCurrent = false
       await this.#clock.sleep(
@@ -122,6 +123,19 @@ export class EtcdTransactions {
       'BUSY',
       'the transaction keeps conflicting with changes from other hosts; try again later',
     )
+  }
+
+  /** Validates a transaction on current data, and has etcd check its size and quota without writing it. */
+  async check(run: Job['run']): Promise<void> {
+    if (!(await this.#local.waitOnline())) throw this.#local.failure
+    await this.#catchUp(this.#clock.now() + limits.outcomeMs)
+    const changes = stageAlone(this.#local.objects, run)
+    if (changes.length === 0) return
+    try {
+      await this.#parts.client.txn([never], this.#plan(randomUUID(), changes).operations)
+    } catch (error) {
+      throw codeOf(error) === 'TOO_LARGE' ? tooLarge(changes, error) : error
+    }
   }
 
   /** Splits a group that is too large for one request, and commits each half separately. */
@@ -159,14 +173,18 @@ export class EtcdTransactions {
     return before === this.#local.etcdRevision || this.#local.etcdRevision >= last
   }
 
-  /** Attempts a commit. Returns false after a conflict. @throws StoreError */
-  async #try(group: Group, deadline: number): Promise<boolean> {
-    const id = randomUUID()
-    const { compare, operations, needsLease, written } = planCommit(id, group.changes, {
+  #plan(id: string, changes: readonly Change[]): CommitPlan {
+    return planCommit(id, changes, {
       writer: writerKey(this.#parts.host),
       modifiedBy: this.#local.etcdRevision,
       lease: this.#parts.lease.id,
     })
+  }
+
+  /** Attempts a commit. Returns false after a conflict. @throws StoreError */
+  async #try(group: Group, deadline: number): Promise<boolean> {
+    const id = randomUUID()
+    const { compare, operations, needsLease, written } = this.#plan(id, group.changes)
     const commit: Commit = { id, group, written, isApplied: false }
     if (needsLease) await this.#parts.lease.take()
     this.#commit = commit
@@ -242,7 +260,7 @@ function codeOf(reason: unknown): string {
   return reason instanceof Error && 'code' in reason ? String(reason.code) : ''
 }
 
-function tooLarge({ changes }: Group, cause: unknown): StoreError {
+function tooLarge(changes: readonly Change[], cause: unknown): StoreError {
   const reason = errorMessage(cause)
   const message = `${describeLargest(changes)}; split it up (${reason})`
   return new StoreError('TOO_LARGE', message, { cause })
