@@ -56,6 +56,11 @@ export function deleteCascading(draft: Draft, kind: Kind, id: string): readonly 
   return [...deleted.values()].slice(1)
 }
 
+/** Returns whether objects of kind `owner` can own objects of kind `part`. */
+export function isOwner(owner: Kind, part: Kind): boolean {
+  return parts.some(({ kind, of }) => kind === part && of === owner)
+}
+
 /** Returns the objects that an object owns directly. */
 export function partsOf(
   reader: Reader,

@@ -5,6 +5,7 @@
 
 import { createHash } from 'node:crypto'
 import type { Route, Uplink } from './model.ts'
+import { releaseChains, releaseDevice } from './release.ts'
 import type { Draft } from './store/store.ts'
 
 /** Returns the ids of the two ports that link a tenant router to its provider router. */
@@ -17,8 +18,7 @@ export function tenantLink(router: string): { readonly id: string; readonly peer
 export function removeTenantLink(draft: Draft, router: string): void {
   const { id, peer } = tenantLink(router)
   if (draft.get('port', id) === undefined) return
-  draft.delete('route', uplinkRoute(id))
-  draft.delete('port', peer)
+  releaseDevice(draft, { kind: 'port', id: peer })
   removeLinkEnd(draft, id)
 }
 
@@ -52,18 +52,11 @@ export function withoutEgress({ egress: _, ...uplink }: Uplink): Uplink {
 
 /** Removes an uplink with its port, binding, routes and chains. */
 export function removeUplink(draft: Draft, id: string): void {
-  for (const route of draft.list('route')) if (route.port === id) draft.delete('route', route.id)
-  draft.delete('binding', id)
-  // The host may be offline and unable to delete this object.
-  draft.delete('portActive', id)
   draft.delete('uplink', id)
   removeLinkEnd(draft, id)
 }
 
 function removeLinkEnd(draft: Draft, id: string): void {
-  draft.delete('port', id)
-  const chains: readonly string[] = Object.values(uplinkChains(id))
-  for (const rule of draft.list('rule'))
-    if (chains.includes(rule.chain)) draft.delete('rule', rule.id)
-  for (const chain of chains) draft.delete('chain', chain)
+  releaseDevice(draft, { kind: 'port', id })
+  releaseChains(draft, Object.values(uplinkChains(id)))
 }

@@ -6,6 +6,7 @@ import { isDeepStrictEqual } from 'node:util'
 import type { DockerName, Network } from '../../topology/model.ts'
 import type { Reader, Store } from '../../topology/store/store.ts'
 import type { DockerContainer } from '../engine/docker.ts'
+import { balancedNetworks } from '../model/balancer.ts'
 import type { NamedContainer } from './container-names.ts'
 import type { HostEntry } from './hosts-file.ts'
 
@@ -59,7 +60,7 @@ export function remoteContainers(context: HostContext): ReadonlyMap<string, read
   return found
 }
 
-/** Publishes the Docker names of this host's networks and containers for other hosts. */
+/** Publishes the Docker names of this host's networks and containers for other hosts and load balancers. */
 export async function writeNames(
   { store, host }: HostContext & { readonly store: Store },
   networkNames: ReadonlyMap<string, string>,
@@ -74,7 +75,8 @@ export async function writeNames(
     if (names.length > 0 && !isDeepStrictEqual(store.get('dockerName', id), value))
       wanted.push(value)
   }
-  for (const id of shared) want(id, [networkNames.get(id) ?? ''])
+  const balanced = balancedNetworks(store, host).map(({ id }) => id)
+  for (const id of new Set([...shared, ...balanced])) want(id, [networkNames.get(id) ?? ''])
   for (const { networks } of containers)
     for (const one of networks)
       if (shared.has(one.id) && store.get('endpoint', one.endpoint) !== undefined)

@@ -17,6 +17,7 @@ import type { Network } from '../../topology/model.ts'
 import type { Change } from '../../topology/store/store.ts'
 import type { DriverContext } from '../context.ts'
 import type { DockerContainer, DockerView } from '../engine/docker.ts'
+import { attachBalancers, balancedNetworks, candidateNetworks } from '../model/balancer.ts'
 import { linkNames } from '../model/endpoint.ts'
 import { Poller } from '../poller.ts'
 import {
@@ -166,6 +167,7 @@ export class NameSync {
       const context = await this.#settings.ready
       const isComplete = await this.#fetchNames(context)
       const containers = [...this.#known.values()].map(({ container }) => container)
+      await attachBalancers(context.store, context.host, this.#networkNames)
       await writeNames(context, this.#networkNames, containers, this.#listed ?? [])
       const isWritten = await this.#updateFiles(context)
       const isServed = await this.#serveAll(context)
@@ -179,12 +181,13 @@ export class NameSync {
     return Math.min(this.#passMs, limits.retryMs * 2 ** this.#failures++)
   }
 
-  /** Fetches missing names from Docker. Returns false if the name of a shared network is still unknown. */
+  /** Fetches missing names from Docker. Returns false if a network name that is needed is still unknown. */
   async #fetchNames({ store, host }: DriverContext): Promise<boolean> {
     const { docker, driver } = this.#settings
     const shared = sharedNetworks({ store, host })
     const isNamed = ({ id }: Network) => this.#networkNames.has(id)
-    if (!shared.every(isNamed))
+    const needed = [...shared, ...balancedNetworks(store, host), ...candidateNetworks(store, host)]
+    if (!needed.every(isNamed))
       for (const { id, name } of (await docker?.networks(driver)) ?? [])
         this.#networkNames.set(id, name)
     const isOn = (ids: ReadonlySet<string>) => (one: DockerContainer) =>
@@ -223,7 +226,7 @@ export class NameSync {
     }
     this.#known = known
     for (const { container } of known.values()) this.#findFolder(container)
-    return shared.every(isNamed)
+    return needed.every(isNamed)
   }
 
   /** Finds the container directory from the path of one hosts file. */
@@ -400,5 +403,6 @@ function keyOf(name: string, endpoints: readonly string[]): string {
 }
 
 function affectsNames({ kind, value }: Change): boolean {
-  return kind === 'dockerName' || kind === 'network' || (kind === 'endpoint' && value === undefined)
+  if (kind === 'endpoint') return value === undefined
+  return kind === 'dockerName' || kind === 'network' || kind === 'loadBalancer'
 }

@@ -10,6 +10,7 @@ import { allowedAddressesFormat, hostsBefore } from '../../topology/host-format.
 import type { Endpoint, Network, PortMapping } from '../../topology/model.ts'
 import { hostAddressesOverlap } from '../../topology/published.ts'
 import { staticEntryMark } from '../../topology/references.ts'
+import { releaseDevice } from '../../topology/release.ts'
 import { allowedAddressesKey } from '../../topology/schema/docker.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { bindPort } from '../../topology/tunnel.ts'
@@ -213,12 +214,9 @@ export function unbindEndpoint(draft: Draft, id: string): void {
 export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   const endpoint = draft.get('endpoint', id)
   if (endpoint === undefined) return []
-  draft.delete('binding', id)
   draft.delete('endpoint', id)
   draft.delete('dockerName', id)
-  draft.delete('port', id)
-  // The host may be down and unable to delete this entry, or may have rewritten it under a new lease.
-  draft.delete('portActive', id)
+  releaseDevice(draft, { kind: 'port', id })
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
   return [endpoint.interface ?? linkNames(id).host]

@@ -7,6 +7,7 @@
 
 import { isolationChain } from '../../topology/icc.ts'
 import type { Condition, Network, Rule } from '../../topology/model.ts'
+import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 import { isIsolated } from './docker-option.ts'
@@ -27,9 +28,9 @@ export function syncIsolation(draft: Draft, bridge: string): void {
     for (const rule of rulesOf(draft, id, networks)) draft.put('rule', rule)
     draft.put('bridge', { ...device, outboundChain: id })
   } else {
-    draft.delete('chain', id)
     if (device !== undefined && outboundChain === id)
       draft.put('bridge', { ...rest, id: bridge, adminUp: device.adminUp })
+    releaseChains(draft, [id])
   }
 }
 

@@ -5,6 +5,7 @@
  * container has started. Until then, the endpoint accepts no new inbound connections. Egress stays open,
  * because most held containers have no label.
  */
+import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { memberRules, numbered } from './security-group.ts'
 
@@ -41,8 +42,7 @@ export function liftHold(draft: Draft, id: string): void {
       ...(outboundChain && outboundChain !== chains.outboundChain && { outboundChain }),
     })
   }
-  for (const rule of rulesOf(id)) draft.delete('rule', rule.id)
-  for (const chain of Object.values(chains)) draft.delete('chain', chain)
+  releaseChains(draft, Object.values(chains))
 }
 
 /** Returns whether an endpoint is on hold. */

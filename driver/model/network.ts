@@ -4,26 +4,25 @@
  *   bridge ── port `<network>:bridge` ── port `<network>:router` ── router
  *
  * The bridge and the router have the network's id unless an option names them. Devices that the driver
- * created are deleted with their last network, and devices that already existed stay. With a provider, the
- * router is linked to the provider router (gateway/uplink/tenant.ts). The driver creates no router for a
- * Neutron network.
+ * created are deleted with their last network (teardown.ts), and devices that already existed stay. With a
+ * provider, the router is linked to the provider router (gateway/uplink/tenant.ts). The driver creates no
+ * router for a Neutron network.
  */
 
 import { parseCidr } from '../../packet/address.ts'
-import { contains6, formatCidr6, networkOf6, parseCidr6 } from '../../packet/address6.ts'
-import type { Bridge, Endpoint, Network, Router } from '../../topology/model.ts'
+import { contains6, parseCidr6 } from '../../packet/address6.ts'
+import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../topology/model.ts'
 import type { Draft } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
-import { removeTenantLink, removeUplink } from '../../topology/uplink.ts'
 import { DriverError } from '../error.ts'
 import { deleteEndpoint } from './endpoint.ts'
+import { bridgeOfLink, findIdleLinks, putLink } from './gateway-link.ts'
 import { syncIsolation } from './icc.ts'
-import { macOfGateway } from './mac.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
 import { limits, type NetworkOptions } from './options.ts'
 import { findProvider, putProvider } from './provider.ts'
-import { removeServices } from './service.ts'
 import { checkOverlap, subnetOf, type TakenSpace } from './subnet.ts'
+import { removeDevices } from './teardown.ts'
 
 /** The parameters of a new network. */
 export interface NetworkPlan {
@@ -54,7 +53,10 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   const bridge = findBridge(draft, plan)
   const shared = findSharedGateway(draft, plan, bridge.device.id)
   const isNeutron = isNeutronBridge(draft, bridge.device.id)
-  const router = isNeutron ? undefined : (shared?.router ?? findRouter(draft, plan))
+  const idle = findIdleLinks(draft, plan)
+  const linked = idle.find((port) => bridgeOfLink(draft, port) === bridge.device.id)
+  const router = isNeutron ? undefined : (shared?.router ?? findRouter(draft, plan, linked))
+  const inherited = idle.find((port) => port.router === router?.device.id)
   const network: Network = {
     id: plan.id,
     ...(plan.hostId !== undefined && { host: plan.hostId }),
@@ -64,7 +66,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     ...(router !== undefined && {
       router: router.device.id,
       ownsRouter: router.owned,
-      routerPort: shared?.routerPort ?? `${plan.id}:router`,
+      routerPort: shared?.routerPort ?? inherited?.id ?? `${plan.id}:router`,
       ...findProvider(draft, plan, router.device),
     }),
     subnets: [...plan.subnets],
@@ -82,7 +84,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
   if (router !== undefined) {
     if (draft.get('router', router.device.id) === undefined) draft.put('router', router.device)
     putProvider(draft, network, plan.options.provider)
-    if (shared === undefined) putGateway(draft, network, router.device.id)
+    if (shared === undefined) putLink(draft, network, idle)
   }
   draft.put('network', network)
   syncIsolation(draft, network.bridge)
@@ -168,14 +170,21 @@ function findBridge(draft: Draft, plan: NetworkPlan): Found<Bridge> {
   return { device, owned: users.some((network) => network.ownsBridge) }
 }
 
-function findRouter(draft: Draft, plan: NetworkPlan): Found<Router> | undefined {
+/** `linked` is an idle link on the network's bridge, which leads to the router of an earlier network. */
+function findRouter(
+  draft: Draft,
+  plan: NetworkPlan,
+  linked: RouterPort | undefined,
+): Found<Router> | undefined {
   const name = plan.options.router
   const all = [...plan.subnets, ...plan.subnets6]
   const hasGateway = all.some(({ gateway }) => gateway !== undefined)
   if (name === undefined) {
     // An internal Swarm network still needs a router for its service VIPs.
     if (!hasGateway || (plan.options.internal && plan.swarm !== true)) return undefined
-    return { device: { id: plan.id, adminUp: true }, owned: true }
+    const earlier = draft.get('router', linked?.router ?? '')
+    const isPrivate = earlier !== undefined && earlier.name === undefined
+    return { device: isPrivate ? earlier : { id: plan.id, adminUp: true }, owned: true }
   }
   if (!hasGateway)
     throw new DriverError(
@@ -189,57 +198,6 @@ function findRouter(draft: Draft, plan: NetworkPlan): Found<Router> | undefined 
   return { device, owned: users.some((network) => network.ownsRouter === true) }
 }
 
-/** Links the bridge to the router and assigns the gateway addresses to the router port. */
-function putGateway(draft: Draft, network: Network, router: string): void {
-  const gateways = network.subnets.flatMap(({ gateway }) => gateway ?? [])
-  const gateways6 = network.subnets6.flatMap(({ gateway }) => gateway ?? [])
-  const mac = macOfGateway(gateways[0] ?? gateways6[0] ?? '')
-  const bridgePort = `${network.id}:bridge`
-  const routerPort = `${network.id}:router`
-  draft.put('port', {
-    id: bridgePort,
-    kind: 'bridge',
-    bridge: network.bridge,
-    adminUp: true,
-    peer: routerPort,
-  })
-  draft.put('port', {
-    id: routerPort,
-    kind: 'router',
-    router,
-    adminUp: true,
-    peer: bridgePort,
-    mac,
-    addresses: gateways,
-    // Router advertisements stay off. Docker configures addresses and routes itself, and a container fails to
-    // start if its kernel has just learned the same default route.
-    ...(gateways6.length > 0 && { addresses6: gateways6 }),
-  })
-  if (network.internal) blockEgress(draft, network, router)
-}
-
-/** Blocks egress from an internal network, which may share a router that has an uplink. */
-function blockEgress(draft: Draft, network: Network, router: string): void {
-  const own = [...network.subnets, ...network.subnets6]
-  own.forEach(({ subnet }, index) => {
-    draft.put('route', {
-      id: `${network.id}:internal:${index}`,
-      router,
-      src: networkText(subnet),
-      dst: subnet.includes(':') ? '::/0' : '0.0.0.0/0',
-      action: 'reject',
-      // This route overrides any default route, because the lowest weight wins among equal prefixes.
-      weight: 0,
-    })
-  })
-}
-
-/** Clears the host bits, which Docker may leave in an IPv6 subnet. */
-function networkText(subnet: string): string {
-  const cidr = parseCidr6(subnet)
-  return cidr === undefined ? subnet : formatCidr6({ ...cidr, address: networkOf6(cidr) })
-}
-
 /** Deletes a network with its endpoints and the devices that it owns. Returns the links that are now unused. */
 export function deleteNetwork(draft: Draft, id: string): readonly string[] {
   const network = draft.get('network', id)
@@ -249,22 +207,8 @@ export function deleteNetwork(draft: Draft, id: string): readonly string[] {
     .filter((endpoint) => endpoint.network === id)
     .flatMap((endpoint) => deleteEndpoint(draft, endpoint.id))
   draft.delete('network', id)
+  removeDevices(draft, network)
   draft.delete('dockerName', id)
-  const others = draft.list('network')
-  if (!others.some(({ routerPort }) => routerPort && routerPort === network.routerPort))
-    deleteGateway(draft, network)
-  const usesBridge = others.some((other) => other.bridge === network.bridge)
-  if (network.ownsBridge && !usesBridge) deleteBridge(draft, network.bridge)
-  syncIsolation(draft, network.bridge)
-  const { router, provider } = network
-  const isUsed = (id: string) =>
-    others.some((other) => other.router === id || other.provider === id)
-  if (router !== undefined && !others.some((other) => other.router === router)) {
-    removeTenantLink(draft, router)
-    if (network.ownsRouter === true && !isUsed(router)) deleteRouter(draft, router)
-  }
-  if (provider !== undefined && network.ownsProvider === true && !isUsed(provider))
-    deleteRouter(draft, provider)
   return links
 }
 
@@ -296,34 +240,6 @@ export function restoreNetwork(draft: Draft, id: string): Network | undefined {
   const { freed: _, ...restored } = network
   draft.put('network', restored)
   return restored
-}
-
-/** Deletes the gateway link. Its ids derive from the first network that used it, which may be another network. */
-function deleteGateway(draft: Draft, network: Network): void {
-  const base = (network.routerPort ?? `${network.id}:router`).replace(/:router$/, '')
-  const own = [...network.subnets, ...network.subnets6]
-  own.forEach((_, index) => {
-    draft.delete('route', `${base}:internal:${index}`)
-  })
-  draft.delete('port', `${base}:bridge`)
-  draft.delete('port', `${base}:router`)
-}
-
-function deleteBridge(draft: Draft, id: string): void {
-  const ports = draft.list('port').filter((port) => port.kind === 'bridge' && port.bridge === id)
-  // A bridge that still has ports is in use by something else.
-  if (ports.length === 0) draft.delete('bridge', id)
-}
-
-/** Deletes a router and its uplinks, unless it has other ports and is therefore in use by something else. */
-function deleteRouter(draft: Draft, id: string): void {
-  removeServices(draft, id)
-  const uplinks = draft.list('uplink').filter((uplink) => uplink.router === id)
-  const ports = draft.list('port').filter((port) => port.kind === 'router' && port.router === id)
-  if (ports.some((port) => !uplinks.some((uplink) => uplink.id === port.id))) return
-  for (const route of draft.list('route')) if (route.router === id) draft.delete('route', route.id)
-  for (const uplink of uplinks) removeUplink(draft, uplink.id)
-  draft.delete('router', id)
 }
 
 /** Returns routes to the other subnets on the network's router, through the given gateways. */

@@ -10,10 +10,12 @@
  * the groups, and drop the rest. Source addresses are validated earlier, in simulator/port-security.ts.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { etherTypeArp, etherTypeIpv4, etherTypeIpv6, protoIcmpv6 } from '../../packet/extract.ts'
 import { updateMembers } from '../../topology/address-group.ts'
 import type { Chain, Condition, Endpoint, Rule, RuleAction } from '../../topology/model.ts'
 import { referenceMark } from '../../topology/references.ts'
+import { releaseChains } from '../../topology/release.ts'
 import type { Draft, Reader } from '../../topology/store/store.ts'
 import { DriverError } from '../error.ts'
 
@@ -65,9 +67,7 @@ export function leaveGroups(draft: Draft, endpoint: Endpoint): void {
   if (names.length === 0 && endpoint.groupsLabel === undefined) return
   // Earlier versions validated IPv6 sources in a third chain.
   const chains = [...Object.values(chainsOf(endpoint.id)), `${endpoint.id}-source6`]
-  for (const rule of draft.list('rule'))
-    if (chains.includes(rule.chain)) draft.delete('rule', rule.id)
-  for (const id of chains) draft.delete('chain', id)
+  releaseChains(draft, chains)
   for (const name of names) {
     const others = draft
       .list('endpoint')
@@ -156,8 +156,12 @@ function outChain(draft: Draft, name: string): string {
   if (known !== undefined) return known.id
   const id = generatedId(name)
   draft.put('chain', { id, name: outName(name) })
-  draft.put('rule', { id, chain: id, position: 1, action: { kind: 'accept' } })
+  draft.put('rule', defaultRule(id))
   return id
+}
+
+function defaultRule(chain: string): Rule {
+  return { id: chain, chain, position: 1, action: { kind: 'accept' } }
 }
 
 function portGroup(draft: Draft, name: string): string {
@@ -183,19 +187,18 @@ function changeAddresses(
 /** Deletes the generated objects of a group without members, unless they are in use or were modified. */
 function removeUnused(draft: Draft, name: string): void {
   const id = generatedId(name)
-  const isFree = (kind: 'portGroup' | 'addressGroup' | 'chain') =>
-    !draft.isClaimed(referenceMark(kind, id))
+  const isFree = (kind: 'portGroup' | 'addressGroup') => !draft.isClaimed(referenceMark(kind, id))
   if (isFree('portGroup')) draft.delete('portGroup', id)
   if (draft.get('addressGroup', id)?.addresses.length === 0 && isFree('addressGroup'))
     draft.delete('addressGroup', id)
-  const rules = draft.list('rule').filter(({ chain }) => chain === id)
-  const isUnmodified = rules.every((rule) => rule.id === id && rule.action.kind === 'accept')
-  const isJumpedTo = draft
-    .list('rule')
-    .some(({ action }) => action.kind === 'jump' && action.chain === id)
-  if (!isUnmodified || isJumpedTo) return
+  // The next member would get a chain that allows everything, so any edit must keep this one.
+  const isUnmodified =
+    isDeepStrictEqual(draft.get('chain', id), { id, name: outName(name) }) &&
+    isDeepStrictEqual(draft.get('rule', id), defaultRule(id)) &&
+    [...draft.holders(referenceMark('chain', id))].length === 1
+  if (!isUnmodified) return
   draft.delete('rule', id)
-  if (isFree('chain')) draft.delete('chain', id)
+  draft.delete('chain', id)
 }
 
 function addressesOf({ address, address6 }: Pick<Endpoint, 'address' | 'address6'>): string[] {

@@ -5,7 +5,7 @@
  *                                          └──▶ healthMonitor
  */
 import { z } from 'zod'
-import { idSchema, ipSchema, nameSchema } from './field.ts'
+import { hostNameSchema, idSchema, ipSchema, nameSchema } from './field.ts'
 
 /** A TCP or UDP port, or 0 for all ports. */
 const tpPortSchema = z.int().min(0).max(65_535)
@@ -18,6 +18,8 @@ export const loadBalancerSchema = z.strictObject({
   name: nameSchema.optional(),
   /** The load balancer is inactive without a router. */
   router: idSchema.optional(),
+  /** The removed Docker network whose private router it had. It moves to the next network of that name. */
+  awaitedNetwork: z.strictObject({ host: idSchema, name: hostNameSchema }).optional(),
   adminUp: z.boolean(),
 })
 

@@ -77,7 +77,7 @@ function checkNextHop({ id, router, port: portId, gateway }: Route, outcome: Ind
 }
 
 /** Returns whether a gateway is a static neighbour, or another host in one of the port's subnets. */
-function isOnLink(port: RouterPort, gateway: string): boolean {
+export function isOnLink(port: RouterPort, gateway: string): boolean {
   const address = parseIp(gateway)
   if (address === undefined) return isOnLink6(port, gateway)
   if (port.neighbors?.some((neighbor) => neighbor.address === gateway)) return true
