@@ -1,6 +1,6 @@
 /**
- * Reconciliation of datapath meters with QoS policies. Each local port with a bandwidth limit has a meter.
- * Its id is the vport number, so a restarted agent finds the same meter.
+ * Reconciliation of datapath meters with QoS policies. Each local port has a meter for each direction with a
+ * bandwidth limit. Its id derives from the vport number, so a restarted agent finds the same meter.
  */
 
 import { type Datapath, DatapathError, type MeterRate } from '../datapath/datapath.ts'
@@ -9,21 +9,40 @@ import type { VirtualPort } from '../simulator/device/device.ts'
 import { policyOf } from '../simulator/qos.ts'
 import type { Tag } from '../simulator/table/tag.ts'
 import type { Problem } from '../text/problem/index.ts'
+import { type Bandwidth, burstKbMin } from '../topology/schema/qos.ts'
 
 /** The default burst size. */
 export const limits = {
   /** The burst as time at the policy's rate. It lets Linux TCP catch up after its 200 ms retransmission timeout. */
   burstMs: 300,
-  /** The minimum burst. The kernel module meters a GSO packet as a whole, so the largest one must fit. */
-  burstKbMin: 528,
 } as const
+
+/**
+ * The field of a policy and of a port for each direction, and the id that its meter gets if it is free. The
+ * kernel module rejects ids that are equal modulo its table size, which starts at 1024, so ids must stay dense.
+ */
+const directions = [
+  { limit: 'bandwidth', action: 'meter', idOf: (vport: number) => vport },
+  {
+    limit: 'outboundBandwidth',
+    action: 'outboundMeter',
+    idOf: (vport: number) => 1023 - (vport % 512),
+  },
+] as const
+
+interface Limit {
+  readonly port: VirtualPort
+  readonly direction: (typeof directions)[number]
+  readonly rate: MeterRate
+}
 
 /** The meters of this host. */
 export class Meters {
   readonly #datapath: Datapath
   readonly #topology: VirtualTopology
-  /** The meters by vport number. */
-  readonly #meters = new Map<number, { readonly port: VirtualPort; readonly rate: MeterRate }>()
+  /** The meters by direction and vport number. */
+  readonly #meters = new Map<string, Limit & { readonly id: number }>()
+  readonly #ids = new Set<number>()
   /** The last error from creating a meter, until one succeeds. */
   #problem: string | undefined
 
@@ -48,50 +67,64 @@ export class Meters {
   sync(): Tag[] {
     const tags: Tag[] = []
     if (!this.#topology.qos.hasLimits && this.#meters.size === 0) return tags
-    const wanted = new Map<number, VirtualPort>()
-    for (const id of this.#topology.bindings.keys()) {
-      const port = this.#topology.ports.get(id)
-      if (port === undefined || port.vport === 0) continue
-      if (policyOf(port)?.bandwidth !== undefined) wanted.set(port.vport, port)
+    const wanted = new Map<string, Limit>()
+    for (const direction of directions)
+      for (const id of this.#topology.bindings.keys()) {
+        const port = this.#topology.ports.get(id)
+        const bandwidth = port && policyOf(port)?.[direction.limit]
+        if (port === undefined || port.vport === 0 || bandwidth === undefined) continue
+        wanted.set(`${direction.action} ${port.vport}`, {
+          port,
+          direction,
+          rate: rateOf(bandwidth),
+        })
+      }
+    for (const [key, { id, port, direction }] of this.#meters) {
+      if (wanted.get(key)?.port === port) continue
+      this.#meters.delete(key)
+      this.#ids.delete(id)
+      this.#datapath.removeMeter(id)
+      port[direction.action] = undefined
+      tags.push(port.tag)
     }
-    for (const [vport, { port }] of this.#meters)
-      if (wanted.get(vport) !== port) this.#remove(vport, port, tags)
-    for (const [vport, port] of wanted) this.#set(vport, port, tags)
+    for (const [key, limit] of wanted) this.#set(key, limit, tags)
     return tags
   }
 
   /** Removes unused meters of the previous agent. Call it after the first `sync`. */
   removeUnknown(): void {
-    for (const id of this.#datapath.meters())
-      if (!this.#meters.has(id)) this.#datapath.removeMeter(id)
+    for (const id of this.#datapath.meters()) if (!this.#ids.has(id)) this.#datapath.removeMeter(id)
   }
 
-  #set(vport: number, port: VirtualPort, tags: Tag[]): void {
-    const bandwidth = policyOf(port)?.bandwidth
-    if (bandwidth === undefined) return
-    const { kbps } = bandwidth
-    const burstMin = Math.max(limits.burstKbMin, Math.ceil((kbps * limits.burstMs) / 1000))
-    const rate = { kbps, burstKb: bandwidth.burstKb ?? burstMin }
-    const known = this.#meters.get(vport)?.rate
-    if (known?.kbps === rate.kbps && known.burstKb === rate.burstKb) return
+  #set(key: string, limit: Limit, tags: Tag[]): void {
+    const { port, direction, rate } = limit
+    const known = this.#meters.get(key)
+    if (known?.rate.kbps === rate.kbps && known.rate.burstKb === rate.burstKb) return
+    const id = known?.id ?? this.#freeId(direction.idOf(port.vport))
     try {
-      this.#datapath.setMeter(vport, rate)
+      this.#datapath.setMeter(id, rate)
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error
       this.#problem = error.message
       return
     }
     this.#problem = undefined
-    this.#meters.set(vport, { port, rate })
-    if (port.meter !== undefined) return
-    port.meter = Object.freeze({ kind: 'meter', id: vport })
+    this.#meters.set(key, { ...limit, id })
+    this.#ids.add(id)
+    if (known !== undefined) return
+    port[direction.action] = Object.freeze({ kind: 'meter', id })
     tags.push(port.tag)
   }
 
-  #remove(vport: number, port: VirtualPort, tags: Tag[]): void {
-    this.#meters.delete(vport)
-    this.#datapath.removeMeter(vport)
-    port.meter = undefined
-    tags.push(port.tag)
+  #freeId(preferred: number): number {
+    if (!this.#ids.has(preferred)) return preferred
+    let id = 1
+    while (this.#ids.has(id)) id++
+    return id
   }
+}
+
+function rateOf({ kbps, burstKb }: Bandwidth): MeterRate {
+  const burstDefault = Math.max(burstKbMin, Math.ceil((kbps * limits.burstMs) / 1000))
+  return { kbps, burstKb: burstKb ?? burstDefault }
 }

@@ -5,6 +5,7 @@ import { type Errand, errands } from './device/tunnel-key.ts'
 import { passOut } from './filter.ts'
 import { fitsTunnel } from './link-mtu.ts'
 import { mirrorAt } from './mirror.ts'
+import { meterOut } from './qos.ts'
 import { leaveVlan } from './vlan.ts'
 import { goesDirectly, sendToVtep } from './vtep.ts'
 import type { Simulation } from './walk/simulation.ts'
@@ -34,6 +35,7 @@ export function exitPort(sim: Simulation, port: VirtualPort): VirtualPort | unde
   }
   if (port.vtep !== undefined) return sendToVtep(sim, port, port.vtep)
   if (port.output === undefined) return sim.drop(port.bound ? 'port-no-interface' : 'port-unbound')
+  if (port.outboundMeter !== undefined) meterOut(sim, port.outboundMeter)
   sim.steps?.push({ code: 'output', port: port.id, vport: port.vport })
   sim.output(port.output)
   return undefined

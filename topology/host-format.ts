@@ -4,7 +4,7 @@
  */
 import type { Draft, Reader } from './store/store.ts'
 
-/** The format of this version. It adds `endpoint.allowedAddresses` and `uplink.egress`. */
+/** The format of this version. The constants below name the fields that it adds. */
 export const formatRead = 7
 
 /**
@@ -23,6 +23,10 @@ export const allowedAddressesFormat = 7
 export const egressFormat = 7
 /** The format that can read a condition with a list of ports. */
 export const portListFormat = 7
+/** The format that can read `loadBalancer.awaitedNetwork`. */
+export const awaitedNetworkFormat = 7
+/** The format that can read `qosPolicy.outboundBandwidth`. */
+export const outboundBandwidthFormat = 7
 
 /** Records that a host's agent is running, its start time, and the format that it can read. */
 export function announceAgent(draft: Draft, id: string, since: string): void {

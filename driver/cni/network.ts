@@ -64,6 +64,7 @@ export function createAttachment(draft: Draft, plan: AttachmentPlan): Endpoint {
     mac: plan.requested.mac,
     securityGroups: plan.requested.securityGroups,
     allowedAddresses: plan.requested.allowedAddresses,
+    rates: plan.requested.rates,
   })
   const { container, ifname, netns } = plan
   const cni = { container, interface: ifname, netns, addresses: [...taken.addresses] }

@@ -10,9 +10,14 @@ import {
   interfaceSchema,
   nameSchema,
 } from '../../topology/schema/field.ts'
+import { burstKbMin } from '../../topology/schema/qos.ts'
 import { DriverError } from '../error.ts'
 import { readAllowedAddresses } from '../model/options.ts'
+import { type Rate, type Rates, readRate } from '../model/rate.ts'
 import { CniError } from './error.ts'
+
+/** Kubernetes has no setting for the burst, so its runtimes send the largest 32-bit number. */
+const unsetBurstBits = 2 ** 31 - 1
 
 const text = z.string().max(4096)
 const container = z.string().regex(/^[0-9A-Za-z][0-9A-Za-z_.-]{0,254}$/, 'must be a container id')
@@ -75,15 +80,35 @@ export function readCniRequest(body: unknown): CniRequest {
 
 const mac = z.string().refine((value) => parseMac(value) !== undefined, 'must be a MAC address')
 const groups = z.union([z.array(nameSchema).max(16), z.string().transform(namesIn)])
-const allowedAddresses = z.union([z.array(z.string()), z.string()]).transform((given, context) => {
-  try {
-    return readAllowedAddresses('allowedAddresses', [given].flat().join())
-  } catch (error) {
-    if (!(error instanceof DriverError)) throw error
-    context.addIssue({ code: 'custom', message: error.message.replace(/^.*?Addresses: /, '') })
-    return z.NEVER
-  }
-})
+const allowedAddresses = z
+  .union([z.array(z.string()), z.string()])
+  .transform(asOption((key, given) => readAllowedAddresses(key, [given].flat().join())))
+/** A number is in bits per second, as for the `bandwidth` plugin. */
+const rate = z
+  .union([z.number().transform((bits) => (bits === 0 ? '0' : `${bits}bit`)), z.string()])
+  .transform(asOption(readRate))
+const burst = z.number().min(0)
+/** The `bandwidth` capability. containerd capitalizes its keys. */
+const bandwidth = z
+  .record(z.string(), z.unknown())
+  .transform((given) =>
+    Object.fromEntries(
+      Object.entries(given).map(([key, value]) => [
+        key.replace(/^./, (one) => one.toLowerCase()),
+        value,
+      ]),
+    ),
+  )
+  .pipe(
+    z
+      .strictObject({
+        ingressRate: rate,
+        ingressBurst: burst,
+        egressRate: rate,
+        egressBurst: burst,
+      })
+      .partial(),
+  )
 const portMapping = z.object({
   hostPort: z.int().min(0).max(65_535),
   containerPort: z.int().min(1).max(65_535),
@@ -111,6 +136,7 @@ const addressKeys = {
 /** The per-container values that runtimes pass, by supported capability. */
 const capabilityKeys = {
   portMappings: z.array(portMapping).max(4096).nullish(),
+  bandwidth: bandwidth.nullish(),
   mac: mac.optional(),
   ips: z.array(z.string().max(64)).max(16).nullish(),
 }
@@ -124,6 +150,8 @@ const configSchema = z.object({
   isDefaultGateway: z.boolean().default(true),
   securityGroups: groups.default([]),
   allowedAddresses: allowedAddresses.optional(),
+  ingressRate: rate.optional(),
+  egressRate: rate.optional(),
   /** Only `true` is accepted, because egress is always masqueraded unless the network is internal. */
   ipMasq: z.literal(true).optional(),
   runtimeConfig: z.object(capabilityKeys).default({}),
@@ -223,6 +251,7 @@ export interface RequestedSettings {
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
   readonly allowedAddresses: readonly string[] | undefined
+  readonly rates: Rates
   readonly portMappings: readonly z.infer<typeof portMapping>[]
 }
 
@@ -253,10 +282,38 @@ export function readRequestedSettings(config: CniConfig, args: string): Requeste
     mac: (config.runtimeConfig.mac ?? own.mac ?? variables.get('MAC'))?.toLowerCase(),
     securityGroups: label?.value === undefined ? config.securityGroups : namesIn(label.value),
     allowedAddresses: config.allowedAddresses,
+    rates: ratesOf(config),
     portMappings: [
       ...(config.runtimeConfig.portMappings ?? []),
       ...read(z.array(portMapping), ports, 'port_mappings.'),
     ],
+  }
+}
+
+/** Returns the runtime's limits, or else the configured ones. A runtime sends 0 for a direction that it omits. */
+function ratesOf({ runtimeConfig, ingressRate, egressRate }: CniConfig): Rates {
+  const given = runtimeConfig.bandwidth ?? {}
+  const limit = (own: Rate | undefined, burstBits = 0): Rate | undefined => {
+    if (typeof own !== 'object') return undefined
+    if (burstBits === 0 || burstBits >= unsetBurstBits) return own
+    return { ...own, burstKb: Math.max(burstKbMin, Math.ceil(burstBits / 1000)) }
+  }
+  return {
+    ingress: limit(given.ingressRate, given.ingressBurst) ?? ingressRate,
+    egress: limit(given.egressRate, given.egressBurst) ?? egressRate,
+  }
+}
+
+/** Adapts the parser of a driver option to a schema. The issue's path replaces the option's name. */
+function asOption<In, Out>(parse: (key: string, given: In) => Out) {
+  return (given: In, context: z.RefinementCtx): Out => {
+    try {
+      return parse('option', given)
+    } catch (error) {
+      if (!(error instanceof DriverError)) throw error
+      context.addIssue({ code: 'custom', message: error.message.replace(/^.*?option: /, '') })
+      return z.NEVER
+    }
   }
 }
 

@@ -18,6 +18,14 @@ import { DriverError } from '../error.ts'
 import { liftHold } from './label-hold.ts'
 import { isDerivedMac, macOfEndpoint } from './mac.ts'
 import { checkNeutronAddress } from './neutron-network.ts'
+import {
+  checkRates,
+  deleteRatePolicy,
+  putRatePolicy,
+  type Rates,
+  readRates,
+  withDefaults,
+} from './rate.ts'
 import { joinGroups, leaveGroups, renewGroups } from './security-group.ts'
 import { subnetOf } from './subnet.ts'
 
@@ -33,6 +41,8 @@ export interface EndpointPlan {
   readonly mac: string | undefined
   readonly securityGroups: readonly string[]
   readonly allowedAddresses?: readonly string[] | undefined
+  /** The bandwidth limits that override those of the network. */
+  readonly rates?: Rates | undefined
 }
 
 /** Returns the names of an endpoint's veth pair. Docker moves `peer` into the container. */
@@ -80,6 +90,8 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
   }
   checkAddress(network, plan.address)
   checkOptions(draft, network, plan)
+  const rates = withDefaults(plan.rates ?? {}, readRates(network.options))
+  checkRates(draft, rates, bypassesGroups(network))
   for (const cidr of [plan.address, plan.address6]) checkNeutronAddress(draft, network.bridge, cidr)
   draft.put('port', {
     id: plan.id,
@@ -87,6 +99,7 @@ export function createEndpoint(draft: Draft, plan: EndpointPlan): Endpoint {
     bridge: network.bridge,
     adminUp: true,
     ...(plan.securityGroups.length > 0 && joinGroups(draft, endpoint, plan.securityGroups)),
+    ...putRatePolicy(draft, plan.id, rates),
     stations: [
       {
         mac,
@@ -219,6 +232,7 @@ export function deleteEndpoint(draft: Draft, id: string): readonly string[] {
   releaseDevice(draft, { kind: 'port', id })
   leaveGroups(draft, endpoint)
   liftHold(draft, id)
+  deleteRatePolicy(draft, id)
   return [endpoint.interface ?? linkNames(id).host]
 }
 

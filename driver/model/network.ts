@@ -15,12 +15,13 @@ import type { Bridge, Endpoint, Network, Router, RouterPort } from '../../topolo
 import type { Draft } from '../../topology/store/store.ts'
 import { clusterMtu } from '../../topology/tunnel.ts'
 import { DriverError } from '../error.ts'
-import { deleteEndpoint } from './endpoint.ts'
+import { bypassesGroups, deleteEndpoint } from './endpoint.ts'
 import { bridgeOfLink, findIdleLinks, putLink } from './gateway-link.ts'
 import { syncIsolation } from './icc.ts'
 import { checkNeutronNetwork, isNeutronBridge } from './neutron-network.ts'
 import { limits, type NetworkOptions } from './options.ts'
 import { findProvider, putProvider } from './provider.ts'
+import { checkRates, readRates } from './rate.ts'
 import { checkOverlap, subnetOf, type TakenSpace } from './subnet.ts'
 import { removeDevices } from './teardown.ts'
 
@@ -77,6 +78,7 @@ export function createNetwork(draft: Draft, plan: NetworkPlan): Network {
     options: { ...plan.options.given },
   }
   if (isNeutron) checkNeutronNetwork(draft, network)
+  checkRates(draft, readRates(network.options), bypassesGroups(network))
   checkOverlap(network, draft.list('network'), plan.host)
   // Routers report this MTU to senders on networks with a larger MTU.
   if (draft.get('bridge', bridge.device.id) === undefined)

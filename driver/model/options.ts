@@ -10,6 +10,7 @@ import {
   dockerKeys,
   unknownOption,
 } from './docker-option.ts'
+import { type Rates, rateKeys, readRates } from './rate.ts'
 
 /** The parsed options of a network. */
 export interface NetworkOptions {
@@ -31,10 +32,13 @@ const prefix = 'org.midonet.'
 const genericKey = 'com.docker.network.generic'
 const internalKey = 'com.docker.network.internal'
 
-const networkKeys = ['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key)
+const networkKeys = [
+  ...['router', 'bridge', 'mtu', 'gateway', 'provider'].map((key) => prefix + key),
+  ...Object.values(rateKeys),
+]
 /** The name of the endpoint option and container label that assigns security groups. */
 export const groupsKey = `${prefix}security-groups`
-const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey]
+const endpointKeys: readonly string[] = [groupsKey, allowedAddressesKey, ...Object.values(rateKeys)]
 const poolKeys = [`${prefix}space`]
 
 /** Limits and defaults of option values. */
@@ -86,6 +90,7 @@ export interface EndpointOptions {
   /** The group names in the given order, without duplicates. */
   readonly securityGroups: readonly string[]
   readonly allowedAddresses: readonly string[] | undefined
+  readonly rates: Rates
 }
 
 /** Parses the options of CreateEndpoint. @throws DriverError codes `UNKNOWN_OPTION`, `INVALID_OPTION` */
@@ -99,6 +104,7 @@ export function readEndpointOptions(options: Readonly<Record<string, unknown>>):
       allowed === undefined
         ? undefined
         : readAllowedAddresses(allowedAddressesKey, readText(allowedAddressesKey, allowed)),
+    rates: readRates(options),
   }
 }
 

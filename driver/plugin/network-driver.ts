@@ -129,7 +129,7 @@ export async function deleteNetworkCall(context: DriverContext, body: unknown): 
 
 async function createEndpointCall(context: DriverContext, body: unknown): Promise<object> {
   const request = readRequest('CreateEndpoint', requests.createEndpoint, body)
-  const { securityGroups, allowedAddresses } = readEndpointOptions(request.Options)
+  const { securityGroups, allowedAddresses, rates } = readEndpointOptions(request.Options)
   const given = request.Interface?.MacAddress || undefined
   const plan = {
     id: request.EndpointID,
@@ -140,6 +140,7 @@ async function createEndpointCall(context: DriverContext, body: unknown): Promis
     mac: readMac(given),
     securityGroups,
     allowedAddresses,
+    rates,
   }
   context.recent.touch(plan.id)
   const endpoint = await context.locks.take(plan.id, async () => {

@@ -204,6 +204,7 @@ function portState({ id, adminUp, portGroups }: BridgePort | RouterPort, zone: Z
     output: undefined,
     qos: undefined,
     meter: undefined,
+    outboundMeter: undefined,
     traces: undefined,
   }
 }

@@ -13,7 +13,8 @@ export class QosPolicies {
 
   /** Whether any policy limits bandwidth. */
   get hasLimits(): boolean {
-    for (const { bandwidth } of this.#policies.values()) if (bandwidth !== undefined) return true
+    for (const { bandwidth, outboundBandwidth } of this.#policies.values())
+      if ((bandwidth ?? outboundBandwidth) !== undefined) return true
     return false
   }
 

@@ -60,6 +60,8 @@ export interface PortState extends Filtered {
   qos: QosPolicy | undefined
   /** The ingress meter, while the datapath has one. */
   meter: Action | undefined
+  /** The meter for the traffic to the port's interface. */
+  outboundMeter: Action | undefined
   /** Undefined instead of empty, so that the common case costs one comparison. */
   traces: readonly VirtualTrace[] | undefined
 }

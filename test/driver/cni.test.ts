@@ -88,9 +88,9 @@ test('invalid values and unknown keys are rejected', async (t) => {
   t.like(await code({ securityGroups: ['web'] }), { code: 7 })
   t.like(await code({ runtimeConfig: { mac: 'me' } }), { code: 7 })
   t.like(await code({ runtimeConfig: { ips: ['10.1.2.3/24'] } }), { code: 7 })
-  t.like(await code({ runtimeConfig: { bandwidth: { ingressRate: 8_000_000 } } }), {
+  t.like(await code({ runtimeConfig: { deviceID: '0000:00:01.0' } }), {
     code: 2,
-    msg: 'unsupported field runtimeConfig.bandwidth: {"ingressRate":8000000}; remove "bandwidth" from capabilities',
+    msg: 'unsupported field runtimeConfig.deviceID: "0000:00:01.0"; remove "deviceID" from capabilities',
   })
   t.like(await code({ 'cni.dev/attachments': [], _comment: 'mine' }), { code: 0 })
 })
@@ -266,4 +266,32 @@ test('the example configurations are valid', (t) => {
     const read = JSON.parse(readFileSync(new URL(name, folder), 'utf8'))
     for (const plugin of read.plugins ?? [read]) t.truthy(readCniConfig(plugin), name)
   }
+})
+
+test("the runtime's bandwidth capability overrides the configured rates", async (t) => {
+  const { call, store } = await start(t)
+  const limitsOf = async (bandwidth: object | undefined) => {
+    const rates = { ingressRate: '10mbit', egressRate: 2_000_000, runtimeConfig: { bandwidth } }
+    const response = await call('ADD', 'a', { config: { ...config, ...rates } })
+    const [policy] = store.list('qosPolicy')
+    await call('DEL', 'a')
+    return 'msg' in response ? response.msg : [policy?.outboundBandwidth, policy?.bandwidth]
+  }
+  t.deepEqual(await limitsOf(undefined), [{ kbps: 10_000 }, { kbps: 2000 }])
+  t.deepEqual(await limitsOf({ egressRate: 5e6, egressBurst: 1e6 }), [
+    { kbps: 10_000 },
+    { kbps: 5000, burstKb: 1000 },
+  ])
+  const ofContainerd = {
+    IngressRate: 1e6,
+    IngressBurst: 2 ** 32 - 1,
+    EgressRate: 0,
+    EgressBurst: 0,
+  }
+  t.deepEqual(await limitsOf(ofContainerd), [{ kbps: 1000 }, { kbps: 2000 }])
+  t.regex(
+    String(await limitsOf({ ingressRate: 5 })),
+    /^runtimeConfig.bandwidth.ingressRate: .* range/,
+  )
+  t.deepEqual(store.list('qosPolicy'), [])
 })

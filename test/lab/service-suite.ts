@@ -71,7 +71,7 @@ export class ServiceStage extends Stage {
     await this.ask('PATCH', '/v1/port/a', { qosPolicy: policy === undefined ? null : 'qos' })
   }
 
-  /** What station b received from an iperf3 client with these options in station a. */
+  /** The bytes that arrived in a test of an iperf3 client with these options in station a. */
   async transfer(options: string): Promise<{ readonly bytes: number; readonly seconds: number }> {
     // A new server each time: between two clients, iperf3 closes its listening socket for a moment.
     const port = ++this.#port
@@ -186,25 +186,27 @@ export function testServices(test: TestFn, { datapath, open, meters }: SuiteOpti
 
 function testLimits(test: TestFn, stageOf: () => ServiceStage): void {
   test.serial(
-    'a bandwidth limit applies to UDP and TCP, also after the agent is killed',
+    'a bandwidth limit applies to UDP and TCP in each direction, also after the agent is killed',
     async (t) => {
       const stage = stageOf()
       await stage.configure()
       const [kbps, burstKb] = [10_000, 3_000]
       t.teardown(() => stage.setQos(undefined))
-      await stage.setQos({ bandwidth: { kbps, burstKb } })
+      await stage.setQos({ bandwidth: { kbps, burstKb }, outboundBandwidth: { kbps, burstKb } })
       // The token bucket's own bound, which load cannot break. The benchmark `qos` has the lower one.
       const isLimited = async (what: string, options = '') => {
         const startMs = performance.now()
-        const kb = (8 * (await stage.transfer(`-t 2 ${options}`)).bytes) / 1000
+        const kb = (8 * (await stage.transfer(`-t 1 ${options}`)).bytes) / 1000
         const allowedKb = 1.05 * (burstKb + (kbps * (performance.now() - startMs)) / 1000)
         t.true(kb > 0 && kb < allowedKb, `${what}: ${kb} kbit passed, ${allowedKb} are allowed`)
       }
       await isLimited('UDP', '-u -b 50M')
       await isLimited('TCP')
+      await isLimited('TCP to the port', '-R')
       await stage.stopAgent('KILL')
       await isLimited('TCP without an agent').finally(() => stage.startAgent())
       await isLimited('TCP with the next agent')
+      await isLimited('TCP to the port with the next agent', '-R')
     },
   )
 

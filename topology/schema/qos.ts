@@ -1,7 +1,19 @@
-/** Schemas of QoS policies, which mark and limit a port's inbound traffic, and of trace requests. */
+/** Schemas of QoS policies, which mark and limit a port's traffic, and of trace requests. */
 import { z } from 'zod'
 import { idSchema, nameSchema } from './field.ts'
 import { conditionSchema } from './policy.ts'
+
+/** The smallest useful burst. The kernel module meters a GSO packet as a whole, so the largest one must fit. */
+export const burstKbMin = 528
+
+const bandwidthSchema = z.strictObject({
+  kbps: z.int().min(1).max(400_000_000),
+  /** The burst size. forwarder/meters.ts has the default. */
+  burstKb: z.int().min(1).max(32_000_000).optional(),
+})
+
+/** A rate limit. */
+export type Bandwidth = z.infer<typeof bandwidthSchema>
 
 /** A QoS policy of a port, or of a bridge as the default for its ports. */
 export const qosPolicySchema = z.strictObject({
@@ -9,14 +21,10 @@ export const qosPolicySchema = z.strictObject({
   name: nameSchema.optional(),
   /** The DSCP value to set in inbound IPv4 packets. The ECN bits are preserved. */
   dscp: z.int().min(0).max(63).optional(),
-  /** The inbound rate limit of each port. Excess packets are dropped. */
-  bandwidth: z
-    .strictObject({
-      kbps: z.int().min(1).max(400_000_000),
-      /** The burst size. The default is 100 ms at the rate, and at least 128. */
-      burstKb: z.int().min(1).max(32_000_000).optional(),
-    })
-    .optional(),
+  /** The rate limit for the traffic that each port receives from its interface. Excess packets are dropped. */
+  bandwidth: bandwidthSchema.optional(),
+  /** The rate limit for the traffic that each port sends to its interface. */
+  outboundBandwidth: bandwidthSchema.optional(),
 })
 
 /** A request to record the traces of packets that match a condition at a device or port. */

@@ -46,9 +46,10 @@ const policy = worldEvent(
     n: fc.nat({ max: 1 }),
     dscp: fc.constantFrom(undefined, 0, 46),
     kbps: fc.constantFrom(undefined, 1_000_000, 2_000_000),
+    limit: fc.constantFrom('bandwidth', 'outboundBandwidth'),
   }),
-  (world, { n, dscp, kbps }) => {
-    const bandwidth = kbps === undefined ? {} : { bandwidth: { kbps } }
+  (world, { n, dscp, kbps, limit }) => {
+    const bandwidth = kbps === undefined ? {} : { [limit]: { kbps } }
     const value = { id: `qos${n}`, ...(dscp === undefined ? {} : { dscp }), ...bandwidth }
     world.put(put('qosPolicy', value))
   },
@@ -141,6 +142,10 @@ export function populateServices(world: World): void {
     put('dhcpSubnet', { id: 'd0', bridge: 'b0', enabled: true, subnet: '10.1.0.0/24', gateway }),
     put('dhcpHost', { id: 'h0', subnet: 'd0', mac: '02:00:00:00:00:01', address: '10.1.0.10' }),
     put('qosPolicy', { id: 'qos0', dscp: 10 }),
-    put('qosPolicy', { id: 'qos1', bandwidth: { kbps: 1_000_000 } }),
+    put('qosPolicy', {
+      id: 'qos1',
+      bandwidth: { kbps: 1_000_000 },
+      outboundBandwidth: { kbps: 1_000_000 },
+    }),
   )
 }

@@ -4,7 +4,7 @@
  *   dhcp SUBNET on BRIDGE net=CIDR [gateway=IP] [server=IP] [dns=IP,IP] [mtu=N] [routes=CIDR/IP,…]
  *                         [domain=NAME] [lease=SECONDS] [disabled]
  *   dhcphost ID in SUBNET mac=MAC ip=IP [name=NAME] [option=NAME:VALUE]
- *   policy ID [dscp=N] [kbps=N] [burst=KB]     qos port|bridge ID [policy=ID]
+ *   policy ID [dscp=N] [kbps=N] [burst=KB] [out=KBPS]     qos port|bridge ID [policy=ID]
  *   mtu port|bridge ID N
  *   traced ID on KIND DEVICE limit=N [off] [FIELD=VALUE…]       traces ID
  *   client INTERFACE MAC discover|request|inform|release [ask=IP] [server=IP] [from=IP] [to=MAC]
@@ -80,6 +80,9 @@ export const serviceChanges: Readonly<Record<string, Command>> = {
       id,
       ...(dscp === undefined ? {} : { dscp: Number(dscp) }),
       ...(kbps === undefined ? {} : { bandwidth }),
+      ...(options.has('out') && {
+        outboundBandwidth: { ...bandwidth, kbps: Number(options.get('out')) },
+      }),
     }
     world.put(put('qosPolicy', value))
   },
