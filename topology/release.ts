@@ -1,6 +1,6 @@
 /**
- * Deletion of the objects that the agents generate, such as a container's port. Docker cannot be told to keep
- * a container, so no reference may prevent such a deletion. Each kind of reference is resolved instead:
+ * Deletion of the objects that the agents generate, such as a container's port. Docker ignores errors when it
+ * removes a container, so no reference may prevent the deletion. Each kind of reference is resolved instead:
  *
  *   mirror, trace request    deleted with its device or target, or when its condition can no longer match
  *   rule condition           loses the device; the rule is deleted if it can no longer match

@@ -269,12 +269,13 @@ test('the example configurations are valid', (t) => {
 })
 
 test("the runtime's bandwidth capability overrides the configured rates", async (t) => {
-  const { call, store } = await start(t)
+  const { call, store, containers } = await start(t)
   const limitsOf = async (bandwidth: object | undefined) => {
     const rates = { ingressRate: '10mbit', egressRate: 2_000_000, runtimeConfig: { bandwidth } }
     const response = await call('ADD', 'a', { config: { ...config, ...rates } })
     const [policy] = store.list('qosPolicy')
     await call('DEL', 'a')
+    containers.inside.delete('/run/netns/a')
     return 'msg' in response ? response.msg : [policy?.outboundBandwidth, policy?.bandwidth]
   }
   t.deepEqual(await limitsOf(undefined), [{ kbps: 10_000 }, { kbps: 2000 }])

@@ -253,7 +253,7 @@ test('options are checked', async (t) => {
   t.is(
     await create({ 'org.midonet.mut': '1400' }),
     'midonet: unknown option org.midonet.mut; the supported options are org.midonet.router, ' +
-      'org.midonet.bridge, org.midonet.mtu, org.midonet.gateway, org.midonet.provider',
+      'org.midonet.bridge, org.midonet.mtu, org.midonet.gateway, org.midonet.provider, org.midonet.ingress-rate, org.midonet.egress-rate',
   )
   t.regex(await create({ 'org.midonet.mtu': '12' }), /org\.midonet\.mtu must be a number of bytes/)
   t.regex(await create({ 'org.midonet.gateway': 'x' }), /must be virtual or docker/)

@@ -243,7 +243,13 @@ test("a named bridge's filter and DHCP settings survive its network", async (t) 
   const { bridge } = await up(first, lan)
   await edit((draft) => {
     setFilter(draft, 'bridge', bridge)
-    draft.put('dhcpSubnet', { id: 'dhcp', bridge, subnet: '10.1.0.0/24', gateway: '10.1.0.1', enabled: true })
+    draft.put('dhcpSubnet', {
+      id: 'dhcp',
+      bridge,
+      subnet: '10.1.0.0/24',
+      gateway: '10.1.0.1',
+      enabled: true,
+    })
   })
   await down(first)
   t.deepEqual([store.list('router'), store.list('port')], [[], []])
@@ -277,7 +283,13 @@ test("a private router's load balancer moves to the next network of the same nam
     putBalancer(draft, router)
     putRoute(draft, router, routerPort)
     draft.put('bgpNetwork', { id: 'net', router, prefix: '10.1.0.0/24' })
-    draft.put('dhcpSubnet', { id: 'dhcp', bridge, subnet: '10.1.0.0/24', gateway: '10.1.0.1', enabled: true })
+    draft.put('dhcpSubnet', {
+      id: 'dhcp',
+      bridge,
+      subnet: '10.1.0.0/24',
+      gateway: '10.1.0.1',
+      enabled: true,
+    })
     draft.put('dockerName', { id: first, host: hostId, names: ['shop_default'] })
   })
   await down(first)
