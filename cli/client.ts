@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { Agent, type ClientRequest, type IncomingMessage, request } from 'node:http'
 import { decodeText } from '../text/decode.ts'
-import { unquote } from '../text/typing.ts'
+import { describeNonAscii, unquote } from '../text/typing.ts'
 import { CliError } from './error.ts'
 
 /** A topology object in its JSON form. */
@@ -19,6 +19,9 @@ export interface Change {
   readonly value?: Readonly<Record<string, unknown>>
   readonly cascade?: boolean
 }
+
+/** The number of objects of each kind that were deleted along with their owner. */
+export type Dependents = Readonly<Record<string, number>>
 
 /** The address of an agent and the credentials for it. */
 export interface ClientSettings {
@@ -66,6 +69,13 @@ export class Client {
     return (value as { results: { value?: Item }[] }).results.map((result) => result.value)
   }
 
+  /** Deletes an object and the objects that it owns. @throws CliError */
+  async removeCascading(kind: string, id: string): Promise<Dependents> {
+    const operations: readonly Change[] = [{ op: 'delete', kind, id, cascade: true }]
+    const { value } = await this.#request('POST', '/v1/transaction', { operations })
+    return (value as { results: { dependents?: Dependents }[] }).results[0]?.dependents ?? {}
+  }
+
   /** Returns Docker's names by port, bridge and router id. The result is empty if the request fails. */
   async names(): Promise<Readonly<Record<string, string>>> {
     try {
@@ -91,8 +101,8 @@ export class Client {
     body?: unknown,
     isRetry = false,
   ): Promise<ApiResponse> {
-    const sent = await this.#open(method, path)
     const text = body === undefined ? undefined : JSON.stringify(body)
+    const sent = await this.#open(method, path, isRetry)
     return new Promise((resolve, reject) => {
       sent.on('response', (incoming: IncomingMessage) => {
         receive(incoming).then(resolve, reject)
@@ -101,20 +111,22 @@ export class Client {
         sent.destroy(new CliError('UNREACHABLE', 'the agent did not respond; check its log')),
       )
       sent.on('error', (error) => {
-        // The agent closed an idle connection before it read this request, so a retry is safe.
-        const isIdle = sent.reusedSocket && 'code' in error && error.code === 'ECONNRESET'
-        if (isIdle && !isRetry) resolve(this.#request(method, path, body, true))
+        // The agent closed the connection before it had read this request, so a retry is safe.
+        const code = 'code' in error ? error.code : undefined
+        const isUnread = code === 'EPIPE' || (sent.reusedSocket && code === 'ECONNRESET')
+        if (isUnread && !isRetry) resolve(this.#request(method, path, body, true))
         else reject(unreachable(this.#settings, error))
       })
       sent.end(text)
     })
   }
 
-  async #open(method: string, path: string): Promise<ClientRequest> {
+  /** A retry uses a new connection, because the other idle connections have probably expired too. */
+  async #open(method: string, path: string, isRetry: boolean): Promise<ClientRequest> {
     const { server, socketPath, tokenFile, caFile } = this.#settings
     const headers = { 'content-type': 'application/json' }
     if (server === undefined)
-      return request({ socketPath, path, method, headers, agent: this.#agent })
+      return request({ socketPath, path, method, headers, agent: isRetry ? false : this.#agent })
     const url = urlOf(server, path)
     if (url?.protocol !== 'https:')
       throw new CliError('UNREACHABLE', `invalid server URL ${server}; use https://HOST:PORT`)
@@ -124,6 +136,7 @@ export class Client {
     const ca = caFile === undefined ? {} : { ca: readFileSync(caFile) }
     return https.request(url, {
       ...ca,
+      ...(isRetry && { agent: false }),
       method,
       headers: { ...headers, ...(token !== '' && { authorization: `Bearer ${token}` }) },
     })
@@ -143,9 +156,16 @@ function urlOf(server: string, path: string): URL | undefined {
 
 /** Reads the last word of the first entry, so that a line from the agent's token file also works. */
 function readSecret(path: string): string {
-  const lines = decodeText(readFileSync(path)).split('\n')
+  const lines = decodeText(readFileSync(path)).split(/\r\n?|\n/)
   const first = lines.find((line) => line.trim() !== '' && !line.trim().startsWith('#')) ?? ''
-  return unquote(first.split(' #')[0]?.trim().split(/\s+/).at(-1) ?? '')
+  const token = unquote(first.split(/\s#/)[0]?.trim().split(/\s+/).at(-1) ?? '')
+  const foreign = describeNonAscii(token)
+  if (foreign === undefined) return token
+  const where = `${path}: line ${lines.indexOf(first) + 1}`
+  throw new CliError(
+    'REFUSED',
+    `${where}: the token contains ${foreign}; use only printable ASCII characters`,
+  )
 }
 
 async function receive(incoming: IncomingMessage): Promise<ApiResponse> {
@@ -161,12 +181,17 @@ async function receive(incoming: IncomingMessage): Promise<ApiResponse> {
   const value = parse(text)
   if ((incoming.statusCode ?? 500) < 300)
     return { value, next: /<([^>]+)>; rel="next"/.exec(String(incoming.headers.link))?.[1] }
-  const { message, code } = Object(value) as { message?: string; code?: string }
+  const { message, code, operation } = Object(value) as {
+    message?: string
+    code?: string
+    operation?: number
+  }
   throw new CliError(
     'REFUSED',
     message ?? `the agent returned HTTP status ${incoming.statusCode}`,
     {
       cause: code,
+      operation,
     },
   )
 }
@@ -191,6 +216,6 @@ function unreachable({ socketPath, server }: ClientSettings, error: Error): Erro
         ? `the agent is not running (cannot connect to ${socketPath}); start it with: midonet agent`
         : code === 'EACCES'
           ? `permission denied for ${socketPath}; run the command as root`
-          : error.message
+          : `the connection to the agent failed (${error.message}); check its log`
   return new CliError('UNREACHABLE', what, { cause: error })
 }

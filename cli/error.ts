@@ -3,9 +3,17 @@ export class CliError extends Error {
   override readonly name = 'CliError'
   readonly code: 'SYNTAX' | 'REFUSED' | 'UNREACHABLE' | 'NOT_FOUND'
 
-  constructor(code: CliError['code'], message: string, options?: ErrorOptions) {
+  /** The index of the operation that the agent rejected in a transaction. */
+  readonly operation: number | undefined
+
+  constructor(
+    code: CliError['code'],
+    message: string,
+    options?: ErrorOptions & { readonly operation?: number | undefined },
+  ) {
     super(message, options)
     this.code = code
+    this.operation = options?.operation
   }
 
   /** The exit status: 2 for a syntax error, and 1 for any other failure. */

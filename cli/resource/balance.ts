@@ -1,6 +1,18 @@
 /** The CLI collections for load balancers, pools, members, VIPs and health monitors. */
-import { type Collection, readOnly, stored } from './collection.ts'
-import { choice, type Field, field, number, readChoice, reference, state } from './field.ts'
+import type { Item } from '../client.ts'
+import { syntaxError } from '../error.ts'
+import { type Collection, readOnly, stored, type Values } from './collection.ts'
+import {
+  choice,
+  type Field,
+  field,
+  number,
+  readChoice,
+  readNumber,
+  reference,
+  state,
+} from './field.ts'
+import { poolMember } from './pool-member.ts'
 
 const name = field('name', 'name')
 
@@ -44,20 +56,39 @@ function only(attribute: string, value: string): Field {
   }
 }
 
-const member = stored({
-  name: 'member',
-  alias: 'pm',
-  kind: 'poolMember',
-  parent: { collection: 'pool', field: 'pool' },
-  defaults: () => ({ weight: 1, adminUp: true }),
-  fields: [
-    field('address', 'address'),
-    number('protocol-port', 'port'),
-    number('weight', 'weight'),
-    state,
-    choice('status', 'status', { ACTIVE: 'active', INACTIVE: 'inactive' }),
-  ],
-})
+/** The host ports of a VIP, as in `8080,8443:443`. The VIP's port is the default target. */
+const publish: Field = {
+  name: 'publish',
+  usage: 'HOSTPORT[:PORT][,…] (forwards these ports of the hosts to the VIP)',
+  read: (item) =>
+    publishedOf(item)
+      .map(({ hostPort, port }) => (port === item.port ? `${hostPort}` : `${hostPort}:${port}`))
+      .join(',') || undefined,
+}
+
+function publishedOf(vip: Item | undefined): readonly { hostPort: number; port: number }[] {
+  return Array.isArray(vip?.published) ? vip.published : []
+}
+
+/** Builds the list of host ports. It follows a change of the VIP's port. */
+function combinePublished(
+  item: Item | undefined,
+  values: Values,
+): Readonly<Record<string, unknown>> {
+  const typedPort = values.get('protocol-port')?.text
+  const text = values.has('publish') ? values.get('publish')?.text : item && publish.read(item)
+  if (!values.has('publish') && (typedPort === undefined || text === undefined)) return {}
+  const own =
+    typedPort === undefined ? Number(item?.port ?? 0) : readNumber('protocol-port', typedPort)
+  const published = text?.split(',').map((part) => {
+    const [, hostPort, port] = /^(\d+)(?::(\d+))?$/.exec(part) ?? []
+    if (hostPort === undefined) throw syntaxError(['publish', text], 'expected HOSTPORT[:PORT]')
+    if (port !== undefined && own !== 0 && Number(port) !== own)
+      throw syntaxError(['publish', text], `the VIP listens on port ${own}, not on ${port}`)
+    return { hostPort: Number(hostPort), port: Number(port ?? (own || hostPort)) }
+  })
+  return { published: published ?? null }
+}
 
 const vip = stored({
   name: 'vip',
@@ -77,7 +108,9 @@ const vip = stored({
     choice('protocol', 'protocol', { TCP: 'tcp', UDP: 'udp' }),
     choice('persistence', 'persistence', { SOURCE_IP: 'sourceIp', NONE: 'none' }),
     state,
+    publish,
   ],
+  combine: combinePublished,
 })
 
 const healthMonitor = stored({
@@ -119,7 +152,7 @@ const poolOfMonitor: Collection = {
 export const balancing: readonly Collection[] = [
   loadBalancer,
   pool,
-  member,
+  poolMember,
   vip,
   healthMonitor,
   vipOfBalancer,

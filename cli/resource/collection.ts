@@ -3,7 +3,7 @@
  * collections correspond to a kind of topology object. Some correspond to a list inside an object.
  */
 import { randomUUID } from 'node:crypto'
-import type { Change, Client, Item } from '../client.ts'
+import type { Change, Client, Dependents, Item } from '../client.ts'
 import { type Attribute, type Field, isObject, textOf, type Value } from './field.ts'
 
 /** The attribute values of a command, by attribute name. */
@@ -30,9 +30,11 @@ export interface Collection {
   parentOf?(item: Item): string | undefined
   /** Returns an attribute as text, with references as ids. An undefined attribute is not printed. */
   read(item: Item, name: string): string | undefined
+  /** Returns a typed value as `read` would return it, such as `6` for `proto tcp`. */
+  normalize?(name: string, value: Value): string | undefined
   create?(client: Client, parent: Item | undefined, values: Values): Promise<Item>
   set?(client: Client, item: Item, values: Values): Promise<void>
-  remove?(client: Client, item: Item, parent: Item | undefined): Promise<void>
+  remove?(client: Client, item: Item, parent: Item | undefined): Promise<void> | Promise<Dependents>
 }
 
 /** The definition of a collection that corresponds to a topology kind. */
@@ -69,7 +71,9 @@ export interface Split {
 }
 
 /** Creates a collection that corresponds to a topology kind. */
-export function stored(settings: StoredSettings): Collection {
+export function stored(
+  settings: StoredSettings,
+): Collection & Required<Pick<Collection, 'create' | 'set' | 'remove'>> {
   const { name, alias, kind, parent, fixed = {}, fields } = settings
   const byName = new Map(fields.map((field) => [field.name, field]))
   const patchOf = (item: Item | undefined, values: Values) => {
@@ -94,6 +98,10 @@ export function stored(settings: StoredSettings): Collection {
     find: (client, id) => client.find(kind, id),
     parentOf: (item) => (parent === undefined ? undefined : textOf(item[parent.field])),
     read: (item, attribute) => byName.get(attribute)?.read(item),
+    normalize(attribute, value) {
+      const field = byName.get(attribute)
+      return field?.write && field.read({ id: '', ...withoutNull(field.write(value, undefined)) })
+    },
     async create(client, parentItem, values) {
       const patch = patchOf(undefined, values)
       const object = merge(
@@ -108,7 +116,12 @@ export function stored(settings: StoredSettings): Collection {
       const along = (await settings.relatedChanges?.(client, undefined, object)) ?? []
       const { own, others } = await split(client, String(object.id), object)
       const value = withoutNull(own)
-      const [created] = await client.transact([{ op: 'create', kind, value }, ...along, ...others])
+      const [created] = await client.transact([
+        { op: 'create', kind, value },
+        ...along,
+        ...others,
+        ...prerequisitesOf(values),
+      ])
       return created ?? { id: String(object.id) }
     },
     async set(client, item, values) {
@@ -117,12 +130,35 @@ export function stored(settings: StoredSettings): Collection {
       const { own, others } = await split(client, item.id, patch)
       const { id } = item
       const change = { op: 'patch', kind, id, value: own } as const
-      await client.transact([...(Object.keys(own).length > 0 ? [change] : []), ...along, ...others])
+      const changes = [...(Object.keys(own).length > 0 ? [change] : []), ...along, ...others]
+      await client.transact([...changes, ...prerequisitesOf(values)])
     },
-    async remove(client, item) {
-      await client.transact([{ op: 'delete', kind, id: item.id, cascade: true }])
-    },
+    remove: (client, item) => client.removeCascading(kind, item.id),
   }
+}
+
+/** Returns the changes that the values of a command require, without duplicates. */
+export function prerequisitesOf(values: Values): readonly Change[] {
+  return [...new Set([...values.values()].flatMap(({ prerequisite }) => prerequisite ?? []))]
+}
+
+/** Finds the only object with a stored name, without listing its collection. */
+export async function findNamed(
+  client: Client,
+  collection: Collection,
+  parent: Item | undefined,
+  name: string,
+): Promise<Item | undefined> {
+  const { kind, isView, attributes } = collection
+  if (kind === undefined || isView === true || !attributes.some((one) => one.name === 'name'))
+    return undefined
+  const [found, other] = (await client.list(kind, { name })).filter(
+    (item) =>
+      item.name === name && (parent === undefined || collection.parentOf?.(item) === parent.id),
+  )
+  return found === undefined || other !== undefined
+    ? undefined
+    : collection.find?.(client, found.id)
 }
 
 /** Returns a read-only version of a collection, for objects that the agents manage. */

@@ -50,7 +50,14 @@ const ports: Codec = {
 /** An address without a prefix length means a host prefix. */
 const network: Codec = {
   decode: String,
-  encode: (text) => (text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`),
+  encode: (text, name) => {
+    if (/^(src|dst)$/.test(name) && /^[a-z][^:/]*$/i.test(text))
+      throw new CliError(
+        'REFUSED',
+        `${name} ${text} is not an address or prefix; for a security group, use ip-address-group-${name} ${text}`,
+      )
+    return text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`
+  },
 }
 
 const list: Codec = {
@@ -139,7 +146,8 @@ const traversed: Codec = {
 /** Returns the attributes of the condition that is stored in the field `within`. */
 export function conditionFields(within: string): readonly Field[] {
   const path = (name: string) => `${within}.${name}`
-  const group = { refers: 'ip-address-group' }
+  const group = { refers: 'ip-address-group', usage: 'IP-ADDRESS-GROUP or SECURITY-GROUP' }
+  const portList = { usage: 'PORT[-PORT][,PORT[-PORT]…]' }
   return [
     {
       name: 'inverted',
@@ -152,10 +160,13 @@ export function conditionFields(within: string): readonly Field[] {
     match('ethertype', path('ethType'), numeric),
     match('src', path('src'), network),
     match('dst', path('dst'), network),
-    match('proto', path('protocol'), protocol),
+    match('proto', path('protocol'), protocol, {
+      usage: `${Object.keys(protocols).join('|')}|NUMBER`,
+      nameOf: (text) => Object.keys(protocols).find((word) => String(protocols[word]) === text),
+    }),
     match('tos', path('tos'), numeric),
-    match('src-port', path('srcPorts'), ports),
-    match('dst-port', path('dstPorts'), ports),
+    match('src-port', path('srcPorts'), ports, portList),
+    match('dst-port', path('dstPorts'), ports, portList),
     match('flow', path('flow'), flow, { values: Object.keys(flows) }),
     match('port-group', path('portGroup'), plain, { refers: 'port-group' }),
     match('in-port-group', path('inPortGroup'), plain, { refers: 'port-group' }),

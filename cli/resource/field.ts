@@ -1,5 +1,5 @@
 /** CLI attributes that correspond to one field of an object, with their conversions to and from text. */
-import type { Item } from '../client.ts'
+import type { Change, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 
 /** A value from the command line. References are already resolved to ids. An undefined `text` clears the field. */
@@ -7,6 +7,8 @@ export interface Value {
   readonly text: string | undefined
   /** True if the value was prefixed with `!`. */
   readonly not: boolean
+  /** Creates the referenced object in the same transaction. */
+  readonly prerequisite?: Change
 }
 
 /** The properties of an attribute that the parser and the printer need. */
@@ -17,6 +19,12 @@ export interface Attribute {
   readonly hidden?: boolean
   /** True for an alternative spelling, which is accepted but printed as another attribute. */
   readonly synonym?: boolean
+  /** True for an attribute that lists include only when they print names. */
+  readonly isName?: boolean
+  /** Returns the name of a value that scripts get as a number. */
+  readonly nameOf?: (text: string) => string | undefined
+  /** The form and meaning of the value, for `help`. */
+  readonly usage?: string
   readonly invertible?: boolean
   /** The allowed values, for completion. */
   readonly values?: readonly string[]
@@ -150,4 +158,13 @@ export function isObject(value: unknown): value is Readonly<Record<string, unkno
 /** Converts a value to text. Null and undefined yield undefined. */
 export function textOf(value: unknown): string | undefined {
   return value === undefined || value === null ? undefined : String(value)
+}
+
+/** Serializes a JSON value with sorted keys, so that equal values have the same text. */
+export function canonicalJson(value: unknown): string {
+  return JSON.stringify(value ?? null, (_, part) =>
+    isObject(part)
+      ? Object.fromEntries(Object.entries(part).sort(([a], [b]) => (a < b ? -1 : 1)))
+      : part,
+  )
 }

@@ -199,6 +199,8 @@ async function makeRoom(
   const { position } = object
   if (typeof position !== 'number' || position === item?.position) return []
   const chainId = String(item?.chain ?? object.chain)
+  if ((await client.list('rule', { chain: chainId, position: String(position) })).length === 0)
+    return []
   const taken = new Map<unknown, Item>()
   for (const other of await client.list('rule', { chain: chainId }))
     if (other.id !== item?.id) taken.set(other.position, other)

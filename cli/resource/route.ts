@@ -49,9 +49,9 @@ const route: Collection = {
     const learned = await client.find('learnedRoute', id)
     return learned && asRoute(learned)
   },
-  set: (client, item, values) => configured(item, () => storedRoute.set?.(client, item, values)),
+  set: (client, item, values) => configured(item, () => storedRoute.set(client, item, values)),
   remove: (client, item, parent) =>
-    configured(item, () => storedRoute.remove?.(client, item, parent)),
+    configured(item, () => storedRoute.remove(client, item, parent)),
 }
 
 /** Converts a learned route to the form of a static route. */
@@ -61,7 +61,7 @@ function asRoute(item: Item): Item {
 }
 
 /** Runs `work` on a static route. @throws CliError if the route was learned */
-async function configured(item: Item, work: () => Promise<void> | undefined): Promise<void> {
+async function configured(item: Item, work: () => Promise<unknown>): Promise<void> {
   if (item.learned === true)
     throw new CliError('REFUSED', 'a learned route cannot be changed; withdraw it at the BGP peer')
   await work()

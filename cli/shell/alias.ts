@@ -7,13 +7,14 @@
 import type { Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { anyCollection, catalog, childrenOf, findCollection } from '../resource/catalog.ts'
-import type { Collection } from '../resource/collection.ts'
+import { type Collection, findNamed } from '../resource/collection.ts'
+import { quoteWord } from './words.ts'
 
 /** The aliases of one session. */
 export class Aliases {
   readonly #client: Client
   /** The ids in each namespace (parent id and collection name), ordered by alias number. */
-  readonly #spaces = new Map<string, string[]>()
+  readonly #spaces = new Map<string, Set<string>>()
   /** The aliases by collection and id. */
   readonly #names = new Map<string, string>()
   readonly #listed = new Set<string>()
@@ -27,12 +28,11 @@ export class Aliases {
     const { alias } = collection
     if (alias === undefined) return
     const ids = this.#space(collection, parentId)
-    const known = new Set(ids)
     for (const item of items) {
       const { id } = item
-      if (known.has(id)) continue
-      const name = `${alias}${ids.length}`
-      ids.push(id)
+      if (ids.has(id)) continue
+      const name = `${alias}${ids.size}`
+      ids.add(id)
       const isBelow = parentId === undefined && collection.parentOf?.(item) !== undefined
       if (isBelow || this.known(collection.name, id) !== undefined) continue
       const above = parentId && (this.known(collection.parent ?? '', parentId) ?? parentId)
@@ -82,47 +82,80 @@ export class Aliases {
     }
   }
 
-  /** Resolves an id, a plain or qualified alias, or a unique name. @throws CliError code `NOT_FOUND` */
-  async resolve(collection: Collection, parent: Item | undefined, word: string): Promise<Item> {
-    const parts = word.split(':')
-    if (parts.length > 1) {
-      const item = await this.#resolveChain(parts)
-      if (item !== undefined) return item
+  /** Returns the name of an object if that name, typed as a reference, would resolve to the same object. */
+  async nameOf(collectionName: string, id: string): Promise<string | undefined> {
+    const collection = anyCollection(collectionName)
+    const item = await collection?.find?.(this.#client, id)
+    if (collection === undefined || item === undefined) return undefined
+    const name =
+      collection.read(item, 'name') ??
+      (hasDockerNames(collection) ? (await this.#client.names())[id] : undefined)
+    // The meaning of an alias differs between sessions.
+    if (name === undefined || name.includes(',') || aliasNumber(collection, name) !== undefined)
+      return undefined
+    try {
+      return (await this.resolve(collection, undefined, name)).id === id ? name : undefined
+    } catch (error) {
+      if (error instanceof CliError && error.code === 'NOT_FOUND') return undefined
+      throw error
     }
-    const byId = await collection.find?.(this.#client, word)
-    if (byId !== undefined) return byId
+  }
+
+  /**
+   * Resolves an id, a plain or qualified alias, a unique name or a unique id prefix, in this order.
+   * @throws CliError code `NOT_FOUND`
+   */
+  async resolve(collection: Collection, parent: Item | undefined, word: string): Promise<Item> {
+    const found = await this.lookUp(collection, parent, word)
+    if (found !== undefined) return found
+    throw new CliError(
+      'NOT_FOUND',
+      `${collection.name} ${word} not found${hintOf(collection, word)}`,
+    )
+  }
+
+  /** Like `resolve`, but returns undefined if nothing matches. @throws CliError if the word is ambiguous */
+  async lookUp(
+    collection: Collection,
+    parent: Item | undefined,
+    word: string,
+  ): Promise<Item | undefined> {
+    const parts = word.split(':')
+    const direct =
+      (parts.length > 1 ? await this.#resolveChain(parts) : undefined) ??
+      (await collection.find?.(this.#client, word))
+    if (direct !== undefined) return direct
+    const number = aliasNumber(collection, word)
+    const byName =
+      number === undefined ? await findNamed(this.#client, collection, parent, word) : undefined
+    if (byName !== undefined) {
+      await this.noteAll(collection, parent)
+      return byName
+    }
     const items = await collection.list(this.#client, parent)
     this.#listed.add(keyOf(collection, parent?.id))
     this.note(collection, parent?.id, items)
-    const number = aliasNumber(collection, word)
-    const id = number === undefined ? undefined : this.#space(collection, parent?.id)[number]
-    const named = items.filter((item) => collection.read(item, 'name') === word || item.id === word)
-    const found =
-      items.find((item) => item.id === id) ?? (named.length === 1 ? named[0] : undefined)
-    if (found !== undefined) return found
-    const dockerName = await this.#resolveDockerName(collection, items, word)
-    if (dockerName !== undefined) return dockerName
-    const problem =
-      named.length > 1
-        ? `is ambiguous: ${named.length} objects have this name; use the id`
-        : 'not found'
-    throw new CliError('NOT_FOUND', `${collection.name} ${word} ${problem}`)
+    const id = number === undefined ? undefined : [...this.#space(collection, parent?.id)][number]
+    const only = (test: (item: Item) => boolean) => onlyOne(collection, word, items.filter(test))
+    const named =
+      only((item) => item.id === id) ??
+      only((item) => collection.read(item, 'name') === word || item.id === word)
+    if (named !== undefined) return named
+    const dockerIds = await this.#dockerIds(collection, word)
+    return (
+      only((item) => dockerIds.includes(item.id)) ??
+      (isIdPrefix(collection, word) ? only((item) => item.id.startsWith(word)) : undefined)
+    )
   }
 
   /** Resolves a Docker name. A container name means its port, and a network name means its bridge or router. */
-  async #resolveDockerName(
-    collection: Collection,
-    items: readonly Item[],
-    word: string,
-  ): Promise<Item | undefined> {
-    if (!['port', 'bridge', 'router'].includes(collection.name)) return undefined
+  async #dockerIds(collection: Collection, word: string): Promise<readonly string[]> {
+    if (!hasDockerNames(collection)) return []
     // `red:bridge` and `red:router` are the two ports that link the network to its router.
     const [dockerName, ...end] = word.split(':')
-    const ids = Object.entries(await this.#client.names()).flatMap(([id, name]) =>
+    return Object.entries(await this.#client.names()).flatMap(([id, name]) =>
       name === dockerName ? [[id, ...end].join(':')] : [],
     )
-    const found = items.filter(({ id }) => ids.includes(id))
-    return found.length === 1 ? found[0] : undefined
   }
 
   /** Resolves a qualified alias such as `router0:port2`. */
@@ -138,12 +171,63 @@ export class Aliases {
     return parent
   }
 
-  #space(collection: Collection, parentId: string | undefined): string[] {
+  #space(collection: Collection, parentId: string | undefined): Set<string> {
     const key = keyOf(collection, parentId)
-    const ids = this.#spaces.get(key) ?? []
+    const ids = this.#spaces.get(key) ?? new Set()
     this.#spaces.set(key, ids)
     return ids
   }
+}
+
+function hasDockerNames({ name }: Collection): boolean {
+  return ['port', 'bridge', 'router', 'endpoint'].includes(name)
+}
+
+/**
+ * Returns true if a word can abbreviate a generated id. As in Git, that takes four hexadecimal digits, so that
+ * a misspelled name does not select an unrelated object. A short number is more likely a rule's position.
+ */
+function isIdPrefix(collection: Collection, word: string): boolean {
+  return (
+    collection.alias !== undefined && /^[0-9a-f]{4}/.test(word) && !isPosition(collection, word)
+  )
+}
+
+function isPosition({ name }: Collection, word: string): boolean {
+  return name === 'rule' && /^\d{1,6}$/.test(word)
+}
+
+function hintOf(collection: Collection, word: string): string {
+  if (isPosition(collection, word))
+    return `; to delete the rule at this position, use: delete rule pos ${word}`
+  if (collection.name === 'chain' || collection.name === 'ip-address-group')
+    return `; create it first with: ${collection.name} create name ${quoteWord(word)}`
+  return /^[0-9a-f]{1,3}$/.test(word) ? '; an id prefix needs at least 4 characters' : ''
+}
+
+/** The number of candidates that an error lists. */
+const candidatesMax = 10
+
+/** Returns the only item, or undefined if there is none. @throws CliError code `NOT_FOUND` with the candidates */
+export function onlyOne(
+  collection: Collection,
+  typed: string,
+  items: readonly Item[],
+): Item | undefined {
+  if (items.length <= 1) return items[0]
+  const listed = items.slice(0, candidatesMax).map((item) => {
+    const name = collection.read(item, 'name') ?? collection.read(item, 'container')
+    return name === undefined ? item.id : `${item.id} (${name})`
+  })
+  const more = items.length > listed.length ? ` and ${items.length - listed.length} more` : ''
+  const remedy =
+    collection.alias === undefined
+      ? 'add attributes'
+      : `use one of these ids: ${listed.join(', ')}${more}`
+  throw new CliError(
+    'NOT_FOUND',
+    `${collection.name} ${typed} is ambiguous: ${items.length} objects match; ${remedy}`,
+  )
 }
 
 function keyOf({ name, parent }: Collection, parentId: string | undefined): string {

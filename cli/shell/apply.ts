@@ -1,50 +1,196 @@
 /**
- * `midonet cli apply FILE`: declarative, idempotent configuration in the syntax of the CLI. Existing objects
- * are updated. A chain gets exactly the rules in the file, in that order. An address group gets the addresses
- * in the file, and keeps the addresses of its member containers. All changes are one transaction.
+ * `midonet cli apply FILE`: declarative, idempotent configuration in the syntax of the CLI. The file is planned
+ * in memory and sent as one transaction. A dry run sends the same transaction for validation only.
  */
 import { createReadStream } from 'node:fs'
-import type { Change, ClientSettings, Item } from '../client.ts'
+import { errorMessage } from '../../text/error.ts'
+import type { Change, ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
 import { catalog } from '../resource/catalog.ts'
-import type { Collection, Values } from '../resource/collection.ts'
-import { textOf } from '../resource/field.ts'
+import { Aliases } from './alias.ts'
+import { DesiredState } from './desired-state.ts'
 import { parseCommand } from './parse.ts'
-import { commandsOf, readScript } from './paste.ts'
-import { isEqual, type PlannedChange, PlannedClient } from './planned-client.ts'
+import { commandsOf, readScript, type ScriptLine } from './paste.ts'
+import { type PlannedChange, PlannedClient } from './planned-client.ts'
+import { Printer } from './printer.ts'
+import { RuleOrder } from './rule-order.ts'
 import { Session } from './session.ts'
+import { uselessRuleWarning } from './warning.ts'
 import { quoteWord } from './words.ts'
+
+const limits = {
+  lines: 100_000,
+  /** The number of neighbors that each rule is compared with, which keeps the work linear. */
+  comparedRules: 100,
+  warnings: 20,
+  /** The size of a transaction for the agents 472bb45 and 544a776, which do not announce their limit. */
+  releasedOperations: 1000,
+} as const
 
 /** The options of the command. */
 export interface ApplyOptions {
   /** The path of the file, or `-` for standard input. */
   readonly file: string
-  /** True to report the changes without applying them. */
+  /** True to validate and report the changes without applying them. */
   readonly dryRun: boolean
+  /** Receives the warnings. */
+  readonly report?: (message: string) => void
 }
 
 /** Applies the file and returns one line per change. @throws CliError with the line number */
 export async function applyFile(
   settings: ClientSettings,
-  { file, dryRun }: ApplyOptions,
+  options: ApplyOptions,
 ): Promise<readonly string[]> {
   const client = new PlannedClient(settings)
   try {
+    const { file, dryRun, report } = options
+    const lines = await readLines(file)
+    const { operationsMax } = (await client.call('GET', '/v1')) as { operationsMax?: number }
+    const limit = operationsMax ?? limits.releasedOperations
+    const newRules = await newRulesIn(client, lines)
+    if (newRules > limit) throw tooManyChanges(file, `at least ${newRules}`, limit)
     const wanted = new DesiredState(client)
-    const session = new Session({ client, aliases: false, json: false, make: wanted.make })
-    const input = file === '-' ? process.stdin : createReadStream(file)
-    for await (const { number, text } of readScript(input))
-      await withLocation(`${file === '-' ? '' : `${file}: `}line ${number}`, async () => {
-        for (const words of commandsOf(text)) rejectNonIdempotent(words)
-        await session.run(text)
-      })
+    const warnings = await plan(client, wanted, file, lines)
     const changes = await client.changes()
-    if (!dryRun && changes.length > 0) await client.submit(changes.map(operationOf))
+    if (changes.length > limit) throw tooManyChanges(file, `${changes.length}`, limit)
+    if (dryRun && operationsMax === undefined)
+      warnings.push(
+        'warning: this agent is too old to validate a dry run; the real run may still fail',
+      )
+    else if (changes.length > 0) await submit(client, changes.map(operationOf), options)
+    warnings.push(...(await ruleWarnings(client, wanted.chains, file)))
+    for (const warning of warnings.slice(0, limits.warnings)) report?.(warning)
+    if (warnings.length > limits.warnings) report?.('further warnings are omitted')
     const names = await namesIn(client)
     return changes.map((change) => describe(change, names))
   } finally {
     client.close()
   }
+}
+
+/** A line of the file, and the words of its commands. */
+interface Line extends ScriptLine {
+  readonly commands: readonly (readonly string[])[]
+}
+
+/** Reads the lines that contain commands. */
+async function readLines(file: string): Promise<readonly Line[]> {
+  const lines: Line[] = []
+  for await (const line of readScript(file === '-' ? process.stdin : readFile(file)))
+    try {
+      const commands = commandsOf(line.text)
+      if (commands.length > 0 && lines.push({ ...line, commands }) > limits.lines)
+        throw new CliError(
+          'REFUSED',
+          `a file can have at most ${limits.lines} lines with commands; split it`,
+        )
+    } catch (error) {
+      throw located(error, locationOf(file, line.number))
+    }
+  return lines
+}
+
+/** Runs the commands of the file on the planned topology, and returns their warnings. */
+async function plan(
+  client: PlannedClient,
+  wanted: DesiredState,
+  file: string,
+  lines: readonly Line[],
+): Promise<string[]> {
+  const warnings: string[] = []
+  const report = (message: string) => {
+    if (warnings.length <= limits.warnings)
+      warnings.push(`${locationOf(file, client.line)}${message}`)
+  }
+  if (lines.length === 0) return [`${locationOf(file)}warning: the file has no commands`]
+  const session = new Session({ client, aliases: false, json: false, make: wanted.make, report })
+  for (const { number, text, commands } of lines)
+    try {
+      client.line = number
+      for (const words of commands) rejectNonIdempotent(words)
+      await session.run(text)
+    } catch (error) {
+      throw located(error, locationOf(file, number))
+    }
+  client.line = 0
+  await wanted.finish()
+  return warnings
+}
+
+/** Returns a lower bound of the number of changes, which is known without planning the file. */
+async function newRulesIn(client: PlannedClient, lines: readonly Line[]): Promise<number> {
+  const added = lines.flatMap(({ commands }) =>
+    commands.filter((words) => words[2] === 'add' && words[3] === 'rule'),
+  )
+  return added.length - (await client.list('rule')).length
+}
+
+function tooManyChanges(file: string, count: string, limit: number): CliError {
+  return new CliError(
+    'REFUSED',
+    `${locationOf(file)}the file has ${count} changes, but the limit of one transaction is ${limit}; ` +
+      'divide the rules among several chains and files',
+  )
+}
+
+async function* readFile(file: string): AsyncGenerator<Buffer> {
+  try {
+    yield* createReadStream(file)
+  } catch (cause) {
+    throw new CliError('NOT_FOUND', `cannot read ${file}: ${errorMessage(cause)}`, { cause })
+  }
+}
+
+/** Has the agent commit or validate the transaction. */
+async function submit(
+  client: PlannedClient,
+  operations: readonly Change[],
+  { file, dryRun }: ApplyOptions,
+): Promise<void> {
+  try {
+    await client.call('POST', dryRun ? '/v1/transaction/check' : '/v1/transaction', { operations })
+  } catch (error) {
+    if (!(error instanceof CliError) || error.code !== 'REFUSED') throw error
+    // A violated constraint is reported as `KIND ID: problem`.
+    const failed = operations[operations.length === 1 ? 0 : (error.operation ?? -1)]
+    const id = failed?.id ?? /^\w+ (\S+): /.exec(error.message)?.[1] ?? ''
+    const line = client.lineOf(id)
+    // The id of a new object differs in each run and means nothing to the user.
+    const isNew =
+      line !== undefined && operations.some((one) => one.id === id && one.op === 'create')
+    const message = isNew ? error.message.replace(` ${id}:`, ':') : error.message
+    throw new CliError(error.code, `${locationOf(file, line)}${message}`, { cause: error })
+  }
+}
+
+/** Returns the warnings for the rules of the file that never match or have no effect. */
+async function ruleWarnings(
+  client: PlannedClient,
+  chains: Iterable<string>,
+  file: string,
+): Promise<readonly string[]> {
+  const printer = new Printer(new Aliases(client), { aliases: false, names: true })
+  const warnings: string[] = []
+  for (const chain of chains) {
+    const order = new RuleOrder(await client.list('rule', { chain }), limits.comparedRules)
+    for (const [index, { id }] of order.rules.entries()) {
+      if (warnings.length > limits.warnings) return warnings
+      const warning = await uselessRuleWarning(printer, order, index)
+      if (warning !== undefined)
+        warnings.push(`${locationOf(file, client.lineOf(id))}warning: ${warning}`)
+    }
+  }
+  return warnings
+}
+
+function locationOf(file: string, line?: number): string {
+  return `${file === '-' ? '' : `${file}: `}${line === undefined ? '' : `line ${line}: `}`
+}
+
+function located(error: unknown, location: string): unknown {
+  if (!(error instanceof CliError)) return error
+  return new CliError(error.code, `${location}${error.message}`, { cause: error })
 }
 
 /** Rejects the commands that are not idempotent. */
@@ -56,121 +202,6 @@ function rejectNonIdempotent(words: readonly string[]): void {
     'SYNTAX',
     `apply supports create, add, set and clear, but not ${verb}; ${remedy}use midonet cli -e`,
   )
-}
-
-async function withLocation(where: string, work: () => Promise<void>): Promise<void> {
-  try {
-    await work()
-  } catch (error) {
-    if (!(error instanceof CliError)) throw error
-    throw new CliError(error.code, `${where}: ${error.message}`, { cause: error })
-  }
-}
-
-/** Turns each `create` command into an operation that ensures the object exists. */
-class DesiredState {
-  readonly #client: PlannedClient
-  /** The existing children of each parent that the file has not matched yet. */
-  readonly #before = new Map<string, Item[]>()
-
-  constructor(client: PlannedClient) {
-    this.#client = client
-  }
-
-  readonly make = async (
-    collection: Collection,
-    parent: Item | undefined,
-    values: Values,
-  ): Promise<Item> => {
-    const { name } = collection
-    if (parent === undefined) return this.#named(collection, values)
-    const known = await this.#unmatched(collection, parent)
-    const placed = name === 'rule' ? await this.#inOrder(collection, parent, values) : values
-    const created = await collection.create?.(this.#client, parent, placed)
-    if (created === undefined)
-      throw new CliError('SYNTAX', `cannot create ${name} objects here; see help ${name}`)
-    const index = known.findIndex((one) => isEquivalent(one, created))
-    const [existing] = index < 0 ? [] : known.splice(index, 1)
-    if (existing === undefined || collection.kind === undefined) return created
-    // The object keeps its id, so that references to it stay valid.
-    const { kind } = collection
-    const value = { ...created, id: existing.id }
-    await this.#client.transact([
-      { op: 'delete', kind, id: created.id },
-      { op: 'put', kind, value },
-    ])
-    return value
-  }
-
-  /** Creates or updates a top-level object, which is identified by its name. */
-  async #named(collection: Collection, values: Values): Promise<Item> {
-    const name = values.get('name')?.text
-    if (name === undefined)
-      throw new CliError(
-        'SYNTAX',
-        `the ${collection.name} has no name, so each run would create another; add name NAME`,
-      )
-    const all = await collection.list(this.#client, undefined)
-    const found = all.filter((one) => collection.read(one, 'name') === name)
-    if (found.length > 1)
-      throw new CliError(
-        'SYNTAX',
-        `${collection.name} ${name} is ambiguous: ${found.length} objects have this name; rename one`,
-      )
-    const [existing] = found
-    if (existing === undefined) {
-      const created = await collection.create?.(this.#client, undefined, values)
-      if (created !== undefined) return created
-      throw new CliError(
-        'SYNTAX',
-        `cannot create ${collection.name} objects here; see help ${collection.name}`,
-      )
-    }
-    await collection.set?.(this.#client, existing, values)
-    return existing
-  }
-
-  /**
-   * Returns the unmatched children of a parent. The first call clears rules and addresses, which the file
-   * replaces.
-   */
-  async #unmatched(collection: Collection, parent: Item): Promise<Item[]> {
-    const key = `${parent.id} ${collection.name}`
-    const known = this.#before.get(key)
-    if (known !== undefined) return known
-    const all = [...(await collection.list(this.#client, parent))]
-    this.#before.set(key, all)
-    if (collection.name === 'rule')
-      await this.#client.transact(all.map(({ id }) => ({ op: 'delete', kind: 'rule', id })))
-    if (['ip', 'ipv4', 'ipv6'].includes(collection.name))
-      await this.#keepMembers(collection, parent, all)
-    return all
-  }
-
-  /** Removes the addresses of a group that do not belong to its member containers. */
-  async #keepMembers(collection: Collection, group: Item, all: readonly Item[]): Promise<void> {
-    const endpoints = await this.#client.list('endpoint', { securityGroups: String(group.name) })
-    const own = new Set(
-      endpoints.flatMap(({ address, address6 }) =>
-        [address, address6].flatMap((cidr) => textOf(cidr)?.split('/')[0] ?? []),
-      ),
-    )
-    for (const one of all) if (!own.has(one.id)) await collection.remove?.(this.#client, one, group)
-  }
-
-  /** Positions a rule after the preceding rules of the file, unless it has an explicit position. */
-  async #inOrder(collection: Collection, chain: Item, values: Values): Promise<Values> {
-    if (values.has('pos')) return values
-    const rules = await collection.list(this.#client, chain)
-    const last = Math.max(0, ...rules.map(({ position }) => Number(position)))
-    return new Map([...values, ['pos', { text: String(last + 1), not: false }]])
-  }
-}
-
-/** Returns true if two objects are equal except for their id and position. */
-function isEquivalent(one: Item, other: Item): boolean {
-  const bare = ({ id: _, position: __, ...rest }: Item) => rest
-  return isEqual(bare(one), bare(other))
 }
 
 function operationOf({ kind, before, after }: PlannedChange): Change {

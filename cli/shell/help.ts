@@ -6,22 +6,40 @@ import { verbWords } from './parse.ts'
 /** Returns the help for the object type in `words`, or the overview. */
 export function helpText(words: readonly string[]): readonly string[] {
   const [name] = words
-  const found = catalog.filter((one) => one.name === name)
+  const found = catalog.filter((one) => one.name === name && one.isView !== true)
   if (found.length === 0) return overview
-  const notes =
-    name === 'rule' ? ['A new rule is inserted first. Use pos N to choose another position.'] : []
   const about = found.flatMap(({ parent, attributes }) => [
     `${parent === undefined ? '' : `${parent} ${parent.toUpperCase()} `}add ${name}`,
     ...attributes
       .filter(({ synonym }) => synonym !== true)
-      .map(({ name: attribute, readOnly, values, refers }) => {
+      .map(({ name: attribute, readOnly, usage, values, refers }) => {
         const meaning =
-          readOnly === true ? 'read only' : (values?.join('|') ?? refers?.toUpperCase() ?? 'VALUE')
+          readOnly === true
+            ? 'read only'
+            : (usage ?? values?.join('|') ?? refers?.toUpperCase() ?? 'VALUE')
         return `    ${attribute} ${meaning}`
       }),
   ])
-  return [...about, ...notes]
+  return [...about, ...(notes.get(name ?? '') ?? [])]
 }
+
+/** The remarks and examples that follow the attributes of a type. */
+const notes: ReadonlyMap<string, readonly string[]> = new Map([
+  [
+    'rule',
+    [
+      'A new rule is inserted first. Use pos N to choose another position.',
+      'To delete a rule: chain CHAIN delete rule pos N',
+    ],
+  ],
+  [
+    'vip',
+    [
+      'To publish a load balancer on port 8080 of the hosts:',
+      '    load-balancer LB pool POOL add vip address 203.0.113.7 protocol-port 80 publish 8080',
+    ],
+  ],
+])
 
 /** The description of each top-level collection. */
 const objectTypes: Readonly<Record<string, string>> = {
@@ -59,7 +77,7 @@ export const overview: readonly string[] = [
   '  TYPE OBJECT VERB [TYPE] [ATTRIBUTE VALUE …]',
   '',
   `  VERB is ${verbWords.join(', ')}, or a prefix.`,
-  '  OBJECT is a name, an id, or an alias such as router0 or router0:port2.',
+  '  OBJECT is a name, an id, a unique id prefix, or an alias such as router0:port2.',
   '  Use "help TYPE" to list the attributes of a type, and "exit" to quit.',
   '',
   'Object types:',

@@ -7,7 +7,7 @@ import { homedir } from 'node:os'
 import { createInterface } from 'node:readline'
 import { parseArgs } from 'node:util'
 import { errorMessage } from '../../text/error.ts'
-import { escapeLines } from '../../text/escape.ts'
+import { escapeControls, escapeLines } from '../../text/escape.ts'
 import { agentSocket } from '../agent-socket.ts'
 import { Client, type ClientSettings } from '../client.ts'
 import { CliError } from '../error.ts'
@@ -29,8 +29,9 @@ Options:
   -e, --eval COMMAND     Run a command and exit (repeatable)
   -A, --no-aliases       Print ids instead of aliases (default without a TTY)
       --aliases          Print aliases such as router0:port2 in scripts and -e
+      --names            Print the names of referenced objects (default on a TTY)
       --json             Print JSON
-      --dry-run          Show the changes that apply would make
+      --dry-run          Validate and show the changes that apply would make
       --server URL       Connect to a remote agent at https://HOST:PORT
       --token-file FILE  Read the API token for --server from this file
       --ca-file FILE     Read the server's CA certificate from this file
@@ -47,6 +48,7 @@ const options = {
   eval: { type: 'string', short: 'e', multiple: true },
   'no-aliases': { type: 'boolean', short: 'A' },
   aliases: { type: 'boolean' },
+  names: { type: 'boolean' },
   json: { type: 'boolean' },
   'dry-run': { type: 'boolean' },
   server: { type: 'string' },
@@ -65,17 +67,22 @@ export async function runCli(args: readonly string[]): Promise<number> {
     }
     if (values.eval === undefined && positionals[0] === 'apply')
       return await apply(values, positionals.slice(1))
+    if (values['dry-run'] === true)
+      throw new CliError('SYNTAX', '--dry-run is only valid with apply; nothing was run')
     // Positional arguments continue the last command, so that `-e router list` works without quotes.
     const commands = [...(values.eval ?? [])]
     const last = commands.pop()
     if (last !== undefined) commands.push([last, ...positionals].join(' '))
     else if (positionals.length > 0) commands.push(positionals.join(' '))
     const isTerminal = process.stdin.isTTY === true && commands.length === 0
+    const isStyleChosen = [values.aliases, values['no-aliases'], values.json].includes(true)
     const client = new Client(settingsOf(values))
     const session = new Session({
       client,
       json: values.json === true,
       aliases: values['no-aliases'] !== true && (values.aliases === true || isTerminal),
+      names: values.names ?? (process.stdout.isTTY === true && !isStyleChosen),
+      report,
     })
     try {
       if (commands.length > 0) return await runAll(session, commands)
@@ -103,7 +110,7 @@ async function apply(
     throw new CliError('SYNTAX', 'apply requires one file name, or - for standard input')
   const { applyFile } = await import('./apply.js')
   const dryRun = values['dry-run'] === true
-  const changes = await applyFile(settingsOf(values), { file, dryRun })
+  const changes = await applyFile(settingsOf(values), { file, dryRun, report })
   if (values.json === true) await print([JSON.stringify({ changes, applied: !dryRun })])
   else await print(changes.length > 0 ? changes : ['no changes'])
   return 0
@@ -137,6 +144,10 @@ async function runScript(session: Session): Promise<number> {
       return fail(error, `line ${number}: `)
     }
   return 0
+}
+
+function report(message: string): void {
+  process.stderr.write(`${escapeControls(message)}\n`)
 }
 
 /** Prints lines and waits for a slow reader. */

@@ -9,7 +9,7 @@
  */
 import { closest } from '../../text/typing.ts'
 import { syntaxError } from '../error.ts'
-import { childrenOf, findCollection } from '../resource/catalog.ts'
+import { anyCollection, childrenOf, findCollection } from '../resource/catalog.ts'
 import type { Collection } from '../resource/collection.ts'
 import type { Attribute } from '../resource/field.ts'
 
@@ -101,7 +101,11 @@ function commandOf(walk: Walk): ParsedCommand {
   }
   const wantsObject = verb === 'show' || verb === 'set' || verb === 'clear' || verb === 'delete'
   const isMember = last?.collection.alias === undefined
-  if (wantsObject && last?.object === undefined && !(isMember && values.length > 0))
+  if (
+    wantsObject &&
+    last?.object === undefined &&
+    !((isMember || verb === 'delete') && values.length > 0)
+  )
     throw syntaxError([], 'expected the name, id or alias of an object')
   if (verb === 'set' && values.length === 0) throw syntaxError([], 'ATTRIBUTE VALUE')
   if (verb === 'clear' && names.length === 0) throw syntaxError([], 'ATTRIBUTE')
@@ -152,6 +156,10 @@ function takePhrase(walk: Walk, [word, object, below, port]: readonly string[]):
 
 /** Suggests a valid word with a similar spelling. */
 function suggest(walk: Walk, word: string): string | undefined {
+  const parent =
+    walk.path.length === 0 && walk.verb !== 'describe' ? anyCollection(word)?.parent : undefined
+  if (parent !== undefined)
+    return `a ${word} belongs to a ${parent}; start the command with ${parent} ${parent.toUpperCase()}`
   const words = expectationsOf(walk).flatMap((expected) => {
     if (expected.kind === 'verb') return verbWords
     if (expected.kind === 'collection') return childrenOf(expected.of).map(({ name }) => name)

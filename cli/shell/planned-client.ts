@@ -1,6 +1,6 @@
 /** An API client that buffers changes in memory, so that `apply` can submit them as one transaction. */
 import { type Change, Client, type Item } from '../client.ts'
-import { isObject } from '../resource/field.ts'
+import { canonicalJson, isObject } from '../resource/field.ts'
 
 /** The change to one object. `before` is undefined for a creation, and `after` for a deletion. */
 export interface PlannedChange {
@@ -9,47 +9,99 @@ export interface PlannedChange {
   readonly after: Item | undefined
 }
 
-interface Objects {
+/** The objects of one kind, with an index for each field that has served as a filter. */
+class Table {
   readonly before: ReadonlyMap<string, Item>
   readonly now: Map<string, Item>
+  readonly #indexes = new Map<string, Map<string, Set<string>>>()
+
+  constructor(items: readonly Item[]) {
+    this.before = new Map(items.map((item) => [item.id, item]))
+    this.now = new Map(this.before)
+  }
+
+  list(filters: Readonly<Record<string, string>>): Item[] {
+    const sets = Object.entries(filters).map(
+      ([field, text]) => this.#index(field).get(text) ?? new Set<string>(),
+    )
+    const [smallest] = sets.sort((a, b) => a.size - b.size)
+    if (smallest === undefined) return [...this.now.values()]
+    return [...smallest].flatMap(
+      (id) => (sets.every((set) => set.has(id)) && this.now.get(id)) || [],
+    )
+  }
+
+  write(id: string, item: Item | undefined): void {
+    const old = this.now.get(id)
+    for (const [field, index] of this.#indexes) {
+      if (old !== undefined) for (const text of textsOf(old[field])) index.get(text)?.delete(id)
+      if (item !== undefined) addTo(index, item, field)
+    }
+    if (item === undefined) this.now.delete(id)
+    else this.now.set(id, item)
+  }
+
+  #index(field: string): ReadonlyMap<string, ReadonlySet<string>> {
+    const known = this.#indexes.get(field)
+    if (known !== undefined) return known
+    const index = new Map<string, Set<string>>()
+    for (const item of this.now.values()) addTo(index, item, field)
+    this.#indexes.set(field, index)
+    return index
+  }
+}
+
+function addTo(index: Map<string, Set<string>>, item: Item, field: string): void {
+  for (const text of textsOf(item[field]))
+    index.set(text, (index.get(text) ?? new Set<string>()).add(item.id))
+}
+
+/** Returns the filter values that match a field, as in the API. A list matches each of its elements. */
+function textsOf(value: unknown): readonly string[] {
+  return Array.isArray(value) ? value.map(String) : [String(value ?? '')]
 }
 
 /** A client whose reads include its buffered changes. */
 export class PlannedClient extends Client {
-  readonly #kinds = new Map<string, Promise<Objects>>()
+  /** The number of the line that is being planned. */
+  line = 0
+  readonly #lines = new Map<string, number>()
+  readonly #kinds = new Map<string, Promise<Table>>()
+  #names: ReturnType<Client['names']> | undefined
 
   override async list(
     kind: string,
     filters: Readonly<Record<string, string>> = {},
   ): Promise<Item[]> {
-    const { now } = await this.#load(kind)
-    return [...now.values()].filter((item) =>
-      Object.entries(filters).every(([field, text]) => has(item[field], text)),
-    )
+    return (await this.#load(kind)).list(filters)
   }
 
   override async find(kind: string, id: string): Promise<Item | undefined> {
     return (await this.#load(kind)).now.get(id)
   }
 
+  override names(): ReturnType<Client['names']> {
+    this.#names ??= super.names()
+    return this.#names
+  }
+
   override async transact(operations: readonly Change[]): Promise<readonly (Item | undefined)[]> {
     const results: (Item | undefined)[] = []
-    for (const { op, kind, id, value = {} } of operations) {
-      const { now } = await this.#load(kind)
+    for (const [at, { op, kind, id, value = {} }] of operations.entries()) {
+      const table = await this.#load(kind)
       const name = id ?? String(value.id)
-      if (op === 'delete') now.delete(name)
-      else {
-        const base = op === 'patch' ? (now.get(name) ?? {}) : {}
-        now.set(name, { ...patched(base, value), id: name })
-      }
-      results.push(now.get(name))
+      const base = op === 'patch' ? (table.now.get(name) ?? {}) : {}
+      table.write(name, op === 'delete' ? undefined : { ...patched(base, value), id: name })
+      // Later patches are side effects, such as the move of a rule that another line created.
+      if (op !== 'delete' && (at === 0 || op !== 'patch')) this.#lines.set(name, this.line)
+      results.push(table.now.get(name))
     }
     return results
   }
 
-  /** Sends the operations to the agent as one transaction. @throws CliError */
-  submit(operations: readonly Change[]): Promise<readonly (Item | undefined)[]> {
-    return super.transact(operations)
+  /** Returns the number of the last line that wrote an object. */
+  lineOf(id: string): number | undefined {
+    return this.#lines.get(id) || undefined
   }
 
   /** Returns the net effect of the buffered changes. */
@@ -59,27 +111,18 @@ export class PlannedClient extends Client {
       const { before, now } = await loading
       for (const id of new Set([...before.keys(), ...now.keys()])) {
         const [old, after] = [before.get(id), now.get(id)]
-        if (!isEqual(old, after)) changes.push({ kind, before: old, after })
+        if (old !== after && canonicalJson(old) !== canonicalJson(after))
+          changes.push({ kind, before: old, after })
       }
     }
     return changes
   }
 
-  #load(kind: string): Promise<Objects> {
-    const known = this.#kinds.get(kind)
-    if (known !== undefined) return known
-    const loading = super.list(kind).then((items) => {
-      const before = new Map(items.map((item) => [item.id, item]))
-      return { before, now: new Map(before) }
-    })
+  #load(kind: string): Promise<Table> {
+    const loading = this.#kinds.get(kind) ?? super.list(kind).then((items) => new Table(items))
     this.#kinds.set(kind, loading)
     return loading
   }
-}
-
-/** Matches a field as the API's filters do. A list matches if it contains the value. */
-function has(value: unknown, text: string): boolean {
-  return Array.isArray(value) ? value.map(String).includes(text) : String(value ?? '') === text
 }
 
 /** Applies a JSON merge patch (RFC 7396). */
@@ -94,13 +137,4 @@ function patched(
     else result[key] = isObject(value) ? patched(isObject(before) ? before : {}, value) : value
   }
   return result
-}
-
-/** Compares two JSON values and ignores the order of object keys. */
-export function isEqual(a: unknown, b: unknown): boolean {
-  if (Array.isArray(a) && Array.isArray(b))
-    return a.length === b.length && a.every((one, at) => isEqual(one, b[at]))
-  if (!isObject(a) || !isObject(b)) return a === b
-  const keys = new Set([...Object.keys(a), ...Object.keys(b)])
-  return [...keys].every((key) => isEqual(a[key], b[key]))
 }

@@ -1,22 +1,27 @@
 /** A CLI session, which parses commands, resolves names, calls the API and formats the output. */
 
+import { randomUUID } from 'node:crypto'
+import { escapeControls } from '../../text/escape.ts'
 import type { Client, Item } from '../client.ts'
 import { CliError } from '../error.ts'
 import { childrenOf, findCollection } from '../resource/catalog.ts'
-import type { Collection, Values } from '../resource/collection.ts'
+import { type Collection, prerequisitesOf, type Values } from '../resource/collection.ts'
 import type { Value } from '../resource/field.ts'
-import { Aliases } from './alias.ts'
+import { Aliases, onlyOne } from './alias.ts'
 import { helpText } from './help.ts'
-import { type ParsedCommand, parseCommand, type Step, type TypedValue } from './parse.ts'
+import { type ParsedCommand, parseCommand, type Step } from './parse.ts'
 import { commandsOf } from './paste.ts'
+import { dependentsText, Printer, type PrintStyle } from './printer.ts'
+import { RuleOrder } from './rule-order.ts'
+import { containerWarnings, hidingRuleWarning, uselessRuleWarning } from './warning.ts'
 import { quoteWord } from './words.ts'
 
 /** The client and the output options of a session. */
-export interface SessionSettings {
+export interface SessionSettings extends PrintStyle {
   readonly client: Client
-  /** True to print aliases instead of ids. Aliases are always accepted as input. */
-  readonly aliases: boolean
   readonly json: boolean
+  /** Receives warnings and notices, which are not part of a command's output. */
+  readonly report?: (message: string) => void
   /** Replaces the default behavior of `create`. */
   readonly make?: Make
 }
@@ -107,7 +112,7 @@ export class Session {
   async #execute(command: ParsedCommand): Promise<readonly string[]> {
     if (command.verb === 'describe') return describe(command.path.at(-1)?.collection)
     const target = await this.target(command.path)
-    const values = await this.#values(target.collection, command.values)
+    const values = await this.#values(target.collection, command)
     switch (command.verb) {
       case 'list':
         return this.#list(target, values)
@@ -130,14 +135,15 @@ export class Session {
     if (item !== undefined) return this.#show(target, undefined)
     const all = await collection.list(this.#client, parent)
     if (collection.isView !== true) this.aliases.note(collection, parent?.id, all)
-    const items = all.filter((one) => matches(collection, one, values))
+    const items = all.filter(matcher(collection, values))
     const isNamedAbove = parent === undefined || collection.isView === true
     if (this.#settings.aliases && collection.parentOf !== undefined && isNamedAbove)
       for (const { id } of items) await this.aliases.of(collection.name, id)
     items.sort((a, b) => this.#order(collection, a, b))
     if (this.#settings.json) return [JSON.stringify(items.map((one) => plain(collection, one)))]
     const lines: string[] = []
-    for (const one of items) lines.push(await this.#line(collection, one))
+    const printer = this.#printer()
+    for (const one of items) lines.push(await printer.line(collection, one))
     return lines
   }
 
@@ -145,11 +151,11 @@ export class Session {
     if (item === undefined)
       throw new CliError('SYNTAX', `specify the name, id or alias of the ${collection.name}`)
     if (name !== undefined) {
-      const text = await this.#text(collection, item, name)
-      return text === undefined ? [] : [text]
+      const text = await this.#printer().text(collection, item, name)
+      return text === undefined ? [] : [escapeControls(text)]
     }
     if (this.#settings.json) return [JSON.stringify(plain(collection, item))]
-    return [await this.#line(collection, item)]
+    return [await this.#printer().line(collection, item)]
   }
 
   async #create({ collection, parent, item }: Target, values: Values): Promise<readonly string[]> {
@@ -163,8 +169,10 @@ export class Session {
     const created =
       (await this.#settings.make?.(collection, parent, values)) ??
       (await collection.create(this.#client, parent, values))
+    await this.#review(collection, created, values)
     if (this.#settings.json) return [JSON.stringify(plain(collection, created))]
-    if (collection.alias === undefined) return [await this.#memberLine(collection, parent, created)]
+    if (collection.alias === undefined)
+      return [await this.#printer().memberLine(collection, parent, created)]
     this.aliases.note(collection, parent?.id, [created])
     return [
       (this.#settings.aliases ? this.aliases.known(collection.name, created.id) : undefined) ??
@@ -179,6 +187,7 @@ export class Session {
         `${collection.name} objects cannot be changed; delete and add instead`,
       )
     await collection.set(this.#client, item, values)
+    await this.#review(collection, item, values)
     return []
   }
 
@@ -188,19 +197,51 @@ export class Session {
         'SYNTAX',
         `${collection.name} objects are managed by the agents and cannot be deleted`,
       )
-    let gone = item
-    if (gone === undefined) {
-      const all = await collection.list(this.#client, parent)
-      const chosen = all.filter((one) => matches(collection, one, values))
-      if (chosen.length !== 1)
-        throw new CliError(
-          'NOT_FOUND',
-          `${chosen.length} ${collection.name} objects match; specify exactly one`,
-        )
-      gone = chosen[0]
-    }
-    if (gone !== undefined) await collection.remove(this.#client, gone, parent)
+    const all = item === undefined ? await collection.list(this.#client, parent) : [item]
+    const typed = [...values].map(([name, value]) => `${name} ${typedText(value)}`).join(' ')
+    const gone = onlyOne(collection, typed, all.filter(matcher(collection, values)))
+    if (gone === undefined)
+      throw new CliError('NOT_FOUND', `no ${collection.name} matches ${typed}`)
+    const description = await this.#explainer().description(collection, parent, gone)
+    const dependents = await collection.remove(this.#client, gone, parent)
+    this.#settings.report?.(`removed ${description}${dependentsText(dependents ?? {})}`)
     return []
+  }
+
+  /** Reports the side effects of a change, and the reasons why it may not work as intended. */
+  async #review(collection: Collection, item: Item, values: Values): Promise<void> {
+    const { report, make } = this.#settings
+    if (report === undefined) return
+    const warnings: (string | undefined)[] = [
+      ...(await containerWarnings(this.#client, collection, item, values)),
+    ]
+    // `apply` lists its changes, and checks each chain when it is complete.
+    if (collection.name === 'rule' && make === undefined) {
+      for (const { value } of prerequisitesOf(values))
+        report(
+          `created ip-address-group ${value?.name} for the members of security group ${value?.name}`,
+        )
+      const order = new RuleOrder(await this.#client.list('rule', { chain: String(item.chain) }))
+      const [printer, index] = [
+        this.#explainer(),
+        order.rules.findIndex(({ id }) => id === item.id),
+      ]
+      if (index >= 0)
+        warnings.push(
+          (await uselessRuleWarning(printer, order, index)) ??
+            (await hidingRuleWarning(printer, order, index)),
+        )
+    }
+    for (const warning of warnings) if (warning !== undefined) report(`warning: ${warning}`)
+  }
+
+  #printer(): Printer {
+    return new Printer(this.aliases, this.#settings)
+  }
+
+  /** Returns a printer for messages. Its lookups must not affect the numbers of this session's aliases. */
+  #explainer(): Printer {
+    return new Printer(new Aliases(this.#client), { aliases: false, names: true })
   }
 
   /** Sorts rules by position, and other objects by alias if aliases are enabled. */
@@ -214,60 +255,21 @@ export class Session {
     return byNumbers.compare(left, right)
   }
 
-  async #line(collection: Collection, item: Item): Promise<string> {
-    // The format is that of Midokura's midonet-cli: `peer peer0 asn 3`, `tzone tzone0 type vxlan`.
-    const words = collection.isBare === true ? [] : [collection.alias ?? collection.name]
-    const { name } = collection
-    const alias = this.#settings.aliases ? this.aliases.known(name, item.id) : undefined
-    if (collection.alias !== undefined) words.push(alias?.split(':').at(-1) ?? item.id)
-    words.push(...(await this.#pairs(collection, item)))
-    return words.join(' ')
-  }
-
-  /** Formats an object without an alias, as in `host host0 interface eth1 port router0:port2`. */
-  async #memberLine(collection: Collection, parent: Item | undefined, item: Item): Promise<string> {
-    const pairs = await this.#pairs(collection, item)
-    const above = collection.parent
-    if (parent === undefined || above === undefined || pairs.includes(above)) return pairs.join(' ')
-    const id = this.#settings.aliases ? await this.aliases.of(above, parent.id) : parent.id
-    return [above, id, ...pairs].join(' ')
-  }
-
-  async #pairs(collection: Collection, item: Item): Promise<readonly string[]> {
-    const pairs: string[] = []
-    for (const { name, hidden, synonym } of collection.attributes) {
-      if (hidden === true || synonym === true) continue
-      const text = await this.#text(collection, item, name)
-      if (text !== undefined && text !== '') pairs.push(name, quoteWord(text))
-    }
-    return pairs
-  }
-
-  /** Returns an attribute as text, with aliases in place of ids if aliases are enabled. */
-  async #text(collection: Collection, item: Item, name: string): Promise<string | undefined> {
-    const text = collection.read(item, name)
-    const found = collection.attributes.find((attribute) => attribute.name === name)
-    if (text === undefined || found === undefined || !this.#settings.aliases) return text
-    const { refersToOneOf } = found
-    const refers = found.refersOf?.(item) ?? found.refers
-    const not = text.startsWith('!') ? '!' : ''
-    if (refersToOneOf !== undefined) {
-      const [kind = '', id = ''] = text.slice(not.length).split(/:(.*)/)
-      return `${not}${await this.aliases.of(kind, id)}`
-    }
-    if (refers === undefined) return text
-    const ids = text.slice(not.length).split(',')
-    const names = await Promise.all(ids.map((id) => this.aliases.of(refers, id)))
-    return `${not}${names.join(',')}`
-  }
-
   /** Resolves the references in the values of a command to ids. */
-  async #values(collection: Collection, typed: readonly TypedValue[]): Promise<Values> {
+  async #values(collection: Collection, { verb, values: typed }: ParsedCommand): Promise<Values> {
     const values = new Map<string, Value>()
+    const groups = new Map<string, Omit<Value, 'not'>>()
+    const writesRule = collection.name === 'rule' && (verb === 'create' || verb === 'set')
     for (const { name, text: word, not, device } of typed) {
       const found = collection.attributes.find((attribute) => attribute.name === name)
       if (device !== undefined) {
         values.set(name, { text: await this.#portOf(device, word), not })
+        continue
+      }
+      if (writesRule && found?.refers === 'ip-address-group') {
+        const group = groups.get(word) ?? (await this.#addressGroup(word))
+        groups.set(word, group)
+        values.set(name, { ...group, not })
         continue
       }
       const isIt = (one: string) => one.toLowerCase() === word.toLowerCase()
@@ -285,6 +287,23 @@ export class Session {
     return values
   }
 
+  /** Resolves the address group of a rule. A security group that has no members yet does not have one. */
+  async #addressGroup(name: string): Promise<Omit<Value, 'not'>> {
+    const collection = findCollection('ip-address-group', undefined)
+    const found = collection && (await this.aliases.lookUp(collection, undefined, name))
+    if (found !== undefined) return { text: found.id }
+    if ((await this.#client.list('chain', { name })).some((chain) => chain.name === name)) {
+      const value = { id: randomUUID(), name, addresses: [] }
+      return { text: value.id, prerequisite: { op: 'create', kind: 'addressGroup', value } }
+    }
+    const create = `create name ${quoteWord(name)}`
+    throw new CliError(
+      'NOT_FOUND',
+      `ip-address-group ${name} not found; create it first with "chain ${create}" (a security group) ` +
+        `or "ip-address-group ${create}" (a list of addresses)`,
+    )
+  }
+
   /** Resolves a port that is qualified by its device. */
   async #portOf(device: Step, object: string): Promise<string | undefined> {
     const collection = findCollection('port', device.collection.name)
@@ -299,6 +318,9 @@ export class Session {
       const word = text.startsWith(`${name}:`) ? text.slice(name.length + 1) : text
       const item = await collection?.find?.(this.#client, word)
       if (item !== undefined) return `${name}:${item.id}`
+      const named =
+        word !== text && collection && (await this.aliases.lookUp(collection, undefined, word))
+      if (named) return `${name}:${named.id}`
       if (collection === undefined || !text.split(':').at(-1)?.startsWith(name)) continue
       return `${name}:${(await this.aliases.resolve(collection, undefined, text)).id}`
     }
@@ -321,10 +343,24 @@ function cleared(names: readonly string[]): Values {
   return new Map(names.map((name) => [name, { text: undefined, not: false }]))
 }
 
-function matches(collection: Collection, item: Item, values: Values): boolean {
-  for (const [name, { text, not }] of values)
-    if (collection.read(item, name) !== `${not ? '!' : ''}${text}`) return false
-  return true
+function typedText({ text, not }: Value): string {
+  return `${not ? '!' : ''}${text}`
+}
+
+/** Returns a test for objects that have all the values, as typed or in their printed form. */
+function matcher(collection: Collection, values: Values): (item: Item) => boolean {
+  const wanted = [...values].map(([name, value]) => {
+    const forms = [typedText(value)]
+    try {
+      forms.push(collection.normalize?.(name, value) ?? typedText(value))
+    } catch (error) {
+      // No object has an invalid value.
+      if (!(error instanceof CliError)) throw error
+    }
+    return { name, forms }
+  })
+  return (item) =>
+    wanted.every(({ name, forms }) => forms.some((form) => form === collection.read(item, name)))
 }
 
 /** Returns the JSON form of an object: all attributes by name, with references as ids. */

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs'
 import type { ExecutionContext } from 'ava'
 import { Client } from '../../cli/client.ts'
 import { CliError } from '../../cli/error.ts'
-import { Session } from '../../cli/shell/session.ts'
+import { Session, type SessionSettings } from '../../cli/shell/session.ts'
 import type { Store } from '../../topology/store/store.ts'
 import { startAgent } from '../driver/agent.ts'
 
@@ -26,8 +26,12 @@ export async function open(t: ExecutionContext, aliases = true): Promise<Bench> 
 }
 
 /** Opens a session with a running agent. */
-export function openSession(client: Client, aliases = true): Typist {
-  const session = new Session({ client, aliases, json: false })
+export function openSession(
+  client: Client,
+  aliases = true,
+  settings: Partial<SessionSettings> = {},
+): Typist {
+  const session = new Session({ client, aliases, json: false, ...settings })
   const run = async (line: string) => {
     try {
       return (await session.run(line)).lines.join('\n')

@@ -82,6 +82,21 @@ test('-e runs commands, prints ids and sets the exit status', async (t) => {
   t.regex(away.stderr, /the agent is not running .*; start it with: midonet agent/)
 })
 
+test('warnings and deletions go to standard error, and --dry-run needs apply', async (t) => {
+  const agent = await startAgent(t)
+  const added = await script(
+    agent,
+    'chain create name c\nchain c add rule proto tcp type accept\nchain c add rule type drop\n',
+  )
+  t.regex(added.stdout, /^([0-9a-f-]{36}\n){3}$/)
+  t.regex(added.stderr, /^warning: this rule hides rule 2 \(type accept proto tcp\).*\n$/)
+  t.is((await evaluate(agent, '--dry-run', '-e', 'chain c delete')).status, 2)
+  const deleted = await evaluate(agent, '-e', 'chain c delete rule pos 1')
+  t.like(deleted, { status: 0, stdout: '' })
+  t.regex(deleted.stderr, /^removed rule \S+ pos 1 type drop \(chain c\)\n$/)
+  t.regex((await evaluate(agent, '--names', '-e', 'chain c list rule')).stdout, / proto tcp\n$/)
+})
+
 test('--help describes every object type, and its examples run', async (t) => {
   const agent = await startAgent(t)
   const { stdout } = await evaluate(agent, '--help')

@@ -1,6 +1,7 @@
 /** Long and short chains, compared with a linear scan of their rules. Rerun a failure with SEED=<seed>. */
 
 import test from 'ava'
+import { covers, isDisjoint, packetSetOf } from '../../cli/shell/packet-set.ts'
 import { contains, parseCidr, parseIp } from '../../packet/address.ts'
 import { addressOf6, contains6, parseCidr6 } from '../../packet/address6.ts'
 import { type FlowKey, readField } from '../../packet/flow-key.ts'
@@ -200,4 +201,33 @@ test('the first matching rule decides, in a chain of any length', (t) => {
     isOften(dropped, 500) && isOften(indexed, 30),
     `${dropped} packets matched a rule, ${indexed} indexes`,
   )
+})
+
+test("the CLI's comparisons of conditions hold for every packet", (t) => {
+  let matched = 0
+  const small = knownCondition.chain((all) =>
+    fc.subarray(Object.entries(all), { maxLength: Math.min(2, Object.keys(all).length) }),
+  )
+  const property = fc.property(
+    fc.array(
+      small.map((entries): Condition => Object.fromEntries(entries)),
+      { minLength: 8, maxLength: 8 },
+    ),
+    fc.array(packetKey, { minLength: 20, maxLength: 20 }),
+    (conditions, keys) =>
+      conditions.every((a) =>
+        conditions.every((b) => {
+          const [first, second] = [packetSetOf(a), packetSetOf(b)]
+          const results = keys
+            .filter((key) => naive([b], key) === 0)
+            .map((key) => naive([a], key) === 0)
+          if (a !== b && covers(first, second)) matched += results.length
+          if (covers(first, second) && results.includes(false)) return false
+          return !(isDisjoint(first, second) && results.includes(true))
+        }),
+      ),
+  )
+  const found = fc.check(property, { numRuns: scaled(200) })
+  t.false(found.failed, `SEED=${found.seed}: ${JSON.stringify(found.counterexample?.[0])}`)
+  t.true(isOften(matched, 500), `${matched} packets matched a covered condition`)
 })

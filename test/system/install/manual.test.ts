@@ -1,5 +1,5 @@
 /**
- * The examples of the README, the tutorials and the backup guide, run as written on two Docker hosts.
+ * The examples of the README, the tutorials and some guides, run as written on two Docker hosts.
  * A block runs on host 1 unless its first line is "# On host 2" or "# On both hosts".
  * The commands of the README's quick start are run by quickstart.test.ts.
  */
@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import test, { type ExecutionContext } from 'ava'
 import { built, project } from '../../../packaging/project.ts'
 import { fixture } from '../../fixture.ts'
-import { Engine, image } from '../../lab/engine.ts'
+import { Engine, hostAddress, image, outsideAddress } from '../../lab/engine.ts'
 import { sh } from '../../lab/hosts.ts'
 import { type Example, examplesOf, outputPattern } from '../../lab/manual.ts'
 import { eventually } from '../../wait.ts'
@@ -74,6 +74,35 @@ test.serial('the usage example of the README', async (t) => {
 
 test.serial('the single-host tutorial', async (t) => {
   await follow(t, examplesOf('docs/tutorial/single-host.md'))
+})
+
+/** Runs commands on the first host, and checks their output if it is given. */
+function step(commands: string, output?: string): Example {
+  return { commands, output }
+}
+
+test.serial('the guides to load balancing and to blocking Internet access', async (t) => {
+  const balancing = 'docs/how-to/load-balancing.md'
+  const server = (name: string) =>
+    `docker run -d --name ${name} --network shop busybox sh -c 'echo ${name} >/tmp/index.html; exec httpd -f -p 8080 -h /tmp'`
+  const ping = (from: string) => `docker exec ${from} ping -c 1 -W 1 ${outsideAddress}`
+  await follow(t, [
+    step(`docker network create -d midonet --subnet 10.3.0.0/24 -o org.midonet.router=shop shop
+      ${server('web1')}; ${server('web2')}`),
+    ...examplesOf(balancing, 'Create a load balancer'),
+    ...examplesOf(balancing, 'Publish a load balancer on a host port'),
+    ...examplesOf('docs/how-to/security-groups.md', 'Block Internet access'),
+    step('docker exec worker wget -q -O - http://10.3.0.2:8080', 'web1'),
+    step(ping('web1'), '1 packets received'),
+    step(ping('worker'), '0 packets received'),
+  ])
+  const [host] = hosts
+  await eventually(t, async () => (await host?.fetch(hostAddress, 8080))?.stdout ?? '', /web[12]/)
+  await follow(t, [
+    step(
+      `docker rm -f web1 web2 worker; midonet cli -e 'load-balancer front delete'; docker network rm shop`,
+    ),
+  ])
 })
 
 const backupGuide = 'docs/how-to/backup-and-restore.md'
